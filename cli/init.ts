@@ -29,7 +29,7 @@ import {
   valueType,
 } from "./command.ts";
 import { escapeLine, type Io, usageFailure } from "./io.ts";
-import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
+import { readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
 
 const MAX_ANSWERS = 5;
 
@@ -53,6 +53,7 @@ const NETWORKS_TYPE = valueType(
 const OPTIONS = {
   join: valueOption(textType("TOKEN"), "Join the cluster that made this token", { env: "PGRAFT_JOIN_TOKEN" }),
   replace: valueOption(textType("NAME"), "With --join: take the name and the place of this dead or removed node"),
+  rewind: REWIND_OPTION,
   address: valueOption(MACHINE_TYPE, "Where other nodes and clients reach this machine"),
   dir: valueOption(
     { ...FILE_TYPE, placeholder: "DIRECTORY" },
@@ -92,7 +93,8 @@ async function init(options: Values<typeof OPTIONS>, given: SettingTexts, io: Io
   const { checkInitDirectory, initFirstNode, initJoiningNode } = await import("../server/members/init.ts");
   const usual = dirname(DEFAULT_CONFIG_FILE);
   const directory = resolve(options.dir ?? usual);
-  const { replace } = options;
+  const { replace, rewind } = options;
+  if (rewind && replace === null) throw usageFailure("--rewind needs --replace with this node's name");
   await checkInitDirectory(directory, replace !== null);
   const ask: AskOperator = askerOf(io, options.yes);
   // An unset variable in a script must not bootstrap a second cluster.
@@ -113,7 +115,7 @@ async function init(options: Values<typeof OPTIONS>, given: SettingTexts, io: Io
     );
   }
   return await initJoiningNode(
-    { directory, host, settings, ...replace !== null && { replaces: replace } },
+    { directory, host, settings, ...replace !== null && { replaces: replace, rewind } },
     token,
     (text) => io.err(`${escapeLine(text)}\n`),
   );

@@ -14,7 +14,7 @@ import {
 } from "./command.ts";
 import { NODE_ID_TYPE, YES_OPTION } from "./ctl/session.ts";
 import { confirmAction, EXIT, formatLines, type Io, usageFailure } from "./io.ts";
-import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
+import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
 
 /** Prompts for the IDs of the lost nodes. Returns null without a terminal, or for an empty answer. */
 async function askForLost(io: Io, lost: ReadonlyMap<number, string>): Promise<number[] | null> {
@@ -30,11 +30,12 @@ interface RecoverFlags {
   readonly lost: readonly number[];
   readonly site: string | null;
   readonly skipArchive: boolean;
+  readonly fence: boolean;
   readonly dryRun: boolean;
 }
 
 async function recover(
-  { lost: given, site, skipArchive, dryRun }: RecoverFlags,
+  { lost: given, site, skipArchive, fence, dryRun }: RecoverFlags,
   args: readonly string[],
   context: CliContext,
 ): Outcome {
@@ -42,9 +43,15 @@ async function recover(
   const config = await loadLocalConfig(context, args);
   const { openQuorumRecovery, STATE_PARTS, surveyArchiveForRecovery: surveyArchive } = await import("../server/mod.ts");
   let done: string;
+  let failure = "Nothing was done";
   try {
     const request = site === null ? null : { name: site, lost: given };
-    await using recovery = await openQuorumRecovery(config, STATE_PARTS, { surveyArchive, skipArchive }, request);
+    await using recovery = await openQuorumRecovery(
+      config,
+      STATE_PARTS,
+      { surveyArchive, skipArchive, fence },
+      request,
+    );
     const { lines, lost } = recovery;
     await io.err(
       formatLines(...lines) +
@@ -59,14 +66,17 @@ async function recover(
       await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${[...lost.keys()]}\n`);
       return named === null ? EXIT.usage : EXIT.failure;
     }
-    await recovery.commit();
+    await recovery.commit((line) => {
+      failure = "Nothing else was done";
+      return io.err(formatLines(line));
+    });
     const next = recovery.wasRunning ? "this node" : "start this node, and it";
     const outcome = site === null ? "becomes the primary" : `opens site ${site}, whose other members need no command`;
     done =
       `Done: ${next} ${outcome}. Bring back each lost node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n` +
       "A node that pgraft init did not set up runs pgraft rejoin, with the new secret that pgraft ctl secret show prints here.\n";
   } catch (error) {
-    await io.err(`Nothing was done. ${messageOf(error)}\n`);
+    await io.err(`${failure}. ${messageOf(error)}\n`);
     return EXIT.failure;
   }
   await io.out(done);
@@ -91,6 +101,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
     lost: listOption(NODE_ID_TYPE, "The nodes that are off for good: all others", { fallback: "asked for" }),
     site: valueOption(textType("SITE"), "Keep all members of this node's site"),
     skipArchive: flagOption("Replay nothing from the archive, and give up what only it has"),
+    fence: flagOption("If the other site still archives, close it for good through the backup target"),
     dryRun: flagOption("Say what would happen, and change nothing"),
   },
   ...NODE_ARGUMENTS,
@@ -166,15 +177,15 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
       "With an empty line the node uses its secret_file.",
     ],
     examples: { "pgraft rejoin": "Ask for the secret, and join" },
-    options: { force: flagOption("Accept a node that has not heard of its removal") },
+    options: { force: flagOption("Accept a node that has not heard of its removal"), rewind: REWIND_OPTION },
     ...NODE_ARGUMENTS,
-    run: async ({ options: { force }, args }, context) => {
+    run: async ({ options, args }, context) => {
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
       if (io.inIsTerminal) await io.err("The cluster's secret (empty for secret_file): ");
       const secret = (await io.readLine())?.trim() || null;
       const { rejoinLocalNode } = await import("../server/mod.ts");
-      await io.out(formatLines(...await rejoinLocalNode(config, { secret, force })));
+      await io.out(formatLines(...await rejoinLocalNode(config, { secret, ...options })));
     },
   }),
   defineCommand({

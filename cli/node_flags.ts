@@ -10,7 +10,7 @@ import {
 } from "../server/platform/config/report.ts";
 import { readFileIfThere } from "../server/platform/config/secret_file.ts";
 import { CONFIG_FILE_VARIABLE, type Environment, SETTING_FLAG_NAMES } from "../server/platform/config/sources.ts";
-import { type CliContext, restArguments, type SettingFlags } from "./command.ts";
+import { type CliContext, flagOption, restArguments, type SettingFlags } from "./command.ts";
 import { refuseWithoutSudo, usageFailure } from "./io.ts";
 
 export const NODE_FLAGS: SettingFlags = {
@@ -105,3 +105,7 @@ export async function loadLocalConfig(
   await context.io.err(report);
   throw usageFailure("Nothing was done");
 }
+
+export const REWIND_OPTION = flagOption(
+  "After recover --site: rewind the data, and keep only its WAL, instead of cloning",
+);

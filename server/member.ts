@@ -35,6 +35,7 @@ export class Member {
     this.#loops = Promise.all([runScheduledJobs(ha), new Placement(ha).run(), runLeaseClock(node)]);
     this.started = backups === null ? Promise.resolve() : ha.agent.start({
       ...backups.ports,
+      checkRemoval: () => backups.checkRemoval(),
       hasArchive: () => node.state(ARCHIVE).archive !== null,
       keepsUnarchivedWal: () => node.state(ARCHIVE).command !== null,
       configurationLoaded: () => sql.configurationLoaded(),

@@ -264,6 +264,7 @@ export class Jobs {
       ...this.#ctx.login,
       source: address,
       timeoutMs: REWIND_TIMEOUT_MS,
+      latestForkLsn: store.saved.forkLsn,
       restoreWal: (lsn) => this.#restoreSegment(epoch, lsn),
       signal,
     });

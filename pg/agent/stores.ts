@@ -101,8 +101,13 @@ export async function keepAdoptedStandby(
   await instance.founding.adoptStandby(end, { isDryRun: false });
   const incarnation = randomIdentity(systemRandom());
   await instance.data.writeMark(String(incarnation));
+  await createDurableState(directory, { incarnation, epoch: 1 });
+}
+
+/** Leaves a copy that exists already to the first agent of a directory. */
+export async function createDurableState(directory: string, state: Partial<DurableState>): Promise<void> {
   const machine = localMachine(directory);
   await machine.makeDirectory();
   await syncPath(dirname(directory));
-  await machine.save(STATE_FILE, patchDurableState(EMPTY_DURABLE_STATE, { incarnation, epoch: 1 }));
+  await machine.save(STATE_FILE, patchDurableState(EMPTY_DURABLE_STATE, state));
 }

@@ -57,6 +57,8 @@ export interface CloneOptions extends ReplicationLogin {
 interface RewindOptions extends ReplicationLogin {
   /** The source server. It must have run a checkpoint since its promotion (T17). */
   readonly source: HostPort;
+  /** If pg_rewind finds a later fork, it takes two timelines with one number for the same (T27). */
+  readonly latestForkLsn?: Lsn | undefined;
   /** When to give up. */
   readonly timeoutMs: number;
   /** Gives up when aborted. */
@@ -233,6 +235,9 @@ export class Rejoin {
       const trial = await this.#dryRun(options, segmentBytes);
       if (trial.code !== 0) return faultLines(trial.said);
       if (/no rewind required/.test(trial.said)) return NOT_BELIEVED;
+      if ((forkIn(trial.said).forkLsn ?? Infinity) > (options.latestForkLsn ?? Infinity)) {
+        return "pg_rewind finds the fork too late";
+      }
       const marker = rewindMarker(path);
       await writeDurably(marker, await Deno.readFile(data.file("global/pg_control")));
       const { code, said } = await this.#runRewind(options);
@@ -307,17 +312,22 @@ async function checkCopy({ staging, options: { binaries } }: DataDir, options: C
     `The server at ${options.source.host}:${options.source.port} holds cluster ${control.systemId}, expected ${options.systemId}: correct the address`,
   );
 }
+
+function forkIn(said: string): { readonly forkLsn: Lsn | null; readonly timeline: number } {
+  const [, at = "", timeline] = /diverged at WAL location (\S+) on timeline (\d+)/.exec(said) ?? [];
+  return { forkLsn: parseLsn(at), timeline: Number(timeline) };
+}
+
 /**
  * pg_rewind keeps the old timeline's segment at the fork, with the records that it has just undone. If the source has
  * removed the new timeline's file of that segment, recovery would fall back on the old one, and replay them (T42).
  * Returns false if the fork is not known.
  */
 async function eraseDivergedWal(dataDir: string, said: string, segmentBytes: number): Promise<boolean> {
-  const [, at = "", timeline] = /diverged at WAL location (\S+) on timeline (\d+)/.exec(said) ?? [];
-  const forkLsn = parseLsn(at);
+  const { forkLsn, timeline } = forkIn(said);
   if (forkLsn === null) return false;
   const segment = segmentOf(forkLsn, segmentBytes);
-  const first = walSegmentName(Number(timeline), segment, segmentBytes);
+  const first = walSegmentName(timeline, segment, segmentBytes);
   const ofTimeline = new RegExp(`^${first.slice(0, 8)}[0-9A-F]{16}$`);
   for (const name of await listWalFiles(dataDir, ofTimeline)) {
     if (name < first) continue;

@@ -3,7 +3,7 @@ import { type Lsn, numbersBetween, parseLsn, readTextFileIfExists, removeIfThere
 import type { DataDir } from "./data_dir.ts";
 import { writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { hasRecordAfter, segmentOf, segmentOfName, WalReader } from "./wal_reader.ts";
+import { hasRecordAfter, listWalFiles, segmentOf, segmentOfName, WalReader } from "./wal_reader.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 export const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
@@ -234,6 +234,17 @@ export class Wal {
       },
     );
     return await reader.read(MAX_COUNTED_BYTES) && count.bytes > 0 ? count : null;
+  }
+
+  /** Durably copies all segments and histories into a new directory. */
+  async copyTo(directory: string): Promise<void> {
+    await Deno.mkdir(directory, { mode: 0o700 });
+    for (const name of await listWalFiles(this.#data.path, /^[0-9A-F]{8}/)) {
+      await Deno.copyFile(`${this.#directory}/${name}`, `${directory}/${name}`);
+      await syncPath(`${directory}/${name}`);
+    }
+    await syncPath(directory);
+    await syncPath(`${directory}/..`);
   }
 
   /** Atomically copies a segment from the archive into `pg_wal` (R41). */

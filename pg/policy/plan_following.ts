@@ -41,6 +41,12 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
   const kept = planKeeping(state, active, view);
   if (kept) return kept;
   const { server } = view;
+  // If the winner fails before it opens, a site that has not followed it needs no rewind across the link (R46).
+  const awaitsOpening = phase.kind === "granted" && state.members.get(view.id)?.isRemote &&
+    view.saved.upstream === null;
+  if (awaitsOpening && (server.kind === "stopped" || server.kind === "standby")) {
+    return idle("Waiting for the primary to open");
+  }
   switch (server.kind) {
     case "starting":
       return planStarting(state, active, view, server);
@@ -175,6 +181,11 @@ function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, 
   }
   // Disconnect first: the position must stop growing before a decision rests on it.
   if (saved.upstream !== null || server.receiver) return { kind: "cut_upstream" };
+  if (saved.forkLsn !== undefined) {
+    return server.replayDone
+      ? planRejoin(state, active, view, { sinceLsn: saved.forkLsn, mayBeAcknowledged: true })
+      : { kind: "unblock_replay" };
+  }
   if (isUngrantedTimeline(state, view, server.timeline)) return planClone(state, active, view);
   // A diverged tail that is not replayed yet would go unnoticed, and count as WAL of the new epoch (T12).
   const position = knownPosition(state, view);

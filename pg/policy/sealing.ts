@@ -438,13 +438,16 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
   const { sealed, others, coverage, uncovered, damage, input } = choice;
   const { copy, position } = winner;
   const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
+  // The lost site may go on unseen. Half a step keeps the timelines of the two apart (R48).
+  const isSiteRecovery = phase.attempt.kind === "forced" && phase.attempt.awaitsTarget && coverage === "forced";
   const why = whyChosen(state, phase, winner, sealed) + (archive ? `. ${archive.text}` : "");
   return {
     command: {
       type: "grant",
       epoch,
       winner: copy,
-      timeline: timelineFor(state, winner, coverage, input, archive?.timeline ?? 0),
+      timeline: timelineFor(state, winner, coverage, input, archive?.timeline ?? 0) +
+        (isSiteRecovery ? TIMELINE_STEP / 2 : 0),
       parent: position.epoch,
       startLsn: position.lsn,
       ...ruleFor(withActiveSite(state, siteOf(winner.member)), copy, input),

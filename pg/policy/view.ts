@@ -39,6 +39,8 @@ export interface DurableState {
   readonly founding: number;
   /** The system identifier of the database that this node adopted or began to adopt; empty for none. */
   readonly adopted: string;
+  /** For a lost site's copy without a position: it has left the cluster's history here at the latest (R48). */
+  readonly forkLsn?: Lsn;
 }
 
 /** The durable state of a new node. */
@@ -60,6 +62,7 @@ export const EMPTY_DURABLE_STATE: DurableState = {
 export function patchDurableState(saved: DurableState, patch: Partial<DurableState>): DurableState {
   const next = { ...saved, ...patch };
   const { incarnation, epoch } = patch;
+  if (epoch !== undefined && patch.forkLsn === undefined) delete next.forkLsn;
   const followed = incarnation !== undefined
     ? next.epoch
     : next.rewound > 0

@@ -142,7 +142,8 @@ export class Archiver {
     const { epoch } = copy;
     if (member.state().archive?.epoch !== epoch) return;
     const flushed = { atMs: Date.now(), lsn: await member.walEnd(copy) };
-    if (await this.#skipProbes(copy, flushed)) return;
+    // A site that is cut off sees from the growing archive that this primary is open (R48).
+    if (!member.isCutOff && await this.#skipProbes(copy, flushed)) return;
     for (;;) {
       const { archive } = member.state();
       if (archive?.epoch !== epoch || archive.position.lsn >= flushed.lsn) return;

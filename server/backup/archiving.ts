@@ -77,6 +77,7 @@ export class Archiving {
         isShared = true;
         await targets.run();
       },
+      removal: () => targets.checkRemoval(),
       archive: member.step("primary", (copy) => manageArchive(member, copy)),
       upload: member.step("primary", (copy) => archiver.run(copy)),
       cluster: member.step("primary", (copy) => recorder.run(copy)),

@@ -17,7 +17,7 @@ import {
   type WalHistory,
   withKeys,
 } from "../../pg/archive/mod.ts";
-import { type ClusterState, grantOf } from "../../pg/cluster/mod.ts";
+import { type ClusterState, grantOf, siteOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
@@ -91,6 +91,15 @@ export class BackupMember {
     const { primary, following } = this.ha.reports.report(id) ?? {};
     if (primary?.epoch === epoch && primary.open) return "primary";
     return following?.epoch === epoch && following.streaming ? "standby" : null;
+  }
+
+  /** Whether a whole site is not heard. It may then be recovered, and only the target connects the two (R48). */
+  get isCutOff(): boolean {
+    const { reports } = this.ha;
+    const { members } = this.ha.state();
+    return Map.groupBy(members.values(), siteOf).entries().some(([site, there]) =>
+      site !== siteOf(this.node.place) && there.every(({ id }) => !reports.report(id) || reports.isLost(id))
+    );
   }
 
   /** Describes the local copy; null while it does not serve. Files are read once per epoch. */

@@ -2,6 +2,7 @@ import { forEachInParallel, messageOf, systemClock, withTimeout } from "../../ba
 import {
   type BaseBackup,
   compactTime,
+  createJsonObject,
   findBackup,
   IDENTITY_KEY,
   listArchivedWal,
@@ -24,7 +25,7 @@ import type { NodeMachine } from "../platform/state/machine.ts";
 import { listArchives } from "./find_plan.ts";
 import { ARCHIVE, archiveOfDatabase, changesForLocalKeys, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
 import type { Protection } from "./seal.ts";
-import { accessTarget, openForRestore, openTarget, type TargetAccess } from "./target.ts";
+import { accessTarget, openForRestore, openTarget, removalKeyOf, type TargetAccess } from "./target.ts";
 
 const MAX_READS = 8;
 
@@ -126,6 +127,12 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
   });
   return {
     reach: typeof read === "string" ? read : read?.reach ?? null,
+    announceRemoval: (members) =>
+      lookIntoTarget(config, machine, async (access, protection) => {
+        const { store } = openForRestore(access, protection);
+        await Promise.all(members.map((one) => createJsonObject(store, removalKeyOf(one), { atMs: Date.now() })));
+        return null;
+      }),
     async catchUp(proposer): Promise<void> {
       const { found = null, local = { kept: [], given: [] } } = typeof read === "string" ? {} : read ?? {};
       // A key that came after them would mark the missed backups as having an old one.

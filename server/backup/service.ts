@@ -1,4 +1,4 @@
-import { delayToNextTick, messageOf, Waker, withTimeout } from "../../base/mod.ts";
+import { delayToNextTick, messageOf, pollUntil, Waker, withTimeout } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import type { ArchiveState } from "../../pg/archive/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -17,6 +17,9 @@ const INTERVAL_MS = 1000;
 const WARN_AFTER_FAILURES = 30;
 /** A step may wait for a checkpoint, which must not delay the node's stop. */
 const STOP_WAIT_MS = 5000;
+/** How long a target that does not answer delays the start of a site that is cut off. */
+const REMOVAL_WAIT_MS = 10_000;
+const REMOVAL_POLL_MS = 20;
 const LOG = logger("backup");
 /** A job goes from one member to the next, and has its last WAL archived, without waiting for the ticks of these. */
 const JOB_STEPS = ["tend", "schedule", "job", "upload"];
@@ -66,6 +69,17 @@ export class BackupService {
       return this.#hasHadTarget() && (await this.#load()).copyFromArchive(...args);
     },
   };
+
+  /** Gives the target the chance to tell of this node's removal, before a site that was off opens again (R48). */
+  async checkRemoval(): Promise<void> {
+    const { clock, signal } = this.#member.node;
+    if (!this.#member.isCutOff || !this.#member.state().archive) return;
+    let isChecked = false;
+    // The step's own loop reports a failure.
+    void this.#load().then(({ steps }) => steps.removal?.()).catch(() => {}).finally(() => isChecked = true);
+    const limits = { clock, signal, timeoutMs: REMOVAL_WAIT_MS, everyMs: REMOVAL_POLL_MS };
+    await pollUntil(() => isChecked || !this.#member.isCutOff || null, limits);
+  }
 
   /** Waits for the steps to end, once the node's signal is aborted. */
   async stopped(): Promise<void> {

@@ -6,6 +6,7 @@ import {
   type ArchiveState,
   type BackupPolicy,
   isEncrypting,
+  nullIfDamaged,
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
@@ -31,6 +32,7 @@ import {
   markerIsGone,
   openForRestore,
   openTarget,
+  removalKeyOf,
   requireWritableTarget,
   type TargetAccess,
   UnfitTarget,
@@ -115,12 +117,30 @@ export class TargetCheck {
   /** Returns the target, even if it is full, or throws why this member does not reach the archive's. */
   async require(archive: WalArchive): Promise<BackupTarget> {
     if (this.#report === null || !this.#isCurrent()) await this.#lookIfDue();
-    if (this.#target?.marker === archive.marker) return this.#target;
+    const target = this.#target;
+    if (target?.marker === archive.marker) {
+      if (this.#member.isCutOff) await this.#stopIfRemoved(target);
+      return target;
+    }
     throw new Error(
       this.#report?.kind === "unusable"
         ? this.#report.why
         : `Node ${this.#member.node.id} has another target than ${archive.target}: give all members one with pgraft ctl backup setup`,
     );
+  }
+
+  /** Removes this node if a recovery in another site has left word of that in the target (R48). */
+  async checkRemoval(): Promise<void> {
+    const { archive } = this.#member.state();
+    if (archive && this.#member.isCutOff) await this.require(archive);
+  }
+
+  async #stopIfRemoved({ store }: BackupTarget): Promise<void> {
+    const { node } = this.#member;
+    // Whoever can write to the target must not be able to stop the cluster, so the object needs its proof.
+    if (await store.read(removalKeyOf(node)).catch(nullIfDamaged) === null) return;
+    node.peers.on.removed();
+    throw new Error("Another site has been recovered without this node");
   }
 
   close(): void {

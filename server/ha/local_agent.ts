@@ -43,7 +43,7 @@ type AgentServices =
     | "configurationLoaded"
     | "takeReloadRequest"
   >
-  & { routerReport(): RouterReport | null };
+  & { routerReport(): RouterReport | null; checkRemoval(): Promise<void> };
 
 /** Connects the agent of this node's PostgreSQL to Raft and to the other agents. */
 export class LocalAgent {
@@ -75,13 +75,15 @@ export class LocalAgent {
     };
   }
 
-  async start({ routerReport, ...services }: AgentServices): Promise<void> {
+  async start({ routerReport, checkRemoval, ...services }: AgentServices): Promise<void> {
     const [node, local, reports, sendReport] = [this.#node, this.#local, this.#reports, this.#sendReport];
     if (!local) return;
     const { id, raft, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
     const state = (): ClusterState => node.state(CLUSTER);
     const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
     const hook = new RoleHook(node, log);
+    // A server that runs already would lose its agent for the time of that check.
+    let removalChecked = local.instance.processes.isOccupied() ? Promise.resolve() : null;
     const agent = await startAgent({
       id,
       instance: local.instance,
@@ -132,7 +134,10 @@ export class LocalAgent {
         ...peerAgentPorts(reports, state),
         state,
         onChange: (listener) => onClusterChange(node, listener),
-        confirm: () => raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS }),
+        async confirm(): Promise<void> {
+          await raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS });
+          await (removalChecked ??= checkRemoval());
+        },
         propose: (command) => node.internal.propose(CLUSTER, command),
         broadcast(seen): void {
           hook.observe(seen);

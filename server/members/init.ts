@@ -17,6 +17,7 @@ import {
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
+import { DEFAULT_SITE } from "../../pg/cluster/mod.ts";
 import { measureMachine } from "../ha/machine.ts";
 import { type LoadConfigResult, loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -183,13 +184,18 @@ export async function firstJoinTokens(config: NodeConfig): Promise<string[]> {
  * @param onNote Called with each new reason to wait, and with what was moved aside.
  */
 export async function initJoiningNode(
-  choices: NodeChoices,
+  given: NodeChoices,
   tokenText: string,
   onNote: (text: string) => Promise<void>,
 ): Promise<InitializedNode> {
-  const { directory, replaces } = choices;
+  const { directory, replaces, rewind = false } = given;
   const token = parseJoinToken(tokenText);
-  const isAgain = await holdsReplacedNode(choices);
+  const former = await findReplacedNode(given);
+  const isAgain = former !== null;
+  // The machine has not moved.
+  const { zone, site } = former?.node ?? {};
+  const place = { ...zone && { "node.zone": zone }, ...site && site !== DEFAULT_SITE && { "node.site": site } };
+  const choices: NodeChoices = { ...given, settings: { ...place, ...given.settings } };
   // A mistake must not consume the token, so the check runs before the cluster's values are known.
   const config = await checkNewNode(
     joiningNodeSettings(choices, {
@@ -201,6 +207,10 @@ export async function initJoiningNode(
     }),
     isAgain,
   );
+  if (rewind && !isAgain) {
+    throw new Error(`--rewind needs the former files of ${replaces}, which are not in ${directory}`);
+  }
+  if (rewind) await (await import("./lost_site.ts")).requireFork(config);
   await makeConfigDirectory(directory);
   // The node's user may be unable to load a module.
   const { resetLocalNode } = isAgain ? await import("./local_commands.ts") : {};
@@ -219,15 +229,15 @@ export async function initJoiningNode(
   );
   if (aside) await onNote(`The former configuration is kept in ${aside}: copy settings of your own from there`);
   const node = await writeNode(directory, config, joiningNodeSettings(choices, admission), admission);
-  const reset = await resetLocalNode?.(node.config, { secret: null, force: true });
+  const reset = await resetLocalNode?.(node.config, { secret: null, force: true, rewind });
   for (const line of reset?.lines ?? []) await onNote(line);
   return node;
 }
 
-/** Whether the node to be replaced ran in this very directory. Throws if it still runs, or another one is there. */
-async function holdsReplacedNode({ directory, replaces }: NodeChoices): Promise<boolean> {
+/** The node to be replaced, if it ran in this very directory. Throws if it still runs, or another one is there. */
+async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<NodeConfig | null> {
   const file = join(directory, INIT_FILES.config);
-  if (replaces === undefined || !await pathExists(file)) return false;
+  if (replaces === undefined || !await pathExists(file)) return null;
   const { config } = await loadFile(file);
   const { name } = config.node;
   if (name !== replaces) {
@@ -239,7 +249,7 @@ async function holdsReplacedNode({ directory, replaces }: NodeChoices): Promise<
       `${name} still listens at ${formatHostPort(address)}: stop its service, or run pgraft stop --postgres`,
     );
   }
-  return true;
+  return config;
 }
 
 async function refuseUnwritable(directory: string): Promise<void> {
@@ -291,6 +301,8 @@ export interface NodeChoices {
   readonly isRestored?: boolean;
   /** The name of the node whose place it takes. */
   readonly replaces?: string;
+  /** Whether that node's data is rewound, and not moved aside. */
+  readonly rewind?: boolean;
 }
 
 /** The files in the configuration directory. */

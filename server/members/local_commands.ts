@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import * as v from "valibot";
 import { messageOf, openSocketPath, pollUntil, removeIfThere, systemClock, writePrivateFile } from "../../base/mod.ts";
+import { createDurableState } from "../../pg/agent/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
@@ -11,6 +12,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
 import { AUDIT_FILE } from "../platform/observe/audit.ts";
 import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/os/data_directory.ts";
+import { FORK_FILE, prepareRewind, requireFork } from "./lost_site.ts";
 import { REMOVAL_FILE, WEBHOOK_FILE } from "./membership.ts";
 import { RESTORED_FILE, RESTORED_KEYS_FILE } from "./restored.ts";
 import { JOIN_SECRET_FILE } from "./secret.ts";
@@ -86,6 +88,7 @@ export async function stopLocalNode(
 /** The files that make a node a member. Other files in its data directory may be the operator's. */
 const MEMBER_FILES = [
   WEBHOOK_FILE,
+  FORK_FILE,
   "ha",
   "run",
   "raft",
@@ -164,19 +167,22 @@ interface RejoinOptions {
   readonly secret: string | null;
   /** Accept a node that has not heard of its removal. */
   readonly force: boolean;
+  /** Keep the database in its place, for a rewind. */
+  readonly rewind: boolean;
 }
 
 /** Moves a former member's data aside. The lines say where to. */
 export async function resetLocalNode(
   config: NodeConfig,
-  { secret, force }: RejoinOptions,
+  { secret, force, rewind }: RejoinOptions,
 ): Promise<{ readonly lines: string[]; readonly wasRunning: boolean }> {
   const { dataDir } = config.node;
   using _lock = await lockLocalNode(config);
   await refuseRejoin(config, force);
+  if (rewind) await requireFork(config);
   const wasRunning = await signalNode(dataDir, "suspend");
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
-  const lines = await moveMemberAside(config);
+  const lines = await moveMemberAside(config, rewind);
   if (secret !== null) await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
   await Deno.remove(join(dataDir, WIPED_FILE));
   return { lines, wasRunning };
@@ -205,19 +211,22 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
   throw new Error(`${name} knows of no removal, and the cluster may need its data: if it was removed, add --force`);
 }
 
-async function moveMemberAside(config: NodeConfig): Promise<string[]> {
+async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<string[]> {
   const { dataDir } = config.node;
   const suffix = `aside-${Date.now()}`;
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, lines);
-  if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
-    lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
-  }
   const aside = join(dataDir, suffix);
   await Deno.mkdir(aside, { mode: 0o700 });
+  const kept = rewind && instance && await prepareRewind(config, instance, join(aside, "pg_wal"));
+  if (kept) lines.push(`The database will be rewound. Its WAL is kept in ${join(aside, "pg_wal")}`);
+  else if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
+    lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
+  }
   for (const name of MEMBER_FILES) {
     if (await hasFile(dataDir, name)) await Deno.rename(join(dataDir, name), join(aside, name));
   }
+  if (kept) await createDurableState(join(dataDir, "ha"), kept);
   return [...lines, `The node's former files are kept in ${aside}`];
 }
 

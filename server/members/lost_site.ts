@@ -1,7 +1,20 @@
-import { formatLsn, type Lsn, pause } from "../../base/mod.ts";
+import { join } from "node:path";
+import {
+  formatLsn,
+  type Lsn,
+  pathExists,
+  pause,
+  present,
+  readTextFileIfExists,
+  writePrivateFile,
+} from "../../base/mod.ts";
+import { loadDurableState } from "../../pg/agent/mod.ts";
 import { branchesOf, type ClusterState, type Epoch, grantOf, type Timeline } from "../../pg/cluster/mod.ts";
+import type { Instance } from "../../pg/instance/mod.ts";
+import { type DurableState, UNGRANTED } from "../../pg/policy/mod.ts";
 import type { Member } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import { REACH_TIMEOUT_MS, readWalEnd } from "./site_recovery.ts";
@@ -25,15 +38,47 @@ export const LOST_SITE = valuePart<LostSite | null, LostSite, { readonly kind: "
 
 /** Where the cluster has left the lost site's history. */
 interface Fork {
+  readonly epoch: Epoch;
   readonly timeline: Timeline;
   readonly lsn: Lsn;
+}
+
+/** A member of the lost site keeps the fork in this file. */
+export const FORK_FILE = "fork.json";
+
+async function readFork({ node }: NodeConfig): Promise<Fork | null> {
+  return JSON.parse(await readTextFileIfExists(join(node.dataDir, FORK_FILE)) ?? "null");
+}
+
+/** Root calls this too, so it opens no file of the node's user. */
+export async function requireFork({ node }: NodeConfig): Promise<void> {
+  if (await pathExists(join(node.dataDir, FORK_FILE))) return;
+  throw new Error(
+    "No recovered site has told this node where its history forks. Let it run until pgraft ctl status counts its commits, or leave --rewind out",
+  );
+}
+
+/**
+ * Copies the WAL of a stopped copy to `aside`, and returns the state with which its next agent rewinds it (R48). The
+ * epochs and timelines that the lost site began by itself mean nothing to the cluster, so a copy with one has no position.
+ */
+export async function prepareRewind(
+  config: NodeConfig,
+  { wal }: Instance,
+  aside: string,
+): Promise<Partial<DurableState>> {
+  const fork = present(await readFork(config), "the fork");
+  const { incarnation, epoch, rewound } = await loadDurableState(join(config.node.dataDir, "ha"));
+  await wal.copyTo(aside);
+  const isKnown = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
+  return { incarnation, ...isKnown ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn } };
 }
 
 function forkBefore(state: ClusterState, epoch: Epoch): Fork | null {
   if (state.phase.kind !== "open") return null;
   const [parent = 0, lsn = 0] = [...branchesOf(state, state.phase.epoch)].find(([one]) => one < epoch) ?? [];
   const grant = grantOf(state, parent);
-  return grant ? { timeline: grant.timeline, lsn } : null;
+  return grant ? { epoch: parent, timeline: grant.timeline, lsn } : null;
 }
 
 /**
@@ -50,7 +95,8 @@ export class ForkNotice {
     this.#tell = ha.node.peers.define("fork", (fork: Fork) => {
       // A server that still runs could add commits.
       if (ha.node.stage !== "removed" || !ha.local || ha.local.instance.processes.isOccupied()) return;
-      return this.#counting ??= this.#describe(fork);
+      return this.#counting ??= writePrivateFile(join(ha.node.config.node.dataDir, FORK_FILE), JSON.stringify(fork))
+        .finally(() => this.#describe(fork));
     });
   }
 
@@ -58,6 +104,8 @@ export class ForkNotice {
   async run(): Promise<void> {
     const { node } = this.#ha;
     const { signal } = node;
+    const told = node.stage === "removed" && await readFork(node.config).catch(() => null);
+    if (told) await this.#describe(told);
     while (!signal.aborted) {
       if (!await node.waitFor(() => this.#away().length > 0, IDLE_MS)) continue;
       const fork = forkBefore(this.#ha.state(), node.state(LOST_SITE)?.epoch ?? 0);

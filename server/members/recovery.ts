@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { type NameOf, parseHostPort, probePort, withNodeNames } from "../../base/mod.ts";
+import { type NameOf, parseHostPort, pause, pollUntil, probePort, systemClock, withNodeNames } from "../../base/mod.ts";
 import {
   type ArchiveFinding,
   type ArchiveReach,
@@ -42,6 +42,8 @@ import {
 
 /** How long reading the whole state may take. */
 const APPLY_TIMEOUT_MS = 60_000;
+/** A primary that is cut off from a site archives every second. It counts as closed after a pause of `stillMs`. */
+const ARCHIVING = { stillMs: 3000, timeoutMs: 60_000 };
 
 /** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
 interface QuorumRecovery extends AsyncDisposable {
@@ -54,25 +56,32 @@ interface QuorumRecovery extends AsyncDisposable {
   /**
    * Makes the survivor the only voter, with a new key and a new secret. It takes over at its next start.
    *
+   * @param note Gets each change outside this node, which stays also if the rest fails.
    * @throws {Error} When a member has come back meanwhile.
    */
-  commit(): Promise<void>;
+  commit(note: (line: string) => Promise<void>): Promise<void>;
   /** Whether the node was running. It then starts again by itself when this object is disposed of. */
   readonly wasRunning: boolean;
 }
 
-/** Looks into the backup target. That feature is above this one. */
-export type SurveyArchive = (config: NodeConfig, machine: NodeMachine) => Promise<{
+/** What the backup target has, and does for a recovery. That feature is above this one. */
+interface ArchiveSurvey {
   /** Why it can't be read, or null if there is no archive. */
   readonly reach: ArchiveReach | string | null;
+  /** Leaves word for the lost members. Returns why it could not, or null. */
+  announceRemoval(members: readonly Member[]): Promise<string | null>;
   /** Brings the survivor's state of the backups up to date. */
   catchUp(proposer: Proposer): Promise<void>;
-}>;
+}
+
+export type SurveyArchive = (config: NodeConfig, machine: NodeMachine) => Promise<ArchiveSurvey>;
 
 /** How a recovery uses the archive (R43). */
 interface ArchiveUse {
   readonly surveyArchive: SurveyArchive;
   readonly skipArchive: boolean;
+  /** Whether a site that still archives is closed through the target. Otherwise the recovery is refused. */
+  readonly fence: boolean;
 }
 
 /**
@@ -96,22 +105,52 @@ export async function openQuorumRecovery(
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
   const surveySite = site && await openSiteSurvey(config, group, machine, site, held);
-  const { survey } = await checkRecoverable(config, group, machine, archiveUse, await surveySite?.());
+  const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
+  let archiveEnd = hasSites ? endOf(await archiveUse.surveyArchive(config, machine)) : null;
+  const check = async (waitMs: number): Promise<Recoverable & { readonly isArchiving: boolean }> => {
+    const [seen] = await Promise.all([surveySite?.(), pause(systemClock(), archiveEnd === null ? 0 : waitMs)]);
+    const found = await checkRecoverable(config, group, machine, archiveUse, seen);
+    const isArchiving = archiveEnd !== null && archiveEnd !== (endOf(found) ?? archiveEnd);
+    if (isArchiving && !archiveUse.fence) throw new Error(STILL_ARCHIVING);
+    if (isArchiving) archiveEnd = endOf(found);
+    return { ...found, isArchiving };
+  };
+  const { survey, isArchiving } = await check(ARCHIVING.stillMs);
+  const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
   const nameOf = namesIn(machine);
   const kept = held.move();
   return {
     wasRunning,
-    lines: describeRecovery(survey).map((line) => withNodeNames(line, nameOf)),
+    lines: [
+      ...describeRecovery(survey),
+      ...isArchiving ? ["The other site has an open primary, which would be closed for good"] : [],
+    ].map((line) => withNodeNames(line, nameOf)),
     lost: new Map(lostMemberIds(survey).map((id) => [id, nameOf(id) ?? `node${id}`])),
     isLost: (named) => namesAllLostMembers(survey, named),
-    commit: async () => {
+    commit: async (note) => {
       // A member may have come back while the operator was answering, or have archived more.
-      const latest = await checkRecoverable(config, group, machine, archiveUse, await surveySite?.());
+      let latest = await check(0);
+      if (hasSites && latest.reach !== null) {
+        const why = await latest.announceRemoval(members);
+        await note(
+          why === null
+            ? "The backup target now tells the lost nodes of their removal"
+            : `The backup target can't tell the lost nodes of their removal: ${why}`,
+        );
+      }
+      if (isArchiving || latest.isArchiving) {
+        const closed = await pollUntil(() => check(ARCHIVING.stillMs).then((now) => now.isArchiving ? null : now), {
+          clock: systemClock(),
+          timeoutMs: ARCHIVING.timeoutMs,
+          everyMs: 0,
+        });
+        if (!closed) throw new Error("The other site goes on archiving: switch its nodes off, and try again");
+        latest = closed;
+      }
       const secret = await generateNextSecret(config);
       await latest.catchUp(proposerOf(group.raft));
       await proposeRecovery(config, group, latest.survey, secret);
       if (site) {
-        const members = survey.members.filter(({ id }) => lostMemberIds(survey).includes(id));
         await proposerOf(group.raft).propose(LOST_SITE, {
           epoch: newestEpoch(machine.get(CLUSTER)),
           atMs: Date.now(),
@@ -122,6 +161,15 @@ export async function openQuorumRecovery(
     },
     [Symbol.asyncDispose]: () => kept.disposeAsync(),
   };
+}
+
+const STILL_ARCHIVING = "The archive grows, so the other site has an open primary, and only the link is cut. " +
+  "Mend the link, and nothing is lost. To close that site for good through the backup target, add --fence";
+
+type Recoverable = ArchiveSurvey & { readonly survey: RecoverySurvey };
+
+function endOf({ reach }: ArchiveSurvey): string | null {
+  return reach === null || typeof reach === "string" ? null : `${reach.timeline} ${reach.stretches.at(-1)?.endLsn}`;
 }
 
 function namesIn(machine: NodeMachine): NameOf {
@@ -170,7 +218,7 @@ async function checkRecoverable(
   machine: NodeMachine,
   { surveyArchive, skipArchive }: ArchiveUse,
   site: SiteSurvey | undefined,
-): Promise<{ readonly survey: RecoverySurvey; catchUp(proposer: Proposer): Promise<void> }> {
+): Promise<Recoverable> {
   const { id } = config.node;
   const others = members.filter((member) => member.id !== id);
   const survey = {
@@ -182,12 +230,13 @@ async function checkRecoverable(
   };
   const why = whyNotRecover(survey);
   if (why !== null) throw new Error(withNodeNames(why, namesIn(machine)));
-  const { reach, catchUp } = await surveyArchive(config, machine);
-  if (reach === null) return { survey, catchUp };
+  const found = await surveyArchive(config, machine);
+  const { reach } = found;
+  if (reach === null) return { ...found, survey };
   const survivors = site ? survivorsOf(survey.state, site) : await readLocalCopy(config, survey.state);
   const archive = findInArchive(survey.state, reach, survivors, { target: successorOf(survey), skipArchive });
   if (typeof archive === "string") throw new Error(withNodeNames(archive, namesIn(machine)));
-  return { survey: { ...survey, archive }, catchUp };
+  return { ...found, survey: { ...survey, archive } };
 }
 
 async function readLocalCopy(config: NodeConfig, state: ClusterState): Promise<Survivor[]> {

@@ -109,6 +109,8 @@ Deno.test("a site goes on with its best copy, although another member has the ne
     // A new primary soon makes a commit of its own.
     for (const node of a) await untilLeftWith(node, "[23]");
     await assertRecovered(300);
+    // They are on a timeline that the cluster does not know.
+    for (const { id } of a) await assertRewinds(cluster, id, 400);
   }));
 
 Deno.test("a site that was cut off recovers once, with the archive, and the old site stays out (R48)", async (t) => {
@@ -142,36 +144,56 @@ Deno.test("a site that was cut off recovers once, with the archive, and the old 
       assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
     });
 
-    await t.step("the old site returns closed", async () => {
+    await t.step("the old site returns closed, also while it reaches only the backup target", async () => {
+      await lose(b);
       await start(a);
+      for (const { agent } of a) {
+        await until(async () => (await getStatus(agent)).state === "removed" || null, { what: "it is removed" });
+      }
+      await start(b);
       for (const node of a) await untilLeftWith(node, "3");
       await untilRows(b, 300);
     });
 
-    await t.step("init --replace brings a member back, and keeps its WAL", async () => {
-      const node = cluster.node(2);
-      await node.kill();
-      const [token = ""] = joinTokensIn(
-        JSON.stringify(await cluster.node(3).agent.client.request("POST", "/v1/join-tokens", {})),
-      );
-      const file = join(dirname(node.agent.directory), "pgraft.conf");
-      let section = "";
-      const flags = (await Deno.readTextFile(file)).split("\n").flatMap((line) => {
-        section = /^\[(.*)\]/.exec(line)?.[1] ?? section;
-        const [, key, value] =
-          /^(site|listen|data_dir|os_user|bin_dir|public_socket|read_write|read_only) = (.*)/.exec(line) ?? [];
-        return key ? [`--${section}-${key.replace("_", "-")}=${value}`] : [];
-      });
-      const words = `init --yes --address 127.0.0.1 --join ${token} --replace node2 --dir`.split(" ");
-      const { stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-        args: [...RUN_PGRAFT, ...words, dirname(file), ...flags],
-      }).output();
-      const text = await new Blob([stdout, stderr]).text();
-      const aside = /database is kept in (\S+)/.exec(text)?.[1];
-      assert(aside, text);
-      node.restart();
-      await untilRows([node], 300);
-      assert((await Deno.stat(join(aside, "pg_wal"))).isDirectory);
+    await t.step("init --replace brings a member back, and keeps its database", async () => {
+      const text = await replace(cluster, 2, "", 300);
+      assert((await Deno.stat(`${/database is kept in (\S+)/.exec(text)?.[1]}/pg_wal`)).isDirectory);
     });
+    await t.step("with --rewind it keeps the WAL", () => assertRewinds(cluster, 1, 300));
   });
 });
+
+/** Returns the command's output, once the new member has so many rows. */
+async function replace(cluster: PgCluster, id: number, flag: string, rows: number): Promise<string> {
+  const node = cluster.node(id);
+  await node.kill();
+  const [token = ""] = joinTokensIn(
+    JSON.stringify(await cluster.node(3).agent.client.request("POST", "/v1/join-tokens", {})),
+  );
+  const file = join(dirname(node.agent.directory), "pgraft.conf");
+  let section = "";
+  const flags = (await Deno.readTextFile(file)).split("\n").flatMap((line) => {
+    section = /^\[(.*)\]/.exec(line)?.[1] ?? section;
+    const [, key, value] = /^(listen|data_dir|os_user|bin_dir|public_socket|read_write|read_only) = (.*)/.exec(line) ??
+      [];
+    return key ? [`--${section}-${key.replace("_", "-")}=${value}`] : [];
+  });
+  const words = `init --yes --address 127.0.0.1 --join ${token} --replace node${id} ${flag} --dir`.split(/ +/);
+  const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
+    args: [...RUN_PGRAFT, ...words, dirname(file), ...flags],
+  }).output();
+  const text = await new Blob([stdout, stderr]).text();
+  assert(success, text);
+  assertMatch(await Deno.readTextFile(file), /^site = a$/m);
+  node.restart();
+  await untilRows([node], rows);
+  return text;
+}
+
+async function assertRewinds(cluster: PgCluster, id: number, rows: number): Promise<void> {
+  const { dataDir } = cluster.node(id);
+  const { ino } = await Deno.stat(dataDir);
+  const aside = /WAL is kept in (\S+)/.exec(await replace(cluster, id, "--rewind", rows))?.[1] ?? "";
+  assert(Deno.readDirSync(aside).some(({ name }) => name.length === 24));
+  assertEquals((await Deno.stat(dataDir)).ino, ino, "It was cloned");
+}
