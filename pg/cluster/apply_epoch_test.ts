@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { present } from "../../base/mod.ts";
 import { attemptCommand, foundCommand, registeredState } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
@@ -12,7 +13,8 @@ import {
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import type { AttemptCommand, ClusterCommand } from "./commands.ts";
-import { currentPrimary, newestEpoch } from "./rules.ts";
+import { holdsLostWal } from "./lineage.ts";
+import { currentPrimary, newestEpoch, newestGrant } from "./rules.ts";
 import type { ClusterState } from "./types.ts";
 
 Deno.test("one founder at a time is appointed, by compare-and-set (R34)", () => {
@@ -223,4 +225,18 @@ Deno.test("a primary must switch over before maintenance", () => {
   assertMatch(applyRefused(openState(), work(1)), /switch over first/);
   const state = applyAccepted(openState(), work(2));
   assertEquals(state.members.get(2)?.maintenance, true);
+});
+
+Deno.test("a copy is kept if it has WAL of an epoch that its primary has lost altogether (R38)", () => {
+  const opened = applyAccepted(grantedState(), OPENED);
+  const { startLsn } = present(newestGrant(opened), "a grant");
+  const state: ClusterState = {
+    ...opened,
+    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
+  };
+  const grant = { ...grantCommand(), epoch: 3, timeline: 99 };
+  assertMatch(applyRefused(state, grant), /lacks WAL/);
+  // As while commits wait for no standby.
+  const granted = applyAccepted({ ...state, flushed: null }, grant);
+  assertEquals(holdsLostWal(granted, { epoch: 2, lsn: startLsn + 1 }, 3), true);
 });

@@ -3,21 +3,25 @@
  *
  * @module
  */
+import { assertRejects } from "@std/assert";
 import { parseArgs } from "@std/cli";
 import { present } from "../../../base/mod.ts";
 import { LedgerWriter } from "../../../cli/lab/ledger.ts";
 import { StopListener } from "../../../cli/lab/processes.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../../cli/stand/run.ts";
 import { EXPECT_TIMEOUT_MS, Stand } from "../../../cli/stand/stand.ts";
-import { parseStandLayout, STAND_PORTS, STAND_SPREADS } from "../../../cli/stand/system.ts";
+import { parseStandLayout, runSystemProgram, STAND_PORTS, STAND_SPREADS } from "../../../cli/stand/system.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { median } from "../measure/figures.ts";
 import { printToTerminal } from "../measure/terminal.ts";
 import { type Acknowledged, longestWriteGap } from "../measure/write_probe.ts";
 
 const USAGE = `Usage: deno task bench layouts zones|sites [--rounds N]   (as root)
+       deno task bench layouts sites --disaster sudden|cut|fenced
 
-It fails if one of the stand's clients loses an acknowledged row.`;
+sudden: the primary's site loses power. cut: its link fails first. fenced: only the link fails.
+
+Without a disaster, it fails if one of the stand's clients loses an acknowledged row.`;
 const PAUSE_MS = 20;
 const LOG_LINES = 40;
 
@@ -87,13 +91,66 @@ async function switchSite(stand: Stand): Promise<void> {
   await say(`A switch of site: pause ${gapMs} ms, ${errors + countErrors() - before} client errors, no row lost`);
 }
 
+async function loseSite(stand: Stand, how: string): Promise<void> {
+  const [near, far] = [stand.named(["near"]), stand.named(["far"])];
+  const recover = async (...flags: string[]): Promise<void> => {
+    const words = [
+      "recover",
+      "--site",
+      `${stand.placeOf(far[0]?.id)}`,
+      "--lost",
+      near.map(({ id }) => id).join(),
+      ...flags,
+    ];
+    const on = (id?: number): Promise<string> => {
+      const { command: [program = "", ...args], configFile } = present(stand.machine(id), "a machine").node;
+      return runSystemProgram(program, ...args, ...words, "--config", configFile);
+    };
+    await on(far[0]?.id).catch((error) => {
+      const other = /Run the command on node(\d)/.exec(`${error}`);
+      return other ? on(Number(other[1])) : Promise.reject(error);
+    });
+  };
+  const acknowledgedAtMs = new Map<number, number>();
+  const writer = new LedgerWriter({
+    everyMs: PAUSE_MS,
+    retryMs: PAUSE_MS,
+    connect: () => present(stand.named(["primary"])[0], "the primary").connect(),
+    insert: async (session, number) => {
+      await session.run(`insert into stand_rows values ('bench', ${number})`, EXPECT_TIMEOUT_MS);
+      acknowledgedAtMs.set(number, performance.now());
+    },
+  });
+  await using _writing = { [Symbol.asyncDispose]: () => (writer.disconnect(), writer.stop()) };
+  await run(stand, "wait 10s");
+  if (how !== "sudden") await run(stand, "brainsplit near", "wait 5s");
+  if (how === "fenced") await assertRejects(() => recover(), Error, "The archive grows");
+  else await run(stand, "brainsplit near", "freeze near", "poweroff near", "wait 2s");
+  const startMs = performance.now();
+  await (how === "fenced" ? recover("--fence") : recover());
+  using session = present(far[0], "a machine").connect(STAND_PORTS.readWrite);
+  const rows = await stand.expect(
+    "the site opens",
+    () => session.run("select number from stand_rows where client = 'bench'", EXPECT_TIMEOUT_MS),
+  );
+  const held = new Set(rows.map(({ number }) => Number(number)));
+  const lost = [...acknowledgedAtMs].filter(([number]) => !held.has(number)).map(([, atMs]) => atMs);
+  const lostMs = Math.round((lost.at(-1) ?? 0) - (lost[0] ?? 0));
+  await say(
+    `The site opens after ${
+      Math.round(performance.now() - startMs)
+    } ms, without ${lost.length} of ${acknowledgedAtMs.size} commits: those of the last ${lostMs} ms`,
+  );
+}
+
 async function main(): Promise<number> {
-  const { _: [name], rounds, help } = parseArgs(Deno.args, {
+  const { _: [name], rounds, disaster, help } = parseArgs(Deno.args, {
     boolean: ["help"],
-    string: ["rounds"],
+    string: ["rounds", "disaster"],
     default: { rounds: "5" },
   });
-  if (help || name !== "zones" && name !== "sites" || !(Number(rounds) >= 1)) {
+  const isKnown = !disaster || name === "sites" && ["sudden", "cut", "fenced"].includes(disaster);
+  if (help || !isKnown || name !== "zones" && name !== "sites" || !(Number(rounds) >= 1)) {
     await say(USAGE);
     return help ? 0 : 2;
   }
@@ -104,13 +161,15 @@ async function main(): Promise<number> {
     major: null,
     program: [Deno.execPath(), ...RUN_PGRAFT],
     say,
+    hasBackups: Boolean(disaster),
     hasOwnClocks: false,
     signal: stop.signal,
   });
   await stand.start();
   try {
     await run(stand, "expect healthy");
-    for (let round = 1; round <= Number(rounds); round++) {
+    if (disaster) await loseSite(stand, disaster);
+    for (let round = 1; !disaster && round <= Number(rounds); round++) {
       await say(`Round ${round}, at a load of ${Deno.loadavg()[0]?.toFixed(1)}`);
       await (name === "zones" ? loseZones(stand) : switchSite(stand));
     }

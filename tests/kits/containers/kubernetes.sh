@@ -74,7 +74,8 @@ END
   start kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address="$NET.0.1" --cert-dir=. \
     --token-auth-file=tokens --authorization-mode=RBAC --service-cluster-ip-range="$NET.96.0/24" \
     --service-account-issuer=test --service-account-key-file=key --service-account-signing-key-file=key \
-    --kubelet-preferred-address-types=InternalIP --enable-priority-and-fairness=false
+    --kubelet-preferred-address-types=InternalIP --enable-priority-and-fairness=false \
+    --feature-gates=PodTopologyLabelsAdmission=true
   # The test gives up on a cluster that does not come up, which ends this wait.
   until kubectl get --raw /readyz &>/dev/null; do sleep 0.5; done
   controllers=statefulset,deployment,replicaset,job,cronjob,ttl-after-finished,disruption,endpointslice,nodelifecycle

@@ -86,6 +86,23 @@ Deno.test("R41: a standby that has missed a failover and much WAL catches up fro
     assertEquals(countClones(absent), 0);
   }));
 
+Deno.test("R41: a second site that was away for long catches up from the archive", async () => {
+  await using target = await makeTestTarget();
+  const flagsOf = (id: number): Record<string, string> => id > 2 ? { "node-site": "west" } : {};
+  await withPgCluster({ size: 4, flagsOf, flags: target.flags, parameters: LITTLE_WAL }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await untilRestorable(cluster);
+    const west = [cluster.node(3), cluster.node(4)];
+    for (const node of west) await node.kill();
+    await writeWal(primary, 256);
+    for (const node of west) await moveWalToArchive(cluster, node);
+    for (const node of west) node.restart();
+    await cluster.settled(SETTLE_MS);
+    assertMatch(cluster.output(), /taking it from the archive/);
+    assertEquals(west.map(countClones), [0, 0]);
+  });
+});
+
 Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
   withArchive(async ({ cluster, reign: { primary: old, epoch } }) => {
     const standbys = await cluster.standbys();

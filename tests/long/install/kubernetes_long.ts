@@ -106,6 +106,7 @@ storage: { wal: { size: 4Gi } }`);
   // deno-lint-ignore no-console
   console.log(`From helm install to the application's first commit: ${Math.round(performance.now() - startMs)} ms`);
   assertMatch(await release.run(docBlock("docs/kubernetes.md#status")), /db-2/);
+  await release.retry("kubectl exec db-0 -- pgraft ctl status | grep 'Survives the loss of any one zone'");
   assertEquals(await release.sql("show shared_buffers"), "256MB");
   await release.run(
     `kubectl get secret db-app -o 'jsonpath={.data.ca\\.crt}' | base64 -d | kubectl exec -i app -- tee /tmp/ca.crt`,

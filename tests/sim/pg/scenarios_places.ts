@@ -106,6 +106,20 @@ export const PLACE_SCENARIOS: readonly SimScenario[] = [
       await heal(cluster);
     },
   })),
+  ...(["sealing", "granted", "open"] as const).map((step): SimScenario => ({
+    name: `R47: the network turns slow when a switch of site is ${step}`,
+    shape: SITES,
+    play: async (cluster) => {
+      const { net, world } = cluster.sim;
+      const { maxDelayMs } = net;
+      await heal(cluster);
+      await switchUntil(cluster, step);
+      net.maxDelayMs = randomBetween(world, 50, 1500);
+      await cluster.wait(5000);
+      net.maxDelayMs = maxDelayMs;
+      await heal(cluster);
+    },
+  })),
   ...Object.entries({ zones: ZONES, sites: SITES }).map(([name, shape]): SimScenario => ({
     name: `R45, R46: two ${name} hold under all faults`,
     shape,
