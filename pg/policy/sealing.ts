@@ -439,7 +439,7 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
   const { copy, position } = winner;
   const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
   // The lost site may go on unseen. Half a step keeps the timelines of the two apart (R48).
-  const isSiteRecovery = phase.attempt.kind === "forced" && phase.attempt.awaitsTarget && coverage === "forced";
+  const isSiteRecovery = winner.member.isRemote && coverage === "forced";
   const why = whyChosen(state, phase, winner, sealed) + (archive ? `. ${archive.text}` : "");
   return {
     command: {

@@ -14,6 +14,7 @@ import {
 import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
 import { type ArchiveReplay, branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
+import { LOST_SITE } from "../members/lost_site.ts";
 import { changedBackupTexts } from "../platform/config/backup_setup.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
@@ -21,6 +22,7 @@ import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, type Step } from "./member.ts";
+import { writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
@@ -44,6 +46,8 @@ function historyOf(state: ClusterState, epoch: number): WalHistory {
 export class Archiving {
   /** Each runs in a loop of its own. */
   readonly steps: Readonly<Record<string, Step>>;
+  /** Whether the target has answered once that it has no notice of removal for this node. */
+  hasSoughtRemoval = false;
   readonly #member: BackupMember;
   readonly #targets: TargetCheck;
   /** Listing an archive is slow, so a listing is used for as long as it has what is asked for. */
@@ -61,6 +65,7 @@ export class Archiving {
     const recorder = new ClusterRecorder(member, targets);
     const compare = defineComparison(member, targets);
     let keptKeys = NO_ARCHIVE.keys;
+    let announcedEpoch = 0;
     let isClean = false;
     // A target in this node's file is offered once, to the members whose files name none.
     let isShared = config.backup.target === null;
@@ -77,7 +82,19 @@ export class Archiving {
         isShared = true;
         await targets.run();
       },
-      removal: () => targets.checkRemoval(),
+      removal: async () => {
+        const { archive } = member.state();
+        if (!archive || !member.isCutOff) return;
+        await targets.require(archive);
+        this.hasSoughtRemoval = true;
+      },
+      // The target may have been away during the recovery.
+      notices: member.step("primary", async () => {
+        const [lost, { archive }] = [ha.node.state(LOST_SITE), member.state()];
+        if (!lost || !archive || lost.epoch === announcedEpoch) return;
+        await writeRemovalNotices((await targets.require(archive)).store, lost.members, { expiresAtMs: null });
+        announcedEpoch = lost.epoch;
+      }),
       archive: member.step("primary", (copy) => manageArchive(member, copy)),
       upload: member.step("primary", (copy) => archiver.run(copy)),
       cluster: member.step("primary", (copy) => recorder.run(copy)),

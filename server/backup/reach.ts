@@ -2,7 +2,6 @@ import { forEachInParallel, messageOf, systemClock, withTimeout } from "../../ba
 import {
   type BaseBackup,
   compactTime,
-  createJsonObject,
   findBackup,
   IDENTITY_KEY,
   listArchivedWal,
@@ -24,8 +23,9 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
 import { listArchives } from "./find_plan.ts";
 import { ARCHIVE, archiveOfDatabase, changesForLocalKeys, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
+import { readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
 import type { Protection } from "./seal.ts";
-import { accessTarget, openForRestore, openTarget, removalKeyOf, type TargetAccess } from "./target.ts";
+import { accessTarget, openForRestore, openTarget, type TargetAccess } from "./target.ts";
 
 const MAX_READS = 8;
 
@@ -127,12 +127,20 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
   });
   return {
     reach: typeof read === "string" ? read : read?.reach ?? null,
-    announceRemoval: (members) =>
+    announceRemoval: (members, expiresAtMs) =>
       lookIntoTarget(config, machine, async (access, protection) => {
-        const { store } = openForRestore(access, protection);
-        await Promise.all(members.map((one) => createJsonObject(store, removalKeyOf(one), { atMs: Date.now() })));
+        await writeRemovalNotices(openForRestore(access, protection).store, members, { expiresAtMs });
         return null;
       }),
+    async findRemoval(member): Promise<string | null> {
+      if (read === null || typeof read === "string") return null;
+      const notice = await lookIntoTarget(
+        config,
+        machine,
+        (access, protection) => readRemovalNotice(openForRestore(access, protection).store, member),
+      );
+      return notice === null || typeof notice === "string" ? null : `${removalKeyOf(member)} in the backup target`;
+    },
     async catchUp(proposer): Promise<void> {
       const { found = null, local = { kept: [], given: [] } } = typeof read === "string" ? {} : read ?? {};
       // A key that came after them would mark the missed backups as having an old one.

@@ -74,11 +74,13 @@ export class BackupService {
   async checkRemoval(): Promise<void> {
     const { clock, signal } = this.#member.node;
     if (!this.#member.isCutOff || !this.#member.state().archive) return;
-    let isChecked = false;
-    // The step's own loop reports a failure.
-    void this.#load().then(({ steps }) => steps.removal?.()).catch(() => {}).finally(() => isChecked = true);
+    const archiving = await this.#load();
     const limits = { clock, signal, timeoutMs: REMOVAL_WAIT_MS, everyMs: REMOVAL_POLL_MS };
-    await pollUntil(() => isChecked || !this.#member.isCutOff || null, limits);
+    const { node } = this.#member;
+    await pollUntil(
+      () => archiving.hasSoughtRemoval || node.stage === "removed" || !this.#member.isCutOff || null,
+      limits,
+    );
   }
 
   /** Waits for the steps to end, once the node's signal is aborted. */

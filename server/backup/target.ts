@@ -9,7 +9,6 @@ import {
   storeOfArchive,
 } from "../../pg/archive/mod.ts";
 import { type BackupProgress, lanesOf, type Patience, runDataTask, withPatience } from "../../pg/backup/mod.ts";
-import type { Member } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { type Protection, Sealer, withEncoding } from "./seal.ts";
@@ -115,11 +114,6 @@ export async function writeEnding({ raw }: TargetAccess, archive: string, next: 
 export async function readEnding({ raw }: TargetAccess, archive: string): Promise<string | null> {
   const bytes = await raw.read(`${ENDINGS_FOLDER}/${archive}`);
   return bytes && new TextDecoder().decode(bytes.subarray(0, MAX_ENDING_BYTES)).replace(/[^ -~]/g, "?");
-}
-
-/** The object that tells a member of its removal by a recovery, if no recovered member can (R48). */
-export function removalKeyOf({ id, incarnation }: Pick<Member, "id" | "incarnation">): string {
-  return `removed/${id}-${incarnation}`;
 }
 
 /** The error for a target that had a marker. */

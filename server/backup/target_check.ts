@@ -6,7 +6,6 @@ import {
   type ArchiveState,
   type BackupPolicy,
   isEncrypting,
-  nullIfDamaged,
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
@@ -22,6 +21,7 @@ import {
   type LocalKeys,
   readLocalKeys,
 } from "./member.ts";
+import { readRemovalNotice } from "./removal_notice.ts";
 import type { Protection } from "./seal.ts";
 import { POLICY_SETTINGS } from "./settings.ts";
 import { BACKUP_SETUP, NO_BACKUP_SETUP } from "./setup_state.ts";
@@ -32,7 +32,6 @@ import {
   markerIsGone,
   openForRestore,
   openTarget,
-  removalKeyOf,
   requireWritableTarget,
   type TargetAccess,
   UnfitTarget,
@@ -130,17 +129,14 @@ export class TargetCheck {
   }
 
   /** Removes this node if a recovery in another site has left word of that in the target (R48). */
-  async checkRemoval(): Promise<void> {
-    const { archive } = this.#member.state();
-    if (archive && this.#member.isCutOff) await this.require(archive);
-  }
-
   async #stopIfRemoved({ store }: BackupTarget): Promise<void> {
-    const { node } = this.#member;
-    // Whoever can write to the target must not be able to stop the cluster, so the object needs its proof.
-    if (await store.read(removalKeyOf(node)).catch(nullIfDamaged) === null) return;
+    const { node, ha } = this.#member;
+    const notice = await readRemovalNotice(store, node);
+    if (notice === null) return;
     node.peers.on.removed();
-    throw new Error("Another site has been recovered without this node");
+    ha.agent.report();
+    // A recovery that is not done yet waits for the last upload.
+    if (notice.expiresAtMs === null) throw new Error("Another site has been recovered without this node");
   }
 
   close(): void {

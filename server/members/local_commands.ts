@@ -178,11 +178,14 @@ export async function resetLocalNode(
 ): Promise<{ readonly lines: string[]; readonly wasRunning: boolean }> {
   const { dataDir } = config.node;
   using _lock = await lockLocalNode(config);
-  await refuseRejoin(config, force);
-  if (rewind) await requireFork(config);
+  // After a wrong secret, the copy waits for its rewind already.
+  const isRetry = rewind &&
+    ["founding", "joining"].includes((await queryLocalNode(config, STATUS_RESPONSE, "/v1/status"))?.state ?? "");
+  if (!isRetry) await refuseRejoin(config, force);
+  if (!isRetry && rewind) await requireFork(config);
   const wasRunning = await signalNode(dataDir, "suspend");
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
-  const lines = await moveMemberAside(config, rewind);
+  const lines = isRetry ? [] : await moveMemberAside(config, rewind);
   if (secret !== null) await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
   await Deno.remove(join(dataDir, WIPED_FILE));
   return { lines, wasRunning };
@@ -218,7 +221,9 @@ async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<str
   const instance = await stopLocalPostgres(config, lines);
   const aside = join(dataDir, suffix);
   await Deno.mkdir(aside, { mode: 0o700 });
-  const kept = rewind && instance && await prepareRewind(config, instance, join(aside, "pg_wal"));
+  const prepared = rewind && instance && await prepareRewind(config, instance, join(aside, "pg_wal"));
+  if (typeof prepared === "string") lines.push(`The database is cloned and not rewound, because ${prepared}`);
+  const kept = typeof prepared === "object" && prepared;
   if (kept) lines.push(`The database will be rewound. Its WAL is kept in ${join(aside, "pg_wal")}`);
   else if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
     lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);

@@ -9,7 +9,14 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
-import { branchesOf, type ClusterState, type Epoch, grantOf, type Timeline } from "../../pg/cluster/mod.ts";
+import {
+  branchesOf,
+  type ClusterState,
+  type CopyIncarnation,
+  type Epoch,
+  grantOf,
+  type Timeline,
+} from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { type DurableState, UNGRANTED } from "../../pg/policy/mod.ts";
 import type { Member } from "../../raft/mod.ts";
@@ -26,7 +33,7 @@ const IDLE_MS = 600_000;
 interface LostSite {
   readonly epoch: Epoch;
   readonly atMs: number;
-  readonly members: readonly Pick<Member, "id" | "address">[];
+  readonly members: readonly Pick<Member, "id" | "address" | "incarnation">[];
 }
 
 export const LOST_SITE = valuePart<LostSite | null, LostSite, { readonly kind: "done" }>({
@@ -41,6 +48,8 @@ interface Fork {
   readonly epoch: Epoch;
   readonly timeline: Timeline;
   readonly lsn: Lsn;
+  /** The copy that was that epoch's primary; 0 if only the archive knows the epoch. */
+  readonly writer: CopyIncarnation;
 }
 
 /** A member of the lost site keeps the fork in this file. */
@@ -61,14 +70,19 @@ export async function requireFork({ node }: NodeConfig): Promise<void> {
 /**
  * Copies the WAL of a stopped copy to `aside`, and returns the state with which its next agent rewinds it (R48). The
  * epochs and timelines that the lost site began by itself mean nothing to the cluster, so a copy with one has no position.
+ * Returns a reason if the copy must be kept whole.
  */
 export async function prepareRewind(
   config: NodeConfig,
   { wal }: Instance,
   aside: string,
-): Promise<Partial<DurableState>> {
+): Promise<Partial<DurableState> | string> {
   const fork = present(await readFork(config), "the fork");
   const { incarnation, epoch, rewound } = await loadDurableState(join(config.node.dataDir, "ha"));
+  if (await countBeyond(config, wal, fork) === null) return "its WAL does not reach back to the fork";
+  const isShort = ((await readWalEnd(config))?.lsn ?? 0) < fork.lsn;
+  // Its tables may have changes that its WAL no longer describes (R38).
+  if (isShort && [0, incarnation].includes(fork.writer)) return "its disk may have lost WAL";
   await wal.copyTo(aside);
   const isKnown = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
   return { incarnation, ...isKnown ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn } };
@@ -78,7 +92,7 @@ function forkBefore(state: ClusterState, epoch: Epoch): Fork | null {
   if (state.phase.kind !== "open") return null;
   const [parent = 0, lsn = 0] = [...branchesOf(state, state.phase.epoch)].find(([one]) => one < epoch) ?? [];
   const grant = grantOf(state, parent);
-  return grant ? { epoch: parent, timeline: grant.timeline, lsn } : null;
+  return grant ? { epoch: parent, timeline: grant.timeline, lsn, writer: grant.winner.incarnation } : null;
 }
 
 /**
@@ -124,22 +138,22 @@ export class ForkNotice {
   }
 
   async #describe(fork: Fork): Promise<void> {
-    const commits = await this.#countBeyond(fork).catch(() => null);
-    this.#ha.node.leftBehind = `Another site went on from ${formatLsn(fork.lsn)} of timeline ${fork.timeline}. ` +
+    const { node, local } = this.#ha;
+    const commits = local && await countBeyond(node.config, local.instance.wal, fork).catch(() => null);
+    node.leftBehind = `Another site went on from ${formatLsn(fork.lsn)} of timeline ${fork.timeline}. ` +
       `This node holds ${commits ?? "an unknown number of"} commit${commits === 1 ? "" : "s"} that the cluster lacks`;
   }
+}
 
-  /** Null if this copy's WAL does not lead through the fork's timeline, or is gone. */
-  async #countBeyond(fork: Fork): Promise<number | null> {
-    const wal = this.#ha.local?.instance.wal;
-    const end = await readWalEnd(this.#ha.node.config);
-    if (!wal || !end) return null;
-    let timeline = await wal.timelineAt(end.lsn) ?? 0;
-    while (timeline !== fork.timeline) {
-      const start = await wal.history(timeline);
-      if (!start || start.switchLsn < fork.lsn || start.parent >= timeline) return null;
-      timeline = start.parent;
-    }
-    return end.lsn <= fork.lsn ? 0 : (await wal.countDiscardedWal(fork.lsn))?.commits ?? null;
+/** Null if the copy's WAL does not lead through the fork's timeline, or is gone. */
+async function countBeyond(config: NodeConfig, wal: Instance["wal"], fork: Fork): Promise<number | null> {
+  const end = await readWalEnd(config);
+  if (!end) return null;
+  let timeline = await wal.timelineAt(end.lsn) ?? 0;
+  while (timeline !== fork.timeline) {
+    const start = await wal.history(timeline);
+    if (!start || start.switchLsn < fork.lsn || start.parent >= timeline) return null;
+    timeline = start.parent;
   }
+  return end.lsn <= fork.lsn ? 0 : (await wal.countDiscardedWal(fork.lsn))?.commits ?? null;
 }

@@ -1,5 +1,14 @@
 import { join } from "node:path";
-import { type NameOf, parseHostPort, pause, pollUntil, probePort, systemClock, withNodeNames } from "../../base/mod.ts";
+import {
+  type NameOf,
+  parseHostPort,
+  pathExists,
+  pause,
+  pollUntil,
+  probePort,
+  systemClock,
+  withNodeNames,
+} from "../../base/mod.ts";
 import {
   type ArchiveFinding,
   type ArchiveReach,
@@ -29,6 +38,7 @@ import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import { type Proposer, proposerOf } from "../platform/state/propose.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 import { LOST_SITE } from "./lost_site.ts";
+import { REMOVAL_FILE } from "./membership.ts";
 import { generateNextSecret } from "./secret.ts";
 import {
   openSiteSurvey,
@@ -42,8 +52,13 @@ import {
 
 /** How long reading the whole state may take. */
 const APPLY_TIMEOUT_MS = 60_000;
-/** A primary that is cut off from a site archives every second. It counts as closed after a pause of `stillMs`. */
-const ARCHIVING = { stillMs: 3000, timeoutMs: 60_000 };
+/**
+ * A primary that is cut off from a site archives every second. It counts as closed if the archive stands still for
+ * `stillMs`, and its end is as old as a slow failover or upload may take.
+ */
+const ARCHIVING = { stillMs: 3000, ageMs: 15_000 };
+/** How long a fence may take, and how long its notice is valid if the recovery is given up. */
+const FENCE = { timeoutMs: 60_000, validMs: 300_000 };
 
 /** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
 interface QuorumRecovery extends AsyncDisposable {
@@ -69,7 +84,9 @@ interface ArchiveSurvey {
   /** Why it can't be read, or null if there is no archive. */
   readonly reach: ArchiveReach | string | null;
   /** Leaves word for the lost members. Returns why it could not, or null. */
-  announceRemoval(members: readonly Member[]): Promise<string | null>;
+  announceRemoval(members: readonly Member[], expiresAtMs: number | null): Promise<string | null>;
+  /** Says where such word for a member is; null for none. */
+  findRemoval(member: Pick<Member, "id" | "incarnation">): Promise<string | null>;
   /** Brings the survivor's state of the backups up to date. */
   catchUp(proposer: Proposer): Promise<void>;
 }
@@ -106,16 +123,20 @@ export async function openQuorumRecovery(
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
   const surveySite = site && await openSiteSurvey(config, group, machine, site, held);
   const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
-  let archiveEnd = hasSites ? endOf(await archiveUse.surveyArchive(config, machine)) : null;
+  let last = hasSites ? await archiveUse.surveyArchive(config, machine) : null;
+  await refuseRemoved(config, await last?.findRemoval(group.raft.status()));
   const check = async (waitMs: number): Promise<Recoverable & { readonly isArchiving: boolean }> => {
-    const [seen] = await Promise.all([surveySite?.(), pause(systemClock(), archiveEnd === null ? 0 : waitMs)]);
+    const before = endOf(last);
+    const [seen] = await Promise.all([surveySite?.(), pause(systemClock(), before ? waitMs : 0)]);
     const found = await checkRecoverable(config, group, machine, archiveUse, seen);
-    const isArchiving = archiveEnd !== null && archiveEnd !== (endOf(found) ?? archiveEnd);
+    if (before && !endOf(found)) throw new Error("The backup target no longer answers: try again");
+    const isArchiving = before !== null && before.endLsn !== endOf(found)?.endLsn;
     if (isArchiving && !archiveUse.fence) throw new Error(STILL_ARCHIVING);
-    if (isArchiving) archiveEnd = endOf(found);
+    last &&= found;
     return { ...found, isArchiving };
   };
-  const { survey, isArchiving } = await check(ARCHIVING.stillMs);
+  const ageMs = archiveUse.fence ? Infinity : Math.max(0, Date.now() - (endOf(last)?.atMs ?? 0));
+  const { survey, isArchiving } = await check(Math.max(ARCHIVING.stillMs, ARCHIVING.ageMs - ageMs));
   const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
   const nameOf = namesIn(machine);
   const kept = held.move();
@@ -130,18 +151,15 @@ export async function openQuorumRecovery(
     commit: async (note) => {
       // A member may have come back while the operator was answering, or have archived more.
       let latest = await check(0);
-      if (hasSites && latest.reach !== null) {
-        const why = await latest.announceRemoval(members);
-        await note(
-          why === null
-            ? "The backup target now tells the lost nodes of their removal"
-            : `The backup target can't tell the lost nodes of their removal: ${why}`,
-        );
-      }
-      if (isArchiving || latest.isArchiving) {
+      if (archiveUse.fence) {
+        const why = hasSites
+          ? await latest.announceRemoval(members, Date.now() + FENCE.validMs)
+          : "there is only one site";
+        if (why !== null) throw new Error(`The other site can't be fenced: ${why}`);
+        await note("The backup target now tells the other site to close for good");
         const closed = await pollUntil(() => check(ARCHIVING.stillMs).then((now) => now.isArchiving ? null : now), {
           clock: systemClock(),
-          timeoutMs: ARCHIVING.timeoutMs,
+          timeoutMs: FENCE.timeoutMs,
           everyMs: 0,
         });
         if (!closed) throw new Error("The other site goes on archiving: switch its nodes off, and try again");
@@ -158,6 +176,13 @@ export async function openQuorumRecovery(
         });
       }
       await group.keep(latest.survey.site?.kept);
+      if (!hasSites || latest.reach === null) return;
+      const why = await latest.announceRemoval(members, null);
+      await note(
+        `The backup target ${why === null ? "now tells" : "can't tell"} the lost nodes of their removal${
+          why === null ? "" : `: ${why}`
+        }`,
+      );
     },
     [Symbol.asyncDispose]: () => kept.disposeAsync(),
   };
@@ -168,8 +193,17 @@ const STILL_ARCHIVING = "The archive grows, so the other site has an open primar
 
 type Recoverable = ArchiveSurvey & { readonly survey: RecoverySurvey };
 
-function endOf({ reach }: ArchiveSurvey): string | null {
-  return reach === null || typeof reach === "string" ? null : `${reach.timeline} ${reach.stretches.at(-1)?.endLsn}`;
+function endOf(survey: ArchiveSurvey | null): ArchiveReach["stretches"][number] | null {
+  return typeof survey?.reach === "string" ? null : survey?.reach?.stretches.at(-1) ?? null;
+}
+
+async function refuseRemoved({ node }: NodeConfig, notice?: string | null): Promise<void> {
+  const file = join(node.dataDir, REMOVAL_FILE);
+  const proof = await pathExists(file) ? file : notice;
+  if (!proof) return;
+  throw new Error(
+    `The cluster has gone on without ${node.name}, so this would open a second primary. Only if all that went on is lost too, stop this node, delete ${proof}, and try again`,
+  );
 }
 
 function namesIn(machine: NodeMachine): NameOf {

@@ -25,6 +25,8 @@ export interface Standing {
   readonly lastTerm: Term;
   readonly lastIndex: Index;
   readonly isLeader: boolean;
+  /** A member that was fenced no longer votes. */
+  readonly isRemoved?: boolean;
   /** True in doubt. */
   readonly isOpenPrimary: boolean;
   /** See {@linkcode readWalEnd}. Null too if it was not asked for. */
@@ -66,11 +68,12 @@ export function serveStanding({ node, local, reports }: Ha): void {
   node.peers.define("standing", async (withWal: boolean): Promise<Standing> => {
     const walEnd = withWal ? await readWalEnd(node.config) : null;
     const { lastTerm, lastIndex, role } = node.raft.status();
-    const own = reports.report(node.id);
+    const isRemoved = node.stage === "removed";
+    const own = isRemoved ? null : reports.report(node.id);
     // An agent that has started without a majority does not report, and may have found its primary running.
     const isOpenPrimary = own?.primary?.open ??
       (own?.role !== "standby" && local?.instance.processes.isOccupied() === true);
-    return { lastTerm, lastIndex, isLeader: role === "leader", isOpenPrimary, walEnd };
+    return { lastTerm, lastIndex, isLeader: role === "leader" && !isRemoved, isRemoved, isOpenPrimary, walEnd };
   });
 }
 
@@ -177,7 +180,7 @@ function whyNotLost({ members, answering }: Group, { inside, kept, standings, se
   }
   const voters = members.filter(({ role }) => role !== "learner").map(({ id }) => id);
   for (const some of [voters, voters.filter((id) => !inside.includes(id))]) {
-    const reached = some.filter((id) => answering.includes(id) || standings.has(id));
+    const reached = some.filter((id) => (answering.includes(id) || standings.has(id)) && !standings.get(id)?.isRemoved);
     if (reached.length <= some.length / 2) continue;
     return `A majority of the voters answers (${nameNodes(reached)}): let them go on, and nothing is lost`;
   }

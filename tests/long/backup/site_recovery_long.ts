@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
-import { present } from "../../../base/mod.ts";
+import { listNames, present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -110,7 +110,11 @@ Deno.test("a site goes on with its best copy, although another member has the ne
     for (const node of a) await untilLeftWith(node, "[23]");
     await assertRecovered(300);
     // They are on a timeline that the cluster does not know.
-    for (const { id } of a) await assertRewinds(cluster, id, 400);
+    await assertRewinds(cluster, 1, 400);
+    // Without that WAL, its tables are all that is left of those commits.
+    const wal = join(cluster.node(2).dataDir, "pg_wal");
+    for (const name of await listNames(wal)) await Deno.remove(join(wal, name), { recursive: true });
+    assertMatch(await replace(cluster, 2, "--rewind", 400), /not rewound[^]*former database is kept/);
   }));
 
 Deno.test("a site that was cut off recovers once, with the archive, and the old site stays out (R48)", async (t) => {
@@ -146,6 +150,7 @@ Deno.test("a site that was cut off recovers once, with the archive, and the old 
 
     await t.step("the old site returns closed, also while it reaches only the backup target", async () => {
       await lose(b);
+      assertOutput(await run(1, "recover --lost 2,3,4 --skip-archive"), 1, /has gone on without node1/);
       await start(a);
       for (const { agent } of a) {
         await until(async () => (await getStatus(agent)).state === "removed" || null, { what: "it is removed" });
@@ -194,6 +199,6 @@ async function assertRewinds(cluster: PgCluster, id: number, rows: number): Prom
   const { dataDir } = cluster.node(id);
   const { ino } = await Deno.stat(dataDir);
   const aside = /WAL is kept in (\S+)/.exec(await replace(cluster, id, "--rewind", rows))?.[1] ?? "";
-  assert(Deno.readDirSync(aside).some(({ name }) => name.length === 24));
+  assert((await listNames(aside)).some((name) => name.length === 24));
   assertEquals((await Deno.stat(dataDir)).ino, ino, "It was cloned");
 }

@@ -1,0 +1,27 @@
+import { assertEquals } from "@std/assert";
+import type { ObjectStore } from "../../pg/archive/mod.ts";
+import { createDirectoryStore } from "./directory_target.ts";
+import { generateBackupKey } from "./member.ts";
+import { readRemovalNotice, writeRemovalNotices } from "./removal_notice.ts";
+import { Sealer, withEncoding } from "./seal.ts";
+
+Deno.test("a notice removes only its member, with the cluster's key, and not after a fence was given up (R48)", async () => {
+  await using stack = new AsyncDisposableStack();
+  const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+  const withNewKey = (): ObjectStore => {
+    const keys = [generateBackupKey()];
+    const sealer = new Sealer(() => ({ keys, encrypts: false, waivers: null }));
+    return withEncoding(createDirectoryStore(directory, new AbortController().signal, () => []), {
+      compress: false,
+      sealer,
+    });
+  };
+  const [store, member] = [withNewKey(), { id: 1, incarnation: 10 }];
+  await writeRemovalNotices(store, [member], { expiresAtMs: 1 });
+  assertEquals(await readRemovalNotice(store, member), null);
+  await writeRemovalNotices(store, [member], { expiresAtMs: null });
+  await writeRemovalNotices(store, [member], { expiresAtMs: 1 });
+  assertEquals(await readRemovalNotice(store, member), { expiresAtMs: null });
+  assertEquals(await readRemovalNotice(store, { ...member, incarnation: 11 }), null);
+  assertEquals(await readRemovalNotice(withNewKey(), member), null);
+});
