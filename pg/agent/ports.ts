@@ -139,7 +139,7 @@ export interface Postgres extends
     DataDir,
     "inspect" | "readMark" | "writeMark" | "diskFreeBytes" | "listFilledUnlogged" | "dropOld" | "moveAside"
   >;
-  readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch">;
+  readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch" | "copyTo">;
   readonly processes: Pick<
     Processes,
     "postmaster" | "ping" | "cpuWaitMs" | "isOccupied" | "endOrphans" | "signal" | "waitForExit" | "startGuard"

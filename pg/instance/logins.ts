@@ -74,9 +74,11 @@ export class MemberLogins {
       const found = await run("select from pg_catalog.pg_roles where rolname = $1", LOGIN_CHECK_ROLE);
       const verb = found.length === 0 ? "CREATE" : "ALTER";
       const verifier = quoteLiteral(createScramVerifier(password));
+      // The message marks the commit as pgraft's own, so that it is never counted as lost.
       await run(
         `${verb} ROLE ${LOGIN_CHECK_ROLE} WITH LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD ${verifier};
-        GRANT CONNECT ON DATABASE postgres TO ${LOGIN_CHECK_ROLE}`,
+        GRANT CONNECT ON DATABASE postgres TO ${LOGIN_CHECK_ROLE};
+        SELECT pg_catalog.pg_logical_emit_message(true, 'pgraft', '')`,
       );
       return password;
     });

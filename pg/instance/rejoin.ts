@@ -246,6 +246,7 @@ export class Rejoin {
       if (isNeeded && !await eraseDivergedWal(path, said, segmentBytes)) {
         return "pg_rewind did not say where the WAL forks";
       }
+      if (isNeeded) await removeHigherTimelines(data);
       await this.#files.writeClosedStandby();
       await removeIfThere(marker);
       await syncPath(data.file(".."));
@@ -337,6 +338,15 @@ async function eraseDivergedWal(dataDir: string, said: string, segmentBytes: num
     await syncPath(path);
   }
   return true;
+}
+
+/** pg_rewind keeps the segments that it has read. One of a lost site's timeline could pass for the newest WAL (R48). */
+async function removeHigherTimelines(data: DataDir): Promise<void> {
+  const sourceTimeline = (await data.control())?.minRecoveryTimeline || Infinity;
+  for (const name of await listWalFiles(data.path, /^[0-9A-F]{24}/)) {
+    if (parseInt(name.slice(0, 8), 16) > sourceTimeline) await Deno.remove(data.file(`pg_wal/${name}`));
+  }
+  await syncPath(data.file("pg_wal"));
 }
 
 /** pg_rewind removes all in a tablespace's directory that its source lacks, such as another copy or version. */

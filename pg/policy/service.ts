@@ -184,7 +184,14 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
       ].filter(Boolean).join(". "),
     );
   }
-  return writable(state, id, spareNodes(state, rule, streaming, group), countFailoverCandidates(state, observations));
+  const isComplete = group.voters.every(({ isReached }) => isReached) && streaming === countLocalMembers(state) - 1;
+  return writable(
+    state,
+    id,
+    spareNodes(state, rule, streaming, group),
+    countFailoverCandidates(state, observations),
+    isComplete,
+  );
 }
 
 /** Why each standby of the sync rule does not stream, as it reports it. */
@@ -262,6 +269,7 @@ function writable(
   id: MemberId,
   spare: number,
   candidates: number | null,
+  isComplete: boolean,
 ): Service {
   const rest = paused
     ? "Failover is paused"
@@ -278,6 +286,8 @@ function writable(
       ? null
       : upgrade?.kept
       ? "Run pgraft ctl upgrade finish when you trust the new version"
+      : isComplete
+      ? "Add a data member or a witness"
       : "Bring the missing nodes back",
   };
 }

@@ -22,7 +22,7 @@ import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, type Step } from "./member.ts";
-import { writeRemovalNotices } from "./removal_notice.ts";
+import { revokeFence, writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
@@ -56,6 +56,7 @@ export class Archiving {
   #replayed: { readonly replay: ArchiveReplay; readonly wal: ArchivedWal } | null = null;
   /** The epoch of the last copy from the archive. If that is of no use, the next one comes from the primary. */
   #copiedEpoch = 0;
+  #mayBeFenced = false;
 
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => Promise<KeySnapshot>) {
     const { ha, local, node: { config } } = this.#member = member;
@@ -82,12 +83,7 @@ export class Archiving {
         isShared = true;
         await targets.run();
       },
-      removal: async () => {
-        const { archive } = member.state();
-        if (!archive || !member.isCutOff) return;
-        await targets.require(archive);
-        this.hasSoughtRemoval = true;
-      },
+      removal: () => this.#seekRemoval(),
       // The target may have been away during the recovery.
       notices: member.step("primary", async () => {
         const [lost, { archive }] = [ha.node.state(LOST_SITE), member.state()];
@@ -112,6 +108,19 @@ export class Archiving {
         await runOwnJob(member, targets, { exportKeys, compare });
       },
     };
+  }
+
+  async #seekRemoval(): Promise<void> {
+    const { isCutOff, node } = this.#member;
+    const { archive } = this.#member.state();
+    this.#mayBeFenced ||= isCutOff;
+    if (!archive || !this.#mayBeFenced) return;
+    const { store } = await this.#targets.require(archive);
+    this.hasSoughtRemoval = true;
+    if (isCutOff) return;
+    // The sites are together again, so the next cut must not find the fence of a recovery that was given up.
+    await revokeFence(store, node);
+    this.#mayBeFenced = false;
   }
 
   close(): void {

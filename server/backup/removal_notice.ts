@@ -21,17 +21,20 @@ export async function readRemovalNotice(store: ObjectStore, member: Addressee): 
   return (notice?.expiresAtMs ?? Infinity) > Date.now() ? notice : null;
 }
 
+/** Removes the notice of a recovery that is not done. */
+export async function revokeFence(store: ObjectStore, member: Addressee): Promise<void> {
+  // One with a replaced key stays, because the lost site knows no later key.
+  const bytes = await store.read(removalKeyOf(member)).catch(nullIfDamaged);
+  if (bytes && decodeJson<RemovalNotice>(bytes).expiresAtMs !== null) await store.remove(removalKeyOf(member));
+}
+
 export async function writeRemovalNotices(
   store: ObjectStore,
   members: readonly Addressee[],
   notice: RemovalNotice,
 ): Promise<void> {
-  await Promise.all(
-    members.map(removalKeyOf).map(async (key) => {
-      // One with a replaced key stays, because the lost site knows no later key.
-      const former = await store.read(key).catch(nullIfDamaged);
-      if (former && decodeJson<RemovalNotice>(former).expiresAtMs !== null) await store.remove(key);
-      await createJsonObject(store, key, notice);
-    }),
-  );
+  await Promise.all(members.map(async (member) => {
+    await revokeFence(store, member);
+    await createJsonObject(store, removalKeyOf(member), notice);
+  }));
 }

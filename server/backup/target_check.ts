@@ -133,6 +133,8 @@ export class TargetCheck {
     const { node, ha } = this.#member;
     const notice = await readRemovalNotice(store, node);
     if (notice === null) return;
+    node.leftBehind =
+      "pgraft recover has closed it from another site. If that site has not opened, run the command there again";
     node.peers.on.removed();
     ha.agent.report();
     // A recovery that is not done yet waits for the last upload.

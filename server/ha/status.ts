@@ -38,7 +38,14 @@ export function groupOf(node: LocalNode, { leaderId, members }: RaftStatus): Gro
 export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   // What it still knows of the others would look like a lost majority, and lead to a second cluster.
   if (ha.node.stage === "removed") {
-    return { ...REMOVED_SERVICE, ...ha.node.leftBehind && { text: `${REMOVED_SERVICE.text}. ${ha.node.leftBehind}` } };
+    return {
+      ...REMOVED_SERVICE,
+      ...ha.node.leftBehind &&
+        {
+          text: `${REMOVED_SERVICE.text}. ${ha.node.leftBehind}`,
+          next: "Delete nothing here: docs/operations.md says how to save its commits and bring it back",
+        },
+    };
   }
   if (!ha.reports.isStarted) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;

@@ -156,7 +156,9 @@ export async function openQuorumRecovery(
           ? await latest.announceRemoval(members, Date.now() + FENCE.validMs)
           : "there is only one site";
         if (why !== null) throw new Error(`The other site can't be fenced: ${why}`);
-        await note("The backup target now tells the other site to close for good");
+        await note(
+          "The backup target now tells the other site to close for good. If this command is interrupted, run it again",
+        );
         const closed = await pollUntil(() => check(ARCHIVING.stillMs).then((now) => now.isArchiving ? null : now), {
           clock: systemClock(),
           timeoutMs: FENCE.timeoutMs,

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
@@ -10,7 +10,12 @@ import { localCommandOf, type RecoverOutput } from "../../kits/nodes/recover_kit
 import { BACKUP_WAIT_MS, makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
-const LAYOUT = { size: 2, flagsOf: (id: number) => ({ "node-site": id <= 2 ? "a" : "b" }) };
+// An automatic ANALYZE is a commit too.
+const LAYOUT = {
+  size: 2,
+  parameters: { autovacuum: "off" },
+  flagsOf: (id: number) => ({ "node-site": id <= 2 ? "a" : "b" }),
+};
 const RECOVER = "recover --site b --lost 1,2";
 const INSERT = "insert into kept select generate_series(1, 100)";
 const COUNT = "select count(*) from kept";
@@ -104,12 +109,15 @@ Deno.test("a site goes on with its best copy, although another member has the ne
     // Nothing closes the old site while it reaches no recovered member. The first contact does.
     await lose(b);
     await start(a);
-    await onPrimary(cluster, INSERT, INSERT);
+    await onPrimary(cluster, INSERT);
+    const reopened = await cluster.opened();
+    reopened.primary.killPostmaster();
+    await cluster.opened(reopened.epoch);
+    await onPrimary(cluster, INSERT);
     await start(b);
-    // A new primary soon makes a commit of its own.
-    for (const node of a) await untilLeftWith(node, "[23]");
+    for (const node of a) await untilLeftWith(node, "2");
     await assertRecovered(300);
-    // They are on a timeline that the cluster does not know.
+    // They are on a timeline that the cluster does not know, and that is higher than its own.
     await assertRewinds(cluster, 1, 400);
     // Without that WAL, its tables are all that is left of those commits.
     const wal = join(cluster.node(2).dataDir, "pg_wal");
@@ -154,6 +162,7 @@ Deno.test("a site that was cut off recovers once, with the archive, and the old 
       await start(a);
       for (const { agent } of a) {
         await until(async () => (await getStatus(agent)).state === "removed" || null, { what: "it is removed" });
+        assertNotMatch(agent.process().output(), /Accepting clients/);
       }
       await start(b);
       for (const node of a) await untilLeftWith(node, "3");
@@ -200,5 +209,9 @@ async function assertRewinds(cluster: PgCluster, id: number, rows: number): Prom
   const { ino } = await Deno.stat(dataDir);
   const aside = /WAL is kept in (\S+)/.exec(await replace(cluster, id, "--rewind", rows))?.[1] ?? "";
   assert((await listNames(aside)).some((name) => name.length === 24));
+  // A start judges the copy by its files.
+  await cluster.node(id).kill();
+  cluster.node(id).restart();
+  await untilRows([cluster.node(id)], rows);
   assertEquals((await Deno.stat(dataDir)).ino, ino, "It was cloned");
 }
