@@ -131,6 +131,8 @@ async function copyDisk(machine: StandMachine, source: string, target: string): 
   await machine.kill();
   await removeIfThere(target);
   await runSystemProgram("cp", "-a", source, target);
+  // A later loss of power would otherwise empty files that pgraft had synced.
+  await runSystemProgram("sync", "--file-system", target);
 }
 
 async function rollBack(machine: StandMachine, { root }: Stand): Promise<void> {
