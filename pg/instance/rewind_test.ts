@@ -216,3 +216,24 @@ Deno.test("stopReceiving() ends a walreceiver that waits at the end of a timelin
     await old.instance.sessions.stopReceiving(LIMIT);
     assertEquals(await receiver(), undefined);
   }));
+
+testRewind(
+  "rewind() leaves no segment of a timeline above the source's, and distrusts a late fork (R48)",
+  () =>
+    withKit(async (kit) => {
+      const pair = await diverge(kit, (old) => writeRow(old, 3));
+      const { old, next, switchLsn } = pair;
+      await old.instance.start();
+      await old.instance.wal.createFillerHistory(8);
+      await old.instance.promote(LIMIT);
+      await old.instance.stop("fast");
+      await next.instance.checkpoint(LIMIT);
+      const options = { source: sourceOf(next), ...LOGIN, timeoutMs: LIMIT_MS, latestForkLsn: switchLsn - 1 };
+      assertEquals(await old.instance.rejoin.rewind(options), {
+        kind: "failed",
+        why: "pg_rewind finds the fork too late",
+      });
+      await assertRewinds(pair);
+      assertEquals(await old.instance.wal.timelineAt(switchLsn + 1), 6);
+    }),
+);
