@@ -107,6 +107,9 @@ export class Peer {
    * would take more of the processor time that it lacks, and none might ever finish.
    */
   #slowAtMs = -Infinity;
+  #tickedAtMs = Infinity;
+  /** When this process last missed a tick. Its reads and probes are then late too, which says nothing of the peer. */
+  #lateAtMs = -Infinity;
 
   constructor(id: NodeId, context: PeerContext, client: PeerClient, events: TransportEvents & PeerCallbacks) {
     this.#id = id;
@@ -119,6 +122,11 @@ export class Peer {
 
   get #slowFactor(): number {
     return this.#context.clock.nowMs() - this.#slowAtMs < SLOW.forMs ? SLOW.factor : 1;
+  }
+
+  get #isLate(): boolean {
+    const { clock, limits } = this.#context;
+    return clock.nowMs() - this.#lateAtMs < limits.silenceMs * SLOW.factor;
   }
 
   get isUnused(): boolean {
@@ -205,7 +213,10 @@ export class Peer {
   /** Call it every `pingIntervalMs`. */
   tick(): void {
     const { clock, limits } = this.#context;
-    this.outbox.tick(clock.nowMs());
+    const nowMs = clock.nowMs();
+    if (nowMs - this.#tickedAtMs > 2 * limits.pingIntervalMs) this.#lateAtMs = nowMs;
+    this.#tickedAtMs = nowMs;
+    this.outbox.tick(nowMs);
     const [stream, address] = [this.#incoming, this.#address];
     if (stream === null || address === null) return;
     const wasSilent = stream.silentMs > limits.silenceMs;
@@ -216,7 +227,7 @@ export class Peer {
     // If the port answers, the network is not to blame, and the stream is kept for longer.
     this.#tasks.own(
       this.#probePort(address, limits.pingIntervalMs, this.#stopping.signal).then((port) => {
-        if (port !== "listening" && stream.silentMs > limits.silenceMs) abort();
+        if (port !== "listening" && !this.#isLate && stream.silentMs > limits.silenceMs) abort();
       }),
     );
   }
