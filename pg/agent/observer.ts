@@ -495,15 +495,16 @@ class WriteProbe {
    */
   confirm(standbys: readonly StandbyView[]): Lsn {
     const rule = newestRule(this.#ctx.state);
-    if (!rule) return 0;
+    // An agent that restarts without a majority may know no rule. Any standby then shows that it is not isolated.
+    const { standbys: named, required } = rule ?? { standbys: standbys.map(({ copy }) => copy), required: 1 };
     const newest = this.#unconfirmed.findLast(({ lsn }) =>
-      rule.standbys.filter((copy) => standbys.some((one) => isSameCopy(one.copy, copy) && one.flushLsn >= lsn))
-        .length >= rule.required
+      named.filter((copy) => standbys.some((one) => isSameCopy(one.copy, copy) && one.flushLsn >= lsn))
+        .length >= required
     );
     if (newest) {
       this.#unconfirmed = this.#unconfirmed.filter(({ lsn }) => lsn > newest.lsn);
       this.acknowledgedAtMs = Math.max(this.acknowledgedAtMs, newest.startedAtMs);
-      this.#confirmedLsn = rule.required === 0 ? 0 : newest.lsn;
+      this.#confirmedLsn = rule?.required ? newest.lsn : 0;
     }
     return this.#confirmedLsn;
   }

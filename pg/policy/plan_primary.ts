@@ -160,8 +160,6 @@ export function isFenced(state: ClusterState, view: LocalView): boolean {
   if (state.mode === "off") return lonelyMs >= electionTimeoutMs;
   const rule = newestRule(state);
   if (rule?.required === 0) return false;
-  // An agent that restarts without a majority may know no rule, so none of its probes counts as confirmed.
-  if (!rule && view.server.kind === "primary" && view.server.standbys.some(({ streaming }) => streaming)) return false;
   const limitMs = LONELY_TIMEOUTS * electionTimeoutMs;
   return lonelyMs >= limitMs && unacknowledgedMs >= limitMs;
 }
