@@ -10,8 +10,8 @@ import {
 } from "../policy/mod.ts";
 import type { AgentOptions, AgentPorts } from "./ports.ts";
 
-/** A wait for a processor counts for `forMs`. The extra time grows with its square, so a busy moment gives none. */
-const STARVED = { stepMs: 100, forMs: 30_000, maxMs: 10_000 };
+/** A wait for a processor counts from `fromMs` on, and for `forMs`. It gives a multiple of itself, up to `maxMs`. */
+const STARVED = { fromMs: 200, forMs: 30_000, factor: 10, maxMs: 10_000 };
 
 /** How many of the primary's positions are kept. The older they are, the further apart. */
 const MAX_POSITIONS = 256;
@@ -80,8 +80,10 @@ export class AgentReports {
     agent.goneSinceMs = null;
     if (report.primary?.open && report.position) this.#recordPosition(report.position, agent.heardAtMs);
     const { cpuWaitMs = 0 } = report;
-    const ms = Math.min(1000 * Math.floor(cpuWaitMs ** 2 / STARVED.stepMs / 1000), STARVED.maxMs);
-    if (ms > 0 && !isRemote) this.#starved = { ms: Math.max(ms, this.starvedMs), atMs: agent.heardAtMs };
+    if (cpuWaitMs >= STARVED.fromMs && !isRemote) {
+      const ms = Math.min(1000 * Math.round(STARVED.factor * cpuWaitMs / 1000), STARVED.maxMs);
+      this.#starved = { ms: Math.max(ms, this.starvedMs), atMs: agent.heardAtMs };
+    }
     this.#starting.delete(report.id);
     for (const listener of this.listeners) listener();
   }

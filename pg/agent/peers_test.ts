@@ -121,10 +121,10 @@ Deno.test("a starved member of a remote site delays no failover (R39)", () => {
 Deno.test("while a member waits for a processor, silence is tolerated for longer, and a dead process is not (R39)", () => {
   const { clock, watch: reports } = watching();
   reports.record(report(2));
-  reports.record(report(3, { cpuWaitMs: 300 }));
+  reports.record(report(3, { cpuWaitMs: 199 }));
   assertEquals(reports.starvedMs, 0);
-  reports.record(report(3, { sequence: 2, cpuWaitMs: 650 }));
-  reports.record(report(3, { sequence: 3, cpuWaitMs: 400 }));
+  reports.record(report(3, { sequence: 2, cpuWaitMs: 400 }));
+  reports.record(report(3, { sequence: 3, cpuWaitMs: 200 }));
   clock.pass(4999);
   assert(!reports.isLost(2));
   reports.presence(3, false);
