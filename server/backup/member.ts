@@ -98,7 +98,8 @@ export class BackupMember {
     const { reports } = this.ha;
     const { members } = this.ha.state();
     return Map.groupBy(members.values(), siteOf).entries().some(([site, there]) =>
-      site !== siteOf(this.node.place) && there.every(({ id }) => !reports.report(id) || reports.isLost(id))
+      site !== siteOf(members.get(this.node.id) ?? this.node.place) &&
+      there.every(({ id }) => !reports.report(id) || reports.isLost(id))
     );
   }
 
