@@ -62,6 +62,8 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: true });
       assertMatch(await to(standby.id), /nofailover/);
       await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: false });
+      // A frozen leader would refuse nothing, and an election may outlast the request.
+      await cluster.lead(primary.agent);
       other.freeze();
       try {
         await until(async () => {
