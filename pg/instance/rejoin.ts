@@ -240,7 +240,7 @@ export class Rejoin {
       }
       const marker = rewindMarker(path);
       await writeDurably(marker, await Deno.readFile(data.file("global/pg_control")));
-      const { code, said } = await this.#runRewind(options);
+      const { code, said } = await this.#runRewind(options, "real");
       if (code !== 0) return faultLines(said);
       const isNeeded = !/no rewind required/.test(said);
       if (isNeeded && !await eraseDivergedWal(path, said, segmentBytes)) {
@@ -256,23 +256,30 @@ export class Rejoin {
     }
   }
 
+  /** A dry run would fetch all files only to drop them, so it is ended as soon as it has its plan. */
   async #runRewind(
     { source, timeoutMs, signal }: RewindOptions,
-    ...extra: string[]
+    mode: "dry" | "real",
   ): Promise<{ code: number; said: string }> {
     const { path } = this.#data;
     const server = conninfo({ ...this.#files.conninfo(source, "pgraft_rewind"), dbname: "postgres" });
+    const args = ["-D", path, `--source-server=${server}`, ...mode === "dry" ? ["--dry-run", "--progress"] : []];
+    const planned = new AbortController();
+    let said = "";
     try {
-      // The working directory lets the next agent find and kill an orphaned pg_rewind (R23).
-      const { code, stdout, stderr } = await this.#data.run("pg_rewind", [
-        "-D",
-        path,
-        `--source-server=${server}`,
-        ...extra,
-      ], { directory: path, timeoutMs, signal });
-      return { code, said: `${stdout}\n${stderr}` };
+      const { code } = await this.#data.run("pg_rewind", args, {
+        // The working directory lets the next agent find and kill an orphaned pg_rewind (R23).
+        directory: path,
+        timeoutMs,
+        signal: signal ? AbortSignal.any([planned.signal, signal]) : planned.signal,
+        onError: (text) => {
+          said += text;
+          if (mode === "dry" && /need to copy \d+ MB/.test(said)) planned.abort();
+        },
+      });
+      return { code, said };
     } catch (error) {
-      return { code: 1, said: messageOf(error) };
+      return planned.signal.aborted && !signal?.aborted ? { code: 0, said } : { code: 1, said: messageOf(error) };
     }
   }
 
@@ -282,7 +289,7 @@ export class Rejoin {
   async #dryRun(options: RewindOptions, segmentBytes: number): Promise<{ code: number; said: string }> {
     let formerName = "";
     for (let tries = 0;; tries++) {
-      const result = await this.#runRewind(options, "--dry-run");
+      const result = await this.#runRewind(options, "dry");
       const [, name] = /could not open file ".*pg_wal\/([0-9A-F]{24})"/.exec(result.said) ?? [];
       if (!name || name === formerName || tries === MAX_DRY_RUNS) return result;
       formerName = name;
