@@ -298,12 +298,11 @@ export class Instance {
     }
     // The error's code comes from the port and the disk. The log is only quoted, because clients can inject text into
     // it.
-    if (await isPortTaken(data)) {
+    const taken = await findTakenAddress(data);
+    if (taken !== null) {
       throw new InstanceError(
         "port_taken",
-        `Port ${
-          formatHostPort(data.options.listen)
-        } is taken by another process: stop that one, or let PostgreSQL listen elsewhere`,
+        `${taken} is taken by another process: stop that one, or let PostgreSQL listen elsewhere`,
       );
     }
     if ((await data.diskFreeBytes() ?? Infinity) < MIN_FREE_BYTES) {
@@ -556,19 +555,19 @@ export class Instance {
 }
 
 /** Whether another process holds the server's port or socket lock. */
-async function isPortTaken(data: DataDir): Promise<boolean> {
-  const { host: hostname, port } = data.options.listen;
-  for (const directory of data.socketDirs) {
-    const lock = await readTextFileIfExists(`${socketIn(directory, port)}.lock`);
-    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) return true;
-  }
+async function findTakenAddress({ options: { listen }, socketDirs }: DataDir): Promise<string | null> {
   try {
-    Deno.listen({ hostname, port }).close();
-    return false;
+    Deno.listen({ hostname: listen.host, port: listen.port }).close();
   } catch (error) {
-    return error instanceof Deno.errors.AddrInUse;
+    if (error instanceof Deno.errors.AddrInUse) return `Port ${formatHostPort(listen)}`;
   }
+  for (const socket of socketDirs.map((directory) => socketIn(directory, listen.port))) {
+    const lock = await readTextFileIfExists(`${socket}.lock`);
+    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) return `The socket ${socket}`;
+  }
+  return null;
 }
+
 function pidsTitled({ path, options }: DataDir, kind: string): number[] {
   return pidsIn(path).filter((pid) => titleOf(pid).startsWith(`postgres: ${options.clusterName}: ${kind}`));
 }

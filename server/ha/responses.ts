@@ -92,7 +92,11 @@ export function memberPostgresToJson(
   const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
   return {
     role: isHeard ? roleOf(state, member, report) : "none",
-    state: !isHeard ? "stopped" : unconfirmed ? "running" : report?.state ?? "starting",
+    state: !isHeard
+      ? id === ha.node.id && ha.node.stage !== "removed" ? "starting" : "stopped"
+      : unconfirmed
+      ? "running"
+      : report?.state ?? "starting",
     host: member.host,
     port: member.port,
     postgresql_version: report?.version ?? member.version,

@@ -290,6 +290,7 @@ export class GucService {
   #written: ReadonlyMap<string, string> = new Map();
   readonly #refusals = new Map<Guc, string>();
   #needsReload = false;
+  #loggedReason = "";
 
   constructor(ha: Ha, private readonly changeCluster: (settings: Record<string, string>) => Promise<unknown>) {
     this.#ha = ha;
@@ -362,7 +363,9 @@ export class GucService {
   };
 
   readonly #retry = (error: unknown): void => {
-    LOG.info("The pgraft.* settings could not be applied yet", { reason: messageOf(error) });
+    const reason = messageOf(error);
+    if (reason !== this.#loggedReason) LOG.info("The pgraft.* settings could not be applied yet", { reason });
+    this.#loggedReason = reason;
     this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
   };
 
