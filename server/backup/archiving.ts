@@ -62,6 +62,7 @@ export class Archiving {
     const { ha, local, node: { config } } = this.#member = member;
     const targets = this.#targets = new TargetCheck(member);
     const archiver = new Archiver(member, targets, backlog);
+    targets.onFenced = (target) => archiver.finish(target);
     const scheduler = new Scheduler(member, targets, backlog);
     const recorder = new ClusterRecorder(member, targets);
     const compare = defineComparison(member, targets);

@@ -23,7 +23,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
 import { listArchives } from "./find_plan.ts";
 import { ARCHIVE, archiveOfDatabase, changesForLocalKeys, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
-import { readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
+import { closingKeyOf, readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
 import type { Protection } from "./seal.ts";
 import { accessTarget, openForRestore, openTarget, type TargetAccess } from "./target.ts";
 
@@ -132,6 +132,12 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
         await writeRemovalNotices(openForRestore(access, protection).store, members, { expiresAtMs });
         return null;
       }),
+    isClosedAt: async (endLsn) =>
+      await lookIntoTarget(
+        config,
+        machine,
+        (access, protection) => openForRestore(access, protection).store.read(closingKeyOf(endLsn)),
+      ) instanceof Uint8Array,
     async findRemoval(member): Promise<string | null> {
       if (read === null || typeof read === "string") return null;
       const notice = await lookIntoTarget(

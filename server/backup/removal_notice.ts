@@ -1,5 +1,5 @@
 /** The object that tells a member of its removal by a recovery, if no recovered member can (R48). */
-import { decodeJson } from "../../base/mod.ts";
+import { decodeJson, type Lsn } from "../../base/mod.ts";
 import { createJsonObject, nullIfDamaged, type ObjectStore } from "../../pg/archive/mod.ts";
 import type { Member } from "../../raft/mod.ts";
 
@@ -12,6 +12,11 @@ interface RemovalNotice {
 
 export function removalKeyOf({ id, incarnation }: Addressee): string {
   return `removed/${id}-${incarnation}`;
+}
+
+/** A fenced primary writes this object once it has stopped, and has archived all its WAL. */
+export function closingKeyOf(endLsn: Lsn): string {
+  return `removed/closed-at-${endLsn}`;
 }
 
 /** Whoever can write to the target must not be able to stop the cluster, so a notice without proof does not count. */

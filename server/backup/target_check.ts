@@ -96,6 +96,9 @@ export class TargetCheck {
   #looking: Promise<void> | null = null;
   #lookedMs = -Infinity;
 
+  /** Called once, after a recovery that is not done yet has removed this node. */
+  onFenced: (target: BackupTarget) => Promise<void> = () => Promise.resolve();
+
   constructor(member: BackupMember) {
     this.#member = member;
   }
@@ -129,16 +132,17 @@ export class TargetCheck {
   }
 
   /** Removes this node if a recovery in another site has left word of that in the target (R48). */
-  async #stopIfRemoved({ store }: BackupTarget): Promise<void> {
+  async #stopIfRemoved(target: BackupTarget): Promise<void> {
     const { node, ha } = this.#member;
-    const notice = await readRemovalNotice(store, node);
+    const notice = await readRemovalNotice(target.store, node);
     if (notice === null) return;
+    const isNewFence = notice.expiresAtMs !== null && node.stage !== "removed";
     node.leftBehind =
       "pgraft recover has closed it from another site. If that site has not opened, run the command there again";
     node.peers.on.removed();
     ha.agent.report();
-    // A recovery that is not done yet waits for the last upload.
-    if (notice.expiresAtMs === null) throw new Error("Another site has been recovered without this node");
+    if (isNewFence) await this.onFenced(target);
+    throw new Error("Another site has been recovered without this node");
   }
 
   close(): void {

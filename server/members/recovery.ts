@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import {
+  type Lsn,
   type NameOf,
   parseHostPort,
   pathExists,
@@ -85,6 +86,8 @@ interface ArchiveSurvey {
   readonly reach: ArchiveReach | string | null;
   /** Leaves word for the lost members. Returns why it could not, or null. */
   announceRemoval(members: readonly Member[], expiresAtMs: number | null): Promise<string | null>;
+  /** Whether a fenced primary has confirmed that its WAL ends there. */
+  isClosedAt(endLsn: Lsn): Promise<boolean>;
   /** Says where such word for a member is; null for none. */
   findRemoval(member: Pick<Member, "id" | "incarnation">): Promise<string | null>;
   /** Brings the survivor's state of the backups up to date. */
@@ -135,8 +138,10 @@ export async function openQuorumRecovery(
     last &&= found;
     return { ...found, isArchiving };
   };
-  const ageMs = archiveUse.fence ? Infinity : Math.max(0, Date.now() - (endOf(last)?.atMs ?? 0));
-  const { survey, isArchiving } = await check(Math.max(ARCHIVING.stillMs, ARCHIVING.ageMs - ageMs));
+  const ageMs = Math.max(0, Date.now() - (endOf(last)?.atMs ?? 0));
+  const first = await check(ARCHIVING.stillMs);
+  const leftMs = ARCHIVING.ageMs - ARCHIVING.stillMs - ageMs;
+  const { survey, isArchiving } = first.isArchiving || leftMs <= 0 ? first : await check(leftMs);
   const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
   const nameOf = namesIn(machine);
   const kept = held.move();
@@ -159,12 +164,16 @@ export async function openQuorumRecovery(
         await note(
           "The backup target now tells the other site to close for good. If this command is interrupted, run it again",
         );
-        const closed = await pollUntil(() => check(ARCHIVING.stillMs).then((now) => now.isArchiving ? null : now), {
-          clock: systemClock(),
-          timeoutMs: FENCE.timeoutMs,
-          everyMs: 0,
-        });
-        if (!closed) throw new Error("The other site goes on archiving: switch its nodes off, and try again");
+        let wasOpen = isArchiving || latest.isArchiving;
+        const closed = await pollUntil(async () => {
+          const now = await check(ARCHIVING.stillMs);
+          wasOpen ||= now.isArchiving;
+          // An archive also stands still if its primary has only lost the target.
+          return !now.isArchiving && (!wasOpen || await now.isClosedAt(endOf(now)?.endLsn ?? 0)) ? now : null;
+        }, { clock: systemClock(), timeoutMs: FENCE.timeoutMs, everyMs: 0 });
+        if (!closed) {
+          throw new Error("The other site has not confirmed that it is closed: switch its nodes off, and try again");
+        }
         latest = closed;
       }
       const secret = await generateNextSecret(config);
