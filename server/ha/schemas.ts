@@ -153,7 +153,7 @@ export const FINDING_SCHEMA = v.object({
     "What would be a finding without this cause. The text names them, and the severity is the worst of all",
   ),
 });
-/** Something that is wrong, or worth knowing. The rules are in server/health/rules.ts. */
+/** Something that is wrong, or worth knowing. The rules are in server/health. */
 export type FindingJson = JsonOf<typeof FINDING_SCHEMA>;
 
 const LAYOUT = v.object({

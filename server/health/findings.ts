@@ -9,10 +9,12 @@ import {
   type SymptomJson,
 } from "../ha/schemas.ts";
 import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
+import { DOCTOR_RULES } from "./doctor_rules.ts";
 import type { Examination } from "./facts.ts";
-import { CHECKS, type Draft, type Facts, isServing, type MemberFacts, RULES, WRITES_STOP } from "./rules.ts";
+import { CHECKS, type Draft, type Facts, isServing, type MemberFacts, WRITES_STOP } from "./rules.ts";
 import type { DoctorJson, OverviewJson } from "./schemas.ts";
 import type { ClusterView } from "./status.ts";
+import { STATUS_RULES } from "./status_rules.ts";
 
 /** A hundred abandoned slots must not make a hundred findings. The doctor lists them all. */
 const MAX_PER_RULE_AND_MEMBER = 5;
@@ -85,8 +87,7 @@ export class Findings {
       if (Math.abs(nowMs - lastMs) > SAME_FINDING_MS) this.#seen.delete(key);
     }
     const found = new Map<SymptomJson, Draft["causes"]>();
-    for (const { check, onlyDoctor, cluster, member } of RULES) {
-      if (onlyDoctor && !isDoctor) continue;
+    for (const { check, cluster, member } of isDoctor ? [...STATUS_RULES, ...DOCTOR_RULES] : STATUS_RULES) {
       const add = ({ causes, ...draft }: Draft, about?: MemberJson): void => {
         const { id = null, name = null } = about ?? {};
         // Numbers in a title change while the finding stays the same.

@@ -30,7 +30,7 @@ export function findingCodesOf(expr: string): string[] {
 }
 
 /**
- * Alerts render the findings (server/health/rules.ts), and add what only Prometheus sees: a node that it can't reach,
+ * Alerts render the findings of server/health, and add what only Prometheus sees: a node that it can't reach,
  * and rates over time. One job is one cluster. An isolated node has an outdated view, so an alert on the whole cluster asks the
  * leader, the open primary, or all nodes.
  */
