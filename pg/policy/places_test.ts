@@ -70,6 +70,18 @@ for (
     ));
 }
 
+Deno.test("R45: a successor that refuses logins does not survive a zone", () => {
+  const [state, nodes] = zoned("abc", "zone");
+  const seen = observed(state, { 3: { loginsRefused: "No rule" } });
+  assertMatch(String(whyZoneLossStops({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /log in on node 3/);
+});
+
+Deno.test("R45: a zone is judged also while its members have no vote", () => {
+  const [state, nodes] = zoned("xxyABC", "node");
+  const why = whyZoneLossStops({ ...state, rules: [rule([2, 3], 1)] }, observed(state), nodes.slice(3));
+  assertMatch(String(why), /without zone x/);
+});
+
 Deno.test("R45: commits count as in one zone until the rule within that zone is retired", () => {
   const [state] = zoned("aabbC", "zone");
   const cases = [[rule([], 0)], [rule([2], 1), rule([3], 1)], [rule([3], 1)], [rule([2, 3, 4], 2)]];

@@ -16,6 +16,7 @@ import {
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { Observation, PolicyInput } from "./report.ts";
+import { isStreaming } from "./service.ts";
 
 /** The health of the current primary. */
 type PrimaryAssessment =
@@ -69,6 +70,10 @@ function assessAlive(
       }
       : { kind: "watch", why: `Node ${primary.id} has not reported yet` };
   }
+  if (isSwitchStuck(state, primary, input)) {
+    const detail = `Too few standbys in the site of node ${primary.id} stream, so the switch of site is given up`;
+    return { kind: "lost", reason: "takeover_failed", detail, lostMs: input.phaseMs };
+  }
   const lostMs = unreachedMs(state, primary, input);
   if (lostMs < patienceMs(state, input.wallMs) + starvedMs(state, report.cpuWaitMs)) {
     return { kind: "fine", why: `Node ${primary.id} says that it serves` };
@@ -84,6 +89,16 @@ function assessAlive(
       : `The standbys have not reached PostgreSQL ${since}`,
     lostMs,
   });
+}
+
+/** Whether a winner waits in vain for the standbys of its site, while the former site could go on (R47). */
+function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): boolean {
+  if (state.phase.kind !== "granted" || input.phaseMs < 2 * patienceMs(state, input.wallMs)) return false;
+  const former = state.members.get(bindingRules(state).at(-1)?.primary.id ?? 0);
+  const rule = newestRule(state);
+  if (!rule || !former?.isRemote || former.leaving || !newestGrant(state)?.promoted) return false;
+  return rule.standbys.filter(({ id }) => isStreaming(input.observations, id)).length < rule.required &&
+    couldCoverWithout(state, winner, input);
 }
 
 /** A primary that is alive is stopped only if another member can take over (R39). */

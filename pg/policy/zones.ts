@@ -51,7 +51,7 @@ export function whyZoneLossStops(
   observations: Observations,
   voters: readonly PlacedNode[],
 ): string | null {
-  const reasons = zonesOf(voters).flatMap((zone) => {
+  const reasons = zonesOf([...voters, ...countedMembers(state)]).flatMap((zone) => {
     const why = whyLossStops(state, observations, voters, { zone });
     return why === null ? [] : [`without zone ${zone}, ${why}`];
   });
@@ -77,6 +77,8 @@ function whyLossStops(
     ? "Run pgraft ctl config set survive=zone"
     : "Add a data member in a third zone, or choose synchronous_mode quorum";
   if (mayLead.length === 0) return "no member could be the primary. See pgraft ctl explain";
+  const closed = mayLead.find(({ id }) => observations.get(id)?.report?.loginsRefused !== undefined);
+  if (closed) return `no client could log in on node ${closed.id}. See pgraft ctl explain`;
   const mayDegrade = state.mode === "quorum";
   const canCommit = mayLead.every(({ id }) => {
     const sides = zoneSidesOf(state, id);

@@ -120,6 +120,17 @@ export const PLACE_SCENARIOS: readonly SimScenario[] = [
       await heal(cluster);
     },
   })),
+  ...(["sealing", "granted"] as const).map((step): SimScenario => ({
+    name: `R47: the new site loses its standbys when a switch of site is ${step}`,
+    shape: SITES,
+    play: async (cluster) => {
+      await heal(cluster);
+      const [, ...standbys] = await switchUntil(cluster, step);
+      cluster.isolate(...standbys);
+      await untilWritten(cluster);
+      await heal(cluster);
+    },
+  })),
   ...Object.entries({ zones: ZONES, sites: SITES }).map(([name, shape]): SimScenario => ({
     name: `R45, R46: two ${name} hold under all faults`,
     shape,
