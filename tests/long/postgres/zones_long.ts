@@ -49,6 +49,22 @@ testOnCluster("two zones of two and a witness", {
     assertEquals(zoneOf((await cluster.opened(epoch)).primary.id), "a");
     assertEquals((await cluster.history())[0]?.kind, "switchover");
   }]], "light"),
+  ["mode strict acknowledges a commit only when the other zone is back", async (cluster) => {
+    await runCtl(cluster, "config set synchronous_mode=strict --yes");
+    const { primary } = await cluster.settled();
+    const lost = [3, 4].map(cluster.node);
+    await Promise.all(lost.map((node) => node.kill()));
+    let isAcknowledged = false;
+    await Promise.all([
+      primary.query("create table waited ()").then(() => isAcknowledged = true),
+      until(async () => (await cluster.view()).service?.code === "commits_wait" || null, { what: "it is shown" })
+        .then(() => {
+          assertEquals(isAcknowledged, false);
+          for (const node of lost) node.restart();
+        }),
+    ]);
+    await cluster.settled();
+  }],
   ["a rollback of the settings ends the preference", async (cluster) => {
     assertMatch(await runCtl(cluster, "config show"), /preferred_zone/);
     await runCtl(cluster, "config rollback 1");

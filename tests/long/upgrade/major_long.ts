@@ -244,3 +244,21 @@ Deno.test(
       await assertWhole(cluster, NEW.major, sums);
     }),
 );
+
+Deno.test(
+  `a second site is upgraded without a clone, and takes over${LACKS_NEW}`,
+  { ignore },
+  () =>
+    withPgCluster({ ...OPTIONS, size: 4, flagsOf: (id) => id > 2 ? { "node-site": "west" } : {} }, async (cluster) => {
+      await onPrimary(cluster, ...CONTENT);
+      const { primary } = await cluster.settled();
+      const sums = await sumsOf(primary);
+      const countClones = (): number => cluster.output().split("Cloning from").length;
+      const clones = countClones();
+      await runBesideNode(primary.agent, `${upgradeBlock("major")}\n${upgradeBlock("finish")}`);
+      await assertWhole(cluster, NEW.major, sums);
+      await runBesideNode(primary.agent, "pgraft ctl site switch west --yes");
+      await assertWhole(cluster, NEW.major, sums);
+      assertEquals(countClones(), clones);
+    }),
+);

@@ -5,6 +5,7 @@ import { isFullyReplicated, startFaults } from "./faults.ts";
 import { committedState, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
 import type { ScenarioCluster, SimScenario } from "./scenario_cluster.ts";
+import { beginSimUpgrade, endSimUpgrade } from "./upgrade_operator.ts";
 
 const ZONES: SimTopology = { data: 4, witness: true, places: [..."aabbc"].map((zone) => ({ zone })) };
 const SITES: SimTopology = { data: 6, witness: false, places: [..."AAABBB"].map((site) => ({ site })) };
@@ -46,6 +47,13 @@ async function switchUntil(cluster: ScenarioCluster, step: "sealing" | "granted"
   cluster.propose({ type: "handover", epoch, target: other[0]?.id ?? 0 });
   await cluster.until(step, () => committedState(cluster.sim).phase.kind === step && cluster.openEpoch() !== epoch);
   return other;
+}
+
+async function upgrade(cluster: ScenarioCluster, keepsOld: boolean): Promise<void> {
+  await heal(cluster);
+  beginSimUpgrade(cluster.sim, { keepsOld });
+  await cluster.until("the new version opens", () => committedState(cluster.sim).upgrade?.stage === "open");
+  await untilWritten(cluster);
 }
 
 export const PLACE_SCENARIOS: readonly SimScenario[] = [
@@ -131,6 +139,29 @@ export const PLACE_SCENARIOS: readonly SimScenario[] = [
       await heal(cluster);
     },
   })),
+  ...Object.entries({ zones: ZONES, sites: SITES }).flatMap(([name, shape]): SimScenario[] => [{
+    name: `R44: an upgrade of two ${name} clones nothing`,
+    shape,
+    play: async (cluster) => {
+      const clones = cluster.sim.counts.get("clones");
+      await upgrade(cluster, false);
+      await heal(cluster);
+      cluster.expect(cluster.sim.counts.get("clones") === clones, "A standby was cloned");
+    },
+  }, {
+    name: `R44: an upgrade of two ${name} is rolled back after the primary has changed sides`,
+    shape,
+    play: async (cluster) => {
+      await upgrade(cluster, true);
+      await cluster.wait(3000);
+      const target = sidesOf(cluster).other.find(({ proc }) => proc)?.id ?? 0;
+      cluster.propose({ type: "handover", epoch: cluster.openEpoch(), target });
+      await cluster.wait(5000);
+      endSimUpgrade(cluster.sim, "rollback");
+      await cluster.until("it is rolled back", () => committedState(cluster.sim).upgrade?.stage === "rolled_back");
+      await heal(cluster);
+    },
+  }]),
   ...Object.entries({ zones: ZONES, sites: SITES }).map(([name, shape]): SimScenario => ({
     name: `R45, R46: two ${name} hold under all faults`,
     shape,
