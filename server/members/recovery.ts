@@ -227,7 +227,11 @@ async function refuseBeforeSuspending(config: NodeConfig, isForSite: boolean): P
   if (cluster === null) return;
   const refusal = (why: string): Error =>
     new Error(withNodeNames(why, (id) => cluster.members.find((one) => one.id === id)?.name));
-  if (cluster.leader_id !== 0) throw refusal(`The cluster has a majority: node ${cluster.leader_id} is its leader`);
+  if (cluster.leader_id !== 0) {
+    throw refusal(
+      `The cluster has a majority: node ${cluster.leader_id} is its leader. If that was lost only seconds ago, try again`,
+    );
+  }
   if (isForSite) return;
   const others = cluster.members.filter(({ id }) => id !== config.node.id).map(({ id, raft_address: address }) => ({
     id,

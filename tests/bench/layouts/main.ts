@@ -23,6 +23,7 @@ sudden: the primary's site loses power. cut: its link fails first. fenced: only 
 
 Without a disaster, it fails if one of the stand's clients loses an acknowledged row.`;
 const PAUSE_MS = 20;
+const MAX_RECOVER_TRIES = 20;
 const LOG_LINES = 40;
 
 /** What one client saw. */
@@ -102,9 +103,13 @@ async function loseSite(stand: Stand, how: string): Promise<void> {
       near.map(({ id }) => id).join(),
       ...flags,
     ];
+    let triesLeft = MAX_RECOVER_TRIES;
     const on = (id?: number): Promise<string> => {
       const { command: [program = "", ...args], configFile } = present(stand.machine(id), "a machine").node;
-      return runSystemProgram(program, ...args, ...words, "--config", configFile);
+      return runSystemProgram(program, ...args, ...words, "--config", configFile).catch((error) =>
+        // A busy node keeps its leader for longer (R39).
+        /has a majority/.test(`${error}`) && --triesLeft > 0 ? on(id) : Promise.reject(error)
+      );
     };
     await on(far[0]?.id).catch((error) => {
       const other = /Run the command on node(\d)/.exec(`${error}`);

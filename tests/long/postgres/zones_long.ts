@@ -57,7 +57,9 @@ testOnCluster("two zones of two and a witness", {
     let isAcknowledged = false;
     await Promise.all([
       primary.query("create table waited ()").then(() => isAcknowledged = true),
-      until(async () => (await cluster.view()).service?.code === "commits_wait" || null, { what: "it is shown" })
+      until(async () => /clients can't write|not writable/i.test((await tryCtl(cluster, "status")).out) || null, {
+        what: "it is shown",
+      })
         .then(() => {
           assertEquals(isAcknowledged, false);
           for (const node of lost) node.restart();
