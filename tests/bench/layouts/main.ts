@@ -68,9 +68,11 @@ async function measure(stand: Stand, node: string, ...lines: string[]): Promise<
   };
 }
 
-async function loseZones(stand: Stand): Promise<void> {
+async function loseZones(stand: Stand, withLeader: boolean): Promise<void> {
   for (const [lost, left, name] of [["near", "far", "primary's"], ["far", "near", "other"]] as const) {
-    const leader = stand.named([lost]).some(({ id }) => id === stand.roles?.leader_id) ? "with" : "without";
+    const leader = withLeader ? "with" : "without";
+    const id = stand.named([withLeader ? lost : left])[0]?.id;
+    if (id !== stand.roles?.leader_id) await run(stand, `ctl raft transfer ${id}`, "expect healthy");
     const { gapMs } = await measure(stand, left, `brainsplit ${lost}`, "wait 1s");
     await run(stand, "heal", "expect healthy");
     await say(`The ${name} zone goes silent, ${leader} the leader: gap ${gapMs} ms, no row lost`);
@@ -176,7 +178,7 @@ async function main(): Promise<number> {
     if (disaster) await loseSite(stand, disaster);
     for (let round = 1; !disaster && round <= Number(rounds); round++) {
       await say(`Round ${round}, at a load of ${Deno.loadavg()[0]?.toFixed(1)}`);
-      await (name === "zones" ? loseZones(stand) : switchSite(stand));
+      await (name === "zones" ? loseZones(stand, round % 2 === 0) : switchSite(stand));
     }
   } catch (error) {
     if (!stop.signal.aborted) await printStandEvidence(stand, LOG_LINES);

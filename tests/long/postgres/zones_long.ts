@@ -50,8 +50,8 @@ testOnCluster("two zones of two and a witness", {
     assertEquals((await cluster.history())[0]?.kind, "switchover");
   }]], "light"),
   ["mode strict acknowledges a commit only when the other zone is back", async (cluster) => {
-    await runCtl(cluster, "config set synchronous_mode=strict --yes");
     const { primary } = await cluster.settled();
+    await runCtl(cluster, "config set synchronous_mode=strict --yes");
     const lost = [3, 4].map(cluster.node);
     await Promise.all(lost.map((node) => node.kill()));
     let isAcknowledged = false;
@@ -65,6 +65,7 @@ testOnCluster("two zones of two and a witness", {
           for (const node of lost) node.restart();
         }),
     ]);
+    await runCtl(cluster, "config set synchronous_mode=quorum --yes");
     await cluster.settled();
   }],
   ["a rollback of the settings ends the preference", async (cluster) => {
