@@ -30,7 +30,7 @@ export class CutProxy implements AsyncDisposable {
   readonly address: string;
   readonly #listener: Deno.Listener;
   readonly #connections = new Set<Deno.Conn>();
-  readonly #accepting: Promise<void>;
+  readonly #accepting: Promise<Promise<void>[]>;
 
   constructor(nodeAddress: string) {
     const port = freePort();
@@ -41,18 +41,20 @@ export class CutProxy implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#listener.close();
+    // A connection that was accepted just before still arrives.
+    const relays = await this.#accepting;
     for (const connection of this.#connections) this.#close(connection);
     this.toNode.heal();
     this.fromNode.heal();
-    await this.#accepting;
+    await Promise.all(relays);
   }
 
-  async #accept(port: number): Promise<void> {
+  async #accept(port: number): Promise<Promise<void>[]> {
     const relays: Promise<void>[] = [];
     for await (const caller of this.#listener) {
       relays.push(this.#relay(caller, port));
     }
-    await Promise.all(relays);
+    return relays;
   }
 
   async #relay(caller: Deno.Conn, port: number): Promise<void> {
