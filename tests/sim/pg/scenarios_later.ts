@@ -142,6 +142,8 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       // As the leader, the partitioned node would consider the winner silent and start another attempt.
       forceSimLeader(cluster, winner);
       const epoch = newestEpoch(committedState(cluster.sim));
+      const clones = cluster.sim.counts.get("clones");
+      await cluster.until("a clone that waits for no rule", () => cluster.sim.counts.get("clones") !== clones, 4000);
       await cluster.until("they go on", () => cluster.openEpoch() >= epoch, 15_000);
       cluster.expect(cluster.primary() === winner, "Another won");
     },
