@@ -84,7 +84,8 @@ function checkPromise(sim: ArchiveSim, commits: ArchiveSim["commits"], atMs: num
 /** Restores from the target alone, and compares that with the truth and with what the state promises. */
 export async function checkArchive(sim: ArchiveSim): Promise<void> {
   const archive = committedArchive(sim);
-  const content = await readArchiveContent(faultlessStore(sim));
+  // The only entry may be the late one of a cancelled backup, which a restore refuses and the state does not list.
+  const content = await readArchiveContent(faultlessStore(sim)).catch(nullIfDamaged);
   checkPromise(sim, sim.commits, archive.position.atMs, archive.position.lsn);
   for (const one of archive.backups) await checkBackup(sim, content, one);
   if (content === null) return;
@@ -126,7 +127,7 @@ export async function checkHealedArchive(sim: ArchiveSim, idleFromLsn: Lsn): Pro
     Math.min(plan.stretch.endLsn, archive.position.lsn) < dueLsn
   ) throw new Violation("Healed, but the present can't be restored");
   const known = [...archive.garbage, archive.jobs.at(-1)?.id, ...archive.backups.map(({ id }) => id)];
-  const stray = content.backups.find(({ id }) => !known.includes(id));
+  const stray = [...content.backups, ...content.refused].find(({ id }) => !known.includes(id));
   if (stray) {
     throw new Violation(`Healed, but the target offers the failed backup ${stray.id}`);
   }
