@@ -2,6 +2,7 @@ import { forEachInParallel, formatLsn, type Lsn } from "../../base/mod.ts";
 import {
   ArchiveDamage,
   historyKey,
+  listArchivedTimelines,
   listArchivedWal,
   newestArchivedTimeline,
   nullIfDamaged,
@@ -15,8 +16,8 @@ import {
   type Bytes,
   formatWalHistory,
   headOfHistory,
+  historyUpTo,
   type ObjectStore,
-  parseWalHistory,
   sharedWalEnd,
   timelineEndLsn,
   timelineOfSegment,
@@ -80,9 +81,13 @@ interface Piece extends WalStretch {
 async function usableEndLsn(store: ObjectStore, history: WalHistory, timeline: number): Promise<Lsn> {
   const endLsn = timelineEndLsn(history, timeline);
   if (endLsn > 0) return endLsn;
-  // It is rarely needed, so its damage must not prevent every restore.
-  const bytes = await store.read(historyKey(timeline)).catch(nullIfDamaged);
-  return bytes === null ? 0 : sharedWalEnd(history, parseWalHistory(timeline, new TextDecoder().decode(bytes)));
+  // A primary that never archived has left no history. The one that archived its WAL has.
+  for (const later of (await listArchivedTimelines(store)).filter((one) => one >= timeline)) {
+    // It is rarely needed, so its damage must not prevent every restore.
+    const other = await readArchivedHistory(store, later).catch(nullIfDamaged);
+    if (other?.some((one) => one.timeline === timeline)) return sharedWalEnd(history, historyUpTo(other, timeline));
+  }
+  return 0;
 }
 
 export async function readTimelineEnds(
