@@ -6,6 +6,7 @@
  */
 import { forEachInParallel, formatLsn, numbersBetween } from "../../base/mod.ts";
 import { overlaps, walOfBackup } from "./catalog.ts";
+import { removeLateBackups } from "./cleanup.ts";
 import {
   backupKeys,
   CATALOG_FOLDERS,
@@ -166,6 +167,7 @@ export async function auditArchive(
   archive: WalArchive,
   readWal: ReadWalRange,
 ): Promise<{ readonly missing: Defect[]; readonly mended: WalSpan[] }> {
+  await removeLateBackups(store, archive);
   const found = await takeInventory(store, archive);
   if (!found.keys.has(IDENTITY_KEY)) await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
   if (!found.keys.has(historyKey(headOfHistory(archive.history).timeline))) await claimTimeline(store, archive);

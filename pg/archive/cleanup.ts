@@ -56,13 +56,17 @@ export async function removeBackupObjects(store: ObjectStore, id: string): Promi
   await forEachInParallel(await store.list(folder), MAX_REMOVALS, (name) => store.remove(`${folder}/${name}`));
 }
 
-/** Removes failed backups whose entry has arrived after their removal. A restore would choose them, and lack parts. */
-export async function removeLateBackups(store: ObjectStore, { jobs }: WalArchive): Promise<void> {
-  const failed = jobs.filter(({ state, task }) => state === "failed" && task.kind !== "test");
-  if (failed.length === 0) return;
-  const listed = await listCatalog(store);
-  for (const { id } of failed) {
-    if (listed.includes(id)) await removeBackupObjects(store, id);
+/**
+ * Removes backups whose entry has arrived after their removal: from a job that had failed, or from the audit of a former
+ * primary. Any other that has a part stays, because this state may be outdated too.
+ */
+export async function removeLateBackups(store: ObjectStore, { backups, jobs }: WalArchive): Promise<void> {
+  for (const id of await listCatalog(store)) {
+    if (backups.some((one) => one.id === id)) continue;
+    const { folder, manifest, manifestCopy } = backupKeys(id);
+    const hasFailed = jobs.some((job) => job.id === id && job.state === "failed");
+    const isEmpty = (await listKeys(store, folder)).every((key) => key === manifest || key === manifestCopy);
+    if (hasFailed || isEmpty) await removeBackupObjects(store, id);
   }
 }
 

@@ -22,7 +22,13 @@ import {
   type WalObject,
   walObjectKey,
 } from "../../pg/archive/mod.ts";
-import { addSampleBackup, backupDay, sampleArchive, sampleBackup } from "../../tests/kits/pg/archive/archive_kit.ts";
+import {
+  addSampleBackup,
+  backupDay,
+  sampleArchive,
+  sampleBackup,
+  sampleBackupJob,
+} from "../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan } from "./find_plan.ts";
@@ -128,6 +134,27 @@ Deno.test("with any one object removed, no restore is silently short, and an aud
     });
   }
 });
+
+Deno.test("an audit removes the entry of a deleted or failed backup, but no backup that it merely does not know", () =>
+  withArchive(async ({ store }) => {
+    for (const day of [3, 4, 5]) await addSampleBackup(store, ARCHIVE, sampleBackup(day));
+    await store.remove("base/3/00000000");
+    const jobs = [{ ...sampleBackupJob("full"), id: "4", state: "failed" as const }];
+    await auditArchive(store, { ...ARCHIVE, jobs }, () => Promise.resolve(null));
+    const content = await readArchiveContent(store);
+    assertEquals([content?.backups.map(({ id }) => id), content?.refused], [["1", "2", "5"], []]);
+  }));
+
+Deno.test("the shared WAL of an abandoned timeline counts, even if only its successor has archived a history", () =>
+  withArchive(async ({ store }) => {
+    const forkLsn = 3 * SEGMENT + 200;
+    const abandoned = [...HISTORY, { timeline: 4, beginLsn: forkLsn }, { timeline: 5, beginLsn: 4 * SEGMENT + 8 }];
+    await claimTimeline(store, { ...ARCHIVE, history: abandoned });
+    const object = { folder: "wal", timeline: 4, startLsn: 3 * SEGMENT, endLsn: 4 * SEGMENT, atMs: 0 } as const;
+    await store.create(walObjectKey(object), new Uint8Array(SEGMENT));
+    const wal = await openArchivedWal(store, [...HISTORY, { timeline: 6, beginLsn: 4 * SEGMENT + 50 }], SEGMENT);
+    assertEquals(wal.stretches.map(({ endLsn }) => endLsn), [forkLsn]);
+  }));
 
 Deno.test("reading every object finds any damaged one, and says what it costs", async () => {
   for (const [file, , hasCopy] of LOSSES) {

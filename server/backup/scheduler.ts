@@ -13,7 +13,6 @@ import {
   oldestNeededLsn,
   removeArchive,
   removeBackupObjects,
-  removeLateBackups,
   removeNeedlessWal,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
@@ -166,7 +165,6 @@ export class Scheduler {
     if (nowMs < this.#tails.dueMs || archive.position.lsn === this.#tails.lsn) return;
     this.#tails = { dueMs: nowMs + TAIL_CLEANUP_INTERVAL_MS, lsn: archive.position.lsn };
     await removeNeedlessWal(store, archive, "tail");
-    await removeLateBackups(store, archive);
   }
 
   async #auditIfDue(target: BackupTarget, copy: ServingCopy): Promise<void> {

@@ -16,7 +16,6 @@ import {
   oldestNeededLsn,
   parentForIncremental,
   removeBackupObjects,
-  removeLateBackups,
   removeNeedlessWal,
   uploadWalObjects,
   type WalArchive,
@@ -149,7 +148,6 @@ function cleaner({ sim, process, store, propose }: ArchivePorts): Step {
     if (world.nowMs >= tailsDueMs) {
       tailsDueMs = world.nowMs + TAIL_CLEANUP_INTERVAL_MS;
       await removeNeedlessWal(store, view, "tail");
-      await removeLateBackups(store, view);
     }
     if (world.nowMs >= auditDueMs && process.view.position.timeline === epoch) await audit(process.view);
   };

@@ -90,7 +90,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_late_entry_stays",
     wrong: "The entry of a failed backup stays if it arrives after the removal",
     standsFor: "A listed backup can be restored",
-    edits: [{ file: "pg/archive/cleanup.ts", old: "if (failed.length === 0) return;", new: "return;" }],
+    edits: [{ file: "pg/archive/cleanup.ts", old: "if (hasFailed || isEmpty)", new: "if (false)" }],
   },
   {
     name: "archive_kept_backup_loses_wal",
