@@ -55,7 +55,17 @@ Deno.test("no password is in a process list, a log line or an answer", async () 
     return Promise.resolve();
   };
   await withPgCluster({ prepare, settle: false }, async (cluster) => {
+    const passwords = new Set<string>();
+    // Only a standby has its password in a file.
+    const readPasswords = async (): Promise<void> => {
+      for (const node of await cluster.standbys()) {
+        const path = join(node.agent.directory, "run", "passfile");
+        assertEquals((await Deno.stat(path)).mode, 0o100600);
+        passwords.add((await Deno.readTextFile(path)).trim().split(":").at(-1) ?? "");
+      }
+    };
     const { primary } = await cluster.settled();
+    await readPasswords();
     await primary.kill();
     await cluster.opened(1);
     primary.restart();
@@ -68,13 +78,7 @@ Deno.test("no password is in a process list, a log line or an answer", async () 
       }),
     );
     const texts = [seen.join("\n"), cluster.output(), answers.join("\n")];
-    const passwords = new Set<string>();
-    for (const node of cluster.nodes) {
-      const path = join(node.agent.directory, "run", "passfile");
-      assertEquals((await Deno.stat(path)).mode, 0o100600);
-      const fields = (await Deno.readTextFile(path)).trim().split(":");
-      passwords.add(fields.at(-1) ?? "");
-    }
+    await readPasswords();
     assertEquals(passwords.size, cluster.nodes.length);
     for (const password of passwords) assert(password.length > 20);
     for (const password of [...passwords, TEST_PASSWORD]) {
