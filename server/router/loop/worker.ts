@@ -38,8 +38,11 @@ const PAUSE_MS = 100;
 /** Above this many clients per loop, another thread is requested. */
 const CLIENTS_PER_LOOP = 4;
 
-/** While others wait, a login may wait this long for its client, in all. */
-const SILENT_LOGIN_MS = 1000;
+/**
+ * While others wait, a login may wait this long for its client, in all. A free slot means that each waits only for
+ * logins of its own address, like a pool that starts on a busy machine and needs seconds for SCRAM.
+ */
+const SILENT_LOGIN_MS = { noSlotFree: 1000, slotFree: 5000 };
 /** Caps one step of that wait, so that a delay of the router itself is not counted against the client. */
 const MAX_STEP_MS = 200;
 
@@ -322,7 +325,8 @@ function isSilentLogin(session: Session, passedMs: number): boolean {
   const awaitsClient = stage === "open" ? isClientsTurn : client.interest & POLL_EVENT.readable;
   if (!awaitsClient) return false;
   session.silentMs += Math.min(passedMs, MAX_STEP_MS);
-  return session.silentMs > SILENT_LOGIN_MS && loop.shared.count("waiting") > 0;
+  const isFull = loop.shared.count("logins") >= loop.table.maxLogins;
+  return session.silentMs > SILENT_LOGIN_MS[isFull ? "noSlotFree" : "slotFree"] && loop.shared.count("waiting") > 0;
 }
 
 function sweepOpen(session: Session): void {

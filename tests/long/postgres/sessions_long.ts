@@ -104,14 +104,18 @@ Deno.test(`200 sessions of four drivers outlive ${SWITCHOVERS} switchovers and a
       ...words(2),
     );
     await using node = startNodePostgres(cluster.node(3).router.readWrite);
+    const stopPools = async (): Promise<string[]> =>
+      (await Promise.all([python, java, node].map((pool) => pool.stop()))).flat();
     await until(async () => (await rows("select distinct client from turns")).length === 3 * POOL_SIZE || null, {
       what: "all sessions write",
-      timeoutMs: 180_000,
+      timeoutMs: 60_000,
+    }).catch(async (cause) => {
+      throw new Error((await stopPools()).filter((line) => line.includes("failed")).join("\n"), { cause });
     });
     await underPgbench(cluster, () => changeAgainAndAgain(cluster));
-    const told = await Promise.all([python, java, node].map((pool) => pool.stop()));
+    const told = await stopPools();
     const found = await rows(
       "select client || ' ' || count(*) from turns group by client having count(*) = max(turn) and count(*) = count(distinct turn)",
     );
-    assertEquals(told.flat().sort(), found.sort());
+    assertEquals(told.sort(), found.sort());
   }));

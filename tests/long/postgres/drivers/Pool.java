@@ -1,4 +1,4 @@
-// A pool of JDBC sessions that check their own state. See ../pg_sessions_long.ts.
+// A pool of JDBC sessions that check their own state. See ../sessions_long.ts.
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.PreparedStatement;
@@ -26,7 +26,7 @@ public class Pool {
       }
       System.out.println(name + " " + turn);
     } catch (Exception error) {
-      System.out.println(name + " failed: " + error);
+      System.out.println(name + " failed: " + error + ", caused by " + error.getCause());
     }
   }
 

@@ -1,4 +1,4 @@
-"""A pool of psycopg sessions that check their own state. See ../pg_sessions_long.ts."""
+"""A pool of psycopg sessions that check their own state. See ../sessions_long.ts."""
 import sys
 import threading
 import time
