@@ -535,6 +535,7 @@ export class Agent {
   #viewOf(data: DataView, server: ServerView): LocalView {
     const ctx = this.#ctx;
     const { options, ports, state, saved, store, failures, job, nowMs } = ctx;
+    this.#files.forgetMovedUpstream();
     const { rendered, mayHaveBeenEmpty } = this.#files;
     // Only a round trip proves contact in mode off, where others act on this node's silence (R30), and on a closed
     // server, which may not have applied the end of its epoch yet (R28).

@@ -127,6 +127,13 @@ export class ServerFiles {
     if (await this.write()) await pg.reload({ settle: false });
   }
 
+  /** If the upstream has registered another address, makes the next plan configure it again. */
+  forgetMovedUpstream(): void {
+    const member = this.#ctx.state.members.get(this.rendered.upstream?.id ?? 0);
+    const { upstream } = this.written;
+    if (member && (member.host !== upstream?.host || member.port !== upstream.port)) this.loaded({ upstream: null });
+  }
+
   /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */
   async reloadSettings(): Promise<void> {
     const fault = await this.#ctx.pg.reload({ of: "settings" });

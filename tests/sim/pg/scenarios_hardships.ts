@@ -234,6 +234,20 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
+    name: "R15: the primary registers another address after its standbys have begun to follow it",
+    shape: THREE,
+    play: async (cluster) => {
+      const primary = cluster.primary();
+      const { id, host, version, verifier } = present(committedState(cluster.sim).members.get(primary.id), "a member");
+      const isCalled = (port: number): boolean => both(cluster).every(({ disk }) => disk.conninfo?.upstream === port);
+      forceSimLeader(cluster, both(cluster)[0]);
+      await cluster.wait(300);
+      cluster.crashAgent(primary);
+      cluster.propose({ type: "register", id, host, port: 99, version, verifier, mode: "quorum" });
+      await cluster.until("they call the new address", () => isCalled(99), 3000);
+    },
+  },
+  {
     name: "R40: queries block the replay of both standbys, and the primary dies",
     shape: THREE,
     play: async (cluster) => {
