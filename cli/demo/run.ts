@@ -1,3 +1,4 @@
+import { tmpdir } from "node:os";
 import { messageOf } from "../../base/mod.ts";
 import { formatData, tableLines } from "../ctl/output.ts";
 import { compact, createPaint, EXIT, formatLines, type Io, type Paint } from "../io.ts";
@@ -15,6 +16,8 @@ import { Demo, isDemoHealthy } from "./demo.ts";
 import { LiveDemo } from "./live.ts";
 import { formatSeconds } from "./screen.ts";
 
+/** Below a longer one, the paths of the nodes' sockets would exceed the kernel's limit. */
+const MAX_TMPDIR_BYTES = 47;
 const CLEANED_UP = "Everything is stopped, and nothing is left behind";
 const CONNECT_TIMEOUT_MS = 2_000;
 /** The number of rows to write before the primary is killed, and again afterwards. */
@@ -154,7 +157,8 @@ async function withDemo<T>(
   const { say } = options;
   using portMarks = new DisposableStack();
   await using stack = new AsyncDisposableStack();
-  const root = await createLabDirectory();
+  const fits = new TextEncoder().encode(await Deno.realPath(tmpdir())).length <= MAX_TMPDIR_BYTES;
+  const root = await createLabDirectory("pgraft-demo-", fits ? tmpdir() : "/tmp");
   stack.defer(() => removeLabDirectory(root).catch((error) => say(messageOf(error))));
   hurry.addEventListener("abort", () => signalAll(() => processesUsing(root), "SIGKILL"));
   for (const swept of await removeStaleDirectories(root)) {

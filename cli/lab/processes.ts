@@ -1,3 +1,4 @@
+import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import {
   cwdOf,
@@ -90,8 +91,8 @@ export async function killProcesses(root: string, find = processesUsing, timeout
 }
 
 /** Creates a temporary directory for a cluster. Under root, PostgreSQL's user needs permission to traverse it. */
-export async function createLabDirectory(prefix = "pgraft-demo-"): Promise<string> {
-  const root = await Deno.realPath(await Deno.makeTempDir({ prefix }));
+export async function createLabDirectory(prefix = "pgraft-demo-", dir = tmpdir()): Promise<string> {
+  const root = await Deno.realPath(await Deno.makeTempDir({ prefix, dir }));
   if (Deno.uid() === 0) await Deno.chmod(root, 0o711);
   await Deno.writeTextFile(join(root, OWNER_FILE), `${Deno.pid} ${processStartTime(Deno.pid)}\n`);
   return root;

@@ -23,7 +23,8 @@ function isThere(program: string): boolean {
 
 /** The demo's directories are made in there, and nothing else. */
 async function inDirectory(run: (root: string) => Promise<void>): Promise<void> {
-  const root = await Deno.makeTempDir({ prefix: "pgraft-demos-" });
+  // No prefix: the demo does not use a TMPDIR that is too long for its sockets.
+  const root = await Deno.makeTempDir();
   try {
     await Deno.chmod(root, 0o711);
     await run(root);
