@@ -63,10 +63,11 @@ export async function removeBackupObjects(store: ObjectStore, id: string): Promi
 export async function removeLateBackups(store: ObjectStore, { backups, jobs }: WalArchive): Promise<void> {
   for (const id of await listCatalog(store)) {
     if (backups.some((one) => one.id === id)) continue;
-    const { folder, manifest, manifestCopy } = backupKeys(id);
-    const hasFailed = jobs.some((job) => job.id === id && job.state === "failed");
-    const isEmpty = (await listKeys(store, folder)).every((key) => key === manifest || key === manifestCopy);
-    if (hasFailed || isEmpty) await removeBackupObjects(store, id);
+    if (jobs.some((job) => job.id === id && job.state === "failed")) await removeBackupObjects(store, id);
+    const { entries, folder, manifest, manifestCopy } = backupKeys(id);
+    if ((await listKeys(store, folder)).some((key) => key !== manifest && key !== manifestCopy)) continue;
+    // Only the entries: if the listing was wrong, the audit of a primary that knows the backup writes them again.
+    for (const key of entries) await store.remove(key);
   }
 }
 

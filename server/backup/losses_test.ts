@@ -145,6 +145,16 @@ Deno.test("an audit removes the entry of a deleted or failed backup, but no back
     assertEquals([content?.backups.map(({ id }) => id), content?.refused], [["1", "2", "5"], []]);
   }));
 
+Deno.test("a former primary's audit destroys no newer backup, even if a listing is wrongly empty", () =>
+  withArchive(async ({ store, find }) => {
+    const hiddenOnce = new Set(["base/2"]);
+    const list: ObjectStore["list"] = (folder) => hiddenOnce.delete(folder) ? Promise.resolve([]) : store.list(folder);
+    await auditArchive({ ...store, list }, { ...ARCHIVE, backups: [sampleBackup(1)] }, () => Promise.resolve(null));
+    const { missing } = await auditArchive(store, ARCHIVE, () => Promise.resolve(null));
+    assertEquals(missing, []);
+    assertMatch(await find(LATEST), WHOLE);
+  }));
+
 Deno.test("the shared WAL of an abandoned timeline counts, even if only its successor has archived a history", () =>
   withArchive(async ({ store }) => {
     const forkLsn = 3 * SEGMENT + 200;

@@ -90,7 +90,11 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_late_entry_stays",
     wrong: "The entry of a failed backup stays if it arrives after the removal",
     standsFor: "A listed backup can be restored",
-    edits: [{ file: "pg/archive/cleanup.ts", old: "if (hasFailed || isEmpty)", new: "if (false)" }],
+    edits: [{
+      file: "pg/archive/cleanup.ts",
+      old: "if (backups.some((one) => one.id === id)) continue;",
+      new: "continue;",
+    }],
   },
   {
     name: "archive_kept_backup_loses_wal",
