@@ -134,7 +134,7 @@ export interface RaftLogStore {
   beginSnapshot(meta: Omit<SnapshotMeta, "sizeBytes">): Promise<SnapshotWriter>;
   /** Reads up to `maxBytes` of the snapshot at `index`; empty at its end. Rejects if that snapshot was deleted. */
   readSnapshot(index: Index, offset: number, maxBytes: number): Promise<Uint8Array>;
-  /** Releases files and locks. The stored data remains. */
+  /** Waits for the calls in flight, then releases files and locks. The stored data remains. */
   close(): Promise<void>;
 }
 

@@ -97,7 +97,7 @@ export function createFileLogStore(path: string, options: FileLogStoreOptions = 
     warn: options.warn ?? (() => {}),
   };
   let open: OpenStore | null = null;
-  const work = new SnapshotWork();
+  const work = new PendingWork();
   const opened = (): OpenStore => present(open, "open store");
   return {
     open: async (identity) => {
@@ -106,16 +106,16 @@ export function createFileLogStore(path: string, options: FileLogStoreOptions = 
       open = store;
       return stored;
     },
-    append: async (batch) => await appendBatch(opened().log, batch),
+    append: async (batch) => await work.track(appendBatch(opened().log, batch)),
     compact: async (index, term) => {
       const { log, snapshots } = opened();
       requireSnapshot(snapshots, index);
-      await compactSegments(log, { index, term });
+      await work.track(compactSegments(log, { index, term }));
     },
     reset: async (index, term) => {
       const { log, snapshots } = opened();
       requireSnapshot(snapshots, index);
-      await resetLog(log, { index, term });
+      await work.track(resetLog(log, { index, term }));
     },
     beginSnapshot: async (meta) => {
       const begun = createSnapshotWriter(opened().snapshots, meta).then((writer) => work.trackWriter(writer));
@@ -429,10 +429,10 @@ async function openStore(
 }
 
 /**
- * The snapshot reads and writes in progress. The store must hold its lock until all have ended: otherwise a snapshot
- * could be renamed into place under the directory's next owner.
+ * The reads and writes in progress. The store closes only when all have ended: otherwise its sync markers could
+ * overwrite a record, or a snapshot could be renamed into place under the directory's next owner.
  */
-class SnapshotWork {
+class PendingWork {
   readonly #running = new Set<Promise<unknown>>();
   /** The writers that are neither committed nor aborted. */
   readonly #writers = new Set<SnapshotWriter>();

@@ -288,3 +288,25 @@ Deno.test("append() refuses what does not fit the log", () =>
 Deno.test("createFileLogStore() refuses segments too small to use", () => {
   thrown(() => createFileLogStore("x", { segmentBytes: 100 }), RangeError);
 });
+
+for (const write of ["append", "append to the next segment", "compact", "reset"] as const) {
+  Deno.test(`close() lets a write in flight finish: ${write}`, async () => {
+    for (let turns = 0; turns < 16; turns++) {
+      await withStoreDirectory(async (path) => {
+        const store = createFileLogStore(path, SMALL_SEGMENTS);
+        await store.open(TEST_IDENTITY);
+        await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 5, 3, 100) });
+        await writeSnapshot(store, 3, 3);
+        const entries = [storeEntry(6, 3, write === "append" ? 150 : SMALL_SEGMENTS.segmentBytes)];
+        const isAppend = write !== "compact" && write !== "reset";
+
+        const writing = isAppend ? store.append({ hardState: null, entries }) : store[write](3, 3);
+        for (let turn = 0; turn < turns; turn++) await Promise.resolve();
+        await Promise.all([writing, store.close()]);
+
+        const indexes = (await reopenedStore(path)).entries.map(({ index }) => index);
+        assertEquals(indexes, isAppend ? [1, 2, 3, 4, 5, 6] : write === "compact" ? [4, 5] : []);
+      });
+    }
+  });
+}
