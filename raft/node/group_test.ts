@@ -6,6 +6,7 @@ import {
   groupNode,
   isGroupNodeRunning,
   keysOf,
+  makeNode,
   memoryStores,
   nodeHasKey,
   put,
@@ -255,6 +256,21 @@ Deno.test("all nodes restart over files with everything that was acknowledged", 
       assertGreater(groupNode(group, 1).server.status().snapshotIndex, 0);
     });
   });
+});
+
+Deno.test("a node that is stopped while it opens its store stays stopped, and releases the store", async () => {
+  await withGroupDirectory((path) =>
+    withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
+      await stopGroup(group);
+      const { server } = makeNode(group, 1);
+
+      const starting = raftError(server.start());
+      await server.stop();
+
+      assertEquals((await starting).code, "stopped");
+      await restartGroupNode(group, 1);
+    })
+  );
 });
 
 for (const kind of ["memory", "files"] as const) {

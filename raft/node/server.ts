@@ -140,6 +140,7 @@ export function createRaftServer(options: RaftServerOptions): RaftServer {
 
 type Phase =
   | { readonly kind: "new" }
+  | { readonly kind: "opening"; readonly stored: Promise<StoredLog> }
   | { readonly kind: "open"; readonly stored: StoredLog; readonly isFounder: boolean }
   | { readonly kind: "running"; readonly driver: Driver; readonly loop: Loop; readonly transport: RaftTransport }
   | { readonly kind: "stopped"; readonly reason: RaftError; readonly driver: Driver | null };
@@ -168,7 +169,13 @@ class Server implements RaftServer {
 
   async initialize(): Promise<{ identity: LogIdentity; isEmpty: boolean }> {
     check(this.#phase.kind === "new", "The node was initialized before");
-    const stored = await openStore(this.#options, this.#random);
+    const opening = { kind: "opening", stored: openStore(this.#options, this.#random) } as const;
+    this.#phase = opening;
+    const stored = await opening.stored.catch((error) => {
+      if (this.#phase === opening) this.#phase = { kind: "new" };
+      throw error;
+    });
+    check(this.#phase === opening, "The node was stopped while it opened its store", "stopped");
     this.#phase = { kind: "open", stored, isFounder: false };
     return { identity: stored.identity, isEmpty: isEmpty(stored) };
   }
@@ -256,6 +263,7 @@ class Server implements RaftServer {
     try {
       await running?.transport.stop();
     } finally {
+      if (phase.kind === "opening") await Promise.allSettled([phase.stored]);
       // Release the store's lock even if the transport fails to stop.
       if (phase.kind !== "new") await this.#options.store.close();
       this.#listeners.clear();
