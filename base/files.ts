@@ -67,8 +67,11 @@ export async function readFully(file: Pick<Deno.FsFile, "read">, into: Uint8Arra
   return length;
 }
 
+/** The last write of each file that is being written. Overlapping ones would rename each other's temporary file. */
+const LAST_WRITES = new Map<string, Promise<void>>();
+
 /**
- * Atomically replaces a file, with mode 0600, and syncs the file and its directory.
+ * Atomically replaces a file, with mode 0600, and syncs the file and its directory. Writes of one file run in order.
  *
  * @param draft The temporary file, in the same directory.
  */
@@ -77,6 +80,16 @@ export async function writePrivateFile(
   content: string | Uint8Array,
   draft = `${path}.new`,
 ): Promise<void> {
+  const write = Promise.allSettled([LAST_WRITES.get(path)]).then(() => replaceFile(path, content, draft));
+  LAST_WRITES.set(path, write);
+  try {
+    await write;
+  } finally {
+    if (LAST_WRITES.get(path) === write) LAST_WRITES.delete(path);
+  }
+}
+
+async function replaceFile(path: string, content: string | Uint8Array, draft: string): Promise<void> {
   // A temporary file left by an earlier attempt could have another mode.
   await Deno.remove(draft).catch(() => {});
   {

@@ -40,3 +40,13 @@ Deno.test("a missing path is no error for the file helpers, but other failures a
   }
   assertEquals(await listNames(root), []);
 });
+
+Deno.test("writePrivateFile() runs overlapping writes of one file in the order of the calls", async () => {
+  const path = await Deno.makeTempFile();
+  try {
+    await Promise.all(["first".repeat(100_000), "second", "last"].map((text) => writePrivateFile(path, text)));
+    assertEquals(await Deno.readTextFile(path), "last");
+  } finally {
+    await Deno.remove(path);
+  }
+});

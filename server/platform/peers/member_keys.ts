@@ -28,25 +28,23 @@ interface KeyFile {
 /** Loads a node's key pairs. Generates one if there is none. */
 export async function openKeyRing(directory: string): Promise<KeyRing> {
   const path = join(directory, FILE);
-  const keep = async (pairs: readonly KeyPair[]): Promise<void> => {
-    const file: KeyFile = { pairs };
-    await writePrivateFile(path, `${JSON.stringify(file)}\n`);
-  };
   let pairs = await readPairs(path);
-  if (pairs.length === 0) {
-    pairs = [createKeyPair()];
-    await keep(pairs);
-  }
+  let adding: Promise<string> | null = null;
+  const add = async (): Promise<string> => {
+    const pair = createKeyPair();
+    const file: KeyFile = { pairs: [pair, ...pairs].slice(0, MAX_KEY_PAIRS) };
+    await writePrivateFile(path, `${JSON.stringify(file)}\n`);
+    pairs = file.pairs;
+    return pair.publicKey;
+  };
+  if (pairs.length === 0) await add();
   return {
     pairs: () => pairs,
     next: async (listed) => {
       const [newest] = pairs;
       if (newest !== undefined && newest.publicKey !== listed) return newest.publicKey;
-      const pair = createKeyPair();
-      const all = [pair, ...pairs].slice(0, MAX_KEY_PAIRS);
-      await keep(all);
-      pairs = all;
-      return pair.publicKey;
+      // Overlapping rotations share one key, or each would drop the other's from the file.
+      return await (adding ??= add().finally(() => adding = null));
     },
   };
 }
