@@ -1,4 +1,4 @@
-import { backoffMs, delayToNextTick, messageOf, pause, withTimeout } from "../../base/mod.ts";
+import { backoffMs, delayToNextTick, every, messageOf, pause, withTimeout } from "../../base/mod.ts";
 import { countsForQuorum, currentPrimary, type MemberId, newestRule } from "../cluster/mod.ts";
 import {
   type AgentStep,
@@ -173,20 +173,30 @@ export class Agent {
 
   /** Stops the agent gracefully. `onStop` says whether PostgreSQL keeps running. */
   async stop(onStop: "keep" | "stop"): Promise<void> {
-    const { clock, stopping, tasks, pg } = this.#ctx;
+    const { clock, stopping, tasks, pg, options } = this.#ctx;
     this.#reports.agentStops();
     await this.#duties.leave(onStop);
     this.#unsubscribe();
     stopping.abort();
     this.wake();
     const limits = { clock, timeoutMs: STOP_TIMEOUT_MS };
-    await withTimeout(this.#loops, limits);
-    await withTimeout(tasks.settled(), limits);
-    if (onStop === "stop" && await pg.processes.postmaster()) {
-      await this.#server.awaitHeldReaders();
-      await pg.stop("fast");
+    // In mode `off`, the guard would take a slow shutdown for a hang (R30).
+    const beats = every(clock, heartbeatIntervalMs(options), () => this.#server.beatGuard());
+    try {
+      // Such a primary can no longer fence itself, so it does not wait for the tasks.
+      if (onStop === "stop" && this.#ctx.state.mode === "off" && this.#ctx.server?.kind === "primary") {
+        await pg.stop("fast");
+      }
+      await withTimeout(this.#loops, limits);
+      await withTimeout(tasks.settled(), limits);
+      if (onStop === "stop" && await pg.processes.postmaster()) {
+        await this.#server.awaitHeldReaders();
+        await pg.stop("fast");
+      }
+      await this.#server.releaseGuard();
+    } finally {
+      beats.cancel();
     }
-    await this.#server.releaseGuard();
     await pg.close();
   }
 

@@ -1,4 +1,5 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { sendSignal } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, post } from "../../kits/postgres/scenario_kit.ts";
@@ -71,4 +72,28 @@ Deno.test("mode off gives up what maximum_lag_on_failover allows, by the cluster
     await cluster.settled();
     const [record] = await cluster.history();
     assertMatch(record?.kind ?? "", /failover/);
+  }));
+
+Deno.test("in mode off, the guard lets a slow graceful shutdown of the primary finish", () =>
+  withPgCluster({ flags: { "postgresql-on-stop": "stop" } }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const standbys = await cluster.standbys();
+    await setCluster(primary, { synchronous_mode: "off" });
+    await untilNobodyIsWaitedFor(cluster);
+    const { rows } = await primary.query("select pid from pg_stat_activity where backend_type = 'checkpointer'");
+    const checkpointer = Number(rows[0]?.[0]);
+    const [other, last] = standbys;
+    assert(other && last);
+    // No standby's agent stays, so there is no switchover.
+    await other.killAgent();
+    await until(async () => (await primary.agent.client.put("leader", "1")).kind === "ok" || null, {
+      what: "a leader",
+    });
+    sendSignal(checkpointer, "SIGSTOP");
+    const stopped = Promise.all([primary.agent.terminate(), last.agent.terminate()]);
+    await until(() => /received \w+ shutdown request/.test(primary.serverLog()) || null, { what: "it shuts down" });
+    await other.queryLocally("select pg_sleep(4)");
+    sendSignal(checkpointer, "SIGCONT");
+    await stopped;
+    assertNotMatch(primary.serverLog(), /immediate shutdown/);
   }));
