@@ -113,7 +113,7 @@ export class Jobs {
   #run(step: Step<Exclude<Job["kind"], "upgrade">>, signal: AbortSignal): Promise<void> {
     switch (step.kind) {
       case "initialize":
-        return this.#initialize(step.attempt);
+        return this.#initialize(step.attempt, signal);
       case "adopt":
         return this.#adopt(step.attempt);
       case "clone":
@@ -139,7 +139,7 @@ export class Jobs {
     await store.update({ incarnation, upstream: null, ...patch });
   }
 
-  async #initialize(founding: number): Promise<void> {
+  async #initialize(founding: number, signal: AbortSignal): Promise<void> {
     const { pg, log, store, options } = this.#ctx;
     if (options.adopt) {
       throw new Error("This node has no database to adopt: give adopt in [cluster] the same value on all nodes");
@@ -148,7 +148,7 @@ export class Jobs {
     const firstContent = await options.firstContent();
     // After a crash, this marks the directory as this node's unfinished work.
     await store.update({ incarnation: null, founding });
-    await pg.founding.initialize({ firstContent });
+    await pg.founding.initialize({ firstContent, signal });
     // The data starts epoch 1, if that is granted.
     await this.#nameCopy({ epoch: 1, founding });
   }

@@ -115,12 +115,15 @@ export class Founding {
 
   /** Creates a new database atomically: a crash leaves no directory that looks complete. */
   initialize(
-    { firstContent = NO_CONTENT }: { readonly firstContent?: BootstrapContent } = {},
+    { firstContent = NO_CONTENT, signal = new AbortController().signal }: {
+      readonly firstContent?: BootstrapContent;
+      readonly signal?: AbortSignal;
+    } = {},
   ): Promise<{ readonly systemId: string }> {
     const data = this.#data;
     const { binaries, replicationUser } = data.options;
     return data.install(async (staging) => {
-      await initdb(data, firstContent);
+      await initdb(data, firstContent, signal);
       await this.#refuseBadRules(staging);
       const result = await runSingle(binaries, staging, [...groupStatements(replicationUser, false), "CHECKPOINT"]);
       outputOf(result, `Creating the role "${replicationUser}"`, "Nothing was left behind; mend that and start again");
@@ -129,7 +132,7 @@ export class Founding {
       await removeIfThere(join(staging, "pg_ident.conf"));
       await this.#files.writeClosed(staging);
       // This must precede standby.signal. It is the only time that the server is writable without a grant.
-      await createBootstrapContent(data, firstContent);
+      await createBootstrapContent(data, firstContent, signal);
       await writeStandbySignal(staging);
       await syncPath(staging);
       const control = await readControl(staging);
@@ -292,6 +295,7 @@ function outputOf(result: SubprocessResult, what: string, wayOut: string): strin
 async function initdb(
   data: DataDir,
   { superuserPassword, locale: wanted, initdbOptions }: BootstrapContent,
+  signal: AbortSignal,
 ): Promise<void> {
   const { staging, options: { superuser } } = data;
   const pwFile = join(data.runDir, "initdb.password");
@@ -312,7 +316,10 @@ async function initdb(
     for (const locale of locales) {
       await removeIfThere(staging);
       await makePrivate(staging);
-      const result = await data.run("initdb", [...args, `--locale=${locale}`], { timeoutMs: INITDB_TIMEOUT_MS });
+      const result = await data.run("initdb", [...args, `--locale=${locale}`], {
+        timeoutMs: INITDB_TIMEOUT_MS,
+        signal,
+      });
       if (result.code === 0) return;
       const canTryNext = /invalid locale/.test(result.stderr) && locale !== locales.at(-1);
       if (!canTryNext) {
@@ -335,6 +342,7 @@ async function initdb(
 async function createBootstrapContent(
   data: DataDir,
   { user, database, sql, program }: BootstrapContent,
+  signal: AbortSignal,
 ): Promise<void> {
   if ([user, database, sql, program].every((part) => part === null)) return;
   // The program may log in as the roles that it creates. Only this OS user can reach the socket.
@@ -352,8 +360,16 @@ async function createBootstrapContent(
   const settled = ended.catch(() => {}).then(() => isOver = true);
   const make = (what: string, statement: string): Promise<void> =>
     runIn(data, "postgres", statement, STATEMENT_TIMEOUT_MS, (why) => `${what} failed: ${why}; ${NOTHING_LEFT}`);
+  const shutDown = async (): Promise<void> => {
+    const pid = parseInt(await readTextFileIfExists(join(data.staging, "postmaster.pid")) ?? "", 10);
+    if (!isOver && pid > 0) sendSignal(pid, signal.aborted ? "SIGQUIT" : "SIGINT");
+    else killing.abort();
+  };
+  const abort = (): void => void shutDown().catch(() => killing.abort());
+  signal.addEventListener("abort", abort);
   try {
     for (const deadlineMs = CLOCK.nowMs() + START_TIMEOUT_MS;; await pause(CLOCK, START_POLL_MS)) {
+      signal.throwIfAborted();
       if (isOver) {
         throw commandFailed(
           "Starting the new database",
@@ -385,10 +401,11 @@ async function createBootstrapContent(
         (why) => `The SQL of "${sql.path}" failed: ${why}; correct it: ${NOTHING_LEFT}`,
       );
     }
-    if (program !== null) await runProgram(data, program, database);
+    if (program !== null) await runProgram(data, program, database, signal);
+    signal.throwIfAborted();
   } finally {
-    const pid = parseInt(await readTextFileIfExists(join(data.staging, "postmaster.pid")) ?? "", 10);
-    if (!isOver && pid > 0) sendSignal(pid, "SIGINT");
+    signal.removeEventListener("abort", abort);
+    await shutDown();
     if (!await settleWithin(STOP_TIMEOUT_MS, settled)) killing.abort();
     await removeIfThere(hbaFile);
   }
@@ -400,6 +417,7 @@ async function runProgram(
   { options, socketDir, staging }: DataDir,
   program: string,
   database: string | null,
+  signal: AbortSignal,
 ): Promise<void> {
   const env = {
     ...Deno.env.toObject(),
@@ -412,7 +430,7 @@ async function runProgram(
     PGDATABASE: database ?? "postgres",
   };
   options.log("info", "Running first_program", { program });
-  const result = await runCommand("/usr/bin/env", [program], { env, timeoutMs: SQL_TIMEOUT_MS });
+  const result = await runCommand("/usr/bin/env", [program], { env, timeoutMs: SQL_TIMEOUT_MS, signal });
   if (result.code === 0) return;
   throw commandFailed(`"${program}"`, { ...result, stdout: "" }, `Correct it: ${NOTHING_LEFT}`);
 }

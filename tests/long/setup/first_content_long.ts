@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { pidsIn, titleOf } from "../../../pg/instance/processes.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
@@ -90,3 +91,30 @@ Deno.test("the first user, database and SQL are made once, by the founder, a fai
     await Deno.remove(root, { recursive: true });
   }
 });
+
+for (
+  const [flag, text] of [["program", "#!/bin/sh\ncd $PGDATA\nexec sleep 600\n"], [
+    "sql-file",
+    "select pg_sleep(600)",
+  ]] as const
+) {
+  Deno.test(`a founder that is stopped during its first ${flag} leaves no process behind`, async () => {
+    const root = await Deno.makeTempDir({ prefix: "pgraft-first-" });
+    try {
+      await Deno.writeTextFile(join(root, "slow"), text, { mode: 0o755 });
+      await giveToNodes(root);
+      const flags = { [`postgresql-first-${flag}`]: join(root, "slow") };
+      await withPgCluster({ isHandWritten: true, size: 1, flags, settle: false }, async ({ nodes: [node] }) => {
+        assert(node);
+        const pids = await until(() => {
+          const all = pidsIn(`${node.dataDir}.pgraft-new`);
+          return all.some((pid) => /^sleep|SELECT/.test(titleOf(pid))) ? all : null;
+        }, { what: "it runs" });
+        await node.agent.terminate();
+        assertEquals(pids.map(titleOf).filter((title) => title !== ""), []);
+      });
+    } finally {
+      await Deno.remove(root, { recursive: true });
+    }
+  });
+}
