@@ -141,7 +141,7 @@ export function nameObjection(
 ): string | null {
   const owner = others.find((other) => other.name === name);
   if (name === undefined || !owner) return null;
-  return `Node ${owner.id} has the name ${name} already: write "name = ANOTHER" in [node], or give --node-name or --replace`;
+  return `Another node (ID ${owner.id}) has the name ${name} already: write "name = ANOTHER" in [node], or give --node-name or --replace`;
 }
 
 /** Describes an address at which no member could be called; null if it is valid. */

@@ -1,4 +1,4 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import type { NodeClientResult } from "./client.ts";
 import type { ClusterNode } from "./cluster.ts";
 import { until } from "./until.ts";
@@ -56,7 +56,7 @@ export async function unreadyReason({ client }: ClusterNode): Promise<string> {
 /** Waits until a node's output since its last start matches a pattern. */
 export async function untilWritten(node: ClusterNode, pattern: RegExp): Promise<void> {
   const what = `node ${node.id} writes ${pattern}`;
-  await until(() => pattern.test(node.process().output()) || null, { what });
+  await until(() => assertMatch(node.process().output(), pattern), { what });
 }
 
 /** Writes until a write is acknowledged. */

@@ -13,8 +13,8 @@ Deno.test({
       withCluster({ command, size: 1 }, async (cluster) => {
         const joins = { "cluster-join": cluster.node(1).raft };
         const twin = { ...joins, "node-name": "node1" };
-        const takenName = /Node 1 has the name node1 already: write "name = /;
-        const wrongClock = /clock is \S+ ahead of that of node 1: run/;
+        const takenName = /Another node \(ID 1\) has the name node1 already: write "name = /;
+        const wrongClock = /clock is \S+ ahead of that of node ?1: run/;
 
         await t.step("keeps a new node out until it is corrected", async () => {
           await untilWritten(cluster.add(2, twin), takenName);
