@@ -234,8 +234,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   examples: {
     "pgraft ctl failover": "Let the best standby take over",
     "pgraft ctl failover 2 --yes": "Let node 2 take over, without confirmation",
-    "pgraft ctl failover 3 --allow-data-loss":
-      "Go on with node 3 alone, though the others may hold commits that it lacks",
+    "pgraft ctl failover 3 --allow-data-loss": "Promote node 3, though the others may hold commits that it lacks",
   },
   options: {
     allowDataLoss: flagOption("Accept the loss of commits that no reachable node is known to hold"),

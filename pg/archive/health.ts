@@ -194,7 +194,8 @@ export function backupHealthOf(state: ArchiveState, members: readonly number[], 
       ),
     );
   }
-  const how = archive.tested?.isRestored ? "" : " by reading only";
+  const how = (archive.tested?.isRestored ? "" : " by reading only") +
+    (currentBackups(archive).some(({ isTested }) => isTested) ? "" : " but not with these backups");
   const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}${how}` : "not tested yet";
   return {
     text: currentBackups(archive).length > 0

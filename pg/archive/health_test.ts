@@ -21,7 +21,9 @@ function textsOf(health: BackupHealth | null): string {
 }
 
 Deno.test("backupHealthOf() says how far a restore reaches", () => {
-  assertEquals(healthOf(sampleArchive()), { text: "Restorable to 1 s ago, tested 24 h ago", problems: [] });
+  assertEquals(healthOf(sampleArchive())?.text, "Restorable to 1 s ago, tested 24 h ago but not with these backups");
+  const backups = sampleArchive().backups.map((one) => ({ ...one, isTested: true }));
+  assertEquals(healthOf(sampleArchive({ backups })), { text: "Restorable to 1 s ago, tested 24 h ago", problems: [] });
   assertEquals(healthOf(sampleArchive({ backups: [] }))?.text, "The present can't be restored");
   assertEquals(healthOf(null)?.text, "Nothing is archived");
   assertEquals(healthOf(null, {}), null);

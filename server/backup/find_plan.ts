@@ -13,6 +13,7 @@ import {
   IDENTITY_KEY,
   nullIfDamaged,
   planRestore,
+  plansOf,
   readArchiveContent,
   readJsonObject,
   type RestorePlan,
@@ -224,7 +225,7 @@ function describeEnd({ wal, stretch }: RestorePlan, { to, allowShort }: RestoreC
 }
 
 function* notesOn(
-  { backup, chain, wal }: RestorePlan,
+  { backup, chain, wal, store, stop, stretch }: RestorePlan,
   { identity, backups, refused, branches }: ArchiveContent,
   end: string,
 ): Generator<string> {
@@ -232,6 +233,8 @@ function* notesOn(
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
   const branch = branches.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
   if (branch) yield `This follows ${describeBranch(branch)}, which a failover has left behind`;
-  const older = backups.findLast(({ endLsn }) => endLsn < (chain[0]?.endLsn ?? 0));
+  const older = plansOf({ store, backups, wal }, stop).findLast((one) =>
+    one.stretch.startLsn === stretch.startLsn && one.backup.endLsn < (chain[0]?.endLsn ?? 0)
+  )?.backup;
   if (older) yield `If that backup is damaged, --from ${older.id} begins with an older one`;
 }
