@@ -23,6 +23,7 @@ import { MemberDuties } from "./membership.ts";
 import { Observer } from "./observer.ts";
 import { type AgentOptions, localMachine, type Machine, type ProbeTotals } from "./ports.ts";
 import { Primary } from "./primary.ts";
+import { Reachability } from "./reachability.ts";
 import { heartbeatIntervalMs, ServerControl, type ServerParts } from "./server.ts";
 import { ClientRules, ClusterParameters, ServerFiles } from "./server_files.ts";
 import { Slots } from "./slots.ts";
@@ -100,6 +101,7 @@ export class Agent {
   readonly #observer: Observer;
   readonly #reports: Reports;
   readonly #rules: ClientRules;
+  readonly #reachability: Reachability;
   readonly #server: ServerControl;
   readonly #primary: Primary;
   readonly #jobs: Jobs;
@@ -131,6 +133,7 @@ export class Agent {
     this.#observer = observer;
     this.#reports = parts.reports;
     this.#rules = new ClientRules(ctx, files);
+    this.#reachability = new Reachability(ctx);
     const server = this.#server = new ServerControl(parts);
     this.#primary = new Primary(parts, server);
     this.#jobs = new Jobs(ctx, server);
@@ -143,6 +146,7 @@ export class Agent {
     this.#loops = Promise.all([
       observer.probe.probeUntilStopped(),
       observer.probe.measureUntilStopped(),
+      this.#reachability.checkUntilStopped(),
       this.#beat(),
       this.#run(),
       this.#keepRegistered(),
@@ -299,6 +303,7 @@ export class Agent {
         await this.#rules.reconcile();
         jobs.dropOldData();
         await server.maintain();
+        await server.restartAtNewHost();
       });
       // Run tasks last: they may stop the server, which the calls above assume is running.
       await this.#duties.runTask();
@@ -517,6 +522,7 @@ export class Agent {
       ...reportOf(ctx.state, view),
       ...this.#observer.report(server),
       ...this.#rules.report(),
+      ...this.#reachability.report(),
       ...copy && { copy },
       ...unlogged && view.phaseMs < UNLOGGED_REPORT_MS && { unlogged },
     });

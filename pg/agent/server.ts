@@ -305,6 +305,14 @@ export class ServerControl {
     if (!server.streaming) await standby.resumeReplay();
   }
 
+  /** The agent itself uses the socket, so only the other members would notice that PostgreSQL has an old address. */
+  async restartAtNewHost(): Promise<void> {
+    const { pg, isAnswering, job, state: { phase } } = this.#ctx;
+    if (!isAnswering || job || phase.kind !== "open" && phase.kind !== "granted") return;
+    if (!(await pg.processes.postmaster())?.hasOldHost) return;
+    await this.stop("fast", "It was started with another host than listen in [postgresql] has");
+  }
+
   /**
    * A standby that has fetched the history of a failed takeover aims at that timeline, even without any of its WAL. It
    * then refuses all timelines that do not descend from it. A start aims at the newest one.

@@ -106,6 +106,8 @@ export interface Postmaster {
   readonly startTime: string;
   /** Whether it uses another port or socket, because the settings have changed or pgraft did not start it. */
   readonly isForeign: boolean;
+  /** Whether it listens at another host than the configured one, because it kept running while that was changed. */
+  readonly hasOldHost?: boolean;
 }
 
 /** When a guard stops PostgreSQL. */
@@ -151,18 +153,19 @@ export class Processes {
     const last = this.#last;
     if (last && this.has(last.pid) && readProcessStat(last.pid)?.startTime === last.startTime) return last;
     this.#last = null;
-    const [first = "", , , port, socketDir = ""] = await this.#readPidFile();
+    const [first = "", , , port, socketDir = "", host = ""] = await this.#readPidFile();
     // The PID of a server in single-user mode is negative.
     const pid = parseInt(first, 10);
     if (!(pid > 0) || !this.has(pid)) return null;
     this.#wal.forgetSearch();
     const stat = readProcessStat(pid);
     if (stat === null) return null;
-    // The port and the first socket directory appear in the PID file once the server listens.
+    // The port, the host and the first socket directory appear in the PID file once the server listens.
     const listens = socketDir !== "";
     const isForeign = listens &&
       (Number(port) !== this.#data.options.listen.port || socketDir !== this.#data.socketDir);
-    const found = { pid, startTime: stat.startTime, isForeign };
+    const hasOldHost = listens && host !== this.#data.options.listen.host;
+    const found = { pid, startTime: stat.startTime, isForeign, hasOldHost };
     if (listens) this.#last = found;
     return found;
   }

@@ -43,6 +43,8 @@ export interface SealedMember {
   readonly isShutDown: boolean;
   /** Whether no client can log in on this member. */
   readonly refusesLogins: boolean;
+  /** Whether another sealed member could not connect to its PostgreSQL. */
+  readonly isUnreachable: boolean;
   /** How many failover slots it could serve. */
   readonly logicalSlots?: number;
 }
@@ -162,6 +164,7 @@ function preferences(state: ClusterState, phase: SealingPhase): Preference[] {
     ["was not the one asked for", ({ member }) => member.id === targetOf(phase)],
     ["has just failed", ({ member }) => member.id !== failedOf(state, phase)],
     ["does not run", ({ isRunning }) => isRunning],
+    ["can't be reached by all", ({ isUnreachable }) => !isUnreachable],
     ["refuses logins", ({ refusesLogins }) => !refusesLogins],
     // In a switchover, the old primary wins only if no other member can.
     ["is stepping down", (one) => phase.attempt.kind !== "planned" || !wasPrimary(one)],

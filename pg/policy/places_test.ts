@@ -152,3 +152,9 @@ Deno.test("R47: the primary's site gets all its votes and the leadership before 
     null,
   ]);
 });
+
+Deno.test("R45: a successor to which the others can't connect does not survive a zone", () => {
+  const [state, nodes] = zoned("abc", "zone");
+  const seen = observed(state, { 2: { unreachable: [3] } });
+  assertMatch(String(whyZoneLossStops({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /node 2 can't connect/);
+});

@@ -167,6 +167,8 @@ export interface AgentReport {
   readonly loginsRefused?: string;
   /** Set while all connection slots for clients are taken. Open sessions continue, so the node stays ready. */
   readonly isFull?: boolean;
+  /** The streaming standbys to whose PostgreSQL this member cannot connect. */
+  readonly unreachable?: readonly MemberId[];
   /** The version of the configuration whose pg_hba rules are in force; 0 for the node's own file. */
   readonly hbaVersion?: number;
   /** The version whose pg_hba rules this member's PostgreSQL refuses. */

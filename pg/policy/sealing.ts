@@ -246,7 +246,8 @@ function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
     const logicalSlots = report.logicalSlots?.length ?? 0;
     const isRunning = report.role === "standby";
     const isShutDown = report.isShutDown === true;
-    const traits = { refusesLogins, logicalSlots, isRunning, isShutDown };
+    const isUnreachable = reports.some((other) => other.report.unreachable?.includes(member.id));
+    const traits = { refusesLogins, isUnreachable, logicalSlots, isRunning, isShutDown };
     return position === null ? [] : [{ member, copy, isAlive, position, replayLsn, ...traits }];
   });
 }

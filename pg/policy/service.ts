@@ -185,13 +185,27 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
     );
   }
   const isComplete = group.voters.every(({ isReached }) => isReached) && streaming === countLocalMembers(state) - 1;
-  return writable(
-    state,
-    id,
-    spareNodes(state, rule, streaming, group),
-    countFailoverCandidates(state, observations),
-    isComplete,
-  );
+  // A member that could not follow the next primary is as good as lost.
+  const standbys = rule?.standbys ?? [];
+  const cutOff = standbys.map(({ id }) => cutOffFrom(observations, id).length);
+  const spare = Math.max(0, spareNodes(state, rule, streaming, group) - Math.max(0, ...cutOff));
+  const service = writable(state, id, spare, countFailoverCandidates(state, observations), isComplete);
+  return { ...service, next: standbys.flatMap(({ id }) => whyUnreachable(observations, id) ?? [])[0] ?? service.next };
+}
+
+function cutOffFrom(observations: Observations, id: MemberId): MemberId[] {
+  if (!isStreaming(observations, id)) return [];
+  return [...observations].flatMap(([from, { agent, report }]) =>
+    agent === "alive" && report?.unreachable?.includes(id) ? from : []
+  ).sort((a, b) => a - b);
+}
+
+/** Says which members can't connect to a standby that streams; null if all can. */
+export function whyUnreachable(observations: Observations, id: MemberId): string | null {
+  const from = cutOffFrom(observations, id);
+  if (from.length === 0) return null;
+  return `${nameNodes(from)} can't connect to PostgreSQL on node ${id}, and could not follow it as the primary. ` +
+    "Check the firewall, and listen and advertise in its [postgresql]";
 }
 
 /** Why each standby of the sync rule does not stream, as it reports it. */

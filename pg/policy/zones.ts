@@ -16,7 +16,7 @@ import {
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { Observations } from "./report.ts";
-import { isStreaming, nameNodes } from "./service.ts";
+import { isStreaming, nameNodes, whyUnreachable } from "./service.ts";
 
 /** A member of the Raft group, with or without PostgreSQL. */
 export interface PlacedNode extends Place {
@@ -79,6 +79,8 @@ function whyLossStops(
   if (mayLead.length === 0) return "no member could be the primary. See pgraft ctl explain";
   const closed = mayLead.find(({ id }) => observations.get(id)?.report?.loginsRefused !== undefined);
   if (closed) return `no client could log in on node ${closed.id}. See pgraft ctl explain`;
+  const [unreachable] = mayLead.flatMap(({ id }) => whyUnreachable(observations, id) ?? []);
+  if (unreachable) return unreachable;
   const mayDegrade = state.mode === "quorum";
   const canCommit = mayLead.every(({ id }) => {
     const sides = zoneSidesOf(state, id);
@@ -102,7 +104,7 @@ export function preferredSuccessors(state: ClusterState, observations: Observati
     !zone || state.paused || isRuleChanging(state) || state.members.get(currentPrimary(state)?.id ?? 0)?.zone === zone
   ) return [];
   return countedMembers(state).filter((one) =>
-    one.zone === zone && isEligible(one) && isStreaming(observations, one.id)
+    one.zone === zone && isEligible(one) && isStreaming(observations, one.id) && !whyUnreachable(observations, one.id)
   )
     .sort((a, b) => b.tags.failoverPriority - a.tags.failoverPriority).map(({ id }) => id);
 }

@@ -25,7 +25,7 @@ import {
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { CATCHES_UP, countLocalMembers, whyNotSettled, whyUnconfirmed } from "../../pg/policy/mod.ts";
+import { CATCHES_UP, countLocalMembers, whyNotSettled, whyUnconfirmed, whyUnreachable } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Ha } from "./ha.ts";
 import { refuseUnfitLayout } from "./layout.ts";
@@ -98,7 +98,9 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   // The two reports are from different moments, which under load looks like lag.
   const confirmed = sent?.standbys.find(({ copy }) => copy.id === id);
   const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
-  return lagBytes > MAX_TARGET_LAG_BYTES ? `${name} is ${lagBytes} bytes behind` : null;
+  return lagBytes > MAX_TARGET_LAG_BYTES
+    ? `${name} is ${lagBytes} bytes behind`
+    : whyUnreachable(ha.reports.observations(), id);
 }
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */

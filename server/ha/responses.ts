@@ -21,6 +21,7 @@ import {
   type GroupView,
   type RoleChange,
   whyUnconfirmed,
+  whyUnreachable,
 } from "../../pg/policy/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -108,7 +109,8 @@ export function memberPostgresToJson(
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
     trouble: isHeard
-      ? report?.trouble ?? (unconfirmed === CATCHES_UP ? null : unconfirmed) ?? subscriptionTrouble(state, report)
+      ? report?.trouble ?? (unconfirmed === CATCHES_UP ? null : unconfirmed) ??
+        whyUnreachable(ha.reports.observations(), id) ?? subscriptionTrouble(state, report)
       : member.id === ha.node.id
       ? "It has just started, and waits for a majority"
       : AGENT_IS_SILENT,

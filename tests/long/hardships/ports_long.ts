@@ -1,5 +1,7 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { join } from "node:path";
 import { roleName } from "../../../pg/cluster/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
   freezeTitled,
@@ -9,7 +11,7 @@ import {
   untilTrouble,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 
 function testWithProxies(name: string, run: (blow: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
@@ -72,3 +74,37 @@ testUnderLoad(
     await runCtl(cluster, "resume");
   },
 );
+
+async function restartWithListenHost(cluster: PgCluster, node: PgNode, host: string): Promise<void> {
+  const file = join(cluster.root, `node${node.id}`, "pgraft.conf");
+  const setting = new RegExp(`^listen = .*:${node.port}$`, "m");
+  await Deno.writeTextFile(file, (await Deno.readTextFile(file)).replace(setting, `listen = ${host}:${node.port}`));
+  await node.agent.terminate();
+  node.restart();
+  await until(async () => assertEquals((await node.queryLocally("show listen_addresses")).rows, [[host]]), {
+    what: `PostgreSQL listens at ${host}`,
+  });
+}
+
+Deno.test("PostgreSQL that kept running moves to a new listen address, as a standby and as the primary", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const [standby] = await bothStandbys(cluster);
+    await primary.query("create table kept as select 1");
+    for (const node of [standby, primary]) {
+      await restartWithListenHost(cluster, node, "127.0.0.2");
+      await restartWithListenHost(cluster, node, "127.0.0.1");
+      assertEquals((await (await cluster.settled()).primary.query("table kept")).rows, [["1"]]);
+    }
+  }));
+
+testWithProxies("a streaming standby that the others can't reach is no spare", async ({ cluster }, proxies) => {
+  const [standby] = await bothStandbys(cluster);
+  const untilStatus = (text: RegExp): Promise<void> =>
+    until(async () => assertMatch((await tryCtl(cluster, "status")).out, text), { what: `status says ${text}` });
+  proxies.cut(standby);
+  await untilStatus(/Writes may stop if a node is lost[^]*can't connect to PostgreSQL on node/);
+  assertMatch((await tryCtl(cluster, `switchover ${standby.id} --yes`)).err, /can't connect to PostgreSQL on node/);
+  proxies.heal();
+  await untilStatus(/Survives the loss of one node/);
+});
