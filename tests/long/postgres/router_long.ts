@@ -46,10 +46,13 @@ async function onlyAt(node: PgNode, epoch: number): Promise<void> {
   }, { what: `router ${node.id} has sessions of epoch ${epoch} only` });
 }
 
-/** Returns a process's open file count and resident memory. */
+/**
+ * Returns a process's open file count and peak resident memory. The current memory would show only when garbage was last
+ * collected: each thread piles up some 35 MB of it.
+ */
 function usageOf(pid: number): { files: number; bytes: number } {
   const status = Deno.readTextFileSync(`/proc/${pid}/status`);
-  const kilobytes = Number(/^VmRSS:\s+(\d+) kB$/m.exec(status)?.[1]);
+  const kilobytes = Number(/^VmHWM:\s+(\d+) kB$/m.exec(status)?.[1]);
   const files = [...Deno.readDirSync(`/proc/${pid}/fd`)].length;
   return { files, bytes: kilobytes * 1024 };
 }
