@@ -2,6 +2,7 @@ import {
   type ClusterState,
   comparePositions,
   copyOf,
+  countedMembers,
   currentPrimary,
   type DataMember,
   formatPosition,
@@ -12,6 +13,7 @@ import {
   newestGrant,
   newestRule,
   type SyncRule,
+  zoneSidesOf,
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { Observation, Observations, PolicyFinding, PolicyInput } from "./report.ts";
@@ -112,7 +114,7 @@ function withoutPrimary(state: ClusterState, observations: Observations): Servic
         "no_primary",
         isEmpty ? "Not writable: no member has usable data" : "Not writable: the next primary is being chosen",
         isEmpty
-          ? "Mount what is missing. If it is lost, restore a backup (docs/backup.md)"
+          ? "See why each member has failed, and mount what is missing. Only if the data is lost, restore a backup (docs/backup.md)"
           : "pgraft ctl explain names what is waited for",
       );
     }
@@ -315,7 +317,9 @@ function spareNodes(state: ClusterState, rule: SyncRule | null, streaming: numbe
   // If the primary fails too, fewer than `required` standbys may be missing (R2).
   const byCoverage = streaming - (standbys.length - required);
   // If only standbys fail, `required` must remain. With two copies in mode quorum, the survivor commits alone (R6).
-  const mayDegrade = state.mode === "quorum" && standbys.length === 1 && !isInOneZone(state);
+  // A rule also has a single standby while a third copy is being cloned.
+  const isPair = countedMembers(state).length === 2 || zoneSidesOf(state, rule.primary.id) !== null;
+  const mayDegrade = state.mode === "quorum" && standbys.length === 1 && isPair && !isInOneZone(state);
   const byCommits = mayDegrade ? streaming : streaming - required;
   return Math.max(0, Math.min(byMajority, byCoverage, byCommits));
 }

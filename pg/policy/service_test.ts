@@ -146,3 +146,8 @@ Deno.test("the primary must not fail while no standby may replace it", () => {
   );
   assertEquals(serviceOf(openState({ members })).text, "Writable on node 1. Writes stop if the primary is lost");
 });
+
+Deno.test("three copies of which one is being cloned survive no further loss", () => {
+  const seen = { 1: alive(primaryReport({ standbys: streaming(2) })) };
+  assertEquals(serviceOf(openState({ rules: [rule([2], 1)] }), seen).spareNodes, 0);
+});
