@@ -303,7 +303,7 @@ export class Agent {
         await this.#rules.reconcile();
         jobs.dropOldData();
         await server.maintain();
-        await server.restartAtNewHost();
+        await this.#duties.restartAtNewHost();
       });
       // Run tasks last: they may stop the server, which the calls above assume is running.
       await this.#duties.runTask();

@@ -65,6 +65,20 @@ export class MemberDuties {
     }
   }
 
+  /** The agent itself uses the socket, so only the other members would notice that PostgreSQL has an old address. */
+  async restartAtNewHost(): Promise<void> {
+    const { pg, ports, log, server, isAnswering, job, options: { id }, state: { phase, members } } = this.#ctx;
+    if (!isAnswering || job || phase.kind !== "open" && phase.kind !== "granted") return;
+    if (!(await pg.processes.postmaster())?.hasOldHost) return;
+    const why = "It was started with another host than listen in [postgresql] has";
+    if (server?.kind !== "primary" || phase.kind !== "open") return await this.#server.stop("fast", why);
+    if (members.get(id)?.order?.outcome === null) return;
+    // As a task, the restart of a primary is not taken for a failure.
+    const result = await ports.propose({ type: "order", id, kind: "restart", inPlace: true, atMs: ports.wallMs() });
+    if (result.kind === "refused") throw new Error(`PostgreSQL can't restart at its new address: ${result.why}`);
+    log("info", `Restarting PostgreSQL: ${why}`);
+  }
+
   /** Runs the member's pending task. The agent must be idle. */
   async runTask(): Promise<void> {
     const { ports, job, options: { id }, state: { phase, members } } = this.#ctx;

@@ -130,7 +130,7 @@ export class ServerControl {
       if (hasCode(error, "start_failed")) {
         const why = messageOf(error);
         const isMended = await this.#ctx.pg.files.disableFatalAlterations(why).catch(() => false);
-        if (!isMended && !await this.#parameters.revert(why)) failures.failedStarts += 1;
+        if (!isMended && !await this.#parameters.revert(why)) failures.startFailed();
       }
       if (!hasCode(error, "timeout")) throw error;
       log("info", "PostgreSQL is still starting");
@@ -145,7 +145,7 @@ export class ServerControl {
   async noteStarted({ kind }: ServerView): Promise<void> {
     const { failures, store } = this.#ctx;
     if (kind !== "standby" && kind !== "primary") return;
-    failures.failedStarts = 0;
+    failures.startSucceeded();
     if (this.#parameters.isStartPending) await this.#parameters.prove();
     if (store.saved.rewound > 0) await store.update({ rewound: 0 });
   }
@@ -303,14 +303,6 @@ export class ServerControl {
     if (short.length > 0) return await this.stop("fast", `The primary has higher values of ${short.join(", ")}`);
     // Respect a manual pause while the standby streams. Without a stream, the pause would prevent reconnecting.
     if (!server.streaming) await standby.resumeReplay();
-  }
-
-  /** The agent itself uses the socket, so only the other members would notice that PostgreSQL has an old address. */
-  async restartAtNewHost(): Promise<void> {
-    const { pg, isAnswering, job, state: { phase } } = this.#ctx;
-    if (!isAnswering || job || phase.kind !== "open" && phase.kind !== "granted") return;
-    if (!(await pg.processes.postmaster())?.hasOldHost) return;
-    await this.stop("fast", "It was started with another host than listen in [postgresql] has");
   }
 
   /**

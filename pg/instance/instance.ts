@@ -298,13 +298,8 @@ export class Instance {
     }
     // The error's code comes from the port and the disk. The log is only quoted, because clients can inject text into
     // it.
-    const taken = await findTakenAddress(data);
-    if (taken !== null) {
-      throw new InstanceError(
-        "port_taken",
-        `${taken} is taken by another process: stop that one, or let PostgreSQL listen elsewhere`,
-      );
-    }
+    const why = await whyCannotListen(data);
+    if (why !== null) throw new InstanceError("port_taken", `${why}, or let PostgreSQL listen elsewhere`);
     if ((await data.diskFreeBytes() ?? Infinity) < MIN_FREE_BYTES) {
       throw new InstanceError(
         "disk_full",
@@ -554,16 +549,18 @@ export class Instance {
   }
 }
 
-/** Whether another process holds the server's port or socket lock. */
-async function findTakenAddress({ options: { listen }, socketDirs }: DataDir): Promise<string | null> {
+/** Says why the server can't have its address or its socket lock; null if it can. */
+async function whyCannotListen({ options: { listen }, socketDirs }: DataDir): Promise<string | null> {
+  const isTaken = "is taken by another process: stop that one";
   try {
     Deno.listen({ hostname: listen.host, port: listen.port }).close();
   } catch (error) {
-    if (error instanceof Deno.errors.AddrInUse) return `Port ${formatHostPort(listen)}`;
+    if (error instanceof Deno.errors.AddrInUse) return `Port ${formatHostPort(listen)} ${isTaken}`;
+    return `Can't listen at ${formatHostPort(listen)} (${messageOf(error)}): give this machine that address`;
   }
   for (const socket of socketDirs.map((directory) => socketIn(directory, listen.port))) {
     const lock = await readTextFileIfExists(`${socket}.lock`);
-    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) return `The socket ${socket}`;
+    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) return `The socket ${socket} ${isTaken}`;
   }
   return null;
 }

@@ -266,7 +266,7 @@ export interface LocalView {
   readonly areCommitsWaiting: boolean;
   /** Whether somebody else has shut down the primary that this agent had seen running. */
   readonly isShutDownByHand: boolean;
-  /** How often in a row the server could not start from its data. */
+  /** How often in a row the server could not start from its data. After a clone in vain, each counts less. */
   readonly failedStarts: number;
   /** How often in a row the last kind of step failed. */
   readonly failures: number;

@@ -186,19 +186,20 @@ export function checkPortsAvailable(
     ["bridge", "listen", bridge.listen],
     ["router", "read_write", router.readWrite],
     ["router", "read_only", router.readOnly],
-    ["postgresql", "listen", isInit && postgresql.managed ? postgresql.listen : null],
+    ["postgresql", "listen", postgresql.managed ? postgresql.listen : null],
   ];
   for (const [section, key, address] of addresses) {
     if (address === null) continue;
     const setting = isInit ? `--${section}-${key.replace("_", "-")}` : `${key} in [${section}]`;
-    tryToListen(setting, address);
+    tryToListen(setting, address, !isInit && section === "postgresql");
   }
 }
 
-function tryToListen(setting: string, address: HostPort): void {
+function tryToListen(setting: string, address: HostPort, mayBeTaken: boolean): void {
   try {
     Deno.listen({ hostname: address.host, port: address.port }).close();
   } catch (error) {
+    if (mayBeTaken && error instanceof Deno.errors.AddrInUse) return;
     const where = formatHostPort(address);
     throw new Error(
       error instanceof Deno.errors.AddrInUse

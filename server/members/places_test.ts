@@ -56,3 +56,9 @@ Deno.test("a directory that can't be created is named with its setting", async (
     await Deno.remove(file);
   }
 });
+
+Deno.test("a host for PostgreSQL that this machine lacks is refused before a running server is touched", async () => {
+  const config = await configOf({});
+  const postgresql = { ...config.postgresql, listen: { host: "192.0.2.77", port: 5432 } };
+  assertThrows(() => checkPortsAvailable({ ...config, postgresql }), Error, "correct listen in [postgresql]");
+});
