@@ -173,6 +173,8 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
     [{ kind: "name", name: "unknown" }, offer],
   ];
   for (const [to, want] of cases) assertMatch(await find(to), want);
+  await addSampleBackup(target.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
+  assertMatch(await find(latest), /--from 1 begins with an older one/, "backup 2 is not on this history");
   await addArchive(target, "b", [4]);
   assertMatch(await find(latest), /^Several.*\n {2}archive a[^]*\n {2}archive b/);
   assertMatch(await find(latest, "a"), /newer archive b is not used/);

@@ -164,7 +164,9 @@ export class PolicyLoop {
     const grave = command.type === "attempt"
       ? "to change the primary"
       : command.type === "grant" && "on the next primary";
-    const text = `Deciding ${grave || `on ${command.type}`}: ${findings.map(({ text }) => text).join("; ")}`;
+    const isAskedFor = command.type === "attempt" && ["switchover", "upgrade"].includes(command.reason);
+    const why = isAskedFor ? command.detail : findings.map(({ text }) => text).join("; ");
+    const text = `Deciding ${grave || `on ${command.type}`}: ${why}`;
     if (text !== this.#lastLogged) LOG[grave ? "warning" : "info"](text);
     this.#lastLogged = text;
     const result = await this.#node.internal.propose(CLUSTER, command, {

@@ -96,6 +96,7 @@ Deno.test("PostgreSQL that kept running moves to a new listen address, as a stan
       await restartWithListenHost(cluster, node, "127.0.0.1");
       assertEquals((await (await cluster.settled()).primary.query("table kept")).rows, [["1"]]);
     }
+    assertEquals((await cluster.history()).at(-2)?.reason, "restart");
   }));
 
 testWithProxies("a streaming standby that the others can't reach is no spare", async ({ cluster }, proxies) => {
