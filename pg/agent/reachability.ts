@@ -32,8 +32,11 @@ export class Reachability {
       await ctx.pause(delayToNextTick(ctx.nowMs, INTERVAL_MS));
       if (ctx.stopping.signal.aborted) return;
       const own = ctx.state.members.get(ctx.options.id);
+      // No standby streams during a failover, which is when the finding is needed.
+      const { unreachable = [] } = this.report();
       const standbys = [...ctx.state.members.values()].filter(({ id, site }) =>
-        own && id !== own.id && site === own.site && ctx.ports.reportOf(id)?.state === "streaming"
+        own && id !== own.id && site === own.site &&
+        (ctx.ports.reportOf(id)?.state === "streaming" || unreachable.includes(id))
       );
       this.#failures = new Map(await Promise.all(standbys.map((member) => this.#check(member))));
     }

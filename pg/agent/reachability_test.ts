@@ -1,0 +1,30 @@
+import { assertEquals } from "@std/assert";
+import { systemClock } from "../../base/mod.ts";
+import type { Context } from "./context.ts";
+import { Reachability } from "./reachability.ts";
+
+/** Whether node 1 reports node 2 after some checks. Each is node 2's state, and whether its port answers. */
+async function isReportedAfter(...checks: (readonly [string, boolean])[]): Promise<boolean> {
+  const stopping = new AbortController();
+  let at = -1;
+  const reachability = new Reachability({
+    stopping,
+    clock: systemClock(),
+    nowMs: 0,
+    options: { id: 1 },
+    state: { members: new Map([1, 2].map((id) => [id, { id }])) },
+    pause: () => ++at === checks.length && stopping.abort(),
+    ports: { reportOf: () => ({ state: checks[at]?.[0] }) },
+    machine: { ping: () => checks[at]?.[1] ? Promise.resolve() : Promise.reject(new Error("Refused")) },
+  } as unknown as Context);
+  await reachability.checkUntilStopped();
+  return reachability.report().unreachable !== undefined;
+}
+
+Deno.test("a blocked standby stays reported during a failover until it answers, and a stopped one is not", async () => {
+  const blocked = ["streaming", false] as const;
+  assertEquals(await isReportedAfter(blocked, ["stopped", false]), false);
+  assertEquals(await isReportedAfter(blocked, blocked), true);
+  assertEquals(await isReportedAfter(blocked, blocked, ["sealed", false]), true);
+  assertEquals(await isReportedAfter(blocked, blocked, ["sealed", true]), false);
+});
