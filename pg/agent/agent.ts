@@ -581,6 +581,7 @@ export class Agent {
       upstreamOldestLsn: ports.oldestLogOf(saved.upstream?.id ?? 0),
       areCommitsWaiting: areCommitsWaiting(ctx),
       failedStarts: failures.failedStarts,
+      isHotStandbyDue: this.#server.isHotStandbyDue,
       failures: failures.count,
       failure: failures.message,
       config: this.#parameters.view(this.#rules.fault),

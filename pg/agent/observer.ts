@@ -14,7 +14,6 @@ import {
 import {
   type DataState,
   InstanceError,
-  isHotStandbyOffError,
   type OutsideView,
   type Postmaster,
   type ServerObservation,
@@ -58,6 +57,9 @@ const DISK_SAMPLES = 4;
 const DISK_RETRY_MS = 60_000;
 /** A report names so many subscriptions at most. */
 const MAX_SUBSCRIPTIONS = 10;
+const WARM_STANDBY = "PostgreSQL admits no sessions: it runs without hot standby, because it has failed with it";
+const SNAPSHOT_PENDING =
+  "PostgreSQL admits no sessions yet: it waits for the end of a transaction with more than 64 subtransactions";
 const NO_LOGICAL_SLOTS = { failoverSlots: [], slotReaderPids: [], slotSyncPid: null };
 const FOREIGN_DATA: DataView = {
   kind: "unusable",
@@ -75,6 +77,8 @@ export class Observer {
   logins: Logins = { roles: new Map(), users: [] };
   /** Whether a promotion with `hot_standby` off runs (T30). */
   isLowering = false;
+  /** Whether the server is a standby with `hot_standby` off. */
+  isWarm = false;
   readonly #ctx: Context;
   readonly #files: ServerFiles;
   /** The last answer, which may be of an earlier run of the server. */
@@ -139,9 +143,9 @@ export class Observer {
     }
     const { pid } = postmaster;
     // A refused connection would only fill the log of a server that is in recovery.
-    if (ctx.server?.kind === "starting" && !postmaster.isForeign) {
+    if (!ctx.isAnswering && !postmaster.isForeign) {
       const outside = await status.viewFromOutside(pid);
-      if (outside?.state === "starting" && outside.replaying) return await this.#starting(pid, outside);
+      if (outside && admitsNoSession(outside) && outside.replaying) return await this.#withoutSessions(pid, outside);
     }
     let seen: ServerObservation;
     try {
@@ -150,7 +154,7 @@ export class Observer {
       return await this.#unanswering(postmaster, error);
     }
     this.#hungSinceMs = null;
-    this.#isShutDownByHand = false;
+    this.#isShutDownByHand = this.isWarm = false;
     this.#watchExit(pid);
     // A reload makes ALTER SYSTEM changes effective.
     if (seen.loadedAt !== this.#seen?.loadedAt) ctx.ports.configurationLoaded();
@@ -186,12 +190,9 @@ export class Observer {
         detail: "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect",
       };
     }
-    if (isHotStandbyOffError(error) && !this.isLowering) {
-      return { kind: "hung", detail: "A promotion was interrupted, and PostgreSQL accepts no connections" };
-    }
     if (!(error instanceof InstanceError)) throw error;
     const outside = await this.#ctx.pg.status.viewFromOutside(pid);
-    if (outside?.state === "starting") return await this.#starting(pid, outside);
+    if (outside && admitsNoSession(outside)) return await this.#withoutSessions(pid, outside);
     if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#isShutDownByHand = true;
     // The queue of a frozen postmaster fills up, and then connections fail too.
     const isRefused = error.sqlState === CANNOT_CONNECT_NOW ||
@@ -211,13 +212,29 @@ export class Observer {
     return this.#ctx.server?.kind === "primary" && this.#files.rendered.hba === "open";
   }
 
-  async #starting(postmaster: number, { replaying, receiver }: OutsideView): Promise<ServerView> {
-    return {
-      kind: "starting",
-      receiver: receiver !== null,
-      ...replaying && { replayLsn: replaying.startLsn },
-      ...await this.#endOfIdleServer(postmaster),
-    };
+  /**
+   * A server in recovery may never admit a session: hot standby is off, or its last checkpoint fell into a transaction
+   * with over 64 subtransactions, whose end is in WAL that it lacks. It can stream and promote all the same. So it is a
+   * standby from the moment when it is consistent and has got to the last segment of its own WAL (R37).
+   */
+  async #withoutSessions(pid: number, outside: OutsideView): Promise<ServerView> {
+    const { replaying, receiver, isInStandbyMode } = outside;
+    const promoting = this.standby.viewDuringPromotion(pid);
+    if (promoting) return promoting;
+    this.isWarm = outside.state === "warm";
+    const mayBeStandby = isInStandbyMode && replaying !== null && !this.isLowering;
+    if (!mayBeStandby || this.#ctx.server?.kind !== "standby") {
+      const { end } = await this.#endOfIdleServer(pid);
+      if (!mayBeStandby || !end || end.isShort || replaying.endLsn < end.lsn && !receiver) {
+        const replayLsn = replaying?.startLsn;
+        return { kind: "starting", receiver: receiver !== null, ...replayLsn && { replayLsn }, ...end && { end } };
+      }
+    }
+    const hung = this.probe.silentMs >= this.#standbyLimitMs() && this.probe.whyUnreachable();
+    if (hung) return { kind: "hung", detail: hung };
+    this.#watchExit(pid);
+    const why = this.isWarm ? WARM_STANDBY : SNAPSHOT_PENDING;
+    return await this.standby.observeFromOutside(pid, outside, this.#files.written.upstream !== null, why);
   }
 
   /** The end of WAL of a server that is stopped or starts, where a decision may need it. */
@@ -346,12 +363,16 @@ export class Observer {
     this.#slots = [];
     this.logical = NO_LOGICAL_SLOTS;
     this.#hungSinceMs = this.#oldestLsn = null;
-    this.#isShutDownByHand = false;
+    this.#isShutDownByHand = this.isWarm = false;
     this.#waits.clear();
     this.#oldestCheckedAtMs = -Infinity;
     this.probe.forget();
     this.standby.forget();
   }
+}
+
+function admitsNoSession({ state }: OutsideView): boolean {
+  return state === "starting" || state === "warm";
 }
 
 function dataOf(state: DataState, isRunning: boolean): DataView {

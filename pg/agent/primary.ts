@@ -100,7 +100,7 @@ export class Primary {
     const { pg, state, store, log } = this.#ctx;
     const grant = grantOf(state, rule.epoch);
     await Promise.all([
-      store.enterEpoch(rule.epoch),
+      store.enterEpoch(rule.epoch, { ...grant && { promotesTo: grant.timeline } }),
       this.#server.close({ names }),
       grant && pg.wal.createFillerHistory(grant.timeline),
     ]);

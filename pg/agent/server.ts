@@ -1,4 +1,4 @@
-import { messageOf, pollUntil } from "../../base/mod.ts";
+import { backoffMs, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   applicationName,
   type Epoch,
@@ -28,8 +28,10 @@ const END_SESSIONS_TIMEOUT_MS = 5000;
 const START_TIMEOUT_MS = 3000;
 /** A primary's start needs no recovery. Afterwards `standby.signal` is back, so it must have looked for that file. */
 const PRIMARY_START_TIMEOUT_MS = 15_000;
-/** The same after a rewind, when PostgreSQL may need to stream before it accepts queries. */
-const REWOUND_START_TIMEOUT_MS = 300;
+/** How long a standby stays without hot standby. It doubles for as long as the starts with it fail. */
+const WARM_MS = { firstMs: 1000, maxMs: 600_000 };
+/** After so many starts in a row that did not get to the end of WAL, one is tried without hot standby. */
+const MAX_HOT_STARTS = 2;
 /** How long a standby's stop waits for the routers. A container gets ten seconds for all of its stop. */
 const HOLD_TIMEOUT_MS = 6000;
 const HOLD_POLL_MS = 5;
@@ -85,6 +87,10 @@ export class ServerControl {
   readonly #stuck = new Stopwatch();
   /** The last epoch in which it was restarted for that. */
   #restartedEpoch = 0;
+  /** The starts with and without hot standby, since the server last answered at the end of its WAL. */
+  #hotStarts = 0;
+  #warmStarts = 0;
+  #hotStandbyDueAtMs = -Infinity;
 
   constructor({ ctx, files, parameters, observer, reports }: ServerParts) {
     this.#ctx = ctx;
@@ -95,13 +101,30 @@ export class ServerControl {
     this.#logCheckedAtMs = this.#closedCheckedAtMs = ctx.nowMs;
   }
 
-  /** Starts a closed standby without upstream, with the placeholder in its list (R5, R12, R25). */
+  get isHotStandbyDue(): boolean {
+    return this.#observer.isWarm && this.#ctx.nowMs >= this.#hotStandbyDueAtMs;
+  }
+
+  /**
+   * Starts a closed standby without upstream, with the placeholder in its list (R5, R12, R25). Hot standby needs more
+   * than a plain recovery does, such as a prepared transaction's locks twice. So it is off after a promotion that died,
+   * and after starts that failed.
+   */
   async startStandby(): Promise<void> {
-    const { pg, store } = this.#ctx;
+    const ctx = this.#ctx;
+    const { pg, saved: { promotesTo } } = ctx;
     if (pg.processes.isOccupied()) await pg.stop("immediate");
     await this.#listingUnlogged;
-    const timeoutMs = store.saved.rewound > 0 ? REWOUND_START_TIMEOUT_MS : START_TIMEOUT_MS;
-    await this.#startClosed(null, () => pg.start({ timeoutMs }));
+    const isUndone = promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo);
+    const isWarm = isUndone || this.#hotStarts >= MAX_HOT_STARTS;
+    if (isWarm) {
+      ctx.log("warning", `Trying without hot standby, after a ${isUndone ? "promotion" : "start"} that failed`);
+      this.#hotStarts = 0;
+      this.#hotStandbyDueAtMs = ctx.nowMs + backoffMs(++this.#warmStarts, WARM_MS);
+    }
+    const isDone = (): boolean => ctx.isUp || ctx.server?.kind === "starting" && ctx.server.end?.isShort === true;
+    await this.#startClosed(null, () => pg.start({ timeoutMs: START_TIMEOUT_MS, isWarm, isDone }));
+    if (!isWarm) this.#hotStarts += 1;
   }
 
   /** Starts a closed primary. Its epoch is on disk before it writes WAL (R42). */
@@ -130,7 +153,10 @@ export class ServerControl {
       if (hasCode(error, "start_failed")) {
         const why = messageOf(error);
         const isMended = await this.#ctx.pg.files.disableFatalAlterations(why).catch(() => false);
-        if (!isMended && !await this.#parameters.revert(why)) failures.startFailed();
+        if (!isMended && !await this.#parameters.revert(why)) {
+          failures.startFailed();
+          this.#hotStarts += 1;
+        }
       }
       if (!hasCode(error, "timeout")) throw error;
       log("info", "PostgreSQL is still starting");
@@ -141,11 +167,12 @@ export class ServerControl {
     files.mayHaveBeenEmpty = names === "";
   }
 
-  /** Records a successful start once PostgreSQL accepts queries. A rewound copy is then consistent. */
-  async noteStarted({ kind }: ServerView): Promise<void> {
+  /** Records a successful start. A rewound copy is then consistent. */
+  async noteStarted(server: ServerView): Promise<void> {
     const { failures, store } = this.#ctx;
-    if (kind !== "standby" && kind !== "primary") return;
+    if (server.kind !== "standby" && server.kind !== "primary") return;
     failures.startSucceeded();
+    if (server.kind === "primary" || server.replayDone && !server.unanswered) this.#hotStarts = this.#warmStarts = 0;
     if (this.#parameters.isStartPending) await this.#parameters.prove();
     if (store.saved.rewound > 0) await store.update({ rewound: 0 });
   }

@@ -102,9 +102,9 @@ export class Standby {
   }
 
   async #viewOf(postmaster: number, { activity, receiveLsn, doneLsn, ...signs }: StandbySigns): Promise<StandbyServer> {
-    const { server: last, saved, nowMs } = this.#ctx;
-    // The new timeline is in the files before recovery ends. That must not look like a promotion without a grant.
-    if (this.#promotingPid === postmaster && last?.kind === "standby") return last;
+    const { saved, nowMs } = this.#ctx;
+    const promoting = this.viewDuringPromotion(postmaster);
+    if (promoting) return promoting;
     const { upstream } = this;
     const { streaming, replayLsn } = signs;
     this.isReading = false;
@@ -143,6 +143,12 @@ export class Standby {
     const end = await nullIfMissing(pg.wal.findWalEnd({ run, replayLsn }));
     this.isReading = end === "reading";
     return end === "reading" ? null : end;
+  }
+
+  /** The new timeline is in the files before recovery ends. That must not look like a promotion without a grant. */
+  viewDuringPromotion(postmaster: number): StandbyServer | null {
+    const { server } = this.#ctx;
+    return this.#promotingPid === postmaster && server?.kind === "standby" ? server : null;
   }
 
   /** Runs a promotion. Until it fails, the standby counts as it was before. */

@@ -39,6 +39,8 @@ export interface ControlData {
   readonly minRecoveryLsn: Lsn;
   /** The timeline of that position; 0 when there is none. */
   readonly minRecoveryTimeline: number;
+  /** Where a base backup or a rewind began, until recovery has reached its end; else 0. */
+  readonly backupStartLsn: Lsn;
   /** The WAL segment size. */
   readonly segmentBytes: number;
   /** Whether data pages carry checksums. */
@@ -99,6 +101,7 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
     redoLsn: lsn(40),
     minRecoveryLsn: lsn(136 + shift),
     minRecoveryTimeline: view.getUint32(144 + shift, true),
+    backupStartLsn: lsn(152 + shift),
     segmentBytes: view.getUint32(segmentBytesAt, true),
     walLogHints: view.getUint8(176 + shift) !== 0,
     hasChecksums: view.getUint32(checksumsAt, true) === 1,

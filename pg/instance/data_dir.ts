@@ -97,7 +97,7 @@ export type DataState =
   };
 
 /** A data directory that PostgreSQL can start from. */
-export interface PresentData extends Omit<ControlData, "leastSettings"> {
+export interface PresentData extends Omit<ControlData, "leastSettings" | "backupStartLsn"> {
   readonly kind: "present";
   /** The major version that wrote it. */
   readonly major: number;

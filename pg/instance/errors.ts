@@ -53,11 +53,6 @@ export function admitsNoQuery(error: unknown): boolean {
   return hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS;
 }
 
-/** Whether the server is a standby with `hot_standby` off, as during a promotion with lower limits (T30). */
-export function isHotStandbyOffError(error: unknown): boolean {
-  return error instanceof InstanceError && error.message.includes("the database system is not accepting connections");
-}
-
 /** The `code` of an error of the system or of the client library; empty for none. */
 export function nativeCodeOf(error: unknown): string {
   return error instanceof Error && "code" in error ? String(error.code) : "";

@@ -28,6 +28,7 @@ import { MemberLogins } from "./logins.ts";
 import { Processes, ServerLog, socketIn } from "./postmaster.ts";
 import {
   CLOCK,
+  faultLines,
   holdsWithin,
   listTitles,
   pidsIn,
@@ -96,11 +97,12 @@ interface Loaded {
   readonly loaded: boolean;
   readonly fault: string | null;
 }
-/** A server that was started and has not answered yet. */
-interface LaunchedServer {
-  readonly pid: number;
-  /** The server log's size at the start. */
-  readonly logBytes: number;
+/** How to start a standby. */
+interface StartOptions extends Partial<Timeout> {
+  /** Whether `hot_standby` is off. Recovery then needs no more locks or other memory than that of a plain server. */
+  readonly isWarm?: boolean;
+  /** Ends the wait before the server answers, which may take WAL that it does not have yet. */
+  readonly isDone?: () => boolean;
 }
 
 /**
@@ -127,6 +129,8 @@ export class Instance {
   readonly rejoin: Rejoin;
   readonly upgrade: MajorUpgrade;
   readonly #connections: Connections;
+  /** The size of the server's log at the last start or promotion. */
+  #logBytes = 0;
 
   constructor(data: DataDir) {
     const { superuser, log } = data.options;
@@ -181,13 +185,14 @@ export class Instance {
   }
 
   /** Starts the server as a standby (R25), and resolves when it answers. */
-  async start({ timeoutMs = DEFAULT_START_TIMEOUT_MS }: Partial<Timeout> = {}): Promise<void> {
+  async start({ timeoutMs = DEFAULT_START_TIMEOUT_MS, isWarm, isDone }: StartOptions = {}): Promise<void> {
     for (let mends = 0;; mends++) {
-      const logBytes = await this.#prepareStart();
+      await this.#prepareStart();
       await writeStandbySignal(this.data.path);
-      const pid = await this.#launch(fixedSettings(await this.files.given()));
+      const settings = fixedSettings(await this.files.given());
+      const pid = await this.#launch(isWarm ? settings.set("hot_standby", "off") : settings);
       try {
-        return await this.#untilAnswered({ pid, logBytes }, timeoutMs);
+        return await this.#untilAnswered(pid, timeoutMs, isDone);
       } catch (error) {
         if (!hasCode(error, "start_failed") || mends === MAX_MENDS) throw error;
         const bad = await this.files.findUnreadableLines();
@@ -209,18 +214,17 @@ export class Instance {
         `PostgreSQL in "${data.path}" has not shut down cleanly, so it starts only as a standby`,
       );
     }
-    const logBytes = await this.#prepareStart();
+    await this.#prepareStart();
     try {
       await removeIfThere(data.file("standby.signal"));
-      await this.#untilAnswered({ pid: await this.#launch(files.loweredSettings), logBytes }, timeoutMs);
+      await this.#untilAnswered(await this.#launch(files.loweredSettings), timeoutMs);
     } finally {
       await writeStandbySignal(data.path);
     }
     await files.writeParameters();
   }
 
-  /** Returns the size of the server's log. */
-  async #prepareStart(): Promise<number> {
+  async #prepareStart(): Promise<void> {
     const { data, processes } = this;
     const state = await data.inspect();
     if (state.kind !== "present") {
@@ -251,7 +255,7 @@ export class Instance {
     await this.wal.removeFillerHistory();
     await removeIfThere(data.file("promote"));
     await this.close();
-    return await this.serverLog.open();
+    this.#logBytes = await this.serverLog.open();
   }
 
   /**
@@ -285,11 +289,11 @@ export class Instance {
     return parseInt(stdout, 10);
   }
 
-  async #untilAnswered({ pid, logBytes }: LaunchedServer, timeoutMs: number): Promise<void> {
+  async #untilAnswered(pid: number, timeoutMs: number, isDone?: () => boolean): Promise<void> {
     const { data, serverLog } = this;
-    const answer = await pollFor(timeoutMs, () => this.#tryOnce(pid));
+    const answer = await pollFor(timeoutMs, async () => await this.#tryOnce(pid) ?? (isDone?.() ? "ready" : null));
     if (answer === "ready") return;
-    const tail = await serverLog.tail(logBytes);
+    const tail = await serverLog.tail(this.#logBytes);
     if (answer === null) {
       throw new InstanceError(
         "timeout",
@@ -320,12 +324,10 @@ export class Instance {
       await this.query("select 1", [], { timeoutMs: TRY_TIMEOUT_MS });
       return "ready";
     } catch (error) {
-      if (hasCode(error, "locked")) return "ready";
-      // The server may still be starting. Waiting does not resolve other errors of the statement.
-      if (error instanceof InstanceError && (error.code !== "query_failed" || error.sqlState?.startsWith("57P"))) {
-        return null;
-      }
-      throw error;
+      if (!(error instanceof InstanceError)) throw error;
+      // A lock or a refused login is no failure of the start.
+      const isRefused = error.code === "query_failed" && !error.sqlState?.startsWith("57P");
+      return isRefused || error.code === "locked" ? "ready" : null;
     }
   }
 
@@ -430,22 +432,28 @@ export class Instance {
    */
   async promote({ timeoutMs, meanwhile }: Timeout & { readonly meanwhile?: () => Promise<void> }): Promise<void> {
     const pid = await this.processes.requirePid();
-    if (!await this.#isPromoted()) {
+    const [isPromoted, logBytes] = await Promise.all([this.#isPromoted(pid), this.serverLog.size()]);
+    this.#logBytes = logBytes;
+    if (!isPromoted) {
       await replaceIfChanged(this.data.file("promote"), "");
       sendSignal(pid, "SIGUSR1");
     }
-    await Promise.all([this.#untilPromoted(timeoutMs), meanwhile?.()]);
+    await Promise.all([this.#untilPromoted(pid, timeoutMs), meanwhile?.()]);
   }
 
-  async #isPromoted(): Promise<boolean> {
-    return (await this.data.control())?.controlState === "in production";
+  /** A server that admitted no sessions as a standby does so only a moment after the end of its recovery. */
+  async #isPromoted(pid: number): Promise<boolean> {
+    return (await this.data.control())?.controlState === "in production" &&
+      await this.processes.status(pid) === "ready";
   }
 
   /** Resolves when the server takes writes; R25 holds again from then on. */
-  async #untilPromoted(timeoutMs: number): Promise<void> {
+  async #untilPromoted(pid: number, timeoutMs: number): Promise<void> {
     const isPrimary = await holdsWithin(timeoutMs, async () => {
-      await this.processes.requirePid();
-      return await this.#isPromoted();
+      if (this.processes.has(pid)) return await this.#isPromoted(pid);
+      await writeStandbySignal(this.data.path);
+      const said = await this.serverLog.tail(this.#logBytes, faultLines);
+      throw new InstanceError("start_failed", `PostgreSQL in "${this.data.path}" ended during its promotion: ${said}`);
     }, PROMOTE_POLL_MS);
     if (!isPrimary) {
       throw new InstanceError(
@@ -464,7 +472,7 @@ export class Instance {
   async promoteWithLowerLimits({ timeline, timeoutMs }: Timeout & { readonly timeline: number }): Promise<void> {
     await this.stop("fast");
     const settings = this.files.loweredSettings.set("hot_standby", "off");
-    const logBytes = await this.#prepareStart();
+    await this.#prepareStart();
     await writeStandbySignal(this.data.path);
     const pid = await this.#launch(settings);
     // The postmaster accepts a promotion only once recovery has begun. The next wait detects an early exit.
@@ -476,8 +484,8 @@ export class Instance {
     await this.wal.createFillerHistory(timeline);
     await writeDurably(this.data.file("promote"), "");
     sendSignal(pid, "SIGUSR1");
-    await this.#untilAnswered({ pid, logBytes }, timeoutMs);
-    await this.#untilPromoted(timeoutMs);
+    await this.#untilAnswered(pid, timeoutMs);
+    await this.#untilPromoted(pid, timeoutMs);
     await this.files.writeParameters();
   }
 

@@ -406,10 +406,14 @@ export class ServerLog {
     return (await file.stat()).size;
   }
 
-  /** The last lines after an offset. */
-  async tail(offset: number): Promise<string> {
+  async size(): Promise<number> {
+    return (await nullIfMissing(Deno.stat(this.path)))?.size ?? 0;
+  }
+
+  /** The last lines after an offset, or those that `select` picks. */
+  async tail(offset: number, select = lastLines): Promise<string> {
     const bytes = await nullIfMissing(Deno.readFile(this.path));
-    return lastLines(new TextDecoder().decode(bytes?.subarray(offset)));
+    return select(new TextDecoder().decode(bytes?.subarray(offset)));
   }
 }
 

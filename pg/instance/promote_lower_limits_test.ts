@@ -12,7 +12,6 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { type InstanceError, isHotStandbyOffError } from "./errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const HIGH = new Map([["max_connections", "130"], ["max_prepared_transactions", "5"]]);
@@ -93,8 +92,7 @@ Deno.test("an interrupted promotion with lower limits is detected, and the next 
     await startAnew(a);
     // A timeline that was granted before is refused when the server runs already.
     await assertRejects(() => a.instance.promoteWithLowerLimits({ timeline: 2, ...LIMIT }));
-    const error = await assertRejects(() => a.instance.status.observe(LIMIT)) as InstanceError;
-    assert(isHotStandbyOffError(error), error.message);
+    assertEquals((await a.instance.status.viewFromOutside(await a.instance.processes.requirePid()))?.state, "warm");
     await a.instance.stop("immediate");
     await a.instance.start();
     assertEquals(await settingOf(a, "max_connections"), 130);

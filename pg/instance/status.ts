@@ -1,4 +1,4 @@
-import { type Lsn, messageOf, parseLsn } from "../../base/mod.ts";
+import { type Lsn, messageOf, parseLsn, pathExists } from "../../base/mod.ts";
 import { type FailoverSlot, SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
 import type { ConfigFiles } from "./config_files.ts";
 import type { Connections } from "./connection.ts";
@@ -199,8 +199,10 @@ interface ConfigurationView {
 
 /** A server's state as read from its files and process titles, without a query. */
 export interface OutsideView {
-  /** `cold` is a recovery with `hot_standby` off (T30). */
-  readonly state: "starting" | "cold" | "standby" | "primary" | "stopping";
+  /** `warm` is a standby with `hot_standby` off. One that is `starting` admits no sessions either, or not yet. */
+  readonly state: "starting" | "warm" | "standby" | "primary" | "stopping";
+  /** Whether it is past its crash recovery, and past the end of the base backup or rewind that it began from. */
+  readonly isInStandbyMode: boolean;
   /** Null without a walreceiver. `flushLsn` is null until it streams. */
   readonly receiver: { readonly flushLsn: Lsn | null } | null;
   /** The WAL segment that is being replayed; null for none. */
@@ -299,9 +301,11 @@ export class Status {
   /** Looks at the server's files and processes; null before its start has come far enough (R37). */
   async viewFromOutside(postmaster: number): Promise<OutsideView | null> {
     const status = await this.#processes.status(postmaster);
+    // PostgreSQL copies the label into pg_control before it renames it, so the label is looked for first.
+    const hasLabel = await pathExists(this.#data.file("backup_label"));
     const control = await this.#data.control();
     if (status === null || !control) return null;
-    const { controlState, segmentBytes, timeline } = control;
+    const { controlState, segmentBytes, timeline, backupStartLsn } = control;
     const processes = listTitles(this.#data.path);
     const [receiver] = helpersAmong(processes, "walreceiver");
     const [{ title: replay = "" } = {}] = helpersAmong(processes, "startup");
@@ -310,11 +314,12 @@ export class Status {
     const [, flushed = ""] = /streaming (\S+)$/.exec(receiver?.title ?? "") ?? [];
     const states: Record<string, OutsideView["state"]> = {
       ready: controlState === "in production" ? "primary" : "standby",
-      standby: "cold",
+      standby: "warm",
       stopping: "stopping",
     };
     return {
       state: states[status] ?? "starting",
+      isInStandbyMode: controlState === "in archive recovery" && !hasLabel && backupStartLsn === 0,
       receiver: receiver ? { flushLsn: parseLsn(flushed) } : null,
       replaying: startLsn ? { startLsn, endLsn: startLsn + segmentBytes } : null,
       isReplayBlocked: replay.endsWith(" waiting"),

@@ -3,7 +3,7 @@ import { type Lsn, numbersBetween, parseLsn, readTextFileIfExists, removeIfThere
 import type { DataDir } from "./data_dir.ts";
 import { writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { hasRecordAfter, listWalFiles, segmentOf, segmentOfName, WalReader } from "./wal_reader.ts";
+import { hasRecordAfter, listWalFiles, recordAt, segmentOf, segmentOfName, WalReader } from "./wal_reader.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 export const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
@@ -138,6 +138,28 @@ export class Wal {
     if (idle.length > 0) await syncPath(this.#directory);
   }
 
+  /**
+   * Takes back a promotion of this stopped server that died before its first record, and returns whether there was one.
+   * Its history file and its first segment hold nothing new, but would pass for a timeline that was promoted by hand.
+   */
+  async undoPromotion(timeline: number): Promise<boolean> {
+    const control = await this.#data.control();
+    if (!control || Math.max(control.timeline, control.minRecoveryTimeline) >= timeline) return false;
+    const { path } = this.#data;
+    const history = historyFileName(timeline);
+    const names = await listWalFiles(path, new RegExp(`^${history.slice(0, 8)}(?:\\.history|[0-9A-F]{16})$`));
+    if (names.length === 0 || await this.newestTimeline() > timeline) return false;
+    const fork = await this.history(timeline);
+    // A filler says that another promotion has skipped this number.
+    if (!fork && names.includes(history)) return false;
+    if (fork && await recordAt(path, control.segmentBytes, fork.switchLsn)) return false;
+    // The history file sorts first, so a crash in between leaves no timeline without its segment.
+    for (const name of names) await Deno.remove(`${this.#directory}/${name}`);
+    await removeIfThere(`${this.#directory}/archive_status/${history}.ready`);
+    await syncPath(this.#directory);
+    return true;
+  }
+
   /** Where a timeline branched off, from its history file's last line; null when this directory does not know. */
   async history(timeline: number): Promise<{ readonly parent: number; readonly switchLsn: Lsn } | null> {
     const text = await readTextFileIfExists(this.#historyPath(timeline)) ?? "";
@@ -191,15 +213,17 @@ export class Wal {
     const control = await data.control();
     if (!control) return null;
     const { segmentBytes } = control;
+    // A standby that answers no query replays on. WAL before its last restartpoint may be gone, which is not its end.
+    const redoLsn = parseLsn(/^START WAL LOCATION: (\S+)/.exec(label ?? "")?.[1] ?? "") ?? control.redoLsn;
+    const startLsn = Math.max(replayLsn ?? 0, redoLsn);
     const last = this.#search;
-    let reader = last?.run === run && last.reader.endLsn >= (replayLsn ?? 0) ? last.reader : null;
-    const labelLsn = parseLsn(/^START WAL LOCATION: (\S+)/.exec(label ?? "")?.[1] ?? "");
-    const startLsn = replayLsn ?? labelLsn ?? control.redoLsn;
-    if (!reader && (replayLsn === null || await hasRecordAfter(data.path, segmentBytes, replayLsn))) {
+    let reader = last?.run === run && last.reader.endLsn >= startLsn ? last.reader : null;
+    if (!reader && (startLsn === redoLsn || await hasRecordAfter(data.path, segmentBytes, startLsn))) {
       reader = new WalReader(data.path, segmentBytes, startLsn);
       this.#search = { run, reader };
     }
     if (reader && !await reader.read(MAX_READ_BYTES)) return "reading";
+    if ((await data.control())?.redoLsn !== control.redoLsn) return "reading";
     const lsn = reader?.endLsn ?? startLsn;
     return {
       lsn,

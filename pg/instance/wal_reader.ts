@@ -176,7 +176,8 @@ export class WalReader {
   }
 }
 
-async function recordAt(dataDir: string, segmentBytes: number, lsn: Lsn): Promise<WalRecord | null> {
+/** The whole record that begins at an LSN; null if there is none. */
+export async function recordAt(dataDir: string, segmentBytes: number, lsn: Lsn): Promise<WalRecord | null> {
   const found: WalRecord[] = [];
   const reader = new WalReader(dataDir, segmentBytes, lsn, (one) => found.push(one));
   for (let size = 1; found.length === 0; size *= 16) {

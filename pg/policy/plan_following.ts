@@ -104,9 +104,6 @@ function mayStartLater(state: ClusterState, { phase, grant }: ActiveEpoch, { id,
 /** How long a rewound copy may make no progress towards consistency before it is cloned. */
 const REWOUND_STILL_MS = 60_000;
 
-/** How long a start may make no progress before it is repeated. Syncing a large directory shows none. */
-const START_STILL_MS = 1_800_000;
-
 /**
  * A rewound copy becomes consistent only with WAL from the history that it was rewound to (R29). Until then its data is
  * unusable, so it must not confirm commits.
@@ -119,12 +116,7 @@ function planStarting(
 ): AgentStep {
   const { saved, rendered, stillMs } = view;
   const { phase: { epoch }, grant: { winner } } = active;
-  if (saved.rewound === 0) {
-    if (end?.isShort) return planClone(state, active, view);
-    return stillMs < START_STILL_MS
-      ? idle("PostgreSQL starts")
-      : { kind: "stop", mode: "immediate", why: "Its start has made no progress for half an hour" };
-  }
+  if (saved.rewound === 0) return end?.isShort ? planClone(state, active, view) : idle("PostgreSQL starts");
   if (saved.rewound !== epoch) return planClone(state, active, view);
   if (saved.upstream === null || rendered.upstream === null) {
     return { kind: "recover_from", epoch, upstream: winner.id };
@@ -208,6 +200,9 @@ function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, 
 
 function planStreaming(state: ClusterState, view: LocalView, { unanswered }: StandbyServer): AgentStep {
   const { rendered } = view;
+  if (view.isHotStandbyDue && state.phase.kind === "open") {
+    return { kind: "stop", mode: "fast", why: "It starts again with hot standby, so that clients can read" };
+  }
   if (unanswered) return idle(unanswered);
   if (rendered.rule !== 0) return { kind: "set_rule", rule: null };
   // Open only after streaming starts: clients must not read commits that only an old primary has (T21).

@@ -31,10 +31,12 @@ export interface DurableState {
   /** Where PostgreSQL may stream from. Saved before it is configured, cleared after it has disconnected. */
   readonly upstream: UpstreamMember | null;
   /**
-   * The epoch that the copy was rewound to, until it is consistent again; 0 for none. Meanwhile PostgreSQL accepts no
-   * queries and needs the source's WAL, and this field alone shows which history the copy is on.
+   * The epoch that the copy was rewound to, until it is consistent again; 0 for none. Meanwhile PostgreSQL
+   * needs the source's WAL, and this field alone shows which history the copy is on.
    */
   readonly rewound: Epoch;
+  /** The timeline to which this node was last about to promote; absent for none. */
+  readonly promotesTo?: Timeline;
   /** The bootstrap attempt in which this node created the data directory; 0 if it did not. */
   readonly founding: number;
   /** The system identifier of the database that this node adopted or began to adopt; empty for none. */
@@ -112,7 +114,7 @@ export type ServerView =
   | { readonly kind: "stopped"; readonly end?: WalEnd }
   /** Processes are left without a postmaster (R23). */
   | { readonly kind: "leftovers" }
-  /** It accepts no sessions yet, or no longer. */
+  /** It is not consistent yet, has WAL of its own left to replay before it admits sessions, or shuts down. */
   | {
     readonly kind: "starting";
     readonly end?: WalEnd;
@@ -126,7 +128,7 @@ export type ServerView =
   | StandbyServer
   | PrimaryServer;
 
-/** A server in recovery. */
+/** A consistent server in recovery. It need not admit sessions (R37). */
 export interface StandbyServer {
   readonly kind: "standby";
   /** The flushed LSN, never below the replayed one (T12). */
@@ -268,6 +270,8 @@ export interface LocalView {
   readonly isShutDownByHand: boolean;
   /** How often in a row the server could not start from its data. After a clone in vain, each counts less. */
   readonly failedStarts: number;
+  /** Whether the server runs without hot standby, and it is time to try with it again. */
+  readonly isHotStandbyDue?: boolean;
   /** How often in a row the last kind of step failed. */
   readonly failures: number;
   readonly failure: string;

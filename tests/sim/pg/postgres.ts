@@ -191,6 +191,7 @@ function modelWal(scheduler: Scheduler): Postgres["wal"] {
           ? "reading"
           : { lsn, timeline: timelineOf(disk.wal), isShort: lsn < disk.consistentLsn };
       }),
+    undoPromotion: answering(false),
     countDiscardedWal: answering(null),
     putWalFile: (file) => scheduler.act([0.2, 4], () => putArchivedWal(sim, node, file)),
   };
@@ -521,6 +522,7 @@ function viewFromOutside(node: SimPgNode, pid: number): OutsideView | null {
   const startLsn = Math.floor(endAfter(wal, proc.replayed) / SEGMENT_BYTES) * SEGMENT_BYTES;
   return {
     state: proc.isStopping ? "stopping" : proc.mode,
+    isInStandbyMode: proc.mode === "standby",
     receiver: proc.receiver && { flushLsn: proc.receiver.senderEnded ? null : simWalEnd(wal) + wal.tail },
     replaying: proc.mode === "primary" ? null : { startLsn, endLsn: startLsn + SEGMENT_BYTES },
     isReplayBlocked: isReplayBlocked(node, proc),
