@@ -214,6 +214,7 @@ export class Agent {
         if (ctx.stopping.signal.aborted) return;
         ctx.expireView();
         ctx.failures.record(messageOf(error));
+        this.#primary.recordFailure(error);
         await ctx.waker.sleep(backoffMs(ctx.failures.count, RETRY));
       }
     }
@@ -284,7 +285,7 @@ export class Agent {
       await this.#files.undoDrift();
       await this.#slots.reconcileLogical(view);
       await server.restartWithPrimaryLimits();
-      await server.leaveDeadTimeline();
+      await server.restartIfStuck();
     });
     this.#primary.keepCheckpointed();
     jobs.endStale();
@@ -292,7 +293,7 @@ export class Agent {
     const step = plan(ctx.state, view);
     ctx.options.onStep?.(step);
     if (isWaiting(step)) {
-      if (!ctx.job && !jobs.isFoundingFailed) ctx.failures.stepSucceeded();
+      if (!ctx.job && !jobs.isFoundingFailed && !view.openFailure) ctx.failures.stepSucceeded();
       this.#observer.standby.hurry(view);
       if (step.kind === "keep") ctx.failures.alarm(step.why);
       await this.#whileReporting(async () => {
@@ -404,6 +405,8 @@ export class Agent {
         return await server.unblockReplay();
       case "close":
         return await server.close();
+      case "admit_repair":
+        return await this.#files.admitRepair();
       case "open":
         return await server.open();
       case "set_slots":
@@ -558,6 +561,7 @@ export class Agent {
     if (state.mode === "off" || rendered.hba === "closed" || rendered.hba === "closing") this.#askLeader(nowMs);
     else if (ports.hasLeader()) this.#leaderSeenAtMs = nowMs;
     const since = this.#since;
+    const { loginRefusal } = ctx.pg.status;
     const { phase } = state;
     const primary = currentPrimary(state);
     const phaseName = `${phase.kind} ${"epoch" in phase ? phase.epoch : 0}`;
@@ -582,6 +586,8 @@ export class Agent {
       areCommitsWaiting: areCommitsWaiting(ctx),
       failedStarts: failures.failedStarts,
       isHotStandbyDue: this.#server.isHotStandbyDue,
+      admitsRepair: this.#files.written.hba === "repair",
+      ...server.kind === "primary" && loginRefusal !== null && { agentRefused: loginRefusal },
       failures: failures.count,
       failure: failures.message,
       config: this.#parameters.view(this.#rules.fault),

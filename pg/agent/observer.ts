@@ -298,6 +298,7 @@ export class Observer {
       syncWaiters,
       confirmedLsn: this.probe.confirm(standbys),
       unanswered: null,
+      ...this.probe.lacksIds && { lacksIds: true },
       failing: this.probe.failing,
     };
   }
@@ -399,6 +400,8 @@ class WriteProbe {
   acknowledgedAtMs: number;
   totals: ProbeTotals = { commits: 0, tookMs: 0 };
   hasRoom = false;
+  /** Whether the last probe found that PostgreSQL assigns no transaction IDs. */
+  lacksIds = false;
   /** How long a standby's postmaster has answered no new connection; 0 if it has answered the last. */
   silentMs = 0;
   readonly #ctx: Context;
@@ -411,6 +414,8 @@ class WriteProbe {
   #stops = 0;
   #recentFreeBytes = [Infinity];
   #pingAtMs = 0;
+  /** Whether a standby's postmaster could not fork at the last ping. A restart would only end its stream. */
+  #cannotFork = false;
   #cpuWaitMs = Infinity;
 
   constructor(ctx: Context, reports: Reports) {
@@ -454,6 +459,7 @@ class WriteProbe {
 
   /** Why no client can connect to this standby; null if that is not known. */
   whyUnreachable(): string | null {
+    if (this.#cannotFork) return "The postmaster can't fork a process: raise the limit of processes, or free memory";
     const limitMs = stallTimeoutMs(this.#ctx.state);
     return this.silentMs < limitMs ? null : `The postmaster has answered no new connection for ${limitMs} ms or more`;
   }
@@ -469,6 +475,7 @@ class WriteProbe {
     const answer = await ctx.pg.processes.ping(timeoutMs);
     this.#measureCpuWait();
     if (this.#stops !== stops) return;
+    this.#cannotFork = answer === "cannot_fork";
     if (answer !== "silent") {
       this.silentMs = 0;
       this.#pingAtMs = startedAtMs + PING_INTERVAL_MS;
@@ -481,6 +488,7 @@ class WriteProbe {
 
   async #probe(): Promise<void> {
     this.silentMs = 0;
+    this.#cannotFork = false;
     const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
     const deadlineMs = (): number => patienceMs(ports.state(), ports.wallMs()) + this.extraMs;
     const timeoutMs = deadlineMs();
@@ -490,6 +498,7 @@ class WriteProbe {
     if (this.#stops !== stops) return;
     switch (result.kind) {
       case "ok":
+        this.lacksIds = result.lacksIds ?? false;
         this.#unconfirmed = [...this.#unconfirmed.slice(0, MAX_UNCONFIRMED - 1), { lsn: result.lsn, startedAtMs }];
         this.totals = { commits: this.totals.commits + 1, tookMs: this.totals.tookMs + result.tookMs };
         this.failing = yieldsForFullDisk(ports.state(), Math.max(...this.#recentFreeBytes), ports.hasRoom)
@@ -532,6 +541,7 @@ class WriteProbe {
 
   forget(): void {
     this.failing = null;
+    this.lacksIds = this.#cannotFork = false;
     this.#unconfirmed = [];
     this.#confirmedLsn = this.silentMs = 0;
     this.#stops += 1;

@@ -1,4 +1,4 @@
-import { describeQuorum, formatLsn, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
+import { backoffMs, describeQuorum, formatLsn, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   continuesTimeline,
   copyOfName,
@@ -14,8 +14,8 @@ import {
   type SyncRule,
   type Timeline,
 } from "../cluster/mod.ts";
-import { hasCode, type ReplicationRoles } from "../instance/mod.ts";
-import { type LocalView, UNGRANTED, wantsCheckpoint } from "../policy/mod.ts";
+import { hasCode, InstanceError, lacksTransactionIds, type ReplicationRoles } from "../instance/mod.ts";
+import { awaitsStandbys, localEpoch, type LocalView, UNGRANTED, wantsCheckpoint } from "../policy/mod.ts";
 import { BRIEFLY, type Context } from "./context.ts";
 import type { Observer } from "./observer.ts";
 import type { ServerControl, ServerParts } from "./server.ts";
@@ -25,6 +25,8 @@ import type { ClusterParameters, ServerFiles } from "./server_files.ts";
 const UNSEEN_GAP_MS = 10_000;
 /** How long a promotion may take before it counts as failed. */
 const PROMOTE_TIMEOUT_MS = 10_000;
+/** The pause before a winner tries again to promote or to pass its barrier. */
+const RETRY = { firstMs: 50, maxMs: 5000 };
 /** How long one try of the barrier lasts. */
 const BARRIER_TIMEOUT_MS = 2000;
 /** How long a commit has to be seen waiting. */
@@ -59,6 +61,8 @@ export class Primary {
   /** The last switchover whose checkpoint has finished, and the one whose checkpoint runs; 0 for none. */
   #checkpointed = 0;
   #checkpointingFor = 0;
+  /** The failed steps of this winner, until it gets on. */
+  #failed: { epoch: Epoch; count: number; firstAtMs: number; lastAtMs: number; error: unknown } | null = null;
 
   constructor({ ctx, files, parameters, observer }: ServerParts, server: ServerControl) {
     this.#ctx = ctx;
@@ -68,12 +72,35 @@ export class Primary {
     this.#server = server;
   }
 
-  view(): Pick<LocalView, "checkpointEpoch" | "checkpointed" | "checkpointingFor"> {
+  view(): Pick<LocalView, "checkpointEpoch" | "checkpointed" | "checkpointingFor" | "openFailure"> {
+    const { state, nowMs } = this.#ctx;
+    if (state.phase.kind !== "granted" || state.phase.epoch !== this.#failed?.epoch) this.#failed = null;
+    const failed = this.#failed;
     return {
       checkpointEpoch: this.#checkpointEpoch,
       checkpointed: this.#checkpointed,
       checkpointingFor: this.#checkpointingFor,
+      ...failed && {
+        openFailure: {
+          count: failed.count,
+          sinceMs: nowMs - failed.firstAtMs,
+          cause: failed.error instanceof InstanceError ? failed.error.sqlState ?? failed.error.code : "other",
+          message: messageOf(failed.error),
+          isRetryDue: nowMs - failed.lastAtMs >= backoffMs(failed.count, RETRY),
+        },
+      },
     };
+  }
+
+  /** Counts a failed step against this node's takeover, unless it only lacks standbys (R21). */
+  recordFailure(error: unknown): void {
+    const { state, view, nowMs } = this.#ctx;
+    const phase = view && localEpoch(state, view)?.phase;
+    if (!view || phase?.kind !== "granted") return;
+    const { count = 0, firstAtMs = nowMs } = this.#failed ?? {};
+    this.#failed = awaitsStandbys(state, view.server)
+      ? null
+      : { epoch: phase.epoch, count: count + 1, firstAtMs, lastAtMs: nowMs, error };
   }
 
   /** Has the server follow a rule: the placeholder for null (R18, R20). */
@@ -163,12 +190,12 @@ export class Primary {
   async #promote(timeline: Timeline): Promise<void> {
     const { pg, ports, log } = this.#ctx;
     if (!await this.#tryPromoteWithLowerLimits(timeline)) {
-      await pg.wal.createFillerHistory(timeline);
+      if (!await this.#observer.standby.isPromoting()) await pg.wal.createFillerHistory(timeline);
       const timeoutMs = Math.max(PROMOTE_TIMEOUT_MS, stallTimeoutMs(ports.state()));
-      await this.#observer.standby.whilePromoting(() =>
-        pg.promote({ timeoutMs, meanwhile: () => this.#server.holdGuard() })
-      );
+      await this.#observer.standby.beginPromotion();
+      await pg.promote({ timeoutMs, meanwhile: () => this.#server.holdGuard() });
     }
+    this.#failed = null;
     log("info", `Promoted to timeline ${timeline}`);
   }
 
@@ -227,22 +254,17 @@ export class Primary {
   /**
    * Passes the barrier: a synchronous commit returns, and k of the rule's copies are seen to hold it. That it returns
    * proves nothing by itself (T8), so where the list may have been empty a commit must first be seen waiting under the
-   * placeholder (R20).
+   * placeholder (R20). Where PostgreSQL assigns no transaction IDs, nobody can commit: a record without an ID then
+   * takes the commit's place, and the checkpointer shows that the list is in force.
    */
   async commitBarrier(rule: SyncRule, seeWaiting: boolean, after?: Promise<void>): Promise<void> {
     const { pg, log, clock, stopping: { signal } } = this.#ctx;
-    if (seeWaiting) {
-      await this.applyRule(null);
-      if (!await pg.isCommitWaiting({ timeoutMs: SEE_WAITING_TIMEOUT_MS })) {
-        throw new Error("Could not check that commits wait for standbys");
-      }
-      this.#files.mayHaveBeenEmpty = false;
-      log("info", "Checked that commits wait for standbys");
-      await this.applyRule(rule);
-    }
+    if (seeWaiting) await this.#proveList(rule);
     const timeoutMs = BARRIER_TIMEOUT_MS;
     const { lsn } = await pg.barrier({ timeoutMs, after }).catch((error) => {
-      throw hasCode(error, "timeout") ? new Error("Its first commit waits for a standby to confirm it") : error;
+      if (lacksTransactionIds(error)) return pg.writeRecord({ timeoutMs });
+      if (!hasCode(error, "timeout")) throw error;
+      throw new InstanceError("timeout", "Its first commit waits for a standby to confirm it");
     });
     const isHeld = await pollUntil(async () => await this.#countHolders(rule, lsn) >= rule.required || null, {
       clock,
@@ -251,11 +273,35 @@ export class Primary {
       signal,
     });
     if (!isHeld) {
-      throw new Error(`Timed out after ${timeoutMs} ms waiting until ${rule.required} standbys hold the barrier`);
+      throw new InstanceError(
+        "timeout",
+        `Timed out after ${timeoutMs} ms waiting until ${rule.required} standbys hold the barrier`,
+      );
     }
+    this.#failed = null;
     this.#server.barrierRule = rule.number;
     this.#barrierPassedAtMs = this.#observer.probe.acknowledgedAtMs = clock.nowMs();
     log("info", "A test commit is confirmed", { rule: rule.number });
+  }
+
+  async #proveList(rule: SyncRule): Promise<void> {
+    const { pg, log } = this.#ctx;
+    const limit = { timeoutMs: SEE_WAITING_TIMEOUT_MS };
+    try {
+      await this.applyRule(null);
+      const isInForce = await pg.isCommitWaiting(limit).catch((error) =>
+        lacksTransactionIds(error) ? pg.isListPublished(limit) : Promise.reject(error)
+      );
+      if (!isInForce) throw new Error("Could not check that commits wait for standbys");
+    } catch (error) {
+      // Under the placeholder no commit ends, also not the one that would cure this failure.
+      await this.#files.apply({ names: synchronousStandbyNames(rule) });
+      this.#files.loaded({ rule: null });
+      throw error;
+    }
+    this.#files.mayHaveBeenEmpty = false;
+    log("info", "Checked that commits wait for standbys");
+    await this.applyRule(rule);
   }
 
   async #countHolders(rule: SyncRule, lsn: Lsn): Promise<number> {

@@ -45,7 +45,7 @@ const CLOSED_INTERVAL_MS = 5000;
 const SHORTAGE_TIMEOUT_MS = 2000;
 
 /** How long a standby that has reached its new primary may take to stream. */
-const DEAD_TIMELINE_MS = 3000;
+const STUCK_MS = 3000;
 /** With more unlogged files, the report lists none, and routers must assume the worst. */
 const MAX_UNLOGGED_FILES = 1000;
 
@@ -333,18 +333,21 @@ export class ServerControl {
   }
 
   /**
-   * A standby that has fetched the history of a failed takeover aims at that timeline, even without any of its WAL. It
-   * then refuses all timelines that do not descend from it. A start aims at the newest one.
+   * Restarts a standby that would never stream, once in an epoch. One that has fetched the history of a failed takeover
+   * aims at that timeline, and refuses all that do not descend from it. One that has received invalid WAL reads it
+   * again and again, instead of asking for it. A start forgets both.
    */
-  async leaveDeadTimeline(): Promise<void> {
+  async restartIfStuck(): Promise<void> {
     const { view, server, state, pg } = this.#ctx;
     const grant = grantOf(state, newestEpoch(state));
-    const isBehind = grant?.promoted && view?.saved.upstream?.epoch === grant.epoch && server?.kind === "standby" &&
-      !server.streaming && server.timeline < grant.timeline && await pg.wal.history(grant.timeline) !== null;
-    const stuckMs = this.#stuck.unchangedMs(isBehind ? grant.epoch : 0, this.#ctx.nowMs);
-    if (!isBehind || stuckMs < DEAD_TIMELINE_MS || this.#restartedEpoch === grant.epoch || !server.replayDone) return;
+    const isStuck = grant?.promoted && view?.saved.upstream?.epoch === grant.epoch && server?.kind === "standby" &&
+      !server.streaming &&
+      (server.hasInvalidWal && !server.refused && view.source !== "unheard" ||
+        server.timeline < grant.timeline && await pg.wal.history(grant.timeline) !== null);
+    const stuckMs = this.#stuck.unchangedMs(isStuck ? grant.epoch : 0, this.#ctx.nowMs);
+    if (!isStuck || stuckMs < STUCK_MS || this.#restartedEpoch === grant.epoch || !server.replayDone) return;
     this.#restartedEpoch = grant.epoch;
-    await this.stop("fast", `It does not follow timeline ${grant.timeline}, whose history it has`);
+    await this.stop("fast", `It does not follow timeline ${grant.timeline}`);
   }
 
   /**

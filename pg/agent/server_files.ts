@@ -7,7 +7,7 @@ import {
   type SlotSettings,
   stallTimeoutMs,
 } from "../cluster/mod.ts";
-import type { Drift, HbaRuleSet, LoginCheck, RulesFault, UpstreamConnection } from "../instance/mod.ts";
+import type { Admission, Drift, HbaRuleSet, LoginCheck, RulesFault, UpstreamConnection } from "../instance/mod.ts";
 import type { AgentReport, LocalView, RenderedState } from "../policy/mod.ts";
 import { BRIEFLY, type Context } from "./context.ts";
 
@@ -15,6 +15,7 @@ import { BRIEFLY, type Context } from "./context.ts";
 
 const PROVEN_CONFIG_FILE = "proven_parameters.json";
 const SERVER_FILES_FILE = "files.json";
+const ROLES_FILE = "roles.json";
 /** How long an owned setting may differ after the files were written; a reload takes a moment. */
 const DRIFT_MS = 1000;
 /** The interval between two checks that clients can log in. */
@@ -35,7 +36,8 @@ const RECHECK_MS = 5000;
 interface WrittenSettings {
   readonly upstream: UpstreamConnection | null;
   readonly names: string;
-  readonly hba: "closed" | "open";
+  readonly hba: Admission;
+  readonly roles?: readonly string[];
   readonly slots: SlotSettings;
 }
 
@@ -77,7 +79,7 @@ export class ServerFiles {
     // That agent may have exited between a change of password and writing the files.
     this.#password = "";
     // It may have exited before the reload, or before all sessions had ended.
-    if (found.hba === "closed") this.loaded({ hba: "closing" });
+    if (found.hba !== "open") this.loaded({ hba: "closing" });
   }
 
   get isWritten(): boolean {
@@ -118,6 +120,17 @@ export class ServerFiles {
   async apply(change: Partial<WrittenSettings> = {}): Promise<void> {
     await this.write(change);
     await this.#ctx.pg.reload({ settle: false });
+  }
+
+  /** Lets this process's OS user log in as any role, to cure what keeps a primary from opening (R22). */
+  async admitRepair(): Promise<void> {
+    const { pg, machine, log } = this.#ctx;
+    const roles = await pg.logins.listForIdent(BRIEFLY).catch(() => machine.load<string[]>(ROLES_FILE)) ?? [];
+    await this.apply({ hba: "repair", roles });
+    log(
+      "warning",
+      "This primary stays closed until it can open. pgraft's OS user may log in as any role on its socket",
+    );
   }
 
   /** Updates a running server's files when the member's replication login has changed. */
@@ -339,6 +352,7 @@ class LoginChecker {
   readonly #ctx: Context;
   /** The password of the role that checks logins; null until this primary has set one. */
   #password: string | null = null;
+  #savedRoles = "[]";
 
   constructor(ctx: Context) {
     this.#ctx = ctx;
@@ -360,6 +374,7 @@ class LoginChecker {
     const { pg, nowMs, log } = this.#ctx;
     const nextAtMs = this.dueAtMs = nowMs + CHECK_INTERVAL_MS;
     try {
+      await this.#saveRoles();
       const login = await this.#tryLogin();
       const parseError = await pg.status.findRulesFault(BRIEFLY);
       const wasReset = this.dueAtMs !== nextAtMs;
@@ -381,9 +396,20 @@ class LoginChecker {
     }
   }
 
+  /** By the time that they are needed, the agent may be unable to ask for them. */
+  async #saveRoles(): Promise<void> {
+    const { pg, machine } = this.#ctx;
+    const roles = await pg.logins.listForIdent(BRIEFLY);
+    if (JSON.stringify(roles) === this.#savedRoles) return;
+    await machine.save(ROLES_FILE, roles).catch(this.#ctx.warn);
+    this.#savedRoles = JSON.stringify(roles);
+  }
+
   async #tryLogin(): Promise<LoginCheck> {
-    const { server, pg: { logins } } = this.#ctx;
+    const { server, pg: { logins, status } } = this.#ctx;
     if (server?.kind !== "primary") return { kind: "ok" };
+    // A refusal is reported by itself, and says nothing about clients.
+    await status.tryLogin(BRIEFLY).catch(() => {});
     const first = this.#password === null ? null : await logins.checkLogin(this.#password);
     if (first && first.kind !== "refused") return first;
     // The role may have been dropped or changed, which says nothing about clients.

@@ -1,5 +1,5 @@
 import { type Clock, type Lsn, nullIfMissing, type PortState, withDeadline, withTimeout } from "../../base/mod.ts";
-import type { MemberId } from "../cluster/mod.ts";
+import { type Epoch, type MemberId, newestEpoch } from "../cluster/mod.ts";
 import type { OutsideView, ServerObservation } from "../instance/mod.ts";
 import type { LocalView, StandbyServer, WalEnd } from "../policy/mod.ts";
 import { BRIEFLY, type Context } from "./context.ts";
@@ -42,8 +42,8 @@ export class Standby {
   #waitingPid: number | null = null;
   /** The last replay position that a query returned. */
   #replayLsn: Lsn | null = null;
-  /** The postmaster that this agent has asked to promote. */
-  #promotingPid: number | null = null;
+  /** The postmaster that this agent has asked to promote, and in which epoch. */
+  #promoting: { readonly pid: number; readonly epoch: Epoch } | null = null;
 
   constructor(ctx: Context) {
     this.#ctx = ctx;
@@ -121,6 +121,7 @@ export class Standby {
       kind: "standby",
       endLsn,
       isEndKnown: end !== null,
+      ...end && receiveLsn > end.lsn && { hasInvalidWal: true },
       replayDone,
       // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
       timeline: end?.timeline ?? signs.timeline,
@@ -147,19 +148,19 @@ export class Standby {
 
   /** The new timeline is in the files before recovery ends. That must not look like a promotion without a grant. */
   viewDuringPromotion(postmaster: number): StandbyServer | null {
-    const { server } = this.#ctx;
-    return this.#promotingPid === postmaster && server?.kind === "standby" ? server : null;
+    const { server, state } = this.#ctx;
+    const isPromoting = this.#promoting?.pid === postmaster && this.#promoting.epoch === newestEpoch(state);
+    return isPromoting && server?.kind === "standby" ? server : null;
   }
 
-  /** Runs a promotion. Until it fails, the standby counts as it was before. */
-  async whilePromoting(promote: () => Promise<void>): Promise<void> {
-    this.#promotingPid = (await this.#ctx.pg.processes.postmaster())?.pid ?? null;
-    try {
-      await promote();
-    } catch (error) {
-      this.#promotingPid = null;
-      throw error;
-    }
+  /** From now on the standby counts as it was before, however long its promotion takes, until the epoch ends. */
+  async beginPromotion(): Promise<void> {
+    const { pg, saved: { epoch } } = this.#ctx;
+    this.#promoting = { pid: (await pg.processes.postmaster())?.pid ?? 0, epoch };
+  }
+
+  async isPromoting(): Promise<boolean> {
+    return this.viewDuringPromotion((await this.#ctx.pg.processes.postmaster())?.pid ?? -1) !== null;
   }
 
   /**
@@ -226,7 +227,7 @@ export class Standby {
     this.#pausedSinceMs =
       this.#waitingPid =
       this.#replayLsn =
-      this.#promotingPid =
+      this.#promoting =
         null;
     this.isReading = false;
   }

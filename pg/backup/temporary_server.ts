@@ -152,7 +152,13 @@ export async function startTemporaryServer(
       return false;
     },
     connect: (superuser, database) =>
-      new Connections({ socketPath: socketIn(socketDir, port), superuser, dataDir, log: () => {} }).open({
+      new Connections({
+        socketPath: socketIn(socketDir, port),
+        superuser,
+        major: () => site.binaries.major,
+        dataDir,
+        log: () => {},
+      }).open({
         database,
         timeoutMs: DEFAULT_QUERY_TIMEOUT_MS,
       }),

@@ -142,6 +142,7 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
     kind: recordKindOf(command),
     reason: command.reason,
     detail: command.detail,
+    ...command.cause !== undefined && { cause: command.cause },
     from,
     lostAtMs: command.lostAtMs,
     detectedAtMs: command.atMs,

@@ -104,6 +104,7 @@ export interface AttemptCommand {
   readonly attempt: AttemptKind;
   readonly reason: EpochEndReason;
   readonly detail: string;
+  readonly cause?: string;
   readonly lostAtMs: number;
   readonly atMs: number;
 }

@@ -237,6 +237,8 @@ export type EpochEndReason =
   | "node_silent"
   | "agent_gone"
   | "takeover_failed"
+  /** The winner runs and goes on trying, but its promotion or its barrier fails. */
+  | "open_failed"
   | "unreachable"
   | "shut_down"
   | "restart"
@@ -341,6 +343,8 @@ export interface HistoryRecord {
   readonly reason: EpochEndReason;
   /** The reason as text. */
   readonly detail: string;
+  /** For `open_failed`: a value that is equal for two winners that failed in the same way. */
+  readonly cause?: string;
   /** The old primary; 0 for none. */
   readonly from: MemberId;
   /** The new primary; 0 until the epoch is granted. */
@@ -532,7 +536,10 @@ export interface SlotSettings {
 export const NO_SLOT_SETTINGS: SlotSettings = { sendsFeedback: false, syncs: false, standbySlots: "" };
 
 /** The fields of a history record that are known when a change of primary begins. */
-type RecordStart = Pick<HistoryRecord, "epoch" | "kind" | "reason" | "detail" | "from" | "lostAtMs" | "detectedAtMs">;
+type RecordStart = Pick<
+  HistoryRecord,
+  "epoch" | "kind" | "reason" | "detail" | "cause" | "from" | "lostAtMs" | "detectedAtMs"
+>;
 
 /** Appends the history record of an epoch. */
 export function beginRecord(state: ClusterState, start: RecordStart, patch: Partial<HistoryRecord> = {}): ClusterState {

@@ -13,6 +13,7 @@ import { type DataDir, type InstanceOptions, type TlsFiles, writeStandbySignal }
 import { freeBytesAt, makePrivate, replaceIfChanged, writeDurably, writeIfChanged } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import {
+  type Admission,
   formatHba,
   formatIdent,
   type HbaRuleSet,
@@ -81,7 +82,9 @@ export interface ServerFileSettings extends ReplicationLogin {
   /** The rule, as PostgreSQL reads it (R5). */
   readonly synchronousStandbyNames: string;
   /** Whether clients are admitted (R22). */
-  readonly hba: "closed" | "open";
+  readonly hba: Admission;
+  /** The roles that `repair` admits, where pg_ident.conf must name each. */
+  readonly roles?: readonly string[];
   /** The replication timeout for a silent peer (R39). */
   readonly stallTimeoutMs: number;
   /** The settings for failover slots; absent if there are none. */
@@ -148,7 +151,7 @@ export class ConfigFiles {
     const hbaRules = config.hba === "open" ? rulesToOpen(this.#rules) : [];
     const changed = [
       isOtherLogin,
-      await replaceIfChanged(this.identFile, formatIdent(options, this.#osUser, config.hba)),
+      await replaceIfChanged(this.identFile, formatIdent(options, this.#osUser, config.hba, config.roles)),
       await replaceIfChanged(this.hbaFile, formatHba({ ...options, hbaRules }, config.hba)),
       await writeIfChanged(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", settings)),
     ];

@@ -1,6 +1,6 @@
 import { createConnection } from "node:net";
 import postgres from "postgres";
-import { type HostPort, messageOf, pause, sendSignal } from "../../base/mod.ts";
+import { type HostPort, messageOf, pause, quoteIdentifier, sendSignal } from "../../base/mod.ts";
 import type { InstanceLog } from "./data_dir.ts";
 import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
 import { CLOCK, isLoginLocked, pidsIn, settleWithin, type Timeout, titleOf } from "./processes.ts";
@@ -44,7 +44,35 @@ const OWN_SETTINGS: Settings = {
   jit: "off",
   // Otherwise the status query is planned again at least five times on each new connection.
   plan_cache_mode: "force_generic_plan",
+  exit_on_error: "off",
 };
+
+/** The first version of PostgreSQL that has login triggers and `transaction_timeout`. */
+export const LOGIN_TRIGGER_MAJOR = 17;
+
+/** Those of the agent's settings that only a superuser may set. */
+function superuserSettings(major: number): Settings {
+  return {
+    session_preload_libraries: " ",
+    temp_file_limit: "-1",
+    ...major >= LOGIN_TRIGGER_MAJOR && { event_triggers: "off" },
+  };
+}
+
+/** The statement that lets the agent in again, by the SQLSTATE with which its login is refused. */
+function cureOfLogin(sqlState: string | null, superuser: string): string | null {
+  switch (sqlState) {
+    case "28000":
+    case "42501":
+      return `ALTER ROLE ${quoteIdentifier(superuser)} LOGIN SUPERUSER`;
+    case "3D000":
+      return "CREATE DATABASE postgres";
+    case "55000":
+      return "ALTER DATABASE postgres ALLOW_CONNECTIONS true";
+    default:
+      return null;
+  }
+}
 
 /**
  * How long the agent waits for a lock before it gives up on the query (R37). This also keeps its sessions out of the
@@ -129,6 +157,8 @@ interface Link {
 interface Target {
   readonly socketPath: string;
   readonly superuser: string;
+  /** A major upgrade changes it. */
+  readonly major: () => number;
   /**
    * Its process titles reveal logins that wait for a lock, and unauthenticated clients that fill the connection slots.
    */
@@ -143,6 +173,8 @@ interface Target {
 export class Connections {
   /** Called when a connection closes. */
   onLost: () => void = () => {};
+  /** Why the agent's own last login was refused, with the cure; null if it was not. */
+  loginRefusal: string | null = null;
   readonly #target: Target;
   /** The agent's open connections. */
   readonly #links = new Set<Link>();
@@ -241,6 +273,7 @@ export class Connections {
       "timeoutMs"
     >,
   ): Link {
+    const major = this.#target.major();
     const sql = postgres({
       // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
       ...tcp
@@ -262,7 +295,14 @@ export class Connections {
         link.pid = 0;
         this.onLost();
       },
-      connection: { application_name: "pgraft", ...START_SETTINGS, ...settings, ...!isForUsers && OWN_SETTINGS },
+      connection: {
+        application_name: "pgraft",
+        ...START_SETTINGS,
+        ...major >= LOGIN_TRIGGER_MAJOR && { transaction_timeout: "0" },
+        ...!isForUsers && user === this.#target.superuser && superuserSettings(major),
+        ...settings,
+        ...!isForUsers && OWN_SETTINGS,
+      },
     });
     const link: Link = { sql, user, database, pid: 0 };
     if (!isForUsers) this.#links.add(link);
@@ -287,9 +327,11 @@ export class Connections {
     const former = locked.get(database)?.ended;
     if (former && !await settleWithin(LOCK_WAIT_MS, former)) throw lockedError(null);
     // This statement does nothing in a new session, and needs no catalog.
+    const isAgents = user === this.#target.superuser && database === "postgres" && this.#links.has(link);
     const login = link.sql.unsafe("discard plans").then((rows) => {
       link.pid = rows.state.pid;
-    });
+      if (isAgents) this.loginRefusal = null;
+    }, (error) => Promise.reject(isAgents ? this.#withCure(error) : error));
     while (!await settleWithin(Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()), login)) {
       if (isLoginLocked(this.#target.dataDir, user, database)) {
         if (locked.has(database)) throw lockedError(null);
@@ -303,6 +345,15 @@ export class Connections {
       }
       if (CLOCK.nowMs() >= deadlineMs) throw this.#timedOut(timeoutMs);
     }
+  }
+
+  #withCure(error: unknown): unknown {
+    const sqlState = nativeCodeOf(error);
+    const cure = cureOfLogin(sqlState, this.#target.superuser);
+    if (cure === null) return error;
+    this.loginRefusal = `pgraft can't log in to PostgreSQL, so no new primary can open: ${messageOf(error)}. ` +
+      `Undo what has caused that, or run as a superuser: ${cure}`;
+    return new InstanceError("query_failed", this.loginRefusal, sqlState);
   }
 
   /** A result after the deadline is ignored. */

@@ -9,6 +9,7 @@ import {
   pathExists,
   readTextFileIfExists,
   removeIfThere,
+  syncPath,
 } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
@@ -186,12 +187,20 @@ export class DataDir {
     return measured && Math.min(...measured.value);
   }
 
-  /** Whether a probe write to the data directory and to its WAL returns in time, even with an error. */
+  /** Whether a write to the data directory, to its WAL and to each tablespace returns in time, even with an error. */
   async syncsInTime(timeoutMs: number): Promise<boolean> {
     // A hung write blocks a thread, so only one may be in flight.
-    this.#probing ??= writeAndSync(this.file(PROBE_FILE)).finally(() => writeAndSync(this.file(`pg_wal/${PROBE_FILE}`)))
-      .catch(() => {}).finally(() => this.#probing = null);
+    this.#probing ??= this.#syncEachDisk().catch(() => {}).finally(() => this.#probing = null);
     return await settleWithin(timeoutMs, this.#probing) !== null;
+  }
+
+  async #syncEachDisk(): Promise<void> {
+    for (const file of [PROBE_FILE, `pg_wal/${PROBE_FILE}`]) await writeAndSync(this.file(file)).catch(() => {});
+    for (const name of await listNames(this.file("pg_tblspc"))) {
+      // A file of ours would keep a tablespace from being dropped.
+      const location = this.file(`pg_tblspc/${name}`);
+      await Deno.utime(location, new Date(), new Date()).then(() => syncPath(location)).catch(() => {});
+    }
   }
 
   /**

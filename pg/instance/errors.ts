@@ -48,9 +48,14 @@ export function sqlStateOf(error: unknown): string | null {
   return error instanceof InstanceError ? error.sqlState : null;
 }
 
-/** Whether a running server could not be asked, because a catalog is locked or no connection is free (R37). */
+/** Whether PostgreSQL assigns no more transaction IDs, because of wraparound. Our statements meet no other limit. */
+export function lacksTransactionIds(error: unknown): boolean {
+  return sqlStateOf(error) === "54000";
+}
+
+/** Whether a running server could not be asked, because a catalog is locked or the login was refused (R37). */
 export function admitsNoQuery(error: unknown): boolean {
-  return hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS;
+  return hasCode(error, "locked") || hasCode(error, "query_failed") || hasCode(error, "no_connection");
 }
 
 /** The `code` of an error of the system or of the client library; empty for none. */

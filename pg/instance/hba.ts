@@ -15,6 +15,12 @@ export const OPERATION_ROLE = "pgraft_operation";
 /** The role with which the agent checks that clients can log in. It has no privilege. */
 export const LOGIN_CHECK_ROLE = "pgraft_login_check";
 
+/** The first version of PostgreSQL whose pg_ident.conf knows `all`. */
+export const IDENT_ALL_MAJOR = 16;
+
+/** Whom a server admits. `repair` is closed, but this process's OS user may log in as any role on the socket (R22). */
+export type Admission = "closed" | "repair" | "open";
+
 /** The options that determine pg_hba.conf. */
 export type HbaOptions = Pick<InstanceOptions, "superuser" | "replicationUser" | "tls" | "hbaRules">;
 /** A whole set of pg_hba rules. */
@@ -50,7 +56,7 @@ function quoteName(name: string): string {
  * Closed (R22, R25), it admits only the agent over the local socket, and replication. The two lines with a password are
  * for standbys and, to one database, for pg_rewind. Open, it adds the user's rules after these.
  */
-export function formatHba(options: HbaOptions, hba: "closed" | "open"): string {
+export function formatHba(options: HbaOptions, hba: Admission): string {
   // The members' own roles, by their group.
   const user = `+${quoteName(options.replicationUser)}`;
   const kind = options.tls ? "hostssl" : "host";
@@ -63,6 +69,7 @@ export function formatHba(options: HbaOptions, hba: "closed" | "open"): string {
     // Keep a user's rule such as "host all all" from giving these roles more access.
     `host all ${user} all reject`,
   ];
+  if (hba === "repair") lines.push(`local all all peer map=${MAP}`);
   if (hba === "open") {
     lines.push(
       `local all ${OPERATION_ROLE} peer map=${MAP}`,
@@ -83,11 +90,23 @@ function formatRule({ name, rule }: NamedHbaRule): string[] {
 }
 
 /** Formats pg_ident.conf. It maps this process's user to the superuser, and root too, who could become that user. */
-export function formatIdent(options: InstanceOptions, ownUser: string, hba: "closed" | "open"): string {
+export function formatIdent(
+  options: InstanceOptions,
+  ownUser: string,
+  hba: Admission,
+  roles: readonly string[] = [],
+): string {
   const users = new Set([ownUser, "root"]);
   const superuser = quoteName(options.superuser);
   const lines = [...users].map((user) => `${MAP} ${quoteName(user)} ${superuser}\n`);
   if (hba === "open") lines.push(`${MAP} ${quoteName(ownUser)} ${OPERATION_ROLE}\n`);
+  if (hba === "repair") {
+    // A name that the file's syntax can't express is left out.
+    const named = roles.filter((role) => !/["\\\r\n]/.test(role)).map(quoteName);
+    for (const role of options.binaries.major >= IDENT_ALL_MAJOR ? ["all"] : named) {
+      lines.push(`${MAP} ${quoteName(ownUser)} ${role}\n`);
+    }
+  }
   return `${OWNED_FILE_MARK}\n${lines.join("")}`;
 }
 /**

@@ -19,13 +19,14 @@ import {
   type DedicatedConnection,
   DEFAULT_QUERY_TIMEOUT_MS,
 } from "./connection.ts";
+import { requireLsn } from "./copying.ts";
 import { DataDir, type InstanceOptions, writeStandbySignal } from "./data_dir.ts";
 import { replaceIfChanged, writeDurably } from "./disk.ts";
 import { hasCode, InstanceError } from "./errors.ts";
 import { Founding } from "./founding.ts";
 import { withoutPasswords } from "./hba.ts";
 import { MemberLogins } from "./logins.ts";
-import { Processes, ServerLog, socketIn } from "./postmaster.ts";
+import { hasReacted, Processes, ServerLog, socketIn } from "./postmaster.ts";
 import {
   CLOCK,
   faultLines,
@@ -41,7 +42,7 @@ import {
 import { Rejoin } from "./rejoin.ts";
 import { Sessions } from "./sessions.ts";
 import { fixedSettings } from "./settings.ts";
-import { HBA_FAULT, Status } from "./status.ts";
+import { HBA_FAULT, RECORD_WITHOUT_ID, Status } from "./status.ts";
 import { MajorUpgrade } from "./upgrade.ts";
 import { Wal } from "./wal.ts";
 
@@ -77,6 +78,13 @@ const BAD_LINES = `
 const PROMOTE_POLL_MS = 2;
 const SYNC_SETTINGS = { synchronous_commit: "on" };
 const SYNC_COMMIT = "select pg_catalog.pg_logical_emit_message(true, 'pgraft', '')";
+/**
+ * Only the WAL writer flushes a record outside a transaction. Where it is set to take longer than a barrier waits, a
+ * switch of the segment does.
+ */
+const FLUSH_SOON = `
+select case when setting::int > 500 then pg_catalog.pg_switch_wal() end from pg_catalog.pg_settings
+where name = 'wal_writer_delay'`;
 const TERMINATE_TIMEOUT_MS = 2_000;
 const ON_OWN_TIMELINE = `
 select from pg_catalog.pg_control_checkpoint()
@@ -142,6 +150,7 @@ export class Instance {
     const connections = this.#connections = new Connections({
       socketPath: processes.socketPath,
       superuser,
+      major: () => data.options.binaries.major,
       dataDir: data.path,
       log,
     });
@@ -381,7 +390,7 @@ export class Instance {
     const atMs = CLOCK.nowMs();
     // The postmaster acts on a signal before it takes a later connection. So once it has answered one, it has reloaded
     // and signalled its children, and an open session shows whether the files were valid. A new session costs far more.
-    const [first] = await this.processes.ping(timeoutMs) === "answered"
+    const [first] = hasReacted(await this.processes.ping(timeoutMs))
       ? await this.query<Loaded>(LOADED, [since], limit)
       : [];
     // A new session has what the postmaster had loaded when it was forked.
@@ -512,11 +521,35 @@ export class Instance {
     });
   }
 
-  /** Whether a synchronous commit waits, as it must under the placeholder (T8, R20). */
+  /** Writes a WAL record that needs no transaction ID, and returns its end. It does not wait for standbys (R20). */
+  writeRecord(limit: Timeout): Promise<{ readonly lsn: Lsn }> {
+    return this.#connections.session(limit, async (run) => {
+      const [row] = await run<{ lsn: string }>(RECORD_WITHOUT_ID);
+      await run(FLUSH_SOON);
+      return { lsn: requireLsn(row?.lsn) };
+    });
+  }
+
+  /**
+   * Whether commits wait for standbys, proven without a commit (T8, R20). The checkpointer publishes that there is a
+   * list when it reloads, which it does between two checkpoints. The caller has seen the postmaster reload.
+   */
+  isListPublished(limit: Timeout): Promise<boolean> {
+    return this.#connections.session(limit, async (run) => {
+      const lists = await run("select where pg_catalog.current_setting('synchronous_standby_names') <> ''");
+      // The first may have begun just as the signal arrived.
+      await run("checkpoint");
+      await run("checkpoint");
+      return lists.length > 0;
+    });
+  }
+
+  /** Whether a synchronous commit waits, as it must under the placeholder (T8, R20). Rejects if it can't be made. */
   async isCommitWaiting({ timeoutMs }: Timeout): Promise<boolean> {
     const connection = await this.open({ timeoutMs, settings: SYNC_SETTINGS });
     let isOver = false;
-    const commit = connection.run(SYNC_COMMIT, [], timeoutMs).catch(() => {}).finally(() => isOver = true);
+    const commit = connection.run(SYNC_COMMIT, [], timeoutMs);
+    const ended = commit.catch(() => {}).finally(() => isOver = true);
     try {
       return await pollFor(timeoutMs, async () => {
         const [row] = await this.#connections.run<{ waits: boolean }>(
@@ -526,12 +559,12 @@ export class Instance {
           timeoutMs,
         );
         if (row?.waits) return true;
-        return isOver ? false : null;
+        return isOver ? await commit.then(() => false) : null;
       }) ?? false;
     } finally {
       await this.#terminate(connection.pid);
       await connection.end();
-      await commit;
+      await ended;
     }
   }
 

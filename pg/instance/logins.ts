@@ -1,9 +1,9 @@
 import { messageOf, quoteIdentifier, quoteLiteral, sendSignal } from "../../base/mod.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
-import { type Connections, DEFAULT_QUERY_TIMEOUT_MS, type RunSql } from "./connection.ts";
+import { type Connections, DEFAULT_QUERY_TIMEOUT_MS, LOGIN_TRIGGER_MAJOR, type RunSql } from "./connection.ts";
 import type { InstanceOptions } from "./data_dir.ts";
 import { hasCode, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
-import { LOGIN_CHECK_ROLE } from "./hba.ts";
+import { IDENT_ALL_MAJOR, LOGIN_CHECK_ROLE } from "./hba.ts";
 import { holdsWithin, type Timeout } from "./processes.ts";
 import { didNotEnd } from "./sessions.ts";
 
@@ -11,6 +11,10 @@ import { didNotEnd } from "./sessions.ts";
 const LOOPBACK_FOR: Readonly<Record<string, string>> = { "0.0.0.0": "127.0.0.1", "::": "::1" };
 /** The attributes of a disabled role. */
 const CLOSED = "NOLOGIN NOREPLICATION PASSWORD NULL";
+/** The attributes of a role that nothing keeps from logging in. */
+const OPEN = "LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity'";
+/** pg_ident.conf names so many roles at most. */
+const MAX_LISTED_ROLES = 1000;
 /** What pg_rewind needs on its source, by its documentation. */
 const REWIND_FUNCTIONS: readonly string[] = [
   "pg_ls_dir(text, boolean, boolean)",
@@ -25,6 +29,8 @@ export const QUIET_SETTINGS = {
   log_min_error_statement: "panic",
   log_min_duration_statement: "-1",
   synchronous_commit: "local",
+  // Before `event_triggers` exists, this keeps a user's event triggers from firing for GRANT.
+  session_replication_role: "replica",
 };
 
 /**
@@ -36,14 +42,16 @@ export function groupStatements(group: string, isThere: boolean): string[] {
   return [
     ...isThere ? [] : [`CREATE ROLE ${role}`],
     `ALTER ROLE ${role} WITH ${CLOSED}`,
+    `GRANT CONNECT ON DATABASE postgres TO ${role}`,
     ...REWIND_FUNCTIONS.map((each) => `GRANT EXECUTE ON FUNCTION pg_catalog.${each} TO ${role}`),
   ];
 }
 
 interface Role {
   readonly name: string;
-  /** Also null if the role lacks REPLICATION. */
   readonly verifier: string | null;
+  /** Null if anything but NOLOGIN would keep the role from streaming. */
+  readonly usableVerifier: string | null;
   readonly isOpen: boolean;
 }
 
@@ -76,12 +84,25 @@ export class MemberLogins {
       const verifier = quoteLiteral(createScramVerifier(password));
       // The message marks the commit as pgraft's own, so that it is never counted as lost.
       await run(
-        `${verb} ROLE ${LOGIN_CHECK_ROLE} WITH LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD ${verifier};
+        `${verb} ROLE ${LOGIN_CHECK_ROLE} WITH ${OPEN} PASSWORD ${verifier};
+        ${withoutLoginTriggers(LOGIN_CHECK_ROLE, this.#options.binaries.major)}
         GRANT CONNECT ON DATABASE postgres TO ${LOGIN_CHECK_ROLE};
         SELECT pg_catalog.pg_logical_emit_message(true, 'pgraft', '')`,
       );
       return password;
     });
+  }
+
+  /** The roles that may log in, superusers first, where pg_ident.conf must name each. */
+  async listForIdent({ timeoutMs }: Timeout): Promise<string[]> {
+    if (this.#options.binaries.major >= IDENT_ALL_MAJOR) return [];
+    const rows = await this.#connections.run<{ name: string }>(
+      "work",
+      "select rolname as name from pg_catalog.pg_authid where rolcanlogin order by not rolsuper, oid limit $1::int",
+      [MAX_LISTED_ROLES],
+      timeoutMs,
+    );
+    return rows.map(({ name }) => name);
   }
 
   /**
@@ -115,7 +136,7 @@ export class MemberLogins {
     const group = this.#options.replicationUser;
     return this.#connections.session({ timeoutMs, settings: QUIET_SETTINGS }, async (run) => {
       const [server] = await run<{ isStandby: boolean }>(`select pg_catalog.pg_is_in_recovery() as "isStandby"`);
-      const changed = server?.isStandby ? [] : await changeRoles(group, wanted, run);
+      const changed = server?.isStandby ? [] : await changeRoles(this.#options, wanted, run);
       const posing = server?.isStandby ? [] : await stopPosing(group, run);
       const ended = new Set<number>();
       const areGone = await holdsWithin(timeoutMs, async () => {
@@ -144,9 +165,28 @@ export class MemberLogins {
   }
 }
 
-async function changeRoles(group: string, members: ReplicationRoles, run: RunSql): Promise<string[]> {
+function withoutLoginTriggers(role: string, major: number): string {
+  return major >= LOGIN_TRIGGER_MAJOR ? `ALTER ROLE ${role} SET event_triggers = off;` : "";
+}
+
+/**
+ * An SQL value of a row of `pg_authid`: the verifier of a member's role, or null if the role could not stream with it
+ * at any time from now on.
+ *
+ * @param group The parameter that holds the name of the members' group.
+ */
+export function usableVerifierSql(group: string): string {
+  return `case when rolreplication and rolconnlimit = -1 and coalesce(rolvaliduntil = 'infinity', true)
+    and oid in (select member from pg_catalog.pg_auth_members
+      where roleid = (select oid from pg_catalog.pg_authid where rolname = ${group})) then rolpassword end`;
+}
+
+/** Creates, repairs and disables roles. Returns those whose sessions must end. */
+async function changeRoles(options: InstanceOptions, members: ReplicationRoles, run: RunSql): Promise<string[]> {
+  const { replicationUser: group, binaries: { major } } = options;
   const roles = await run<Role>(
-    `select rolname as name, case when rolreplication then rolpassword end as verifier, rolcanlogin as "isOpen"
+    `select rolname as name, rolpassword as verifier, rolcanlogin as "isOpen",
+         ${usableVerifierSql("$1")} as "usableVerifier"
        from pg_catalog.pg_authid where rolname = $1 or rolname ~ ('^' || $1 || '_[0-9]+$')`,
     group,
   );
@@ -162,12 +202,15 @@ async function changeRoles(group: string, members: ReplicationRoles, run: RunSql
   }
   for (const [name, verifier] of members) {
     const role = known.get(name);
-    if (role?.isOpen && role.verifier === verifier) continue;
+    if (role?.isOpen && role.usableVerifier === verifier) continue;
     const quoted = quoteIdentifier(name);
     if (!role) await run(`CREATE ROLE ${quoted}`);
     await run(`GRANT ${quoteIdentifier(group)} TO ${quoted}`);
-    await run(`ALTER ROLE ${quoted} WITH LOGIN REPLICATION PASSWORD ${quoteLiteral(verifier)}`);
-    changed.push(name);
+    await run(
+      `ALTER ROLE ${quoted} WITH ${OPEN} REPLICATION PASSWORD ${quoteLiteral(verifier)};
+      ${withoutLoginTriggers(quoted, major)}`,
+    );
+    if (role?.verifier !== verifier) changed.push(name);
   }
   return changed;
 }

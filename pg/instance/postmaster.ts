@@ -110,6 +110,14 @@ export interface Postmaster {
   readonly hasOldHost?: boolean;
 }
 
+/** What a postmaster does with a new connection. With `cannot_fork` it runs, but has no process for a client. */
+export type PingResult = "answered" | "cannot_fork" | "refused" | "silent";
+
+/** Whether the postmaster has taken the connection, and so has acted on all signals before it. */
+export function hasReacted(result: PingResult): boolean {
+  return result === "answered" || result === "cannot_fork";
+}
+
 /** When a guard stops PostgreSQL. */
 export interface GuardOptions {
   /** How long after the agent's death. */
@@ -187,15 +195,16 @@ export class Processes {
   }
 
   /** Opens a new connection, because an existing session works even if the postmaster is frozen (R9). */
-  async ping(timeoutMs: number): Promise<"answered" | "refused" | "silent"> {
+  async ping(timeoutMs: number): Promise<PingResult> {
     using opened = new DisposableStack();
     const attempt = Deno.connect({ transport: "unix", path: this.socketPath }).then(async (connection) => {
       if (opened.disposed) connection.close();
       else opened.use(connection);
-      const count = await connection.write(encodeSslRequest()).then(() => connection.read(new Uint8Array(1))).catch(
-        () => null,
-      );
-      return count === 1 ? "answered" : "refused";
+      const answer = new Uint8Array(1);
+      // A postmaster that can't fork sends its error and closes, without reading the request.
+      await connection.write(encodeSslRequest()).catch(() => {});
+      if (await connection.read(answer).catch(() => null) !== 1) return "refused";
+      return /[SN]/.test(String.fromCharCode(...answer)) ? "answered" : "cannot_fork";
     }, (error) =>
       // A frozen postmaster's accept queue fills up, and connecting then fails with EAGAIN.
       error instanceof Deno.errors.ConnectionRefused || error instanceof Deno.errors.NotFound

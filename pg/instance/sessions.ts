@@ -2,7 +2,7 @@ import { formatLsn, type Lsn, readProcessStat, sendSignal } from "../../base/mod
 import type { Connections } from "./connection.ts";
 import type { DataDir } from "./data_dir.ts";
 import { InstanceError } from "./errors.ts";
-import type { Processes, ServerLog } from "./postmaster.ts";
+import { hasReacted, type Processes, type ServerLog } from "./postmaster.ts";
 import {
   CLIENT_ADDRESS,
   clientsOf,
@@ -117,7 +117,7 @@ export class Sessions {
   /** Reloads without a query. Resolves when the postmaster has read its files, whether they were valid or not (R37). */
   async #signalReload(timeoutMs: number): Promise<void> {
     sendSignal(await this.#processes.requirePid(), "SIGHUP");
-    if (await this.#processes.ping(timeoutMs) === "answered") return;
+    if (hasReacted(await this.#processes.ping(timeoutMs))) return;
     throw new InstanceError(
       "timeout",
       `The postmaster in "${this.#dataDir}" does not answer: see "${this.#serverLog}"`,

@@ -52,6 +52,9 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
     "recovery_target_timeline",
     "recovery_target_xid",
   ],
+  "a promotion must not depend on a command that a plain server never runs; use on_role_change": [
+    "recovery_end_command",
+  ],
   "it follows from the cluster's stall_timeout": ["wal_receiver_timeout", "wal_sender_timeout"],
   "the detection of failures is built on it": ["wal_receiver_status_interval", "wal_retrieve_retry_interval"],
 };
@@ -148,6 +151,7 @@ export function conninfo(parts: Readonly<Record<string, string>>): string {
 /** Values as PostgreSQL shows them, so that they can be compared. */
 export const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
   ["restore_command", ""],
+  ["recovery_end_command", ""],
   ["synchronous_commit", "on"],
   // A standby's feedback must not wait for the default 10 s (T7).
   ["wal_receiver_status_interval", "1s"],

@@ -4,11 +4,11 @@ import type { ConfigFiles } from "./config_files.ts";
 import type { Connections } from "./connection.ts";
 import { LEAST_SETTING_NAMES } from "./control_file.ts";
 import type { DataDir } from "./data_dir.ts";
-import { InstanceError } from "./errors.ts";
+import { InstanceError, lacksTransactionIds } from "./errors.ts";
 import { withoutPasswords } from "./hba.ts";
-import { impersonatesMemberSql, revocableImpersonatorSql } from "./logins.ts";
-import type { Processes } from "./postmaster.ts";
-import { CLOCK, helpersAmong, listTitles, type Timeout } from "./processes.ts";
+import { impersonatesMemberSql, revocableImpersonatorSql, usableVerifierSql } from "./logins.ts";
+import type { PingResult, Processes } from "./postmaster.ts";
+import { CLOCK, helpersAmong, listTitles, pollFor, type Timeout } from "./processes.ts";
 import { IS_SESSION, WAITS_FOR_SESSIONS } from "./sessions.ts";
 import { OWNED_NAMES } from "./settings.ts";
 import { segmentOfName } from "./wal_reader.ts";
@@ -46,7 +46,9 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
       'name', application_name, 'state', state, 'flushLsn', flush_lsn::pg_catalog.text,
       'replayLsn', replay_lsn::pg_catalog.text, 'pid', pid)), '[]')
     from pg_catalog.pg_stat_replication where not (${impersonatesMemberSql("$3")})),
-  'replicationRoles', (select coalesce(pg_catalog.json_object_agg(rolname, coalesce(case when rolreplication then rolpassword end, '')), '{}')
+  'replicationRoles', (select coalesce(pg_catalog.json_object_agg(rolname, coalesce(${
+  usableVerifierSql("$3")
+}, '')), '{}')
     from pg_catalog.pg_authid where rolcanlogin and (rolname = $3 or rolname ~ ('^' || $3 || '_[0-9]+$'))),
   'unsafeSubscriptions', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', subname,
       'database', (select datname from pg_catalog.pg_database where oid = subdbid)) order by subname), '[]')
@@ -81,6 +83,13 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
 const LOCAL_COMMIT = `
 select case when not pg_catalog.pg_is_in_recovery()
   then pg_catalog.pg_logical_emit_message(true, 'pgraft', '')::pg_catalog.text end as lsn`;
+/** A WAL record for a primary that assigns no transaction IDs. */
+export const RECORD_WITHOUT_ID =
+  "select pg_catalog.pg_logical_emit_message(false, 'pgraft', '')::pg_catalog.text as lsn";
+/** The interval between two writes to each disk of a primary. */
+const DISK_PROBE_INTERVAL_MS = 1000;
+/** The pause before another connection to a postmaster that could not fork. */
+const FORK_RETRY_MS = 250;
 /** A hostssl rule without TLS is harmless: it never matches. */
 export const HBA_FAULT = `
   select pg_catalog.format('line %s: %s', line_number, error) as fault from pg_catalog.pg_hba_file_rules
@@ -229,7 +238,7 @@ export interface SlotObservation {
 
 /** What the write probe found (R9). */
 type ProbeResult =
-  | { readonly kind: "ok"; readonly lsn: Lsn; readonly tookMs: number }
+  | { readonly kind: "ok"; readonly lsn: Lsn; readonly tookMs: number; readonly lacksIds?: true }
   | { readonly kind: "alive" | "locked" | "hung" | "refused" | "gone"; readonly why: string };
 
 /** A row as JSON, with LSNs as strings. */
@@ -249,6 +258,7 @@ export class Status {
   readonly #processes: Processes;
   readonly #files: ConfigFiles;
   readonly #connections: Connections;
+  #disksSyncedAtMs = -Infinity;
 
   constructor(data: DataDir, processes: Processes, files: ConfigFiles, connections: Connections) {
     this.#data = data;
@@ -327,34 +337,65 @@ export class Status {
     };
   }
 
-  /** Checks whether the server can still commit, and if not, why (R9). */
+  /** Why the agent's own last login was refused, with the cure; null if it was not. */
+  get loginRefusal(): string | null {
+    return this.#connections.loginRefusal;
+  }
+
+  /** Logs in anew, because the open connections go on whatever happens to their role. It updates `loginRefusal`. */
+  async tryLogin(limit: Timeout): Promise<void> {
+    await this.#connections.session(limit, () => Promise.resolve());
+  }
+
+  /** Checks what clients need: a new process, a commit, and every disk (R9). */
   async probe({ timeoutMs }: Timeout): Promise<ProbeResult> {
     const { path } = this.#data;
-    const [ping, first] = await Promise.all([this.#processes.ping(timeoutMs), this.#commit(timeoutMs)]);
+    const [ping, first, isSynced] = await Promise.all([
+      this.#pingUntilForked(timeoutMs),
+      this.#commit(timeoutMs),
+      this.#syncDisks(timeoutMs),
+    ]);
     const isRefused = first.kind === "refused" || ping === "refused";
     if (isRefused && !await this.#processes.postmaster()) {
       return { kind: "gone", why: `No postmaster runs in "${path}"` };
     }
     // Retry once: `endSessions` also terminates connections that are being opened.
     const committed = first.kind === "refused" ? await this.#commit(timeoutMs) : first;
-    // The transaction that holds the lock may itself wait for a hung disk.
-    if (committed.kind === "locked" && !await this.#data.syncsInTime(timeoutMs)) {
-      return { kind: "hung", why: `The disk of "${path}" has not synced a write for ${Math.round(timeoutMs)} ms` };
+    const limit = `${Math.round(timeoutMs)} ms`;
+    if (committed.kind === "hung") return committed;
+    if (!isSynced) return { kind: "hung", why: `A disk of "${path}" has not synced a write for ${limit}` };
+    if (ping === "cannot_fork") return { kind: "hung", why: `The postmaster could not fork a process for ${limit}` };
+    if (ping === "silent") {
+      return { kind: "hung", why: `The postmaster did not answer a new connection within ${limit}` };
     }
-    if (committed.kind === "hung" || ping !== "silent") return committed;
-    return { kind: "hung", why: `The postmaster did not answer a new connection within ${Math.round(timeoutMs)} ms` };
+    return committed;
   }
 
-  async #commit(timeoutMs: number): Promise<ProbeResult> {
+  async #pingUntilForked(timeoutMs: number): Promise<PingResult> {
+    return await pollFor(timeoutMs, async () => {
+      const result = await this.#processes.ping(timeoutMs);
+      return result === "cannot_fork" ? null : result;
+    }, FORK_RETRY_MS) ?? "cannot_fork";
+  }
+
+  async #syncDisks(timeoutMs: number): Promise<boolean> {
+    if (CLOCK.nowMs() - this.#disksSyncedAtMs < DISK_PROBE_INTERVAL_MS) return true;
+    if (!await this.#data.syncsInTime(timeoutMs)) return false;
+    this.#disksSyncedAtMs = CLOCK.nowMs();
+    return true;
+  }
+
+  async #commit(timeoutMs: number, statement = LOCAL_COMMIT): Promise<ProbeResult> {
     const startedAtMs = CLOCK.nowMs();
     try {
-      const [row] = await this.#connections.run<{ lsn: string | null }>("probe", LOCAL_COMMIT, [], timeoutMs);
+      const [row] = await this.#connections.run<{ lsn: string | null }>("probe", statement, [], timeoutMs);
       const lsn = parseLsn(row?.lsn ?? "");
       return lsn === null
         ? { kind: "alive", why: "It is a standby" }
-        : { kind: "ok", lsn, tookMs: CLOCK.nowMs() - startedAtMs };
+        : { kind: "ok", lsn, tookMs: CLOCK.nowMs() - startedAtMs, ...statement !== LOCAL_COMMIT && { lacksIds: true } };
     } catch (error) {
-      return judge(error);
+      const mayDoWithoutId = lacksTransactionIds(error) && statement === LOCAL_COMMIT;
+      return mayDoWithoutId ? await this.#commit(timeoutMs, RECORD_WITHOUT_ID) : judge(error);
     }
   }
 

@@ -9,6 +9,7 @@ import {
   type DataMember,
   type EpochEndReason,
   formatPosition,
+  type HistoryRecord,
   isBelowFlushed,
   isSameCopy,
   type MemberId,
@@ -35,7 +36,7 @@ export interface SealedMember {
   readonly position: Position;
   readonly replayLsn: Lsn;
   readonly isAlive: boolean;
-  /** Whether its PostgreSQL accepts sessions as a standby. */
+  /** Whether its PostgreSQL runs as a standby. */
   readonly isRunning: boolean;
   /**
    * Whether it is stopped after a primary's clean shutdown. If neither holds, it needs a recovery of unknown length.
@@ -59,15 +60,17 @@ const LASTING_REASONS: readonly EpochEndReason[] = [
   "disk_full",
   "crash_loop",
   "takeover_failed",
+  "open_failed",
   "unreachable",
   "requested",
   "forced",
 ];
 
 /**
- * The sealed members to choose the winner from. Dead members, members in crash recovery, and a primary that just had a
- * persistent failure are left out if the others cover every sync rule. WAL that only they hold was never acknowledged
- * (R2), and otherwise the cluster could wait for them, or see them fail again, forever.
+ * The sealed members to choose the winner from. Dead members, members in crash recovery, those that can't be reached or
+ * could not open, and a primary that just had a persistent failure are left out if the others cover every sync rule.
+ * WAL that only they hold was never acknowledged (R2), and otherwise the cluster could wait for them, or see them fail
+ * again, forever.
  */
 export function selectCandidates(
   state: ClusterState,
@@ -79,13 +82,25 @@ export function selectCandidates(
   const alive = all.filter(({ isAlive }) => isAlive);
   const failed = failedOf(state, phase);
   const sound = alive.filter(({ member }) => member.id !== failed);
-  const choices = coverage === "covered" ? [sound.filter(isReady), sound, alive.filter(isReady), alive] : [alive];
+  const tried = failuresSinceOpening(state).filter(({ reason }) => reason === "open_failed").map(({ from }) => from);
+  const promising = sound.filter(({ member: { id }, isUnreachable }) =>
+    id === targetOf(phase) || !isUnreachable && !tried.includes(id)
+  );
+  const choices = coverage === "covered"
+    ? [promising, sound, alive].flatMap((some) => [some.filter(isReady), some])
+    : [alive];
   const suffices = (some: readonly SealedMember[]): boolean =>
     bringsWinner(state, some, coverage) &&
     (coverage !== "covered" ||
       uncoveredRules(state, [...some.map(toSealedAt), ...others]).length === 0 &&
         some.some(({ position }) => !isBelowFlushed(state, position)));
   return choices.find(suffices) ?? all;
+}
+
+/** The records of the winners that were replaced before they had opened, since a primary last did. */
+export function failuresSinceOpening({ history }: ClusterState): HistoryRecord[] {
+  // A record says why the epoch before it has ended, so the one after the opening is about an open primary.
+  return history.slice(history.findLastIndex(({ openedAtMs }) => openedAtMs !== null) + 2);
 }
 
 /** Whether a member can take over without a recovery first. */

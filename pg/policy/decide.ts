@@ -76,7 +76,7 @@ function decideWithPrimary(
     if (patience) findings.push({ member: null, code: "patient", text: patience });
     return { command, findings: [own, ...findings] };
   }
-  const { reason, detail, lostMs } = assessment;
+  const { reason, detail, cause, lostMs } = assessment;
   const finding: PolicyFinding = { member: null, code: reason, text: detail };
   const primary = currentPrimary(state)?.id ?? 0;
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
@@ -96,6 +96,7 @@ function decideWithPrimary(
       attempt: isRestart ? { kind: "restart", target: primary } : { kind: "automatic" },
       reason,
       detail,
+      ...cause !== undefined && { cause },
       lostAtMs: Math.round(input.wallMs - lostMs),
       atMs: input.wallMs,
     },

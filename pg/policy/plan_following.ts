@@ -29,6 +29,7 @@ import {
   READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
+import { nameWithPort } from "./service.ts";
 import type { AgentStep, DivergedWal, LocalView, ServerView, StandbyServer } from "./view.ts";
 
 /** Follows, rewinds or clones, decided by epochs (R29). */
@@ -227,7 +228,7 @@ function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalV
   }
   return idle(
     replayDone
-      ? `It does not reach PostgreSQL on node ${view.saved.upstream?.id}`
+      ? `It does not reach PostgreSQL on ${nameWithPort(state, view.saved.upstream?.id ?? 0)}`
       : `It must replay ${Math.ceil((endLsn - replayLsn) / 2 ** 20)} MB of WAL before it can stream`,
   );
 }

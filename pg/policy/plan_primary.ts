@@ -19,6 +19,9 @@ import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.
 /** How many election timeouts a primary waits without a leader and without acknowledgements (R28). */
 const LONELY_TIMEOUTS = 3;
 
+/** A winner that has reported for so long that it can't open has not been replaced, and stays. */
+const HELD_MS = 1000;
+
 /** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
 export function planPrimary(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
   const { server } = view;
@@ -90,7 +93,12 @@ function takeOver(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, 
   if (!server.isEndKnown) return idle(READING_WAL);
   if (!server.replayDone) return { kind: "unblock_replay" };
   if (saved.epoch !== grant.epoch) return { kind: "own", epoch: grant.epoch };
-  return { kind: "promote", timeline: grant.timeline };
+  return planPause(view) ?? { kind: "promote", timeline: grant.timeline };
+}
+
+/** A winner that fails again and again waits longer before each try. */
+function planPause({ openFailure }: LocalView): AgentStep | null {
+  return !openFailure || openFailure.isRetryDue ? null : idle(openFailure.message);
 }
 
 function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView, server: PrimaryServer): AgentStep {
@@ -104,13 +112,14 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   }
   if (!grant.promoted) return { kind: "announce_promotion", epoch, timeline: grant.timeline };
   // Create roles and slots before the barrier: a standby that needs them may be the only one that can confirm it. A
-  // failure here must not block the takeover.
+  // failure here must not block the takeover, so the two take turns.
   const access = planLogins(state, view) ?? planSlots(state, view);
-  if (access && view.failures === 0 && !server.unanswered) return access;
+  if (access && view.failures % 2 === 0 && !server.unanswered) return access;
   const fence = planFence(state, view, server);
   if (fence) return fence;
   const barrier = planBarrier(state, active, rule, view);
-  if (barrier) return barrier;
+  if (barrier && view.openFailure && view.lostMs >= HELD_MS && !view.admitsRepair) return { kind: "admit_repair" };
+  if (barrier) return planPause(view) ?? barrier;
   if (phase.kind === "granted") return { kind: "announce_opening", epoch, rule: rule.number };
   if (view.rendered.hba !== "open") return { kind: "open" };
   if (server.unanswered) return idle(server.unanswered);

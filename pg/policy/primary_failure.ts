@@ -7,6 +7,7 @@ import {
   type EpochEndReason,
   isSameCopy,
   isStall,
+  type MemberId,
   newestGrant,
   newestRule,
   patienceMs,
@@ -14,9 +15,9 @@ import {
   starvedMs,
   uncoveredRules,
 } from "../cluster/mod.ts";
-import { isEligible } from "./choose_winner.ts";
+import { failuresSinceOpening, isEligible } from "./choose_winner.ts";
 import type { Observation, PolicyInput } from "./report.ts";
-import { isStreaming } from "./service.ts";
+import { isStreaming, nameWithPort } from "./service.ts";
 
 /** The health of the current primary. */
 type PrimaryAssessment =
@@ -27,6 +28,7 @@ type PrimaryAssessment =
     readonly kind: "lost";
     readonly reason: EpochEndReason;
     readonly detail: string;
+    readonly cause?: string;
     /** How long ago the primary failed. */
     readonly lostMs: number;
   };
@@ -56,6 +58,7 @@ function assessAlive(
       kind: "lost",
       reason: report.lost,
       detail: report.lostDetail,
+      ...report.lostCause !== undefined && { cause: report.lostCause },
       lostMs: report.lostMs + reportMs,
     });
   }
@@ -78,7 +81,7 @@ function assessAlive(
   if (lostMs < patienceMs(state, input.wallMs) + starvedMs(state, report.cpuWaitMs)) {
     return { kind: "fine", why: `Node ${primary.id} says that it serves` };
   }
-  const since = `on node ${primary.id} for ${Math.round(lostMs)} ms`;
+  const since = `on ${nameWithPort(state, primary.id)} for ${Math.round(lostMs)} ms`;
   // If its own agent gets no answer either, the network is not to blame.
   const isHung = report.primary?.isBlind ?? false;
   return unlessIrreplaceable(state, primary, input, {
@@ -101,19 +104,35 @@ function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): b
     couldCoverWithout(state, winner, input);
 }
 
-/** A primary that is alive is stopped only if another member can take over (R39). */
+/**
+ * A primary that is alive is stopped only if another member can take over (R39). A winner that can't open also stays
+ * if the failure follows the data: all possible successors have failed in the same way since the last opening, or the
+ * epoch has come back to this one (R49).
+ */
 function unlessIrreplaceable(
   state: ClusterState,
   primary: Copy,
   input: PolicyInput,
   loss: Extract<PrimaryAssessment, { kind: "lost" }>,
 ): PrimaryAssessment {
-  if (!isStall(loss.reason) && loss.reason !== "disk_full") return loss;
-  const hasSuccessor = [...state.members.values()].some((member) => {
+  const successors = [...state.members.values()].filter((member) => {
     const seen = input.observations.get(member.id);
     return member.id !== primary.id && isEligible(member) && seen?.agent === "alive" &&
       seen.report?.role === "standby" && seen.report.position !== null && !seen.report.isKept;
   });
+  const hasSuccessor = successors.length > 0;
+  if (loss.reason === "open_failed" || loss.reason === "unreachable") {
+    const alike = failuresSinceOpening(state).filter(({ reason, cause }) =>
+      reason === loss.reason && cause === loss.cause
+    );
+    const hasFailed = ({ id }: { readonly id: MemberId }): boolean => alike.some(({ from }) => from === id);
+    if (hasFailed(primary) || hasSuccessor && successors.every(hasFailed)) {
+      return { kind: "watch", why: `${loss.detail}. Another primary has not helped, so this one stays` };
+    }
+  }
+  // Such a winner still seals, and so covers the rules for its successor.
+  if (loss.reason === "open_failed") return hasSuccessor ? loss : { kind: "watch", why: loss.detail };
+  if (!isStall(loss.reason) && loss.reason !== "disk_full") return loss;
   // With k = 0 the primary covers its rule itself, once it has stopped. That is a successor only in mode off.
   return hasSuccessor && couldCoverWithout(state, primary, input)
     ? loss

@@ -37,6 +37,8 @@ export interface PrimaryReport {
   readonly confirmedLsn: Lsn;
   /** Set while PostgreSQL answers no query. The data on the standbys is then stale. */
   readonly isBlind?: true;
+  /** Set while PostgreSQL assigns no transaction IDs, because of wraparound. */
+  readonly lacksIds?: true;
   readonly standbys: readonly StandbyView[];
   /**
    * How long each standby of the sync rule has not been streaming. For one never seen, the time counts from the start.
@@ -161,10 +163,14 @@ export interface AgentReport {
   readonly lost: EpochEndReason | null;
   readonly lostEpoch: Epoch;
   readonly lostDetail: string;
+  /** Set with `open_failed`. */
+  readonly lostCause?: string;
   /** How long ago the primary failed. */
   readonly lostMs: number;
   /** Why clients cannot log in although the server is open; absent if they can. It causes no failover. */
   readonly loginsRefused?: string;
+  /** Why a primary's agent can't log in anew, with the cure. No successor could open. */
+  readonly agentRefused?: string;
   /** Set while all connection slots for clients are taken. Open sessions continue, so the node stays ready. */
   readonly isFull?: boolean;
   /** The streaming standbys to whose PostgreSQL this member cannot connect. */

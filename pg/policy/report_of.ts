@@ -23,8 +23,8 @@ const MAX_TAKEOVER_FAILURES = 3;
  */
 const TAKEOVER_STILL_MS = 15_000;
 
-/** How often the barrier may fail. The limit does not apply while too few standbys stream. */
-const MAX_OPENING_FAILURES = 30;
+/** How long the barrier may time out although enough standbys stream. Other errors get `stall_timeout`. */
+const SLOW_BARRIER_MS = 60_000;
 /** Shorter values are numbers, units or booleans, or could match part of any word. */
 const MIN_SECRET_CHARS = 6;
 
@@ -59,6 +59,8 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     lost: loss?.reason ?? null,
     lostEpoch: loss?.epoch ?? 0,
     lostDetail: redactParameterValues(state, loss?.detail ?? null) ?? "",
+    ...loss?.cause !== undefined && { lostCause: loss.cause },
+    ...view.agentRefused !== undefined && { agentRefused: view.agentRefused },
     lostMs: loss ? view.lostMs : 0,
     ...loginsRefusedOf(state, view),
     primary: primaryReport(state, view),
@@ -147,40 +149,37 @@ interface PrimaryFailure {
   readonly epoch: number;
   readonly reason: EpochEndReason;
   readonly detail: string;
+  readonly cause?: string;
 }
 
 /** Why this node cannot continue as primary; null if it can, or is not the primary (R7 a). */
 export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryFailure | null {
   const active = localEpoch(state, view);
   if (!active) return null;
-  const { phase } = active;
-  const { server, failures, failure } = view;
-  const { epoch } = phase;
-  if (phase.kind === "granted" && failures >= MAX_OPENING_FAILURES && !awaitsStandbys(state, server)) {
-    const detail = `The primary can't open: ${failure}`;
-    return { epoch, reason: "takeover_failed", detail };
+  const { phase: { kind, epoch }, grant } = active;
+  const { server, stillMs } = view;
+  const failure = grant.promoted ? serverFailureOf(state, epoch, view) : null;
+  if (failure || kind === "open") return failure;
+  if (!grant.promoted && server.kind === "standby" && isPastTakeover(state, active, view, server)) {
+    return { epoch, reason: "takeover_failed", detail: "The winner's WAL position no longer matches the grant" };
   }
-  if (active.grant.promoted) return serverFailureOf(state, epoch, view);
-  const isPast = server.kind === "standby" && isPastTakeover(state, active, view, server);
-  if (isPast || failures >= MAX_TAKEOVER_FAILURES) {
-    const detail = isPast
-      ? "The winner's WAL position no longer matches the grant"
-      : `The winner can't take over: ${failure}`;
-    return { epoch, reason: "takeover_failed", detail };
+  const { count = 0, sinceMs = 0, cause = "", message } = view.openFailure ?? {};
+  const patienceMs = !grant.promoted ? 0 : cause === "timeout" ? SLOW_BARRIER_MS : stallTimeoutMs(state);
+  if (count >= MAX_TAKEOVER_FAILURES && sinceMs >= patienceMs) {
+    return { epoch, reason: "open_failed", cause, detail: `Node ${view.id} can't open: ${message}` };
   }
-  const limitMs = Math.max(TAKEOVER_STILL_MS, stallTimeoutMs(state));
-  if (view.stillMs < limitMs) return null;
-  const detail = `Its takeover has stood still for ${Math.round(view.stillMs)} ms: ${server.kind}`;
-  return { epoch, reason: "takeover_failed", detail };
+  if (grant.promoted || stillMs < Math.max(TAKEOVER_STILL_MS, stallTimeoutMs(state))) return null;
+  const detail = `The takeover of node ${view.id} has stood still for ${Math.round(stillMs)} ms: ${server.kind}`;
+  return { epoch, reason: "open_failed", cause: "standstill", detail };
 }
 
 /**
  * Whether too few standbys stream to confirm the barrier. They may be cloning, which has no time limit. A new epoch
  * would only stop their source and make them start over (R21).
  */
-function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
+export function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
   const rule = newestRule(state);
-  if (server.kind !== "primary" || !rule) return false;
+  if (server.kind !== "primary" || server.unanswered || !rule) return false;
   const holding = server.standbys.filter(({ copy, streaming }) => streaming && hasCopy(rule.standbys, copy));
   return holding.length < rule.required;
 }
@@ -212,6 +211,7 @@ function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport 
     flushLsn,
     confirmedLsn,
     ...server.unanswered !== null && { isBlind: true },
+    ...server.lacksIds && { lacksIds: true },
     standbys,
     absent,
     open: rendered.hba === "open" && phase.kind === "open",
@@ -244,7 +244,7 @@ function troubleOf(view: LocalView, step: AgentStep): string | null {
   if (view.failures > 0) return view.failure;
   const { server } = view;
   if (server.kind === "primary" && server.failing) return server.failing.detail;
-  if (step.kind === "idle" && step.isHealthy) return null;
+  if (step.kind === "idle" && step.isHealthy) return view.agentRefused ?? null;
   if (view.data.kind === "unusable") return view.data.why;
   if (step.kind === "idle" || step.kind === "keep") return step.why;
   if (step.kind === "unblock_replay") return "It replays its local WAL";

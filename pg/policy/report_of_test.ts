@@ -21,8 +21,15 @@ import {
 import { isFenced } from "./plan_primary.ts";
 import { isSealed } from "./plan_sealing.ts";
 import type { AgentReport } from "./report.ts";
-import { primaryFailureOf, reportOf } from "./report_of.ts";
-import { type DurableState, EMPTY_DURABLE_STATE, type LocalView, patchDurableState, type ServerView } from "./view.ts";
+import { awaitsStandbys, primaryFailureOf, reportOf } from "./report_of.ts";
+import {
+  type DurableState,
+  EMPTY_DURABLE_STATE,
+  type LocalView,
+  type OpenFailure,
+  patchDurableState,
+  type ServerView,
+} from "./view.ts";
 
 /** What a member tells in the attempt on epoch 2, cut and pledged unless said otherwise. */
 function told(patch: ViewPatch = {}, state = sealingState()): Pick<AgentReport, "sealed" | "position"> {
@@ -158,7 +165,7 @@ Deno.test("a member reports that it waits to be released by the rules, and what 
   // Of one that streams nothing is to be said.
   assertEquals(reportOf(openState(), testView(2)).trouble, null);
   const waiting = testView(2, { server: standby({ streaming: false }) });
-  assertEquals(reportOf(openState(), waiting).trouble, "It does not reach PostgreSQL on node 1");
+  assertEquals(reportOf(openState(), waiting).trouble, "It does not reach PostgreSQL on node 1 (n1:5432)");
   const failing = testView(2, { failures: 1, failure: "No space left" });
   assertEquals(reportOf(openState(), failing).trouble, "No space left");
 });
@@ -192,30 +199,44 @@ Deno.test("a takeover is lost when it fails often, or ended right after the prom
     )?.reason ?? null;
   assertEquals(reason({}), null);
   assertEquals(reason({ server: { kind: "stopped" } }), null);
-  assertEquals(reason({ failures: 2 }), null);
-  assertEquals(reason({ failures: 3 }), "takeover_failed");
+  assertEquals(reason({ openFailure: failed(2, 0) }), null);
+  assertEquals(reason({ openFailure: failed(3, 0) }), "open_failed");
   assertEquals(reason({ stillMs: 14_999 }), null);
-  assertEquals(reason({ stillMs: 15_000 }), "takeover_failed");
+  assertEquals(reason({ stillMs: 15_000 }), "open_failed");
   const promoted = cutStandby({ timeline: 3 });
   assertEquals(reason({ server: promoted }), "takeover_failed");
   const told = testView(2, { server: { kind: "stopped" }, saved: { pledge: 2, epoch: 2, upstream: null } });
   assertEquals(primaryFailureOf(grantedState(), told)?.reason, "postmaster_gone");
 });
 
-Deno.test("a failing barrier is a loss only if enough standbys stream to confirm it (R20, R21)", () => {
-  const reason = (failures: number, streaming: boolean): string | null =>
+function failed(count: number, sinceMs: number, cause = "28000"): OpenFailure {
+  return { count, sinceMs, cause, message: "It has failed", isRetryDue: true };
+}
+
+Deno.test("a failing barrier is a loss once it lasts, and a slow one much later (R20, R49)", () => {
+  const reason = (openFailure: OpenFailure): string | null =>
     primaryFailureOf(
       grantedState(),
       testView(2, {
-        failures,
-        server: primaryServer({ timeline: 3, standbys: [{ copy: copy(3), streaming, flushLsn: 100 }] }),
+        openFailure,
+        server: primaryServer({ timeline: 3 }),
         saved: { pledge: 2, epoch: 2, upstream: null },
       }),
     )?.reason ?? null;
-  assertEquals(reason(29, true), null);
-  assertEquals(reason(30, true), "takeover_failed");
-  // They clone, say: another epoch would have them begin again.
-  assertEquals(reason(30, false), null);
+  assertEquals(reason(failed(2, 5000)), null);
+  assertEquals(reason(failed(30, 4999)), null);
+  assertEquals(reason(failed(3, 5000)), "open_failed");
+  assertEquals(reason(failed(30, 59_999, "timeout")), null);
+  assertEquals(reason(failed(30, 60_000, "timeout")), "open_failed");
+});
+
+Deno.test("a barrier's failure does not count while too few standbys stream, as when they clone (R21)", () => {
+  const awaits = (streaming: boolean, unanswered: string | null = null): boolean =>
+    awaitsStandbys(
+      grantedState(),
+      primaryServer({ unanswered, standbys: [{ copy: copy(3), streaming, flushLsn: 100 }] }),
+    );
+  assertEquals([awaits(true), awaits(false), awaits(false, "The login is refused")], [false, true, false]);
 });
 
 Deno.test("a winner takes over only with the very WAL that was granted (R13, R38)", () => {

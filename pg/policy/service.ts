@@ -1,3 +1,4 @@
+import { formatHostPort } from "../../base/mod.ts";
 import {
   type ClusterState,
   comparePositions,
@@ -30,6 +31,8 @@ export type ServiceCode =
   | "commits_wait"
   /** PostgreSQL serves, and clients can't log in. */
   | "logins_refused"
+  /** PostgreSQL refuses writes until a vacuum. */
+  | "wraparound"
   | "primary_silent"
   | "no_primary"
   | "no_database"
@@ -73,6 +76,12 @@ function majorityOf({ voters }: GroupView): number {
 /** Names nodes in a sentence: `node 2`, `nodes 2, 3`. */
 export function nameNodes(ids: readonly MemberId[]): string {
   return `node${ids.length === 1 ? "" : "s"} ${ids.join(", ")}`;
+}
+
+/** Names a member with the address of its PostgreSQL: `node 2 (db2:5432)`. */
+export function nameWithPort({ members }: ClusterState, id: MemberId): string {
+  const member = members.get(id);
+  return member ? `node ${id} (${formatHostPort(member)})` : `node ${id}`;
 }
 
 function withoutLeader(group: GroupView): Service | null {
@@ -120,6 +129,14 @@ function withoutPrimary(state: ClusterState, observations: Observations): Servic
     }
     case "granted": {
       const id = currentPrimary(state)?.id ?? 0;
+      const report = observations.get(id)?.report;
+      if (report?.lost === "open_failed" && report.lostEpoch === phase.epoch) {
+        return stopped(
+          "no_primary",
+          `Not writable. ${report.lostDetail}`,
+          `It opens by itself once that is cured. On its machine, pgraft's OS user can log in as any role over the local socket (docs/troubleshooting.md)`,
+        );
+      }
       const waits = newestGrant(state)?.promoted &&
         countStreaming(newestRule(state), observations, id) < (newestRule(state)?.required ?? 0);
       const causes = waits ? whyStandbysAreMissing(state, observations) : "";
@@ -174,6 +191,13 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
       `Look at the disk and the load of node ${id}; pgraft ctl explain says why it is not replaced`,
     );
   }
+  if (primary.lacksIds) {
+    return stopped(
+      "wraparound",
+      `Reads work on node ${id}, writes fail: PostgreSQL has run out of transaction IDs`,
+      "End old prepared transactions, sessions and replication slots, then run VACUUM in every database",
+    );
+  }
   const rule = newestRule(state);
   const streaming = countStreaming(rule, observations, id);
   if (rule !== null && streaming < rule.required) {
@@ -187,6 +211,8 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
     );
   }
   const isComplete = group.voters.every(({ isReached }) => isReached) && streaming === countLocalMembers(state) - 1;
+  const agentRefused = seen.report?.agentRefused;
+  if (agentRefused) return { ...writable(state, id, 0, 0, isComplete), next: agentRefused };
   // A member that could not follow the next primary is as good as lost.
   const standbys = rule?.standbys ?? [];
   const cutOff = standbys.map(({ id }) => cutOffFrom(observations, id).length);
@@ -382,7 +408,7 @@ function whyNotServing({ id, away }: DataMember, observations: Observations): st
   const { report } = seen;
   if (report === null) return `Node ${id} has not reported yet`;
   const { primary, state } = report;
-  if (primary !== null) return primary.open ? null : `Node ${id} is closed to clients`;
+  if (primary !== null) return primary.open ? report.agentRefused ?? null : `Node ${id} is closed to clients`;
   if (state === "streaming") return null;
   return `PostgreSQL on node ${id} ${
     state === "running" ? "does not stream yet" : `${state === "failed" ? "has" : "is"} ${state}`

@@ -139,6 +139,8 @@ export interface StandbyServer {
    */
   readonly isEndKnown: boolean;
   readonly replayLsn: Lsn;
+  /** Set if it has received more than its whole records. PostgreSQL never asks for those bytes again. */
+  readonly hasInvalidWal?: true;
   /** Whether replay has reached `endLsn`. */
   readonly replayDone: boolean;
   /** Whether replay waits for sessions that conflict with it. */
@@ -177,8 +179,22 @@ export interface PrimaryServer {
   readonly confirmedLsn: Lsn;
   /** Why it answers no query; null if it does. The other fields then keep their last values (R37). */
   readonly unanswered: string | null;
+  /** Set while PostgreSQL assigns no transaction IDs, because of wraparound. */
+  readonly lacksIds?: true;
   /** Why the primary cannot serve; null if its write probe commits (R9). */
   readonly failing: { readonly reason: EpochEndReason; readonly detail: string } | null;
+}
+
+/** How a winner's steps have failed, since its grant or its promotion. */
+export interface OpenFailure {
+  readonly count: number;
+  /** How long ago the first one failed. */
+  readonly sinceMs: number;
+  /** The last error's SQLSTATE or code, and its text. */
+  readonly cause: string;
+  readonly message: string;
+  /** Whether the pause after it is over. */
+  readonly isRetryDue: boolean;
 }
 
 /** The settings last written to the server's files. A field is null until this process has written it. */
@@ -275,6 +291,11 @@ export interface LocalView {
   /** How often in a row the last kind of step failed. */
   readonly failures: number;
   readonly failure: string;
+  readonly openFailure?: OpenFailure;
+  /** Whether pgraft's OS user may log in as any role (R22). */
+  readonly admitsRepair?: boolean;
+  /** Why the agent's own last login to this primary was refused, with the cure. */
+  readonly agentRefused?: string;
   readonly config: ConfigReport;
   /** Why no client can log in although the server is open; absent or null if they can. */
   readonly loginsRefused?: string | null;
@@ -359,6 +380,8 @@ export type AgentStep =
   }
   /** Admits only pgraft and replication connections, and terminates all other sessions (R22). */
   | { readonly kind: "close" }
+  /** Lets pgraft's OS user log in as any role, on a primary that can't open (R22). */
+  | { readonly kind: "admit_repair" }
   | { readonly kind: "open" }
   /** Applies a sync rule; null for the placeholder. */
   | { readonly kind: "set_rule"; readonly rule: SyncRule | null }

@@ -98,6 +98,7 @@ const NO_SERVICE: Readonly<Record<ServiceCode, number>> = {
   unprotected: 0,
   commits_wait: 0,
   logins_refused: 0,
+  wraparound: 0,
   primary_silent: 0,
   no_primary: 0,
   no_database: 0,

@@ -94,7 +94,8 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
     return `${name} does not stream`;
   }
   const primary = currentPrimary(state);
-  const sent = ha.reports.report(primary?.id ?? 0)?.primary;
+  const { primary: sent, agentRefused } = ha.reports.report(primary?.id ?? 0) ?? {};
+  if (agentRefused) return agentRefused;
   // The two reports are from different moments, which under load looks like lag.
   const confirmed = sent?.standbys.find(({ copy }) => copy.id === id);
   const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);

@@ -1,15 +1,23 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present, sendSignal } from "../../../base/mod.ts";
+import { historyFileName } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 
-testUnderLoad("R19: a promotion that takes two seconds is not aborted", {
-  parameters: { recovery_end_command: "sleep 2" },
+testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
+  size: 1,
+  parameters: { archive_mode: "on", archive_command: "true" },
 }, async ({ cluster, reign: { primary, epoch } }) => {
-  await primary.kill();
+  // A promotion creates this file right after the history of its timeline. A pipe blocks that until it is read.
+  const timeline = present((await cluster.view()).primary, "a primary").timeline + 4;
+  const pipe = join(primary.dataDir, "pg_wal/archive_status", `${historyFileName(timeline)}.ready`);
+  assert((await new Deno.Command("mkfifo", { args: ["-m", "666", pipe] }).output()).success);
+  primary.killPostmaster();
+  await untilLogged(primary, /was not promoted within/);
+  await Deno.readFile(pipe);
   assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
-  primary.restart();
 });
 
 testUnderLoad(

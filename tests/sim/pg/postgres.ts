@@ -71,6 +71,8 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     promote: ({ timeoutMs, meanwhile }) => server.promote(timeoutMs, meanwhile),
     promoteWithLowerLimits: notModelled,
     barrier: ({ timeoutMs, after }) => server.barrier(timeoutMs, after),
+    writeRecord: notModelled,
+    isListPublished: notModelled,
     isCommitWaiting: () =>
       server.run((proc) => {
         writeProbe(sim, node, requirePrimary(proc));
@@ -140,6 +142,8 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       observe: ({ timeoutMs }) => server.observe(timeoutMs),
       viewFromOutside: (pid) => scheduler.after([0.1, 1], () => viewFromOutside(node, pid)),
       probe: ({ timeoutMs }) => server.probe(timeoutMs),
+      loginRefusal: null,
+      tryLogin: nothing,
       findRulesFault: answering(null),
       viewConfiguration: answering({ pendingRestart: [], pendingPrimary: [], fault: null }),
       settingsBelowPrimary: answering([]),
@@ -147,6 +151,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     sessions: modelSessions(scheduler, server),
     logins: {
       resetLoginCheckRole: answering(""),
+      listForIdent: answering([]),
       checkLogin: answering({ kind: "ok" }),
       setReplicationRoles: (wanted) =>
         server.run((proc) => {

@@ -37,7 +37,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R20",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old: "if (access && view.failures === 0 && !server.unanswered) return access;",
+      old: "if (access && view.failures % 2 === 0 && !server.unanswered) return access;",
       new: 'if (access && phase.kind === "open") return access;',
     }],
     seeds: 100,

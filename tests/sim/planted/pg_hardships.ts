@@ -177,8 +177,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R16, R40",
     edits: [{ file: "pg/policy/choose_winner.ts", old: '  "unreachable",\n', new: "" }, {
       file: "pg/policy/choose_winner.ts",
-      old: "[sound.filter(isReady), sound,",
-      new: "[sound,",
+      old: "[some.filter(isReady), some]",
+      new: "[some]",
     }],
     seeds: 1,
   },

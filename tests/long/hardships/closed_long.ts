@@ -1,0 +1,62 @@
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
+import { post } from "../../kits/postgres/scenario_kit.ts";
+
+/** Runs a statement over the local socket, as pgraft's OS user. Returns whether it succeeded. */
+async function runLocally({ agent, port }: PgNode, role: string, sql: string): Promise<boolean> {
+  const args = ["-X", "-h", join(agent.directory, "run"), "-p", String(port), "-U", role, "-d", "template1", "-c", sql];
+  const env = { PGOPTIONS: "-c synchronous_commit=local" };
+  return (await new Deno.Command(findProgram("psql"), { args, env, cwd: "/", ...nodeAccount() }).output()).success;
+}
+
+/** Waits until a winner has stayed, and admits a role that a closed server refuses. */
+function untilHeld(cluster: PgCluster, since: number): Promise<{ winner: PgNode; epoch: number }> {
+  return until(async () => {
+    const { epoch, to } = present((await cluster.history())[0], "a record");
+    return epoch > since && await runLocally(cluster.node(to), "app", "select")
+      ? { winner: cluster.node(to), epoch }
+      : null;
+  }, { what: "a winner stays closed", timeoutMs: 120_000 });
+}
+
+const CAUSES = [
+  ["alter role postgres nologin", 'ALTER ROLE "postgres" LOGIN SUPERUSER'],
+  ["alter database postgres allow_connections false", "ALTER DATABASE postgres ALLOW_CONNECTIONS true"],
+] as const;
+
+for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[1]]] as const) {
+  testUnderLoad(`R49: after "${cause}" on ${size}, health fails, and a winner stays until the cure`, { size }, async (
+    { cluster, reign: { primary, epoch } },
+  ) => {
+    using session = await primary.connect("template1");
+    await session.query("create role admin superuser login");
+    await session.query(cause);
+    assert((await untilTrouble(cluster, primary, /can't log in/)).endsWith(cure));
+    assertEquals((await post(primary, "/v1/switchover", {})).kind, "refused");
+
+    primary.killPostmaster();
+    let held = await untilHeld(cluster, epoch);
+    assert(held.epoch <= epoch + size, `epoch ${held.epoch}`);
+    const { findings } = await cluster.explain();
+    assertMatch(findings[0]?.text ?? "", /can't open: .*(not permitted to log in|not currently accepting)/);
+    await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port: held.winner.port, user: "app" } }));
+
+    if (size > 1) {
+      await held.winner.kill();
+      const lost = held;
+      held = await untilHeld(cluster, lost.epoch);
+      lost.winner.restart();
+    }
+    await until(async () => await runLocally((await untilHeld(cluster, epoch)).winner, "admin", cure) || null, {
+      what: "the cure is applied",
+    });
+    const { primary: opened } = await cluster.settled();
+    assertEquals(await runLocally(opened, "app", "select"), false);
+  });
+}
