@@ -400,7 +400,7 @@ export class Agent {
       case "recover_from":
         return await server.recoverFrom({ id: step.upstream, epoch: step.epoch });
       case "catch_up":
-        return await server.catchUp({ id: step.source, epoch: step.epoch }, step.follows);
+        return await jobs.catchUp(step);
       case "unblock_replay":
         return await server.unblockReplay();
       case "close":

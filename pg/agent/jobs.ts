@@ -9,6 +9,7 @@ import {
 } from "../../base/mod.ts";
 import {
   archivedEnd,
+  type CatchUp,
   type ClusterState,
   type Epoch,
   type MemberId,
@@ -27,6 +28,7 @@ import {
   type LocalView,
 } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
+import type { ReplayedWal } from "./ports.ts";
 import type { ServerControl } from "./server.ts";
 
 /** The delay before a failed job is retried. */
@@ -69,16 +71,20 @@ export class Jobs {
   #archiveLackedBy = "";
   /** How far the archive is copied, and for which attempt. */
   #replayed = { epoch: 0, lsn: 0 };
+  /** How far another member's WAL is copied, and for which catch-up. */
+  #caughtUp: { readonly catchUp: CatchUp; readonly lsn: Lsn } | null = null;
 
   constructor(ctx: Context, server: ServerControl) {
     this.#ctx = ctx;
     this.#server = server;
   }
 
-  view(): Pick<LocalView, "mustClone" | "rewindFailed" | "mayFetchWal" | "replayedArchiveLsn"> {
+  view(): Pick<LocalView, "mustClone" | "rewindFailed" | "mayFetchWal" | "replayedArchiveLsn" | "caughtUpLsn"> {
     const { ports, saved, state } = this.#ctx;
     return {
       replayedArchiveLsn: this.#replayed.epoch === newestEpoch(state) ? this.#replayed.lsn : 0,
+      ...state.phase.kind === "sealing" && this.#caughtUp?.catchUp === state.phase.catchUp &&
+        { caughtUpLsn: this.#caughtUp.lsn },
       mustClone: this.mustClone,
       rewindFailed: this.#rewindFailed,
       mayFetchWal: ports.hasArchive() && this.#archiveLackedBy !== copyInEpoch(saved),
@@ -311,22 +317,36 @@ export class Jobs {
 
   /** Copies the next segments that the archive has beyond this copy. It has no upstream, and is not sealed yet (R43). */
   async replayArchive({ epoch, replay, fromLsn }: Step<"replay_archive">): Promise<void> {
-    const { pg, ports, log, state, store } = this.#ctx;
-    const read = ports.readReplayedWal(replay, fromLsn);
-    const { segments, endLsn, timeline, history } = await this.#awaitArchive(epoch, fromLsn, read);
-    await store.update({ epoch: archivedEnd(state, replay).epoch });
+    const { ports, log, state } = this.#ctx;
+    const wal = await this.#awaitWal(epoch, fromLsn, ports.readReplayedWal(replay, fromLsn));
+    await this.#append(archivedEnd(state, replay).epoch, wal);
+    this.#replayed = { epoch, lsn: wal.endLsn };
+    log("info", `Took WAL from the archive, up to ${formatLsn(wal.endLsn)} of ${formatLsn(replay.endLsn)}`);
+  }
+
+  /** Copies the next segment from a sealed member's agent. Its PostgreSQL may be stopped, or admit no login (R16, R37). */
+  async catchUp({ epoch, catchUp, fromLsn }: Step<"catch_up">): Promise<void> {
+    const { ports, log } = this.#ctx;
+    const wal = await this.#awaitWal(epoch, fromLsn, ports.readMemberWal(catchUp, fromLsn));
+    await this.#append(catchUp.epoch, wal);
+    this.#caughtUp = { catchUp, lsn: wal.endLsn };
+    log("info", `Took WAL from node ${catchUp.source.id}, up to ${formatLsn(wal.endLsn)} of ${formatLsn(catchUp.lsn)}`);
+  }
+
+  /** Adds WAL of an epoch's history to a copy without an upstream. */
+  async #append(epoch: Epoch, { segments, timeline, history }: ReplayedWal): Promise<void> {
+    const { pg, store } = this.#ctx;
+    await store.update({ epoch });
     // Not earlier, or a promotion before the fork would name this timeline as its parent.
     if (await pg.wal.history(timeline) === null) {
       // A start aims at the newest timeline, also if the running server aims at that of a failed takeover.
-      await this.#server.stop("fast", `The archive goes on with timeline ${timeline}`);
+      await this.#server.stop("fast", `Its WAL goes on with timeline ${timeline}`);
       if (timeline > await pg.wal.newestTimeline()) await pg.wal.createFillerHistory(timeline);
       await pg.wal.putWalFile(history);
     }
     for (const segment of segments) await pg.wal.putWalFile(segment);
     // A save makes the agent repeat an observation that began before the last file was there (R12).
     await store.update({});
-    this.#replayed = { epoch, lsn: endLsn };
-    log("info", `Took WAL from the archive, up to ${formatLsn(endLsn)} of ${formatLsn(replay.endLsn)}`);
   }
 
   /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */
@@ -344,15 +364,17 @@ export class Jobs {
   }
 
   #readArchive(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]> {
-    return this.#awaitArchive(epoch, fromLsn, this.#ctx.ports.readArchivedWal(epoch, fromLsn, toLsn));
+    return this.#awaitWal(epoch, fromLsn, this.#ctx.ports.readArchivedWal(epoch, fromLsn, toLsn));
   }
 
-  /** A new attempt ends the wait, because sealing must not wait for the archive. */
-  async #awaitArchive<T>(epoch: Epoch, fromLsn: Lsn, reading: Promise<T>): Promise<T> {
+  /** A new attempt, or the end of a catch-up, ends the wait: sealing must not wait for the archive or a lost member. */
+  async #awaitWal<T>(epoch: Epoch, fromLsn: Lsn, reading: Promise<T>): Promise<T> {
     const { ports, clock, stopping } = this.#ctx;
     const over = new AbortController();
+    const catchUpOf = ({ phase }: ClusterState): CatchUp | null => phase.kind === "sealing" ? phase.catchUp : null;
+    const catchUp = catchUpOf(ports.state());
     const forget = ports.onChange(() => {
-      if (newestEpoch(ports.state()) !== epoch) over.abort();
+      if (newestEpoch(ports.state()) !== epoch || catchUpOf(ports.state()) !== catchUp) over.abort();
     });
     const read = await withTimeout(reading, {
       clock,
@@ -360,7 +382,7 @@ export class Jobs {
       signal: AbortSignal.any([over.signal, stopping.signal]),
     }).finally(forget);
     if (read) return read.value;
-    throw new Error(`The archive did not give the WAL at ${formatLsn(fromLsn)} in time`);
+    throw new Error(`The WAL at ${formatLsn(fromLsn)} did not arrive in time`);
   }
 }
 

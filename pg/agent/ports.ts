@@ -14,6 +14,7 @@ import {
 } from "../../base/mod.ts";
 import type {
   ArchiveReplay,
+  CatchUp,
   ClusterCommand,
   ClusterSettings,
   ClusterState,
@@ -95,6 +96,8 @@ export interface AgentPorts {
   readArchivedWal(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]>;
   /** Reads the next few segments of a replay, the unfinished last one too. Rejects if the archive lacks them (R43). */
   readReplayedWal(replay: ArchiveReplay, fromLsn: Lsn): Promise<ReplayedWal>;
+  /** Reads the segment that has an LSN from the agent of a catch-up's source (R16). */
+  readMemberWal(catchUp: CatchUp, fromLsn: Lsn): Promise<ReplayedWal>;
   /** Whether the standbys keep what `archive_command` lacks, for the next primary. */
   keepsUnarchivedWal(): boolean;
   /** Unix milliseconds, for the history. */
@@ -105,7 +108,7 @@ export interface AgentPorts {
   takeReloadRequest(): boolean;
 }
 
-/** Some segments of a replay. */
+/** Some segments of a replay or a catch-up. */
 export interface ReplayedWal {
   readonly segments: readonly WalFile[];
   readonly endLsn: Lsn;

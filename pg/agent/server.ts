@@ -1,7 +1,6 @@
 import { backoffMs, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   applicationName,
-  type Epoch,
   grantOf,
   newestEpoch,
   PLACEHOLDER_LIST,
@@ -281,12 +280,6 @@ export class ServerControl {
     await this.#ctx.store.update({ upstream, pledge: upstream.epoch });
     await this.#stream({ id: upstream.id, epoch: UNCOUNTED });
     this.#ctx.log("info", `Recovering from node ${upstream.id}`);
-  }
-
-  /** Streams from another sealed member, within an attempt (R16). `follows` is the epoch of that member's WAL. */
-  async catchUp(upstream: UpstreamMember, follows: Epoch): Promise<void> {
-    await this.#ctx.store.update({ epoch: follows, upstream });
-    await this.#stream(upstream);
   }
 
   async #stream(upstream: UpstreamMember): Promise<void> {

@@ -166,7 +166,7 @@ function recordKindOf({ attempt: { kind }, reason }: AttemptCommand): HistoryRec
   return kind === "planned" ? "switchover" : kind === "upgrade" ? "restart" : kind;
 }
 
-/** Makes a preferred member stream the WAL that it lacks (R16). */
+/** Makes a preferred member copy the WAL that it lacks (R16). */
 export function applyCatchUp(state: ClusterState, command: CatchUpCommand): Transition {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) return "That attempt is over";

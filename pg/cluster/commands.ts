@@ -109,7 +109,7 @@ export interface AttemptCommand {
   readonly atMs: number;
 }
 
-/** A preferred member first streams the WAL that it lacks (R16). */
+/** A preferred member first copies the WAL that it lacks (R16). */
 export interface CatchUpCommand {
   readonly type: "catch_up";
   readonly epoch: Epoch;

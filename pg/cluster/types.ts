@@ -287,7 +287,7 @@ export interface ArchiveFinding {
   readonly replay: ArchiveReplay | null;
 }
 
-/** A standby streams missing WAL from another member before it can win (R16). */
+/** A standby copies missing WAL from another member before it can win (R16). */
 export interface CatchUp {
   readonly source: Copy;
   readonly target: Copy;

@@ -130,7 +130,7 @@ function bringsWinner(state: ClusterState, some: readonly SealedMember[], covera
     );
 }
 
-/** A standby that has diverged cannot catch up by streaming. */
+/** A standby that has diverged cannot catch up. */
 export function canCatchUp(state: ClusterState, { position }: SealedMember, best: SealedMember): boolean {
   return relationTo(state, position, best.position.epoch).kind === "prefix";
 }

@@ -1,14 +1,13 @@
+import type { Lsn } from "../../base/mod.ts";
 import {
   archivedEnd,
   archiveReplayOf,
-  type CatchUp,
   type ClusterPhase,
   type ClusterState,
-  comparePositions,
   isSameCopy,
   newestGrant,
   newestRule,
-  positionOf,
+  type Position,
   relationTo,
 } from "../cluster/mod.ts";
 import {
@@ -53,8 +52,7 @@ export function planSealing(state: ClusterState, phase: Sealing, view: LocalView
       return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
     case "stopped":
-      // Both the source and the target of a catch-up must be running.
-      if (isInCatchUp(phase, view)) return { kind: "start" };
+      if (isSameCopy(phase.catchUp?.target ?? null, localCopy(view))) return { kind: "start" };
       if (isOnPurpose(phase) && isShutDown(view)) {
         if (knownEnd(view)) return idle("Sealed after a clean shutdown");
         if (view.phaseMs < PLANNED_STREAM_MS) return idle(READING_WAL);
@@ -67,11 +65,6 @@ export function planSealing(state: ClusterState, phase: Sealing, view: LocalView
 
 function isOnPurpose({ attempt: { kind } }: Sealing): boolean {
   return kind === "planned" || kind === "restart";
-}
-
-function isInCatchUp({ catchUp }: Sealing, view: LocalView): boolean {
-  const own = localCopy(view);
-  return catchUp !== null && (isSameCopy(catchUp.source, own) || isSameCopy(catchUp.target, own));
 }
 
 /** How long the old primary lets the others seal before it starts crash recovery, which causes heavy I/O. */
@@ -95,20 +88,9 @@ function isOrderly({ attempt }: Sealing, { phaseMs }: LocalView): boolean {
 }
 
 function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, server: StandbyServer): AgentStep {
-  const { catchUp, epoch } = phase;
-  const { saved, rendered } = view;
+  const { saved } = view;
   const isCut = saved.upstream === null && !server.receiver;
-  if (catchUp !== null && needsCatchUp(state, catchUp, view, server)) {
-    const source = catchUp.source.id;
-    const step = { kind: "catch_up", epoch, source, follows: catchUp.epoch } as const;
-    if (saved.upstream?.id === source && saved.upstream.epoch === epoch) {
-      if (rendered.upstream?.epoch !== epoch) return step;
-      return server.isReplayBlocked ? { kind: "unblock_replay" } : idle(`Streaming the difference from node ${source}`);
-    }
-    if (!isCut) return { kind: "cut_upstream" };
-    return server.isEndKnown ? step : idle(READING_WAL);
-  }
-  const next = isCut && nextFromArchive(state, phase, view);
+  const next = isCut && nextWal(state, phase, view);
   if (next) return server.endLsn - server.replayLsn < FETCH_AHEAD_BYTES ? next : { kind: "unblock_replay" };
   if (isCut) return idle(server.isEndKnown ? "Sealed" : READING_WAL);
   // The old primary's last record should arrive before the standby disconnects. A stream from a standby never ends.
@@ -119,30 +101,20 @@ function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, serve
   return { kind: "cut_upstream" };
 }
 
-/** The step that this copy owes to a forced attempt before it may seal (R43). */
-function nextFromArchive(state: ClusterState, { attempt, epoch }: Sealing, view: LocalView): AgentStep | null {
+/** The step that this copy owes before it may seal: WAL from the archive (R43), or from another member (R16). */
+function nextWal(state: ClusterState, { attempt, epoch, catchUp }: Sealing, view: LocalView): AgentStep | null {
+  const position = knownPosition(state, view);
+  if (!position) return null;
+  const lacks = (end: Position, fromLsn: Lsn): boolean =>
+    fromLsn < end.lsn && relationTo(state, position, end.epoch).kind === "prefix";
   const replay = archiveReplayOf(attempt);
-  const position = replay?.member === view.id ? knownPosition(state, view) : null;
-  if (!replay || !position) return null;
-  const fromLsn = Math.max(position.lsn, view.replayedArchiveLsn);
-  const isPrefix = relationTo(state, position, archivedEnd(state, replay).epoch).kind === "prefix";
-  return isPrefix && fromLsn < replay.endLsn ? { kind: "replay_archive", epoch, replay, fromLsn } : null;
-}
-
-/** Whether this copy is the catch-up target and may still lack WAL. */
-function needsCatchUp(
-  state: ClusterState,
-  { target, epoch, lsn }: CatchUp,
-  view: LocalView,
-  server: StandbyServer,
-): boolean {
-  if (!isSameCopy(target, localCopy(view))) return false;
-  // While WAL arrives, its end may be a partial record.
-  // Without a query, replay is known only to the segment and would never seem to arrive (R37). The files decide after the cut.
-  const isBlind = server.unanswered !== null && server.streaming;
-  const endLsn = server.isEndKnown || isBlind ? server.endLsn : server.replayLsn;
-  const position = positionOf(state, view.saved.epoch, endLsn);
-  return comparePositions(position, { epoch, lsn }) < 0;
+  if (replay?.member === view.id) {
+    const fromLsn = Math.max(position.lsn, view.replayedArchiveLsn);
+    if (lacks(archivedEnd(state, replay), fromLsn)) return { kind: "replay_archive", epoch, replay, fromLsn };
+  }
+  if (!catchUp || !isSameCopy(catchUp.target, localCopy(view))) return null;
+  const fromLsn = Math.max(position.lsn, view.caughtUpLsn ?? 0);
+  return lacks(catchUp, fromLsn) ? { kind: "catch_up", epoch, catchUp, fromLsn } : null;
 }
 
 /** Whether this copy is sealed for the current attempt: its reported position can no longer grow. */
@@ -151,7 +123,7 @@ export function isSealed(state: ClusterState, view: LocalView): boolean {
   const { saved, server, job } = view;
   if (phase.kind !== "sealing" || phase.attempt.kind === "upgrade" || job || !hasData(state, view)) return false;
   if (saved.pledge < phase.epoch || saved.upstream !== null) return false;
-  if (nextFromArchive(state, phase, view)) return false;
+  if (nextWal(state, phase, view)) return false;
   const isReceiving = "receiver" in server && server.receiver === true;
   return !isReceiving && knownEnd(view) !== null;
 }

@@ -11,7 +11,8 @@ import {
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
-import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
+import { isSealed } from "./plan_sealing.ts";
+import type { AgentStep, LocalView } from "./view.ts";
 
 function planned(target: number | null = 2): ClusterState {
   return sealingState({ phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null } });
@@ -80,7 +81,7 @@ Deno.test("a switchover shuts the primary down cleanly, and standbys wait a whil
   assertEquals(nextStepKind(sealingState(), inOrder), "start");
 });
 
-Deno.test("a cleanly stopped member starts as the source or the target of a catch-up (R16, R32)", () => {
+Deno.test("a cleanly stopped member starts as the target of a catch-up, and not as its source (R16, R32)", () => {
   const lacking = (source: number, target = 2): ClusterState =>
     applyAccepted(planned(), {
       type: "catch_up",
@@ -92,52 +93,35 @@ Deno.test("a cleanly stopped member starts as the source or the target of a catc
     data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: 100 },
     saved: { pledge: 2 },
   });
-  assertEquals(nextStepKind(lacking(1), inOrder), "start");
+  assertEquals(nextStepKind(lacking(1), inOrder), "idle");
   assertEquals(nextStepKind(lacking(3), inOrder), "idle");
   assertEquals(nextStepKind(lacking(3, 1), inOrder), "start");
 });
 
-Deno.test("a member streams what it lacks from a sealed one, and seals again (R16)", () => {
-  const state = applyAccepted(sealingState(), {
-    type: "catch_up",
-    epoch: 2,
-    catchUp: { source: copy(3), target: copy(2), epoch: 1, lsn: 150 },
-  });
-  const at = (server: StandbyServer, upstream: LocalView["saved"]["upstream"]): AgentStep =>
-    plan(state, testView(2, { server, saved: { pledge: 2, upstream } }));
-  assertEquals(at(standby(), { id: 1, epoch: 1 }).kind, "cut_upstream");
-  assertEquals(at(cutStandby(), null), { kind: "catch_up", epoch: 2, source: 3, follows: 1 });
-  assertEquals(at(standby(), { id: 3, epoch: 2 }).kind, "idle");
-  assertEquals(at(standby({ endLsn: 150, replayLsn: 150 }), { id: 3, epoch: 2 }).kind, "cut_upstream");
-  assertEquals(at(cutStandby({ endLsn: 150, replayLsn: 150 }), null).kind, "idle");
-  // Somebody else's.
-  const other = testView(3, { server: cutStandby(), saved: { pledge: 2, upstream: null } });
-  assertEquals(nextStepKind(state, other), "idle");
-});
-
-Deno.test("a target streams until it has the source's position, by epoch first (R14, R16)", () => {
+Deno.test("a member takes what it lacks from a sealed one, and seals again (R14, R16)", () => {
+  const catchUp = { source: copy(3), target: copy(2), epoch: 2, lsn: 150 };
   const state = applyAccepted(
     sealingState({
       grants: [grantAt(1), grantAt(2, { startLsn: 90 })],
       phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     }),
-    { type: "catch_up", epoch: 3, catchUp: { source: copy(3), target: copy(2), epoch: 2, lsn: 150 } },
+    { type: "catch_up", epoch: 3, catchUp },
   );
-  const at = (server: StandbyServer, epoch: number): AgentStep["kind"] =>
-    nextStepKind(state, testView(2, { server, saved: { pledge: 3, epoch, upstream: null } }));
-  const step: AgentStep = { kind: "catch_up", epoch: 3, source: 3, follows: 2 };
-  const before = testView(2, {
-    server: cutStandby({ endLsn: 80, replayLsn: 80 }),
-    saved: { pledge: 3, upstream: null },
-  });
-  assertEquals(plan(state, before), step);
-  // Half a record that goes beyond, of the epoch before, is not what it lacks.
-  const streaming = standby({ endLsn: 195, replayLsn: 90, replayDone: false });
-  const upstream = { id: 3, epoch: 3 };
-  const saved = { pledge: 3, epoch: 2, upstream };
-  assertEquals(nextStepKind(state, testView(2, { server: streaming, saved })), "idle");
-  const there = cutStandby({ endLsn: 150, replayLsn: 150 });
-  assertEquals([at(there, 2), at(there, 1)], ["idle", "catch_up"]);
+  const at = (lsn: number, { saved, ...patch }: ViewPatch = {}, id = 2): LocalView =>
+    testView(id, {
+      server: cutStandby({ endLsn: lsn, replayLsn: lsn }),
+      ...patch,
+      saved: { pledge: 3, upstream: null, ...saved },
+    });
+  assertEquals(
+    nextStepKind(state, at(80, { server: standby(), saved: { upstream: { id: 1, epoch: 1 } } })),
+    "cut_upstream",
+  );
+  assertEquals(plan(state, at(80)), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 80 });
+  // A record may be longer than what has arrived.
+  assertEquals(plan(state, at(80, { caughtUpLsn: 120 })), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 120 });
+  const [caughtUp, diverged, other] = [at(150, { saved: { epoch: 2 } }), at(100), at(80, {}, 3)];
+  assertEquals([at(80), caughtUp, diverged, other].map((view) => isSealed(state, view)), [false, true, true, true]);
 });
 
 Deno.test("a member without valid data pledges and does nothing more (R11)", () => {

@@ -249,6 +249,7 @@ function troubleOf(view: LocalView, step: AgentStep): string | null {
   if (step.kind === "idle" || step.kind === "keep") return step.why;
   if (step.kind === "unblock_replay") return "It replays its local WAL";
   if (step.kind === "fetch_wal" || step.kind === "replay_archive") return "It takes WAL from the archive";
+  if (step.kind === "catch_up") return `It takes WAL from node ${step.catchUp.source.id}`;
   return step.kind === "await_checkpoint"
     ? `The standby must be rewound: waiting for a checkpoint of node ${step.source}`
     : null;

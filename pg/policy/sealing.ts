@@ -342,7 +342,7 @@ function awaitsSuccessor(
   });
 }
 
-/** The named target streams what it lacks from the member that would win otherwise (R32). */
+/** The named target takes what it lacks from the member that would win otherwise (R32). */
 function catchUpForTarget(
   state: ClusterState,
   phase: SealingPhase,
@@ -354,7 +354,7 @@ function catchUpForTarget(
   if (id === null || id === winner.member.id) return null;
   if (input.phaseMs >= SUCCESSOR_WAIT_MS) return null;
   const { epoch, catchUp } = phase;
-  const text = `Node ${id} streams from node ${winner.member.id} what it lacks`;
+  const text = `Node ${id} takes from node ${winner.member.id} what it lacks`;
   if (catchUp?.target.id === id) {
     const isAlive = input.observations.get(id)?.agent === "alive";
     return isAlive ? say("catching_up", text) : null;
@@ -389,7 +389,7 @@ function abandonCatchUp(
   };
 }
 
-/** No eligible member has the highest position, so the best of them first streams the missing WAL (R16). */
+/** No eligible member has the highest position, so the best of them first takes the missing WAL (R16). */
 function catchUpFor(
   state: ClusterState,
   phase: SealingPhase,
@@ -410,8 +410,8 @@ function catchUpFor(
     able.filter(({ position }) => runner !== null && comparePositions(position, runner.position) === 0),
   );
   if (!target) return say("no_candidate", "No member is eligible as primary");
-  const text = `Node ${target.member.id} streams from node ${best.member.id} what it lacks before it can win`;
-  // A target is not sealed while it streams. Switching to another target would let neither finish.
+  const text = `Node ${target.member.id} takes from node ${best.member.id} what it lacks before it can win`;
+  // A target is not sealed meanwhile. Switching to another target would let neither finish.
   const isUnderWay = isSameCopy(catchUp?.source ?? null, best.copy) &&
     (isSameCopy(catchUp?.target ?? null, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
   return {

@@ -1,6 +1,7 @@
 import type { Lsn } from "../../base/mod.ts";
 import type {
   ArchiveReplay,
+  CatchUp,
   ClusterCommand,
   CopyIncarnation,
   Epoch,
@@ -280,6 +281,8 @@ export interface LocalView {
   readonly mayFetchWal: boolean;
   /** How far this agent has copied the archive for the current attempt; 0 for not at all (R43). */
   readonly replayedArchiveLsn: Lsn;
+  /** The same for the current catch-up (R16). */
+  readonly caughtUpLsn?: Lsn;
   /** Whether fewer than k standbys of the sync rule stream, so that commits wait. */
   readonly areCommitsWaiting: boolean;
   /** Whether somebody else has shut down the primary that this agent had seen running. */
@@ -369,15 +372,8 @@ export type AgentStep =
   | { readonly kind: "follow"; readonly epoch: Epoch; readonly upstream: MemberId }
   /** Streams the WAL that a rewound copy needs to become consistent, under a name that no sync rule counts (R29). */
   | { readonly kind: "recover_from"; readonly epoch: Epoch; readonly upstream: MemberId }
-  /** Streams from a sealed member up to a position, within an attempt (R16). */
-  | {
-    readonly kind: "catch_up";
-    /** The epoch of the attempt. */
-    readonly epoch: Epoch;
-    readonly source: MemberId;
-    /** The epoch of the streamed WAL. It is saved with the upstream before PostgreSQL is configured. */
-    readonly follows: Epoch;
-  }
+  /** Copies the next WAL that a sealed member has beyond this copy, within the attempt for `epoch` (R16). */
+  | { readonly kind: "catch_up"; readonly epoch: Epoch; readonly catchUp: CatchUp; readonly fromLsn: Lsn }
   /** Admits only pgraft and replication connections, and terminates all other sessions (R22). */
   | { readonly kind: "close" }
   /** Lets pgraft's OS user log in as any role, on a primary that can't open (R22). */

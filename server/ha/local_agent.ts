@@ -17,6 +17,7 @@ import { logger } from "../platform/observe/logger.ts";
 import type { SendNote } from "../platform/peers/peers.ts";
 import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
 import { measureMachine } from "./machine.ts";
+import { readMemberWal, serveWalFile } from "./member_wal.ts";
 import { agentGraceMs } from "./policy_loop.ts";
 import { RoleHook } from "./role_hook.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
@@ -65,6 +66,7 @@ export class LocalAgent {
     node.peers.downloads.push((name) =>
       Promise.resolve(name === UPGRADE_DOWNLOAD ? local?.instance.upgrade.send() ?? null : null)
     );
+    node.peers.downloads.push((name) => local ? serveWalFile(local.instance, name) : Promise.resolve(null));
     this.#sendReport = node.peers.defineNote(
       "report",
       (report) => reports.record(report, node.state(CLUSTER).members.get(report.id)?.isRemote),
@@ -150,6 +152,7 @@ export class LocalAgent {
         isRemoved: () => node.stage === "removed",
         openBackup: (from, signal) => node.download(from, BACKUP_DOWNLOAD, signal),
         openUpgrade: (from, signal) => node.download(from, UPGRADE_DOWNLOAD, signal),
+        readMemberWal: (catchUp, fromLsn) => readMemberWal(node, local.instance, catchUp, fromLsn),
         wallMs: () => Date.now(),
       },
     });

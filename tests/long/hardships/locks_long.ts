@@ -1,7 +1,15 @@
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
+import { roleName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { LONG_STATEMENT_MS, reportGap, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import {
+  bothStandbys,
+  freezeTitled,
+  LONG_STATEMENT_MS,
+  reportGap,
+  testUnderLoad,
+  untilTrouble,
+} from "../../kits/postgres/hardship_kit.ts";
 import type { PgNode, WireConnection } from "../../kits/postgres/mod.ts";
 
 /** The catalogs that a login or a first statement reads, beside the shared ones. */
@@ -79,6 +87,27 @@ testUnderLoad("R37: a primary that dies with a catalog locked is replaced", {}, 
     assertEquals((await cluster.settled()).epoch, epoch + 1, statement);
   }
 });
+
+testUnderLoad(
+  "R16, R37: the winner catches up from a standby whose catalog is locked",
+  {},
+  async ({ cluster, reign }) => {
+    const [source, target] = await bothStandbys(cluster);
+    const { primary, epoch } = reign;
+    assertEquals(
+      (await primary.agent.client.request("PUT", `/v1/nodes/${source.id}/tags`, { nofailover: true })).kind,
+      "ok",
+    );
+    await freezeTitled(primary, new RegExp(`walsender ${roleName(target.id)} `));
+    using session = await primary.connect();
+    await session.query("select pg_logical_emit_message(true, 'test', repeat('x', 40 << 20))", LONG_STATEMENT_MS);
+    await session.query("begin; lock table pg_authid; select pg_switch_wal()");
+    await untilTrouble(cluster, source, /lock on a system catalog/);
+    await primary.kill();
+    assertEquals(await cluster.opened(epoch), { primary: target, epoch: epoch + 1 });
+    primary.restart();
+  },
+);
 
 for (const size of [1, 3]) {
   testUnderLoad(

@@ -1,6 +1,6 @@
 import { type Lsn, messageOf, present } from "../../../base/mod.ts";
 import type { Postgres, ReplayedWal } from "../../../pg/agent/mod.ts";
-import { type ArchiveReplay, type Epoch, grantOf } from "../../../pg/cluster/mod.ts";
+import { type ArchiveReplay, type CatchUp, type Epoch, grantOf } from "../../../pg/cluster/mod.ts";
 import { type CloneOptions, InstanceError, type WalFile } from "../../../pg/instance/mod.ts";
 import { chance } from "../raft/mod.ts";
 import { checkDiscard, checkJoin } from "./checks_local.ts";
@@ -9,6 +9,7 @@ import {
   acceptsMemberLogin,
   committedState,
   countSimEvent,
+  isFrozen,
   isPortOpen,
   type PgDisk,
   type PgProcess,
@@ -22,6 +23,7 @@ import {
   createWal,
   hasCheckpoint,
   isPrefix,
+  SEGMENT_BYTES,
   simWalEnd,
   timelineOf,
   writeWalRecord,
@@ -136,17 +138,30 @@ export function readSimArchive(sim: PgSim, node: SimPgNode, epoch: Epoch, toLsn:
   return [file];
 }
 
+function fileUpTo({ wal, roles }: Pick<PgDisk, "wal" | "roles">, lsn: Lsn): WalFile {
+  const file = { name: "", bytes: new Uint8Array() };
+  ARCHIVED.set(file, { wal: { ...wal, records: wal.records.filter(({ end }) => end <= lsn) }, roles });
+  return file;
+}
+
 /** Reads a third of the archive at most, so that a replay can take several steps (R43). */
 export function readSimReplay(sim: PgSim, replay: ArchiveReplay, fromLsn: Lsn): ReplayedWal {
-  const { wal, roles } = present(sim.archived, "an archive");
-  const fileUpTo = (lsn: Lsn): WalFile => {
-    const file = { name: "", bytes: new Uint8Array() };
-    ARCHIVED.set(file, { wal: { ...wal, records: wal.records.filter(({ end }) => end <= lsn) }, roles });
-    return file;
-  };
+  const disk = present(sim.archived, "an archive");
   const endLsn = Math.min(replay.endLsn, fromLsn + Math.ceil(replay.endLsn / 3));
   const { timeline } = present(replay.history.findLast(({ beginLsn }) => beginLsn < endLsn), "a timeline");
-  return { segments: [fileUpTo(endLsn)], endLsn, timeline, history: fileUpTo(0) };
+  return { segments: [fileUpTo(disk, endLsn)], endLsn, timeline, history: fileUpTo(disk, 0) };
+}
+
+/** Reads a segment from the source of a catch-up, whose agent must be reached. */
+export function readSimMemberWal({ sim, node }: Scheduler, catchUp: CatchUp, fromLsn: Lsn): ReplayedWal {
+  const source = sim.nodes.get(catchUp.source.id);
+  if (!source?.agent || isFrozen(sim, source) || !isPgLinkUpBothWays(sim.net, node.id, source.id)) {
+    throw new Error("The source does not answer");
+  }
+  const { disk } = source;
+  const endLsn = Math.min(catchUp.lsn, (Math.floor(fromLsn / SEGMENT_BYTES) + 1) * SEGMENT_BYTES);
+  const timeline = disk.wal.history.findLast(({ lsn }) => lsn < endLsn)?.timeline ?? 1;
+  return { segments: [fileUpTo(disk, endLsn)], endLsn, timeline, history: fileUpTo(disk, 0) };
 }
 
 /** Appends the records of an archived file that the node lacks. */

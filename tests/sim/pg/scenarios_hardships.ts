@@ -96,10 +96,8 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       await cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
       cluster.cut(old, b);
       await cluster.wait(300);
-      // The source lets the winner in only because it has not replayed the lock yet.
-      if (a.proc) a.proc.replayHeldUntilMs = cluster.sim.world.nowMs + 3000;
       lockCatalog(cluster.sim, old, 30_000);
-      await cluster.until("the source has received the lock", () => a.disk.wal.records.at(-1)?.isLocked === true);
+      await cluster.until("the source admits no login", () => isCatalogLocked(a));
       cluster.kill(old);
       await untilWritten(cluster, 10_000);
     },

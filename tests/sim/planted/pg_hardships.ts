@@ -199,7 +199,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R43",
     edits: [{
       file: "pg/policy/plan_sealing.ts",
-      old: "if (nextFromArchive(state, phase, view)) return false;",
+      old: "if (nextWal(state, phase, view)) return false;",
       new: "",
     }],
     seeds: 1,

@@ -1,0 +1,43 @@
+/** The two ends of a catch-up: one agent gives another the files in its `pg_wal` (R16). */
+import { Buffer } from "node:buffer";
+import { type Lsn, nullIfMissing, present } from "../../base/mod.ts";
+import type { ReplayedWal } from "../../pg/agent/mod.ts";
+import { type CatchUp, grantOf, positionOf } from "../../pg/cluster/mod.ts";
+import { historyFileName, type Instance, segmentOf, type WalFile, walSegmentName } from "../../pg/instance/mod.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { CLUSTER } from "./state.ts";
+
+const DOWNLOAD = /^wal-([0-9A-F]{8}(?:[0-9A-F]{16}|\.history))$/;
+
+/** Opens a segment or a history file for a member. Returns null for another download, or a file that is not there. */
+export async function serveWalFile(
+  { data }: Instance,
+  download: string,
+): Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null> {
+  const [, name] = DOWNLOAD.exec(download) ?? [];
+  return name ? (await nullIfMissing(Deno.open(data.file(`pg_wal/${name}`))))?.readable ?? null : null;
+}
+
+/** Reads the segment that has an LSN, on the newest timeline that the source's history has within that segment. */
+export async function readMemberWal(
+  node: LocalNode,
+  { data }: Instance,
+  { source, epoch, lsn }: CatchUp,
+  fromLsn: Lsn,
+): Promise<ReplayedWal> {
+  const state = node.state(CLUSTER);
+  const { segmentBytes } = present(await data.control(), "a valid pg_control");
+  const segment = segmentOf(fromLsn, segmentBytes);
+  const endLsn = Math.min(lsn, (segment + 1) * segmentBytes);
+  const { timeline } = present(grantOf(state, positionOf(state, epoch, endLsn).epoch), "the grant of an epoch");
+  const read = async (name: string): Promise<WalFile> => ({
+    name,
+    bytes: Buffer.concat(await Array.fromAsync(node.download(source.id, `wal-${name}`, node.signal))),
+  });
+  const [file, history] = await Promise.all([
+    read(walSegmentName(timeline, segment, segmentBytes)),
+    read(historyFileName(timeline)),
+  ]);
+  if (file.bytes.length === segmentBytes) return { segments: [file], endLsn, timeline, history };
+  throw new Error(`The WAL file ${file.name} of node ${source.id} is not whole: check that node's disk`);
+}
