@@ -42,6 +42,7 @@ export function checkStartAsPrimary(sim: PgSim, { id, disk }: SimPgNode, epoch: 
 /** A grant is good for one promotion (R10, R17). */
 export function checkPromotion({ id, disk }: SimPgNode, epoch: number): void {
   if (disk.wal.records.at(-1)?.epoch === epoch) throw new Violation(`Node ${id} is promoted twice in epoch ${epoch}`);
+  if (simWalEnd(disk.wal) < disk.consistentLsn) throw new Violation(`Node ${id} is promoted before it is consistent`);
 }
 
 /** When PostgreSQL accepts a stream, the standby's WAL must be a prefix of the upstream's (R29, T27). */

@@ -1,6 +1,6 @@
 import { randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { noteAcknowledged } from "./checks.ts";
-import type { PgProcess, PgSim, SimPgNode, SimSession, WaitingCommit } from "./node.ts";
+import { isInState, type PgProcess, type PgSim, type SimPgNode, type SimSession, type WaitingCommit } from "./node.ts";
 import { scheduleInServer } from "./process.ts";
 import { sendPendingWal } from "./streaming.ts";
 import { writeWalRecord } from "./wal.ts";
@@ -8,7 +8,7 @@ import { writeWalRecord } from "./wal.ts";
 /** Commits a row in a session. The returned object receives the outcome later. */
 export function commitRow(sim: PgSim, node: SimPgNode, session: SimSession): WaitingCommit | null {
   const { proc } = node;
-  if (!proc?.hasPostmaster || proc.mode !== "primary" || session.ended) {
+  if (!proc?.hasPostmaster || proc.mode !== "primary" || session.ended || isInState(sim, "wraparound")) {
     return null;
   }
   const { world } = sim;
@@ -52,7 +52,7 @@ export function writeProbe(
   sim: PgSim,
   node: SimPgNode,
   proc: PgProcess,
-  kind: "probe" | "checkpoint" | "lock" | "unlock" = "probe",
+  kind: "probe" | "checkpoint" | "lock" | "unlock" | "overflow" = "probe",
 ): number {
   const { end } = writeWalRecord(node.disk.wal, {
     kind,

@@ -62,7 +62,7 @@ function reachSource({ sim, node }: Scheduler, id: number, server?: PgProcess): 
 function contentOf({ disk }: SimPgNode): Partial<PgDisk> {
   const { systemId, major, roles, mark, oldestLsn } = disk;
   const wal = copyWal(disk.wal);
-  const unstarted = { conninfo: null, shutdownLsn: null, restartLsn: null };
+  const unstarted = { conninfo: null, emptyTimeline: 0, shutdownLsn: null, restartLsn: null };
   return { systemId, major, roles, mark, oldestLsn, wal, knownTimeline: timelineOf(wal), ...unstarted };
 }
 
@@ -156,7 +156,7 @@ export function readSimReplay(sim: PgSim, replay: ArchiveReplay, fromLsn: Lsn): 
 export function readSimMemberWal({ sim, node }: Scheduler, catchUp: CatchUp, fromLsn: Lsn): ReplayedWal {
   const source = sim.nodes.get(catchUp.source.id);
   if (!source?.agent || isFrozen(sim, source) || !isPgLinkUpBothWays(sim.net, node.id, source.id)) {
-    throw new Error("The source does not answer");
+    throw new InstanceError("timeout", "The source does not answer");
   }
   const { disk } = source;
   const endLsn = Math.min(catchUp.lsn, (Math.floor(fromLsn / SEGMENT_BYTES) + 1) * SEGMENT_BYTES);

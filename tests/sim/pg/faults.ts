@@ -157,6 +157,7 @@ export function loseDirectory(sim: PgSim, node: SimPgNode): void {
   const { disk } = node;
   killServer(sim, node);
   disk.kind = "empty";
+  disk.emptyTimeline = 0;
   disk.wiped = { wal: disk.wal, atMs: sim.world.nowMs };
   disk.wal = { records: [], tail: 0, history: [] };
   disk.shutdownLsn = null;
@@ -318,6 +319,15 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
     const node = grantedSimPrimary(sim);
     if (node) lockCatalog(sim, node, randomBetween(sim.world, 200, 8000));
   }],
+  ["many subtransactions", 5, (sim) => {
+    const node = grantedSimPrimary(sim);
+    if (node) lockCatalog(sim, node, randomBetween(sim.world, 200, 20_000), "overflow");
+  }],
+  ...(["wraparound", "prepared locks", "superuser locked out"] as const).map((state): [string, number, Fault] => [
+    state,
+    2,
+    (sim) => sim.statesUntilMs.set(state, sim.world.nowMs + randomBetween(sim.world, 200, 15_000)),
+  ]),
   ["cut port", 3, (sim) => {
     const node = victim(sim);
     if (!node) return;
@@ -329,7 +339,7 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   }],
   ["start by the system", 3, (sim) => {
     const node = dataNodes(sim).find(({ proc, disk, agent }) =>
-      !proc && !agent?.isCopying && disk.kind === "present" && !disk.marker
+      !proc && !agent?.isCopying && disk.kind === "present" && !disk.marker && disk.emptyTimeline === 0
     );
     if (node) startSimServer(sim, node);
   }],

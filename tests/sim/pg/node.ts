@@ -48,6 +48,8 @@ export interface PgDisk {
   restartLsn: number | null;
   /** The WAL of a wiped directory. Its server's confirmations may still be in flight. */
   wiped: { readonly wal: Wal; readonly atMs: number } | null;
+  /** The timeline of a promotion that has not written its first record; 0 for none. */
+  emptyTimeline: number;
   /** The highest timeline with a history file, from fillers or streaming. */
   knownTimeline: number;
   /** The configuration that the next reload reads. So does a start, but that is always closed (R25). */
@@ -118,6 +120,10 @@ export interface PgProcess {
   readonly life: number;
   readonly startedAtMs: number;
   mode: "starting" | "standby" | "primary";
+  /** One that is still `starting` then admits no session for another reason. */
+  isConsistent: boolean;
+  /** Whether `hot_standby` is off. */
+  readonly isWarm: boolean;
   /** False if busy backends have outlived the postmaster (R23). */
   hasPostmaster: boolean;
   postmasterFrozenUntilMs: number;
@@ -294,9 +300,21 @@ export interface PgSim {
   hasArchive: boolean;
   /** What a forced attempt can replay (R43). */
   archived: Pick<PgDisk, "wal" | "roles"> | null;
+  /** Until when the database is in each state. */
+  readonly statesUntilMs: Map<DatabaseState, number>;
   /** The node that is never restarted; 0 for none. */
   gone: number;
   readonly counts: Map<string, number>;
+}
+
+/**
+ * A state that is in the data, and so on every node: no transaction IDs are left, a promotion from hot standby dies, or
+ * the agent's new logins are refused.
+ */
+export type DatabaseState = "wraparound" | "prepared locks" | "superuser locked out";
+
+export function isInState({ world, statesUntilMs }: PgSim, state: DatabaseState): boolean {
+  return world.nowMs < (statesUntilMs.get(state) ?? 0);
 }
 
 /** Increments a counter. The counters reveal a run that exercised nothing. */
@@ -345,6 +363,7 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
       shutdownLsn: null,
       restartLsn: null,
       wiped: null,
+      emptyTimeline: 0,
       knownTimeline: 1,
       hbaOpen: false,
       conninfo: null,

@@ -17,6 +17,7 @@ import { unlockCatalog } from "./locks.ts";
 import {
   countSimEvent,
   isCatalogLocked,
+  isInState,
   isPostmasterAwake,
   type PgProcess,
   type PgSim,
@@ -64,17 +65,22 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     close: nothing,
     keepClosed: nothing,
     fitRetention: nothing,
-    start: ({ timeoutMs = TIMEOUT_MS } = {}) => server.start(timeoutMs),
+    start: ({ timeoutMs = TIMEOUT_MS, isWarm, isDone } = {}) => server.start(timeoutMs, isWarm, isDone),
     startAsPrimary: () => server.startAsPrimary(),
     stop: (mode) => server.stop(mode),
     reload: ({ settle = true } = {}) => server.reload(settle),
     promote: ({ timeoutMs, meanwhile }) => server.promote(timeoutMs, meanwhile),
     promoteWithLowerLimits: notModelled,
     barrier: ({ timeoutMs, after }) => server.barrier(timeoutMs, after),
-    writeRecord: notModelled,
-    isListPublished: notModelled,
+    writeRecord: () => server.run((proc) => ({ lsn: writeProbe(sim, node, requirePrimary(proc)) })),
+    async isListPublished({ timeoutMs }): Promise<boolean> {
+      await server.checkpoint(timeoutMs);
+      await server.checkpoint(timeoutMs);
+      return await server.ask((proc) => proc.list.required > 0);
+    },
     isCommitWaiting: () =>
       server.run((proc) => {
+        requireIds(sim);
         writeProbe(sim, node, requirePrimary(proc));
         return proc.isListDefined && isPlaceholder(proc.list);
       }),
@@ -155,7 +161,10 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       checkLogin: answering({ kind: "ok" }),
       setReplicationRoles: (wanted) =>
         server.run((proc) => {
-          if (proc.mode === "primary") disk.roles = wanted;
+          if (proc.mode === "primary") {
+            requireIds(sim);
+            disk.roles = wanted;
+          }
           endSenders(proc, ({ standby }) => !wanted.has(roleName(standby.id)));
           return [];
         }),
@@ -172,7 +181,7 @@ function modelWal(scheduler: Scheduler): Postgres["wal"] {
   const { sim, node } = scheduler;
   const { disk } = node;
   return {
-    newestTimeline: () => Promise.resolve(timelineOf(disk.wal)),
+    newestTimeline: () => Promise.resolve(disk.emptyTimeline || timelineOf(disk.wal)),
     createFillerHistory: (target) =>
       scheduler.act([0.2, 2], () => {
         if (target <= timelineOf(disk.wal)) {
@@ -194,9 +203,14 @@ function modelWal(scheduler: Scheduler): Postgres["wal"] {
         const lsn = simWalEnd(disk.wal);
         return sim.world.nowMs < node.readingWalUntilMs || chance(sim.world, 0.05)
           ? "reading"
-          : { lsn, timeline: timelineOf(disk.wal), isShort: lsn < disk.consistentLsn };
+          : { lsn, timeline: disk.emptyTimeline || timelineOf(disk.wal), isShort: lsn < disk.consistentLsn };
       }),
-    undoPromotion: answering(false),
+    undoPromotion: (timeline) =>
+      scheduler.act([0.2, 2], () => {
+        if (disk.emptyTimeline !== timeline) return false;
+        disk.emptyTimeline = 0;
+        return true;
+      }),
     countDiscardedWal: answering(null),
     putWalFile: (file) => scheduler.act([0.2, 4], () => putArchivedWal(sim, node, file)),
   };
@@ -257,6 +271,9 @@ class ServerModel {
     if (this.#connected !== proc) await this.#ping(proc, timeoutMs);
     if (proc.mode === "starting" || proc.isStopping) {
       throw new InstanceError("query_failed", "The database system is starting up or shutting down", "57P03");
+    }
+    if (this.#connected !== proc && isInState(this.#sim, "superuser locked out")) {
+      throw new InstanceError("query_failed", "The role is not permitted to log in", "28000");
     }
     if (isCatalogLocked(node) && !await this.#until(proc, LOCK_WAIT_MS, () => !isCatalogLocked(node))) {
       throw new InstanceError("locked", "A catalog is locked");
@@ -329,12 +346,17 @@ class ServerModel {
     disk.knownTimeline = timelineOf(disk.wal);
   }
 
-  async start(timeoutMs: number): Promise<void> {
+  async start(timeoutMs: number, isWarm?: boolean, isDone?: () => boolean): Promise<void> {
     const proc = await this.#scheduler.act([1, 3], () => {
       this.#prepareStart();
-      return startSimServer(this.#sim, this.#node);
+      return startSimServer(this.#sim, this.#node, isWarm);
     });
-    if (!await this.#scheduler.until(timeoutMs, () => !proc.hasPostmaster || proc.mode !== "starting")) {
+    if (
+      !await this.#scheduler.until(
+        timeoutMs,
+        () => !proc.hasPostmaster || proc.mode !== "starting" || isDone?.() === true,
+      )
+    ) {
       throw new InstanceError("timeout", "PostgreSQL has not answered yet");
     }
     if (!proc.hasPostmaster) throw new InstanceError("start_failed", "PostgreSQL ended while it started");
@@ -395,13 +417,17 @@ class ServerModel {
     const proc = await this.#scheduler.act([0.5, 2], () => {
       const proc = requireServer(node);
       const { epoch } = node.saved;
-      if (proc.mode !== "standby" || proc.promoting) return proc;
+      if (proc.mode === "primary" || proc.promoting) return proc;
       checkPromotion(node, epoch);
       proc.promoting = true;
       // Once requested, the promotion completes even if the agent dies.
       const frozenMs = Math.max(0, proc.postmasterFrozenUntilMs - sim.world.nowMs);
       scheduleInServer(sim, node, proc, frozenMs + randomBetween(sim.world, 5, 80), () => {
-        promoteSimServer(sim, node, proc, epoch);
+        node.disk.emptyTimeline = Math.max(timelineOf(node.disk.wal), node.disk.knownTimeline) + 1;
+        scheduleInServer(sim, node, proc, randomBetween(sim.world, 1, 20), () => {
+          if (!proc.isWarm && isInState(sim, "prepared locks")) killServer(sim, node);
+          else promoteSimServer(sim, node, proc, epoch);
+        });
       });
       return proc;
     });
@@ -415,6 +441,7 @@ class ServerModel {
     const [sim, node] = [this.#sim, this.#node];
     const proc = await this.#connect(timeoutMs);
     await after;
+    requireIds(sim);
     const lsn = await this.run((proc) => writeProbe(sim, node, requirePrimary(proc)), timeoutMs);
     const isReleased = (): boolean => flushedBy(proc, proc.list.names, lsn) >= proc.list.required;
     if (!proc.isListDefined || await this.#until(proc, timeoutMs, isReleased)) return { lsn };
@@ -424,7 +451,9 @@ class ServerModel {
   async checkpoint(timeoutMs: number): Promise<void> {
     const [sim, node] = [this.#sim, this.#node];
     const proc = await this.#connect(TIMEOUT_MS);
-    await this.#until(proc, timeoutMs, () => sim.world.nowMs >= proc.checkpointerStalledUntilMs);
+    if (!await this.#until(proc, timeoutMs, () => sim.world.nowMs >= proc.checkpointerStalledUntilMs)) {
+      throw new InstanceError("timeout", "The checkpoint has not ended");
+    }
     await this.#scheduler.after([2, 300], () => {
       if (proc.isStopping) throw new InstanceError("no_connection", "PostgreSQL is shutting down");
       writeProbe(sim, node, requirePrimary(requireAlive(proc)), "checkpoint");
@@ -444,6 +473,10 @@ function requireServer({ proc }: SimPgNode): PgProcess {
 function requirePrimary(proc: PgProcess): PgProcess {
   if (proc.mode === "primary" && !proc.isStopping) return proc;
   throw new InstanceError("query_failed", "PostgreSQL takes no writes");
+}
+
+function requireIds(sim: PgSim): void {
+  if (isInState(sim, "wraparound")) throw new InstanceError("query_failed", "No transaction ID is left", "54000");
 }
 
 function endSessions(proc: PgProcess): void {
@@ -526,8 +559,8 @@ function viewFromOutside(node: SimPgNode, pid: number): OutsideView | null {
   if (proc?.life !== pid) return null;
   const startLsn = Math.floor(endAfter(wal, proc.replayed) / SEGMENT_BYTES) * SEGMENT_BYTES;
   return {
-    state: proc.isStopping ? "stopping" : proc.mode,
-    isInStandbyMode: proc.mode === "standby",
+    state: proc.isStopping ? "stopping" : proc.mode === "starting" && proc.isWarm ? "warm" : proc.mode,
+    isInStandbyMode: proc.isConsistent && proc.mode !== "primary",
     receiver: proc.receiver && { flushLsn: proc.receiver.senderEnded ? null : simWalEnd(wal) + wal.tail },
     replaying: proc.mode === "primary" ? null : { startLsn, endLsn: startLsn + SEGMENT_BYTES },
     isReplayBlocked: isReplayBlocked(node, proc),

@@ -89,6 +89,7 @@ export function createPgSim(
     rewindFailure: 1 / 6,
     hasArchive: seed % 2 === 0,
     archived: null,
+    statesUntilMs: new Map(),
     gone: 0,
     counts: new Map(),
   };
@@ -142,6 +143,7 @@ export function healPgSim(sim: PgSim): void {
   sim.crashPoint = null;
   const healedAtMs = world.nowMs;
   healNet(net);
+  sim.statesUntilMs.clear();
   for (const node of nodes.values()) {
     node.frozenUntilMs = 0;
     node.diskHungUntilMs = 0;

@@ -102,6 +102,49 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       await untilWritten(cluster, 10_000);
     },
   },
+  ...[ONE, THREE].flatMap((shape): SimScenario[] => [{
+    name: `R37: ${shape.data} of ${shape.data} nodes lose power in a transaction with many subtransactions`,
+    shape,
+    play: async (cluster) => {
+      lockCatalog(cluster.sim, cluster.primary(), 30_000, "overflow");
+      await cluster.wait(200);
+      for (const node of cluster.sim.nodes.values()) cluster.kill(node);
+      for (const node of cluster.sim.nodes.values()) cluster.revive(node);
+      await untilWritten(cluster, 8000);
+    },
+  }, {
+    name: `R19: on ${shape.data}, a promotion dies for what hot standby needs`,
+    shape,
+    play: async (cluster) => {
+      cluster.sim.statesUntilMs.set("prepared locks", Infinity);
+      killServer(cluster.sim, cluster.primary());
+      await untilWritten(cluster, 5000);
+      cluster.expect(epochs(cluster) === 2, "The takeover needed a second attempt");
+    },
+  }, {
+    name: `R20: on ${shape.data}, a primary opens without transaction IDs`,
+    shape,
+    play: async (cluster) => {
+      cluster.sim.statesUntilMs.set("wraparound", Infinity);
+      // A server that answers no query is closed by signals, so its list of standbys must be proven.
+      lockCatalog(cluster.sim, cluster.primary(), 30_000, "overflow");
+      await cluster.wait(200);
+      for (const node of cluster.sim.nodes.values()) killServer(cluster.sim, node);
+      await cluster.until("the next epoch opens", () => cluster.openEpoch() === 2, 5000);
+    },
+  }, {
+    name: `R49: on ${shape.data}, a failure that follows the data ends the changes of primary`,
+    shape,
+    play: async (cluster) => {
+      cluster.sim.statesUntilMs.set("superuser locked out", Infinity);
+      for (const node of cluster.sim.nodes.values()) killServer(cluster.sim, node);
+      await cluster.wait(90_000);
+      const held = epochs(cluster);
+      cluster.expect(held <= 1 + shape.data, `It went on to epoch ${held}`);
+      cluster.sim.statesUntilMs.clear();
+      await cluster.until("the winner opens", () => cluster.openEpoch() === held, 8000);
+    },
+  }]),
   {
     name: "R6, R37: the only standby dies while a catalog is locked",
     shape: TWO,

@@ -15,7 +15,7 @@ const TICK_MS = 20;
 const SHUTDOWN_MS = 3000;
 
 /** Starts a postmaster, always as a standby (R25). */
-export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
+export function startSimServer(sim: PgSim, node: SimPgNode, isWarm = false): PgProcess {
   const { world } = sim;
   const { disk } = node;
   checkStart(sim, node);
@@ -26,6 +26,8 @@ export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
     life: node.lives,
     startedAtMs: world.nowMs,
     mode: "starting",
+    isConsistent: false,
+    isWarm,
     hasPostmaster: true,
     postmasterFrozenUntilMs: 0,
     hbaOpen: false,
@@ -66,7 +68,8 @@ function recoverSoon(sim: PgSim, node: SimPgNode, proc: PgProcess, delayMs: numb
   scheduleInServer(sim, node, proc, delayMs, () => {
     if (proc.mode !== "starting") return;
     const { wal, consistentLsn } = node.disk;
-    if (endAfter(wal, proc.replayed) >= consistentLsn) proc.mode = "standby";
+    proc.isConsistent = endAfter(wal, proc.replayed) >= consistentLsn;
+    if (proc.isConsistent && !proc.isWarm && !wal.records[proc.replayed - 1]?.isOverflowed) proc.mode = "standby";
     else recoverSoon(sim, node, proc, TICK_MS);
   });
 }
@@ -211,6 +214,7 @@ export function promoteSimServer(sim: PgSim, node: SimPgNode, proc: PgProcess, e
   wal.tail = 0;
   const next = Math.max(timelineOf(wal), node.disk.knownTimeline) + 1;
   node.disk.knownTimeline = next;
+  node.disk.emptyTimeline = 0;
   proc.mode = "primary";
   proc.epoch = epoch;
   proc.replayed = wal.records.length;

@@ -7,9 +7,11 @@ export interface WalRecord {
   readonly timeline: number;
   /** The epoch that wrote the record; 0 for initdb, -1 after a promotion without a grant. */
   readonly epoch: number;
-  readonly kind: "init" | "row" | "probe" | "checkpoint" | "switch" | "lock" | "unlock";
+  readonly kind: "init" | "row" | "probe" | "checkpoint" | "switch" | "lock" | "unlock" | "overflow";
   /** Whether a catalog is locked after this record. Only the end of its transaction or a promotion releases it. */
   readonly isLocked: boolean;
+  /** Whether a standby that starts here admits no session, because a transaction has too many subtransactions. */
+  readonly isOverflowed: boolean;
   /** The number of the row that it commits; 0 for none. */
   readonly row: number;
 }
@@ -78,8 +80,10 @@ export function writeWalRecord(wal: Wal, { kind, epoch, row = 0, bytes, timeline
   const lsn = simWalEnd(wal);
   const ordinal = wal.records.length;
   const end = lsn + bytes;
-  const isLocked = kind === "lock" || kind !== "unlock" && kind !== "switch" && (wal.records.at(-1)?.isLocked ?? false);
-  const record = { ordinal, lsn, end, timeline, epoch, kind, row, isLocked };
+  const last = kind === "unlock" || kind === "switch" ? undefined : wal.records.at(-1);
+  const isLocked = kind === "lock" || (last?.isLocked ?? false);
+  const isOverflowed = kind === "overflow" || (last?.isOverflowed ?? false);
+  const record = { ordinal, lsn, end, timeline, epoch, kind, row, isLocked, isOverflowed };
   appendRecord(wal, record);
   return record;
 }

@@ -25,6 +25,46 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     seeds: 1,
   },
   {
+    name: "pg_standby_needs_a_session",
+    wrong: "A server that admits no session never counts as a standby.",
+    standsFor: "R37",
+    edits: [{
+      file: "pg/agent/observer.ts",
+      old: "const mayBeStandby = isInStandbyMode &&",
+      new: "const mayBeStandby = false &&",
+    }],
+    seeds: 1,
+  },
+  {
+    name: "pg_promotion_stays_hot",
+    wrong: "A promotion that has died is tried again in the same way.",
+    standsFor: "R19",
+    edits: [{ file: "pg/agent/server.ts", old: "const isWarm = isUndone ||", new: "const isWarm =" }],
+    seeds: 1,
+  },
+  {
+    name: "pg_barrier_needs_an_id",
+    wrong: "Without transaction IDs no primary opens.",
+    standsFor: "R20",
+    edits: [{
+      file: "pg/agent/primary.ts",
+      old: "if (lacksTransactionIds(error)) return pg.writeRecord({ timeoutMs });",
+      new: "",
+    }],
+    seeds: 1,
+  },
+  {
+    name: "pg_fails_over_in_a_circle",
+    wrong: "Winners that all fail in the same way replace each other for ever.",
+    standsFor: "R49",
+    edits: [{
+      file: "pg/policy/primary_failure.ts",
+      old: "if (hasFailed(primary) || hasSuccessor && successors.every(hasFailed)) {",
+      new: "if (hasFailed({ id: 0 })) {",
+    }],
+    seeds: 1,
+  },
+  {
     name: "pg_hung_probe_ignored",
     wrong: "A primary whose probe never commits stays the primary.",
     standsFor: "R9",
