@@ -49,7 +49,7 @@ function nearWraparound(column: "frozenxid" | "minmxid", next: string): string[]
     "vacuum scratch",
   ];
 }
-const CURE_WRAPAROUND = ["rollback prepared 'old'", "vacuum freeze", "drop table old"];
+const CURE_WRAPAROUND = ["rollback prepared 'old'", "vacuum (freeze, truncate false)", "drop table old"];
 
 function forOwnRoles(statement: string): string {
   return `do $$ declare name text; begin

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
-import { CAN_MOUNT } from "../../kits/base/disk.ts";
+import { CAN_MOUNT, mountDisk } from "../../kits/base/disk.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import { bothStandbys, reportGap, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
@@ -15,17 +15,16 @@ async function run(command: string, ...args: string[]): Promise<void> {
   assert(success, `${command}: ${new TextDecoder().decode(stderr)}`);
 }
 
-/** A file system that can be frozen, and a directory beside it. */
-async function mountExt4(): Promise<AsyncDisposable & { readonly path: string; readonly beside: string }> {
+/** A file system that can be frozen. */
+async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }> {
   const root = await Deno.makeTempDir();
-  const [image, path, beside] = [join(root, "image"), join(root, "disk"), join(root, "beside")];
-  for (const directory of [path, beside]) await Deno.mkdir(directory);
+  const [image, path] = [join(root, "image"), join(root, "disk")];
+  await Deno.mkdir(path);
   await run("mkfs.ext4", "-q", image, "400M");
   await run("mount", "-o", "loop", image, path);
   await giveToNodes(root);
   return {
     path,
-    beside,
     async [Symbol.asyncDispose](): Promise<void> {
       await endAllIn(path);
       await run("umount", path);
@@ -47,7 +46,8 @@ async function failsOverWhileFrozen({ cluster, reign }: FaultUnderLoad, disk: st
 
 asRoot("R9: a primary whose data disk hangs is replaced, with its WAL and pgraft's files elsewhere", async () => {
   await using disk = await mountExt4();
-  const flags = { "postgresql-data-dir": join(disk.path, "pg"), "postgresql-wal-dir": disk.beside };
+  await using walDisk = await mountDisk(512);
+  const flags = { "postgresql-data-dir": join(disk.path, "pg"), "postgresql-wal-dir": walDisk.path };
   await withPgCluster(
     { flagsOf: (id) => id === 1 ? flags : {} },
     (cluster) =>

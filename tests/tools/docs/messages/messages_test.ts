@@ -17,6 +17,7 @@ const PASSED_ON: ReadonlySet<string> = new Set([
   "error",
   "event.message",
   "failure",
+  "openFailure.message",
   "fault",
   "formatConfigProblem(warning)",
   "logLine",
