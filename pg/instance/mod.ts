@@ -13,6 +13,7 @@ export * from "./control_file.ts";
 export * from "./copying.ts";
 export * from "./data_dir.ts";
 export * from "./disk.ts";
+export * from "./eject.ts";
 export * from "./errors.ts";
 export * from "./founding.ts";
 export * from "./hba.ts";

@@ -40,6 +40,9 @@ const STEP_MS = 100;
 /** How long PostgreSQL may take to stop by itself before it is killed. */
 const STOP_STEPS = 20;
 
+/** In the run directory. It holds the token of the one guard that may act. */
+export const GUARD_TAKEOVER_FILE = "guard.takeover";
+
 /** How many heartbeats in a row a guard must miss before it acts. */
 const MISSED_PERIODS = 5;
 
@@ -294,7 +297,7 @@ export class Processes {
   /** Starts a guard that outlives this process (R8). Its token in the file takes over from any earlier guard. */
   async startGuard({ graceMs, heartbeatMs }: GuardOptions): Promise<Guard> {
     const token = crypto.randomUUID();
-    const takeover = join(this.#data.runDir, "guard.takeover");
+    const takeover = join(this.#data.runDir, GUARD_TAKEOVER_FILE);
     const { program, args } = withNormalPriority("/bin/sh", [
       "-c",
       GUARD_SCRIPT,

@@ -16,7 +16,7 @@ import {
 
 const TIMEOUT_MS = 5_000;
 /** pgraft's slots; those of others are never dropped. */
-const SLOT_PREFIX = "pgraft_";
+export const SLOT_PREFIX = "pgraft_";
 
 /** The slot that retains WAL until it is archived. The archiver manages it. */
 export const ARCHIVE_SLOT = "pgraft_archive";

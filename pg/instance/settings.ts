@@ -212,7 +212,7 @@ export function mergeAutoConf(former: string, owned: ReadonlyMap<string, string>
   return [...kept, AUTO_CONF_MARK, formatSettings(owned)].join("\n");
 }
 
-const AUTO_CONF_MARK = "# Owned by pgraft, which undoes changes:";
+export const AUTO_CONF_MARK = "# Owned by pgraft, which undoes changes:";
 /** The paths of the certificate copies. PostgreSQL requires that its user owns the key. */
 export function tlsPaths({ runDir }: Pick<InstanceOptions, "runDir">): TlsFiles {
   const directory = join(runDir, "tls");
