@@ -38,6 +38,7 @@ import { TOP_COMMAND } from "./ctl/top.ts";
 import { TUNE_COMMAND } from "./ctl/tune.ts";
 import { UPGRADE_COMMANDS } from "./ctl/upgrade.ts";
 import { WEBHOOK_COMMANDS } from "./ctl/webhook.ts";
+import { EJECT_COMMAND } from "./eject.ts";
 import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
 import { DEMO_COMMAND, STAND_COMMAND } from "./lab/command.ts";
@@ -65,6 +66,7 @@ const COMMANDS: readonly CliCommand[] = [
   ROUTER_COMMAND,
   ...LOCAL_COMMANDS,
   RECOVER_COMMAND,
+  EJECT_COMMAND,
   RESTORE_COMMAND,
   ...ARCHIVE_COMMANDS,
   DEMO_COMMAND,

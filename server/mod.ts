@@ -9,6 +9,7 @@ export { previewRestore } from "./backup/preview.ts";
 export { surveyArchiveForRecovery } from "./backup/reach.ts";
 export { RescueInDoubt, rescueTable } from "./backup/rescue.ts";
 export { restoreLocalNode } from "./backup/restore.ts";
+export { ejectLocalNode } from "./members/eject.ts";
 export { dropRootPrivileges } from "./members/host_checks.ts";
 export { firstJoinTokens } from "./members/init.ts";
 export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";

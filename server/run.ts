@@ -1,4 +1,5 @@
 import { messageOf, releaseFreedMemory, systemClock } from "../base/mod.ts";
+import { refuseEjectedNode } from "./members/ejected.ts";
 import { refuseWipedNode } from "./members/local_commands.ts";
 import { Node } from "./node.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
@@ -124,6 +125,7 @@ async function runOnce(
   {
     using _lock = await lockDataDirectory(dataDir, signals.exit.signal);
     if (signals.exit.signal.aborted) return 0;
+    await refuseEjectedNode(config);
     await refuseWipedNode(dataDir);
     node = await Node.start(config, version, host);
     held.use(await holdPidFile(dataDir));

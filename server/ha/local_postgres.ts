@@ -370,7 +370,7 @@ export async function findPostgres(
 }
 
 /** After a major upgrade, the data's programs count instead of `bin_dir` and `version`, which may be the old ones. */
-async function findDataBinaries(config: NodeConfig, makeDirectory: () => Promise<void>): Promise<Binaries> {
+export async function findDataBinaries(config: NodeConfig, makeDirectory: () => Promise<void>): Promise<Binaries> {
   const major = await dataMajor(config.postgresql.dataDir).catch(() => null);
   const upgraded = await findRememberedBinaries(join(config.node.dataDir, "run"), major).catch(() => null);
   if (upgraded === null) return await resolveNodeBinaries(config, makeDirectory);

@@ -33,6 +33,7 @@ import {
   type NewConfigFile,
 } from "../platform/os/root_files.ts";
 import { authorityKeyOf, generateAuthority, generateTlsKey } from "./authority.ts";
+import { refuseEjectedDatabase } from "./ejected.ts";
 import { checkHost, checkPortsAvailable, dropRootPrivileges, nodeAccount, type ValidConfig } from "./host_checks.ts";
 import {
   ADMISSION,
@@ -243,6 +244,7 @@ async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<N
   if (name !== replaces) {
     throw new Error(`${file} belongs to ${name}, not to ${replaces}: check the name and the machine`);
   }
+  await refuseEjectedDatabase(config);
   for (const address of [config.raft.listen, ...config.postgresql.managed ? [config.postgresql.listen] : []]) {
     if ((await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS))).kind !== "listening") continue;
     throw new Error(

@@ -12,6 +12,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
 import { AUDIT_FILE } from "../platform/observe/audit.ts";
 import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/os/data_directory.ts";
+import { EJECTED_FILE, readEjectionStage, refuseEjectedDatabase, refuseEjectedNode } from "./ejected.ts";
 import { FORK_FILE, prepareRewind, requireFork } from "./lost_site.ts";
 import { REMOVAL_FILE, WEBHOOK_FILE } from "./membership.ts";
 import { RESTORED_FILE, RESTORED_KEYS_FILE } from "./restored.ts";
@@ -80,6 +81,7 @@ export async function stopLocalNode(
   const wasRunning = await signalNode(dataDir, postgres ? "stop_postgres" : "stop");
   const lines = [`${name} ${wasRunning ? "has stopped" : "was not running"}`];
   if (!managed) return lines;
+  if (await readEjectionStage(config) === "done") return [...lines, "PostgreSQL was ejected: stop it with pg_ctl"];
   if (!postgres && onStop === "keep") return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
   await stopLocalPostgres(config, lines);
   return [...lines, "PostgreSQL is stopped"];
@@ -104,6 +106,7 @@ const MEMBER_FILES = [
   BACKUP_CREDENTIALS_FILE,
   RESTORED_FILE,
   RESTORED_KEYS_FILE,
+  EJECTED_FILE,
 ];
 
 /** Refuses to start a wiped node. Otherwise a service manager would restart it, and it would ask to join. */
@@ -128,6 +131,7 @@ async function wasRemoved(directory: string): Promise<boolean> {
 export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   const { id, name, dataDir } = config.node;
   using _lock = await lockLocalNode(config);
+  await refuseEjectedNode(config);
   if (!await wasRemoved(dataDir)) {
     // The command takes the ID, because a replacement has the same name.
     throw new Error(
@@ -178,6 +182,7 @@ export async function resetLocalNode(
 ): Promise<{ readonly lines: string[]; readonly wasRunning: boolean }> {
   const { dataDir } = config.node;
   using _lock = await lockLocalNode(config);
+  await refuseEjectedDatabase(config);
   // After a wrong secret, the copy waits for its rewind already.
   const isRetry = rewind &&
     ["founding", "joining"].includes((await queryLocalNode(config, STATUS_RESPONSE, "/v1/status"))?.state ?? "");
@@ -198,7 +203,7 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
       `${name} knows no other node, and would found a new cluster: replace members in [cluster] by join`,
     );
   }
-  if (await wasRemoved(dataDir)) return;
+  if (await wasRemoved(dataDir) || await hasFile(dataDir, EJECTED_FILE)) return;
   const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
   const isNew = status === null
     ? !await hasFile(dataDir, "raft")

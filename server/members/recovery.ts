@@ -37,6 +37,7 @@ import { openKeyRing } from "../platform/peers/member_keys.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import { type Proposer, proposerOf } from "../platform/state/propose.ts";
+import { refuseEjectedNode } from "./ejected.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 import { LOST_SITE } from "./lost_site.ts";
 import { REMOVAL_FILE } from "./membership.ts";
@@ -52,7 +53,7 @@ import {
 } from "./site_recovery.ts";
 
 /** How long reading the whole state may take. */
-const APPLY_TIMEOUT_MS = 60_000;
+export const APPLY_TIMEOUT_MS = 60_000;
 /**
  * A primary that is cut off from a site archives every second. It counts as closed if the archive stands still for
  * `stillMs`, and its end is as old as a slow failover or upload may take.
@@ -117,6 +118,7 @@ export async function openQuorumRecovery(
 ): Promise<QuorumRecovery> {
   await using held = new AsyncDisposableStack();
   held.use(await lockLocalNode(config));
+  await refuseEjectedNode(config);
   await refuseBeforeSuspending(config, site !== null);
   const wasRunning = await signalNode(config.node.dataDir, "suspend");
   const machine = new NodeMachine(parts);
@@ -217,7 +219,7 @@ async function refuseRemoved({ node }: NodeConfig, notice?: string | null): Prom
   );
 }
 
-function namesIn(machine: NodeMachine): NameOf {
+export function namesIn(machine: NodeMachine): NameOf {
   return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
 }
 
@@ -241,7 +243,10 @@ async function refuseBeforeSuspending(config: NodeConfig, isForSite: boolean): P
   if (answering.length > 0) throw refusal(describeAnsweringMembers(answering));
 }
 
-async function openGroup({ cluster, node, raft }: NodeConfig, stateMachine: NodeMachine): Promise<SingleMemberCluster> {
+export async function openGroup(
+  { cluster, node, raft }: NodeConfig,
+  stateMachine: NodeMachine,
+): Promise<SingleMemberCluster> {
   const directory = join(node.dataDir, "raft");
   try {
     // Opening the store would create the directory.

@@ -148,6 +148,12 @@ export async function holdPidFile(directory: string): Promise<Disposable> {
   }
 }
 
+/** Whether a node runs, also in another container. The caller holds the data directory's lock. */
+export async function isNodeRunning(directory: string): Promise<boolean> {
+  using file = await nullIfMissing(Deno.open(join(directory, PID_FILE)));
+  return file !== null && !await file.tryLock(true);
+}
+
 /**
  * Signals the running node, and waits until it has closed its files. Returns whether a node was running. The caller
  * holds the data directory's lock.

@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { ejectCrashedPrimary } from "../../kits/postgres/eject_kit.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, ROWS, stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 
@@ -71,5 +72,5 @@ const SCENARIOS: readonly PgTestScenario[] = [
 testOnCluster(
   "no acknowledged row is lost with two data members and a witness when",
   { size: 2, witness: true },
-  stepsUnderLoad(SCENARIOS),
+  [...stepsUnderLoad(SCENARIOS), ["all die, and the primary is ejected", ejectCrashedPrimary]],
 );
