@@ -1,0 +1,143 @@
+import { assert } from "@std/assert";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
+import { historyFileName } from "../../../pg/instance/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
+import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
+import { reportGap, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type FaultUnderLoad, post, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import type { KillOrder, Victim } from "../../kits/postgres/step_killer.ts";
+
+const VICTIMS: readonly Victim[] = ["the server", "the agent", "both"];
+
+/** Begins some work. It calls `arm` with the node whose steps are counted, just before they begin. */
+type Work = (blow: FaultUnderLoad, arm: (node: PgNode) => void) => Promise<void>;
+
+const takeover: Work = async ({ cluster, reign: { primary } }, arm) => {
+  // Among equal positions the lowest ID wins.
+  const [first = primary] = await cluster.standbys();
+  arm(first);
+  if (first === primary) primary.killPostmaster();
+  else await primary.kill();
+};
+
+const rewind: Work = async (blow, arm) => {
+  const { cluster, reign: { primary, epoch } } = blow;
+  await killWithUnreplicatedWal(
+    blow,
+    1,
+    "create table if not exists diverged (a int); insert into diverged values (1)",
+  );
+  await cluster.opened(epoch);
+  arm(primary);
+  primary.restart();
+};
+
+const clone: Work = async ({ cluster }, arm) => {
+  const standby = present((await cluster.standbys())[0], "a standby");
+  const before = standby.postmaster();
+  arm(standby);
+  await post(standby, `/v1/nodes/${standby.id}/reinit`, {});
+  await until(() => standby.postmaster() !== before || null, { what: "the clone begins" });
+};
+
+function reviveAll({ nodes }: PgCluster): void {
+  for (const node of nodes) if (node.agent.process().status() !== null) node.restart();
+}
+
+/** Does the work once, and kills after a step. Returns that step; null if the work has fewer. */
+async function killAfter(
+  blow: FaultUnderLoad,
+  work: Work,
+  file: string,
+  step: number,
+  victim: Victim,
+): Promise<string | null> {
+  const { cluster, reign } = blow;
+  const killedAfter = (): string | null => {
+    // The file is empty for a moment while the node writes it.
+    const order: KillOrder | null = JSON.parse(Deno.readTextFileSync(file) || "null");
+    return order && "killedAfter" in order ? order.killedAfter : null;
+  };
+  await work(
+    blow,
+    ({ id, dataDir }) => Deno.writeTextFileSync(file, JSON.stringify({ name: `node${id}`, dataDir, step, victim })),
+  );
+  await until(async () => {
+    const { primary, members } = await cluster.view();
+    const isDone = work === takeover ? (primary?.epoch ?? 0) > reign.epoch : members.every(({ open }) => open);
+    return isDone || null;
+  }, { what: "the work is done", vain: () => killedAfter() === null ? null : new Error("killed") }).catch((error) => {
+    if (killedAfter() === null) throw error;
+  });
+  await until(() => {
+    reviveAll(cluster);
+    return cluster.settled(1000);
+  }, { what: "the cluster is whole", timeoutMs: 120_000 });
+  const what = killedAfter();
+  Deno.writeTextFileSync(file, "");
+  return what;
+}
+
+const WORKS = [
+  ["a seal, a promotion and an opening", 1, takeover],
+  ["a seal, a promotion and an opening", 3, takeover],
+  ["a rewind", 3, rewind],
+  ["a clone", 3, clone],
+] as const;
+
+for (const [name, size, work] of WORKS) {
+  for (const victim of VICTIMS) {
+    Deno.test(`${victim} killed after each step of ${name}, on ${size}`, async () => {
+      const file = await Deno.makeTempFile();
+      await Deno.chmod(file, 0o666);
+      const killer = `${import.meta.resolve("../../kits/postgres/step_killer.ts")}?file=${file}`;
+      const command = [Deno.execPath(), ...RUN_PGRAFT.toSpliced(1, 0, "--preload", killer)];
+      const steps: string[] = [];
+      await withPgCluster({ size, command, flags: { "log-level": "debug" } }, async (cluster) => {
+        for (let isOver = false; !isOver;) {
+          await underLoad(cluster, async (blow) => {
+            const what = await killAfter(blow, work, file, steps.length + 1, victim);
+            if (what === null) isOver = true;
+            else steps.push(what);
+          }, "light");
+        }
+      });
+      await Deno.stdout.write(new TextEncoder().encode(`killed after: ${steps.join(", ")}\n`));
+      assert(steps.length >= 3);
+    });
+  }
+}
+
+for (const size of [1, 3]) {
+  const parameters = { archive_mode: "on", archive_command: "true" };
+  testUnderLoad(`R19: a promotion on ${size} is killed between its history file and its first record`, {
+    size,
+    parameters,
+  }, async (
+    { cluster, ledger, reign },
+  ) => {
+    // A promotion creates this file right after its history. A pipe holds it there.
+    const history = historyFileName(present((await cluster.view()).primary, "a primary").timeline + 4);
+    const pipeOf = ({ dataDir }: PgNode): string => join(dataDir, "pg_wal/archive_status", `${history}.ready`);
+    const args = ["-m", "666", ...cluster.nodes.map(pipeOf)];
+    assert((await new Deno.Command("mkfifo", { args }).output()).success);
+    reign.primary.killPostmaster();
+    const winner = await until(
+      () => cluster.nodes.find(({ dataDir }) => existsSync(join(dataDir, "pg_wal", history))) ?? null,
+      {
+        what: "a promotion has written its history",
+      },
+    );
+    const sinceMs = await winner.kill();
+    for (const node of cluster.nodes) await Deno.remove(pipeOf(node));
+    winner.restart();
+    await cluster.opened(reign.epoch);
+    await reportGap(ledger, sinceMs, `a kill during a promotion, on ${size}`);
+    await cluster.settled();
+    assert(!winner.agent.process().output().includes("Cloning from"));
+  });
+}
