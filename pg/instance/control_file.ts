@@ -13,8 +13,6 @@ const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
 /** The names of the limits that a standby must at least match. */
 export const LEAST_SETTING_NAMES: readonly string[] = LEAST_SETTING_OFFSETS.map(([name]) => name);
 
-const BACKUP_START_OFFSET = 152;
-
 /** The end of the longest layout. PostgreSQL pads the file to 8 kB. */
 const MIN_BYTES = 312;
 
@@ -118,13 +116,6 @@ export async function readControl(dataDir: string): Promise<ControlData | string
     found = parseControl(await Deno.readFile(join(dataDir, "global", "pg_control")));
   }
   return found;
-}
-
-/** Whether recovery has begun at the start of a backup, and has not reached its end. pg_control must be valid. */
-export async function awaitsBackupEnd(dataDir: string): Promise<boolean> {
-  const view = new DataView((await Deno.readFile(join(dataDir, "global", "pg_control"))).buffer);
-  const shift = LAYOUTS.get(view.getUint32(8, true))?.shift ?? 0;
-  return view.getBigUint64(BACKUP_START_OFFSET + shift, true) !== 0n;
 }
 
 for (let at = 0; at < TABLES.length; at++) {

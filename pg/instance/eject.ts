@@ -11,7 +11,6 @@ import {
   syncPath,
 } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
-import { awaitsBackupEnd } from "./control_file.ts";
 import { CONTROL_FILE } from "./copying.ts";
 import { type DataDir, rewindMarker, writeStandbySignal } from "./data_dir.ts";
 import { renameDurably, writeDurably } from "./disk.ts";
@@ -125,7 +124,7 @@ export async function surveyEjection(instance: Instance, isBegun: boolean): Prom
     );
   }
   const end = await findWalEnd(instance);
-  if (!isBegun && (await pathExists(data.file("backup_label")) || await awaitsBackupEnd(path))) {
+  if (!isBegun && (await pathExists(data.file("backup_label")) || (await data.control())?.backupStartLsn)) {
     throw refusal(`The copy in "${path}" was cloned or rewound, and is not consistent yet: ${ANOTHER_COPY}`);
   }
   if (!isBegun && end.isShort) {
