@@ -75,8 +75,8 @@ export class Observer {
   logical: Omit<SlotObservation, "slots" | "idleSlots"> = NO_LOGICAL_SLOTS;
   /** The replication roles that may log in, and those that are connected. */
   logins: Logins = { roles: new Map(), users: [] };
-  /** Whether a promotion with `hot_standby` off runs (T30). */
-  isLowering = false;
+  /** Whether a promotion without hot standby runs, which restarts the server. */
+  isRestarting = false;
   /** Whether the server is a standby with `hot_standby` off. */
   isWarm = false;
   readonly #ctx: Context;
@@ -222,7 +222,7 @@ export class Observer {
     const promoting = this.standby.viewDuringPromotion(pid);
     if (promoting) return promoting;
     this.isWarm = outside.state === "warm";
-    const mayBeStandby = isInStandbyMode && replaying !== null && !this.isLowering;
+    const mayBeStandby = isInStandbyMode && replaying !== null && !this.isRestarting;
     if (!mayBeStandby || this.#ctx.server?.kind !== "standby") {
       const { end } = await this.#endOfIdleServer(pid);
       if (!mayBeStandby || !end || end.isShort || replaying.endLsn < end.lsn && !receiver) {

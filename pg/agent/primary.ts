@@ -14,7 +14,14 @@ import {
   type SyncRule,
   type Timeline,
 } from "../cluster/mod.ts";
-import { hasCode, InstanceError, lacksTransactionIds, type ReplicationRoles } from "../instance/mod.ts";
+import {
+  hasCode,
+  InstanceError,
+  lacksTransactionIds,
+  type ReplicationRoles,
+  sqlStateOf,
+  TOO_MANY_CONNECTIONS,
+} from "../instance/mod.ts";
 import { awaitsStandbys, localEpoch, type LocalView, UNGRANTED, wantsCheckpoint } from "../policy/mod.ts";
 import { BRIEFLY, type Context } from "./context.ts";
 import type { Observer } from "./observer.ts";
@@ -36,7 +43,7 @@ const BARRIER_POLL_MS = 2;
 /** How long roles may take to be changed, and sessions under them to end. */
 const LOGINS_TIMEOUT_MS = 5000;
 /** How long the server may take to stop, to start and to promote. */
-const LOWER_TIMEOUT_MS = 60_000;
+const RESTART_TIMEOUT_MS = 60_000;
 /** How long the checkpoint after a promotion may take. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
 /** How long a checkpoint before a switchover may take. */
@@ -189,38 +196,41 @@ export class Primary {
   /** Promotes to the timeline of the grant (R17, R19). The guard begins while PostgreSQL is busy with it (R8). */
   async #promote(timeline: Timeline): Promise<void> {
     const { pg, ports, log } = this.#ctx;
-    if (!await this.#tryPromoteWithLowerLimits(timeline)) {
+    if (!await this.#tryPromoteWithoutHotStandby(timeline)) {
       if (!await this.#observer.standby.isPromoting()) await pg.wal.createFillerHistory(timeline);
       const timeoutMs = Math.max(PROMOTE_TIMEOUT_MS, stallTimeoutMs(ports.state()));
       await this.#observer.standby.beginPromotion();
       await pg.promote({ timeoutMs, meanwhile: () => this.#server.holdGuard() });
     }
     this.#failed = null;
+    this.#server.hasPromotionDied = false;
     log("info", `Promoted to timeline ${timeline}`);
   }
 
   /**
-   * Promotes with lower values of the settings that standbys must match, if so configured and this is a switchover.
-   * That needs an extra restart, so a failover never does it (T30). The sync rule, closed pg_hba.conf and epoch are
-   * already on disk and bind the restarted server, even if the agent dies meanwhile.
+   * Promotes without hot standby if a promotion with it has died (T44), or if a switchover is to lower the settings that
+   * standbys must match (T30). That needs an extra restart. The sync rule, closed pg_hba.conf and epoch are already on
+   * disk and bind the restarted server, even if the agent dies meanwhile.
    */
-  async #tryPromoteWithLowerLimits(timeline: Timeline): Promise<boolean> {
+  async #tryPromoteWithoutHotStandby(timeline: Timeline): Promise<boolean> {
     const { pg, state, log, saved: { epoch } } = this.#ctx;
-    const record = state.history.find((one) => one.epoch === epoch);
-    if (this.#loweringFailed === epoch || record?.kind !== "switchover") return false;
-    await this.#parameters.prepareStart();
-    const names = (await pg.files.settingsToLower()).join(", ");
-    if (names === "") return false;
-    log("info", `Restarting PostgreSQL during the promotion to lower ${names}`);
-    this.#observer.isLowering = true;
+    const mayLower = this.#loweringFailed !== epoch &&
+      state.history.find((one) => one.epoch === epoch)?.kind === "switchover";
+    if (mayLower) await this.#parameters.prepareStart();
+    const names = mayLower ? (await pg.files.settingsToLower()).join(", ") : "";
+    const lowers = names !== "";
+    if (!lowers && (!this.#server.hasPromotionDied || this.#observer.isWarm)) return false;
+    log("info", `Restarting PostgreSQL during the promotion${lowers ? ` to lower ${names}` : ", without hot standby"}`);
+    this.#observer.isRestarting = true;
     try {
-      await pg.promoteWithLowerLimits({ timeline, timeoutMs: LOWER_TIMEOUT_MS });
+      await pg.promoteWithoutHotStandby({ timeline, lowers, timeoutMs: RESTART_TIMEOUT_MS });
     } catch (error) {
+      if (!lowers) throw error;
       this.#loweringFailed = epoch;
       this.#parameters.fault = `${names} could not be lowered: ${messageOf(error)}`;
       throw new Error(this.#parameters.fault);
     } finally {
-      this.#observer.isLowering = false;
+      this.#observer.isRestarting = false;
     }
     await this.#server.holdGuard();
     this.#parameters.resetStatus();
@@ -351,7 +361,10 @@ export class Primary {
     const { pg, ports, store, log, warn, waker } = this.#ctx;
     this.#checkpointingFor = handover;
     try {
-      await pg.checkpoint({ timeoutMs: SWITCHOVER_TIMEOUT_MS });
+      // The checkpoint only shortens the shutdown, so a server without a free connection does without.
+      await pg.checkpoint({ timeoutMs: SWITCHOVER_TIMEOUT_MS }).catch((error) =>
+        sqlStateOf(error) === TOO_MANY_CONNECTIONS || Promise.reject(error)
+      );
       this.#checkpointed = handover;
     } catch (error) {
       log("warning", `Cancelling the switchover after a failed checkpoint: ${messageOf(error)}`);

@@ -68,6 +68,8 @@ export class ServerControl {
   barrierRule = 0;
   /** What the unlogged relations held when this primary shut down. Routers need it to tell what a session has lost. */
   unlogged: UnloggedReport | null = null;
+  /** Whether a start has found the files of a promotion that died, and none has succeeded since. */
+  hasPromotionDied = false;
   readonly #ctx: Context;
   readonly #files: ServerFiles;
   readonly #parameters: ClusterParameters;
@@ -106,18 +108,17 @@ export class ServerControl {
 
   /**
    * Starts a closed standby without upstream, with the placeholder in its list (R5, R12, R25). Hot standby needs more
-   * than a plain recovery does, such as a prepared transaction's locks twice. So it is off after a promotion that died,
-   * and after starts that failed.
+   * than a plain recovery does, such as the locks of the primary's transactions. So it is off after starts that failed.
    */
   async startStandby(): Promise<void> {
     const ctx = this.#ctx;
     const { pg, saved: { promotesTo } } = ctx;
     if (pg.processes.isOccupied()) await pg.stop("immediate");
     await this.#listingUnlogged;
-    const isUndone = promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo);
-    const isWarm = isUndone || this.#hotStarts >= MAX_HOT_STARTS;
+    if (promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo)) this.hasPromotionDied = true;
+    const isWarm = this.#hotStarts >= MAX_HOT_STARTS;
     if (isWarm) {
-      ctx.log("warning", `Trying without hot standby, after a ${isUndone ? "promotion" : "start"} that failed`);
+      ctx.log("warning", "Trying without hot standby, after starts that failed");
       this.#hotStarts = 0;
       this.#hotStandbyDueAtMs = ctx.nowMs + backoffMs(++this.#warmStarts, WARM_MS);
     }

@@ -262,7 +262,7 @@ export class Instance {
     );
     await this.files.writeClosed();
     await this.wal.removeFillerHistory();
-    await removeIfThere(data.file("promote"));
+    for (const name of ["promote", "recovery.signal"]) await removeIfThere(data.file(name));
     await this.close();
     this.#logBytes = await this.serverLog.open();
   }
@@ -326,8 +326,7 @@ export class Instance {
   }
 
   async #tryOnce(pid: number): Promise<"ready" | "ended" | null> {
-    const stat = readProcessStat(pid);
-    if (stat === null || stat.state === "Z") return "ended";
+    if (hasExited(pid)) return "ended";
     if (await this.processes.status(pid) !== "ready") return null;
     try {
       await this.query("select 1", [], { timeoutMs: TRY_TIMEOUT_MS });
@@ -474,28 +473,40 @@ export class Instance {
   }
 
   /**
-   * Promotes with limits below those in pg_control (T30). PostgreSQL checks them only for hot standby, so this start
-   * turns that off. The new WAL carries the lower values, which standbys may then use too. The files keep the old
-   * values until the end, so a start after a crash still works.
+   * Promotes by a restart without hot standby, which needs no more than a plain recovery does (T44). With `lowers`, the
+   * limits are the configured ones, even below those in pg_control (T30): the new WAL carries them to the standbys. The
+   * files keep the old values until the end, so a start after a crash still works.
+   *
+   * It is an archive recovery with an empty archive, which ends by itself at the end of `pg_wal`. A standby would not
+   * do, because without hot standby it refuses to start with a logical slot. PostgreSQL reads its signal files once, so
+   * `standby.signal` is away only for the start. Meanwhile any other start fails for lack of a `restore_command` (R25).
    */
-  async promoteWithLowerLimits({ timeline, timeoutMs }: Timeout & { readonly timeline: number }): Promise<void> {
+  async promoteWithoutHotStandby(
+    { timeline, lowers, timeoutMs }: Timeout & { readonly timeline: number; readonly lowers: boolean },
+  ): Promise<void> {
+    const { data, files, wal, processes } = this;
     await this.stop("fast");
-    const settings = this.files.loweredSettings.set("hot_standby", "off");
     await this.#prepareStart();
-    await writeStandbySignal(this.data.path);
-    const pid = await this.#launch(settings);
-    // The postmaster accepts a promotion only once recovery has begun. The next wait detects an early exit.
-    await holdsWithin(
-      timeoutMs,
-      async () => readProcessStat(pid) === null || await this.processes.status(pid) === "standby",
-    );
-    // Create the fillers after the start, which cannot get past them (R17).
-    await this.wal.createFillerHistory(timeline);
-    await writeDurably(this.data.file("promote"), "");
-    sendSignal(pid, "SIGUSR1");
+    const settings = new Map([
+      ...lowers ? files.loweredSettings : fixedSettings(await files.given()),
+      ["hot_standby", "off"],
+      ["restore_command", "exit 1"],
+      // The latest would be a filler (R17).
+      ["recovery_target_timeline", await wal.newestTimeline()],
+    ]);
+    await wal.createFillerHistory(timeline);
+    await writeDurably(data.file("recovery.signal"), "");
+    let pid = 0;
+    try {
+      await removeIfThere(data.file("standby.signal"));
+      pid = await this.#launch(settings);
+      const hasBegun = async (): Promise<boolean> => ["standby", "ready"].includes(await processes.status(pid) ?? "");
+      await holdsWithin(timeoutMs, async () => hasExited(pid) || await hasBegun());
+    } finally {
+      await writeStandbySignal(data.path);
+    }
     await this.#untilAnswered(pid, timeoutMs);
-    await this.#untilPromoted(pid, timeoutMs);
-    await this.files.writeParameters();
+    await files.writeParameters();
   }
 
   /**
@@ -588,6 +599,10 @@ export class Instance {
   async ensureCheckpoint(limit: Timeout): Promise<void> {
     if ((await this.query(ON_OWN_TIMELINE)).length === 0) await this.checkpoint(limit);
   }
+}
+
+function hasExited(pid: number): boolean {
+  return (readProcessStat(pid)?.state ?? "Z") === "Z";
 }
 
 /** Says why the server can't have its address or its socket lock; null if it can. */

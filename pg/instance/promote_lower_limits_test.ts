@@ -28,7 +28,7 @@ async function startAnew({ instance }: TestInstance): Promise<void> {
   await instance.start();
 }
 
-Deno.test("promoteWithLowerLimits() lowers what standbys must match, and loses nothing (T30)", () =>
+Deno.test("promoteWithoutHotStandby() lowers what standbys must match, and loses nothing (T30)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);
@@ -36,7 +36,7 @@ Deno.test("promoteWithLowerLimits() lowers what standbys must match, and loses n
     assertEquals(await a.instance.files.settingsToLower(), ["max_connections", "max_prepared_transactions"]);
     await startAnew(a);
     assertEquals(await settingOf(a, "max_connections"), 130);
-    await a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT });
+    await a.instance.promoteWithoutHotStandby({ lowers: true, timeline: 9, ...LIMIT });
     assertEquals(await settingOf(a, "max_connections"), 100);
     assertEquals(await a.instance.files.settingsToLower(), []);
     assertEquals((await a.instance.status.observe(LIMIT)).timeline, 9);
@@ -63,7 +63,7 @@ Deno.test("a standby waits for its primary to lower a limit, then for a restart 
     assertEquals(await pendingOf(a), [names, []]);
     assertEquals(await pendingOf(b), [[], names]);
     await startAnew(a);
-    await a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT });
+    await a.instance.promoteWithoutHotStandby({ lowers: true, timeline: 9, ...LIMIT });
     await writeRow(a, 1);
     await untilInstance("b streams again", () => isStreaming(b));
     await untilInstance("b has the row", () => hasReplayedAll(b, a));
@@ -84,16 +84,13 @@ Deno.test("a standby waits for its primary to lower a limit, then for a restart 
     await untilInstance("b streams with less", () => isStreaming(b));
   }));
 
-Deno.test("an interrupted promotion with lower limits is detected, and the next start uses the old ones (T30)", () =>
+Deno.test("after a promotion with lower limits is refused, the next start uses the old ones (T30)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);
     await a.instance.files.configure(new Map());
     await startAnew(a);
-    // A timeline that was granted before is refused when the server runs already.
-    await assertRejects(() => a.instance.promoteWithLowerLimits({ timeline: 2, ...LIMIT }));
-    assertEquals((await a.instance.status.viewFromOutside(await a.instance.processes.requirePid()))?.state, "warm");
-    await a.instance.stop("immediate");
+    await assertRejects(() => a.instance.promoteWithoutHotStandby({ lowers: true, timeline: 2, ...LIMIT }));
     await a.instance.start();
     assertEquals(await settingOf(a, "max_connections"), 130);
     assertEquals(await readRows(a), [1]);
@@ -108,7 +105,7 @@ Deno.test("a limit with which the data does not start is not lowered, and nothin
     await a.instance.files.configure(new Map());
     await startAnew(a);
     await assertRejects(
-      () => a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT }),
+      () => a.instance.promoteWithoutHotStandby({ lowers: true, timeline: 9, ...LIMIT }),
       Error,
       "max_prepared_transactions",
     );

@@ -304,7 +304,8 @@ export class Status {
       settings,
       // Values are rendered as PostgreSQL shows them, so they can be compared (R27).
       drift: [...rendered].map(([name, expected]) => ({ name, expected, actual: settings.get(name) ?? expected }))
-        .filter(({ actual, expected }) => actual !== expected),
+        // A promotion without hot standby has this one on its command line, and a primary does not use it.
+        .filter(({ name, actual, expected }) => actual !== expected && (raw.inRecovery || name !== "restore_command")),
     };
   }
 

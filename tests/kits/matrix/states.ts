@@ -20,7 +20,11 @@ export interface DatabaseState {
 }
 
 /** The parameters of every server in the matrix. */
-export const MATRIX_PARAMETERS = { max_prepared_transactions: "5", max_locks_per_transaction: "64" };
+export const MATRIX_PARAMETERS = {
+  max_prepared_transactions: "5",
+  max_locks_per_transaction: "64",
+  wal_level: "logical",
+};
 
 const SUBTRANSACTIONS = `do $$ begin for i in 1..100 loop
   begin insert into scratch values (i); exception when others then null; end;
@@ -79,6 +83,21 @@ export const STATES = {
     name: "a prepared transaction with 10,000 locks",
     enter: [MAKE_VIEWS, "begin", LOCK_VIEWS, "prepare transaction 'locks'"],
     cure: ["commit prepared 'locks'"],
+  },
+  preparedLocksWithSlot: {
+    name: "those prepared locks beside a logical slot",
+    enter: [
+      `select pg_create_logical_replication_slot('reader', 'pgoutput')
+      where not exists (select from pg_replication_slots where slot_name = 'reader')`,
+      MAKE_VIEWS,
+      "begin",
+      LOCK_VIEWS,
+      "prepare transaction 'locks'",
+    ],
+    cure: [
+      "commit prepared 'locks'",
+      "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'reader'",
+    ],
   },
   wraparound: {
     name: "transaction IDs at their limit",

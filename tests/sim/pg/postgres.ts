@@ -70,7 +70,12 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     stop: (mode) => server.stop(mode),
     reload: ({ settle = true } = {}) => server.reload(settle),
     promote: ({ timeoutMs, meanwhile }) => server.promote(timeoutMs, meanwhile),
-    promoteWithLowerLimits: notModelled,
+    async promoteWithoutHotStandby({ timeline, timeoutMs }): Promise<void> {
+      await server.stop("fast");
+      await server.start(timeoutMs, true, () => node.proc?.isConsistent === true);
+      await modelWal(scheduler).createFillerHistory(timeline);
+      await server.promote(timeoutMs);
+    },
     barrier: ({ timeoutMs, after }) => server.barrier(timeoutMs, after),
     writeRecord: () => server.run((proc) => ({ lsn: writeProbe(sim, node, requirePrimary(proc)) })),
     async isListPublished({ timeoutMs }): Promise<boolean> {

@@ -39,7 +39,11 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_promotion_stays_hot",
     wrong: "A promotion that has died is tried again in the same way.",
     standsFor: "R19",
-    edits: [{ file: "pg/agent/server.ts", old: "const isWarm = isUndone ||", new: "const isWarm =" }],
+    edits: [{
+      file: "pg/agent/server.ts",
+      old: "this.hasPromotionDied = true;",
+      new: "this.hasPromotionDied = false;",
+    }],
     seeds: 1,
   },
   {
