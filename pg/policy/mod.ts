@@ -8,6 +8,7 @@ export * from "./choose_winner.ts";
 export * from "./decide.ts";
 export * from "./local_copy.ts";
 export * from "./logical_slots.ts";
+export * from "./member_changes.ts";
 export * from "./plan.ts";
 export * from "./plan_primary.ts";
 export * from "./plan_sealing.ts";

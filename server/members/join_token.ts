@@ -2,7 +2,6 @@ import { Buffer } from "node:buffer";
 import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, X509Certificate } from "node:crypto";
 import * as v from "valibot";
 import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHostPort } from "../../base/mod.ts";
-import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
 import { MACHINE } from "../ha/tuning.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
@@ -161,20 +160,6 @@ export function newcomerObjection({ name, nowMs }: NodeIntroduction, member: {
 }): string | null {
   const named = member.others.flatMap(({ id }) => member.table.get(id) ?? []);
   return nameObjection(name, named) ?? (nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id));
-}
-
-/** Says why a member must keep its place: without another open primary, it may have the only good copy. */
-export function replacementObjection(state: ClusterState, id: number): string | null {
-  if (state.members.size === 0) return null;
-  if (currentPrimary(state)?.id === id) {
-    return `Node ${id} is the primary: run pgraft ctl switchover and stop it, or if it is down, wait for the failover`;
-  }
-  if (state.phase.kind !== "open") {
-    return `No primary is open, and the cluster may need the data of node ${id}: pgraft ctl explain says what to do first`;
-  }
-  return state.members.get(id)?.leaving
-    ? `Node ${id} is being removed: let pgraft ctl nodes remove finish, then try again`
-    : null;
 }
 
 /** A redeemed join token. */

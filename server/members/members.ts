@@ -1,4 +1,6 @@
-import { messageOf, present } from "../../base/mod.ts";
+import { messageOf, pollUntil, present } from "../../base/mod.ts";
+import { currentPrimary } from "../../pg/cluster/mod.ts";
+import { whyIrreplaceable } from "../../pg/policy/mod.ts";
 import { type MemberStatus, type NodeId, RaftError } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -19,13 +21,7 @@ import type { RemoteCall } from "../platform/peers/peers.ts";
 import { Question } from "../platform/peers/question.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
-import {
-  addressObjection,
-  newcomerObjection,
-  type NodeIntroduction,
-  replacementObjection,
-  USED_JOIN_TOKENS,
-} from "./join_token.ts";
+import { addressObjection, newcomerObjection, type NodeIntroduction, USED_JOIN_TOKENS } from "./join_token.ts";
 import {
   authorizeRequest,
   executeMembershipRequest,
@@ -49,6 +45,9 @@ const LEADER_WAIT_MS = 5000;
 
 /** A removal waits for this answer, often from a machine that is gone. */
 const DIGESTS_TIMEOUT_MS = 1000;
+
+/** How long a replacement waits for the primary's next report. One is due twice a second. */
+const NEXT_REPORT = { timeoutMs: 3000, everyMs: 20 };
 const LOG = logger("node");
 
 /** A request for the leader on the wire. It is forwarded at most once. */
@@ -185,6 +184,20 @@ export class Members {
     });
   }
 
+  /** Says why no new node may take a member's place now; null if one may. */
+  async replacementObjection(id: number): Promise<string | null> {
+    const { ha, node: { clock } } = this;
+    await ha.confirm();
+    const primaryId = currentPrimary(ha.state())?.id ?? id;
+    // The primary may have lost power together with that member, and its last report would still look recent.
+    const last = ha.reports.report(primaryId);
+    const next = primaryId === id ? null : await pollUntil(() => {
+      const report = ha.reports.report(primaryId);
+      return report === last ? null : report;
+    }, { clock, ...NEXT_REPORT });
+    return whyIrreplaceable(ha.state(), id, next);
+  }
+
   /** Makes a member rotate its key. Established streams stay open. */
   async rotateKey(id: number, deadline: CallDeadline): Promise<void> {
     const { node } = this;
@@ -253,7 +266,7 @@ export class Members {
     return request.kind === "join" ? node.peers.committedMembers() : null;
   }
 
-  /** Checks a replacement by token again, since the former node may have come back after `pgraft init`. */
+  /** Every node with a member's ID and another directory comes by here, with a token or without (R34). */
   async #beginReplacement({ id, incarnation, active, address }: MemberStatus, newAddress: string): Promise<void> {
     const used = await this.node.read(() => this.node.state(USED_JOIN_TOKENS));
     const claim = used.findLast(({ replaces }) => replaces?.id === id)?.replaces;
@@ -264,10 +277,14 @@ export class Members {
         `Node ${id} has been replaced by the one at ${address}: stop this one, or run pgraft init --replace with a new token`,
       );
     }
-    if (active || claim?.incarnation !== incarnation) return;
-    const objection = replacementObjection(this.ha.state(), id);
-    if (objection !== null) throw new Problem("conflict", objection);
-    await this.#markReplaced(id, true);
+    const objection = await this.replacementObjection(id);
+    if (objection !== null) {
+      throw new Problem(
+        "conflict",
+        `This node has an empty directory. If the disk of node ${id} still exists, mount it and restart pgraft. ${objection}`,
+      );
+    }
+    if (!active && claim?.incarnation === incarnation) await this.#markReplaced(id, true);
   }
 
   async #markReplaced(id: number, isReplaced: boolean): Promise<void> {

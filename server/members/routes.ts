@@ -20,7 +20,6 @@ import {
   joinTokenExpiryMs,
   joinTokenKey,
   newcomerObjection,
-  replacementObjection,
   USED_JOIN_TOKENS,
   type UseJoinToken,
 } from "./join_token.ts";
@@ -161,7 +160,7 @@ async function admit(
   await members.node.read(() => {});
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
   if (members.secret() !== secret) throw invalidToken();
-  const replaces = findReplaced(members.node, request);
+  const replaces = await findReplaced(members, request);
   refuseNewcomer(members.node, request, authority, replaces?.id);
   requireReadyCluster(members.node);
   const warning = checkMachine(members.node, request);
@@ -185,8 +184,12 @@ async function admit(
 }
 
 /** Finds the present or former member that a new node asks to replace. It keeps its place until that node starts. */
-function findReplaced(node: LocalNode, { name = "", replacesAs }: AdmissionRequest): UseJoinToken["replaces"] {
+async function findReplaced(
+  members: Members,
+  { name = "", replacesAs }: AdmissionRequest,
+): Promise<UseJoinToken["replaces"]> {
   if (replacesAs === undefined) return null;
+  const { node } = members;
   const known = [...node.members(), ...node.state(MEMBER_TABLE).values()];
   const found = known.find((one) => one.name === name);
   if (!found) {
@@ -199,7 +202,7 @@ function findReplaced(node: LocalNode, { name = "", replacesAs }: AdmissionReque
   const refuse = (why: string): never => {
     throw new Problem("conflict", why);
   };
-  const objection = replacementObjection(node.state(CLUSTER), id);
+  const objection = await members.replacementObjection(id);
   if (objection !== null) refuse(objection);
   if (!member) return { id, incarnation: null };
   if (node.isReachable(member)) {

@@ -1,0 +1,74 @@
+import { assertEquals, assertNotMatch } from "@std/assert";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import type { PgNode } from "../../kits/postgres/mod.ts";
+import { type FaultUnderLoad, ROWS } from "../../kits/postgres/scenario_kit.ts";
+
+/** Kills a node, and starts it on the empty directory below a mount point. Returns how to boot it with its volume. */
+async function bootWithout(node: PgNode, directory: string): Promise<() => Promise<void>> {
+  const volume = `${node.agent.configFile}.volume`;
+  const { uid, gid } = await Deno.stat(directory);
+  await node.kill();
+  await Deno.rename(directory, volume);
+  await Deno.mkdir(directory, { mode: 0o700 });
+  await Deno.chown(directory, uid, gid);
+  node.restart();
+  return async () => {
+    await node.kill();
+    await Deno.remove(directory, { recursive: true });
+    await Deno.rename(volume, directory);
+    node.restart();
+  };
+}
+
+/** Leaves node 2, which has joined with a token, with the only copy of the last commits. */
+async function degradeToSecond({ cluster, ledger }: FaultUnderLoad): Promise<number> {
+  if ((await cluster.opened()).primary.id !== 2) await runCtl(cluster, "switchover 2 --yes");
+  const { epoch } = await cluster.settled();
+  await cluster.node(1).kill();
+  await ledger.untilAcknowledged(ROWS);
+  return epoch;
+}
+
+const PAIR = { size: 2, witness: true };
+
+testUnderLoad("R34: the only current copy boots without its volume, and then with it", PAIR, async (blow) => {
+  const { cluster } = blow;
+  const [behind, current] = [cluster.node(1), cluster.node(2)];
+  const epoch = await degradeToSecond(blow);
+  const mount = await bootWithout(current, current.agent.directory);
+  behind.restart();
+  await untilLogged(current, /Join accepted|mount it/);
+  assertNotMatch(current.agent.process().output(), /Join accepted/);
+  await mount();
+  assertEquals((await cluster.opened(epoch)).primary, current);
+  await cluster.settled();
+});
+
+testUnderLoad("R34: the only current copy boots with pgraft's files, and without PostgreSQL's", PAIR, async (blow) => {
+  const { cluster } = blow;
+  const [behind, current] = [cluster.node(1), cluster.node(2)];
+  const epoch = await degradeToSecond(blow);
+  const mount = await bootWithout(current, current.dataDir);
+  behind.restart();
+  await untilTrouble(cluster, current, /No valid data|has stopped/);
+  await untilLogged(behind, /Starting PostgreSQL/);
+  await mount();
+  assertEquals((await cluster.opened(epoch)).primary, current);
+  await cluster.settled();
+});
+
+for (const mode of ["quorum", "strict"]) {
+  testUnderLoad(
+    `R34: in mode ${mode}, a primary that has lost its volume for good is cloned after the failover`,
+    { ...PAIR, flags: { "cluster-synchronous-mode": mode } },
+    async ({ cluster }) => {
+      await runCtl(cluster, "switchover 2 --yes");
+      const { primary, epoch } = await cluster.settled();
+      await bootWithout(primary, primary.agent.directory);
+      assertEquals((await cluster.opened(epoch)).primary.id, 1);
+      await cluster.settled();
+    },
+  );
+}
