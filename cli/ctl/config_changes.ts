@@ -18,6 +18,7 @@ import {
   valueOption,
 } from "../command.ts";
 import { type CommandFailure, commandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
+import { ALLOW_DOWNTIME_OPTION } from "./member_tasks.ts";
 import { noDataMember } from "./postgres.ts";
 import {
   ALWAYS_WAIT_OPTION,
@@ -353,13 +354,17 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl nodes tags 3 nofailover=true": "Node 3 shall never be the primary",
       "pgraft ctl nodes tags 2 failover_priority=200 clonefrom=false": "Prefer node 2, and copy from others",
     },
+    options: { allowDowntime: ALLOW_DOWNTIME_OPTION },
     args: { node: NODE_ARGUMENT, tags: restArguments("KEY=VALUE", "Tags to set; else they are shown") },
-    run: async ({ args: { node, tags } }, session) => {
+    run: async ({ options, args: { node, tags } }, session) => {
       if (tags.length === 0) return await showTags(session, node);
       const given = Object.fromEntries(tags.map(readTag));
       const answer = await session.client.call("PUT /v1/nodes/:id/tags", {
         id: node,
-        body: await resolveNodeNames(session.client, given),
+        body: {
+          ...await resolveNodeNames(session.client, given),
+          ...options.allowDowntime && { allow_downtime: true },
+        },
       });
       await session.printSuccess(answer, tagsText(node, answer.tags));
     },

@@ -15,6 +15,7 @@ import {
 import { followWork, waitTimeoutOption } from "./status.ts";
 
 const OPTIONS = { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(5) };
+export const ALLOW_DOWNTIME_OPTION = flagOption("Go on although writes would stop until a standby streams");
 const SWITCHES_OVER = "It is the primary: its sessions end, and a standby takes over first.";
 
 async function readMembers({ client }: CtlSession): Promise<MemberJson[]> {
@@ -58,12 +59,12 @@ function isPrimary(member: MemberJson): boolean {
 
 type TaskKind = keyof typeof DONE_MESSAGES;
 
+/** The body of a task's request. */
+type TaskBody = Partial<Record<"in_place" | "allow_downtime", boolean>>;
+
 /** Requests a task, and waits until the node has finished it and is back in service. */
-async function runTask(session: CtlSession, node: number, kind: TaskKind, inPlace: boolean): Promise<void> {
-  const answer = await session.client.call(`POST /v1/nodes/:id/${kind}`, {
-    id: node,
-    body: inPlace ? { in_place: true } : {},
-  }, "pgraft ctl status");
+async function runTask(session: CtlSession, node: number, kind: TaskKind, body: TaskBody): Promise<void> {
+  const answer = await session.client.call(`POST /v1/nodes/:id/${kind}`, { id: node, body }, "pgraft ctl status");
   const { order } = answer;
   const member = await followMember(
     session,
@@ -101,9 +102,9 @@ export async function runTaskOnNodes(
   session: CtlSession,
   nodes: readonly number[],
   kind: TaskKind,
-  inPlace = false,
+  body: TaskBody = {},
 ): Outcome {
-  for (const node of nodes) await runTask(session, node, kind, inPlace);
+  for (const node of nodes) await runTask(session, node, kind, body);
   const lines = nodes.map((node) => `Node ${node} ${DONE_MESSAGES[kind]}`);
   await session.printSuccess({ nodes }, lines);
 }
@@ -179,18 +180,22 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     summary: "Replace a standby's data with a new clone",
     about: [
       "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
-      "waits until other standbys confirm them.",
+      "waits until other standbys confirm them. It is refused if too few others stream.",
     ],
     examples: { "pgraft ctl nodes reinit 3 --yes": "Clone node 3 again" },
-    options: { ...CONFIRM_OPTIONS, wait: ALWAYS_WAIT_OPTION, timeout: waitTimeoutOption(360) },
+    options: {
+      allowDowntime: ALLOW_DOWNTIME_OPTION,
+      ...CONFIRM_OPTIONS,
+      wait: ALWAYS_WAIT_OPTION,
+      timeout: waitTimeoutOption(360),
+    },
     args: { node: NODE_ARGUMENT },
     run: async ({ options, args: { node } }, session) => {
-      if (options.dryRun && isPrimary(await fetchDataMember(session, node))) {
-        throw commandFailure(`Node ${node} is the primary; switch over first`);
-      }
+      const body = { ...options.allowDowntime && { allow_downtime: true } };
+      if (options.dryRun) await session.checkAction({ kind: "task", node, task: "reinit", ...body });
       const lines = [`The data of node ${node} is replaced by a copy of the primary's.`];
       if (!await session.mayProceed(options, lines)) return;
-      return await runTaskOnNodes(session, [node], "reinit");
+      return await runTaskOnNodes(session, [node], "reinit", body);
     },
   }),
 ];

@@ -8,7 +8,13 @@ import { commandFailure, compact, escapeLine, escapeLines, EXIT, usageFailure } 
 import { moveRiskLines } from "./change_primary.ts";
 import { ApiFailure } from "./client.ts";
 import { ROLE_TYPE } from "./lookups.ts";
-import { fetchDataMember, followMember, isMemberServing, runTaskOnNodes } from "./member_tasks.ts";
+import {
+  ALLOW_DOWNTIME_OPTION,
+  fetchDataMember,
+  followMember,
+  isMemberServing,
+  runTaskOnNodes,
+} from "./member_tasks.ts";
 import { formatCell, formatUtc, tableLines } from "./output.ts";
 import { formatPhases } from "./postgres.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
@@ -26,6 +32,7 @@ const OPTIONS = {
   any: flagOption("Only one of the chosen nodes, a standby if possible"),
   check: flagOption("Only check whether NODE (by default any node) may be restarted now"),
   inPlace: flagOption("Restart a primary without a switchover; writes wait until a primary is open"),
+  allowDowntime: ALLOW_DOWNTIME_OPTION,
   ...SCHEDULE_OPTIONS,
   timeout: waitTimeoutOption(30),
 };
@@ -46,16 +53,17 @@ function primaryLine({ inPlace }: RestartOptions): string {
 
 /** Needs no job, so it also works while other members are down. */
 async function restartOne(session: CtlSession, options: RestartOptions, node: number): Outcome {
-  const { inPlace, dryRun } = options;
+  const { inPlace, allowDowntime, dryRun } = options;
+  const body = { ...inPlace && { in_place: true }, ...allowDowntime && { allow_downtime: true } };
   const isPrimary = (await fetchDataMember(session, node)).role === "primary";
-  if (dryRun && isPrimary && !inPlace) await session.checkAction({ kind: "switchover" });
+  if (dryRun) await session.checkAction({ kind: "task", node, task: "restart", ...body });
   const lines = [
     `PostgreSQL restarts on node ${node}, and sessions that can't move end.`,
     ...isPrimary ? [primaryLine(options)] : [],
     ...isPrimary && !inPlace ? await moveRiskLines(session, options) : [],
   ];
   if (!await session.mayProceed(options, lines)) return;
-  return await runTaskOnNodes(session, [node], "restart", inPlace);
+  return await runTaskOnNodes(session, [node], "restart", body);
 }
 
 async function restartByJob(session: CtlSession, options: RestartOptions, node: number | null): Outcome {
@@ -106,6 +114,9 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
     const { all, pending, role, any, at, inPlace, check } = options;
     const needsJob = all || pending || any || role !== null || at !== null;
     if (check && (needsJob || inPlace)) throw usageFailure("--check goes with NODE alone");
+    if (options.allowDowntime && (node === null || needsJob)) {
+      throw usageFailure("--allow-downtime goes with NODE alone");
+    }
     if (check) return checkRestart(session, node);
     if (all && (node !== null || any || pending)) {
       throw usageFailure("--all goes with none of NODE, --any and --pending");

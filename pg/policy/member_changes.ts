@@ -1,5 +1,17 @@
-import { type ClusterState, copyOf, currentPrimary, type MemberId, newestRule } from "../cluster/mod.ts";
-import type { AgentReport } from "./report.ts";
+import {
+  type ClusterState,
+  copyOf,
+  countedMembers,
+  currentPrimary,
+  type DataMember,
+  type MemberId,
+  newestRule,
+  patchMember,
+  requiredStandbyCount,
+  zoneSidesOf,
+} from "../cluster/mod.ts";
+import type { AgentReport, Observations } from "./report.ts";
+import { isStreaming } from "./service.ts";
 
 /**
  * Says why a new node may not take a member's place; null if it may. The member's disk may only be unmounted, and have
@@ -30,4 +42,44 @@ function awaitsStandby(state: ClusterState, report: AgentReport | null): boolean
   const { phase } = state;
   if (phase.kind !== "granted" || report?.primary?.epoch !== phase.epoch || report.lost) return false;
   return report.primary.standbys.filter(({ streaming }) => streaming).length < (newestRule(state)?.required ?? 0);
+}
+
+/**
+ * Whether commits go on now, and would wait after a change to a member. `stopped` stands for any stop of its
+ * PostgreSQL, before which a primary switches over. A standby that confirms nothing anyway can always be stopped.
+ */
+export function wouldStopWrites(
+  state: ClusterState,
+  observations: Observations,
+  id: MemberId,
+  change: Partial<Pick<DataMember, "stopped" | "leaving" | "tags">>,
+): boolean {
+  const member = state.members.get(id);
+  if (!member || !canCommit(state, observations)) return false;
+  return !canCommit(patchMember(state, id, { ...member, ...change }), observations);
+}
+
+/** Whether the members that serve can meet the sync rule that the leader would choose for them (R6, R45). */
+function canCommit(state: ClusterState, observations: Observations): boolean {
+  const primary = state.members.get(currentPrimary(state)?.id ?? 0);
+  if (!primary) return false;
+  const required = requiredStandbyCount(state);
+  if (required === 0) return true;
+  const serves = (member: DataMember): boolean =>
+    !isGoingDown(member) && (member === primary || isStreaming(observations, member.id));
+  const mayDegrade = state.mode === "quorum" && !state.paused;
+  const counted = countedMembers(state);
+  return (primary.stopped ? counted.filter(serves) : [primary]).some(({ id }) => {
+    const sides = zoneSidesOf(state, id);
+    if (sides) {
+      return sides.outside.some(serves) || mayDegrade && (sides.inside.length === 0 || sides.inside.some(serves));
+    }
+    const others = counted.filter((one) => one.id !== id);
+    return others.filter(serves).length >= required || mayDegrade && others.length === 1;
+  });
+}
+
+/** A standby still streams for a moment after it was told to stop, restart or clone. */
+function isGoingDown({ stopped, order }: DataMember): boolean {
+  return stopped === true || order?.outcome === null && (order.kind === "restart" || order.kind === "reinit");
 }

@@ -200,7 +200,8 @@ async function takeStep(ha: Ha): Promise<void> {
     return;
   }
   try {
-    if (step.kind === "restart") await requestMemberTask(asLeader, step);
+    // All other members serve. If commits need every one of them, no later time would be better.
+    if (step.kind === "restart") await requestMemberTask(asLeader, { ...step, allowDowntime: true });
     else if (step.kind === "handover") {
       await proposeRequest(asLeader, { type: "handover", epoch: job.epoch, target: step.target });
       await waitForNewPrimary(asLeader, job.epoch, null);

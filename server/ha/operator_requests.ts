@@ -1,5 +1,6 @@
 import { invariant, present, sendSignal, waitForChange } from "../../base/mod.ts";
 import {
+  applyCommand,
   type ArchiveFinding,
   type ArchiveReach,
   type ClusterCommand,
@@ -25,7 +26,7 @@ import {
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { CATCHES_UP, countLocalMembers, whyNotSettled, whyUnconfirmed, whyUnreachable } from "../../pg/policy/mod.ts";
+import { CATCHES_UP, whyNotSettled, whyUnconfirmed, whyUnreachable, wouldStopWrites } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Ha } from "./ha.ts";
 import { refuseUnfitLayout } from "./layout.ts";
@@ -297,11 +298,23 @@ export async function setPaused(ha: Ha, paused: boolean): Promise<void> {
   await proposeRequest(ha, { type: "pause", paused });
 }
 
-export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>): Promise<Tags> {
+const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";
+
+/** Refuses a change to a member after which commits would wait. `override` says how to make it all the same. */
+function refuseWriteStop(ha: Ha, id: MemberId, change: Parameters<typeof wouldStopWrites>[3], override: string): void {
+  if (!wouldStopWrites(ha.state(), ha.reports.observations(), id, change)) return;
+  throw new Problem(
+    "conflict",
+    `Writes would stop: without node ${id}, too few standbys confirm commits. Wait until another streams, or ${override}`,
+  );
+}
+
+export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>, allowDowntime = false): Promise<Tags> {
   await ha.confirm();
   const member = memberOf(ha.state(), id);
   const tags = { ...NO_TAGS, ...member.tags, ...change };
   refuseUnfitLayout(ha, patchMember(ha.state(), id, { ...member, tags }));
+  if (!allowDowntime) refuseWriteStop(ha, id, { tags }, ALLOW_DOWNTIME);
   await proposeRequest(ha, { type: "tags", id, tags });
   return tags;
 }
@@ -355,7 +368,9 @@ export interface MemberTaskRequest {
   readonly id: MemberId;
   readonly kind: TaskKind;
   /** Whether to restart a primary without a switchover, which interrupts service. */
-  readonly inPlace: boolean;
+  readonly inPlace?: boolean;
+  /** Whether commits may have to wait until the task is done. */
+  readonly allowDowntime?: boolean;
 }
 
 /**
@@ -364,28 +379,33 @@ export interface MemberTaskRequest {
  * @returns The task's number, which identifies its outcome in the member's description.
  * @throws {Problem} When the member can't do it.
  */
-export async function requestMemberTask(ha: Ha, { id, kind, inPlace }: MemberTaskRequest): Promise<number> {
+export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Promise<number> {
+  const { id, kind, inPlace = false } = request;
   await ha.confirm();
-  memberOf(ha.state(), id);
-  // With a second member down, commits could wait.
-  const stopped = ha.state().members.values().find((one) =>
-    one.stopped && (one.id === id || kind === "restart" || kind === "reinit")
-  );
-  if (stopped) {
-    throw new Problem(
-      "conflict",
-      `An operator has stopped node ${stopped.id}; run pgraft ctl nodes start ${stopped.id} first`,
-    );
+  checkMemberTask(ha, request);
+  if (kind === "restart" && !inPlace && isPrimary(ha.state(), id)) await switchOver(ha, null);
+  await proposeRequest(ha, { type: "order", id, kind, inPlace, atMs: Date.now() });
+  return memberOf(ha.state(), id).order?.number ?? 0;
+}
+
+/** Throws what {@linkcode requestMemberTask} would refuse now. */
+export function checkMemberTask(ha: Ha, { id, kind, inPlace = false, allowDowntime }: MemberTaskRequest): void {
+  const state = ha.state();
+  if (memberOf(state, id).stopped) {
+    throw new Problem("conflict", `An operator has stopped node ${id}; run pgraft ctl nodes start ${id} first`);
   }
   requireLiveAgent(ha, id);
-  if (isPrimary(ha.state(), id)) {
+  const next = applyCommand(state, { type: "order", id, kind, inPlace, atMs: Date.now() }).result;
+  if (next.kind === "refused") throw new Problem("conflict", next.why);
+  if (kind !== "restart" && kind !== "reinit") return;
+  if (isPrimary(state, id)) {
     if (kind === "reinit") {
       throw new Problem("conflict", `Node ${id} is the primary, whose data is what others copy; switch over first`);
     }
-    if (kind === "restart" && !inPlace) await switchOver(ha, null);
+    if (inPlace) return;
+    checkSwitchover(ha, null);
   }
-  await proposeRequest(ha, { type: "order", id, kind, inPlace, atMs: Date.now() });
-  return memberOf(ha.state(), id).order?.number ?? 0;
+  if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
 }
 
 /** Turns a member's maintenance mode on or off. A primary switches over first. */
@@ -396,21 +416,13 @@ export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean)
   await proposeRequest(ha, { type: "maintenance", id, maintenance });
 }
 
-/** Whether commits would wait if any one member were gone. */
-function needsEveryMember(state: ClusterState): boolean {
-  const { standbys = [], required = 0 } = newestRule(state) ?? {};
-  const goesOnAlone = state.mode === "quorum" && countLocalMembers(state) === 2 && !state.paused;
-  return state.mode !== "off" && !goesOnAlone && standbys.length <= required;
-}
-
 /** Throws unless the cluster takes writes without a member's PostgreSQL. */
 export function checkMemberStop(ha: Ha, id: MemberId): void {
   const state = ha.state();
   memberOf(state, id);
   requireLiveAgent(ha, id);
-  const why = needsEveryMember(state) && !memberOf(state, id).isRemote
-    ? "Commits would wait for it"
-    : whyNotSettled(state, ha.reports.observations(), id);
+  refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
+  const why = whyNotSettled(state, ha.reports.observations(), id);
   if (why !== null) throw new Problem("conflict", `Node ${id} can't be stopped now. ${why}`);
   if (isPrimary(state, id)) checkSwitchover(ha, null);
 }
@@ -453,7 +465,9 @@ function whyUnsafe(ha: Ha): string | null {
   if (state.mode === "off" || !newestRule(state)?.required) {
     return "Commits wait for no standby, so a crash could lose some";
   }
-  if (needsEveryMember(state)) return "Commits would wait until the crashed node is back";
+  if (wouldStopWrites(state, ha.reports.observations(), currentPrimary(state)?.id ?? 0, { stopped: true })) {
+    return "Commits would wait until the crashed node is back";
+  }
   for (const id of state.members.keys()) {
     const report = ha.reports.report(id);
     if (report?.config.fault) return `Node ${id} has refused its settings`;

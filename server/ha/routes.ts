@@ -1,5 +1,5 @@
 import type * as v from "valibot";
-import { countsForQuorum, currentPrimary, type MemberTask } from "../../pg/cluster/mod.ts";
+import { countsForQuorum, currentPrimary, type TaskKind } from "../../pg/cluster/mod.ts";
 import { chooseSiteTarget, whyNotSettled } from "../../pg/policy/mod.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem, requireRight } from "../platform/http/problem.ts";
@@ -23,9 +23,11 @@ import {
   checkDrill,
   checkFailover,
   checkMemberStop,
+  checkMemberTask,
   checkSwitchover,
   crashForDrill,
   failOver,
+  type MemberTaskRequest,
   type PrimaryChangeResult,
   requestMemberTask,
   setMaintenance,
@@ -66,11 +68,9 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
 
   async function assign(
     call: RouteCall,
-    id: number,
-    kind: MemberTask["kind"],
-    inPlace = false,
+    request: MemberTaskRequest,
   ): Promise<ResponseOf<typeof HA_API["POST /v1/nodes/:id/reload"]>> {
-    return { id, kind, order: await requestMemberTask(shared.forCall(call), { id, kind, inPlace }) };
+    return { id: request.id, kind: request.kind, order: await requestMemberTask(shared.forCall(call), request) };
   }
 
   return bindRoutes(HA_API, {
@@ -103,21 +103,26 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       if (body.nosync || body.cascade_from) {
         requireRight(call.identity, "administer", "A tag that keeps a standby from confirming commits");
       }
-      const { failover_priority: failoverPriority, cascade_from: cascadeFrom, ...flags } = body;
+      const {
+        failover_priority: failoverPriority,
+        cascade_from: cascadeFrom,
+        allow_downtime: allowDowntime,
+        ...flags
+      } = body;
       const given = Object.entries({ ...flags, failoverPriority, cascadeFrom }).filter(([, value]) =>
         value !== undefined
       );
-      const tags = await setTags(shared.forCall(call), id, Object.fromEntries(given));
+      const tags = await setTags(shared.forCall(call), id, Object.fromEntries(given), allowDowntime);
       return { id, tags: tagsToJson(tags) };
     },
     "PUT /v1/nodes/:id/maintenance": async ({ id, body: { maintenance } }, call) => {
       await setMaintenance(shared.forCall(call), id, maintenance);
       return { id, maintenance };
     },
-    "POST /v1/nodes/:id/restart": ({ id, body }, call) => assign(call, id, "restart", body.in_place),
-    "POST /v1/nodes/:id/reload": ({ id }, call) => assign(call, id, "reload"),
-    "POST /v1/nodes/:id/reinit": ({ id }, call) => assign(call, id, "reinit"),
-    "POST /v1/nodes/:id/password": ({ id }, call) => assign(call, id, "password"),
+    "POST /v1/nodes/:id/restart": ({ id, body }, call) => assign(call, taskOf(id, "restart", body)),
+    "POST /v1/nodes/:id/reload": ({ id }, call) => assign(call, { id, kind: "reload" }),
+    "POST /v1/nodes/:id/reinit": ({ id, body }, call) => assign(call, taskOf(id, "reinit", body)),
+    "POST /v1/nodes/:id/password": ({ id }, call) => assign(call, { id, kind: "password" }),
     "GET /v1/schedule": async () => {
       const jobs = await node.read(() => node.state(SCHEDULE));
       return { jobs: shared.node.named(jobs.map(jobToJson)).sort((a, b) => a.id - b.id) };
@@ -172,12 +177,23 @@ function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
     case "stop":
       checkMemberStop(ha, body.node);
       return [body.node];
+    case "task":
+      checkMemberTask(ha, taskOf(body.node, body.task, body));
+      return [body.node];
     case "failover":
       checkFailover(ha, { target: body.target, allowDataLoss: body.allow_data_loss });
       return primaryIds(ha);
     default:
       return checkJob(ha, actionOf(body), body.at_ms);
   }
+}
+
+function taskOf(
+  id: number,
+  kind: TaskKind,
+  body: Partial<Record<"in_place" | "allow_downtime", boolean | undefined>>,
+): MemberTaskRequest {
+  return { id, kind, inPlace: body.in_place ?? false, allowDowntime: body.allow_downtime ?? false };
 }
 
 function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {

@@ -419,11 +419,19 @@ const JOB_BODIES = [
 ] as const;
 
 export const JOB_BODY = v.variant("kind", JOB_BODIES);
+const ALLOW_DOWNTIME = v.optional(described(v.boolean(), "Go on although commits would wait for a standby"));
 export const DRY_RUN_BODY = v.variant("kind", [
   ...JOB_BODIES,
   v.strictObject({ kind: v.literal("drill") }),
   v.strictObject({ kind: v.literal("failover"), target: NODE, allow_data_loss: FLAG, skip_archive: FLAG }),
   v.strictObject({ kind: v.literal("stop"), node: MEMBER_ID_FIELD }),
+  v.strictObject({
+    kind: v.literal("task"),
+    node: MEMBER_ID_FIELD,
+    task: TASK_KIND,
+    in_place: FLAG,
+    allow_downtime: ALLOW_DOWNTIME,
+  }),
 ]);
 
 const MEMBER_TASK = {
@@ -492,6 +500,7 @@ export const HA_API = {
       clonefrom: v.optional(v.boolean()),
       failover_priority: v.optional(v.pipe(v.number(), v.integer(), v.minValue(0), v.maxValue(1000))),
       cascade_from: v.optional(v.nullable(MEMBER_ID_FIELD)),
+      allow_downtime: ALLOW_DOWNTIME,
     }),
     response: responseSchema("All tags of the member", { id: UINT, tags: TAGS }),
     isIdempotent: true,
@@ -509,10 +518,15 @@ export const HA_API = {
     ...MEMBER_TASK,
     access: "operate",
     summary: "Restart a member's PostgreSQL",
-    body: v.strictObject({ in_place: v.optional(v.boolean()) }),
+    body: v.strictObject({ in_place: v.optional(v.boolean()), allow_downtime: ALLOW_DOWNTIME }),
   },
   "POST /v1/nodes/:id/reload": { ...MEMBER_TASK, access: "operate", summary: "Reload a member's PostgreSQL" },
-  "POST /v1/nodes/:id/reinit": { ...MEMBER_TASK, access: "administer", summary: "Reinitialize a member's PostgreSQL" },
+  "POST /v1/nodes/:id/reinit": {
+    ...MEMBER_TASK,
+    access: "administer",
+    summary: "Reinitialize a member's PostgreSQL",
+    body: v.strictObject({ allow_downtime: ALLOW_DOWNTIME }),
+  },
   "POST /v1/nodes/:id/password": {
     ...MEMBER_TASK,
     access: "administer",
@@ -542,7 +556,7 @@ export const HA_API = {
   "POST /v1/dry-run": {
     isDryRun: () => true,
     access: "operate",
-    summary: "Check a switchover, restart, failover, drill or stop, and change nothing",
+    summary: "Check a switchover, restart, failover, drill, stop or task, and change nothing",
     body: DRY_RUN_BODY,
     response: responseSchema("The action would be accepted now", {
       nodes: described(v.array(UINT), "The members whose sessions would end, in order"),

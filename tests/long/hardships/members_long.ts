@@ -1,9 +1,9 @@
-import { assertEquals, assertNotMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
-import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgNode } from "../../kits/postgres/mod.ts";
-import { type FaultUnderLoad, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { type FaultUnderLoad, PATIENT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 /** Kills a node, and starts it on the empty directory below a mount point. Returns how to boot it with its volume. */
 async function bootWithout(node: PgNode, directory: string): Promise<() => Promise<void>> {
@@ -72,3 +72,22 @@ for (const mode of ["quorum", "strict"]) {
     },
   );
 }
+
+testUnderLoad(
+  "Commands that would stop writes are refused, unless the operator allows that",
+  { flags: { ...PATIENT_FLAGS, "cluster-synchronous-mode": "strict" } },
+  async ({ cluster, reign: { primary } }) => {
+    const [live, dead] = await bothStandbys(cluster);
+    await cluster.lead(primary.agent);
+    await dead.kill();
+    await untilTrouble(cluster, dead, /does not answer/);
+    const lines = [`reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`, `stop ${live.id}`]
+      .flatMap((line) => [`${line} --dry-run`, `${line} --yes`]);
+    for (const line of [...lines, `tags ${live.id} nosync=true`]) {
+      assertMatch((await tryCtl(cluster, `nodes ${line}`)).err, /Writes would stop/, line);
+    }
+    await runCtl(cluster, `nodes reinit ${live.id} --allow-downtime --yes`);
+    dead.restart();
+    await cluster.settled();
+  },
+);
