@@ -310,14 +310,14 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl nodes remove 4 --force": "Remove it although too few members would be left alive",
     },
     options: {
-      force: flagOption("Remove it although too few members would be left alive", { short: "f" }),
+      force: flagOption("Remove it although too few members would be left alive, or writes would stop", { short: "f" }),
       keepSecret: flagOption("Keep the cluster's secret, although the removed node knows it"),
       ...CONFIRM_OPTIONS,
     },
     args: { id: NODE_ARGUMENT },
     run: async ({ options, args }, session) => {
       const { force, keepSecret, dryRun } = options;
-      if (dryRun) await fetchNodeTable(session, false, args.id);
+      if (dryRun) await session.checkAction({ kind: "remove", node: args.id, force });
       const lines = [
         `Node ${args.id} leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
       ];

@@ -80,6 +80,7 @@ export function formatMemberNotes(member: MemberJson): string {
     value === true || (name === "cascade_from" && value !== null)
   );
   return compact([
+    member.leaving && "being removed",
     member.maintenance && "maintenance",
     pending.length > 0 && "restart pending",
     fault !== null && "settings refused",

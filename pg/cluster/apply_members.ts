@@ -11,6 +11,7 @@ import type {
   PauseCommand,
   RegisterCommand,
   RegisterCopyCommand,
+  StayCommand,
   TagsCommand,
   TaskDoneCommand,
 } from "./commands.ts";
@@ -59,6 +60,13 @@ export function markLeaving(state: ClusterState, { id, leftGroup }: LeaveCommand
   if (!member) return "The node is not a member";
   if (currentPrimary(state)?.id === id) return "It is the primary; switch over first";
   return patchMember(state, id, { ...member, leaving: true, ...leftGroup && { leftGroup } });
+}
+
+/** The member gets its role and slots back, and returns to the sync rule when it has caught up (R18). */
+export function cancelLeaving(state: ClusterState, { id }: StayCommand): Transition {
+  const member = state.members.get(id);
+  if (!member || member.leftGroup) return "The node is not a member";
+  return patchMember(state, id, { ...member, leaving: false, excluded: false });
 }
 
 /** Removes a member once no sync rule names it. */

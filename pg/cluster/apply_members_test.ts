@@ -38,6 +38,14 @@ Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18
   assertMatch(applyRefused(free, forget), /not a member/);
 });
 
+Deno.test("a member's leaving is taken back, unless it has left the Raft group", () => {
+  const state = openState({ rules: [rule([2], 1)] });
+  const excluded = applyAccepted(applyAccepted(state, { type: "leave", id: 3 }), { type: "exclude", id: 3 });
+  assertEquals(applyAccepted(excluded, { type: "stay", id: 3 }), state);
+  const gone = applyAccepted(state, { type: "leave", id: 3, leftGroup: true });
+  assertMatch(applyRefused(gone, { type: "stay", id: 3 }), /not a member/);
+});
+
 Deno.test("a leaving member is excluded once no rule names it (R18)", () => {
   const exclude = { type: "exclude", id: 3 } as const;
   assertMatch(applyRefused(openState({ rules: [] }), exclude), /is not leaving/);

@@ -222,6 +222,12 @@ export interface LeaveCommand {
   readonly leftGroup?: true;
 }
 
+/** A member's removal was refused, so it no longer leaves. */
+export interface StayCommand {
+  readonly type: "stay";
+  readonly id: MemberId;
+}
+
 /** A member was removed. */
 export interface ForgetCommand {
   readonly type: "forget";
@@ -324,6 +330,7 @@ export type ClusterCommand =
   | RegisterCopyCommand
   | JoinQuorumCommand
   | LeaveCommand
+  | StayCommand
   | ForgetCommand
   | ExcludeCommand
   | AgentStoppedCommand

@@ -17,6 +17,7 @@ import {
   applyMode,
   applyPause,
   applyTags,
+  cancelLeaving,
   completeTask,
   excludeMember,
   forgetMember,
@@ -116,6 +117,8 @@ function changeOfMembers(state: ClusterState, command: MemberCommand): Transitio
       return joinQuorum(state, command);
     case "leave":
       return markLeaving(state, command);
+    case "stay":
+      return cancelLeaving(state, command);
     case "forget":
       return forgetMember(state, command);
     case "exclude":

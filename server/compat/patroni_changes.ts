@@ -10,7 +10,14 @@ import {
 import { changeConfig, currentClusterConfig, type HbaChange } from "../ha/cluster_config.ts";
 import { parameterChangesOf } from "../ha/config_routes.ts";
 import type { Ha } from "../ha/ha.ts";
-import { failOver, requestMemberTask, setPaused, switchOver, waitForClusterState } from "../ha/operator_requests.ts";
+import {
+  checkMemberTask,
+  failOver,
+  requestMemberTask,
+  setPaused,
+  switchOver,
+  waitForClusterState,
+} from "../ha/operator_requests.ts";
 import { requireMajority, scheduleJob } from "../ha/routes.ts";
 import { PARAMETER_VALUES } from "../ha/schemas.ts";
 import { EMPTY_BODY, type JsonOf } from "../platform/http/contract.ts";
@@ -350,8 +357,9 @@ async function waitForRestart(ha: Ha, id: number, number: number): Promise<TaskO
 async function reload(ha: Ha): Promise<RouteResponse> {
   const { id, kind } = ha.node;
   await requireIdle(ha, id);
+  if (kind === "data") checkMemberTask(ha, { id, kind: "reload" });
   await reloadConfigFile(ha.node);
-  if (kind === "data") await requestMemberTask(ha, { id, kind: "reload", inPlace: false });
+  if (kind === "data") await requestMemberTask(ha, { id, kind: "reload" });
   return respondWithText("reload scheduled", 202);
 }
 

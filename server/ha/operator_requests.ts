@@ -29,7 +29,7 @@ import type { Instance } from "../../pg/instance/mod.ts";
 import { CATCHES_UP, whyNotSettled, whyUnconfirmed, whyUnreachable, wouldStopWrites } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Ha } from "./ha.ts";
-import { refuseUnfitLayout } from "./layout.ts";
+import { refuseUnfitLayout, refuseUnfitRemoval } from "./layout.ts";
 import { onClusterChange } from "./state.ts";
 
 /** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
@@ -319,15 +319,41 @@ export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>, allow
   return tags;
 }
 
+/** Throws what the removal of a member would refuse now. */
+export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
+  const { node } = ha;
+  const state = ha.state();
+  const { members } = node.status();
+  if (!state.members.has(id) && !members.some((one) => one.id === id)) {
+    throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+  }
+  const voters = members.filter((one) => one.id !== id && one.role !== "learner");
+  if (voters.length === 0) throw new Problem("conflict", `Node ${id} is the only voter; add another one first`);
+  if (force) return;
+  refuseUnfitRemoval(ha, id);
+  if (isPrimary(state, id)) throw new Problem("conflict", `Node ${id} is the primary; switch over first`);
+  if (2 * voters.filter((one) => node.isReachable(one)).length <= voters.length) {
+    throw new Problem("conflict", `Without node ${id}, too few of the voters would be alive; bring one back first`);
+  }
+  if (!state.members.has(id)) return;
+  if (state.paused) {
+    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
+  }
+  if (state.phase.kind === "sealing") {
+    throw new Problem(
+      "conflict",
+      `There is no primary, and the cluster may need the data of node ${id}; see /v1/explain`,
+    );
+  }
+  refuseWriteStop(ha, id, { leaving: true }, "remove it with force");
+}
+
 /**
  * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
  * that no commit depends on its copy, and it receives no more WAL.
  */
 export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
   if (!ha.state().members.has(id)) return;
-  if (ha.state().paused) {
-    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
-  }
   await proposeRequest(ha, { type: "leave", id });
   const isOut = (now: ClusterState): boolean => whyNotRemovable(now, id) === null;
   const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);

@@ -116,6 +116,7 @@ export function memberPostgresToJson(
       : AGENT_IS_SILENT,
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
+    leaving: member.leaving,
     order: member.order ? orderToJson(member.order) : null,
     config: memberConfigToJson(report?.config),
     role_change: roleChangeToJson(report?.roleChange),

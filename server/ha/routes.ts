@@ -24,6 +24,7 @@ import {
   checkFailover,
   checkMemberStop,
   checkMemberTask,
+  checkRemoval,
   checkSwitchover,
   crashForDrill,
   failOver,
@@ -176,6 +177,9 @@ function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
       return [drillTarget(ha).id];
     case "stop":
       checkMemberStop(ha, body.node);
+      return [body.node];
+    case "remove":
+      checkRemoval(ha, body.node, body.force);
       return [body.node];
     case "task":
       checkMemberTask(ha, taskOf(body.node, body.task, body));

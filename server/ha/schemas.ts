@@ -51,6 +51,7 @@ const POSTGRES = v.object({
   trouble: described(v.nullable(v.string()), "What is wrong, or what the member waits for"),
   copy: described(v.nullable(v.object({ done_bytes: UINT, total_bytes: UINT })), "The progress of a running clone"),
   maintenance: v.boolean(),
+  leaving: described(v.boolean(), "Whether the member is being removed"),
   order: described(
     v.nullable(v.object({
       number: UINT,
@@ -425,6 +426,7 @@ export const DRY_RUN_BODY = v.variant("kind", [
   v.strictObject({ kind: v.literal("drill") }),
   v.strictObject({ kind: v.literal("failover"), target: NODE, allow_data_loss: FLAG, skip_archive: FLAG }),
   v.strictObject({ kind: v.literal("stop"), node: MEMBER_ID_FIELD }),
+  v.strictObject({ kind: v.literal("remove"), node: MEMBER_ID_FIELD, force: FLAG }),
   v.strictObject({
     kind: v.literal("task"),
     node: MEMBER_ID_FIELD,
@@ -556,7 +558,7 @@ export const HA_API = {
   "POST /v1/dry-run": {
     isDryRun: () => true,
     access: "operate",
-    summary: "Check a switchover, restart, failover, drill, stop or task, and change nothing",
+    summary: "Check a switchover, restart, failover, drill, stop, removal or task, and change nothing",
     body: DRY_RUN_BODY,
     response: responseSchema("The action would be accepted now", {
       nodes: described(v.array(UINT), "The members whose sessions would end, in order"),

@@ -404,6 +404,14 @@ export const STATUS_RULES: readonly Rule[] = [{
         `pgraft ctl logs ${id}`,
       );
     }
+    if (member.leaving) {
+      yield warning(
+        "leaving",
+        `${name} is being removed`,
+        "It leaves the sync rule, and then gets no more WAL. If the command was interrupted, run it again",
+        `pgraft ctl nodes remove ${id}`,
+      );
+    }
     if (maintenance) {
       yield notice(
         "maintenance",

@@ -1,17 +1,18 @@
 import { messageOf, pollUntil, present } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { whyIrreplaceable } from "../../pg/policy/mod.ts";
-import { type MemberStatus, type NodeId, RaftError } from "../../raft/mod.ts";
+import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { joiningRole, refuseUnfitRemoval, whyMisplaced } from "../ha/layout.ts";
-import { removeFromSyncRules } from "../ha/operator_requests.ts";
+import { joiningRole, whyMisplaced } from "../ha/layout.ts";
+import { checkRemoval, removeFromSyncRules } from "../ha/operator_requests.ts";
 import { withBackupSetup } from "../platform/config/backup_setup.ts";
 import {
   type CallDeadline,
   createCallDeadline,
   NO_CALL_DEADLINE,
   Problem,
+  type ProblemCode,
   requireTimeLeft,
 } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -48,6 +49,17 @@ const DIGESTS_TIMEOUT_MS = 1000;
 
 /** How long a replacement waits for the primary's next report. One is due twice a second. */
 const NEXT_REPORT = { timeoutMs: 3000, everyMs: 20 };
+
+/** The errors after which a step is known to have changed nothing. */
+const REFUSALS: ReadonlySet<ProblemCode | RaftErrorCode> = new Set([
+  "conflict",
+  "not_found",
+  "membership",
+  "not_leader",
+  "no_quorum",
+  "busy",
+  "not_done",
+]);
 const LOG = logger("node");
 
 /** A request for the leader on the wire. It is forwarded at most once. */
@@ -148,28 +160,46 @@ export class Members {
     await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, deadline);
   }
 
-  /**
-   * Removes a member permanently. Unless the secret is kept, joins are blocked meanwhile and the secret is replaced:
-   * the member must not rejoin with the old one, nor learn the new one before its removal.
-   */
+  /** Removes a member permanently. A removal that is refused leaves the member and the secret as they were. */
   async remove(id: number, deadline: CallDeadline, { force = false, keepsSecret = false } = {}): Promise<void> {
-    if (!force) refuseUnfitRemoval(this.ha, id);
+    const ha = this.ha.forCall({ deadline });
+    await ha.confirm().catch((cause) => {
+      throw new Problem("no_quorum", "No leader has confirmed the members in time; nothing happened", { cause });
+    });
+    checkRemoval(ha, id, force);
+    const leaveGroup = async (): Promise<void> => {
+      // A replacement that was interrupted has taken the member out already.
+      if (!this.node.status().members.some((one) => one.id === id)) return;
+      await this.change({ kind: "remove", id, force }, deadline);
+    };
+    try {
+      // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
+      if (!force) await removeFromSyncRules(ha, id);
+      await (keepsSecret ? leaveGroup() : this.#withNewSecret(leaveGroup, deadline));
+    } catch (error) {
+      if (isRefusal(error) && ha.state().members.get(id)?.leaving) await this.ha.propose({ type: "stay", id });
+      throw error;
+    }
     await this.#markReplaced(id, false);
-    // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
-    if (!force) await removeFromSyncRules(this.ha.forCall({ deadline }), id);
-    if (keepsSecret) return await this.change({ kind: "remove", id, force }, deadline);
+  }
+
+  /** Blocks joins during a removal: the member must not rejoin with the old secret, nor learn the new one before. */
+  async #withNewSecret(removal: () => Promise<void>, deadline: CallDeadline): Promise<void> {
+    const former = this.secret();
     try {
       await this.node.internal.proposeStep(CLUSTER_SECRET, "", deadline);
     } catch (error) {
       // The block may still be committed. Lift it in the background.
-      if (error instanceof RaftError && error.code === "outcome_unknown") void this.#unblockJoins();
+      if (error instanceof RaftError && error.code === "outcome_unknown") void this.#unblockJoins(former);
       throw error;
     }
     try {
-      await this.change({ kind: "remove", id, force }, deadline);
-    } finally {
-      await this.#unblockJoins();
+      await removal();
+    } catch (error) {
+      await this.#unblockJoins(isRefusal(error) ? former : null);
+      throw error;
     }
+    await this.#unblockJoins();
   }
 
   /** Asks the members which secrets they share with one that is about to be removed. */
@@ -304,15 +334,22 @@ export class Members {
     throw new Problem("no_quorum", "No leader is known; try again when there is");
   }
 
-  /** There is no deadline: joins must not stay blocked because the client is gone. */
-  async #unblockJoins(): Promise<void> {
+  /** Sets a secret, or a new one. There is no deadline: joins must not stay blocked because the client is gone. */
+  async #unblockJoins(secret: string | null = null): Promise<void> {
+    const change = secret === null
+      ? this.rotateSecret(NO_CALL_DEADLINE)
+      : this.node.internal.propose(CLUSTER_SECRET, secret);
     // This node may be the removed member.
-    await this.rotateSecret(NO_CALL_DEADLINE).catch((error) =>
+    await change.catch((error) =>
       LOG.warning("Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member", {
         reason: messageOf(error),
       })
     );
   }
+}
+
+function isRefusal(error: unknown): boolean {
+  return (error instanceof Problem || error instanceof RaftError) && REFUSALS.has(error.code);
 }
 
 /** A call that may carry the client's deadline. */

@@ -1,4 +1,6 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import { secretOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -73,6 +75,25 @@ for (const mode of ["quorum", "strict"]) {
   );
 }
 
+testUnderLoad("A refused removal changes nothing", { flags: PATIENT_FLAGS }, async ({ cluster, ledger, reign }) => {
+  const [healthy, dead] = await bothStandbys(cluster);
+  await cluster.lead(reign.primary.agent);
+  const look = async (): Promise<unknown> => [await secretOf(reign.primary.agent), (await cluster.explain()).rules];
+  const before = await look();
+  await dead.kill();
+  await until(async () => (await tryCtl(cluster, `nodes remove ${healthy.id} --dry-run`)).code === 1 || null, {
+    what: "the leader misses it",
+  });
+  for (const flag of ["--yes", "--dry-run"]) {
+    assertEquals((await tryCtl(cluster, `nodes remove ${healthy.id} ${flag}`)).code, 1);
+    assertEquals((await tryCtl(cluster, `nodes remove 9 ${flag}`)).code, 1);
+    assertEquals(await look(), before);
+  }
+  await ledger.untilAcknowledged(ROWS);
+  dead.restart();
+  await cluster.settled();
+});
+
 testUnderLoad(
   "Commands that would stop writes are refused, unless the operator allows that",
   { flags: { ...PATIENT_FLAGS, "cluster-synchronous-mode": "strict" } },
@@ -91,3 +112,16 @@ testUnderLoad(
     await cluster.settled();
   },
 );
+
+testUnderLoad("A removal that a later step refuses is taken back", { flags: PATIENT_FLAGS }, async (blow) => {
+  const { cluster, reign: { primary } } = blow;
+  const [removed, other] = await bothStandbys(cluster);
+  await cluster.lead(primary.agent);
+  const secret = await secretOf(primary.agent);
+  // The leader still counts on the frozen node when the command begins, and no longer when the sync rule has changed.
+  other.freeze();
+  assertMatch((await tryCtl(cluster, `nodes remove ${removed.id} --yes`)).err, /too few of the voters/);
+  assertEquals(await secretOf(primary.agent), secret);
+  other.thaw();
+  await cluster.settled();
+});
