@@ -60,7 +60,7 @@ function isPrimary(member: MemberJson): boolean {
 type TaskKind = keyof typeof DONE_MESSAGES;
 
 /** The body of a task's request. */
-type TaskBody = Partial<Record<"in_place" | "allow_downtime", boolean>>;
+type TaskBody = Partial<Record<"in_place" | "allow_downtime" | "discard", boolean>>;
 
 /** Requests a task, and waits until the node has finished it and is back in service. */
 async function runTask(session: CtlSession, node: number, kind: TaskKind, body: TaskBody): Promise<void> {
@@ -181,9 +181,14 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     about: [
       "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
       "waits until other standbys confirm them. It is refused if too few others stream.",
+      "--discard is for a disk without room for a second copy. It needs an open primary that has all WAL of the old one.",
     ],
-    examples: { "pgraft ctl nodes reinit 3 --yes": "Clone node 3 again" },
+    examples: {
+      "pgraft ctl nodes reinit 3 --yes": "Clone node 3 again",
+      "pgraft ctl nodes reinit 3 --discard": "Rebuild node 3, whose disk is full",
+    },
     options: {
+      discard: flagOption("Delete the old data before the clone"),
       allowDowntime: ALLOW_DOWNTIME_OPTION,
       ...CONFIRM_OPTIONS,
       wait: ALWAYS_WAIT_OPTION,
@@ -191,9 +196,12 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     },
     args: { node: NODE_ARGUMENT },
     run: async ({ options, args: { node } }, session) => {
-      const body = { ...options.allowDowntime && { allow_downtime: true } };
+      const { discard, allowDowntime } = options;
+      const body = { ...discard && { discard }, ...allowDowntime && { allow_downtime: true } };
       if (options.dryRun) await session.checkAction({ kind: "task", node, task: "reinit", ...body });
-      const lines = [`The data of node ${node} is replaced by a copy of the primary's.`];
+      const lines = [
+        `The data of node ${node} is ${discard ? "deleted, and then " : ""}replaced by a copy of the primary's.`,
+      ];
       if (!await session.mayProceed(options, lines)) return;
       return await runTaskOnNodes(session, [node], "reinit", body);
     },

@@ -215,6 +215,8 @@ export class Agent {
         ctx.expireView();
         ctx.failures.record(messageOf(error));
         this.#primary.recordFailure(error);
+        // A server that fails at each start never comes to wait, and needs the operator's task most.
+        await this.#duties.runTask().catch(ctx.warn);
         await ctx.waker.sleep(backoffMs(ctx.failures.count, RETRY));
       }
     }
@@ -312,6 +314,7 @@ export class Agent {
     }
     const startedAtMs = ctx.nowMs;
     if (IS_JOB.has(step.kind) && startedAtMs < jobs.retryAtMs) {
+      await this.#duties.runTask();
       // Sleep at most one poll interval, so that reports continue.
       return await ctx.waker.sleep(Math.min(jobs.retryAtMs - startedAtMs, this.#pollIntervalMs()));
     }

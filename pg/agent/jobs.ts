@@ -24,6 +24,7 @@ import {
   type DivergedWal,
   type DurableState,
   isJobStale,
+  isOpenPrimary,
   type Job,
   type LocalView,
 } from "../policy/mod.ts";
@@ -49,14 +50,14 @@ const NO_COPY = { incarnation: null, epoch: 0, upstream: null };
 
 /** Makes, replaces and repairs this node's copy. The long jobs run in the background, one at a time. */
 export class Jobs {
-  /** Whether an operator has requested a new clone. */
-  mustClone = false;
   /** The progress of the running clone. */
   progress: CopyProgress | null = null;
   /** When a failed job may start again. */
   retryAtMs = -Infinity;
   readonly #ctx: Context;
   readonly #server: ServerControl;
+  /** The clone that an operator has requested; null for none. */
+  #requested: { readonly discards: boolean } | null = null;
   #abort = new AbortController();
   /** When the job started or last made progress. */
   #progressAtMs = 0;
@@ -79,16 +80,30 @@ export class Jobs {
     this.#server = server;
   }
 
-  view(): Pick<LocalView, "mustClone" | "rewindFailed" | "mayFetchWal" | "replayedArchiveLsn" | "caughtUpLsn"> {
+  view(): Pick<
+    LocalView,
+    "mustClone" | "mayDiscard" | "rewindFailed" | "mayFetchWal" | "replayedArchiveLsn" | "caughtUpLsn"
+  > {
     const { ports, saved, state } = this.#ctx;
     return {
       replayedArchiveLsn: this.#replayed.epoch === newestEpoch(state) ? this.#replayed.lsn : 0,
       ...state.phase.kind === "sealing" && this.#caughtUp?.catchUp === state.phase.catchUp &&
         { caughtUpLsn: this.#caughtUp.lsn },
       mustClone: this.mustClone,
+      mayDiscard: this.#requested?.discards ?? false,
       rewindFailed: this.#rewindFailed,
       mayFetchWal: ports.hasArchive() && this.#archiveLackedBy !== copyInEpoch(saved),
     };
+  }
+
+  get mustClone(): boolean {
+    return this.#requested !== null;
+  }
+
+  /** An operator's request does not wait for the pause after an earlier failure. */
+  requestClone(discards: boolean): void {
+    this.#requested = { discards };
+    this.retryAtMs = -Infinity;
   }
 
   get isFoundingFailed(): boolean {
@@ -209,7 +224,7 @@ export class Jobs {
   }
 
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
-  async #clone({ epoch, source, lost }: Step<"clone">, signal: AbortSignal): Promise<void> {
+  async #clone({ epoch, source, lost, discards }: Step<"clone">, signal: AbortSignal): Promise<void> {
     const { pg, ports, state, store, log, failures, options } = this.#ctx;
     // A standby that streams in this epoch shares the primary's history. After a failure, the primary is the source.
     const standbys = [...state.members.values()].filter(({ id }) =>
@@ -224,6 +239,7 @@ export class Jobs {
     this.#mayHaveOldData = true;
     if (pg.processes.isOccupied()) await pg.stop("fast");
     this.#server.forget();
+    if (discards) await this.#discard(epoch, source);
     if (lost) await this.#reportDiscardedWal(epoch, lost);
     // The old copy receives no more WAL, but counts until it is replaced (R12).
     await store.update({ upstream: null });
@@ -244,8 +260,23 @@ export class Jobs {
       openBackup: (signal) => ports.openBackup(from, signal),
     });
     await this.#nameCopy({ epoch, rewound: 0, founding: 0 });
-    this.mustClone = false;
+    this.#requested = null;
     log("info", `Cloned from node ${from}`);
+  }
+
+  /**
+   * Deletes the copy to make room for its successor (R4). Nothing can be written before, so the rename of the directory
+   * is what a crash leaves behind: without it, the copy has no position.
+   */
+  async #discard(epoch: Epoch, primary: MemberId): Promise<void> {
+    const { pg, ports, state, store, log } = this.#ctx;
+    // The stop may have taken long.
+    if (newestEpoch(state) !== epoch || !isOpenPrimary(state, ports.reportOf(primary))) {
+      throw new Error(`Node ${primary} is not open as the primary, so the old copy is kept until one is`);
+    }
+    log("info", "Deleting the old copy before the clone, as an operator has asked");
+    await pg.data.vacate(false);
+    await store.update(NO_COPY);
   }
 
   /** Removes the replaced data in the background once the clone streams (R29). */

@@ -7,7 +7,7 @@ import {
   type TaskOutcome,
   zoneSidesOf,
 } from "../cluster/mod.ts";
-import { countLocalMembers, isEligible } from "../policy/mod.ts";
+import { countLocalMembers, isEligible, isHeldByEpoch, MAY_HAVE_OWN_WAL } from "../policy/mod.ts";
 import { type Context, Stopwatch } from "./context.ts";
 import type { Jobs } from "./jobs.ts";
 import type { AgentPorts } from "./ports.ts";
@@ -17,6 +17,8 @@ import type { ClusterParameters } from "./server_files.ts";
 const DONE: TaskOutcome = { done: true, why: "" };
 /** A task that has not started within this time expires. */
 const MAX_AGE_MS = 600_000;
+/** How long a copy that is to be discarded has to find the end of its WAL. */
+const FIND_END_MS = 30_000;
 /** How long a shutdown waits for its announcement, and then for the new primary. */
 const LEAVE_TIMEOUT_MS = 1500;
 /** How long a switchover may be prepared. After it no router holds sessions, and a checkpoint can take many seconds. */
@@ -79,7 +81,7 @@ export class MemberDuties {
     log("info", `Restarting PostgreSQL: ${why}`);
   }
 
-  /** Runs the member's pending task. The agent must be idle. */
+  /** Runs the member's pending task. The agent must be between two steps. */
   async runTask(): Promise<void> {
     const { ports, job, options: { id }, state: { phase, members } } = this.#ctx;
     const task = members.get(id)?.order;
@@ -93,14 +95,17 @@ export class MemberDuties {
 
   /** Starts a task. Returns the outcome if it is known at once. */
   async #begin(task: MemberTask): Promise<TaskOutcome | null> {
-    const { pg, ports, log, waker, isUp, nowMs } = this.#ctx;
-    const { number, kind } = task;
+    const { pg, ports, log, waker, isUp, nowMs, state, view } = this.#ctx;
+    const { number, kind, discards = false } = task;
     const why = whyNot(this.#ctx, task);
     if (why !== null) return { done: false, why };
-    if (kind === "restart") {
-      // A restart ends no session that the routers can move (R36).
-      const waitedMs = this.#pending.unchangedMs(number, nowMs);
-      if (isUp && !ports.areSessionsHeld(waitedMs)) return null;
+    const waitedMs = this.#pending.unchangedMs(number, nowMs);
+    // A restart ends no session that the routers can move (R36).
+    if (kind === "restart" && isUp && !ports.areSessionsHeld(waitedMs)) return null;
+    if (discards) {
+      const isHeld = view && isHeldByEpoch(state, view, newestEpoch(state));
+      if (isHeld === null && waitedMs < FIND_END_MS) return null;
+      if (!isHeld) return { done: false, why: MAY_HAVE_OWN_WAL };
     }
     log("info", `An operator asks for a ${kind}`);
     this.#started = number;
@@ -114,7 +119,7 @@ export class MemberDuties {
         waker.wake();
         return null;
       case "reinit":
-        this.#jobs.mustClone = true;
+        this.#jobs.requestClone(discards);
         waker.wake();
         return null;
       case "password":

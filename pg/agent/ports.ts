@@ -140,7 +140,7 @@ export interface Postgres extends
   > {
   readonly data: Pick<
     DataDir,
-    "inspect" | "readMark" | "writeMark" | "diskFreeBytes" | "listFilledUnlogged" | "dropOld" | "moveAside"
+    "inspect" | "readMark" | "writeMark" | "diskFreeBytes" | "listFilledUnlogged" | "dropOld" | "moveAside" | "vacate"
   >;
   readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch" | "copyTo">;
   readonly processes: Pick<

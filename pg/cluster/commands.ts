@@ -295,6 +295,7 @@ export interface AssignTaskCommand {
   readonly id: MemberId;
   readonly kind: TaskKind;
   readonly inPlace: boolean;
+  readonly discards?: true;
   readonly atMs: number;
 }
 

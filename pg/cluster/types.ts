@@ -106,6 +106,8 @@ export interface MemberTask {
   readonly kind: TaskKind;
   /** Whether the task may stop a primary, which interrupts the service. */
   readonly inPlace: boolean;
+  /** Set if a `reinit` deletes the old copy before it clones (R4). */
+  readonly discards?: true;
   readonly atMs: number;
   /** Null until the task has finished or failed. */
   readonly outcome: TaskOutcome | null;

@@ -326,7 +326,7 @@ interface BackupExpectations {
 export function noRoomForClone({ path }: DataDir, needBytes: number, freeBytes: number): InstanceError {
   return new InstanceError(
     "disk_full",
-    `The clone needs ${needBytes} bytes beside "${path}" and ${freeBytes} are free: free some space`,
+    `The clone needs ${needBytes} bytes beside "${path}" and ${freeBytes} are free: free some space, or delete the old copy first with pgraft ctl nodes reinit NODE --discard`,
   );
 }
 

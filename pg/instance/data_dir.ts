@@ -276,10 +276,10 @@ export class DataDir {
    */
   async vacate(keepOld: boolean): Promise<void> {
     const { path } = this;
-    if (!await pathExists(path)) return;
-    if (keepOld && !await pathExists(`${path}.old`)) return await renameDurably(path, `${path}.old`);
     const dropped = `${path}.pgraft-dropped`;
     await this.removeCopy(dropped);
+    if (!await pathExists(path)) return;
+    if (keepOld && !await pathExists(`${path}.old`)) return await renameDurably(path, `${path}.old`);
     await renameDurably(path, dropped);
     await this.removeCopy(dropped);
   }

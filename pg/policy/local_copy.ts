@@ -13,6 +13,7 @@ import {
   newestRule,
   type Position,
   positionOf,
+  relationTo,
   roleName,
   slotName,
   type Timeline,
@@ -133,6 +134,25 @@ export function knownPosition(state: ClusterState, view: LocalView): Position | 
   return end === null || isUngrantedTimeline(state, view, end.timeline)
     ? null
     : positionOf(state, view.saved.epoch, end.lsn);
+}
+
+/** Why a copy is not discarded before its clone. */
+export const MAY_HAVE_OWN_WAL =
+  "Its data may have WAL that the primary lacks, so it is not deleted: make room for a second copy, and leave --discard out";
+
+/**
+ * Whether the history of an epoch holds all WAL of the local data, so that deleting it destroys nothing (R4). Null if
+ * that is not known.
+ */
+export function isHeldByEpoch(state: ClusterState, view: LocalView, epoch: Epoch): boolean | null {
+  const { data, saved } = view;
+  if (data.kind === "empty") return true;
+  if (data.kind !== "present" || !hasData(state, view)) return null;
+  if (isUngrantedTimeline(state, view, data.timeline)) return false;
+  // A copy enters an epoch only with WAL of its history, and gets no other afterwards (R29).
+  if (saved.epoch === epoch) return true;
+  const position = knownPosition(state, { ...view, failedStarts: 0 });
+  return position && relationTo(state, position, epoch).kind === "prefix";
 }
 
 /** A copy that can't become consistent with its own WAL, or does not start, has no data to count on. */

@@ -20,6 +20,7 @@ import {
   hasData,
   HEALTHY_IDLE,
   idle,
+  isHeldByEpoch,
   isRegisteredCopy,
   isUngrantedTimeline,
   knownPosition,
@@ -275,7 +276,7 @@ function planRejoin(state: ClusterState, active: ActiveEpoch, view: LocalView, l
 
 function planClone(
   state: ClusterState,
-  { phase: { epoch }, grant }: ActiveEpoch,
+  { phase: { kind, epoch }, grant }: ActiveEpoch,
   view: LocalView,
   lost: DivergedWal | null = null,
 ): AgentStep {
@@ -286,7 +287,8 @@ function planClone(
   const { data } = view;
   if (data.kind === "unusable" && data.barsClone) return idle(data.why);
   if (view.isShutOut) return idle(shutOutBy(grant.winner.id));
-  return { kind: "clone", epoch, source: grant.winner.id, lost };
+  const discards = view.mayDiscard && kind === "open" && isHeldByEpoch(state, view, epoch);
+  return { kind: "clone", epoch, source: grant.winner.id, lost, ...discards && { discards } };
 }
 
 function shutOutBy(primary: MemberId): string {

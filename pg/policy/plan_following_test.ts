@@ -188,6 +188,31 @@ Deno.test("a requested clone starts only while a primary is open (R21)", () => {
   assertEquals(nextStepKind(grantedState(), view), "follow");
 });
 
+Deno.test("a copy is deleted before its clone only on request, if the open primary has all its WAL (R4)", () => {
+  const rest = { epoch: 2, primary: copy(2) };
+  const named = rule([1, 3], 1, { number: 2, ...rest });
+  const released = followed({ rules: [named, rule([3], 1, { number: 3, ...rest })] });
+  const endingAt = (lsn: number): ViewPatch => ({ server: { ...STOPPED, end: { lsn, timeline: 2, isShort: false } } });
+  const cases: readonly [string, ClusterState, ViewPatch, string][] = [
+    ["it has followed this epoch", released, { saved: { epoch: 2 } }, "discard"],
+    ["it ends at the fork, and does not start", released, { ...endingAt(100), failedStarts: 1 }, "discard"],
+    ["a crash has interrupted the deletion", released, { data: EMPTY }, "discard"],
+    ["nobody has asked", released, { saved: { epoch: 2 }, mayDiscard: false }, "clone"],
+    ["it has diverged", released, endingAt(101), "clone"],
+    ["its end is not known", released, {}, "clone"],
+    ["it can't be read", released, { saved: { epoch: 2 }, data: UNUSABLE }, "clone"],
+    ["it was promoted by hand", released, { saved: { epoch: -1 } }, "clone"],
+    ["the primary is not open", grantedState(), { saved: { epoch: 2 }, failedStarts: 5 }, "clone"],
+    ["the primary is silent", released, { saved: { epoch: 2 }, source: "unheard" }, "idle"],
+    ["the newest rule names it", followed({ rules: [named] }), { saved: { epoch: 2 } }, "await_leave"],
+  ];
+  for (const [name, state, patch, expected] of cases) {
+    const asked = { server: STOPPED, mustClone: true, mayDiscard: true, ruleMs: 5000 };
+    const step = plan(state, returning(cutStandby(), { ...asked, ...patch }));
+    assertEquals(step.kind === "clone" && step.discards ? "discard" : step.kind, expected, name);
+  }
+});
+
 Deno.test("a copy is discarded if the rule can't be met without it, and only then (R4)", () => {
   const rest = { epoch: 2, primary: copy(2) };
   const state = (standbys: number[], required: number): ClusterState =>

@@ -306,6 +306,8 @@ export interface LocalView {
   readonly cascade: MemberId | null;
   /** An operator has requested a new clone. */
   readonly mustClone: boolean;
+  /** The operator has also allowed to delete the old copy first. */
+  readonly mayDiscard?: boolean;
   /** The time since this node's last contact with a leader that has a quorum. */
   readonly lonelyMs: number;
   /** The time since this primary last saw enough standbys confirm a commit. */
@@ -424,6 +426,8 @@ export type AgentStep =
     readonly source: MemberId;
     /** Where the old copy diverged, so that the discarded WAL can be counted; null if it has not. */
     readonly lost: DivergedWal | null;
+    /** Set if the old copy is deleted first. */
+    readonly discards?: true;
   };
 
 /** Steps that leave the last observation valid, except for changes that the agent itself tracks. */

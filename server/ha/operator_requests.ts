@@ -26,7 +26,15 @@ import {
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { CATCHES_UP, whyNotSettled, whyUnconfirmed, whyUnreachable, wouldStopWrites } from "../../pg/policy/mod.ts";
+import {
+  CATCHES_UP,
+  isOpenPrimary,
+  MAY_HAVE_OWN_WAL,
+  whyNotSettled,
+  whyUnconfirmed,
+  whyUnreachable,
+  wouldStopWrites,
+} from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Ha } from "./ha.ts";
 import { refuseUnfitLayout, refuseUnfitRemoval } from "./layout.ts";
@@ -397,6 +405,8 @@ export interface MemberTaskRequest {
   readonly inPlace?: boolean;
   /** Whether commits may have to wait until the task is done. */
   readonly allowDowntime?: boolean;
+  /** Whether a `reinit` deletes the old copy first (R4). */
+  readonly discards?: boolean;
 }
 
 /**
@@ -406,16 +416,17 @@ export interface MemberTaskRequest {
  * @throws {Problem} When the member can't do it.
  */
 export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Promise<number> {
-  const { id, kind, inPlace = false } = request;
+  const { id, kind, inPlace = false, discards } = request;
   await ha.confirm();
   checkMemberTask(ha, request);
   if (kind === "restart" && !inPlace && isPrimary(ha.state(), id)) await switchOver(ha, null);
-  await proposeRequest(ha, { type: "order", id, kind, inPlace, atMs: Date.now() });
+  await proposeRequest(ha, { type: "order", id, kind, inPlace, ...discards && { discards }, atMs: Date.now() });
   return memberOf(ha.state(), id).order?.number ?? 0;
 }
 
 /** Throws what {@linkcode requestMemberTask} would refuse now. */
-export function checkMemberTask(ha: Ha, { id, kind, inPlace = false, allowDowntime }: MemberTaskRequest): void {
+export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
+  const { id, kind, inPlace = false, allowDowntime, discards } = request;
   const state = ha.state();
   if (memberOf(state, id).stopped) {
     throw new Problem("conflict", `An operator has stopped node ${id}; run pgraft ctl nodes start ${id} first`);
@@ -432,6 +443,23 @@ export function checkMemberTask(ha: Ha, { id, kind, inPlace = false, allowDownti
     checkSwitchover(ha, null);
   }
   if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
+  if (discards) checkDiscard(ha, id);
+}
+
+/** Refuses what the reports show already. The member's agent has the last word (R4). */
+function checkDiscard(ha: Ha, id: MemberId): void {
+  const state = ha.state();
+  const primary = currentPrimary(state)?.id ?? 0;
+  if (ha.reports.isLost(primary) || !isOpenPrimary(state, ha.reports.report(primary))) {
+    throw new Problem(
+      "conflict",
+      `No primary is open, and the cluster may need the data of node ${id}; see /v1/explain`,
+    );
+  }
+  const position = ha.reports.report(id)?.position;
+  if (position && relationTo(state, position, newestEpoch(state)).kind !== "prefix") {
+    throw new Problem("conflict", `Node ${id} is left as it is. ${MAY_HAVE_OWN_WAL}`);
+  }
 }
 
 /** Turns a member's maintenance mode on or off. A primary switches over first. */

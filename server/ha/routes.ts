@@ -195,9 +195,15 @@ function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
 function taskOf(
   id: number,
   kind: TaskKind,
-  body: Partial<Record<"in_place" | "allow_downtime", boolean | undefined>>,
+  body: Partial<Record<"in_place" | "allow_downtime" | "discard", boolean | undefined>>,
 ): MemberTaskRequest {
-  return { id, kind, inPlace: body.in_place ?? false, allowDowntime: body.allow_downtime ?? false };
+  return {
+    id,
+    kind,
+    inPlace: body.in_place ?? false,
+    allowDowntime: body.allow_downtime ?? false,
+    discards: body.discard ?? false,
+  };
 }
 
 function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {

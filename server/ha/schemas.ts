@@ -431,6 +431,7 @@ export const DRY_RUN_BODY = v.variant("kind", [
     kind: v.literal("task"),
     node: MEMBER_ID_FIELD,
     task: TASK_KIND,
+    discard: FLAG,
     in_place: FLAG,
     allow_downtime: ALLOW_DOWNTIME,
   }),
@@ -527,7 +528,10 @@ export const HA_API = {
     ...MEMBER_TASK,
     access: "administer",
     summary: "Reinitialize a member's PostgreSQL",
-    body: v.strictObject({ allow_downtime: ALLOW_DOWNTIME }),
+    body: v.strictObject({
+      allow_downtime: ALLOW_DOWNTIME,
+      discard: v.optional(described(v.boolean(), "Delete the old copy first, if the open primary has all its WAL")),
+    }),
   },
   "POST /v1/nodes/:id/password": {
     ...MEMBER_TASK,

@@ -142,8 +142,10 @@ export const STATUS_RULES: readonly Rule[] = [{
   },
 }, {
   check: "disks",
-  *member(member): Drafts {
-    const { name, disks = [], server } = member;
+  *member(member, { primary }): Drafts {
+    const { id, name, disks = [], server } = member;
+    // Such a standby never gets to the record that would free the space.
+    const isStuck = primary !== null && primary.id !== id && !["cloning", "streaming"].includes(member.state);
     // Directories on one disk get one finding.
     const told = new Set<string>();
     for (const disk of disks) {
@@ -155,7 +157,15 @@ export const STATUS_RULES: readonly Rule[] = [{
       const isFull = isDiskFull(member, disk);
       const title = `a disk of ${name} ${isFull ? "is full" : "runs out of space"}`;
       const text = `A full disk stops the node. Never delete files in pg_wal. ${path} has ${free}`;
-      if (isFull || freeBytes < LOW_DISK_SHARE * sizeBytes) {
+      if (isStuck && disks.some((one) => one.directory !== "node" && isDiskFull(member, one)) && isFull) {
+        told.add(free);
+        yield problem(
+          "disk",
+          title,
+          `${text}. Enlarge the disk. Or, if the primary's data fits on it, delete this copy and clone it anew`,
+          `pgraft ctl nodes reinit ${id} --discard`,
+        );
+      } else if (isFull || freeBytes < LOW_DISK_SHARE * sizeBytes) {
         told.add(free);
         yield (isFull || freeBytes < FULL_DISK_SHARE * sizeBytes ? problem : warning)(
           "disk",

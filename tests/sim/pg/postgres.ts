@@ -10,7 +10,7 @@ import {
   type ServerObservation,
 } from "../../../pg/instance/mod.ts";
 import { chance, randomBetween } from "../raft/mod.ts";
-import { checkPromotion, checkStartAsPrimary, checkVersion } from "./checks_local.ts";
+import { checkDiscard, checkPromotion, checkStartAsPrimary, checkVersion } from "./checks_local.ts";
 import { writeProbe } from "./commit.ts";
 import { cloneSimData, initializeSimData, putArchivedWal, rewindSimData } from "./copies.ts";
 import { unlockCatalog } from "./locks.ts";
@@ -102,6 +102,11 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       diskFreeBytes: () => Promise.resolve(sim.world.nowMs < node.diskFullUntilMs ? 0 : FREE_BYTES),
       listFilledUnlogged: answering([]),
       dropOld: nothing,
+      vacate: () =>
+        scheduler.act([1, 5], () => {
+          checkDiscard(sim, node, "deletes");
+          Object.assign(disk, { kind: "empty", wal: { records: [], tail: 0, history: [] }, shutdownLsn: null });
+        }),
       moveAside: (suffix) =>
         scheduler.act([1, 5], () => {
           disk.kind = "empty";

@@ -1,0 +1,71 @@
+import { assert, assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { bothStandbys, LONG_STATEMENT_MS } from "../../kits/postgres/hardship_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { PATIENT_FLAGS, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
+
+const DISK_MB = 200;
+const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
+
+async function run(command: string, ...args: string[]): Promise<void> {
+  assert((await new Deno.Command(command, { args }).output()).success, `${command} failed`);
+}
+
+/** Moves a node's directory, with pgraft's files and PostgreSQL's, to a small disk. */
+async function moveToSmallDisk(node: PgNode): Promise<AsyncDisposable> {
+  const { directory } = node.agent;
+  const disk = await mountDisk(DISK_MB);
+  await node.kill();
+  await run("cp", "-a", `${directory}/.`, disk.path);
+  await run("mount", "--bind", disk.path, directory);
+  node.restart();
+  await node.agent.ready();
+  return {
+    async [Symbol.asyncDispose](): Promise<void> {
+      await node.kill();
+      await run("umount", "--lazy", directory);
+      await disk[Symbol.asyncDispose]();
+    },
+  };
+}
+
+function untilState(cluster: PgCluster, { id }: PgNode, state: RegExp): Promise<unknown> {
+  return until(
+    async () => state.test((await cluster.view()).members.find((one) => one.id === id)?.state ?? "") || null,
+    {
+      what: `node ${id} is ${state}`,
+    },
+  );
+}
+
+test("R4: standbys whose disks are full are rebuilt by the command that status names", () =>
+  withPgCluster({ flags: PATIENT_FLAGS }, async (cluster) => {
+    const standbys = await bothStandbys(cluster);
+    await using _first = await moveToSmallDisk(standbys[0]);
+    await using _second = await moveToSmallDisk(standbys[1]);
+    await underLoad(cluster, async ({ ledger, reign: { primary, epoch } }) => {
+      await primary.query(
+        `begin; create table big as select repeat('x', 1000) from generate_series(1, ${DISK_MB * 700}); rollback`,
+        LONG_STATEMENT_MS,
+      );
+      for (const node of standbys) {
+        await untilState(cluster, node, /failed|running/);
+        await fillDisk(join(node.agent.directory, "filler"));
+      }
+      // A server may also survive, and only lose its WAL receiver.
+      if (standbys[0].postmaster()) standbys[0].killPostmaster();
+      await untilState(cluster, standbys[0], /failed/);
+      for (const { id } of standbys) {
+        const command = await until(
+          async () => new RegExp(`nodes reinit \\S*${id} --discard`).exec((await tryCtl(cluster, "status")).out),
+          { what: "status names the command" },
+        );
+        await runCtl(cluster, `${command} --yes`);
+        await ledger.untilAcknowledged(ROWS);
+      }
+      assertEquals((await cluster.settled()).epoch, epoch);
+    }, "light");
+  }));
