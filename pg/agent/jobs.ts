@@ -13,13 +13,13 @@ import {
   type ClusterState,
   type Epoch,
   type MemberId,
-  nearestTo,
   newestEpoch,
   slotName,
 } from "../cluster/mod.ts";
 import type { WalFile } from "../instance/mod.ts";
 import {
   type AgentStep,
+  chooseCloneSource,
   type CopyProgress,
   type DivergedWal,
   type DurableState,
@@ -34,6 +34,8 @@ import type { ServerControl } from "./server.ts";
 
 /** The delay before a failed job is retried. */
 const RETRY = { firstMs: 100, maxMs: 5000 };
+/** The same after a clone that has cost its source a checkpoint, and perhaps a read of all its data. */
+const COSTLY_RETRY = { firstMs: 1000, maxMs: 600_000 };
 /** How long a rewind may take. */
 const REWIND_TIMEOUT_MS = 3_600_000;
 /** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
@@ -48,16 +50,26 @@ type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 /** The durable state of a node without a copy (R3). */
 const NO_COPY = { incarnation: null, epoch: 0, upstream: null };
 
+/** The jobs that have failed in a row, in one epoch. */
+interface FailedJobs {
+  readonly epoch: Epoch;
+  readonly clones: number;
+  /** The clones among them that had begun to copy. */
+  readonly costly: number;
+  readonly retryAtMs: number;
+}
+
+const NONE_FAILED: FailedJobs = { epoch: 0, clones: 0, costly: 0, retryAtMs: -Infinity };
+
 /** Makes, replaces and repairs this node's copy. The long jobs run in the background, one at a time. */
 export class Jobs {
   /** The progress of the running clone. */
   progress: CopyProgress | null = null;
-  /** When a failed job may start again. */
-  retryAtMs = -Infinity;
   readonly #ctx: Context;
   readonly #server: ServerControl;
   /** The clone that an operator has requested; null for none. */
   #requested: { readonly discards: boolean } | null = null;
+  #lastFailed = NONE_FAILED;
   #abort = new AbortController();
   /** When the job started or last made progress. */
   #progressAtMs = 0;
@@ -103,7 +115,22 @@ export class Jobs {
   /** An operator's request does not wait for the pause after an earlier failure. */
   requestClone(discards: boolean): void {
     this.#requested = { discards };
-    this.retryAtMs = -Infinity;
+    this.#lastFailed = { ...this.#lastFailed, costly: 0, retryAtMs: -Infinity };
+  }
+
+  /** Takes that request back, so that the old copy starts again. */
+  cancelClone(): void {
+    this.#requested = null;
+  }
+
+  /** A new primary is a new source, and may need this member for its barrier (R21). */
+  get #failed(): FailedJobs {
+    return this.#lastFailed.epoch === newestEpoch(this.#ctx.state) ? this.#lastFailed : NONE_FAILED;
+  }
+
+  /** When a failed job may start again. */
+  get retryAtMs(): number {
+    return this.#failed.retryAtMs;
   }
 
   get isFoundingFailed(): boolean {
@@ -114,21 +141,35 @@ export class Jobs {
   /** Runs a job in the background. After a failure the next job is delayed. */
   start(step: Step<Exclude<Job["kind"], "upgrade">>): void {
     const ctx = this.#ctx;
-    ctx.job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
+    const job = ctx.job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
     this.#abort = new AbortController();
     this.#progressAtMs = ctx.nowMs;
     const signal = AbortSignal.any([ctx.stopping.signal, this.#abort.signal]);
     ctx.tasks.own(
-      this.#run(step, signal).then(() => ctx.failures.jobSucceeded(), (error) => {
-        const message = messageOf(error);
-        ctx.failures.record(message, `The ${step.kind} failed: ${message}`);
-        this.retryAtMs = ctx.nowMs + backoffMs(ctx.failures.count, RETRY);
+      this.#run(step, signal).then(() => {
+        ctx.failures.jobSucceeded();
+        this.#lastFailed = NONE_FAILED;
+      }, (error) => {
+        this.#recordFailure(job, messageOf(error));
       }).finally(() => {
         ctx.job = this.progress = null;
         ctx.expireView();
         ctx.waker.wake();
       }),
     );
+  }
+
+  #recordFailure({ kind, epoch }: Job, why: string): void {
+    const { failures, nowMs, options: { id } } = this.#ctx;
+    const isCostly = this.progress !== null;
+    const message = isCostly
+      ? `${why}. The next source is tried after a pause, or at once after pgraft ctl nodes reinit ${id}`
+      : why;
+    failures.record(message, `The ${kind} failed: ${message}`);
+    const clones = this.#failed.clones + Number(kind === "clone");
+    const costly = this.#failed.costly + Number(isCostly);
+    const pauseMs = isCostly ? backoffMs(costly, COSTLY_RETRY) : backoffMs(failures.count, RETRY);
+    this.#lastFailed = { epoch, clones, costly, retryAtMs: nowMs + pauseMs };
   }
 
   #run(step: Step<Exclude<Job["kind"], "upgrade">>, signal: AbortSignal): Promise<void> {
@@ -225,13 +266,10 @@ export class Jobs {
 
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
   async #clone({ epoch, source, lost, discards }: Step<"clone">, signal: AbortSignal): Promise<void> {
-    const { pg, ports, state, store, log, failures, options } = this.#ctx;
-    // A standby that streams in this epoch shares the primary's history. After a failure, the primary is the source.
-    const standbys = [...state.members.values()].filter(({ id }) =>
-      failures.count === 0 && id !== options.id && ports.isStreaming(id, epoch)
-    );
-    const [nearest] = nearestTo(options.place, [state.members.get(source) ?? [], standbys].flat());
-    const from = (standbys.find(({ tags }) => tags.clonefrom) ?? nearest)?.id ?? source;
+    const { pg, ports, state, store, log, options } = this.#ctx;
+    const standbys = [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
+    const primary = state.members.get(source);
+    const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
     const address = addressOf(state, from);
     log("info", `Cloning from node ${from}`);
     // A pending removal could otherwise delete the data that this clone sets aside.

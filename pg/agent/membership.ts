@@ -115,6 +115,7 @@ export class MemberDuties {
         await this.#parameters.refreshStatus();
         return DONE;
       case "restart":
+        this.#jobs.cancelClone();
         await this.#server.stop("fast", "An operator asks for a restart");
         waker.wake();
         return null;

@@ -5,6 +5,7 @@
  * @module
  */
 export * from "./choose_winner.ts";
+export * from "./clone_source.ts";
 export * from "./decide.ts";
 export * from "./local_copy.ts";
 export * from "./logical_slots.ts";

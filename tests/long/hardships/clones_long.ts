@@ -1,8 +1,8 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { bothStandbys, LONG_STATEMENT_MS } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, LONG_STATEMENT_MS, testUnderLoad, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -69,3 +69,18 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
       assertEquals((await cluster.settled()).epoch, epoch);
     }, "light");
   }));
+
+testUnderLoad(
+  "R29: with a bad page on the primary, a member is cloned from a standby",
+  { flags: PATIENT_FLAGS },
+  async ({ cluster, reign: { primary } }) => {
+    const [cloned, source] = await bothStandbys(cluster);
+    await primary.query("create table cold with (autovacuum_enabled = off) as select generate_series(1, 1000)");
+    await primary.query("checkpoint");
+    const path = join(primary.dataDir, await valueOn(primary, "select pg_relation_filepath('cold')"));
+    await Deno.writeFile(path, (await Deno.readFile(path)).fill(0xff, 4000, 4100));
+    await runCtl(cluster, `nodes reinit ${cloned.id} --yes --timeout 40`);
+    assertMatch(cloned.agent.output(), new RegExp(`checksum[^]*Cloned from node ?${source.id}`));
+    await cluster.settled();
+  },
+);
