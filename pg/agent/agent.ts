@@ -587,6 +587,7 @@ export class Agent {
       source: primary && "epoch" in phase ? ports.sourceOf(primary.id, phase.epoch) : "unheard",
       upstreamOldestLsn: ports.oldestLogOf(saved.upstream?.id ?? 0),
       areCommitsWaiting: areCommitsWaiting(ctx),
+      freeBytes: this.#observer.probe.freeBytes,
       failedStarts: failures.failedStarts,
       isHotStandbyDue: this.#server.isHotStandbyDue,
       admitsRepair: this.#files.written.hba === "repair",

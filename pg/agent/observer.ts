@@ -424,6 +424,10 @@ class WriteProbe {
     this.acknowledgedAtMs = ctx.nowMs;
   }
 
+  get freeBytes(): number {
+    return Math.min(...this.#recentFreeBytes);
+  }
+
   /** What a deadline gets on top while processor time is short (R39). */
   get extraMs(): number {
     const { lateness, cpuWait } = this.#reports;

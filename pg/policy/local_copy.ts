@@ -35,6 +35,8 @@ const MARK_CHARS = 12;
 const STALE_JOB_PATIENCE_MS = 10_000;
 /** With less, tables can't grow. The write probe does not notice, because WAL segments are reused. */
 const FULL_BELOW_BYTES = 1 << 20;
+/** With less, a WAL receiver can't create its next segment. */
+const SEGMENT_ROOM_BYTES = 16 << 20;
 /** A standby with less would be full again right after it took over. */
 export const DISK_ROOM_BYTES = 256 << 20;
 
@@ -65,6 +67,11 @@ export function idle(why: string): AgentStep {
 export function stopBrokenServer(server: Extract<LocalView["server"], { kind: "hung" | "leftovers" }>): AgentStep {
   const why = server.kind === "hung" ? server.detail : "The postmaster has exited and left processes";
   return { kind: "stop", mode: "immediate", why };
+}
+
+/** Whether a standby can receive no more WAL, however well it reaches its primary. */
+export function lacksRoomForWal({ freeBytes = Infinity }: LocalView): boolean {
+  return freeBytes < SEGMENT_ROOM_BYTES;
 }
 
 /** The copy that this node has; null for none. */

@@ -24,6 +24,7 @@ import {
   isRegisteredCopy,
   isUngrantedTimeline,
   knownPosition,
+  lacksRoomForWal,
   markDataUngranted,
   planLogins,
   planSlots,
@@ -227,6 +228,7 @@ function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalV
   if (server.isReplayBlocked) {
     return idle("Queries on this standby block its replay, and it streams only when it has replayed all its WAL");
   }
+  if (lacksRoomForWal(view)) return idle("Its disk has no room for more WAL");
   return idle(
     replayDone
       ? `It does not reach PostgreSQL on ${nameWithPort(state, view.saved.upstream?.id ?? 0)}`

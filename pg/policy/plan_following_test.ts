@@ -335,3 +335,13 @@ Deno.test("what a diverged copy holds follows from the proof of the grant (R38)"
   assertEquals(at("primary", { server: { kind: "stopped", end }, failedStarts: 5 }).kind, "keep");
   assertEquals(at("primary", { mustClone: true }).kind, "clone");
 });
+
+Deno.test("a standby whose disk is full does not blame its primary for the lost stream (R40)", () => {
+  const reportWith = (freeBytes: number): unknown[] => {
+    const view = testView(2, { server: standby({ streaming: false, unreachedMs: 9000 }), freeBytes });
+    const { following, trouble } = reportOf(openState(), view);
+    return [following?.unreachedMs, trouble];
+  };
+  assertEquals(reportWith(1 << 30), [9000, "It does not reach PostgreSQL on node 1"]);
+  assertEquals(reportWith(1 << 20), [0, "Its disk has no room for more WAL"]);
+});

@@ -7,7 +7,14 @@ import {
   positionOf,
   stallTimeoutMs,
 } from "../cluster/mod.ts";
-import { acceptedFingerprints, hasData, isUngrantedTimeline, knownPosition, localEpoch } from "./local_copy.ts";
+import {
+  acceptedFingerprints,
+  hasData,
+  isUngrantedTimeline,
+  knownPosition,
+  lacksRoomForWal,
+  localEpoch,
+} from "./local_copy.ts";
 import { plan } from "./plan.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
@@ -222,7 +229,8 @@ function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport 
   };
 }
 
-function followReport({ server, saved }: LocalView, step: AgentStep): FollowReport | null {
+function followReport(view: LocalView, step: AgentStep): FollowReport | null {
+  const { server, saved } = view;
   if (server.kind !== "standby" || !saved.upstream) return null;
   const { id, epoch } = saved.upstream;
   return {
@@ -231,8 +239,8 @@ function followReport({ server, saved }: LocalView, step: AgentStep): FollowRepo
     streaming: server.streaming,
     silentMs: server.silentMs,
     refused: server.refused,
-    // A copy that fetches WAL or waits for its clone would do the same under another primary.
-    unreachedMs: step.kind === "idle" ? server.unreachedMs : 0,
+    // A copy that fetches WAL, waits for its clone or has a full disk would do the same under another primary.
+    unreachedMs: step.kind === "idle" && !lacksRoomForWal(view) ? server.unreachedMs : 0,
   };
 }
 

@@ -287,6 +287,8 @@ export interface LocalView {
   readonly areCommitsWaiting: boolean;
   /** Whether somebody else has shut down the primary that this agent had seen running. */
   readonly isShutDownByHand: boolean;
+  /** The least free space of the last seconds, for the data or its WAL; absent if unknown. */
+  readonly freeBytes?: number;
   /** How often in a row the server could not start from its data. After a clone in vain, each counts less. */
   readonly failedStarts: number;
   /** Whether the server runs without hot standby, and it is time to try with it again. */
