@@ -168,7 +168,7 @@ export class Jobs {
     failures.record(message, `The ${kind} failed: ${message}`);
     const clones = this.#failed.clones + Number(kind === "clone");
     const costly = this.#failed.costly + Number(isCostly);
-    const pauseMs = isCostly ? backoffMs(costly, COSTLY_RETRY) : backoffMs(failures.count, RETRY);
+    const pauseMs = isCostly ? backoffMs(costly, COSTLY_RETRY) : backoffMs(Math.max(clones, failures.count), RETRY);
     this.#lastFailed = { epoch, clones, costly, retryAtMs: nowMs + pauseMs };
   }
 
@@ -277,6 +277,7 @@ export class Jobs {
     this.#mayHaveOldData = true;
     if (pg.processes.isOccupied()) await pg.stop("fast");
     this.#server.forget();
+    await pg.data.clearDropped();
     if (discards) await this.#discard(epoch, source);
     if (lost) await this.#reportDiscardedWal(epoch, lost);
     // The old copy receives no more WAL, but counts until it is replaced (R12).

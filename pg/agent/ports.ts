@@ -140,7 +140,15 @@ export interface Postgres extends
   > {
   readonly data: Pick<
     DataDir,
-    "inspect" | "readMark" | "writeMark" | "diskFreeBytes" | "listFilledUnlogged" | "dropOld" | "moveAside" | "vacate"
+    | "inspect"
+    | "readMark"
+    | "writeMark"
+    | "diskFreeBytes"
+    | "listFilledUnlogged"
+    | "dropOld"
+    | "moveAside"
+    | "vacate"
+    | "clearDropped"
   >;
   readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch" | "copyTo">;
   readonly processes: Pick<

@@ -276,12 +276,16 @@ export class DataDir {
    */
   async vacate(keepOld: boolean): Promise<void> {
     const { path } = this;
-    const dropped = `${path}.pgraft-dropped`;
-    await this.removeCopy(dropped);
     if (!await pathExists(path)) return;
     if (keepOld && !await pathExists(`${path}.old`)) return await renameDurably(path, `${path}.old`);
-    await renameDurably(path, dropped);
-    await this.removeCopy(dropped);
+    await this.clearDropped();
+    await renameDurably(path, `${path}.pgraft-dropped`);
+    await this.clearDropped();
+  }
+
+  /** Deletes the copy that `vacate()` has given up, which a crash may have left. */
+  async clearDropped(): Promise<void> {
+    await this.removeCopy(`${this.path}.pgraft-dropped`);
   }
 
   /** Removes the old data that a clone set aside. */

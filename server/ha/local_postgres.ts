@@ -360,7 +360,8 @@ export async function findPostgres(
     LOG.warning("pg_wal is a link, but a clone would put the WAL on the data's disk: set wal_dir in [postgresql]");
   }
   await refuseTakenPort(instance, postgresql.listen);
-  await refuseBadDirectory(instance, postgresql.dataDir);
+  // A member must start on a full disk: the cluster needs its vote, and it may have a discarded copy to delete (R4).
+  if (isNew) await refuseBadDirectory(instance, postgresql.dataDir);
   return {
     instance,
     get binaries(): Binaries {

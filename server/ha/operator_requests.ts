@@ -311,9 +311,11 @@ const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";
 /** Refuses a change to a member after which commits would wait. `override` says how to make it all the same. */
 function refuseWriteStop(ha: Ha, id: MemberId, change: Parameters<typeof wouldStopWrites>[3], override: string): void {
   if (!wouldStopWrites(ha.state(), ha.reports.observations(), id, change)) return;
+  const stopped = ha.state().members.values().find((one) => one.stopped && one.id !== id);
+  const remedy = stopped ? `Run pgraft ctl nodes start ${stopped.id} first` : "Wait until another streams";
   throw new Problem(
     "conflict",
-    `Writes would stop: without node ${id}, too few standbys confirm commits. Wait until another streams, or ${override}`,
+    `Writes would stop: without node ${id}, too few standbys confirm commits. ${remedy}, or ${override}`,
   );
 }
 

@@ -2,6 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, LONG_STATEMENT_MS, testUnderLoad, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -66,6 +67,15 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
         await runCtl(cluster, `${command} --yes`);
         await ledger.untilAcknowledged(ROWS);
       }
+      await cluster.settled();
+
+      // An agent has crashed before it had deleted anything of the copy that it gave up.
+      const [crashed] = standbys;
+      await crashed.kill();
+      await Deno.rename(crashed.dataDir, `${crashed.dataDir}.pgraft-dropped`);
+      await fillDisk(`${crashed.dataDir}.pgraft-dropped/filler`);
+      crashed.restart();
+      await untilLogged(crashed, /Cloned from/);
       assertEquals((await cluster.settled()).epoch, epoch);
     }, "light");
   }));

@@ -102,6 +102,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       diskFreeBytes: () => Promise.resolve(sim.world.nowMs < node.diskFullUntilMs ? 0 : FREE_BYTES),
       listFilledUnlogged: answering([]),
       dropOld: nothing,
+      clearDropped: nothing,
       vacate: () =>
         scheduler.act([1, 5], () => {
           checkDiscard(sim, node, "deletes");

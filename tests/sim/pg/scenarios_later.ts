@@ -30,6 +30,34 @@ async function switchTo(cluster: ScenarioCluster, id: number): Promise<SimPgNode
 /** More scenarios, mostly for R18 and later rules. */
 export const LATER_SCENARIOS: readonly SimScenario[] = [
   {
+    name: "R4: both standbys discard their copies, and an agent and the primary die meanwhile",
+    shape: THREE,
+    play: async (cluster, seed) => {
+      const old = cluster.primary();
+      const standbys = cluster.standbys();
+      for (const { id } of standbys) {
+        cluster.propose({
+          type: "order",
+          id,
+          kind: "reinit",
+          inPlace: false,
+          discards: true,
+          atMs: Math.round(cluster.sim.world.nowMs),
+        });
+      }
+      await cluster.until("a copy is deleted", () => standbys.some(({ disk }) => disk.kind === "empty"));
+      for (const node of standbys.filter(({ disk }) => disk.kind === "empty")) {
+        cluster.crashAgent(node);
+        cluster.revive(node);
+      }
+      await cluster.wait(seed % 10 * 100);
+      cluster.kill(old);
+      await cluster.wait(5000);
+      cluster.revive(old);
+      await cluster.wait(8000);
+    },
+  },
+  {
     name: "R18: the rule changes and the primary dies in between",
     shape: { data: 4, witness: false },
     play: async (cluster) => {
