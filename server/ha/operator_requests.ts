@@ -477,9 +477,9 @@ export function checkMemberStop(ha: Ha, id: MemberId): void {
   const state = ha.state();
   memberOf(state, id);
   requireLiveAgent(ha, id);
-  refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
   const why = whyNotSettled(state, ha.reports.observations(), id);
   if (why !== null) throw new Problem("conflict", `Node ${id} can't be stopped now. ${why}`);
+  refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
   if (isPrimary(state, id)) checkSwitchover(ha, null);
 }
 
@@ -521,16 +521,15 @@ function whyUnsafe(ha: Ha): string | null {
   if (state.mode === "off" || !newestRule(state)?.required) {
     return "Commits wait for no standby, so a crash could lose some";
   }
-  if (wouldStopWrites(state, ha.reports.observations(), currentPrimary(state)?.id ?? 0, { stopped: true })) {
-    return "Commits would wait until the crashed node is back";
-  }
   for (const id of state.members.keys()) {
     const report = ha.reports.report(id);
     if (report?.config.fault) return `Node ${id} has refused its settings`;
     const isSlow = report?.role === "standby" && (report.position?.lsn ?? 0) - report.replayLsn > MAX_REPLAY_LAG_BYTES;
     if (isSlow) return `Node ${id} has much WAL left to replay`;
   }
-  return whyNotSettled(state, ha.reports.observations(), null);
+  const seen = ha.reports.observations();
+  const stopsWrites = wouldStopWrites(state, seen, currentPrimary(state)?.id ?? 0, { stopped: true });
+  return whyNotSettled(state, seen, null) ?? (stopsWrites ? "Commits would wait until the crashed node is back" : null);
 }
 
 /**
