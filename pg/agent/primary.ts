@@ -361,9 +361,9 @@ export class Primary {
     const { pg, ports, store, log, warn, waker } = this.#ctx;
     this.#checkpointingFor = handover;
     try {
-      // The checkpoint only shortens the shutdown, so a server without a free connection does without.
+      // The checkpoint only shortens the shutdown, so a server that is locked or full does without.
       await pg.checkpoint({ timeoutMs: SWITCHOVER_TIMEOUT_MS }).catch((error) =>
-        sqlStateOf(error) === TOO_MANY_CONNECTIONS || Promise.reject(error)
+        hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || Promise.reject(error)
       );
       this.#checkpointed = handover;
     } catch (error) {

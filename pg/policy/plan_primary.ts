@@ -122,10 +122,10 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   if (barrier) return planPause(view) ?? barrier;
   if (phase.kind === "granted") return { kind: "announce_opening", epoch, rule: rule.number };
   if (view.rendered.hba !== "open") return { kind: "open" };
-  if (server.unanswered) return idle(server.unanswered);
   const { handover } = phase;
   const isDone = handover === null || view.checkpointed === handover.number;
   if (!isDone && view.checkpointingFor !== handover.number) return { kind: "checkpoint", handover: handover.number };
+  if (server.unanswered) return idle(server.unanswered);
   return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
 }
 

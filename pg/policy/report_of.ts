@@ -74,13 +74,16 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     following: followReport(view, step),
     ...isAdopting(state, view) ? { adopts: true } : {},
     needsClone: step.kind === "await_leave",
-    readyForSwitchover: phase.kind === "open" && step.kind === "idle" && step.isHealthy
-      ? phase.handover?.number ?? 0
-      : 0,
+    readyForSwitchover: phase.kind === "open" && hasNothingToDo(view, step) ? phase.handover?.number ?? 0 : 0,
     ...step.kind === "await_checkpoint" ? { awaitsCheckpoint: true } : {},
     config: { ...view.config, fault: redactParameterValues(state, view.config.fault) },
     trouble: redactParameterValues(state, troubleOf(view, step)),
   };
+}
+
+/** A standby that streams can take over without answering a query, but not without its postmaster (R37). */
+function hasNothingToDo({ server, loginsRefused }: LocalView, step: AgentStep): boolean {
+  return step.kind === "idle" && (step.isHealthy || server.kind === "standby" && server.streaming && !loginsRefused);
 }
 
 function loginsRefusedOf(

@@ -137,7 +137,7 @@ export const STATES = {
   },
   createDatabase: {
     name: "an unfinished CREATE DATABASE",
-    enter: ["begin; lock table pg_shdepend in share mode"],
+    enter: ["drop database if exists unfinished", "begin; lock table pg_shdepend in share mode"],
     async occupy(connect, first): Promise<void> {
       // It ends with its connection.
       (await connect()).query("create database unfinished owner app", 600_000).catch(() => {});
@@ -145,7 +145,7 @@ export const STATES = {
         what: "CREATE DATABASE waits",
       });
     },
-    cure: ["drop database if exists unfinished"],
+    cure: [],
   },
   preparedSubtransactions: {
     name: "a prepared transaction with 100 subtransactions",
