@@ -17,7 +17,7 @@ import {
   type WireConnection,
   withPgCluster,
 } from "../postgres/mod.ts";
-import { type FaultUnderLoad, PATIENT_FLAGS, post, underLoad } from "../postgres/scenario_kit.ts";
+import { type FaultUnderLoad, post, underLoad } from "../postgres/scenario_kit.ts";
 import { PlainServer } from "./plain.ts";
 import { type DatabaseState, MATRIX_PARAMETERS } from "./states.ts";
 
@@ -176,8 +176,8 @@ async function runOnCluster(blow: FaultUnderLoad, [state, event]: Cell, able: re
 }
 
 /** Defines a test that runs cells on one cluster. It stops at the first that fails. */
-export function testCells(name: string, size: 1 | 3, cells: readonly Cell[], isPatient = false): void {
-  const options = { size, parameters: MATRIX_PARAMETERS, flags: isPatient ? PATIENT_FLAGS : {} };
+export function testCells(name: string, size: 1 | 3, cells: readonly Cell[]): void {
+  const options = { size, parameters: MATRIX_PARAMETERS };
   Deno.test(name, async (t) => {
     await using plain = await PlainServer.start();
     await runAs((user) => plain.connect(user), "postgres", [SETUP]);

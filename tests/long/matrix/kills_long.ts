@@ -78,7 +78,7 @@ async function killAfter(
     return cluster.settled(1000);
   }, { what: "the cluster is whole", timeoutMs: 120_000 });
   const what = killedAfter();
-  Deno.writeTextFileSync(file, "");
+  await Deno.writeTextFile(file, "");
   return what;
 }
 

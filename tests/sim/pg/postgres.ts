@@ -139,22 +139,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
           return { beat: () => {}, release: () => scheduler.act([0.1, 1], () => void agent.guards.delete(guard)) };
         }),
     },
-    files: {
-      render: ({ upstream, hba, synchronousStandbyNames }) =>
-        scheduler.act([0.2, 2], () => {
-          const former = JSON.stringify([disk.conninfo, disk.hbaOpen, disk.syncList]);
-          disk.conninfo = upstream && { upstream: upstream.port, name: upstream.applicationName };
-          disk.hbaOpen = hba === "open";
-          disk.syncList = synchronousStandbyNames;
-          return former !== JSON.stringify([disk.conninfo, disk.hbaOpen, disk.syncList]);
-        }),
-      configure: answering(false),
-      disableFatalAlterations: () => Promise.resolve(false),
-      settingsToLower: answering([]),
-      wantRules: () => {},
-      validateWantedRules: answering(null),
-      acceptedRules: null,
-    },
+    files: modelFiles(scheduler),
     status: {
       observe: ({ timeoutMs }) => server.observe(timeoutMs),
       viewFromOutside: (pid) => scheduler.after([0.1, 1], () => viewFromOutside(node, pid)),
@@ -185,6 +170,26 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       clone: (options) => cloneSimData(scheduler, options),
       rewind: ({ source }) => rewindSimData(scheduler, source.port),
     },
+  };
+}
+
+function modelFiles(scheduler: Scheduler): Postgres["files"] {
+  const { disk } = scheduler.node;
+  return {
+    render: ({ upstream, hba, synchronousStandbyNames }) =>
+      scheduler.act([0.2, 2], () => {
+        const former = JSON.stringify([disk.conninfo, disk.hbaOpen, disk.syncList]);
+        disk.conninfo = upstream && { upstream: upstream.port, name: upstream.applicationName };
+        disk.hbaOpen = hba === "open";
+        disk.syncList = synchronousStandbyNames;
+        return former !== JSON.stringify([disk.conninfo, disk.hbaOpen, disk.syncList]);
+      }),
+    configure: answering(false),
+    disableFatalAlterations: () => Promise.resolve(false),
+    settingsToLower: answering([]),
+    wantRules: () => {},
+    validateWantedRules: answering(null),
+    acceptedRules: null,
   };
 }
 
