@@ -351,7 +351,7 @@ export class Connections {
     const sqlState = nativeCodeOf(error);
     const cure = cureOfLogin(sqlState, this.#target.superuser);
     if (cure === null) return error;
-    this.loginRefusal = `pgraft can't log in to PostgreSQL, so no new primary can open: ${messageOf(error)}. ` +
+    this.loginRefusal = `The agent can't log in to PostgreSQL, so no new primary can open: ${messageOf(error)}. ` +
       `Undo what has caused that, or run as a superuser: ${cure}`;
     return new InstanceError("query_failed", this.loginRefusal, sqlState);
   }

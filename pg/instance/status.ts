@@ -95,13 +95,13 @@ export const HBA_FAULT = `
   select pg_catalog.format('line %s: %s', line_number, error) as fault from pg_catalog.pg_hba_file_rules
   where error is not null and error not like '%record cannot match because%' limit 1`;
 /**
- * A primary promoted with lower limits runs with `hot_standby` off (T30). That needs no restart: a primary ignores it,
- * and every standby starts with it on. An adopted postgresql.conf may set what pgraft's command line overrides at every
+ * A primary that was promoted without hot standby still has the settings of that recovery (R19). They need no restart,
+ * because a primary ignores them. An adopted postgresql.conf may set what pgraft's command line overrides at every
  * start.
  */
 const PENDING = `
 select name from pg_catalog.pg_settings
-where pending_restart and name <> 'hot_standby'
+where pending_restart and name not in ('hot_standby', 'recovery_target_timeline')
   and name not in ('hba_file', 'ident_file', 'listen_addresses', 'port', 'unix_socket_directories', 'cluster_name')
 order by name`;
 
