@@ -20,7 +20,7 @@ import { logger } from "../platform/observe/logger.ts";
 import type { MemberList } from "../platform/peers/member_keys.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { Question } from "../platform/peers/question.ts";
-import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
+import { CLUSTER_SECRET, isBlocked, MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
 import { addressObjection, newcomerObjection, type NodeIntroduction, USED_JOIN_TOKENS } from "./join_token.ts";
 import {
@@ -113,7 +113,8 @@ export class Members {
 
   /** The secret that new nodes need to join. */
   secret(): string {
-    return (this.node.state(CLUSTER_SECRET) ?? this.#ownSecret) || this.#noSecret;
+    const state = this.node.state(CLUSTER_SECRET);
+    return !isBlocked(state) && (state ?? this.#ownSecret) || this.#noSecret;
   }
 
   /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that there was no answer. */
@@ -185,18 +186,18 @@ export class Members {
 
   /** Blocks joins during a removal: the member must not rejoin with the old secret, nor learn the new one before. */
   async #withNewSecret(removal: () => Promise<void>, deadline: CallDeadline): Promise<void> {
-    const former = this.secret();
+    const block = crypto.randomUUID();
     try {
-      await this.node.internal.proposeStep(CLUSTER_SECRET, "", deadline);
+      await this.node.internal.proposeStep(CLUSTER_SECRET, { block }, deadline);
     } catch (error) {
       // The block may still be committed. Lift it in the background.
-      if (error instanceof RaftError && error.code === "outcome_unknown") void this.#unblockJoins(former);
+      if (error instanceof RaftError && error.code === "outcome_unknown") void this.#unblockJoins(block);
       throw error;
     }
     try {
       await removal();
     } catch (error) {
-      await this.#unblockJoins(isRefusal(error) ? former : null);
+      await this.#unblockJoins(isRefusal(error) ? block : null);
       throw error;
     }
     await this.#unblockJoins();
@@ -297,7 +298,7 @@ export class Members {
   }
 
   /** Every node with a member's ID and another directory comes by here, with a token or without (R34). */
-  async #beginReplacement({ id, incarnation, active, address }: MemberStatus, newAddress: string): Promise<void> {
+  async #beginReplacement({ id, incarnation, address }: MemberStatus, newAddress: string): Promise<void> {
     const used = await this.node.read(() => this.node.state(USED_JOIN_TOKENS));
     const claim = used.findLast(({ replaces }) => replaces?.id === id)?.replaces;
     // Otherwise the loser of two replacements would wait, and take the winner's place at its next restart.
@@ -314,7 +315,7 @@ export class Members {
         `This node has an empty directory. If the disk of node ${id} still exists, mount it and restart pgraft. ${objection}`,
       );
     }
-    if (!active && claim?.incarnation === incarnation) await this.#markReplaced(id, true);
+    await this.#markReplaced(id, true);
   }
 
   async #markReplaced(id: number, isReplaced: boolean): Promise<void> {
@@ -334,11 +335,11 @@ export class Members {
     throw new Problem("no_quorum", "No leader is known; try again when there is");
   }
 
-  /** Sets a secret, or a new one. There is no deadline: joins must not stay blocked because the client is gone. */
-  async #unblockJoins(secret: string | null = null): Promise<void> {
-    const change = secret === null
+  /** Lifts a block, or sets a new secret. There is no deadline: joins must not stay blocked because the client is gone. */
+  async #unblockJoins(block: string | null = null): Promise<void> {
+    const change = block === null
       ? this.rotateSecret(NO_CALL_DEADLINE)
-      : this.node.internal.propose(CLUSTER_SECRET, secret);
+      : this.node.internal.propose(CLUSTER_SECRET, { unblock: block });
     // This node may be the removed member.
     await change.catch((error) =>
       LOG.warning("Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member", {

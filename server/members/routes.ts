@@ -8,7 +8,7 @@ import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/p
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
+import { CLUSTER_SECRET, isBlocked, MEMBER_TABLE } from "../platform/state/parts.ts";
 import { limitObjection } from "./authority.ts";
 import {
   type Admission,
@@ -91,7 +91,7 @@ export function membershipRoutes(members: Members): Route[] {
       await requireAuthority(node);
       const pin = present(await readApiPin(node.config), "the API's certificate");
       const secret = await node.read(() => members.secret());
-      if (node.state(CLUSTER_SECRET) === "") {
+      if (isBlocked(node.state(CLUSTER_SECRET))) {
         throw new Problem(
           "conflict",
           "Joins are blocked while a member is removed: try again, or run pgraft ctl secret rotate",

@@ -35,10 +35,25 @@ Deno.test("readOwnSecret() generates a secret for a node that bootstraps alone, 
   }
 });
 
-Deno.test("the secret is the cluster's once it has one, and nobody's while it is empty", async () => {
+Deno.test("the secret is the cluster's once it has one, and nobody's during a removal", async () => {
   const { members, node: { machine } } = (await idleNode()).sql.context;
   applyTo(machine, CLUSTER_SECRET, "agreed");
   assertEquals(members.secret(), "agreed");
-  applyTo(machine, CLUSTER_SECRET, "");
+  applyTo(machine, CLUSTER_SECRET, { block: "a" });
   assert(members.secret().length >= 64);
+});
+
+Deno.test("a refused removal brings back the secret only if no other removal runs or has replaced it", async () => {
+  const { members, node: { machine } } = (await idleNode()).sql.context;
+  const cases = [
+    [[{ block: "a" }, { unblock: "a" }], "old"],
+    [[{ block: "a" }, { block: "b" }, { unblock: "b" }], null],
+    [[{ block: "a" }, { block: "b" }, { unblock: "a" }, { unblock: "b" }], "old"],
+    [[{ block: "a" }, { block: "b" }, "new", { unblock: "a" }], "new"],
+    [[{ block: "a" }, "new", { block: "b" }, { unblock: "b" }], "new"],
+  ] as const;
+  for (const [commands, expected] of cases) {
+    for (const command of ["old", ...commands]) applyTo(machine, CLUSTER_SECRET, command);
+    assertEquals(["old", "new"].find((one) => one === members.secret()) ?? null, expected, JSON.stringify(commands));
+  }
 });

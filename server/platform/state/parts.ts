@@ -34,12 +34,32 @@ export const MEMBER_TABLE = valuePart<MemberTable, MemberInfo, typeof DONE>({
   apply: (table, info) => ({ state: new Map([...table, [info.id, info]]), result: DONE }),
 });
 
-/**
- * The secret that new nodes need to join: null while the members' secret files apply, empty while joins are blocked.
- */
-export const CLUSTER_SECRET = valuePart<string | null, string, typeof DONE>({
+/** Removals under way, which keep nodes from joining, and the secret that applies again if all of them are refused. */
+interface BlockedSecret {
+  readonly removals: readonly string[];
+  readonly former: string | null;
+}
+
+type SecretState = string | null | BlockedSecret;
+type SecretCommand = string | { readonly block: string } | { readonly unblock: string };
+
+/** Whether no node may join now. */
+export function isBlocked(state: SecretState): state is BlockedSecret {
+  return state !== null && typeof state === "object";
+}
+
+/** A new secret ends all blocks, so a removal that is refused can never bring back an older one. */
+function changeSecret(state: SecretState, command: SecretCommand): SecretState {
+  if (typeof command === "string") return command;
+  const { removals, former } = isBlocked(state) ? state : { removals: [], former: state };
+  const next = "block" in command ? [...removals, command.block] : removals.filter((one) => one !== command.unblock);
+  return next.length > 0 ? { removals: next, former } : former;
+}
+
+/** The secret that new nodes need to join: null while the members' secret files apply. */
+export const CLUSTER_SECRET = valuePart<SecretState, SecretCommand, typeof DONE>({
   id: 11,
   name: "secret",
   empty: null,
-  apply: (_former, secret) => ({ state: secret, result: DONE }),
+  apply: (state, command) => ({ state: changeSecret(state, command), result: DONE }),
 });

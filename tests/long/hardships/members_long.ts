@@ -33,6 +33,7 @@ async function degradeToSecond({ cluster, ledger }: FaultUnderLoad): Promise<num
   return epoch;
 }
 
+const STUTTER_MS = 300;
 const PAIR = { size: 2, witness: true };
 
 testUnderLoad("R34: the only current copy boots without its volume, and then with it", PAIR, async (blow) => {
@@ -74,6 +75,30 @@ for (const mode of ["quorum", "strict"]) {
     },
   );
 }
+
+testUnderLoad(
+  "R6: in mode strict, the rule never gives up a standby that comes back on an empty directory",
+  { ...PAIR, flags: { ...PATIENT_FLAGS, "cluster-synchronous-mode": "strict" } },
+  async ({ cluster }) => {
+    if ((await cluster.opened()).primary.id !== 1) await runCtl(cluster, "switchover 1 --yes");
+    const { primary } = await cluster.settled();
+    await cluster.lead(primary.agent);
+    const before = primary.agent.output().length;
+    await bootWithout(cluster.node(2), cluster.node(2).agent.directory);
+    // A slow witness stretches the moment in which the member is out of the Raft group.
+    const witness = cluster.cluster.node(3).process();
+    let isFrozen = false;
+    const stutter = setInterval(() => witness.signal((isFrozen = !isFrozen) ? "SIGSTOP" : "SIGCONT"), STUTTER_MS);
+    try {
+      await untilLogged(cluster.node(2), /Cloning from/);
+    } finally {
+      clearInterval(stutter);
+      witness.signal("SIGCONT");
+    }
+    await cluster.settled();
+    assertNotMatch(primary.agent.output().slice(before), /Commits wait for no standby/);
+  },
+);
 
 testUnderLoad("A refused removal changes nothing", { flags: PATIENT_FLAGS }, async ({ cluster, ledger, reign }) => {
   const [healthy, dead] = await bothStandbys(cluster);
