@@ -147,12 +147,16 @@ export function applyMaintenance(state: ClusterState, command: MaintenanceComman
 
 /** Assigns a task to a member. It replaces an unfinished earlier task. */
 export function applyAssignTask(state: ClusterState, command: AssignTaskCommand): Transition {
-  const { id, kind, inPlace, discards, atMs } = command;
+  const { id, kind, inPlace, discards, checkedAfter = Infinity, atMs } = command;
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   if (state.upgrade?.kept?.id === id) {
     return "That node is the way back from the upgrade: run pgraft ctl upgrade finish first";
   }
+  const other = state.members.values().find(({ order }) =>
+    order && order.number > checkedAfter && (order.kind === "restart" || order.kind === "reinit")
+  );
+  if (other) return `Node ${other.id} was told to ${other.order?.kind} at the same moment: try again`;
   const number = state.lastOrder + 1;
   const next = { number, kind, inPlace, ...discards && { discards }, atMs, outcome: null };
   return { ...patchMember(state, id, { ...member, order: next }), lastOrder: number };

@@ -88,6 +88,14 @@ Deno.test("commands about a member are refused if it does not exist", () => {
   assertEquals(away.members.get(1), member(1, { away: true }));
 });
 
+Deno.test("of two tasks that were each found to leave enough standbys, the second is refused", () => {
+  const reinit = { type: "order", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
+  const first = applyAccepted(openState(), { ...reinit, id: 2 });
+  assertMatch(applyRefused(first, { ...reinit, id: 3 }), /same moment/);
+  applyAccepted(first, { ...reinit, id: 3, checkedAfter: 1 });
+  applyAccepted(openState(), { ...reinit, id: 2, kind: "reload" }, { ...reinit, id: 3 });
+});
+
 Deno.test("a member has one task at a time, and an outcome belongs to its task", () => {
   const order = (kind: "restart" | "reload"): ClusterCommand => ({
     type: "order",

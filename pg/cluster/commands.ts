@@ -296,6 +296,8 @@ export interface AssignTaskCommand {
   readonly kind: TaskKind;
   readonly inPlace: boolean;
   readonly discards?: true;
+  /** The number of the last task that was known when this one was found to leave enough standbys. */
+  readonly checkedAfter?: number;
   readonly atMs: number;
 }
 

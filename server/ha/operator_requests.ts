@@ -422,7 +422,9 @@ export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Pro
   await ha.confirm();
   checkMemberTask(ha, request);
   if (kind === "restart" && !inPlace && isPrimary(ha.state(), id)) await switchOver(ha, null);
-  await proposeRequest(ha, { type: "order", id, kind, inPlace, ...discards && { discards }, atMs: Date.now() });
+  const isChecked = (kind === "restart" || kind === "reinit") && !request.allowDowntime;
+  const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastOrder } };
+  await proposeRequest(ha, { type: "order", id, kind, inPlace, ...options, atMs: Date.now() });
   return memberOf(ha.state(), id).order?.number ?? 0;
 }
 
