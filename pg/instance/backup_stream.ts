@@ -333,7 +333,7 @@ export function noRoomForClone({ path }: DataDir, needBytes: number, freeBytes: 
 async function checkSource(
   data: DataDir,
   wants: BackupExpectations,
-  { systemId, major, totalBytes }: Extract<BackupFrame, { type: "begin" }>,
+  { systemId, major, totalBytes, tablespaces }: Extract<BackupFrame, { type: "begin" }>,
 ): Promise<void> {
   const { binaries } = data.options;
   if (wants.systemId !== null && wants.systemId !== systemId) {
@@ -348,6 +348,8 @@ async function checkSource(
       `The server at ${wants.from} is version ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
     );
   }
+  // The total includes the tablespaces, which have disks of their own.
+  if (tablespaces.length > 0) return;
   const freeBytes = await data.diskFreeBytes({ withWal: false });
   if (freeBytes !== null && totalBytes > freeBytes) throw noRoomForClone(data, totalBytes, freeBytes);
 }

@@ -150,7 +150,7 @@ export class Rejoin {
       if (error instanceof InstanceError && error.code !== "command_failed") throw error;
       throw new InstanceError(
         "command_failed",
-        `Cloning from the agent of ${from} failed: ${messageOf(error)}. The former data was left as it was`,
+        `Cloning from the agent of ${from} failed: ${messageOf(error)}. Nothing was replaced`,
       );
     }
   }
@@ -180,15 +180,18 @@ export class Rejoin {
         timeoutMs: CLONE_TIMEOUT_MS,
         signal: signal ? AbortSignal.any([tooSmall.signal, signal]) : tooSmall.signal,
         onError: (text) => {
-          const match = [...text.matchAll(/(\d+)\/(\d+) kB/g)].at(-1);
+          const match = [...text.matchAll(/(\d+)\/(\d+) kB \(.*?\), \d+\/(\d+) tablespace/g)].at(-1);
           if (!match) return;
           const totalBytes = Number(match[2]) * KIB;
           onProgress?.(Number(match[1]) * KIB, totalBytes);
-          if (freeBytes !== null && totalBytes > freeBytes) tooSmall.abort(noRoomForClone(data, totalBytes, freeBytes));
+          // The total includes the other tablespaces, which have disks of their own.
+          if (match[3] === "1" && freeBytes !== null && totalBytes > freeBytes) {
+            tooSmall.abort(noRoomForClone(data, totalBytes, freeBytes));
+          }
         },
       });
       if (result.code !== 0) {
-        throw commandFailed(`Cloning from ${source.host}:${source.port}`, result, "The former data was left as it was");
+        throw commandFailed(`Cloning from ${source.host}:${source.port}`, result, "Nothing was replaced");
       }
     } catch (error) {
       tooSmall.signal.throwIfAborted();

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, LONG_STATEMENT_MS, testUnderLoad, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -41,6 +41,25 @@ function untilState(cluster: PgCluster, { id }: PgNode, state: RegExp): Promise<
     },
   );
 }
+
+test("a tablespace on another disk does not count against the room for a clone", () =>
+  withPgCluster({ size: 1, flags: PATIENT_FLAGS }, async (cluster) => {
+    const [primary, location] = [cluster.node(1), join(cluster.root, "space")];
+    await Deno.mkdir(location);
+    await giveToNodes(location);
+    await primary.query(`create tablespace space location '${location}'`);
+    const standby = await cluster.add(2);
+    await cluster.settled();
+    await using _disk = await moveToSmallDisk(standby);
+    await primary.query(
+      `create table big with (fillfactor = 10, autovacuum_enabled = off) tablespace space
+       as select repeat('x', 700) from generate_series(1, ${DISK_MB * 130})`,
+      LONG_STATEMENT_MS,
+    );
+    await cluster.settled();
+    await runCtl(cluster, "nodes reinit 2 --discard --yes");
+    await cluster.settled();
+  }));
 
 test("R4: standbys whose disks are full are rebuilt by the command that status names", () =>
   withPgCluster({ flags: PATIENT_FLAGS }, async (cluster) => {
