@@ -68,7 +68,9 @@ async function killAfter(
   );
   await until(async () => {
     const { primary, members } = await cluster.view();
-    const isDone = work === takeover ? (primary?.epoch ?? 0) > reign.epoch : members.every(({ open }) => open);
+    const isDone = work === takeover
+      ? (primary?.epoch ?? 0) > reign.epoch
+      : members.every(({ open, state }) => open || state === "streaming");
     return isDone || null;
   }, { what: "the work is done", vain: () => killedAfter() === null ? null : new Error("killed") }).catch((error) => {
     if (killedAfter() === null) throw error;
