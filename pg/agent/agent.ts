@@ -298,16 +298,7 @@ export class Agent {
       if (!ctx.job && !jobs.isFoundingFailed && !view.openFailure) ctx.failures.stepSucceeded();
       this.#observer.standby.hurry(view);
       if (step.kind === "keep") ctx.failures.alarm(step.why);
-      await this.#whileReporting(async () => {
-        await server.reconcileGuard();
-        await this.#slots.retainWal();
-        await this.#files.reconcileLogin();
-        await this.#parameters.reconcile();
-        await this.#rules.reconcile();
-        jobs.dropOldData();
-        await server.maintain();
-        await this.#duties.restartAtNewHost();
-      });
+      await this.#maintain();
       // Run tasks last: they may stop the server, which the calls above assume is running.
       await this.#duties.runTask();
       return await ctx.waker.sleep(this.#pollIntervalMs());
@@ -318,13 +309,31 @@ export class Agent {
       // Sleep at most one poll interval, so that reports continue.
       return await ctx.waker.sleep(Math.min(jobs.retryAtMs - startedAtMs, this.#pollIntervalMs()));
     }
-    await this.#whileReporting(() => this.#execute(step));
+    await this.#whileReporting(() => this.#execute(step)).catch(async (error) => {
+      // A step may fail for as long as the configuration that cures it is not in force.
+      if (ctx.failures.count > 0 && ctx.state.phase.kind === "open") await this.#maintain().catch(() => {});
+      throw error;
+    });
     ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
     // A job's outcome is known only when it ends.
     if (!IS_JOB.has(step.kind)) ctx.failures.stepSucceeded();
     if (REUSES_VIEW.has(step.kind)) ctx.isViewReusable = true;
     else if (CHANGES_DATA.has(step.kind)) await this.#observe();
     else ctx.expireView();
+  }
+
+  /** The work that no plan asks for. */
+  #maintain(): Promise<void> {
+    return this.#whileReporting(async () => {
+      await this.#server.reconcileGuard();
+      await this.#slots.retainWal();
+      await this.#files.reconcileLogin();
+      await this.#parameters.reconcile();
+      await this.#rules.reconcile();
+      this.#jobs.dropOldData();
+      await this.#server.maintain();
+      await this.#duties.restartAtNewHost();
+    });
   }
 
   /** Goes on observing during work that may wait for PostgreSQL, or this node would look dead (R37). */

@@ -456,6 +456,7 @@ class WriteProbe {
       const freeBytes = await ctx.pg.data.diskFreeBytes().catch(() => null);
       this.hasRoom = (freeBytes ?? 0) >= DISK_ROOM_BYTES;
       this.#recentFreeBytes = [...this.#recentFreeBytes, freeBytes ?? Infinity].slice(-DISK_SAMPLES);
+      if (freeBytes !== null && ctx.isUp) await ctx.pg.processes.hurryShutdown().catch(ctx.warn);
       // Each unanswered question holds a thread.
       await ctx.pause(delayToNextTick(ctx.nowMs, freeBytes === null ? DISK_RETRY_MS : DISK_INTERVAL_MS));
     }

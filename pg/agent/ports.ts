@@ -153,7 +153,15 @@ export interface Postgres extends
   readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch" | "copyTo">;
   readonly processes: Pick<
     Processes,
-    "postmaster" | "ping" | "cpuWaitMs" | "isOccupied" | "endOrphans" | "signal" | "waitForExit" | "startGuard"
+    | "postmaster"
+    | "hurryShutdown"
+    | "ping"
+    | "cpuWaitMs"
+    | "isOccupied"
+    | "endOrphans"
+    | "signal"
+    | "waitForExit"
+    | "startGuard"
   >;
   readonly files: Pick<
     ConfigFiles,

@@ -41,7 +41,7 @@ import {
 } from "./processes.ts";
 import { Rejoin } from "./rejoin.ts";
 import { Sessions } from "./sessions.ts";
-import { fixedSettings } from "./settings.ts";
+import { fixedSettings, NO_RECOVERY_TARGET } from "./settings.ts";
 import { HBA_FAULT, RECORD_WITHOUT_ID, Status } from "./status.ts";
 import { MajorUpgrade } from "./upgrade.ts";
 import { Wal } from "./wal.ts";
@@ -61,7 +61,7 @@ const MAX_MENDS = 5;
 const LAUNCH_SCRIPT = 'log=$1; shift; "$@" </dev/null >>"$log" 2>&1 & echo $!';
 const STOP_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
 const ARCHIVER_POLL_MS = 20;
-/** How long a running `archive_command` may continue after the shutdown. */
+/** How long a running `archive_command`, or another process in the directory, may continue after the shutdown. */
 const COMMAND_GRACE_MS = 250;
 /** If a reload takes longer than this, the files are checked for bad lines. */
 const ASK_AFTER_MS = 100;
@@ -273,6 +273,7 @@ export class Instance {
   async #launch(settings: ReadonlyMap<string, string | number>): Promise<number> {
     const { path, socketDirs, options: { binaries, listen, clusterName } } = this.data;
     const own = {
+      ...NO_RECOVERY_TARGET,
       hba_file: this.files.hbaFile,
       ident_file: this.files.identFile,
       listen_addresses: listen.host,
@@ -301,7 +302,7 @@ export class Instance {
   async #untilAnswered(pid: number, timeoutMs: number, isDone?: () => boolean): Promise<void> {
     const { data, serverLog } = this;
     const answer = await pollFor(timeoutMs, async () => await this.#tryOnce(pid) ?? (isDone?.() ? "ready" : null));
-    if (answer === "ready") return;
+    if (answer === "ready") return await this.#forgetCommandLine();
     const tail = await serverLog.tail(this.#logBytes);
     if (answer === null) {
       throw new InstanceError(
@@ -323,6 +324,15 @@ export class Instance {
       "start_failed",
       `PostgreSQL did not start in "${data.path}"; its log "${serverLog.path}" ends with: ${tail}`,
     );
+  }
+
+  /** `pg_ctl restart` would repeat it, and so start with the rules that admit clients (R25). */
+  async #forgetCommandLine(): Promise<void> {
+    const { path, options } = this.data;
+    const file = this.data.file("postmaster.opts");
+    if (!(await readTextFileIfExists(file))?.includes("hba_file")) return;
+    // In place, because a full disk has no room for another file.
+    await Deno.writeTextFile(file, `${join(options.binaries.dir, "postgres")} "-D" "${path}"\n`);
   }
 
   async #tryOnce(pid: number): Promise<"ready" | "ended" | null> {
@@ -356,7 +366,9 @@ export class Instance {
     if (isAsked) sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
     for (const pid of ends) processes.signal(pid, "SIGTERM");
     if (archiver !== null) await endSuspendedArchiver(data, archiver, timeoutMs);
-    if (!isAsked || !await holdsWithin(timeoutMs, () => !processes.isOccupied())) await processes.killAll();
+    const hasEnded = isAsked && await holdsWithin(timeoutMs, () => !processes.has(postmaster.pid)) &&
+      await holdsWithin(COMMAND_GRACE_MS, () => !processes.isOccupied());
+    if (!hasEnded) await processes.killAll();
     await processes.removeStaleFiles();
     await this.close();
   }
@@ -421,6 +433,7 @@ export class Instance {
 
   /** Restores the closed default files and standby.signal after an outside edit or promotion (R25). */
   async keepClosed(): Promise<void> {
+    await this.#forgetCommandLine();
     // Renewed certificates need a reload.
     const isRenewed = await this.files.writeTls();
     const isChanged = await this.files.writeClosedStandby();

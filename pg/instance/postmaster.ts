@@ -197,6 +197,15 @@ export class Processes {
     return Number(lines[0]) === pid ? lines[STATUS_LINE]?.trim() ?? null : null;
   }
 
+  /**
+   * Turns a smart shutdown, as SIGTERM begins it, into a fast one. It would refuse all logins and wait for ever, since
+   * the sessions of the agent and of the routers stay. Any other shutdown ignores the signal.
+   */
+  async hurryShutdown(): Promise<void> {
+    const postmaster = await this.postmaster();
+    if (postmaster && await this.status(postmaster.pid) === "stopping") sendSignal(postmaster.pid, "SIGINT");
+  }
+
   /** Opens a new connection, because an existing session works even if the postmaster is frozen (R9). */
   async ping(timeoutMs: number): Promise<PingResult> {
     using opened = new DisposableStack();

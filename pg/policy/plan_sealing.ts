@@ -53,7 +53,7 @@ export function planSealing(state: ClusterState, phase: Sealing, view: LocalView
         { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
     case "stopped":
       if (isSameCopy(phase.catchUp?.target ?? null, localCopy(view))) return { kind: "start" };
-      if (isOnPurpose(phase) && isShutDown(view)) {
+      if (isOnPurpose(state, phase) && isShutDown(view)) {
         if (knownEnd(view)) return idle("Sealed after a clean shutdown");
         if (view.phaseMs < PLANNED_STREAM_MS) return idle(READING_WAL);
       }
@@ -63,8 +63,8 @@ export function planSealing(state: ClusterState, phase: Sealing, view: LocalView
   }
 }
 
-function isOnPurpose({ attempt: { kind } }: Sealing): boolean {
-  return kind === "planned" || kind === "restart";
+function isOnPurpose({ history }: ClusterState, { attempt: { kind }, epoch }: Sealing): boolean {
+  return kind === "planned" || kind === "restart" || history.find((one) => one.epoch === epoch)?.reason === "shut_down";
 }
 
 /** How long the old primary lets the others seal before it starts crash recovery, which causes heavy I/O. */

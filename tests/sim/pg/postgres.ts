@@ -127,6 +127,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
           if (!node.proc?.hasPostmaster) killServer(sim, node);
         }),
       signal: () => {},
+      hurryShutdown: () => Promise.resolve(),
       waitForExit: (pid) =>
         new Promise((resolve) => {
           if (node.proc?.life !== pid || !node.proc.hasPostmaster) return resolve(false);

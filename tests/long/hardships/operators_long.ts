@@ -1,0 +1,78 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { findProgram, untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+
+async function pgCtl({ dataDir }: PgNode, ...args: string[]): Promise<void> {
+  const options = { args: ["-D", dataDir, "-l", "/dev/null", ...args], cwd: "/", ...nodeAccount() };
+  assert((await new Deno.Command(findProgram("pg_ctl"), options).output()).success, `pg_ctl ${args.join(" ")}`);
+}
+
+async function valueOf(node: PgNode, sql: string): Promise<unknown> {
+  return (await node.query(sql)).rows[0]?.[0];
+}
+
+testUnderLoad("SIGTERM ends a standby's server, and a primary's", {}, async ({ cluster, reign }) => {
+  const [standby] = await bothStandbys(cluster);
+  const pid = present(standby.postmaster(), "a postmaster");
+  Deno.kill(pid, "SIGTERM");
+  await until(() => (standby.postmaster() ?? pid) !== pid || null, { what: "the standby starts again" });
+  await cluster.settled();
+  Deno.kill(present(reign.primary.postmaster(), "a postmaster"), "SIGTERM");
+  await cluster.opened(reign.epoch);
+  await cluster.settled();
+});
+
+testUnderLoad("R13: a recovery target in the server's files ends no recovery", { size: 1 }, async (blow) => {
+  const { cluster, reign: { primary, epoch } } = blow;
+  await primary.query("alter system set recovery_target_time = '2001-01-01'");
+  await primary.query("create table later ()");
+  primary.killPostmaster();
+  await cluster.opened(epoch);
+});
+
+Deno.test("R42: a lone primary that is stopped by hand keeps its unlogged tables", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    await primary.query("create unlogged table kept as select");
+    await pgCtl(primary, "stop", "--no-wait");
+    await cluster.opened(epoch);
+    assertEquals(await valueOf(primary, "select count(*) from kept"), "1");
+  }));
+
+Deno.test("R25: pg_ctl restart gives a server that admits no client", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await primary.killAgent();
+    await pgCtl(primary, "restart");
+    await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port: primary.port, user: "app" } }));
+    primary.restart();
+    await cluster.settled();
+  }));
+
+Deno.test("a shell in the data directory does not hold up a restart", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await using _shell = new Deno.Command("tail", { args: ["-f", "/dev/null"], cwd: primary.dataDir, ...nodeAccount() })
+      .spawn();
+    await runCtl(cluster, "nodes restart 1 --in-place --yes --timeout 30");
+  }));
+
+Deno.test("the configuration changes while a step keeps failing", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await primary.query(
+      "select pg_create_physical_replication_slot('s' || i) from generate_series(1, current_setting('max_replication_slots')::int) i",
+    );
+    const added = cluster.add(2);
+    await untilLogged(primary, /all replication slots are in use/);
+    await runCtl(cluster, "config set work_mem=17MB");
+    await until(async () => await valueOf(primary, "show work_mem") === "17MB" || null, { what: "it is in force" });
+    await primary.query("select pg_drop_replication_slot('s1')");
+    await added;
+    await cluster.settled();
+  }));
