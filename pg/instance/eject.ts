@@ -4,6 +4,7 @@ import {
   formatLsn,
   listNames,
   messageOf,
+  nullIfMissing,
   pathExists,
   present,
   removeIfThere,
@@ -28,6 +29,7 @@ import {
 import { GUARD_TAKEOVER_FILE } from "./postmaster.ts";
 import { listTitles, pollFor, runCommand, settingFlags } from "./processes.ts";
 import { SLOT_PREFIX } from "./sessions.ts";
+import { NO_RECOVERY_TARGET } from "./settings.ts";
 import type { FoundWalEnd } from "./wal.ts";
 import { linkTarget } from "./wal_disk.ts";
 
@@ -39,6 +41,8 @@ const RECOVERY_NAME = "pgraft_eject";
 /** The output goes to a file, so that the server does not depend on this process. */
 const RUN_SCRIPT = 'log=$1; shift; exec "$@" </dev/null >>"$log" 2>&1';
 const LEFTOVERS = [PARAMETERS_FILE, "pgraft_hba.conf", "pgraft_ident.conf", "pgraft_copy", "promote"];
+/** Where the state file of a slot has the OID of its database, which only a logical slot has. */
+const SLOT_DATABASE_BYTES = [80, 84] as const;
 const ANOTHER_COPY = "eject the copy of another node";
 
 /**
@@ -46,6 +50,7 @@ const ANOTHER_COPY = "eject the copy of another node";
  * new history file for the user's own command.
  */
 const RECOVERY_SETTINGS = {
+  ...NO_RECOVERY_TARGET,
   hot_standby: "off",
   listen_addresses: "",
   ssl: "off",
@@ -89,8 +94,12 @@ export async function whyUnfinished(path: string): Promise<string | null> {
     return `A rewind of "${path}" did not finish, so its data is part old, part new: ${ANOTHER_COPY}`;
   }
   const isWhole = await pathExists(join(path, CONTROL_FILE));
+  const isSetAside = !await pathExists(path) && await pathExists(`${path}.old`);
+  const rename = isSetAside ? ` and rename "${path}.old" to "${path}"` : "";
   const wayOut = (staging: string): string =>
-    isWhole ? `${ANOTHER_COPY}, or remove "${staging}" to eject the data from before it` : ANOTHER_COPY;
+    isWhole || isSetAside
+      ? `${ANOTHER_COPY}, or remove "${staging}"${rename} to eject the data from before it`
+      : ANOTHER_COPY;
   const [clone, upgrade] = [`${path}.pgraft-new`, `${path}.pgraft-upgrade`];
   if (await pathExists(clone)) return `A clone into "${path}" did not finish: ${wayOut(clone)}`;
   if (!await pathExists(upgrade)) return null;
@@ -156,7 +165,7 @@ export async function ejectCopy(instance: Instance, options: EjectionOptions): P
   await writeDurably(join(data.runDir, GUARD_TAKEOVER_FILE), `${RECOVERY_NAME}\n`);
   await instance.stop("fast");
   await files.prepare();
-  const parameters = await chooseParameters(instance, options);
+  const parameters = await fitToSlots(data, await chooseParameters(instance, options));
   const rules = await chooseRules(instance, options);
   const writeSettings = async (mayArchive: boolean): Promise<void> =>
     await writePlainSettings(data, { ...await files.given(), parameters }, mayArchive);
@@ -180,6 +189,18 @@ async function chooseParameters(
   if (fault === null) return config.parameters;
   await note(`The cluster's newest parameters did not pass the check, so the server keeps its last ones: ${fault}`);
   return await readWrittenParameters(data);
+}
+
+/** PostgreSQL refuses to start with slots that its parameters do not allow, as when a change waits for a restart. */
+async function fitToSlots(data: DataDir, given: ReadonlyMap<string, string>): Promise<Map<string, string>> {
+  const parameters = new Map(given);
+  const names = await listNames(data.file("pg_replslot"));
+  const slots = Math.max(names.length, Number(given.get("max_replication_slots") ?? 0));
+  for (const name of names) {
+    const state = await nullIfMissing(Deno.readFile(data.file(`pg_replslot/${name}/state`)));
+    if (state?.subarray(...SLOT_DATABASE_BYTES).some((byte) => byte !== 0)) parameters.set("wal_level", "logical");
+  }
+  return parameters.set("max_replication_slots", String(slots));
 }
 
 async function chooseRules({ files }: Instance, { config, note }: EjectionOptions): Promise<readonly NamedHbaRule[]> {

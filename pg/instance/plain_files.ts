@@ -20,6 +20,7 @@ import {
 export const PARAMETERS_FILE = "pgraft_parameters.conf";
 /** Begins the end of postgresql.conf, which takes the place of that file. */
 const BLOCK_MARK = "# The settings that this server had in its cluster, written by pgraft eject:\n";
+const END_MARK = "# The end of what pgraft eject has written. Lines after it override those before.\n";
 const TLS_DIRECTORY = "pgraft_tls";
 const EXTENSION_PREFIX = "pgraft.";
 const IDENT_MAP = "local_superuser";
@@ -34,8 +35,10 @@ const ALONE = {
   restart_after_crash: "on",
 };
 
+/** The text before the block, and if there is one, the block and the text after it. */
 async function readMainFile(data: DataDir): Promise<string[]> {
-  return (await readTextFileIfExists(data.file("postgresql.conf")) ?? "").split(BLOCK_MARK);
+  const text = await readTextFileIfExists(data.file("postgresql.conf")) ?? "";
+  return text.split(BLOCK_MARK).flatMap((part) => part.split(END_MARK));
 }
 
 /** The parameters that were last written for the server, by the agent or by an interrupted ejection. */
@@ -107,10 +110,10 @@ export async function writePlainSettings(data: DataDir, given: UserParameters, m
   ]);
   const users = [...userSettings(given)].filter(([name]) => !name.startsWith(EXTENSION_PREFIX));
   const settings = new Map([...DEFAULT_SETTINGS, ...users, ...forced, ...Object.entries(await copyCertificates(data))]);
-  const [own = ""] = await readMainFile(data);
+  const [own = "", , tail = ""] = await readMainFile(data);
   const head = own.split("\n").filter((line) => !line.includes(`'${PARAMETERS_FILE}'`)).join("\n").trimEnd();
   const text = `${head}\n\n${BLOCK_MARK}${formatSettings(settings)}`;
-  await writeDurably(data.file("postgresql.conf"), text);
+  await writeDurably(data.file("postgresql.conf"), text + END_MARK + tail);
 
   const auto = data.file("postgresql.auto.conf");
   const kept = (await readTextFileIfExists(auto) ?? "").split("\n").filter((line) => {
@@ -121,7 +124,9 @@ export async function writePlainSettings(data: DataDir, given: UserParameters, m
   await writeDurably(auto, kept.join("\n"));
 
   const overrides = new Map(Object.entries(await overrideRuleFiles(data)));
-  if (overrides.size > 0) await writeDurably(data.file("postgresql.conf"), text + formatSettings(overrides));
+  if (overrides.size > 0) {
+    await writeDurably(data.file("postgresql.conf"), text + formatSettings(overrides) + END_MARK + tail);
+  }
 }
 
 /** Whether pgraft has written the directory's settings. */

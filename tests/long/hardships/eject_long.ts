@@ -171,6 +171,19 @@ Deno.test("a crashed primary is ejected although no standby could open and nobod
   });
 });
 
+Deno.test("a crashed primary is ejected with a logical slot that its newest parameters do not allow", () =>
+  withPgCluster({ ...ONE, parameters: { wal_level: "logical" } }, async (cluster) => {
+    const node = cluster.node(1);
+    const run = await localCommandOf(node.agent);
+    await runCtl(cluster, "config set wal_level=replica");
+    await node.query("select pg_create_logical_replication_slot('mine', 'pgoutput')");
+    await node.query("alter system set recovery_target_time = '2001-01-01'");
+    await node.query(INSERT);
+    await node.kill();
+    await ejectAndStart(run);
+    assertEquals(await askAsClient(node, "select slot_name from pg_replication_slots"), "mine");
+  }));
+
 Deno.test("a crashed primary is ejected at wraparound, and without its Raft log", () =>
   withPgCluster({ ...ONE, parameters: { work_mem: "5MB" } }, async (cluster) => {
     const node = cluster.node(1);
