@@ -8,6 +8,7 @@ import {
   newestRule,
   patchMember,
   requiredStandbyCount,
+  type SyncMode,
   zoneSidesOf,
 } from "../cluster/mod.ts";
 import type { AgentReport, Observations } from "./report.ts";
@@ -57,6 +58,11 @@ export function wouldStopWrites(
   const member = state.members.get(id);
   if (!member || !canCommit(state, observations)) return false;
   return !canCommit(patchMember(state, id, { ...member, ...change }), observations);
+}
+
+/** Whether commits go on now, and would wait in another mode. */
+export function wouldModeStopWrites(state: ClusterState, observations: Observations, mode: SyncMode): boolean {
+  return canCommit(state, observations) && !canCommit({ ...state, mode }, observations);
 }
 
 /** Whether the members that serve can meet the sync rule that the leader would choose for them (R6, R45). */

@@ -19,6 +19,7 @@ import {
   whyNoParameter,
 } from "../platform/config/shared_settings.ts";
 import type { SettingType } from "../platform/config/value_types.ts";
+import { wouldModeStopWrites } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
@@ -140,6 +141,12 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
   if (changes.length > 0) {
     refuseTraps(ha, current, next, changes);
     refuseZoneSettings(ha, current, next);
+    if (wouldModeStopWrites(state, ha.reports.observations(), cluster.synchronousMode)) {
+      throw new Problem(
+        "conflict",
+        `Writes would stop: too few standbys stream for mode ${cluster.synchronousMode}. Bring one back first, or remove it`,
+      );
+    }
     await askPostgres(ha, current, next);
     if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
   }

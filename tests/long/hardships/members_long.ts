@@ -100,6 +100,17 @@ testUnderLoad(
   },
 );
 
+testUnderLoad("Mode strict is refused while it would stop writes", PAIR, async ({ cluster, ledger }) => {
+  if ((await cluster.opened()).primary.id !== 1) await runCtl(cluster, "switchover 1 --yes");
+  await cluster.settled();
+  await cluster.node(2).kill();
+  await ledger.untilAcknowledged(ROWS);
+  assertMatch((await tryCtl(cluster, "config set synchronous_mode=strict")).err, /Writes would stop/);
+  cluster.node(2).restart();
+  await cluster.settled();
+  await runCtl(cluster, "config set synchronous_mode=strict");
+});
+
 testUnderLoad("A refused removal changes nothing", { flags: PATIENT_FLAGS }, async ({ cluster, ledger, reign }) => {
   const [healthy, dead] = await bothStandbys(cluster);
   await cluster.lead(reign.primary.agent);
