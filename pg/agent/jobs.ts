@@ -71,6 +71,8 @@ export class Jobs {
   #requested: { readonly discards: boolean } | null = null;
   #lastFailed = NONE_FAILED;
   #abort = new AbortController();
+  /** The standby from which the job clones; null for any other job. */
+  #sourceStandby: MemberId | null = null;
   /** When the job started or last made progress. */
   #progressAtMs = 0;
   /** The epoch in which a rewind failed, so that a clone follows; 0 for none. */
@@ -152,7 +154,7 @@ export class Jobs {
       }, (error) => {
         this.#recordFailure(job, messageOf(error));
       }).finally(() => {
-        ctx.job = this.progress = null;
+        ctx.job = this.progress = this.#sourceStandby = null;
         ctx.expireView();
         ctx.waker.wake();
       }),
@@ -185,11 +187,15 @@ export class Jobs {
     }
   }
 
-  /** Aborts a stalled clone or rewind of an earlier epoch (R29). */
-  endStale(): void {
-    const { job, state, nowMs, log } = this.#ctx;
-    if (!job || this.#abort.signal.aborted || !isJobStale(state, job, nowMs - this.#progressAtMs)) return;
-    log("warning", `Ending a ${job.kind} that has stalled: a newer epoch has begun`);
+  /** Aborts a stalled clone or rewind (R29). `isOverruled` says that an operator has asked for a new clone. */
+  endStale(isOverruled = false): void {
+    const { job, ports, state, nowMs, log } = this.#ctx;
+    if (!job || this.#abort.signal.aborted) return;
+    const standby = this.#sourceStandby;
+    const isDoubted = isOverruled ||
+      standby !== null && (ports.isAgentLost(standby) || !ports.isStreaming(standby, job.epoch));
+    if (!isJobStale(state, job, nowMs - this.#progressAtMs, isDoubted)) return;
+    log("warning", `Ending a ${job.kind} that has stalled`);
     this.#abort.abort();
   }
 
@@ -271,6 +277,7 @@ export class Jobs {
     const primary = state.members.get(source);
     const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
     const address = addressOf(state, from);
+    this.#sourceStandby = from === source ? null : from;
     log("info", `Cloning from node ${from}`);
     // A pending removal could otherwise delete the data that this clone sets aside.
     await this.#oldDataDropped;
@@ -315,6 +322,7 @@ export class Jobs {
     }
     log("info", "Deleting the old copy before the clone, as an operator has asked");
     await pg.data.vacate(false);
+    await pg.data.dropOld();
     await store.update(NO_COPY);
   }
 

@@ -85,7 +85,8 @@ export class MemberDuties {
   async runTask(): Promise<void> {
     const { ports, job, options: { id }, state: { phase, members } } = this.#ctx;
     const task = members.get(id)?.order;
-    if (!task || task.outcome !== null || job) return;
+    if (!task || task.outcome !== null) return;
+    if (job) return this.#jobs.endStale(task.kind === "reinit" && task.number !== this.#started);
     // Do not disturb a member during a change of primary.
     if (phase.kind !== "open" || phase.handover) return;
     const { number } = task;

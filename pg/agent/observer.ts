@@ -381,7 +381,12 @@ function dataOf(state: DataState, isRunning: boolean): DataView {
     case "empty":
       return { kind: "empty" };
     case "unusable":
-      return { kind: "unusable", why: state.reason, ...state.awaitsDisk && { barsClone: true } };
+      return {
+        kind: "unusable",
+        why: state.reason,
+        ...state.awaitsDisk && { barsClone: true },
+        ...state.isHalfRewound && { isHalfRewound: true },
+      };
     case "present":
       return {
         kind: "present",

@@ -91,6 +91,8 @@ export type DataState =
     readonly reason: string;
     /** Set if the data is of another major version. */
     readonly isOtherVersion?: true;
+    /** Set if a rewind was interrupted. */
+    readonly isHalfRewound?: true;
     /** Set if its WAL is missing. */
     readonly lacksWal?: true;
     /** Set if a clone must wait for the WAL disk. */
@@ -163,6 +165,27 @@ export class DataDir {
   async control(path = this.path): Promise<ControlData | null> {
     const control = await readControl(path);
     return typeof control === "string" ? null : control;
+  }
+
+  /**
+   * Says which part of a stopped server's data is not where it was; null if all is. Recovery would create the files of
+   * a tablespace anew in the empty mount point, and its commits would be gone when the disk is back.
+   */
+  async whyNotMounted(): Promise<string | null> {
+    const { path } = this;
+    const realPath = await Deno.realPath(path);
+    // Processes are found by their working directory (R23).
+    if (realPath !== path) return `"${path}" has moved to "${realPath}": restart pgraft`;
+    const version = `PG_${this.options.binaries.major}_`;
+    for (const oid of await listNames(this.file("pg_tblspc"))) {
+      const link = this.file(`pg_tblspc/${oid}`);
+      const location = await linkTarget(link);
+      if (location === null || (await listNames(link)).some((name) => name.startsWith(version))) continue;
+      return `The tablespace in "${location}" is missing: mount its disk. To start without its data, create the directory "${
+        join(location, `${version}lost`)
+      }"`;
+    }
+    return null;
   }
 
   async inspect(): Promise<DataState> {
@@ -423,7 +446,8 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
       return unusable(`"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`);
     }
     if (await pathExists(rewindMarker(dataDir))) {
-      return unusable(`A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`);
+      const reason = `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`;
+      return { kind: "unusable", isHalfRewound: true, reason };
     }
     const major = parseInt(version, 10);
     if (major !== binaries.major) {

@@ -31,7 +31,7 @@ export const READING_WAL = "Reading the local WAL to find its end";
  */
 export const UNGRANTED: Epoch = -1;
 const MARK_CHARS = 12;
-/** How long a clone or rewind from an earlier epoch may make no progress. */
+/** How long a clone or rewind from a doubtful source may make no progress. */
 const STALE_JOB_PATIENCE_MS = 10_000;
 /** With less, tables can't grow. The write probe does not notice, because WAL segments are reused. */
 const FULL_BELOW_BYTES = 1 << 20;
@@ -153,7 +153,8 @@ export const MAY_HAVE_OWN_WAL =
  */
 export function isHeldByEpoch(state: ClusterState, view: LocalView, epoch: Epoch): boolean | null {
   const { data, saved } = view;
-  if (data.kind === "empty") return true;
+  // A rewind has already given up the WAL that the primary lacks.
+  if (data.kind === "empty" || data.kind === "unusable" && data.isHalfRewound) return true;
   if (data.kind !== "present" || !hasData(state, view)) return null;
   if (isUngrantedTimeline(state, view, data.timeline)) return false;
   // A copy enters an epoch only with WAL of its history, and gets no other afterwards (R29).
@@ -239,13 +240,15 @@ export function wantsCheckpoint(state: ClusterState, view: LocalView, isAwaited:
 }
 
 /**
- * Whether a clone or rewind should be aborted: a newer epoch is active, and the source, which may be frozen or have a
- * hung disk, has sent nothing for a while. A job that makes progress continues, because it may be nearly done.
+ * Whether a clone or rewind should be aborted: its source, which may be frozen or have a hung disk, has sent nothing for
+ * a while, and there is a reason to expect better of another try. A job that makes progress may be nearly done.
+ *
+ * @param isDoubted Whether the source is a standby that no longer streams, or an operator has asked for a new clone.
  */
-export function isJobStale({ phase }: ClusterState, { kind, epoch }: Job, stillMs: number): boolean {
+export function isJobStale({ phase }: ClusterState, { kind, epoch }: Job, stillMs: number, isDoubted = false): boolean {
   const isCopy = kind === "clone" || kind === "rewind";
   const hasPrimary = phase.kind === "granted" || phase.kind === "open";
-  return isCopy && hasPrimary && epoch < phase.epoch && stillMs >= STALE_JOB_PATIENCE_MS;
+  return isCopy && hasPrimary && (epoch < phase.epoch || isDoubted) && stillMs >= STALE_JOB_PATIENCE_MS;
 }
 
 /**

@@ -9,6 +9,8 @@ Deno.test("a stalled copy job is aborted once there is a newer primary, and no s
   assertEquals(isJobStale(next, clone, 9_999), false);
   assertEquals(isJobStale(next, { ...clone, kind: "rewind" }, 10_000), true);
   assertEquals(isJobStale(next, { ...clone, epoch: 2 }, 60_000), false);
+  assertEquals(isJobStale(next, { ...clone, epoch: 2 }, 10_000, true), true);
+  assertEquals(isJobStale(next, { ...clone, epoch: 2 }, 9_999, true), false);
   assertEquals(isJobStale(sealingState(), clone, 60_000), false);
   const adopting = { kind: "adopt", epoch: 0 } as const;
   assertEquals(isJobStale(next, adopting, 60_000), false);

@@ -99,6 +99,7 @@ export type DataView =
     readonly why: string;
     /** Set if no clone may replace it: it is foreign, or its WAL disk is not mounted. */
     readonly barsClone?: true;
+    readonly isHalfRewound?: true;
   };
 
 /** Where the whole records in `pg_wal` end, as read from the files (R37). */

@@ -1,9 +1,16 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { bothStandbys, LONG_STATEMENT_MS, testUnderLoad, valueOn } from "../../kits/postgres/hardship_kit.ts";
+import {
+  bothStandbys,
+  freezeTitled,
+  LONG_STATEMENT_MS,
+  testUnderLoad,
+  valueOn,
+} from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -58,6 +65,47 @@ test("a tablespace on another disk does not count against the room for a clone",
     );
     await cluster.settled();
     await runCtl(cluster, "nodes reinit 2 --discard --yes");
+    await cluster.settled();
+  }));
+
+for (
+  const [name, script] of [
+    ["half rewound", 'cp -a "$0/global/pg_control" "$0.rewinding"; bulk="$0/base/bulk"'],
+    ["set aside by an interrupted clone", 'mv "$0" "$0.old"; bulk="$0.old/base/bulk"'],
+  ]
+) {
+  test(`R4: a copy that is ${name} can be discarded`, () =>
+    withPgCluster({ size: 2, witness: true, flags: PATIENT_FLAGS }, async (cluster) => {
+      const standby = present((await cluster.standbys())[0], "a standby");
+      await using _disk = await moveToSmallDisk(standby);
+      await standby.kill();
+      const fill = 'fallocate -l $(($(df --output=avail -k "${0%/*}" | tail -1) - 12000))K "$bulk"';
+      await run("sh", "-c", `${script}; ${fill}`, standby.dataDir);
+      standby.restart();
+      await untilLogged(standby, /clone failed/);
+      await runCtl(cluster, `nodes reinit ${standby.id} --discard --yes --timeout 60`);
+      await cluster.settled();
+    }));
+}
+
+Deno.test("a clone from a standby that hangs tries another source", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const [cloned, source] = await bothStandbys(cluster);
+    await runCtl(cluster, `nodes tags ${source.id} clonefrom=true`);
+    await primary.query(
+      "create table big with (fillfactor = 10) as select repeat('x', 700) from generate_series(1, 8000)",
+    );
+    await cluster.settled();
+    const asked = tryCtl(cluster, `nodes reinit ${cloned.id} --yes --timeout 120`);
+    await freezeTitled(source, /sending backup|BASE_BACKUP/);
+    source.freeze();
+    try {
+      await untilLogged(cloned, /that has stalled[^]*Cloned from/);
+    } finally {
+      source.thaw();
+      await asked;
+    }
     await cluster.settled();
   }));
 
