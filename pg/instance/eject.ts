@@ -132,9 +132,14 @@ export async function surveyEjection(instance: Instance, isBegun: boolean): Prom
       }: end it, or run pgraft stop --postgres`,
     );
   }
+  const unmounted = await data.whyNotMounted();
+  if (unmounted !== null) throw refusal(unmounted);
   const end = await findWalEnd(instance);
   if (!isBegun && (await pathExists(data.file("backup_label")) || (await data.control())?.backupStartLsn)) {
-    throw refusal(`The copy in "${path}" was cloned or rewound, and is not consistent yet: ${ANOTHER_COPY}`);
+    const former = await pathExists(`${path}.old`)
+      ? `, or put the data from before it, "${path}.old", in its place`
+      : "";
+    throw refusal(`The copy in "${path}" was cloned or rewound, and is not consistent yet: ${ANOTHER_COPY}${former}`);
   }
   if (!isBegun && end.isShort) {
     throw refusal(

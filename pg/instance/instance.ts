@@ -242,6 +242,8 @@ export class Instance {
         state.kind === "empty" ? `"${data.path}" is empty: initialize or clone it first` : state.reason,
       );
     }
+    const unmounted = await data.whyNotMounted();
+    if (unmounted !== null) throw new InstanceError("unreadable_data", unmounted);
     const postmaster = await processes.postmaster();
     if (postmaster) {
       throw new InstanceError(
@@ -272,6 +274,8 @@ export class Instance {
    */
   async #launch(settings: ReadonlyMap<string, string | number>): Promise<number> {
     const { path, socketDirs, options: { binaries, listen, clusterName } } = this.data;
+    // Every kind of start has the same limits, which `settings` may raise to those of the WAL (T30).
+    const limited = new Map([...this.files.limits, ...settings]);
     const own = {
       ...NO_RECOVERY_TARGET,
       hba_file: this.files.hbaFile,
@@ -294,7 +298,7 @@ export class Instance {
       join(binaries.dir, "postgres"),
       "-D",
       path,
-      ...settingFlags([...settings, ...Object.entries(own)]),
+      ...settingFlags([...limited, ...Object.entries(own)]),
     ], { timeoutMs: LAUNCH_TIMEOUT_MS });
     return parseInt(stdout, 10);
   }

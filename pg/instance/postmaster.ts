@@ -271,14 +271,14 @@ export class Processes {
    * a server has started since.
    */
   async removeStaleFiles(): Promise<void> {
-    const { path, socketDirs, options } = this.#data;
+    const { path, socketDir, socketDirs, options } = this.#data;
     if (await this.postmaster()) return;
     await removeIfThere(this.#pidFile);
     for (const directory of socketDirs) {
       const socket = socketIn(directory, options.listen.port);
       const lock = await readTextFileIfExists(`${socket}.lock`);
       // The second line names the data directory: another server's socket is not ours to remove.
-      if (lock?.split("\n")[1] !== path) continue;
+      if (directory !== socketDir && lock?.split("\n")[1] !== path) continue;
       await removeIfThere(socket);
       await removeIfThere(`${socket}.lock`);
     }

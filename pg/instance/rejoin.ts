@@ -222,6 +222,8 @@ export class Rejoin {
     if (!state.hasChecksums && !state.walLogHints) return "the data has neither checksums nor wal_log_hints";
     // To end such a recovery, pg_rewind would run single-user mode, which ignores timelines (T20).
     if (controlState === "in archive recovery") return "the standby was not stopped cleanly";
+    const unmounted = await data.whyNotMounted();
+    if (unmounted !== null) return unmounted;
     const shared = await findSharedTablespace(path);
     if (shared !== null) return `it would delete what else is in ${shared}`;
     await this.#processes.removeStaleFiles();

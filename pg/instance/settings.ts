@@ -93,6 +93,11 @@ export function configuredLimits(parameters: ReadonlyMap<string, string>, major:
   }));
 }
 
+/** Whether every start has the cluster's value of a parameter on its command line, where ALTER SYSTEM has no effect. */
+export function isFixedAtStart(name: string): boolean {
+  return defaultLimits(0).has(name) || standingSettings(new Map()).has(name);
+}
+
 /** PostgreSQL's defaults for {@linkcode UserParameters.least}. */
 function defaultLimits(major: number): Map<string, number> {
   return new Map([

@@ -1,6 +1,6 @@
 import { commandWord, formatRoundedBytes } from "../../base/mod.ts";
 import { slotName } from "../../pg/cluster/mod.ts";
-import { ownedReason } from "../../pg/instance/mod.ts";
+import { isFixedAtStart, ownedReason } from "../../pg/instance/mod.ts";
 import { ROUTINE_WORK } from "../../pg/policy/mod.ts";
 import { REMOVED_SERVICE } from "../ha/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
@@ -601,15 +601,16 @@ export const STATUS_RULES: readonly Rule[] = [{
     const alteredOn = ({ server }: MemberFacts): readonly string[] => server?.altered ?? [];
     const altered = members.filter((one) => alteredOn(one).length > 0);
     if (altered.length > 0) {
-      const { owned, free } = Object.groupBy(
+      const { owned, fixed, free } = Object.groupBy(
         new Set(altered.flatMap(alteredOn)),
-        (one) => ownedReason(one) ? "owned" : "free",
+        (one) => ownedReason(one) ? "owned" : isFixedAtStart(one) ? "fixed" : "free",
       );
       yield warning(
         "alter_system",
         `ALTER SYSTEM was used on ${altered.map(({ name }) => name).join(" and ")}`,
         [
           ...owned ? [`It has no effect on ${owned.join(", ")}, which pgraft owns and this command only removes`] : [],
+          ...fixed ? [`It has no effect on ${fixed.join(", ")} until that is taken over for the whole cluster`] : [],
           ...free
             ? [
               `${free.join(", ")} may change with the next primary, because ALTER SYSTEM is for one server. ` +

@@ -1,7 +1,9 @@
-import { assert, assertEquals, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { findProgram, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -75,4 +77,64 @@ Deno.test("the configuration changes while a step keeps failing", () =>
     await primary.query("select pg_drop_replication_slot('s1')");
     await added;
     await cluster.settled();
+  }));
+
+Deno.test("T30: a limit from ALTER SYSTEM counts in no kind of start", () =>
+  withPgCluster({ size: 1, parameters: { wal_level: "logical" } }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    await primary.query("select pg_create_logical_replication_slot('reader', 'pgoutput')");
+    await primary.query("alter system set max_worker_processes = 4");
+    await primary.query("alter system set max_connections = 200");
+    await primary.killAgent();
+    await pgCtl(primary, "stop", "--mode", "immediate");
+    primary.restart();
+    await cluster.opened(epoch);
+    assertEquals(
+      await valueOf(
+        primary,
+        "select count(*) from pg_settings where source = 'configuration file' and name in ('max_worker_processes', 'max_connections')",
+      ),
+      "0",
+    );
+  }));
+
+Deno.test("neither a start nor an ejection replays into the mount point of a tablespace", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    const run = await localCommandOf(primary.agent);
+    const [location, volume] = [join(cluster.root, "space"), join(cluster.root, "volume")];
+    await Deno.mkdir(location);
+    await giveToNodes(location);
+    await primary.query(`create tablespace space location '${location}'`);
+    await primary.query("create table spaced tablespace space as select 0");
+    await primary.query("checkpoint");
+    await primary.query("insert into spaced select generate_series(1, 99)");
+    await primary.kill();
+    await Deno.rename(location, volume);
+    await Deno.mkdir(location);
+    await giveToNodes(location);
+    assertMatch((await run("eject --dry-run")).text, /mount its disk/);
+    primary.restart();
+    await untilLogged(primary, /mount its disk/);
+    await Deno.rename(volume, location);
+    await cluster.opened(epoch);
+    assertEquals(await valueOf(primary, "select count(*) from spaced"), "100");
+  }));
+
+Deno.test("R23: a data directory that has moved behind a link starts only after a restart of pgraft", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    const { dataDir } = primary;
+    primary.agent.process().signal("SIGSTOP");
+    await pgCtl(primary, "stop");
+    await Deno.rename(dataDir, `${dataDir}-big`);
+    await Deno.symlink(`${dataDir}-big`, dataDir);
+    primary.agent.process().signal("SIGCONT");
+    await untilLogged(primary, /has moved to/);
+    await primary.killAgent();
+    primary.restart();
+    await cluster.opened(epoch);
+    await pgCtl(primary, "status");
+    await primary.killAgent();
+    await pgCtl(primary, "stop");
   }));
