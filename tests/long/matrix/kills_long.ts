@@ -41,7 +41,9 @@ const clone: Work = async ({ cluster }, arm) => {
   const before = standby.postmaster();
   arm(standby);
   await post(standby, `/v1/nodes/${standby.id}/reinit`, {});
-  await until(() => standby.postmaster() !== before || null, { what: "the clone begins" });
+  await until(() => standby.postmaster() !== before || standby.agent.process().status() !== null || null, {
+    what: "the clone begins",
+  });
 };
 
 function reviveAll({ nodes }: PgCluster): void {
