@@ -60,7 +60,7 @@ const MAX_SUBSCRIPTIONS = 10;
 const WARM_STANDBY = "PostgreSQL admits no sessions: it runs without hot standby, because it has failed with it";
 const SNAPSHOT_PENDING =
   "PostgreSQL admits no sessions yet: it waits for the end of a transaction with more than 64 subtransactions";
-const NO_LOGICAL_SLOTS = { failoverSlots: [], slotReaderPids: [], slotSyncPid: null };
+const NO_LOGICAL_SLOTS = { failoverSlots: [], slotReaderPids: [], consumerPids: [], slotSyncPid: null };
 const FOREIGN_DATA: DataView = {
   kind: "unusable",
   barsClone: true,
@@ -336,6 +336,16 @@ export class Observer {
     if (job) return last ?? { kind: "empty" };
     try {
       const found = await pg.data.inspect();
+      const why = kind === "stopped" && found.kind === "present" ? await pg.data.whyNotMounted() : null;
+      if (why !== null) {
+        // A clone into the mount point would be hidden by the older files when their disk is back.
+        const order = ports.state().members.get(this.#ctx.options.id)?.order;
+        return {
+          kind: "unusable",
+          why,
+          ...(order?.kind !== "reinit" || order.outcome !== null) && { barsClone: true },
+        };
+      }
       const data = dataOf(found, isRunning);
       const isDatabase = found.kind === "present" || (found.kind === "unusable" && found.isOtherVersion);
       if (!isDatabase) return data;

@@ -141,6 +141,7 @@ export interface Postgres extends
   readonly data: Pick<
     DataDir,
     | "inspect"
+    | "whyNotMounted"
     | "readMark"
     | "writeMark"
     | "diskFreeBytes"

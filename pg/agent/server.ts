@@ -187,7 +187,7 @@ export class ServerControl {
       // pg_upgrade takes a logical slot along only if its consumer has confirmed all WAL.
       ...upgrade?.stage === "paused"
         ? { timeoutMs: upgrade.maxPauseMs }
-        : { ends: this.#observer.logical.slotReaderPids },
+        : { ends: this.#observer.logical.slotReaderPids, consumers: this.#observer.logical.consumerPids },
     });
     this.forget();
     if (server?.kind === "primary" && mode === "fast") this.#listingUnlogged = this.#listUnlogged();

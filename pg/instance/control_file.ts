@@ -109,6 +109,12 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
   };
 }
 
+/** The number in the name of a server's directory in each tablespace. */
+export async function readCatalogVersion(dataDir: string): Promise<number> {
+  const { buffer, byteOffset } = await Deno.readFile(join(dataDir, "global/pg_control"));
+  return new DataView(buffer, byteOffset).getUint32(12, true);
+}
+
 /** Reads a data directory's pg_control, even while the server runs, or returns why it is invalid. */
 export async function readControl(dataDir: string): Promise<ControlData | string> {
   let found: ControlData | string = "it was not read";

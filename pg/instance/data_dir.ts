@@ -13,7 +13,7 @@ import {
 } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
-import { type ControlData, readControl } from "./control_file.ts";
+import { type ControlData, readCatalogVersion, readControl } from "./control_file.ts";
 import { freeBytesAt, locationsOf, makePrivate, removeWithTablespaces, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import {
@@ -168,6 +168,18 @@ export class DataDir {
   }
 
   /**
+   * The command line with which an archive recovery gets as far as a crash recovery would (R13): it has no target,
+   * whatever the files say, and accepts a tablespace that is a directory in place of a link.
+   */
+  async recoverySettings(): Promise<Record<string, string>> {
+    const tablespaces = await nullIfMissing(Array.fromAsync(Deno.readDir(this.file("pg_tblspc")))) ?? [];
+    return {
+      ...Object.fromEntries(["", "_lsn", "_name", "_time", "_xid"].map((kind) => [`recovery_target${kind}`, ""])),
+      ...tablespaces.some(({ isDirectory }) => isDirectory) && { allow_in_place_tablespaces: "on" },
+    };
+  }
+
+  /**
    * Says which part of a stopped server's data is not where it was; null if all is. Recovery would create the files of
    * a tablespace anew in the empty mount point, and its commits would be gone when the disk is back.
    */
@@ -176,13 +188,13 @@ export class DataDir {
     const realPath = await Deno.realPath(path);
     // Processes are found by their working directory (R23).
     if (realPath !== path) return `"${path}" has moved to "${realPath}": restart pgraft`;
-    const version = `PG_${this.options.binaries.major}_`;
     for (const oid of await listNames(this.file("pg_tblspc"))) {
-      const link = this.file(`pg_tblspc/${oid}`);
-      const location = await linkTarget(link);
-      if (location === null || (await listNames(link)).some((name) => name.startsWith(version))) continue;
-      return `The tablespace in "${location}" is missing: mount its disk. To start without its data, create the directory "${
-        join(location, `${version}lost`)
+      const location = await linkTarget(this.file(`pg_tblspc/${oid}`));
+      if (location === null) continue;
+      const version = `PG_${this.options.binaries.major}_${await readCatalogVersion(path)}`;
+      if (await pathExists(this.file(`pg_tblspc/${oid}/${version}`))) continue;
+      return `The tablespace in "${location}" is missing: mount its disk, or rebuild a standby with pgraft ctl nodes reinit. To start without its data, create the directory "${
+        join(location, version)
       }"`;
     }
     return null;

@@ -29,7 +29,6 @@ import {
 import { GUARD_TAKEOVER_FILE } from "./postmaster.ts";
 import { listTitles, pollFor, runCommand, settingFlags } from "./processes.ts";
 import { SLOT_PREFIX } from "./sessions.ts";
-import { NO_RECOVERY_TARGET } from "./settings.ts";
 import type { FoundWalEnd } from "./wal.ts";
 import { linkTarget } from "./wal_disk.ts";
 
@@ -50,7 +49,6 @@ const ANOTHER_COPY = "eject the copy of another node";
  * new history file for the user's own command.
  */
 const RECOVERY_SETTINGS = {
-  ...NO_RECOVERY_TARGET,
   hot_standby: "off",
   listen_addresses: "",
   ssl: "off",
@@ -274,6 +272,7 @@ async function runRecovery({ data, processes, serverLog }: Instance, followed: n
   await writeDurably(hbaFile, "local all all reject\n");
   const flags = settingFlags(Object.entries({
     ...RECOVERY_SETTINGS,
+    ...await data.recoverySettings(),
     recovery_target_timeline: followed,
     hba_file: hbaFile,
     unix_socket_directories: `"${data.socketDir}"`,

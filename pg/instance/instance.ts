@@ -41,7 +41,7 @@ import {
 } from "./processes.ts";
 import { Rejoin } from "./rejoin.ts";
 import { Sessions } from "./sessions.ts";
-import { fixedSettings, NO_RECOVERY_TARGET } from "./settings.ts";
+import { fixedSettings } from "./settings.ts";
 import { HBA_FAULT, RECORD_WITHOUT_ID, Status } from "./status.ts";
 import { MajorUpgrade } from "./upgrade.ts";
 import { Wal } from "./wal.ts";
@@ -61,6 +61,7 @@ const MAX_MENDS = 5;
 const LAUNCH_SCRIPT = 'log=$1; shift; "$@" </dev/null >>"$log" 2>&1 & echo $!';
 const STOP_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
 const ARCHIVER_POLL_MS = 20;
+const CONSUMER_GRACE_MS = 2_000;
 /** How long a running `archive_command`, or another process in the directory, may continue after the shutdown. */
 const COMMAND_GRACE_MS = 250;
 /** If a reload takes longer than this, the files are checked for bad lines. */
@@ -100,6 +101,8 @@ interface ServerStopOptions {
    * Logical walsenders to terminate. A clean shutdown would wait for their consumers, and for standbys that are down.
    */
   readonly ends?: readonly number[];
+  /** Logical walsenders whose consumers first get a moment to confirm the last WAL. */
+  readonly consumers?: readonly number[];
 }
 interface Loaded {
   readonly loaded: boolean;
@@ -277,7 +280,7 @@ export class Instance {
     // Every kind of start has the same limits, which `settings` may raise to those of the WAL (T30).
     const limited = new Map([...this.files.limits, ...settings]);
     const own = {
-      ...NO_RECOVERY_TARGET,
+      ...await this.data.recoverySettings(),
       hba_file: this.files.hbaFile,
       ident_file: this.files.identFile,
       listen_addresses: listen.host,
@@ -359,7 +362,7 @@ export class Instance {
    */
   async stop(
     mode: "fast" | "immediate",
-    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [] }: ServerStopOptions = {},
+    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [], consumers = [] }: ServerStopOptions = {},
   ): Promise<void> {
     const { data, processes } = this;
     const postmaster = await processes.postmaster();
@@ -369,6 +372,9 @@ export class Instance {
     const archiver = isAsked && mode === "fast" && skipsArchiver ? suspendArchiver(data) : null;
     if (isAsked) sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
     for (const pid of ends) processes.signal(pid, "SIGTERM");
+    if (isAsked && !await holdsWithin(CONSUMER_GRACE_MS, () => !consumers.some((pid) => processes.has(pid)))) {
+      for (const pid of consumers) processes.signal(pid, "SIGTERM");
+    }
     if (archiver !== null) await endSuspendedArchiver(data, archiver, timeoutMs);
     const hasEnded = isAsked && await holdsWithin(timeoutMs, () => !processes.has(postmaster.pid)) &&
       await holdsWithin(COMMAND_GRACE_MS, () => !processes.isOccupied());

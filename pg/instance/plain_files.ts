@@ -10,6 +10,7 @@ import {
   DEFAULT_SETTINGS,
   fixedSettings,
   formatSettings,
+  isFixedAtStart,
   OWNED_NAMES,
   ownedReason,
   tlsPaths,
@@ -119,7 +120,8 @@ export async function writePlainSettings(data: DataDir, given: UserParameters, m
   const kept = (await readTextFileIfExists(auto) ?? "").split("\n").filter((line) => {
     const name = /^\s*([\w.]+)/.exec(line)?.[1]?.toLowerCase();
     if (name === undefined) return line !== AUTO_CONF_MARK;
-    return !(forced.has(name) || OWNED_NAMES.includes(name) || ownedReason(name) || name.startsWith(EXTENSION_PREFIX));
+    const isOwned = OWNED_NAMES.includes(name) || ownedReason(name) || name.startsWith(EXTENSION_PREFIX);
+    return !(isOwned || forced.has(name) || isFixedAtStart(name));
   });
   await writeDurably(auto, kept.join("\n"));
 

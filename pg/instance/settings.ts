@@ -165,15 +165,6 @@ export const STEADY_SETTINGS: readonly (readonly [string, string])[] = [
   ["recovery_min_apply_delay", "0"],
 ];
 
-/** For the command line of a recovery, which must reach the end of the WAL whatever the files say (R13). */
-export const NO_RECOVERY_TARGET = {
-  recovery_target: "",
-  recovery_target_lsn: "",
-  recovery_target_name: "",
-  recovery_target_time: "",
-  recovery_target_xid: "",
-};
-
 /** Every setting that is rendered for every server. */
 export const OWNED_NAMES: readonly string[] = [
   "primary_conninfo",

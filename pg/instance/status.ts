@@ -55,6 +55,8 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
     from pg_catalog.pg_subscription where subenabled and subsynccommit !~* '^(on|true|yes|1|remote_apply)$'),
   'slots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
     where slot_type = 'physical' and not temporary and wal_status <> 'lost'),
+  'consumerPids', (select coalesce(pg_catalog.json_agg(active_pid), '[]')
+    from pg_catalog.pg_replication_slots where slot_type = 'logical' and active),
   'idleSlots', (select coalesce(pg_catalog.json_agg(slot_name), '[]') from pg_catalog.pg_replication_slots
     where slot_type = 'physical' and not active and (xmin is not null or catalog_xmin is not null)),
   'activity', (select pg_catalog.json_build_object(
@@ -232,7 +234,9 @@ export interface SlotObservation {
   readonly failoverSlots: readonly FailoverSlot[];
   /** The processes that use them. */
   readonly slotReaderPids: readonly number[];
-  /** The worker that copies them to this standby; null if none runs. */
+  /** The processes that use any logical slot. */
+  readonly consumerPids: readonly number[];
+  /** The worker that copies failover slots to this standby; null if none runs. */
   readonly slotSyncPid: number | null;
 }
 

@@ -177,11 +177,13 @@ Deno.test("a crashed primary is ejected with a logical slot that its newest para
     const run = await localCommandOf(node.agent);
     await runCtl(cluster, "config set wal_level=replica");
     await node.query("select pg_create_logical_replication_slot('mine', 'pgoutput')");
+    await node.query("alter system set max_connections = 7");
     await node.query("alter system set recovery_target_time = '2001-01-01'");
     await node.query(INSERT);
     await node.kill();
     await ejectAndStart(run);
     assertEquals(await askAsClient(node, "select slot_name from pg_replication_slots"), "mine");
+    assertEquals(await askAsClient(node, "show max_connections") === "7", false);
   }));
 
 Deno.test("a crashed primary is ejected at wraparound, and without its Raft log", () =>

@@ -5,9 +5,10 @@ import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { findProgram, untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 async function pgCtl({ dataDir }: PgNode, ...args: string[]): Promise<void> {
   const options = { args: ["-D", dataDir, "-l", "/dev/null", ...args], cwd: "/", ...nodeAccount() };
@@ -115,7 +116,7 @@ Deno.test("neither a start nor an ejection replays into the mount point of a tab
     await giveToNodes(location);
     assertMatch((await run("eject --dry-run")).text, /mount its disk/);
     primary.restart();
-    await untilLogged(primary, /mount its disk/);
+    await untilTrouble(cluster, primary, /mount its disk/);
     await Deno.rename(volume, location);
     await cluster.opened(epoch);
     assertEquals(await valueOf(primary, "select count(*) from spaced"), "100");
@@ -130,11 +131,86 @@ Deno.test("R23: a data directory that has moved behind a link starts only after 
     await Deno.rename(dataDir, `${dataDir}-big`);
     await Deno.symlink(`${dataDir}-big`, dataDir);
     primary.agent.process().signal("SIGCONT");
-    await untilLogged(primary, /has moved to/);
+    await untilTrouble(cluster, primary, /has moved to/);
     await primary.killAgent();
     primary.restart();
     await cluster.opened(epoch);
     await pgCtl(primary, "status");
     await primary.killAgent();
     await pgCtl(primary, "stop");
+  }));
+
+Deno.test("a standby that has lost a tablespace waits until an operator has it rebuilt", () =>
+  withPgCluster({ size: 1, flags: PATIENT_FLAGS }, async (cluster) => {
+    const location = join(cluster.root, "space");
+    await Deno.mkdir(location);
+    await giveToNodes(location);
+    await cluster.node(1).query(`create tablespace space location '${location}'`);
+    await cluster.node(1).query("create table spaced tablespace space as select 0");
+    const standby = await cluster.add(2);
+    await cluster.settled();
+    await standby.kill();
+    const links = join(standby.dataDir, "pg_tblspc");
+    for await (const { name } of Deno.readDir(links)) {
+      await Deno.remove(await Deno.realPath(join(links, name)), { recursive: true });
+    }
+    standby.restart();
+    await untilTrouble(cluster, standby, /mount its disk/);
+    await runCtl(cluster, "nodes reinit 2 --yes --timeout 60");
+    await cluster.settled();
+    assertEquals((await standby.queryLocally("select * from spaced")).rows, [["0"]]);
+  }));
+
+Deno.test("a tablespace that is a directory in pg_tblspc survives a crash", () =>
+  withPgCluster({ size: 1 }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    using session = await primary.connect();
+    await session.query("set allow_in_place_tablespaces = on");
+    await session.query("create tablespace space location ''");
+    await session.query("checkpoint");
+    await session.query("create table spaced tablespace space as select 0");
+    primary.killPostmaster();
+    await cluster.opened(epoch);
+    assertEquals(await valueOf(primary, "select count(*) from spaced"), "1");
+  }));
+
+Deno.test("R42: a logical consumer that confirms nothing does not turn a restart into a crash", () =>
+  withPgCluster({ size: 1, parameters: { wal_level: "logical" } }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    // The walsender would otherwise give up on a silent consumer by itself.
+    await primary.query("alter role postgres set wal_sender_timeout = 0");
+    await primary.query("create unlogged table kept as select; create publication everything");
+    await primary.query("select pg_create_logical_replication_slot('reader', 'pgoutput')");
+    const args = [
+      ...["-h", join(primary.agent.directory, "run"), "-p", String(primary.port), "-U", "postgres", "-d", "postgres"],
+      ...[
+        "--start",
+        "--no-loop",
+        "-S",
+        "reader",
+        "-o",
+        "proto_version=1",
+        "-o",
+        "publication_names=everything",
+        "-f",
+        "-",
+      ],
+    ];
+    const reader = new Deno.Command(findProgram("pg_recvlogical"), { args, cwd: "/", stdout: "null", ...nodeAccount() })
+      .spawn();
+    try {
+      await until(
+        async () => await valueOf(primary, "select pid from pg_stat_replication where state = 'streaming'") ?? null,
+        { what: "it reads" },
+      );
+      reader.kill("SIGSTOP");
+      await primary.query("create table unconfirmed as select");
+      // A reload makes the agent look again.
+      await runCtl(cluster, "config set work_mem=17MB");
+      await runCtl(cluster, "nodes restart 1 --in-place --yes --timeout 120");
+      assertEquals(await valueOf(primary, "select count(*) from kept"), "1");
+    } finally {
+      reader.kill("SIGKILL");
+      await reader.status;
+    }
   }));

@@ -96,6 +96,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     serverLog: { rotate: answering(false) },
     upgrade: modelUpgrade(scheduler),
     data: {
+      whyNotMounted: () => Promise.resolve(null),
       inspect: () => scheduler.after([0.1, 1], () => inspect(node)),
       readMark: () => Promise.resolve(disk.mark),
       writeMark: (mark) => scheduler.act([0.2, 4], () => void (disk.mark = mark)),
@@ -566,6 +567,7 @@ function observe({ world }: PgSim, node: SimPgNode, proc: PgProcess): ServerObse
     idleSlots: [],
     failoverSlots: [],
     slotReaderPids: [],
+    consumerPids: [],
     slotSyncPid: null,
   };
 }
