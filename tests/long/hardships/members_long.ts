@@ -88,7 +88,10 @@ testUnderLoad(
     // A slow witness stretches the moment in which the member is out of the Raft group.
     const witness = cluster.cluster.node(3).process();
     let isFrozen = false;
-    const stutter = setInterval(() => witness.signal((isFrozen = !isFrozen) ? "SIGSTOP" : "SIGCONT"), STUTTER_MS);
+    const stutter = setInterval(() => {
+      isFrozen = !isFrozen;
+      witness.signal(isFrozen ? "SIGSTOP" : "SIGCONT");
+    }, STUTTER_MS);
     try {
       await untilLogged(cluster.node(2), /Cloning from/);
     } finally {
