@@ -175,7 +175,9 @@ Deno.test("initialize() that fails at the role says why, without the password", 
 
 Deno.test("clone() ends at once when the copy cannot fit, and leaves the former data", () =>
   withKit(async (kit) => {
-    const dir = await programs(kit, { pg_basebackup: `echo "0/99999999999999 kB (0%)" >&2; sleep 1001 & wait` });
+    const dir = await programs(kit, {
+      pg_basebackup: `echo "0/99999999999999 kB (0%), 0/1 tablespace" >&2; sleep 1001 & wait`,
+    });
     const binaries = { ...PROGRAMS, dir, hasBaseBackup: true };
     const { instance } = await kit.initialized("a", { binaries });
     const options = { source: { host: "127.0.0.1", port: 9 }, ...LOGIN, systemId: null, keepOld: true };
