@@ -1,0 +1,25 @@
+import { STATES } from "../../kits/matrix/mod.ts";
+import { reportGap, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
+
+for (const size of [1, 3]) {
+  testUnderLoad(
+    `a primary crashes among 100 open subtransactions, and then its successor, on ${size}`,
+    { size },
+    async (
+      { cluster, ledger, reign },
+    ) => {
+      await reign.primary.query("create table scratch (a int)");
+      let { primary, epoch } = reign;
+      for (const crash of ["first", "second"]) {
+        using batch = await primary.connect();
+        for (const statement of STATES.subtransactions.enter) await batch.query(statement);
+        await primary.query("checkpoint");
+        const sinceMs = performance.now();
+        primary.killPostmaster();
+        ({ primary, epoch } = await cluster.opened(epoch));
+        await reportGap(ledger, sinceMs, `the ${crash} crash among subtransactions, on ${size}`);
+      }
+      await cluster.settled();
+    },
+  );
+}
