@@ -385,6 +385,9 @@ Deno.test(`docs/operations.md leaves pgraft, and comes back as a new member (${M
       joinTokensIn(await two.retry("pgraft ctl join-token"))
     } --replace node1 --yes`;
     assertMatch(await one.run(`if ${replace}; then exit 1; fi`), /was ejected, and may be in use/);
-    await one.run(`mv /var/lib/pgraft/pg /var/lib/plain; ${replace}; ${start}`);
+    await one.run("mv /var/lib/pgraft/pg /var/lib/plain");
+    // The recovered node first removes the lost member, and until then says to try again.
+    await one.retry(replace);
+    await one.run(start);
     assertEquals(await one.retry(`${psql} 'table t'`), "7");
   }));
