@@ -182,9 +182,8 @@ Deno.test("a router closes bad clients by their deadlines, and others are unhurt
   assertStringIncludes(await strange.rest(), "08P01");
   assertEquals(await flood, "cut");
   await echo(good.client, good.server, "unhurt");
-  // The kernel has the same stall timeout as the router. If it is first, the router counts no stalled session.
-  const { refused } = await scene.router.stats();
-  assertEquals([refused.startup_timeout, refused.bad_startup], [2, 1]);
+  const { refused, ended } = await scene.router.stats();
+  assertEquals([refused.startup_timeout, refused.bad_startup, ended.stalled], [2, 1, 1]);
 });
 
 Deno.test("a router forwards a half-close", async () => {
@@ -196,6 +195,24 @@ Deno.test("a router forwards a half-close", async () => {
   await server.conn.closeWrite();
   assertEquals(await client.rest(), "");
   await scene.until(({ sessions }) => sessions.length === 0);
+});
+
+Deno.test("a half-closed client that reads slowly gets all that its server sent before it hung up", async () => {
+  await using scene = await openRouterFixture();
+  const { client, server } = await establishSession(scene);
+  await client.conn.closeWrite();
+  assertEquals(await server.rest(), "");
+  const size = 16 << 20;
+  const sending = server.send(new Uint8Array(size)).then(() => server.conn.closeWrite());
+  let got = 0;
+  for (const chunk = new Uint8Array(65_536);;) {
+    const read = await client.conn.read(chunk);
+    if (read === null) break;
+    got += read;
+    await scene.router.stats();
+  }
+  await sending;
+  assertEquals(got, size);
 });
 
 Deno.test("a router applies backpressure to a fast side and loses no byte", async () => {

@@ -14,11 +14,16 @@ const TCP_NODELAY = 1;
 const TCP_KEEPIDLE = 4;
 const TCP_KEEPINTVL = 5;
 const TCP_KEEPCNT = 6;
-const TCP_USER_TIMEOUT = 18;
+const TCP_INFO = 11;
+/** Offsets in `struct tcp_info`, and how much of it is read. */
+const INFO = { retransmits: 2, probes: 3, lastAckMs: 56, bytes: 60 };
 /** The TCP keepalive idle time and probe interval. */
 const KEEP_ALIVE_S = 5;
 /** After this many unanswered probes the peer counts as dead. */
 const KEEP_ALIVE_TRIES = 3;
+/** With the pause between two sweeps, this is about the time that keep-alive takes. */
+const MAX_SILENCE_MS = 18_000;
+const MIN_CHECK_MS = 1000;
 const BACKLOG = 4096;
 export const MAX_ADDRESS_BYTES = 28;
 const CLOCK_MONOTONIC = 1;
@@ -102,6 +107,7 @@ export class Libc {
   readonly #time = new Int32Array(4);
   // Scratch space for the calls.
   readonly #option = new Int32Array(1);
+  readonly #info = new DataView(new ArrayBuffer(INFO.bytes));
   readonly #size = new Uint32Array(1);
   readonly #address = new Uint8Array(MAX_ADDRESS_BYTES);
 
@@ -179,9 +185,16 @@ export class Libc {
     return decodeAddress(this.#address);
   }
 
-  /** The kernel drops the connection if the peer accepts no data for `ms`. */
-  setUserTimeout(fd: number, ms: number): void {
-    this.#set(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, ms);
+  /**
+   * How long the peer may still stay silent; 0 if it has vanished. Keep-alive covers only a connection that has nothing
+   * to send. TCP_USER_TIMEOUT would cover the others, but it also ends a peer that is there and does not read.
+   */
+  silenceLeftMs(fd: number): number {
+    const info = this.#info;
+    this.#size[0] = info.byteLength;
+    this.call.getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, this.#size);
+    const isUnanswered = info.getUint8(INFO.retransmits) > 0 || info.getUint8(INFO.probes) > 1;
+    return Math.max(isUnanswered ? 0 : MIN_CHECK_MS, MAX_SILENCE_MS - info.getUint32(INFO.lastAckMs, true));
   }
 
   close(): void {

@@ -207,7 +207,7 @@ export const SESSION_END_REASONS = [
   "epoch_over",
   /** The idle timeout expired. */
   "idle",
-  /** The stall timeout expired. */
+  /** The stall timeout expired, or one side has vanished while data was on its way to it. */
   "stalled",
   /** A commit's wait for standbys was cancelled, so the client must not see it succeed. */
   "cancelled_wait",

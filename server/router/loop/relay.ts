@@ -19,7 +19,7 @@ import { type HiddenState, READ_AFTER_SETTING } from "../wire/hidden_state.ts";
 import { MessageFraming } from "../wire/parsers.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
 import { SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
-import { CONNECTION_LOST, POLL_EVENT, type Socket } from "./sockets.ts";
+import { POLL_EVENT, type Socket } from "./sockets.ts";
 import type { ReadableSession, Session } from "./state.ts";
 
 /**
@@ -55,16 +55,14 @@ const STALE_PLAN = encodeRawMessage(
 );
 
 export function startRelay(session: Session, server: Socket): void {
-  const { loop: { libc, nowMs, settings }, client, readable } = session;
+  const { loop: { nowMs, settings }, client, readable } = session;
   // The end of an encrypted login may go undetected, so a deadline releases its login slot.
   session.enter("open", readable ? Infinity : settings.startupTimeoutMs);
   session.lastTrafficMs = nowMs;
   // The client's first packet may have been forwarded already.
   session.hasAsked = true;
-  for (const socket of [client, server]) {
-    if (settings.stallTimeoutMs > 0) libc.setUserTimeout(socket.fd, settings.stallTimeoutMs);
-    socket.watch(POLL_EVENT.readable);
-  }
+  client.watch(POLL_EVENT.readable);
+  server.watch(POLL_EVENT.readable);
 }
 
 /** Goes on relaying after a script or a hold, first with what was read meanwhile. */
@@ -98,7 +96,8 @@ export function onRelayEvents(session: Session, events: number, isServer: boolea
     if (session.stage !== "open") return;
   }
   if (!(events & POLL_EVENT.readable)) {
-    if (events & CONNECTION_LOST) session.close();
+    // A server that has hung up may have sent more than its client has read so far.
+    if (!isServer && events & POLL_EVENT.broken) session.close();
     return;
   }
   if (!isServer && session.readable?.skipped) {

@@ -19,6 +19,7 @@ const ADD = 1;
 const REMOVE = 2;
 const CHANGE = 3;
 const CLOSE_ON_EXEC = 0o2000000;
+const ONE_SHOT = 1 << 30;
 const MAX_EVENTS = 256;
 /** struct epoll_event is packed only on x86-64. */
 const IS_PACKED = Deno.build.arch === "x86_64";
@@ -71,7 +72,8 @@ export class Poller {
 
   control(operation: number, fd: number, interest: number): void {
     const event = this.#event;
-    event[0] = interest;
+    // epoll reports a hang-up whatever the interest, and would do so again and again for a socket that is not read.
+    event[0] = interest || ONE_SHOT;
     event[FD_WORD] = fd;
     this.libc.call.epoll_ctl(this.#epoll, operation, fd, event);
   }
@@ -120,6 +122,7 @@ export class Socket {
   lastWriteMs = 0;
   /** Whether the peer has shut down writing. */
   hasEnded = false;
+  #checkMs = 0;
 
   constructor(
     readonly poller: Poller,
@@ -157,6 +160,12 @@ export class Socket {
   /** For a socket with an empty send buffer. Returns whether it took all bytes. */
   sendAtOnce(bytes: Uint8Array): boolean {
     return this.send(bytes) === bytes.length;
+  }
+
+  /** Whether the peer has stopped acknowledging what is sent to it. It asks the kernel only when that may be so. */
+  hasVanished(nowMs: number): boolean {
+    if (nowMs >= this.#checkMs) this.#checkMs = nowMs + this.poller.libc.silenceLeftMs(this.fd);
+    return nowMs >= this.#checkMs;
   }
 
   endWriting(): void {

@@ -333,7 +333,9 @@ function sweepOpen(session: Session): void {
   const { loop: { nowMs, settings: { stallTimeoutMs, idleTimeoutMs } }, client, server } = session;
   const isOver = (sinceMs: number, timeoutMs: number): boolean => timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
   if (session.deadlineMs <= nowMs) session.releaseLoginSlot();
-  if ([client, server].some((one) => one?.pending && isOver(one.lastWriteMs, stallTimeoutMs))) {
+  if (
+    [client, server].some((one) => one?.pending && isOver(one.lastWriteMs, stallTimeoutMs) || one?.hasVanished(nowMs))
+  ) {
     session.terminate("stalled");
   } else if (isOver(session.lastTrafficMs, idleTimeoutMs)) {
     session.terminate("idle");
