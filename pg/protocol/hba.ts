@@ -1,4 +1,4 @@
-import { ipBytes } from "../../base/mod.ts";
+import { ipBytes, ipText } from "../../base/mod.ts";
 
 const TYPES = ["host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
 /** If the rules distinguish more logins than this, all encrypted logins are refused. */
@@ -196,54 +196,64 @@ export type HbaBypass =
   /** A guarded role matches a rule that does not name it or that allows every address. */
   | { readonly kind: "guarded" };
 
-/** The authentication that a matching rule requires. */
-interface RuleOutcome {
-  readonly method: string;
-  readonly options: string;
-  readonly isNamed: boolean;
-}
+/** The rule that matches an address first; undefined for none. */
+type FirstMatch = ParsedHbaRule | undefined;
 
-/** The first match for each address; undefined until a rule matches. */
 interface MatchPair {
-  readonly client: RuleOutcome | undefined;
-  readonly seen: RuleOutcome | undefined;
+  readonly client: FirstMatch;
+  readonly seen: FirstMatch;
 }
 
-/** Each rule that may be the first to match an address; undefined stands for none. */
-function possibleOutcomes(
-  rules: readonly ParsedHbaRule[],
-  proxied: ProxiedLogin,
-  origin: HbaOrigin,
-): (RuleOutcome | undefined)[] {
-  const outcomes: RuleOutcome[] = [];
+/** Each rule that may be the first to match an address. */
+function possibleMatches(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin, origin: HbaOrigin): FirstMatch[] {
+  const matches: FirstMatch[] = [];
   for (const rule of rules) {
     const fit = allOf(matchConnection(rule, proxied), matchHbaAddress(rule.address, origin));
-    if (fit === "no") continue;
-    outcomes.push(outcomeOf(rule, proxied.login));
-    if (fit === "yes") return outcomes;
+    if (fit !== "no") matches.push(rule);
+    if (fit === "yes") return matches;
   }
-  return [...outcomes, undefined];
+  return [...matches, undefined];
 }
 
-function outcomeOf(rule: ParsedHbaRule, login: HbaLogin): RuleOutcome {
-  return { method: rule.method, options: rule.options, isNamed: namesRoleAndAddress(rule, login) };
+/** By the code of a server's first authentication request, the methods under which it sends that. */
+const METHODS_OF_REQUEST: Readonly<Record<number, string>> = {
+  3: "password ldap pam radius",
+  5: "md5",
+  7: "gss",
+  10: "scram-sha-256 md5 oauth",
+};
+
+/**
+ * Whether a server's first authentication request fits a rule for the client's own address. If not, the server has
+ * applied another address's rule, as behind NAT. A proxy that reads the login has no client certificate to show.
+ */
+export function fitsClientRule(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin, request: number): boolean {
+  const methods = ["trust", ...METHODS_OF_REQUEST[request]?.split(" ") ?? []];
+  return possibleMatches(rules, proxied, proxied.client)
+    .some((one) => one && methods.includes(one.method) && !one.options.includes("clientcert"));
 }
 
-/** Whether a rule may admit the client's own address without any proof. */
-export function mayTrustClient(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): boolean {
-  return possibleOutcomes(rules, proxied, proxied.client).some((one) => one?.method === "trust");
-}
-
-/** Refuses what no rule can admit. It does not rely on the server, which may see another address than the proxy's. */
+/**
+ * Refuses what no rule can admit. Behind NAT the server sees an address that is not known here. So where only the server
+ * can tell whether the client's rule matches, no rule for another machine may admit that login.
+ */
 function findRefusal(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): HbaBypass | null {
-  const admitting = (origin: HbaOrigin): RuleOutcome[] =>
-    possibleOutcomes(rules, proxied, origin).flatMap((one) => one && admitsLogin(one) ? [one] : []);
-  const own = admitting(proxied.client);
-  if (own.length === 0) {
-    return { kind: possibleOutcomes(rules, proxied, proxied.client).at(-1) ? "rejected" : "no_entry" };
+  const { guarded, login } = proxied;
+  const own = possibleMatches(rules, proxied, proxied.client);
+  const admitsOther = (rule: ParsedHbaRule): boolean =>
+    admitsLogin(rule) && !own.includes(rule) && !isLocalhost(rule.address) && matchConnection(rule, proxied) !== "no";
+  if (!own.some(admitsLogin) || !own.every(admitsLogin) && rules.some(admitsOther)) {
+    return { kind: own.at(-1) ? "rejected" : "no_entry" };
   }
-  if (proxied.guarded.includes(proxied.login.user) && own.some(({ isNamed }) => !isNamed)) return { kind: "guarded" };
-  return admitting(proxied.seen).length === 0 ? { kind: "no_proxy_entry" } : null;
+  if (guarded.includes(login.user) && own.some((one) => one && admitsLogin(one) && !namesRoleAndAddress(one, login))) {
+    return { kind: "guarded" };
+  }
+  return possibleMatches(rules, proxied, proxied.seen).some(admitsLogin) ? null : { kind: "no_proxy_entry" };
+}
+
+function isLocalhost(rule: HbaAddress): boolean {
+  return rule.kind === "network" && rule.mask.at(-1) === 255 &&
+    ["127.0.0.1", "0:0:0:0:0:0:0:1"].includes(ipText(rule.address));
 }
 
 /**
@@ -262,7 +272,7 @@ function compareAddresses(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin
     if (isFor === "no") continue;
     const next = new Map<string, MatchPair>();
     const keep = (finding: MatchPair): void => {
-      next.set(JSON.stringify(finding), finding);
+      next.set(JSON.stringify(finding, ["client", "seen", "method", "options"]), finding);
     };
     for (const finding of open.values()) {
       if (isFor === "maybe") keep(finding);
@@ -274,16 +284,8 @@ function compareAddresses(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin
     }
     open = next;
   }
-  const isIn = [...open.values()].some(({ client, seen }) =>
-    client === undefined && seen !== undefined && admitsLogin(seen)
-  );
+  const isIn = [...open.values()].some(({ client, seen }) => !client && admitsLogin(seen));
   return isIn ? { kind: "no_entry" } : null;
-}
-
-/** The superuser is not in the replication group, so pgraft's own rules for that group do not hide its rule. */
-function isForOtherGuardedGroup({ users }: ParsedHbaRule, { login: { user }, guarded }: ProxiedLogin): boolean {
-  const groups = guarded.filter((role) => role !== user).map((role) => `+${role}`);
-  return guarded.includes(user) && users.every(({ text }) => groups.includes(text));
 }
 
 /** Like {@linkcode findHbaBypass}, for an encrypted startup packet: checks every login that the rules distinguish. */
@@ -316,14 +318,11 @@ export function findEncryptedHbaBypass(
   return refusals.find((one) => one?.kind === "no_proxy_entry") ?? refusals[0] ?? null;
 }
 
-function applyRule(finding: MatchPair, rule: ParsedHbaRule, { client, seen, login }: ProxiedLogin): MatchPair[] {
-  const outcome = outcomeOf(rule, login);
-  const after = (former: RuleOutcome | undefined, origin: HbaOrigin): (RuleOutcome | undefined)[] => {
-    if (former !== undefined) return [former];
-    const fit = matchHbaAddress(rule.address, origin);
-    if (fit === "maybe") return [outcome, undefined];
-    return [fit === "yes" ? outcome : undefined];
-  };
+function applyRule(finding: MatchPair, rule: ParsedHbaRule, { client, seen }: ProxiedLogin): MatchPair[] {
+  const after = (former: FirstMatch, origin: HbaOrigin): FirstMatch[] =>
+    former
+      ? [former]
+      : { yes: [rule], maybe: [rule, undefined], no: [undefined] }[matchHbaAddress(rule.address, origin)];
   return after(finding.client, client).flatMap((one) =>
     after(finding.seen, seen).map((other) => ({ client: one, seen: other }))
   );
@@ -340,8 +339,8 @@ function compareMatches({ client, seen }: MatchPair): HbaBypass | null {
   return isSame && isProof ? null : { kind: "differs", asked: client.method, seen: seen.method };
 }
 
-function admitsLogin({ method }: RuleOutcome): boolean {
-  return method !== "reject";
+function admitsLogin(rule: FirstMatch): boolean {
+  return rule !== undefined && rule.method !== "reject";
 }
 
 function allOf(...fits: readonly HbaMatch[]): HbaMatch {
@@ -357,7 +356,7 @@ function matchConnection(rule: ParsedHbaRule, proxied: ProxiedLogin): HbaMatch {
     encryption === "tls" ? "hostssl" : "hostnossl",
     encryption === "gss" ? "hostgssenc" : "hostnogssenc",
   ];
-  if (!types.includes(rule.type) || isForOtherGuardedGroup(rule, proxied)) return "no";
+  if (!types.includes(rule.type)) return "no";
   return allOf(
     anyOf(rule.databases, (word) => matchDatabase(word, login)),
     anyOf(rule.users, (word) => matchUser(word, login)),

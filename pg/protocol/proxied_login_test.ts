@@ -50,6 +50,9 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
   ["host all all 10.9.9.9/32 reject\nhost all all 10.7.0.1/32 md5", {}, "rejected"],
   ["host all all 10.9.0.0/16 md5\nhost all all 10.7.0.1/32 md5", { user: "postgres" }, "guarded"],
   ["host all +staff 10.0.0.0/8 md5", {}, "fine"],
+  ["host all all 127.0.0.1/32 md5\nhost all +staff 10.0.0.0/8 md5", {}, "fine"],
+  ["host all +staff 10.0.0.0/8 md5\nhost all all 192.0.2.1/32 md5", {}, "no_entry"],
+  ["host all +staff all md5\nhost all all 10.9.9.9/32 reject\nhost all all 192.0.2.1/32 md5", {}, "rejected"],
   ["host all all 10.9.0.0/16 reject\nhost all all all md5", {}, "rejected"],
   ["host all all 10.0.0.0/24 trust\nhost all all all scram-sha-256", {}, "scram-sha-256 but trust"],
   ["host all all 10.9.0.0/16 trust\nhost all all all scram-sha-256", {}, "fine"],
@@ -64,7 +67,6 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
   ["host all all .example.com md5\nhost all all all scram-sha-256", {}, "md5 but scram-sha-256"],
   ["include other.conf\nhost all all all scram-sha-256", {}, "unknown but unknown"],
   // The superuser.
-  ['host all +"members" all md5\nhost all postgres 10.0.0.0/8 md5', { user: "postgres" }, "fine"],
   ["host all +others all md5\nhost all postgres 10.0.0.0/8 md5", { user: "postgres" }, "guarded"],
   ["host all all 0.0.0.0/0 scram-sha-256", { user: "postgres" }, "guarded"],
   ["host all postgres all scram-sha-256", { user: "postgres" }, "guarded"],

@@ -12,7 +12,6 @@ import {
   endOfLifeWarning,
   findBinaries,
   findRememberedBinaries,
-  formatHba,
   type HbaOptions,
   type Instance,
   InstanceError,
@@ -195,13 +194,12 @@ function hbaOptions({ postgresql }: NodeConfig): HbaOptions {
   };
 }
 
-/** Returns the pg_hba.conf of an open server, and the privileged roles that the router guards. */
+/** Returns the node's own pg_hba rules for clients, and the privileged roles that the router guards. */
 export function routerAccessOf(
   config: NodeConfig,
-): { readonly hba: string; readonly guarded: readonly string[]; readonly ownHba: string } {
+): { readonly hba: string; readonly guarded: readonly string[] } {
   const options = hbaOptions(config);
   return {
-    ownHba: formatHba({ ...options, hbaRules: [] }, "open"),
     hba: options.hbaRules.map(({ rule }) => rule).join("\n"),
     guarded: [options.superuser, options.replicationUser],
   };

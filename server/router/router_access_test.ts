@@ -168,3 +168,13 @@ Deno.test("a client whose rule asks for a password does not get in where the ser
   await eager.send(Uint8Array.of(...startupPacket(), ...protocolMessage("Q", "drop table t\0")));
   assertStringIncludes(await eager.rest(), "before it was asked for a password");
 });
+
+for (const [rule, request] of [["gss", 10], ["ldap", 5], ["cert", 10], ["md5 clientcert=verify-full", 10]] as const) {
+  Deno.test(`a client whose rule is ${rule} does not get in by a password that the server asks for behind NAT`, async () => {
+    await using scene = await openBehindBalancer(`host all all all ${rule}`);
+    const client = await dialFrom(scene, FOREIGN);
+    await client.send(startupPacket());
+    await (await fakeServerOf(scene, 1).next()).send(protocolMessage("R", Uint8Array.of(0, 0, 0, request)));
+    assertStringIncludes(await client.rest(), "but not the address from which the server sees the router");
+  });
+}

@@ -173,7 +173,8 @@ export function forwardStartup(session: Session, server: Socket): void {
   const { loop, asksEncryption, readable, held } = session;
   const verdict = asksEncryption ? null : judgeClient(session);
   if (verdict?.kind === "refused") return refuseByHba(session, verdict.why);
-  const needsProof = verdict?.needsProof ?? false;
+  const fits = verdict?.fits ?? (() => true);
+  const needsProof = !fits(AUTHENTICATION_CODE.ok);
   if (needsProof && held.length > (readable?.startup.length ?? 0)) {
     return refuseByHba(session, "the client has sent a message before it was asked for a password");
   }
@@ -188,7 +189,7 @@ export function forwardStartup(session: Session, server: Socket): void {
     session.enter("asking");
     server.watch(POLL_EVENT.readable);
   } else if (session.hasTls || needsProof) {
-    session.run("negotiating", logIn(session, server, needsProof));
+    session.run("negotiating", logIn(session, server, fits));
   } else startRelay(session, server);
 }
 
@@ -218,8 +219,8 @@ function onEncryptionAnswer(session: Session, server: Socket): void {
 }
 
 /** Starts relaying once the server has answered the startup packet. Over TLS, the router itself takes part in SCRAM. */
-function* logIn(session: Session, socket: Socket, needsProof: boolean): RouterScript<void> {
-  const { loop, readable, from, hasTls } = session;
+function* logIn(session: Session, socket: Socket, fits: (request: number) => boolean): RouterScript<void> {
+  const { readable, from, hasTls } = session;
   const [client, server] = [session.lineTo(session.client), session.lineTo(socket)];
   try {
     let first = yield* server.receive();
@@ -232,12 +233,12 @@ function* logIn(session: Session, socket: Socket, needsProof: boolean): RouterSc
     let { body } = first;
     if (type === "E" && body.includes("client certificate")) {
       const hint =
-        `The router passes a client's certificate on if the host name begins with "${loop.settings.passthroughName}.".`;
+        "Only PostgreSQL can check a certificate: set router.passthrough_name, and begin the host name with it.";
       body = `${body.slice(0, -1)}H${hint}\0\0`;
     }
-    if (needsProof && type === "R" && rawIntegerAt(body) === AUTHENTICATION_CODE.ok) {
+    if (type === "R" && !fits(rawIntegerAt(body))) {
       throw new Error(
-        `pg_hba.conf asks host "${from.host}" for a password, but not the address from which the server sees the router`,
+        `pg_hba.conf asks host "${from.host}" for a proof, but not the address from which the server sees the router`,
       );
     }
     let forClient = "";

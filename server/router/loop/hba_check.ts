@@ -3,22 +3,23 @@ import { ipBytes } from "../../../base/mod.ts";
 import {
   findEncryptedHbaBypass,
   findHbaBypass,
+  fitsClientRule,
   type HbaBypass,
   type HbaLogin,
   type HbaMatch,
   type HbaOrigin,
   isInNetwork,
   matchHbaAddress,
-  mayTrustClient,
   parseHba,
   type ProxiedLogin,
 } from "../../../pg/protocol/mod.ts";
 
 /** The servers' client authentication rules. */
 export interface HbaCheckSettings {
-  /** pgraft's own pg_hba lines, which come before the users' rules. */
-  readonly ownHba?: string;
-  /** The rules of this node's file. They count until the cluster has its own. */
+  /**
+   * The rules of this node's file. They count until the cluster has its own. pgraft's own lines are not among them: they
+   * admit only its members, which use no router.
+   */
   readonly hba: string;
   /** The superuser and pgraft's own roles. */
   readonly guarded: readonly string[];
@@ -42,8 +43,8 @@ export interface RelayedConnection {
 export type HbaVerdict =
   /** `why` is in PostgreSQL's wording. */
   | { readonly kind: "refused"; readonly why: string }
-  /** With `needsProof`, a server that asks for no password has applied another address's rule, as behind NAT. */
-  | { readonly kind: "admitted"; readonly needsProof: boolean };
+  /** `fits` judges the code of the server's first authentication request. See {@linkcode fitsClientRule}. */
+  | { readonly kind: "admitted"; fits(request: number): boolean };
 
 /** An address of this machine, and its network. */
 interface NetworkInterface {
@@ -98,16 +99,14 @@ export class HbaCheck {
       );
     }
     // A local client could also connect to the server directly from this machine's address.
-    if (isOwn(client.address, interfaces)) return { kind: "admitted", needsProof: false };
+    if (isOwn(client.address, interfaces)) return { kind: "admitted", fits: () => true };
     if (hbaVersions === null) return refused("the pg_hba rules of the server are changing: try again");
-    let needsProof = login !== null;
-    for (const version of hbaVersions) {
-      const check = this.#checks.get(version) ?? this.#ofFile;
-      const { objection, mayTrust } = check({ client, seen, encryption }, login);
-      if (objection) return refused(describeObjection(objection, connection));
-      needsProof &&= !mayTrust;
-    }
-    return { kind: "admitted", needsProof };
+    const results = hbaVersions.map((version) =>
+      (this.#checks.get(version) ?? this.#ofFile)({ client, seen, encryption }, login)
+    );
+    const objection = results.find((one) => one.objection)?.objection;
+    if (objection) return refused(describeObjection(objection, connection));
+    return { kind: "admitted", fits: (request) => results.some(({ fits }) => fits(request)) };
   }
 
   #interfacesAt(nowMs: number): readonly NetworkInterface[] {
@@ -124,15 +123,15 @@ export class HbaCheck {
 type RuleCheck = (
   proxied: Omit<ProxiedLogin, "login" | "guarded">,
   login: HbaLogin | null,
-) => { readonly objection: HbaBypass | null; readonly mayTrust: boolean };
+) => { readonly objection: HbaBypass | null; fits(request: number): boolean };
 
-function createRuleCheck({ ownHba = "", guarded }: HbaCheckSettings, text: string): RuleCheck {
-  const rules = parseHba(`${ownHba}\n${text}`);
+function createRuleCheck({ guarded }: HbaCheckSettings, text: string): RuleCheck {
+  const rules = parseHba(text);
   const answers = new Map<string, HbaBypass | null>();
   return (proxied, login) => {
     if (login !== null) {
       const whole = { ...proxied, login, guarded };
-      return { objection: findHbaBypass(rules, whole), mayTrust: mayTrustClient(rules, whole) };
+      return { objection: findHbaBypass(rules, whole), fits: (request) => fitsClientRule(rules, whole, request) };
     }
     const key =
       [proxied.client, proxied.seen].flatMap((origin) =>
@@ -142,7 +141,7 @@ function createRuleCheck({ ownHba = "", guarded }: HbaCheckSettings, text: strin
       if (answers.size >= MAX_ANSWERS) answers.clear();
       answers.set(key, findEncryptedHbaBypass(rules, proxied));
     }
-    return { objection: answers.get(key) ?? null, mayTrust: true };
+    return { objection: answers.get(key) ?? null, fits: () => true };
   };
 }
 

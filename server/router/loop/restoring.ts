@@ -4,7 +4,7 @@
  * @module
  */
 import { messageOf, present } from "../../../base/mod.ts";
-import { bytesOfRawText, encodeRawMessage } from "../../../pg/protocol/mod.ts";
+import { AUTHENTICATION_CODE, bytesOfRawText, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
 import { compareColumns, rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
@@ -133,7 +133,9 @@ function* moveSession(
   const socket = yield* connectAgain(session, target);
   const verdict = judgeClient(session);
   if (verdict.kind === "refused") throw new MoveRefusal(verdict.why);
-  if (verdict.needsProof && credential?.kind === "none") throw new MoveRefusal("pg_hba.conf now asks for a password");
+  if (credential?.kind === "none" && !verdict.fits(AUTHENTICATION_CODE.ok)) {
+    throw new MoveRefusal("pg_hba.conf now asks for a password");
+  }
   // The session must not see an older state than it has seen.
   const isBehind = epoch === 0 && (yield* session.ask({ kind: "replay", member, lsn: snapshot.lsn })) === null;
   if (isBehind) throw new Error(`node ${member} is too far behind`);
