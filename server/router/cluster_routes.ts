@@ -1,10 +1,11 @@
-import { type Clock, type Lsn, pollUntil } from "../../base/mod.ts";
+import { type Clock, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
 import { type ClusterState, currentPrimary, type Epoch, type MemberId } from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { CancelLookupResult, LoopQuestion } from "./loop/messages.ts";
 import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
+import type { DatabaseMoveFacts } from "./scripts/database_facts.ts";
 import { isProofOf } from "./scripts/log_in.ts";
 import type { CancelRequest } from "./wire/startup.ts";
 
@@ -16,6 +17,7 @@ export interface AgentQueries {
   flushPosition(member: MemberId, epoch: Epoch): Promise<Lsn | null>;
   /** Waits briefly for a member to replay an epoch's WAL up to a position. Returns its replay position. */
   awaitReplay(member: MemberId, epoch: Epoch, lsn: Lsn): Promise<Lsn>;
+  search(member: MemberId, database: string, user: string): Promise<DatabaseMoveFacts>;
   /** Which backends of a member wait for synchronous replication. */
   syncWaiters(member: MemberId): Promise<ReadonlySet<number>>;
   /** Hands a cancel request to all routers. */
@@ -107,6 +109,8 @@ export class ClusterRoutes implements RouteSource {
     switch (question.kind) {
       case "verifier":
         return await this.#provenVerifier(question);
+      case "search":
+        return JSON.stringify(await agents.search(question.member, question.database, question.user).catch(messageOf));
       case "sync_waiters":
         return [...await agents.syncWaiters(question.member)].join();
       case "cancel":

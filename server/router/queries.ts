@@ -1,16 +1,8 @@
 import { type Clock, formatLsn, type Lsn, messageOf, parseLsn, pollUntil } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { encodeRawText } from "../../pg/protocol/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
+import { type DatabaseSearch, OPERATION_TABLE } from "./database_search.ts";
 import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
-import {
-  DATABASE_FACTS,
-  databaseFactsOf,
-  type DatabaseMoveFacts,
-  hasUnloggedSequence,
-  OPERATION_TABLE,
-  UNUSED_SEQUENCES,
-} from "./scripts/database_facts.ts";
 
 const QUERY_TIMEOUT_MS = 500;
 /** How long one question waits for replay. The router asks again. */
@@ -20,8 +12,7 @@ const LOOK_MS = 5;
 const POLL_MS = 1;
 const FIRST_MAJOR_WITH_WAIT = 19;
 /** The caller waits four seconds. It can ask again for the databases that are left. */
-const TOTAL_MS = 2500;
-const RISKS_TIMEOUT_MS = 1000;
+const TOTAL_MS = 1500;
 const MAX_LISTED = 200;
 
 const POSITION = `
@@ -77,7 +68,12 @@ const DATABASES =
   "select datname as name from pg_catalog.pg_database where datallowconn and not datname operator(pg_catalog.=) 'template1' and datname operator(pg_catalog.>=) $1::pg_catalog.name order by 1";
 
 /** Examines the databases of a primary in the order of their names, beginning at `from`. */
-export async function queryMoveRisks(instance: Instance, clock: Clock, from: string): Promise<MoveRisks> {
+export async function queryMoveRisks(
+  instance: Instance,
+  search: DatabaseSearch,
+  clock: Clock,
+  from: string,
+): Promise<MoveRisks> {
   let next: string | null = null;
   const endMs = clock.nowMs() + TOTAL_MS;
   const unlogged: MoveRisks["unlogged"][number][] = [];
@@ -89,7 +85,7 @@ export async function queryMoveRisks(instance: Instance, clock: Clock, from: str
       break;
     }
     try {
-      const facts = await queryFacts(instance, database);
+      const facts = await search.run(database);
       obstacles.push(...facts.obstacles.map(({ reason, text }) => ({ database, reason, text })));
       for (const [relation, parts] of Map.groupBy(facts.unlogged, ({ name }) => name)) {
         const bytes = parts.reduce((sum, one) => sum + one.bytes, 0);
@@ -106,21 +102,4 @@ export async function queryMoveRisks(instance: Instance, clock: Clock, from: str
     unexamined: unexamined.slice(0, MAX_LISTED),
     next,
   };
-}
-
-async function queryFacts(instance: Instance, database: string): Promise<DatabaseMoveFacts> {
-  const settings = { standard_conforming_strings: "on", jit: "off", lock_timeout: "200ms" };
-  const connection = await instance.open({ database, settings, timeoutMs: RISKS_TIMEOUT_MS });
-  try {
-    // The router reads texts as bytes.
-    const ask = async (text: string): Promise<string[][]> =>
-      (await connection.run<Record<string, string | null>>(text, [], RISKS_TIMEOUT_MS)).map((row) =>
-        Object.values(row).map((one) => encodeRawText(one ?? ""))
-      );
-    const rows = await ask(DATABASE_FACTS);
-    const more = hasUnloggedSequence(rows) ? await ask(UNUSED_SEQUENCES).catch(() => []) : [];
-    return databaseFactsOf([...rows, ...more]);
-  } finally {
-    await connection.end();
-  }
 }

@@ -53,7 +53,6 @@ async function holdOne(
     phase: { kind: "open", epoch: 1, handover: { number: 0, target: 2 } },
     seen: reportsByMember([1, primary], [2, routedStandbyReport(2, 1)]),
   });
-  await answer(session.server);
   await answer(session.server, ["position", "", formatLsn(lsn), ""]);
   await untilStage(scene, "held");
   await session.client.send(held);
@@ -82,7 +81,6 @@ Deno.test("a held statement runs once, and only after the next epoch has opened 
   assertEquals(fakeServerOf(scene, 2).count(), 0);
   openNext(scene);
   const next = await fakeServerOf(scene, 2).session();
-  await answer(next);
   await answer(next);
   assertEquals(await next.take(QUERY.length), QUERY);
   await scene.until(({ moved }) => moved === 1);
@@ -114,30 +112,48 @@ Deno.test("a held session whose setting the next primary refuses is told why it 
   const next = await fakeServerOf(scene, 2).session();
   await next.send(protocolMessage("E", "C42P01\0Mno such table\0\0"));
   await answer(next);
+  await answer(next);
   assertStringIncludes(await client.rest(), "no such table");
 });
 
-for (
-  const [what, first, rest] of [
-    ["a simple query", [QUERY], []],
-    ["an extended query", ["P", "B", "E", "S"].map((type) => protocolMessage(type, "\0\0")), []],
-    ["a query that is still arriving", [QUERY.subarray(0, 7)], [QUERY.subarray(7)]],
-  ] as const
-) {
+/** Holds a session whose client has sent some messages, and cancels them. */
+async function cancelHeld(scene: RouterFixture, messages: readonly Uint8Array[]): ReturnType<typeof holdOne> {
+  const session = await holdOne(scene, FORK_LSN, Uint8Array.from(messages.flatMap((one) => [...one])));
+  const cancel = await scene.dial();
+  await cancel.send(cancelPacket(1, 1001));
+  assertEquals(await cancel.rest(), "");
+  return session;
+}
+
+const EXTENDED = ["P", "B", "E", "S"].map((type) => protocolMessage(type, "\0\0"));
+
+for (const [what, messages] of [["a simple query", [QUERY]], ["an extended query", EXTENDED]] as const) {
   Deno.test(`a cancel request ends ${what} that is held, and the session goes on`, async () => {
     await using scene = await openRouterFixture();
-    const { client, server } = await holdOne(scene, FORK_LSN, new Uint8Array());
-    await client.send(Uint8Array.from(first.flatMap((one) => [...one])));
-    const cancel = await scene.dial();
-    await cancel.send(cancelPacket(1, 1001));
-    assertEquals(await cancel.rest(), "");
+    const { client, server } = await cancelHeld(scene, messages);
     const head = await client.take(5);
     const error = await client.take(new DataView(head.buffer).getInt32(1) - 4);
     assertStringIncludes(new TextDecoder().decode(error), "C57014");
     const next = protocolMessage("Q", "next\0");
-    for (const bytes of [...rest, next]) await client.send(bytes);
+    await client.send(next);
     assertEquals(await client.take(READY.length), READY);
     scene.know({ phase: openPhase(1) });
     assertEquals(await server.take(next.length), next);
+  });
+}
+
+for (
+  const [what, messages] of [
+    ["a pipeline", [...EXTENDED, ...EXTENDED]],
+    ["a BEGIN, after which a pipeline may still come", [protocolMessage("Q", "BEGIN\0")]],
+    ["a query that is still arriving", [QUERY.subarray(0, 7)]],
+  ] as const
+) {
+  Deno.test(`a cancel request for ${what} ends its held session, and nothing of it runs`, async () => {
+    await using scene = await openRouterFixture();
+    const { client, server } = await cancelHeld(scene, messages);
+    scene.know({ phase: openPhase(1) });
+    assertEquals(await server.rest(), "");
+    assertStringIncludes(await client.rest(), "None of it has run");
   });
 }

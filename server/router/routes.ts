@@ -52,6 +52,7 @@ const QUESTION_BODY = v.variant("kind", [
   }),
   v.object({ kind: v.literal("replay"), member: MEMBER_ID_FIELD, lsn: v.union([COUNT, v.literal("latest")]) }),
   v.object({ kind: v.literal("cancelling_role"), user: NAME }),
+  v.object({ kind: v.literal("search"), member: MEMBER_ID_FIELD, database: NAME, user: NAME }),
   v.object({ kind: v.literal("sync_waiters"), member: MEMBER_ID_FIELD }),
   v.object({ kind: v.literal("cancel"), pid: v.number(), key: TEXT }),
 ]);

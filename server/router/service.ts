@@ -11,6 +11,7 @@ import { Question } from "../platform/peers/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts";
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
+import { DatabaseSearch } from "./database_search.ts";
 import {
   type CancelLookupResult,
   mergeProgress,
@@ -32,6 +33,8 @@ import type { Router } from "./router.ts";
 import type { CancelRequest } from "./wire/startup.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;
+/** A search may wait for its turn. */
+const SEARCH_TIMEOUT_MS = 10_000;
 const SYNC_WAITERS_TIMEOUT_MS = 1000;
 /** How long the CA file of PostgreSQL is cached. */
 const CA_CACHE_MS = 5000;
@@ -74,10 +77,11 @@ export class Routing {
           await Promise.all([this.router, this.attached].map((one) => one?.query(query) ?? NO_SESSIONS)),
         ),
     );
+    const search = new DatabaseSearch(() => ha.requireQueryable(), clock);
     this.#risks = new Question(
       node,
       "move_risks",
-      (from: string) => ha.inspect(() => queryMoveRisks(ha.requireQueryable(), clock, from)),
+      (from: string) => queryMoveRisks(ha.requireQueryable(), search, clock, from),
     );
     const certificates = postgresCertificatesOf(config.postgresql);
     this.#readAuthority = shareResult(
@@ -90,7 +94,7 @@ export class Routing {
       electionTimeoutMs: config.raft.electionTimeoutMs,
       clock,
       signal,
-      agents: this.#agentQueries(),
+      agents: this.#agentQueries(search),
       state: () => ha.state(),
       observations: () => reports.isStarted ? reports.observations() : null,
       hasLeader: () => this.#hasLeader(),
@@ -169,7 +173,7 @@ export class Routing {
     };
   }
 
-  #agentQueries(): AgentQueries {
+  #agentQueries(search: DatabaseSearch): AgentQueries {
     const { ha } = this;
     const { node, reports } = ha;
     const question = <I, O>(
@@ -194,7 +198,9 @@ export class Routing {
       async (_input: null) => [...await backends.find()],
       SYNC_WAITERS_TIMEOUT_MS,
     );
+    const searched = question("search", (input: [string, string]) => search.run(...input), SEARCH_TIMEOUT_MS);
     return {
+      search: (id, database, user) => searched.ask(id, [database, user]),
       verifier: (id, user) => verifier.ask(id, user),
       flushPosition: (id, epoch) => flushed.ask(id, epoch),
       awaitReplay: (id, epoch, lsn) => replayed.ask(id, [epoch, lsn]),

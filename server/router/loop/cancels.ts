@@ -1,14 +1,26 @@
 import { present } from "../../../base/mod.ts";
-import { bytesOfRawText, CANCEL_REQUEST, encodeRawMessage, rawInteger, rawTextOf } from "../../../pg/protocol/mod.ts";
+import {
+  bytesOfRawText,
+  CANCEL_REQUEST,
+  encodeRawMessage,
+  errorResponse,
+  rawInteger,
+  rawTextOf,
+  READY_FOR_QUERY,
+} from "../../../pg/protocol/mod.ts";
 import { isCancellingRole, type RoutingTarget } from "../route_table.ts";
+import { FrontendParser } from "../wire/parsers.ts";
 import type { CancelRequest } from "../wire/startup.ts";
+import { snapshotOfSession } from "./inspecting.ts";
+import { WOULD_BLOCK } from "./libc.ts";
 import type { CancelLookupResult } from "./messages.ts";
-import { cancelHeldRequest } from "./relay.ts";
 import { POLL_EVENT, type Socket } from "./sockets.ts";
 import type { Loop, PendingCancel, Session } from "./state.ts";
 
 /** The limit of pending cancel requests. More are dropped, which PostgreSQL's protocol allows. */
 const MAX_CANCELS = 1000;
+const CANCELLED = "canceling statement due to user request";
+const BEGINS_TRANSACTION = /(?:begin|start)\b/i;
 
 /**
  * Carries out a client's cancel request. Its session may be in any loop of any router. If none knows the key, it may
@@ -62,13 +74,40 @@ function cancelOwnSession(loop: Loop, request: CancelRequest, onDone: () => void
   const { stage, cancel, target, readable: { movedKey, backend: { readyCount } } } = session;
   const isRepeated = cancel !== null && loop.cancels.has(cancel) && cancel.aim?.readyCount === readyCount;
   if (isRepeated) loop.counters.droppedCancels += 1;
-  if (stage !== "open") cancelHeldRequest(session);
+  if (session.readable.move) cancelHeldRequest(session);
   if (stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) onDone();
   else {
     session.cancel = register(loop, movedKey ?? request, { session, readyCount }, onDone);
     dispatch(loop, session.cancel, [target]);
   }
   return true;
+}
+
+/**
+ * Cancels what the client of a held session has sent, if anything. No server has seen it. If it is one whole request
+ * that begins no transaction, the router answers as a server would. Otherwise the session ends, because what follows
+ * would run outside its transaction.
+ */
+function cancelHeldRequest(session: Session): void {
+  const { loop: { poller: { buffer } }, client } = session;
+  const got = client.receive();
+  if (got <= 0) return;
+  const sent = new FrontendParser();
+  sent.parse(buffer, got);
+  const request = rawTextOf(buffer, 0, got);
+  const names = new Set(request.split("\0"));
+  const used = snapshotOfSession(session)?.statements.filter(({ name }) => names.has(name)) ?? [];
+  const isAlone = sent.requestCount === 2 && !sent.isUnsynced && sent.framing.isBetweenMessages &&
+    client.receive() === WOULD_BLOCK;
+  if (!isAlone || [request, ...used.map(({ text }) => text)].some((text) => BEGINS_TRANSACTION.test(text))) {
+    return session.terminate("not_moved", {
+      code: "57014",
+      message: `pgraft: ${CANCELLED}, while a transaction or a pipeline was held for a planned stop`,
+      hint: "None of it has run. Connect again.",
+    });
+  }
+  const answer = errorResponse({ severity: "ERROR", sqlState: "57014", message: CANCELLED }) + READY_FOR_QUERY;
+  if (!client.sendAtOnce(bytesOfRawText(answer))) session.close();
 }
 
 function register(loop: Loop, request: CancelRequest, aim: PendingCancel["aim"], onDone: () => void): PendingCancel {

@@ -4,7 +4,7 @@ import { parseFirstPacket, readClientHello, readProxyHeader } from "../wire/star
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup, refuseClient } from "./connecting.ts";
 import { WOULD_BLOCK } from "./libc.ts";
-import { onRelayEvents, setReadAfter, skipCancelledRequest } from "./relay.ts";
+import { onRelayEvents, setReadAfter } from "./relay.ts";
 import type { HandedClient } from "./shared_state.ts";
 import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "./sockets.ts";
 import { type Loop, NOTHING_HELD, ReadableSession, Session } from "./state.ts";
@@ -50,7 +50,6 @@ function onClientWithoutRelay(session: Session, events: number): void {
     case "held":
     case "parked":
       if (events & CONNECTION_LOST) return session.close();
-      if (readable?.skipped) return skipCancelledRequest(session);
       if (readable?.move) readable.move.isWanted = true;
       // The client's data stays in the socket, so backpressure slows down a client that floods.
       return client.watch(0);

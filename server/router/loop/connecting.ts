@@ -19,7 +19,8 @@ import { isScramRequest, relayScram } from "../scripts/log_in.ts";
 import { type ClientRefusal, encodeClientRefusal, parseFirstPacket, withStartupParameter } from "../wire/startup.ts";
 import { endIfPidIsStale } from "./cancels.ts";
 import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
-import { endUnmovedSession, knownObstacle, parkSession } from "./holding.ts";
+import { endUnmovedSession, parkSession } from "./holding.ts";
+import { knownObstacle } from "./inspecting.ts";
 import { WOULD_BLOCK } from "./libc.ts";
 import type { ClientRefusalReason } from "./messages.ts";
 import { onRelayEvents, relayText, startRelay } from "./relay.ts";
@@ -288,7 +289,8 @@ function reroute(session: Session): void {
   if (isHolding && !session.hasLogin) {
     return endUnmovedSession(
       session,
-      knownObstacle(session) ?? new MoveObstacle(stage === "open" ? "open_transaction" : "unreadable"),
+      knownObstacle(session) ??
+        new MoveObstacle(stage === "open" && !session.isIdle ? "open_transaction" : "unreadable"),
     );
   }
   const why = table.servers.length === 0 && table.why || "the primary is changing";

@@ -4,14 +4,12 @@
  * @module
  */
 import { present } from "../../../base/mod.ts";
-import { encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
 import { filledFilesOf, unloggedObstacle } from "../scripts/database_facts.ts";
-import { inspectSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
 import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
-import { lowerAscii } from "../wire/hidden_state.ts";
+import { inspectIdleSession, knownObstacle, type Search, searchFor, snapshotOfSession } from "./inspecting.ts";
 import { type StopProgress, sumCounts } from "./messages.ts";
 import { resumeRelay } from "./relay.ts";
-import { POLL_EVENT, type Socket } from "./sockets.ts";
+import { POLL_EVENT } from "./sockets.ts";
 import type { InspectionRound, Loop, LoopStop, ReadableSession, Session } from "./state.ts";
 
 /** A moment is quiet if no transaction has been open for longer than this. */
@@ -29,71 +27,32 @@ const MAX_SURVEY_MS = 3000;
 const HOLDING_POLL_MS = 2;
 /** How often they are checked during an inspection, while clients work. */
 const INSPECTING_POLL_MS = 10;
-const SEED_OPTION = /\bseed[=\0]/i;
-
-/** Why a session can't move, as far as that is known without querying it; null if nothing is known. */
-export function knownObstacle({ loop, readable }: Session): MoveObstacle | null {
-  if (readable === null) return new MoveObstacle("encrypted");
-  const { login, credential, frontend, inspected, startup } = readable;
-  if (login === null || frontend.framing.isLost) return new MoveObstacle("unreadable");
-  if (login.isReplication) return new MoveObstacle("replication");
-  if (credential?.kind === "other") return new MoveObstacle("login");
-  if (loop.isCancellingRole(login.user)) return new MoveObstacle("cancels_by_pid");
-  if (frontend.unnamedStatement() === null) return new MoveObstacle("prepared_statement");
-  const command = frontend.notes?.command ?? (SEED_OPTION.test(startup) ? "SET seed" : null);
-  if (command) return new MoveObstacle("backend_state", command);
-  return inspected instanceof MoveObstacle ? inspected : null;
-}
-
-/** The state of a session that was inspected and can move; else null. */
-export function snapshotOfSession({ readable }: Session): SessionSnapshot | null {
-  const inspected = readable?.inspected ?? null;
-  return inspected instanceof MoveObstacle ? null : inspected;
-}
-
-/** Queries an idle session's state. Also returns the messages that the server has sent for the client meanwhile. */
-export function* inspectIdleSession(
-  session: Session,
-  socket: Socket,
-  databases: InspectionRound["databases"],
-): RouterScript<{ found: SessionSnapshot | MoveObstacle; forClient: RawText }> {
-  const { login, startup, carried, hasNewStyle, backend, frontend: { notes } } = present(
-    session.readable,
-    "an idle session's messages",
-  );
-  const server = session.lineTo(socket);
-  // Sessions with the same key see the same database facts in the same encoding, so they can share them.
-  const who = /pgraft/i.test(startup) ? startup : `${login?.user}\0${login?.database}`;
-  const key = `${session.target?.member} ${backend.parameters.get("client_encoding")} ${who}`;
-  const shared = databases.get(key) ?? { facts: null };
-  databases.set(key, shared);
-  // A custom setting from the startup packet may be changed later by a function, and is listed nowhere either.
-  const ofStartup = lowerAscii(startup).match(/\w+(?:\.\w+)+(?=[=\0])/g) ?? [];
-  const found = yield* inspectSession(server, {
-    notes,
-    names: [...session.loop.settings.sessionSettings, ...carried, ...ofStartup],
-    hasNewStyle: hasNewStyle || notes?.hasHiddenStyle === true,
-    shared,
-  });
-  const others = server.others.map(({ type, body }) => encodeRawMessage(type, body));
-  return { found, forClient: others.join("") + server.unread };
-}
 
 /** Queries an idle session's state, and records the verdict in the round. Relaying resumes afterwards. */
 function* inspect(
   session: Session,
   readable: ReadableSession,
-  { verdicts, databases }: InspectionRound,
+  round: InspectionRound,
+  search: Search,
 ): RouterScript<void> {
+  const { loop } = session;
   const server = present(session.server, "an idle session's server");
-  const { found, forClient } = yield* inspectIdleSession(session, server, databases);
-  readable.inspected = found;
-  verdicts.set(
-    session,
-    found instanceof MoveObstacle ? found : unloggedObstacle(found.facts, filledFilesOf(found.facts)) ?? "movable",
-  );
+  const isSurvey = loop.stop === null || loop.stop.stage === "over";
+  // Looking must not end a session, however slow its server is.
+  session.deadlineMs = Infinity;
+  const { found, forClient } = yield* inspectIdleSession(session, server, search, isSurvey);
+  const isObstacle = found instanceof MoveObstacle;
+  if (isObstacle || !isSurvey) readable.inspected = found;
+  round.cursors.delete(session);
+  if (isObstacle && found.reason === "cursor") round.cursors.set(session, found);
+  else if (found) {
+    round.verdicts.set(
+      session,
+      isObstacle ? found : unloggedObstacle(found.facts, filledFilesOf(found.facts)) ?? "movable",
+    );
+  }
   resumeRelay(session, server, forClient);
-  session.loop.onTraffic?.(session);
+  loop.onTraffic?.(session);
 }
 
 /** Stops reading an idle session, in both directions. */
@@ -147,14 +106,15 @@ export function watchIntervalMs({ round, moving, isHolding }: Loop): number {
 export function beginRound(loop: Loop): InspectionRound {
   if (loop.round) return loop.round;
   loop.onTraffic = onTraffic;
-  // Tables may have changed under prepared statements since the last round.
+  // The database may have changed since the last round.
+  loop.searches.clear();
   for (const { stage, readable } of loop.sessions) {
     if (stage === "open" && readable) readable.inspected = null;
   }
   return loop.round = {
     startMs: loop.nowMs,
     verdicts: new Map(),
-    databases: new Map(),
+    cursors: new Map(),
     inspecting: new Set(),
     surveys: [],
   };
@@ -203,65 +163,75 @@ function isConcerned({ loop: { stop, round }, target }: Session): boolean {
     : target.epoch > 0 && !!round?.surveys.length;
 }
 
-/** Inspects or holds a session as soon as it is idle. Returns whether its client must not be read. */
+/**
+ * Inspects or holds a session as soon as it is idle. Returns whether its client must not be read. A session with a held
+ * cursor goes on like one in a transaction, and is inspected again after each request.
+ */
 function onTraffic(session: Session): boolean {
-  const { loop: { round, isHolding }, readable, stage } = session;
-  if (!round || !readable || readable.login?.isReplication || stage !== "open" || !isConcerned(session)) return false;
-  if (!isHolding) return inspectOnce(session, readable, round);
-  if (session.isIdle) {
-    if (knownObstacle(session) ?? snapshotOfSession(session)) hold(session, readable);
-    else session.run("inspecting", inspect(session, readable, round));
+  const { loop: { round, isHolding }, readable, stage, hasLogin, isIdle } = session;
+  if (!round || !readable || readable.login?.isReplication || stage !== "open" || hasLogin || !isConcerned(session)) {
+    return false;
+  }
+  // A session that was inspected before the hold needs no second inspection, unless its client sends more.
+  if (!isHolding && round.verdicts.has(session)) return false;
+  const known = knownObstacle(session) ?? snapshotOfSession(session);
+  const search = known ? null : searchFor(session);
+  const awaitsClose = known === round.cursors.get(session);
+  if (isIdle && search && (isHolding || mayInspect(round))) {
+    round.inspecting.add(session);
+    session.run("inspecting", inspect(session, readable, round, search));
     return true;
   }
-  // A client that always has a request in flight would never be seen idle.
-  const isPaused = session.hasUnansweredRequest && readable.frontend.hasSentWholeRequests(readable.backend);
+  if (!isHolding) {
+    if (known instanceof MoveObstacle && !awaitsClose) round.verdicts.set(session, known);
+    return false;
+  }
+  if (isIdle && known && !awaitsClose) {
+    hold(session, readable);
+    return true;
+  }
+  // An idle session waits for its search. And a client that always has a request in flight would never be seen idle.
+  const isPaused = isIdle
+    ? !known
+    : session.hasUnansweredRequest && readable.frontend.hasSentWholeRequests(readable.backend);
   if (isPaused) session.client.toggle(POLL_EVENT.readable, false);
   else resumeReading(session);
   return isPaused;
 }
 
-/** A session inspected before the hold needs no second inspection during it, unless the client sends more. */
-function inspectOnce(session: Session, readable: ReadableSession, round: InspectionRound): boolean {
-  const { verdicts, inspecting } = round;
-  if (verdicts.has(session) || !session.isIdle) return false;
-  const obstacle = knownObstacle(session);
-  if (obstacle ?? snapshotOfSession(session)) {
-    verdicts.set(session, obstacle ?? "movable");
-    return false;
-  }
+function mayInspect({ inspecting }: InspectionRound): boolean {
   for (const one of inspecting) {
     if (one.stage !== "inspecting") inspecting.delete(one);
   }
-  if (inspecting.size >= MAX_INSPECTING) return false;
-  inspecting.add(session);
-  session.run("inspecting", inspect(session, readable, round));
-  return true;
+  return inspecting.size < MAX_INSPECTING;
 }
 
-/** Whether a session has work in progress whose end the router can detect. */
-function isBusy({ stage, readable, hasLogin, isIdle }: Session): boolean {
-  if (stage === "held" || stage === "connecting") return false;
-  if (stage !== "open" || hasLogin) return true;
-  return readable !== null && !readable.login?.isReplication && !isIdle;
+/** Whether a session has a transaction, a request or a held cursor whose end the router can detect. */
+function isWorking(session: Session): boolean {
+  const { stage, readable, hasLogin, isIdle, loop: { round } } = session;
+  if (stage !== "open" || hasLogin || !readable || readable.login?.isReplication) return false;
+  return !isIdle || !!round?.cursors.has(session);
 }
 
 function advanceStop(loop: Loop, stop: LoopStop, { verdicts }: InspectionRound, concerned: readonly Session[]): void {
   const { nowMs, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
-  const busy = concerned.filter(isBusy);
   const heldMs = nowMs - stop.holdMs;
   if (stop.stage === "holding") {
-    // A transaction that has outlasted the whole wait is not waited for again.
-    const isAwaited = ({ stage, hasLogin, busySinceMs }: Session): boolean =>
-      hasLogin
-        ? heldMs < LOGIN_WAIT_MS
-        : stage !== "open" || stop.holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
-    if (heldMs >= holdTimeoutMs || !busy.some(isAwaited)) stop.stage = "held";
+    const isAwaited = (session: Session): boolean => {
+      const { stage, hasLogin, busySinceMs, isIdle, readable } = session;
+      if (stage === "held" || stage === "connecting") return false;
+      if (hasLogin) return heldMs < LOGIN_WAIT_MS;
+      // A transaction that has outlasted the whole wait is not waited for again.
+      if (isWorking(session)) return stop.holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
+      return stage !== "open" || isIdle && !readable?.login?.isReplication;
+    };
+    if (heldMs >= holdTimeoutMs || !concerned.some(isAwaited)) stop.stage = "held";
   } else if (stop.preparedMs !== null && stop.stage !== "held") {
-    const isInspected = concerned.every((one) => verdicts.has(one) || !one.isIdle);
-    const hasLong = busy.some(({ stage, hasLogin, busySinceMs }) =>
-      stage === "open" && !hasLogin && nowMs - busySinceMs > SHORT_TRANSACTION_MS
-    );
-    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs || isInspected && !hasLong;
+    const isReady = (one: Session): boolean =>
+      isWorking(one)
+        ? nowMs - one.busySinceMs <= SHORT_TRANSACTION_MS
+        : verdicts.has(one) || !one.isIdle || !!knownObstacle(one);
+    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs || loop.searching === 0 && concerned.every(isReady);
     stop.stage = isQuiet ? "quiet" : "waiting";
   }
   if (stop.stage === "held" && heldMs > holdTimeoutMs + MAX_HELD_MS) endStop(loop, stop);
@@ -269,19 +239,18 @@ function advanceStop(loop: Loop, stop: LoopStop, { verdicts }: InspectionRound, 
 
 function advanceSurvey(
   { nowMs, settings }: Loop,
-  { startMs, verdicts, surveys }: InspectionRound,
+  { startMs, verdicts, cursors, surveys }: InspectionRound,
   concerned: readonly Session[],
 ): void {
   const elapsedMs = nowMs - startMs;
   const isAwaited = (session: Session): boolean =>
-    !verdicts.has(session) && !knownObstacle(session) &&
-    (elapsedMs < settings.holdTimeoutMs || session.stage !== "open" || session.isIdle);
+    !verdicts.has(session) && (isWorking(session) ? elapsedMs < settings.holdTimeoutMs : !knownObstacle(session));
   if (elapsedMs < MAX_SURVEY_MS && concerned.some(isAwaited)) return;
   const counts = concerned.filter(({ hasLogin, target }) => !hasLogin && target?.epoch).map((session) => {
-    const isOpen = session.stage === "open" && isBusy(session);
-    const verdict = verdicts.get(session) ?? knownObstacle(session) ??
-      new MoveObstacle(isOpen ? "open_transaction" : "unreadable");
-    return verdict === "movable" ? { reason: verdict, text: "", count: 1 } : { ...verdict, count: 1 };
+    const verdict = verdicts.get(session) ?? knownObstacle(session) ?? cursors.get(session) ??
+      (isWorking(session) ? new MoveObstacle("open_transaction") : new MoveObstacle("unreadable", "no time was left"));
+    const { reason, text } = verdict === "movable" ? { reason: verdict, text: "" } : verdict;
+    return { reason, text, count: 1 };
   });
   for (const answer of surveys.splice(0)) answer(sumCounts(counts, ({ text }) => text));
 }

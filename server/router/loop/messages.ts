@@ -29,6 +29,8 @@ export type LoopQuestion =
   | { readonly kind: "replay"; readonly member: MemberId; readonly lsn: Lsn | "latest" }
   /** Answers with an empty string once it is recorded for all routers that this role cancels by process ID. */
   | { readonly kind: "cancelling_role"; readonly user: string }
+  /** What a member finds in a database for a role, or why it can't search it, as JSON. */
+  | { readonly kind: "search"; readonly member: MemberId; readonly database: string; readonly user: string }
   /** The process IDs that wait for standbys, with commas. */
   | { readonly kind: "sync_waiters"; readonly member: MemberId }
   /** The other routers' {@linkcode CancelLookupResult}, as JSON. */

@@ -4,21 +4,12 @@
  * @module
  */
 import { parseLsn } from "../../../base/mod.ts";
-import {
-  bytesOfRawText,
-  encodeRawMessage,
-  errorResponse,
-  rawIntegerAt,
-  type RawText,
-  rawTextOf,
-  READY_FOR_QUERY,
-} from "../../../pg/protocol/mod.ts";
-import { STALE_STATEMENT } from "../scripts/inspect_session.ts";
+import { bytesOfRawText, encodeRawMessage, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { credentialOf } from "../scripts/log_in.ts";
+import { STALE_STATEMENT } from "../scripts/statements.ts";
 import { type HiddenState, READ_AFTER_SETTING } from "../wire/hidden_state.ts";
-import { MessageFraming } from "../wire/parsers.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
-import { SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
+import { SOCKET_ERROR } from "./libc.ts";
 import { POLL_EVENT, type Socket } from "./sockets.ts";
 import type { ReadableSession, Session } from "./state.ts";
 
@@ -31,21 +22,26 @@ const LONG_RESPONSE_BYTES = 300;
 /** The number of long server responses in a TLS login: the certificate, and the one after authentication. */
 const TLS_LONG_RESPONSES = 2;
 
-const CANCELLED = bytesOfRawText(
-  errorResponse({ severity: "ERROR", sqlState: "57014", message: "canceling statement due to user request" }),
-);
-
 // A move can't keep a backend's process ID, its `currval`, or a prepared statement that no longer fits the schema. Most
 // clients never notice. The constants below are for one that does.
 
 /** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
 const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
 /** Ends a moved session that asks for a sequence's value. */
-const LOST_SEQUENCE_VALUE: ClientRefusal = {
+const LOST_SEQUENCE_VALUE = {
   code: "57P01",
   message: "pgraft: this session has moved to another server, which does not have its currval() and lastval()",
   hint: "Connect again. Earlier statements have had their effect.",
+} as const;
+
+/** Ends a moved session whose client uses a stale statement a second time. */
+const LOST_STATEMENT: ClientRefusal = {
+  code: "57P01",
+  message:
+    "pgraft: this session has moved to another server, where one of its statements could not be prepared as it was",
+  hint: LOST_SEQUENCE_VALUE.hint,
 };
+const MAX_STALE_ERRORS = 1000;
 
 /** Drivers know this error by its code and routine, and prepare the statement again. */
 const STALE_PLAN = encodeRawMessage(
@@ -69,15 +65,6 @@ export function startRelay(session: Session, server: Socket): void {
 export function resumeRelay(session: Session, server: Socket, forClient: RawText = ""): void {
   startRelay(session, server);
   relayText(session, forClient, true);
-  relayUnsent(session);
-}
-
-function relayUnsent(session: Session): void {
-  const { readable } = session;
-  if (!readable) return;
-  const { unsent } = readable;
-  readable.unsent = "";
-  relayText(session, unsent, false);
 }
 
 /** Relays the bytes that a script has read but not consumed. */
@@ -99,10 +86,6 @@ export function onRelayEvents(session: Session, events: number, isServer: boolea
     // A server that has hung up may have sent more than its client has read so far.
     if (!isServer && events & POLL_EVENT.broken) session.close();
     return;
-  }
-  if (!isServer && session.readable?.skipped) {
-    skipCancelledRequest(session);
-    return relayUnsent(session);
   }
   if (!isServer && (loop.isEnding && endIfIdle(session) || loop.onTraffic?.(session))) return;
   const got = from.receive();
@@ -164,11 +147,11 @@ function parseTraffic(
     backend.hasNewStyle = false;
     return size;
   }
-  if (frontend.isIdle(backend)) session.busySinceMs = session.loop.nowMs;
+  const { nowMs, round } = session.loop;
+  if (frontend.isIdle(backend) && !round?.cursors.has(session)) session.busySinceMs = nowMs;
   readable.inspected = null;
   frontend.parse(bytes, got);
-  // Anybody can send a statement before a login has succeeded.
-  if (frontend.notes && backend.readyCount > 0) checkStatementNotes(session, readable, frontend.notes);
+  if (frontend.notes) checkStatementNotes(session, readable, frontend.notes);
   return got;
 }
 
@@ -228,36 +211,39 @@ function trackLogin(session: Session, isServer: boolean, size: number): void {
  * caused.
  */
 function sendAmended(session: Session, readable: ReadableSession, server: Socket, answer: RawText): void {
-  let [text, copied, isLost] = [readable.untold, 0, false];
+  const { staleErrors, backend } = readable;
+  let [text, copied] = [readable.untold, 0];
+  let loss: ClientRefusal | null = null;
   readable.untold = "";
-  for (const start of readable.backend.errors?.splice(0) ?? []) {
-    const end = start + 1 + rawIntegerAt(answer, start + 1);
-    const error = answer.slice(start, end);
-    isLost = NO_SEQUENCE_VALUE.test(error);
-    if (!isLost && !error.includes(STALE_STATEMENT)) continue;
+  for (const start of backend.errors?.splice(0) ?? []) {
+    const error = answer.slice(start, start + 1 + rawIntegerAt(answer, start + 1));
+    const id = STALE_STATEMENT.exec(error)?.[1];
+    if (id === undefined && !NO_SEQUENCE_VALUE.test(error)) continue;
     text += answer.slice(copied, start);
-    if (isLost) break;
+    if (id === undefined) loss = LOST_SEQUENCE_VALUE;
+    // A driver that does not prepare the statement again would otherwise get the error for good.
+    else if (staleErrors.includes(id) || staleErrors.push(id) > MAX_STALE_ERRORS) loss = LOST_STATEMENT;
+    if (loss) break;
     text += STALE_PLAN;
-    copied = end;
+    copied = start + error.length;
   }
-  text += isLost ? rawTextOf(encodeClientRefusal(LOST_SEQUENCE_VALUE)) : answer.slice(copied);
+  text += loss ? rawTextOf(encodeClientRefusal(loss)) : answer.slice(copied);
   send(session, server, session.client, bytesOfRawText(text), text.length);
-  if (isLost && session.stage === "open") session.terminate("lost_state");
+  if (loss && session.stage === "open") session.terminate("lost_state");
 }
 
 /** Acts on the notes taken from a client's statement, before the server gets it. */
 function checkStatementNotes(
   session: Session,
   { movedKey, mayMissSequence }: ReadableSession,
-  notes: HiddenState,
+  { words }: HiddenState,
 ): void {
-  const { readsSequence, catchesErrors, cancelsByPid } = notes;
-  notes.readsSequence = notes.catchesErrors = notes.cancelsByPid = false;
-  // A procedure may catch the error, so nothing would show that the value is gone.
-  if (readsSequence && movedKey || catchesErrors && mayMissSequence) {
+  const readsSequence = words.delete("sequence") && movedKey;
+  // The block may catch the error, so nothing would show that the value is gone.
+  if (words.delete("handler") && (readsSequence || mayMissSequence)) {
     return session.terminate("lost_state", LOST_SEQUENCE_VALUE);
   }
-  if (cancelsByPid) reportCancellingRole(session);
+  if (words.delete("cancel")) reportCancellingRole(session);
 }
 
 function reportCancellingRole({ loop, user }: Session): void {
@@ -310,41 +296,4 @@ function gateStatement(session: Session): boolean {
     server.toggle(POLL_EVENT.writable, true);
   });
   return true;
-}
-
-/**
- * Cancels what the client of an idle session has sent, if anything. No server has seen that request, so the router
- * skips it and answers as a server would. An idle session's socket has room for the answer.
- */
-export function cancelHeldRequest(session: Session): void {
-  const { loop, readable, client } = session;
-  if (!readable || readable.skipped) return;
-  readable.unsent ||= rawTextOf(loop.poller.buffer, 0, Math.max(0, client.receive()));
-  // A Terminate message is not a request.
-  if (readable.unsent === "" || readable.unsent.startsWith("X")) return;
-  readable.skipped = new MessageFraming();
-  if (client.sendAtOnce(CANCELLED)) skip(session, bytesOfRawText(readable.unsent));
-  else session.close();
-}
-
-/** Reads and skips more of the cancelled request. */
-export function skipCancelledRequest(session: Session): void {
-  const got = session.client.receive();
-  if (got > 0) skip(session, session.loop.poller.buffer.subarray(0, got));
-  else if (got !== WOULD_BLOCK) session.close();
-}
-
-function skip(session: Session, bytes: Uint8Array): void {
-  const { readable, stage, client } = session;
-  if (!readable?.skipped) return;
-  readable.unsent = "";
-  if (stage === "held" || stage === "parked") client.watch(POLL_EVENT.readable);
-  const end = readable.skipped.skipRequest(bytes);
-  if (readable.skipped.isLost) return session.close();
-  if (end === null) return;
-  // A simple query would have dropped the unnamed statement, and a Parse replaced it.
-  readable.frontend.unnamedSize = 0;
-  readable.skipped = null;
-  readable.unsent = rawTextOf(bytes, end);
-  if (!client.sendAtOnce(bytesOfRawText(READY_FOR_QUERY))) session.close();
 }

@@ -7,14 +7,15 @@ import { messageOf, present } from "../../../base/mod.ts";
 import { AUTHENTICATION_CODE, bytesOfRawText, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
-import { compareColumns, rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
+import { rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
 import { MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { logInAgain } from "../scripts/log_in.ts";
-import { lowerAscii } from "../wire/hidden_state.ts";
+import { lowerAscii } from "../wire/words.ts";
 import { splitParameter } from "../wire/parsers.ts";
 import { cancelKeyOf } from "../wire/startup.ts";
 import { judgeClient, openServer, READ_ONLY_SETTING, startupPacketFor } from "./connecting.ts";
-import { endUnmovedSession, inspectIdleSession, knownObstacle, parkSession, snapshotOfSession } from "./holding.ts";
+import { endUnmovedSession, parkSession } from "./holding.ts";
+import { inspectIdleSession, knownObstacle, type Search, searchFor, snapshotOfSession } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
 import type { Socket } from "./sockets.ts";
 import type { Loop, Session } from "./state.ts";
@@ -24,8 +25,8 @@ const MAX_RESTORING = 32;
 /** The limit for sessions whose clients do not wait. It leaves the CPU to the others. */
 const MAX_RESTORING_IDLE = 2;
 const RETRY_MS = 50;
-/** Transient errors: the server is starting, stopping, or has no free connection. */
-const PASSING_CODES: readonly string[] = ["57P01", "57P02", "57P03", "53300"];
+/** Transient errors: the server is starting, stopping or has no free connection, or a table is locked. */
+const PASSING_CODES: readonly string[] = ["57P01", "57P02", "57P03", "53300", "55P03"];
 /** A server that has just opened may not have loaded its rules yet. */
 const NO_RULE_CODE = "28000";
 
@@ -128,7 +129,7 @@ function* moveSession(
 ): RouterScript<MoveObstacle | null> {
   const { loop, portKind } = session;
   const readable = present(session.readable, "a moving session's messages");
-  const { credential, frontend, backend } = readable;
+  const { credential, backend } = readable;
   const { member, epoch } = target;
   const socket = yield* connectAgain(session, target);
   const verdict = judgeClient(session);
@@ -149,14 +150,10 @@ function* moveSession(
   const obstacle = yield* rebuildSession(
     server,
     snapshot,
-    frontend.unnamedStatement() ?? "",
     portKind === "read_only" ? READ_ONLY_SETTING : null,
   );
   if (obstacle) return obstacle;
   const parameters = new Map(server.others.filter(({ type }) => type === "S").map(({ body }) => splitParameter(body)));
-  const isOtherVersion = parameters.get("server_version") !== backend.parameters.get("server_version");
-  const changed = isOtherVersion && (yield* compareColumns(server, snapshot));
-  if (changed) return changed;
   for (const [name, value] of parameters) {
     if (backend.parameters.get(name) === value) continue;
     backend.parameters.set(name, value);
@@ -181,6 +178,7 @@ export function returnReaders(loop: Loop): void {
   const { table: { standbys, drained, stop }, nowMs } = loop;
   const sinceMs = nowMs - loop.standbysSinceMs;
   if (standbys.length === 0 || stop !== null || loop.round !== null) return;
+  loop.searches.forEach(({ askedMs }, key) => nowMs - askedMs > RETURN_RETRY_MS && loop.searches.delete(key));
   const readers = [...loop.sessions].filter(({ portKind, target }) => portKind === "read_only" && target !== null);
   const load = ({ member }: RoutingTarget): number => readers.filter(({ target }) => target?.member === member).length;
   const loads = new Map(standbys.map((one) => [one.member, load(one)]));
@@ -194,20 +192,22 @@ export function returnReaders(loop: Loop): void {
     loop.isCalm = false;
     const target = standbys.find((one) => loads.get(one.member) === least);
     if (!target || left <= 0 || sinceMs < SETTLED_MS || !session.isIdle) continue;
+    const search = searchFor(session);
+    if (!search) continue;
     left -= 1;
     loads.set(target.member, least + 1);
     if (loads.has(member)) loads.set(member, (loads.get(member) ?? 0) - 1);
     session.retryMs = nowMs + RETURN_RETRY_MS;
-    session.run("inspecting", returnReader(session, target));
+    session.run("inspecting", returnReader(session, target, search));
   }
 }
 
 /** A session keeps its connection until it has the new one, so one that can't move stays where it is. */
-function* returnReader(session: Session, target: RoutingTarget): RouterScript<void> {
+function* returnReader(session: Session, target: RoutingTarget, search: Search): RouterScript<void> {
   const { loop, target: formerTarget } = session;
   const former = present(session.server, "an idle session's server");
-  const { found, forClient } = yield* inspectIdleSession(session, former, new Map());
-  if (found instanceof MoveObstacle || forClient !== "" || unloggedObstacle(found.facts, null)) {
+  const { found, forClient } = yield* inspectIdleSession(session, former, search, false);
+  if (!found || found instanceof MoveObstacle || forClient !== "" || unloggedObstacle(found.facts, null)) {
     return resumeRelay(session, former, forClient);
   }
   session.formerServer = former;

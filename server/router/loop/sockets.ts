@@ -250,6 +250,8 @@ export class SocketLine implements ScriptLine {
         if (length < 4) throw new Error("a message has a wrong length");
       });
       if (message) return message;
+      // The thread's other sessions get their turn between two reads.
+      yield* this.#socket.until("readable");
       const bytes = yield* this.#socket.receiveSome();
       if ((this.#leftBytes -= bytes.length) < 0) throw new Error("too much data has come");
       this.#reader.push(bytes);

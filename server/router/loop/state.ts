@@ -8,11 +8,10 @@ import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../pg/policy/mod.ts";
 import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { EMPTY_ROUTING_TABLE, isCancellingRole, type RoutingTarget } from "../route_table.ts";
-import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
 import type { SessionSnapshot } from "../scripts/inspect_session.ts";
 import { type MoveObstacle, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
-import { BackendParser, FrontendParser, type MessageFraming } from "../wire/parsers.ts";
+import { BackendParser, FrontendParser } from "../wire/parsers.ts";
 import {
   type CancelRequest,
   type ClientRefusal,
@@ -21,6 +20,7 @@ import {
   type StartupParameters,
 } from "../wire/startup.ts";
 import { HbaCheck } from "./hba_check.ts";
+import type { Search } from "./inspecting.ts";
 import { Libc } from "./libc.ts";
 import {
   CLIENT_REFUSAL_REASONS,
@@ -39,7 +39,7 @@ import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
 import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "./sockets.ts";
 
 const LOG_LINES_PER_S = 20;
-/** The most that one script reads from a server. A session with more prepared statements than that can't move. */
+/** The most that one script reads from a server. The queries of an inspection give less. */
 const MAX_SERVER_BYTES = 16 * 1024 * 1024;
 /** A script reads a client only before that has logged in. */
 const MAX_CLIENT_BYTES = 64 * 1024;
@@ -102,9 +102,9 @@ export interface LoopStop {
 export interface InspectionRound {
   readonly startMs: number;
   readonly verdicts: Map<Session, MoveObstacle | "movable">;
-  /** The database facts that a session has found, by role and database. */
-  readonly databases: Map<string, { facts: DatabaseMoveFacts | null }>;
-  /** The sessions whose inspection has begun outside a hold. */
+  /** The sessions that had a held cursor at their last inspection. They get no verdict while they may close it. */
+  readonly cursors: Map<Session, MoveObstacle>;
+  /** The sessions whose inspection has begun. */
   readonly inspecting: Set<Session>;
   /** Each gets the survey at its end. */
   readonly surveys: ((survey: SessionSurvey) => void)[];
@@ -161,6 +161,9 @@ export class Loop {
   stop: LoopStop | null = null;
   toldProgress = "";
   round: InspectionRound | null = null;
+  /** The searches of this round, or recent ones for readers, and how many have not ended. */
+  readonly searches = new Map<string, Search>();
+  searching = 0;
   /**
    * While sessions are inspected or held, this is called before a client is read and after its server was. If it
    * returns true, the client is not read.
@@ -291,10 +294,8 @@ export class ReadableSession {
    * message.
    */
   untold: RawText = "";
-  /** Set while the rest of a request is skipped that was cancelled before it reached a server. */
-  skipped: MessageFraming | null = null;
-  /** What the client has sent after that request. */
-  unsent: RawText = "";
+  /** The IDs of the stale statements whose error the client has got. */
+  readonly staleErrors: RawText[] = [];
   /** Set from the hold until the session goes on or ends. */
   move: SessionMove | null = null;
 
@@ -397,7 +398,7 @@ export class Session {
   get isIdle(): boolean {
     const { stage, readable, client, server } = this;
     return stage === "open" && readable !== null && readable.frontend.isIdle(readable.backend) &&
-      readable.skipped === null && client.pending === null && server?.pending === null && !client.hasEnded &&
+      client.pending === null && server?.pending === null && !client.hasEnded &&
       !server.hasEnded;
   }
 

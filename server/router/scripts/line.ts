@@ -1,7 +1,6 @@
 import {
   encodeRawMessage,
   encodeValues,
-  rawInteger,
   rawIntegerAt,
   type RawMessage,
   type RawText,
@@ -11,7 +10,7 @@ import {
 export const OWN_STATEMENT = "pgraft_router";
 
 /** Ends a request of the extended protocol. */
-export const SYNC_MESSAGE: RawText = encodeRawMessage("S");
+const SYNC_MESSAGE: RawText = encodeRawMessage("S");
 
 /** A coroutine that yields until a socket is ready or an answer has come. */
 export type RouterScript<T> = Generator<void, T, void>;
@@ -43,9 +42,9 @@ export class ServerRefusal extends Error {
   }
 }
 
-export function encodeParse(name: RawText, text: RawText, types: readonly number[] = []): RawText {
-  const oids = types.map((oid) => rawInteger(oid)).join("");
-  return encodeRawMessage("P", `${name}\0${text}\0${rawInteger(types.length, 2)}${oids}`);
+/** `types` has the number of parameters and their types, as the body of ParameterDescription does. */
+export function encodeParse(name: RawText, text: RawText, types: RawText = "\0\0"): RawText {
+  return encodeRawMessage("P", `${name}\0${text}\0${types}`);
 }
 
 /** Encodes a statement of the router's own. Unlike a simple query, it can't be more than one statement. */
@@ -58,7 +57,7 @@ export function encodeStatement(text: RawText, parameters: readonly RawText[] = 
 /**
  * Closes the router's statement. An error skips the rest of a request, so this is also sent as a request of its own.
  */
-export const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage("C", `S${OWN_STATEMENT}\0`);
+const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage("C", `S${OWN_STATEMENT}\0`);
 
 /** A null value is an empty text. */
 export type RawRows = readonly (readonly RawText[])[];
@@ -66,20 +65,28 @@ export type RawRows = readonly (readonly RawText[])[];
 /** The server's answer to one request. */
 export interface ServerAnswer {
   readonly rows: RawRows;
-  /** The columns of each statement that was described. */
-  readonly descriptions: readonly RawText[];
+  /** For each statement that was described, the types of its parameters, and its columns unless that has failed. */
+  readonly types: RawText[];
+  readonly columns: RawText[];
   readonly error: ServerRefusal | null;
 }
 
-/** Reads up to the next ReadyForQuery. */
-export function* receiveAnswer(server: ScriptLine): RouterScript<ServerAnswer> {
-  const rows: RawText[][] = [];
-  let error: ServerRefusal | null = null;
-  for (const descriptions: RawText[] = [];;) {
+/** Sends a request, and reads its answer. A failure leaves no statement of the router behind. */
+export function* sendRequest(server: ScriptLine, messages: RawText): RouterScript<ServerAnswer> {
+  const answer = yield* exchange(server, messages);
+  if (answer.error) yield* exchange(server, CLOSE_OWN_STATEMENT);
+  return answer;
+}
+
+function* exchange(server: ScriptLine, messages: RawText): RouterScript<ServerAnswer> {
+  yield* server.send(messages + SYNC_MESSAGE);
+  const [rows, types, columns]: [RawText[][], RawText[], RawText[]] = [[], [], []];
+  for (let error: ServerRefusal | null = null;;) {
     const message = yield* server.receive();
     const { type, body } = message;
-    if (type === "Z") return { rows, descriptions, error };
-    if (type === "T" || type === "n") descriptions.push(body);
+    if (type === "Z") return { rows, types, columns, error };
+    if (type === "t") types.push(body);
+    if (type === "T" || type === "n") columns.push(body);
     if (type === "D") rows.push(valuesOf(body));
     if (type === "E") error = new ServerRefusal(body);
     if (type === "A" || type === "S") server.others.push(message);
@@ -100,7 +107,7 @@ const MOVE_OBSTACLES = {
   disabled: "has pgraft.move_sessions off",
   open_transaction: "does not end its transaction or statement in time",
   temporary_object: "has a temporary table or another temporary object",
-  cursor: "has a cursor with hold",
+  cursor: "does not close a cursor with hold in time",
   advisory_lock: "holds an advisory lock",
   listener: "listens for notifications, and could miss some",
   unlogged: "could use an unlogged relation that the change empties",
@@ -113,6 +120,8 @@ const MOVE_OBSTACLES = {
   login: "has logged in by a method that the router can't repeat",
   encrypted: "is encrypted from the client to PostgreSQL",
   replication: "is a replication connection",
+  too_large: "has more settings or prepared statements than the router reads",
+  unsearched: "is in a database that could not be searched",
   unreadable: "does not let the router read its state",
 } as const;
 
@@ -122,7 +131,7 @@ export class MoveObstacle {
   readonly text: string;
 
   /** `cause` names the function, relation or setting. */
-  constructor(readonly reason: keyof typeof MOVE_OBSTACLES, cause = "") {
+  constructor(readonly reason: keyof typeof MOVE_OBSTACLES, readonly cause = "") {
     this.text = MOVE_OBSTACLES[reason] + (cause === "" ? "" : ` (${cause})`);
   }
 }

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { bytesOfRawText, encodeRawMessage, rawInteger } from "../../../pg/protocol/mod.ts";
+import { bytesOfRawText, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import { BackendParser, FrontendParser } from "./parsers.ts";
 
 const PIECE_SIZES = [1, 7, 100_000];
@@ -50,6 +50,7 @@ for (
 
 function parsed(size: number, ...messages: (readonly [string, string])[]): FrontendParser {
   const parser = new FrontendParser();
+  parser.responses = null;
   const text = messages.map(([type, body]) => encodeRawMessage(type, body)).join("");
   inPieces(text, size, (bytes) => parser.parse(bytes, bytes.length));
   return parser;
@@ -58,118 +59,145 @@ function parsed(size: number, ...messages: (readonly [string, string])[]): Front
 Deno.test("the last unnamed statement is kept until a simple query replaces it", () => {
   const unnamed = ["P", "\0select 1\0\0\0"] as const;
   for (const size of PIECE_SIZES) {
-    const after = (...messages: (readonly [string, string])[]): string | null =>
+    const after = (...messages: (readonly [string, string])[]): string =>
       parsed(size, ["P", "\0select 'a longer one'\0\0\0"], ...messages).unnamedStatement();
     assertEquals(after(unnamed, ["P", "named\0select 2\0\0\0"]), unnamed[1]);
     assertEquals(after(unnamed, ["Q", "select 3\0"]), "");
   }
-  assertEquals(parsed(1000, ["P", "\0".repeat(40_000)]).unnamedStatement(), null);
-  assertEquals(parsed(1000, ["P", "\0".repeat(40_000)], ["E", "\0"]).unnamedStatement(), "");
+  assertEquals(parsed(1000, ["P", "\0".repeat(40_000)]).hasLongUnnamed, true);
+  assertEquals(parsed(1000, ["P", "\0".repeat(40_000)], ["E", "\0"]).hasLongUnnamed, false);
 });
 
-/** What the notes say, in the words of the table below. */
+/** The names that were noted, and the words by their cause or else their kind. */
 function summaryOf({ notes }: FrontendParser): string {
-  return [
-    ...notes?.settings ?? [],
-    notes?.hasComputedName && "computed",
-    notes?.command,
-    notes?.readsSequence && "reads sequence",
-    notes?.cancelsByPid && "cancels",
-  ].filter(Boolean).join(", ");
+  return [...notes?.settings ?? [], ...[...notes?.words ?? []].map(([kind, cause]) => cause || kind)].join(", ");
 }
+
+const HEADER = `/* ${"a long comment ".repeat(20)} */${" ".repeat(200)}`;
 
 for (
   const [statement, expected] of [
+    // Ordinary statements and data.
     ["update t set a = b.c from b", ""],
-    ["select payload, interval '1 day'", ""],
+    ['UPDATE "t"\nSET "a" = 1 -- it is set. Then', ""],
+    ["select payload, interval '1 day' from asset_config offset 1", ""],
+    ["insert into t values ('load', 'a heavy load', '/api/load', 'do', 'what to do', 'set', E'a\\nb')", ""],
+    ["insert into t values (1) on conflict do nothing", ""],
+    ["insert into posts values (7, 'call pg_cancel_backend(17) if an exception when it hangs')", ""],
     ["set work_mem = '4.5MB'", ""],
-    ["select set_config($1, $2, true)", ""],
-    ["select 'setseed(1); load ''x'' ', $q$ set_config(a, b, false) $q$ -- dblink_connect(", ""],
-    ["select pg_terminate_backend(pid) from pg_stat_activity", ""],
-    ["do $$ begin execute 'update t' || ' set ' || c; execute format('set local %I = 1', n); end $$", ""],
+    ["select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'", ""],
+    ["do $$ begin execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n); end $$", ""],
+    // The two forms.
     ["set local app.tenant = 1", "app.tenant"],
     ["SET App.Tenant TO 1", "app.tenant"],
-    ["set -- why\napp.tenant /* so */ = 1", "app.tenant"],
-    ['set /* why /* so */ */ session "app"."tenant" = 1', "app.tenant"],
-    ["select set_config('a.b', $1, false), set_config('c.d', '', false)", "a.b, c.d"],
-    ["select pg_catalog.set_config($1, $2, false)", "computed"],
-    ["select set_config /**/ ('ctx.' || k, f(v, true), false)", "computed"],
-    ["do $$ begin execute format('set ctx.%I = 1', n); end $$", "computed"],
-    ["do 'begin execute ''select set_config(n, v, false)''; end'", "computed"],
-    ["select 'a\\', 'b', set_config(n, v, false) --'", "computed"],
+    [`set${" ".repeat(200)}app.tenant = 1`, "app.tenant"],
+    ['set session "app"."tenant" = 1', "app.tenant"],
+    ["reset app.tenant", "app.tenant"],
+    ["select set_config('a.b', $1, true), SET_CONFIG ( 'c.d'::text, '', false)", "a.b, c.d"],
+    [
+      "do $$ begin execute format('set local a.b = %L', v); execute 'select set_config(''c.d'', $1, true)'; end $$",
+      "a.b, c.d",
+    ],
+    ["select current_setting('a.b', true)", "a.b"],
+    [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
+    // Other setters.
+    ["select set_config($1, $2, true)", "computed"],
+    ["select set_config /**/ ('a.b', v, false)", "computed"],
+    ["select set_config('ctx.' || k, f(v, true), false)", "ctx., computed"],
     ["select 'a\\'', set_config(n, v, false) --'", "computed"],
-    ["do $$ begin perform CurrVal('s'); end $$", "reads sequence"],
-    ["select 1; /* x */ load 'auto_explain'", "LOAD"],
-    ["do $$ begin load 'auto_explain'; end $$", "LOAD"],
+    ["set -- why\napp.tenant = 1", "computed"],
+    ["/* x */ set app /* so */ .tenant = 1", "computed"],
+    ["set app.tenant /* so */ = 1", "computed"],
+    [`set a.${"b".repeat(300)} = 1`, "computed"],
+    ["do $$ begin execute format('set ctx.%I = 1', n); end $$", "computed"],
     ["do $$ begin execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v); end $$", "computed"],
     ["do $$ begin execute format('%s ctx.%I = 1', 'SET', k); end $$", "computed"],
-    ["do $$ begin execute E'SET\\nctx.' || k; end $$", "computed"],
     ["do $$ begin execute replace('set a.K = 1', 'K', k); end $$", "a.k, computed"],
-    ["do E'begin s\\145t a.b = 1; end'", "a.b"],
-    ["do 'begin s'\n'et a.b = 1; end'", "a.b"],
-    ["select U&\"set\\005fconfig\"('a.b', '1', false)", "a.b"],
-    ["select U&\"set!005fconfig\" uescape '!' (n, v, false)", "computed"],
-    [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
+    ["do $$ begin execute replace('select set_config(''a.K'', 1, false)', 'K', k); end $$", "a.k, computed"],
+    // Spellings that could hide a word.
+    ["do $$ begin execute E'S\\105T ctx.' || k; end $$", "an escape in code"],
+    ["do $$ begin execute 's'\n'et ctx.' || k; end $$", "a string of several lines in code"],
+    ["create function f() returns int as E'select s\\145tseed(1)' language sql", "an escape in code"],
+    ["do 'begin set '\n'a.b = 1; end'", "DO without dollar quotes"],
+    ["select U&\"set\\005fconfig\"('a.b', '1', false)", "a Unicode escape"],
+    // Commands.
+    ["select 1; /* x */ load 'auto_explain'", "LOAD"],
+    [`${HEADER} load 'auto_explain'`, "LOAD"],
+    ["do $$ begin load 'auto_explain'; end $$", "LOAD"],
+    ["do $$ begin execute 'load ''auto_explain'' '; end $$", "LOAD"],
     ["set seed = 0.5", "SET seed"],
-    ["select pg_cancel_backend(17)", "cancels"],
+    ["set /**/ seed = 0.5", "SET seed, computed"],
+    ["select set_config('seed', '0.5', false)", "SET seed"],
     ...[
       "setseed",
       "dblink_connect",
       "pg_replication_origin_session_setup",
       "pg_backup_start",
       "set_session_auth",
+      "set_user",
       "isn_weak",
     ].map((name) => [`select ${name}(x)`, `${name}()`]),
+    // What matters after a move, or to prepared statements.
+    ["do $$ begin perform CurrVal('s'); exception when others then end $$", "sequence, handler"],
+    ["select pg_cancel_backend(17)", "cancel"],
+    ["select 'x', pg_terminate_backend('17')", "cancel"],
+    ["/* it's late */ select pg_cancel_backend($1), 'x'", "cancel"],
+    ["set time zone 'UTC'", "style"],
+    ["set datestyle = dmy; prepare p as select", "style, prepare, hidden_style"],
+    ...["timezone_abbreviations", "array_nulls", "transform_null_equals", "lc_monetary"]
+      .map((name) => [`update pg_settings SET(setting) = row(1) where name = '${name}'`, "hidden_style"]),
   ]
 ) {
-  Deno.test(`the router notes ${expected || "nothing"} for: ${statement}`, () => {
+  Deno.test(`the router notes ${expected?.slice(0, 50) || "nothing"} for: ${statement?.slice(0, 120)}`, () => {
     for (const size of PIECE_SIZES) {
       assertEquals(summaryOf(parsed(size, ["Q", `${statement}\0`])), expected);
     }
   });
 }
 
-Deno.test("the parameters of set_config are read when its statement is bound", () => {
-  const parse = ["P", "s\0select set_config($1, $2, $3)\0\0\0"] as const;
-  const bound = (...values: string[]): string => {
-    const encoded = values.map((one) => rawInteger(one.length, 4) + one);
-    return summaryOf(parsed(1000, parse, ["B", `\0s\0\0\0${rawInteger(values.length, 2)}${encoded.join("")}\0\0`]));
-  };
-  assertEquals([bound("a.b", "x", "true"), bound("a.b", "x", "f"), bound()], ["", "a.b", "computed"]);
+Deno.test("a style that the extended protocol sets may have changed unreported under a statement", () => {
+  assertEquals(summaryOf(parsed(1000, ["P", "a\0set time zone 'UTC'\0\0\0"])), "style, hidden_style");
 });
 
-Deno.test("a style that is set in the request that prepares a statement is noted", () => {
-  const style = ["P", "a\0set time zone 'UTC'\0\0\0"] as const;
-  const other = ["P", "b\0select 1\0\0\0"] as const;
-  const sync = ["S", ""] as const;
-  assertEquals(parsed(1000, style, other, sync).notes?.hasHiddenStyle, true);
-  assertEquals(parsed(1000, style, sync, other, sync).notes?.hasHiddenStyle, false);
+Deno.test("a statement before the end of the login is not read, and that is noted", () => {
+  const parser = new FrontendParser();
+  const bytes = bytesOfRawText(encodeRawMessage("Q", "set app.tenant = 1\0"));
+  parser.parse(bytes, bytes.length);
+  assertEquals([parser.notes, parser.hasUnread], [null, true]);
 });
 
-Deno.test("a custom setting is noted also where a long statement is cut within its name", () => {
-  const statement = `select '${"x".repeat(70_675)}'; set app.tenant = 1\0`;
-  assertEquals(parsed(1010, ["Q", statement]).notes?.settings.has("app.tenant"), true);
+Deno.test("a word or a form is noted wherever a long statement is cut", () => {
+  for (
+    const [end, expected] of [[`set${" ".repeat(900)}app.tenant = 1`, "app.tenant"], ["select setseed(1)", "setseed()"]]
+  ) {
+    for (let size = 65_000; size < 66_100; size += 7) {
+      const statement = `select '${"x".repeat(size)}'; ${end}; select '${"x".repeat(2000)}'\0`;
+      assertEquals(summaryOf(parsed(1000, ["Q", statement])), expected, `${size}`);
+    }
+  }
 });
 
-Deno.test("only a statement sets pgraft.read_after, and no string or comment", () => {
-  const set = "set pgraft.read_after = 'latest'";
+Deno.test("pgraft.read_after is read from a plain statement, and any other change of it means latest", () => {
   for (
     const [statement, value] of [
-      [set, "latest"],
-      [`/* app */ -- why\n${set}`, "latest"],
-      [`set timezone = 'Asia/Tokyo'; ${set};`, "latest"],
+      ["set pgraft.read_after = 'latest'", "latest"],
+      ["SET SESSION pgraft.read_after TO off;", "off"],
+      ["set pgraft.read_after='0/3000060'", "0/3000060"],
       ["reset pgraft.read_after", "default"],
-      ["RESET ALL", "default"],
       ["discard all", "default"],
-      ["select 'a; set pgraft.read_after = off '", null],
-      [`select $$; ${set}$$`, null],
-      [`select /* /* */; ${set} */ 1`, null],
-      [`select 1 --; ${set}`, null],
+      ["SELECT pg_advisory_unlock_all();\nCLOSE ALL;\nUNLISTEN *;\nRESET ALL;", "default"],
+      ["show pgraft.read_after", null],
+      ["select current_setting('pgraft.read_after')", null],
+      ["/* app */ set pgraft.read_after = '0/3000060'", "latest"],
+      ["select set_config('pgraft.read_after', $1, false)", "latest"],
+      ["select 'a; set pgraft.read_after = off '", "latest"],
+      ["select 1 --; set pgraft.read_after = off", "latest"],
     ] as const
   ) {
     for (const size of PIECE_SIZES) {
-      const { notes } = parsed(size, ["Q", `${statement}\0`]);
-      assertEquals(notes?.readAfter ?? null, value, statement);
+      for (const message of [["Q", `${statement}\0`], ["P", `s1\0${statement}\0\0\0`]] as const) {
+        assertEquals(parsed(size, message).notes?.readAfter ?? null, value, statement);
+      }
     }
   }
 });

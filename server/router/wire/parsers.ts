@@ -5,15 +5,9 @@
  * @module
  */
 import { rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
-import {
-  HiddenState,
-  mayChangeHiddenState,
-  noteBind,
-  noteUnsplitSql,
-  noteWholeStatement,
-  setsStyle,
-} from "./hidden_state.ts";
+import { HiddenState } from "./hidden_state.ts";
 import { cancelKeyOf } from "./startup.ts";
+import { CLUES, foldSql } from "./words.ts";
 
 const HEADER_BYTES = 5;
 /** No method that the router can repeat needs more messages. */
@@ -40,7 +34,6 @@ const CONSTANT_STYLES = ["DateStyle", "IntervalStyle", "TimeZone", "standard_con
 const MAX_PARAMETERS = 100;
 
 // The types of a client's messages.
-const BIND = codeOf("B");
 const COPY_DATA = codeOf("d");
 const COPY_DONE = codeOf("c");
 const COPY_FAIL = codeOf("f");
@@ -56,8 +49,8 @@ const STATEFUL_FUNCTIONS = [2078, 1599];
 /** A longer unnamed statement is not kept, and its session can't move until it has been executed. */
 const MAX_UNNAMED_BYTES = 32 * 1024;
 const MAX_RESPONSE_BYTES = 2048;
-/** A longer statement is searched piece by piece, and its strings count as code. */
-const MAX_SPLIT_BYTES = 64 * 1024;
+/** A longer statement is searched piece by piece. */
+const MAX_WHOLE_BYTES = 64 * 1024;
 /** Such pieces overlap by this much. */
 const OVERLAP_CHARS = 512;
 
@@ -72,7 +65,7 @@ export function splitParameter(body: RawText): [name: RawText, value: RawText] {
 }
 
 /** A parser's position in a stream of messages. */
-export class MessageFraming {
+class MessageFraming {
   /** How many bytes of the next message's type and length have arrived. */
   headerSize = 0;
   /** The type of the current message. */
@@ -106,18 +99,6 @@ export class MessageFraming {
     this.left = Math.max(0, this.length - 4);
     if (this.length < 4) this.isLost = true;
     return at;
-  }
-
-  /** Skips a client's messages up to the end of a request. Returns the offset after it; null if it continues. */
-  skipRequest(bytes: Uint8Array): number | null {
-    for (let at = 0; at < bytes.length && !this.isLost;) {
-      if (this.left === 0) at = this.readHeader(bytes, at, bytes.length);
-      const taken = Math.min(this.left, bytes.length - at);
-      at += taken;
-      this.left -= taken;
-      if (this.isBetweenMessages && [QUERY, FUNCTION_CALL, SYNC].includes(this.type)) return at;
-    }
-    return null;
   }
 }
 
@@ -249,6 +230,8 @@ export class FrontendParser {
   hasPrepared = false;
   /** The notes on hidden state taken from the statements; null if there are none. */
   notes: HiddenState | null = null;
+  /** Whether it has sent more than passwords before the login had succeeded. Nothing of that is read. */
+  hasUnread = false;
   /** The bodies of the password messages; null after the login. */
   responses: RawText[] | null = [];
   /** The Syncs since the last statement. If that is a COPY, the server ignores those before the end of its data. */
@@ -260,18 +243,17 @@ export class FrontendParser {
   #unnamed: Uint8Array | null = null;
   /** Whether the current message is a Parse without a name. */
   #isInUnnamed = false;
-  /** How many statements the current request has prepared, besides those that set a style. */
-  #preparedInRequest = 0;
-  #hasStyleInRequest = false;
-  /** The earlier pieces of the current statement, or their end. */
-  #overlap: RawText = "";
+  /** What has come of the current statement and is not searched yet, after the end of what is. */
+  #text: RawText = "";
 
-  /**
-   * The body of the last Parse without a name, which PostgreSQL lists nowhere: empty for none, null if it was too long.
-   */
-  unnamedStatement(): RawText | null {
-    if (this.unnamedSize > MAX_UNNAMED_BYTES) return null;
-    return this.#unnamed ? rawTextOf(this.#unnamed, 0, this.unnamedSize) : "";
+  /** Whether the last Parse without a name was too long to be kept. */
+  get hasLongUnnamed(): boolean {
+    return this.unnamedSize > MAX_UNNAMED_BYTES;
+  }
+
+  /** The body of that message, which PostgreSQL lists nowhere; empty for none. */
+  unnamedStatement(): RawText {
+    return this.#unnamed && !this.hasLongUnnamed ? rawTextOf(this.#unnamed, 0, this.unnamedSize) : "";
   }
 
   parse(bytes: Uint8Array, size: number): void {
@@ -317,9 +299,7 @@ export class FrontendParser {
         if (type === QUERY) this.unnamedSize = 0;
         return;
       case SYNC:
-        if (this.notes && this.#hasStyleInRequest && this.#preparedInRequest > 0) this.notes.hasHiddenStyle = true;
-        this.#hasStyleInRequest = this.isUnsynced = false;
-        this.#preparedInRequest = 0;
+        this.isUnsynced = false;
         this.requestCount += 1;
         this.#lateSyncs += 1;
         return;
@@ -336,60 +316,47 @@ export class FrontendParser {
         this.isUnsynced = true;
         if (type !== EXECUTE) return;
         this.#lateSyncs = 0;
-        if (this.unnamedSize > MAX_UNNAMED_BYTES) this.unnamedSize = 0;
+        if (this.hasLongUnnamed) this.unnamedSize = 0;
     }
   }
 
   #readPiece(bytes: Uint8Array, from: number, to: number): void {
-    const { framing: { type, length, left }, responses, notes } = this;
+    const { framing: { type, length, left }, responses } = this;
     const offset = length - 4 - left;
-    if (type === PASSWORD && responses !== null) {
-      if (responses.length > MAX_LOGIN_MESSAGES) return;
+    if (responses !== null) {
+      this.hasUnread ||= type !== PASSWORD;
+      if (type !== PASSWORD || responses.length > MAX_LOGIN_MESSAGES) return;
       const former = offset === 0 ? "" : responses.pop();
-      responses.push(length > MAX_RESPONSE_BYTES ? "" : former + rawTextOf(bytes, from, to));
+      return void responses.push(length > MAX_RESPONSE_BYTES ? "" : former + rawTextOf(bytes, from, to));
     }
     if (type === PARSE) this.#keepUnnamed(bytes, from, to, offset);
-    if (type === QUERY || type === PARSE) this.#readStatement(bytes, from, to);
-    if (offset > 0) return;
-    if (type === BIND && notes !== null && notes.bound.size > 0) noteBind(notes, rawTextOf(bytes, from, to));
-    if (type !== FUNCTION_CALL) return;
-    const called = rawTextOf(bytes, from, Math.min(to, from + 4));
-    if (called.length < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(called))) {
-      (this.notes ??= new HiddenState()).command = "a fast-path call";
+    if (type === QUERY || type === PARSE) this.#readStatement(rawTextOf(bytes, from, to), to - from === left);
+    if (type !== FUNCTION_CALL || offset > 0) return;
+    if (to - from < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(rawTextOf(bytes, from, from + 4)))) {
+      (this.notes ??= new HiddenState()).words.set("command", "a fast-path call");
     }
   }
 
-  #readStatement(bytes: Uint8Array, from: number, to: number): void {
-    const { type, length, left } = this.framing;
-    const isLast = to - from === left;
-    const isShort = length <= MAX_SPLIT_BYTES;
-    const isOnePiece = to - from === length - 4;
-    if (type === PARSE && this.#isInUnnamed) this.notes?.bound.delete("");
-    if (isOnePiece && !mayChangeHiddenState(bytes, from, to)) return;
-    const text = this.#overlap + rawTextOf(bytes, from, to);
-    this.#overlap = isLast ? "" : isShort ? text : text.slice(-OVERLAP_CHARS);
-    if (isShort && !isLast) return;
-    const notes = this.notes ??= new HiddenState();
-    if (!isShort) {
-      noteUnsplitSql(notes, text);
-      this.hasPrepared ||= /\bprepare\b/i.test(text);
+  #readStatement(piece: RawText, isLast: boolean): void {
+    const { type, length } = this.framing;
+    const text = this.#text + piece;
+    const isSearched = isLast || text.length > MAX_WHOLE_BYTES;
+    this.#text = isSearched ? "" : text;
+    if (!isSearched) return;
+    if (!CLUES.test(text)) {
+      if (!isLast) this.#text = text.slice(-OVERLAP_CHARS);
       return;
     }
-    const [first = "", second = ""] = text.split("\0", 2);
-    const code = type === PARSE ? noteWholeStatement(notes, first, second) : noteWholeStatement(notes, null, first);
-    const isPrepare = /\bprepare\b/.test(code);
-    this.hasPrepared ||= isPrepare;
-    if (type === QUERY) notes.hasHiddenStyle ||= isPrepare && setsStyle(code);
-    else if (setsStyle(code)) {
-      this.#hasStyleInRequest = true;
-      if (!this.#isInUnnamed) this.#preparedInRequest -= 1;
-    } else if (isPrepare) this.#preparedInRequest += 1;
+    const folded = foldSql(text);
+    if (!isLast) this.#text = folded.slice(-OVERLAP_CHARS);
+    const notes = this.notes ??= new HiddenState();
+    notes.noteSql(folded, length <= MAX_WHOLE_BYTES, type === PARSE);
+    this.hasPrepared ||= notes.words.has("prepare");
   }
 
   #keepUnnamed(bytes: Uint8Array, from: number, to: number, offset: number): void {
     if (offset === 0) this.#isInUnnamed = bytes[from] === 0;
     if (!this.#isInUnnamed) {
-      if (offset === 0) this.#preparedInRequest += 1;
       this.hasPrepared = true;
       return;
     }

@@ -195,7 +195,7 @@ export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
 
 /** The SQLSTATE, message and hint with which a client is refused. */
 export interface ClientRefusal {
-  readonly code: "57P01" | "57P03" | "53300" | "22023" | "08006" | "08P01" | "28000";
+  readonly code: "57014" | "57P01" | "57P03" | "53300" | "22023" | "08006" | "08P01" | "28000";
   readonly message: string;
   readonly hint?: string;
 }

@@ -83,7 +83,7 @@ async function noticesLateUnloggedRows(cluster: PgCluster): Promise<void> {
   const switching = switchOverAndSettle(cluster);
   await untilValue(
     primary,
-    "select count(*) from pg_stat_activity where application_name = 'reader' and state = 'idle' and query ~ 'listed'",
+    "select count(*) from pg_stat_activity where application_name = 'reader' and state = 'idle' and query ~ 'the router inspects'",
     "1",
   );
   await primary.query("insert into late values (1)");
@@ -184,11 +184,11 @@ async function survivesDryRuns(cluster: PgCluster): Promise<void> {
   await large.value({ name: "large", text: `select 1 -- ${"x".repeat(17e6)}` });
   await migration.client.query("begin; lock table columns");
   const dryRun = (): Promise<string> => runCtl(cluster, "switchover --dry-run");
-  assertStringIncludes(await dryRun(), "1 × a session that does not let");
+  assertStringIncludes(await dryRun(), "1 would move");
   await migration.client.query("commit");
   assertEquals(await idle.value(read), "1");
   assertEquals(await large.value("show lock_timeout"), "0");
-  assertStringIncludes(await dryRun(), "1 × a session that has a prepared");
+  assertStringIncludes(await dryRun(), "1 × a session that has more settings or prepared statements");
 }
 
 async function keepsCancelKeys(cluster: PgCluster): Promise<void> {

@@ -42,8 +42,10 @@ create unlogged table unused (id serial, n int);
 create function enter(v text) returns text language plpgsql as $$ begin return set_config('app.hidden', v, false); end $$;
 create function by_default(v text default set_config('app.by_default', 'b', false)) returns text return v;
 create domain marked as text default set_config('app.by_domain', 'b', false);
-create function for_transaction(k text) returns text language sql as $$ select set_config('ctx.' || k, 'x', true) $$;
-create function touch(t text, c text) returns void language plpgsql as $$ begin execute 'update ' || t || ' set ' || c || ' = 1'; end $$`;
+create function for_transaction(v text) returns text language sql as $$ select set_config('app.local', v, true) $$;
+create table rows_of_tenants (tenant text); alter table rows_of_tenants enable row level security;
+create policy own on rows_of_tenants using (tenant = current_setting('app.local'));
+create function touch(t text, c text) returns void language plpgsql as $$ begin execute format('update %I set %I = 1', t, c); end $$`;
 const HELPER = `create function set_context(k text, v text) returns text language sql
   as $$ select set_config('ctx.' || k, v, false) $$`;
 const STAGING = "create unlogged table staging as select 1 as n";
@@ -77,10 +79,6 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     },
     { session: ["select with_clause()"], same: "show app.by_clause" },
     {
-      session: [{ text: "select set_config($1, $2, $3)", values: ["app.bound", "b", false] }],
-      same: "show app.bound",
-    },
-    {
       database: `${HELPER}; ${declare("session_settings", "ctx.unit")}; ${declare("session_settings_complete", "on")}`,
       session: ["select set_context('unit', 'b')"],
       same: "show ctx.unit",
@@ -88,8 +86,8 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "Settings for one transaction": [{
     session: [
-      { text: "select set_config($1, $2, $3)", values: ["app.local", "b", true] },
-      "select for_transaction('unit'), 'setseed(1) currval(' /* load 'x' */",
+      { text: "select set_config('app.once', $1, true)", values: ["b"] },
+      "select for_transaction('b'), 'load', 'a heavy load'",
       "begin; set local app.once = 1; commit",
     ],
     same: "show app.once",
@@ -101,6 +99,13 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       ends: /computed name.*function public.set_context/,
     },
     { session: ["select set_config('ctx.' || 'unit', 'b', false)"], ends: /computed name/ },
+    { session: [{ text: "select set_config($1, $2, true)", values: ["app.bound", "b"] }], ends: /computed name/ },
+    {
+      database:
+        "create function enter(k text) returns void language plpgsql as $$ begin EXECUTE 'SET ctx.' || k || ' = 1'; end $$",
+      session: [],
+      ends: /computed name.*function public.enter/,
+    },
     {
       database: "create function run(q text) returns void language plpgsql as $$ begin execute q; end $$",
       session: ["select run('set ctx.unit = 1')"],
@@ -118,12 +123,13 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "Prepared statements": [
     { session: [], same: NAMED },
-    {
-      session: ["/* why */ prepare plus (int) as select $1 + 1; insert into marks values (1)"],
-      same: "execute plus(1)",
-    },
+    { session: ["prepare plus (int) as select $1 + 1;"], same: "execute plus(1)" },
     { session: [{ text: `select $1::int in (${"1,".repeat(20_000)}2)`, values: [2] }] },
   ],
+  "`PREPARE` among other statements": [{
+    session: ["prepare plus (int) as select $1 + 1; insert into marks values (1)"],
+    ends: /prepared statement.*plus/,
+  }],
   "Stale prepared statements": [
     { session: [STALE, "alter table wide add m int"], fails: [STALE, REPLAN] },
     { session: ["set search_path = a", OF_TENANT, "reset search_path"], fails: [OF_TENANT, REPLAN] },
@@ -146,7 +152,11 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "Known extensions": [{ session: [], same: "select digest('a', 'md5')::text || similarity('ab', 'abc')" }, {
     database:
-      "create schema pgraft; create function pgraft.own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'",
+      `create schema pgraft; create function pgraft.own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages';
+      create unlogged table pgraft._operation as select 1 as n; grant all on pgraft._operation to app;
+      create function own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'; ${
+        declare("stateless", "own")
+      }`,
     session: [],
   }],
   "Other extensions and languages": [{
@@ -166,6 +176,13 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       database: "create function plans() returns void language plpgsql as $$ begin load 'auto_explain'; end $$",
       session: [],
       ends: /LOAD in function public.plans/,
+    },
+  ],
+  "Spellings that could hide a word": [{ session: ["do E'begin s\\145t a.b = 1; end'"], ends: /escape in code/ }],
+  "Too much state": [
+    {
+      session: ["select length(set_config('app.large', repeat('x', 20000000), false))"],
+      ends: /more settings or prepared/,
     },
   ],
   "Temporary objects, held cursors, advisory locks": [
@@ -289,8 +306,9 @@ export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void>
   for (const { session, same = "select 1", before, ends, fails } of opened) {
     if (ends) continue;
     assertEquals(await session.value(same), before, JSON.stringify(same));
-    if (fails) {
-      await assertRejects(() => session.value(fails[0]), Error, fails[1]);
+    if (fails) await assertRejects(() => session.value(fails[0]), Error, fails[1]);
+    if (fails?.[1] === REPLAN) {
+      await assertRejects(() => session.value(fails[0]), Error, "could not be prepared as it was");
     }
   }
   using last = await (await cluster.settled()).primary.connect("common");

@@ -10,6 +10,7 @@ import {
 } from "../../../../server/router/cluster_routes.ts";
 import type { RouterStats } from "../../../../server/router/loop/messages.ts";
 import { Router, type RouterOptions } from "../../../../server/router/router.ts";
+import type { DatabaseMoveFacts } from "../../../../server/router/scripts/database_facts.ts";
 import {
   openPhase,
   reportsByMember,
@@ -161,6 +162,19 @@ export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
   readAfter: "off",
 };
 
+/** A database without definitions or unlogged relations. */
+export const EMPTY_DATABASE: DatabaseMoveFacts = {
+  oid: "5",
+  version: "",
+  settings: [],
+  isListComplete: false,
+  movePreset: null,
+  obstacles: [],
+  sequenceReader: null,
+  catchesErrors: false,
+  unlogged: [],
+};
+
 const noAgent = (): Promise<never> => Promise.reject(new Error("No agent"));
 
 /** Starts a router without a node. `cluster` plays what it needs of one. */
@@ -181,6 +195,7 @@ export function startTestRouter(
     hasLeader: () => true,
     agents: {
       syncWaiters,
+      search: () => Promise.resolve(EMPTY_DATABASE),
       verifier: noAgent,
       flushPosition: noAgent,
       awaitReplay: noAgent,
