@@ -2,6 +2,7 @@ import { type Clock, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
 import { type ClusterState, currentPrimary, type Epoch, type MemberId } from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import { shareFreshCalls } from "./fresh_calls.ts";
 import type { CancelLookupResult, LoopQuestion } from "./loop/messages.ts";
 import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
@@ -19,7 +20,7 @@ export interface AgentQueries {
   awaitReplay(member: MemberId, epoch: Epoch, lsn: Lsn): Promise<Lsn>;
   search(member: MemberId, database: string, user: string): Promise<DatabaseMoveFacts>;
   /** Which backends of a member wait for synchronous replication. */
-  syncWaiters(member: MemberId): Promise<ReadonlySet<number>>;
+  syncWaiters(member: MemberId): Promise<readonly number[]>;
   /** Hands a cancel request to all routers. */
   cancel(request: CancelRequest): Promise<CancelLookupResult>;
   /** Records for the cluster that a role cancels by process ID. */
@@ -51,21 +52,6 @@ const RETRY_MS = 10;
 
 type Question<K> = Extract<LoopQuestion, { kind: K }>;
 
-/** Lets callers share a call that starts after they have asked. One runs at a time. */
-function shareFreshCalls<T>(call: () => Promise<T>): () => Promise<T> {
-  let running: Promise<unknown> = Promise.resolve();
-  let next: Promise<T> | null = null;
-  return () => {
-    if (next) return next;
-    next = running.then(() => {
-      next = null;
-      return call();
-    });
-    running = next.catch(() => {});
-    return next;
-  };
-}
-
 /** What a node tells routers: its own, and the standalone ones. */
 export class ClusterRoutes implements RouteSource {
   readonly #node: ClusterRoutesOptions;
@@ -74,10 +60,11 @@ export class ClusterRoutes implements RouteSource {
   readonly #verifiers = new Map<string, { readonly found: Promise<string | null>; readonly untilMs: number }>();
   /** The readers of one member that wait for the same position share a call. */
   readonly #waits = new Map<string, Promise<Lsn>>();
-  readonly #latest = shareFreshCalls(() => this.#latestPosition());
+  readonly #latest;
 
   constructor(node: ClusterRoutesOptions) {
     this.#node = node;
+    this.#latest = shareFreshCalls(() => this.#latestPosition(), node.clock);
   }
 
   routes(): Routes {
@@ -112,7 +99,7 @@ export class ClusterRoutes implements RouteSource {
       case "search":
         return JSON.stringify(await agents.search(question.member, question.database, question.user).catch(messageOf));
       case "sync_waiters":
-        return [...await agents.syncWaiters(question.member)].join();
+        return (await agents.syncWaiters(question.member)).join();
       case "cancel":
         return JSON.stringify(await agents.cancel(question));
       case "cancelling_role":

@@ -33,6 +33,12 @@ export async function queryPasswordVerifier(instance: Instance, user: string): P
   return row?.verifier ?? null;
 }
 
+/** Returns the process IDs of the backends that wait for standbys. */
+export async function querySyncWaiters(instance: Instance): Promise<number[]> {
+  const text = "select pid from pg_catalog.pg_stat_activity where wait_event = 'SyncRep'";
+  return (await ask<{ pid: number }>(instance, text)).map(({ pid }) => pid);
+}
+
 /** Returns how far a standby has replayed, or a primary has flushed. */
 export async function queryWalPosition(
   instance: Instance,

@@ -7,14 +7,13 @@ import {
   type HostPort,
   messageOf,
   pause,
-  present,
   Tasks,
   withTimeout,
 } from "../../base/mod.ts";
-import type { Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import type { HbaCheckSettings } from "./loop/hba_check.ts";
 import {
   type CancelLookupResult,
@@ -56,8 +55,6 @@ const MAX_ENDING_MS = 30_000;
 const DRAIN_POLL_MS = 100;
 
 const LOG = logger("router");
-/** Clients can send any number of cancel requests, so all held ones share a query, and queries are this far apart. */
-const QUERY_INTERVAL_MS = 20;
 const CERTIFICATE_CHECK_MS = 5000;
 /** How long a resolved address is cached. */
 const ADDRESS_TTL_MS = 5000;
@@ -94,7 +91,7 @@ export class Router {
   readonly #settings: LoopSettings;
   #sentSettings: RouterSettings | null = null;
   readonly #addresses = new Map<string, { address: string | null; dueMs: number; isAsking: boolean }>();
-  readonly #cancelGate: CancelGate;
+  readonly #findWaiters: () => Promise<string | null>;
   readonly #stopping = new AbortController();
   /** The answers that are in progress, and the watch of the certificates. */
   readonly #tasks = new Tasks();
@@ -117,13 +114,11 @@ export class Router {
     const { clock, source } = options;
     this.#options = options;
     this.#settings = settings;
-    this.#cancelGate = new CancelGate(
+    this.#findWaiters = shareFreshCalls(
+      () =>
+        source.answer({ kind: "sync_waiters", member: this.#table.servers.find(({ epoch }) => epoch)?.member ?? 0 }),
       clock,
-      (epoch) => !this.#stopping.signal.aborted && this.#table.epoch === epoch,
-      async (member) => {
-        const pids = await source.answer({ kind: "sync_waiters", member });
-        return new Set(present(pids, "an answer").split(",").map(Number));
-      },
+      WAITERS_INTERVAL_MS,
     );
   }
 
@@ -309,7 +304,10 @@ export class Router {
 
   async #answer(question: LoopQuestion | HeldCancel): Promise<string | null> {
     const { source } = this.#options;
-    if (question.kind === "held_cancel") return await this.#cancelGate.decide(question);
+    if (question.kind === "held_cancel") {
+      const isEpochOpen = (): boolean => !this.#stopping.signal.aborted && this.#table.epoch === question.epoch;
+      return await holdCancel(question.pid, isEpochOpen, this.#findWaiters);
+    }
     if (question.kind !== "cancel") return await source.answer(question);
     // A cancel request goes to this router's loops, and then to the other routers. Only a loop that holds it for a
     // commit lets the query time out.
@@ -402,54 +400,18 @@ async function addressFor(listen: HostPort | null): Promise<HostPort | null> {
 }
 
 /**
- * Holds cancel requests back while their backends wait for standbys. PostgreSQL would end the wait and report success
+ * Holds a cancel request back while its backend waits for standbys. PostgreSQL would end the wait and report success
  * for a commit that no standby has (T1). A failed query counts as waiting.
+ *
+ * @param findWaiters Gives the process IDs that wait, with commas; null if the primary does not answer.
  */
-export class CancelGate {
-  readonly #clock: Clock;
-  readonly #isOpen: (epoch: Epoch) => boolean;
-  readonly #syncWaiters: (primary: MemberId) => Promise<ReadonlySet<number>>;
-  readonly #held = new Set<HeldCancel & { hasWaited: boolean; resolve(verdict: CancelVerdict): void }>();
-  #askedMs = -Infinity;
-
-  constructor(
-    clock: Clock,
-    isOpen: (epoch: Epoch) => boolean,
-    syncWaiters: (primary: MemberId) => Promise<ReadonlySet<number>>,
-  ) {
-    this.#clock = clock;
-    this.#isOpen = isOpen;
-    this.#syncWaiters = syncWaiters;
+export async function holdCancel(
+  pid: number,
+  isEpochOpen: () => boolean,
+  findWaiters: () => Promise<string | null>,
+): Promise<CancelVerdict> {
+  for (let verdict: CancelVerdict = "at_once"; isEpochOpen(); verdict = "after_wait") {
+    if ((await findWaiters())?.split(",").includes(`${pid}`) === false) return verdict;
   }
-
-  /** Resolves soon after the request's epoch has ended, at the latest. */
-  decide(request: HeldCancel): Promise<CancelVerdict> {
-    return new Promise((resolve) => {
-      this.#held.add({ ...request, hasWaited: false, resolve });
-      if (this.#held.size === 1) void this.#run();
-    });
-  }
-
-  /** Runs exactly while requests are held. */
-  async #run(): Promise<void> {
-    const [clock, held] = [this.#clock, this.#held];
-    while (held.size > 0) {
-      const pauseMs = this.#askedMs + QUERY_INTERVAL_MS - clock.nowMs();
-      if (pauseMs > 0) await pause(clock, pauseMs);
-      this.#askedMs = clock.nowMs();
-      const all = [...held];
-      const live = new Set(all.filter(({ epoch }) => this.#isOpen(epoch)));
-      // Only one epoch is open, so all live requests are for the same primary.
-      const [first] = live;
-      const waiters = first && await this.#syncWaiters(first.member).catch(() => null);
-      for (const request of all) {
-        if (live.has(request) && (!waiters || waiters.has(request.pid))) {
-          request.hasWaited = true;
-        } else {
-          held.delete(request);
-          request.resolve(!live.has(request) ? "over" : request.hasWaited ? "after_wait" : "at_once");
-        }
-      }
-    }
-  }
+  return "over";
 }

@@ -1,9 +1,9 @@
-import { type Clock, pause, pollUntil, shareResult } from "../../base/mod.ts";
+import { pause, pollUntil, shareResult } from "../../base/mod.ts";
 import { currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { changeConfig, currentClusterConfig, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
-import { type LocalPostgres, postgresCertificatesOf, routerAccessOf } from "../ha/local_postgres.ts";
+import { postgresCertificatesOf, routerAccessOf } from "../ha/local_postgres.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { parseCertificates } from "../platform/http/tls.ts";
@@ -12,6 +12,7 @@ import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts";
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
 import { DatabaseSearch } from "./database_search.ts";
+import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import {
   type CancelLookupResult,
   mergeProgress,
@@ -26,6 +27,7 @@ import {
   type MoveRisks,
   queryMoveRisks,
   queryPasswordVerifier,
+  querySyncWaiters,
   queryWalPosition,
 } from "./queries.ts";
 import { CANCELLING_ROLES, listedRoleName } from "./route_table.ts";
@@ -49,10 +51,6 @@ const NOTE_ROLE_RETRY_MS = 100;
 const CANCEL_LOOKUP_INTERVAL_MS = 15;
 /** A lookup that would have to wait longer for its turn is dropped. */
 const MAX_CANCEL_LOOKUP_WAIT_MS = 2000;
-/** The timeout of the query for waiting backends. */
-const QUERY_TIMEOUT_MS = 500;
-/** The minimum interval between queries. Router clients can trigger any number of requests, so these share a query. */
-const QUERY_INTERVAL_MS = 20;
 
 /** The router's part of a node: its own router, if one is configured, and its service for standalone routers. */
 export class Routing {
@@ -192,19 +190,15 @@ export class Routing {
       if (!ha.local || (report?.primary ?? report?.following)?.epoch !== epoch) return 0;
       return await awaitWalPosition(ha.local.instance, { lsn, major: ha.local.binaries.major, clock: node.clock });
     });
-    const backends = new SyncWaiters(ha.local, node.clock);
-    const waiters = question(
-      "sync_waiters",
-      async (_input: null) => [...await backends.find()],
-      SYNC_WAITERS_TIMEOUT_MS,
-    );
+    const findWaiters = shareFreshCalls(() => querySyncWaiters(ha.requireInstance()), node.clock, WAITERS_INTERVAL_MS);
+    const waiters = question<null, number[]>("sync_waiters", findWaiters, SYNC_WAITERS_TIMEOUT_MS);
     const searched = question("search", (input: [string, string]) => search.run(...input), SEARCH_TIMEOUT_MS);
     return {
       search: (id, database, user) => searched.ask(id, [database, user]),
       verifier: (id, user) => verifier.ask(id, user),
       flushPosition: (id, epoch) => flushed.ask(id, epoch),
       awaitReplay: (id, epoch, lsn) => replayed.ask(id, [epoch, lsn]),
-      syncWaiters: async (id) => new Set(await waiters.ask(id, null)),
+      syncWaiters: (id) => waiters.ask(id, null),
       noteCancellingRole: (user) => noteCancellingRole(ha, user),
       cancel: (request) => this.#cancel(request),
     };
@@ -240,42 +234,4 @@ async function noteCancellingRole(ha: Ha, user: string): Promise<void> {
     }).catch(() => null);
   }, { clock: ha.node.clock, timeoutMs: NOTE_ROLE_TIMEOUT_MS, everyMs: NOTE_ROLE_RETRY_MS, signal: ha.node.signal });
   if (added === null) throw new Error("The cluster's configuration could not be changed");
-}
-
-/** Finds the local backends that wait for synchronous replication, on a dedicated connection. */
-export class SyncWaiters {
-  /** Null on a witness. */
-  readonly #local: LocalPostgres | null;
-  readonly #clock: Clock;
-  #running: Promise<unknown> = Promise.resolve();
-  /** The query that has not started yet. */
-  #next: Promise<ReadonlySet<number>> | null = null;
-  #queriedMs = -Infinity;
-
-  constructor(local: LocalPostgres | null, clock: Clock) {
-    this.#local = local;
-    this.#clock = clock;
-  }
-
-  /** Returns their PIDs, from a query that starts after this call. Concurrent callers share it. */
-  find(): Promise<ReadonlySet<number>> {
-    if (this.#next) return this.#next;
-    this.#next = this.#queryAfter(this.#running);
-    this.#running = this.#next.catch(() => {});
-    return this.#next;
-  }
-
-  async #queryAfter(former: Promise<unknown>): Promise<ReadonlySet<number>> {
-    await former;
-    const pauseMs = this.#queriedMs + QUERY_INTERVAL_MS - this.#clock.nowMs();
-    if (pauseMs > 0) await pause(this.#clock, pauseMs);
-    this.#next = null;
-    this.#queriedMs = this.#clock.nowMs();
-    const rows = await this.#local?.instance.query<{ pid: number }>(
-      "select pid from pg_catalog.pg_stat_activity where wait_event = 'SyncRep'",
-      [],
-      { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" },
-    );
-    return new Set(rows?.map(({ pid }) => pid));
-  }
 }

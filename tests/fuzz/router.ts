@@ -193,7 +193,7 @@ async function startBefore({ port }: Upstream, proxyProtocol: boolean): Promise<
     state: () => state,
     observations: () => seen,
     confirm: () => Promise.resolve(),
-    syncWaiters: () => Promise.resolve(new Set<number>()),
+    syncWaiters: () => Promise.resolve([]),
   });
 }
 

@@ -122,12 +122,12 @@ function register(loop: Loop, request: CancelRequest, aim: PendingCancel["aim"],
  */
 function dispatch(loop: Loop, cancel: PendingCancel, targets: readonly RoutingTarget[]): void {
   for (const target of targets) {
-    const { member, epoch } = target;
+    const { epoch } = target;
     if (epoch === 0) forward(loop, cancel, target);
     else {
       cancel.held = target;
       loop.ask(
-        { kind: "held_cancel", member, epoch, pid: cancel.request.pid },
+        { kind: "held_cancel", epoch, pid: cancel.request.pid },
         (verdict) => applyVerdict(loop, cancel, verdict),
       );
     }

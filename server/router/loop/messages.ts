@@ -39,7 +39,6 @@ export type LoopQuestion =
 /** A cancel request that a loop holds until it knows whether the backend on the primary waits for standbys. */
 export interface HeldCancel {
   readonly kind: "held_cancel";
-  readonly member: MemberId;
   readonly epoch: Epoch;
   readonly pid: number;
 }

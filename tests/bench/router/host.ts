@@ -84,7 +84,7 @@ if (import.meta.main) {
     state: () => state,
     observations: () => SEEN,
     confirm: () => Promise.resolve(),
-    syncWaiters: () => Promise.resolve(new Set<number>()),
+    syncWaiters: () => Promise.resolve([]),
   });
   await printToTerminal(`${router.ports.read_write}\n`);
 }

@@ -135,7 +135,7 @@ export const HEALTHY_CLUSTER: FakeClusterView = {
 };
 
 /** More process IDs than a test has sessions. */
-const ALL_BACKENDS: ReadonlySet<number> = new Set(Array(10_000).keys());
+const ALL_BACKENDS = [...Array(10_000).keys()];
 
 /** The settings of a router that runs without a node. */
 export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
@@ -232,7 +232,7 @@ export async function openRouterFixture(
     },
     syncWaiters: () => {
       now.questions += 1;
-      return Promise.resolve(now.known.waits ? ALL_BACKENDS : new Set());
+      return Promise.resolve(now.known.waits ? ALL_BACKENDS : []);
     },
   });
   const wires: TestConnection[] = [];
