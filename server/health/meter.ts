@@ -25,7 +25,6 @@ import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import { parseCertificates } from "../platform/http/tls.ts";
 import type { CollectedMetric } from "../platform/observe/metrics.ts";
 import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
-import { routerToJson } from "../router/routes.ts";
 import type { Routing } from "../router/service.ts";
 import { ExtensionWatch } from "./extensions.ts";
 import {
@@ -198,7 +197,7 @@ export class Meter {
   async #measureVitals(): Promise<Vitals> {
     const [measured, router] = await Promise.all([
       this.measure(),
-      this.routing.router?.stats().then(routerToJson, () => null),
+      this.routing.router?.stats().catch(() => null),
     ]);
     const before = this.#reported;
     const counters = this.#reported = measured.server && this.#counters;

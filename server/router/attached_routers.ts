@@ -9,9 +9,10 @@ import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { HbaCheckSettings } from "./loop/hba_check.ts";
-import { mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./loop/messages.ts";
+import { mergeSessionAnswers, type SessionQuery } from "./loop/messages.ts";
 import type { RoutingTable } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
+import type { RouterPoll, SessionAnswer } from "./schemas.ts";
 
 /** What a standalone router must know besides its table. None of it is secret. */
 export interface ClusterDescription {
@@ -24,23 +25,6 @@ export interface ClusterDescription {
   /** Grows with each phase of each epoch. */
   readonly progress: number;
   readonly hasLeader: boolean;
-}
-
-/** A router's long poll. */
-export interface RouterPoll {
-  /** A random ID of the router's process. */
-  readonly router: string;
-  /** Orders the router's requests. */
-  readonly sequence: number;
-  /** The version of the routes that the router has from this node. Empty asks for an immediate response. */
-  readonly version: string;
-  /** Whether the routes must first be confirmed by a majority. */
-  readonly confirm: boolean;
-  /** Whether it follows this node's routes. Only that node asks about its sessions, so none is counted twice. */
-  readonly follows: boolean;
-  /** Null before it listens. */
-  readonly report: RouterReport | null;
-  readonly answers: readonly { readonly id: number; readonly answer: SessionAnswer }[];
 }
 
 /** The routes in their wire format. */

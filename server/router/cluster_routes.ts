@@ -3,9 +3,10 @@ import { type ClusterState, currentPrimary, type Epoch, type MemberId } from "..
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { shareFreshCalls } from "./fresh_calls.ts";
-import type { CancelLookupResult, LoopQuestion } from "./loop/messages.ts";
+import type { CancelLookupResult } from "./loop/messages.ts";
 import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
+import type { LoopQuestion } from "./schemas.ts";
 import type { DatabaseMoveFacts } from "./scripts/database_facts.ts";
 import { isProofOf } from "./scripts/log_in.ts";
 import type { CancelRequest } from "./wire/startup.ts";

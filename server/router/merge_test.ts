@@ -1,21 +1,22 @@
 import { assertEquals } from "@std/assert";
-import { mergeProgress, type RouterStats } from "./loop/messages.ts";
+import { mergeProgress } from "./loop/messages.ts";
+import type { RouterJson } from "./schemas.ts";
 import { mergeStats } from "./thread_pool.ts";
 
 /** A loop of whose figures each is a multiple of `unit`. */
-function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
+function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
   return {
     threads: [3, 4],
-    isDrained: true,
-    isTrusted: true,
+    drained: true,
+    in_contact: true,
     epoch: 7,
-    why: "A reason",
-    sessions: [{ portKind: "read_write", member: 1, epoch: 7, count: unit }],
+    why_waiting: "A reason",
+    sessions: [{ port: "read_write", node: 1, role: "primary", epoch: 7, count: unit }],
     opening: unit,
     waiting: 2 * unit,
     cancels: 3 * unit,
-    longestWaitMs: 4 * unit,
-    longestWaitEverMs: 5 * unit,
+    longest_wait_ms: 4 * unit,
+    longest_wait_ever_ms: 5 * unit,
     accepted: 6 * unit,
     refused: {
       wait_timeout: unit,
@@ -38,10 +39,10 @@ function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
       shutdown: 0,
     },
     moved: unit,
-    heldCancels: 7 * unit,
-    droppedCancels: 8 * unit,
-    bytesFromClients: 8 * unit,
-    bytesFromServers: 9 * unit,
+    held_cancels: 7 * unit,
+    dropped_cancels: 8 * unit,
+    bytes_from_clients: 8 * unit,
+    bytes_from_servers: 9 * unit,
     ...change,
   };
 }
@@ -49,24 +50,24 @@ function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
 Deno.test("mergeStats() adds up the loops' counts, and takes the longest wait", () => {
   const one = statsOf(1);
   const ten = statsOf(10, {
-    isDrained: false,
-    isTrusted: false,
+    drained: false,
+    in_contact: false,
     sessions: [
-      { portKind: "read_write", member: 1, epoch: 7, count: 10 },
-      { portKind: "read_only", member: 1, epoch: 0, count: 2 },
+      { port: "read_write", node: 1, role: "primary", epoch: 7, count: 10 },
+      { port: "read_only", node: 1, role: "standby", epoch: 0, count: 2 },
     ],
   });
   assertEquals(mergeStats([one]), one);
   assertEquals(
     mergeStats([one, ten]),
     statsOf(11, {
-      isTrusted: false,
+      in_contact: false,
       sessions: [
-        { portKind: "read_write", member: 1, epoch: 7, count: 11 },
-        { portKind: "read_only", member: 1, epoch: 0, count: 2 },
+        { port: "read_write", node: 1, role: "primary", epoch: 7, count: 11 },
+        { port: "read_only", node: 1, role: "standby", epoch: 0, count: 2 },
       ],
-      longestWaitMs: 40,
-      longestWaitEverMs: 50,
+      longest_wait_ms: 40,
+      longest_wait_ever_ms: 50,
     }),
   );
 });

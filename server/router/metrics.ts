@@ -1,12 +1,12 @@
 import type { CollectedMetric, MetricRegistry, MetricSample } from "../platform/observe/metrics.ts";
-import type { RouterStats } from "./loop/messages.ts";
+import type { RouterJson } from "./schemas.ts";
 
 function metric(
   type: "gauge" | "counter",
   name: string,
   help: string,
-  read: (stats: RouterStats) => number | readonly MetricSample[],
-): CollectedMetric<RouterStats> {
+  read: (stats: RouterJson) => number | readonly MetricSample[],
+): CollectedMetric<RouterJson> {
   return { type, name, help, read };
 }
 
@@ -14,14 +14,14 @@ function byReason(counts: Readonly<Record<string, number>>): MetricSample[] {
   return Object.entries(counts).map(([reason, value]) => ({ labels: { reason }, value }));
 }
 
-const METRICS: readonly CollectedMetric<RouterStats>[] = [
+const METRICS: readonly CollectedMetric<RouterJson>[] = [
   metric(
     "gauge",
     "pgraft_router_sessions",
     "Sessions by port, node and epoch; epoch 0 is a standby",
     ({ sessions }) =>
-      sessions.map(({ portKind, member, epoch, count }) => ({
-        labels: { port: portKind, node: `${member}`, epoch: `${epoch}` },
+      sessions.map(({ port, node, epoch, count }) => ({
+        labels: { port, node: `${node}`, epoch: `${epoch}` },
         value: count,
       })),
   ),
@@ -42,15 +42,15 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
     "gauge",
     "pgraft_router_longest_wait_seconds",
     "Wait time of the longest-waiting client",
-    ({ longestWaitMs }) => longestWaitMs / 1000,
+    ({ longest_wait_ms }) => longest_wait_ms / 1000,
   ),
   metric(
     "gauge",
     "pgraft_router_in_contact",
     "Whether this node routes writers: it had contact with a majority within the election timeout",
-    ({ isTrusted }) => +isTrusted,
+    ({ in_contact }) => +in_contact,
   ),
-  metric("gauge", "pgraft_router_drained", "Whether the router takes no new sessions", ({ isDrained }) => +isDrained),
+  metric("gauge", "pgraft_router_drained", "Whether the router takes no new sessions", ({ drained }) => +drained),
   metric("counter", "pgraft_router_accepted_total", "Accepted client connections", ({ accepted }) => accepted),
   metric("counter", "pgraft_router_refused_total", "Clients that were turned away", ({ refused }) => byReason(refused)),
   metric("counter", "pgraft_router_ended_total", "Sessions that the router has ended", ({ ended }) => byReason(ended)),
@@ -64,26 +64,26 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
     "counter",
     "pgraft_router_held_cancels_total",
     "Cancel requests that were held because a commit waited for standbys",
-    ({ heldCancels }) => heldCancels,
+    ({ held_cancels }) => held_cancels,
   ),
   metric(
     "counter",
     "pgraft_router_dropped_cancels_total",
     "Cancel requests that were dropped: their key was never given out, or there were too many",
-    ({ droppedCancels }) => droppedCancels,
+    ({ dropped_cancels }) => dropped_cancels,
   ),
   metric(
     "counter",
     "pgraft_router_bytes_total",
     "Bytes that came from clients and from servers",
-    ({ bytesFromClients, bytesFromServers }) => [
-      { labels: { from: "client" }, value: bytesFromClients },
-      { labels: { from: "server" }, value: bytesFromServers },
+    ({ bytes_from_clients, bytes_from_servers }) => [
+      { labels: { from: "client" }, value: bytes_from_clients },
+      { labels: { from: "server" }, value: bytes_from_servers },
     ],
   ),
 ];
 
 /** `stats` returns null if there is no router. */
-export function defineRouterMetrics(collectors: MetricRegistry, stats: () => RouterStats | null): void {
+export function defineRouterMetrics(collectors: MetricRegistry, stats: () => RouterJson | null): void {
   collectors.read(stats, METRICS);
 }

@@ -1,10 +1,11 @@
 import { type Clock, messageOf, pause, present, Tasks, withDeadline } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { POLL_MS, type RouterPoll, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
-import type { LoopQuestion, SessionAnswer, SessionQuery } from "./loop/messages.ts";
+import { POLL_MS, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
+import type { SessionQuery } from "./loop/messages.ts";
 import { EMPTY_ROUTING_TABLE, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
+import type { LoopQuestion, RouterPoll, SessionAnswer } from "./schemas.ts";
 
 interface RemoteRoutesOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */

@@ -20,20 +20,18 @@ import {
   type CancelVerdict,
   type HeldCancel,
   type ListeningPorts,
-  type LoopQuestion,
   type LoopRequest,
   type LoopSettings,
   mergeProgress,
   mergeSessionAnswers,
   type RouterSettings,
-  type RouterStats,
-  type SessionAnswer,
   type SessionQuery,
   type StopProgress,
   type ThreadEvent,
 } from "./loop/messages.ts";
 import type { RouterCertificates } from "./loop/openssl.ts";
 import { EMPTY_ROUTING_TABLE, type Routes, type RoutingTable } from "./route_table.ts";
+import type { LoopQuestion, RouterJson, SessionAnswer } from "./schemas.ts";
 import { mergeStats, ThreadPool } from "./thread_pool.ts";
 
 /** Route refreshes per election timeout. With several, one may be late. */
@@ -107,7 +105,7 @@ export class Router {
   #confirming: Promise<void> | null = null;
   #isDrained = false;
   #hasCertificates = false;
-  #lastStats: RouterStats | null = null;
+  #lastStats: RouterJson | null = null;
   #nextId = 1;
 
   private constructor(options: RouterOptions, settings: LoopSettings) {
@@ -170,13 +168,13 @@ export class Router {
   }
 
   /** Collects current statistics. */
-  async stats(): Promise<RouterStats> {
+  async stats(): Promise<RouterJson> {
     if (this.#pool && this.#pool.nowMs() >= this.#renewLeaseMs) await this.#confirm();
     return await this.#collectStats();
   }
 
   /** The last collected statistics, or null. */
-  lastStats(): RouterStats | null {
+  lastStats(): RouterJson | null {
     return this.#lastStats;
   }
 
@@ -195,7 +193,7 @@ export class Router {
   }
 
   /** Stops or resumes accepting sessions. Established sessions continue. */
-  setDrained(isDrained: boolean): Promise<RouterStats> {
+  setDrained(isDrained: boolean): Promise<RouterJson> {
     this.#isDrained = isDrained;
     this.#pool?.sendTo(0, { kind: "drain", isDrained });
     LOG.info(isDrained ? "The router is drained and accepts no new sessions" : "The router accepts sessions again");
@@ -317,7 +315,7 @@ export class Router {
     return JSON.stringify({ isTaken, members: [...own.members, ...members] });
   }
 
-  async #collectStats(): Promise<RouterStats> {
+  async #collectStats(): Promise<RouterJson> {
     return this.#lastStats = mergeStats(await this.#request({ kind: "stats" }));
   }
 

@@ -125,7 +125,7 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
         atMs: 0,
       })),
     });
-    return (await scene.router.stats()).why;
+    return (await scene.router.stats()).why_waiting ?? "";
   };
   const login = async (): Promise<TestConnection> => {
     const client = await dialFrom(scene, FOREIGN);
@@ -152,7 +152,7 @@ Deno.test("a login that is sent along with a request for TLS reaches no server",
   const client = await scene.dial();
   await client.send(Uint8Array.of(...TLS_REQUEST_PACKET, ...startupPacket()));
   const server = fakeServerOf(scene, 1);
-  await scene.until(({ refused }) => refused.bad_startup + server.count() > 0);
+  await scene.until(({ refused }) => (refused.bad_startup ?? 0) + server.count() > 0);
   assertEquals(server.count(), 0);
   assertStringIncludes(await client.rest(), "data follows");
 });

@@ -80,9 +80,9 @@ Deno.test("a flood of cancel requests from one address reaches a server a few ti
     const cancel = await scene.dial();
     await cancel.send(cancelPacket(at, at));
   }));
-  const { droppedCancels } = await scene.until(({ accepted, opening }) => accepted === count + 1 && opening === 0);
+  const { dropped_cancels } = await scene.until(({ accepted, opening }) => accepted === count + 1 && opening === 0);
   // A flood that takes a while has a few in each of its seconds.
-  assert(droppedCancels > count / 2, `${droppedCancels}`);
+  assert(dropped_cancels > count / 2, `${dropped_cancels}`);
 });
 
 Deno.test("a second cancel request for a statement changes nothing while the first is under way", async () => {
@@ -91,8 +91,8 @@ Deno.test("a second cancel request for a statement changes nothing while the fir
   const again = await scene.dial();
   await again.send(cancelPacket(1, 1001));
   assertEquals(await again.rest(), "");
-  const { cancels, droppedCancels } = await scene.router.stats();
-  assertEquals([cancels, droppedCancels], [1, 1]);
+  const { cancels, dropped_cancels } = await scene.router.stats();
+  assertEquals([cancels, dropped_cancels], [1, 1]);
 });
 
 Deno.test("a router carries a cancel request whose sender has left", async () => {
@@ -132,8 +132,8 @@ Deno.test("a router holds a cancel request while the commit waits, and drops it 
   scene.know({ waits: false });
   assertEquals(await cancel.rest(), "");
   assertEquals(primaryOf(scene).count(), 1);
-  const { heldCancels } = await scene.router.stats();
-  assertEquals(heldCancels, 1);
+  const { held_cancels } = await scene.router.stats();
+  assertEquals(held_cancels, 1);
 });
 
 Deno.test("a router carries a held cancel request on where the statement goes on after the wait", async () => {

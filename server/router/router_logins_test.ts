@@ -84,7 +84,7 @@ Deno.test("clients of one address that say nothing don't shut others out", async
   await using scene = await openRouterFixture({ maxConnections: 200 });
   const silent = await Promise.all(Array.from({ length: 700 }, () => scene.dial()));
   const { opening, refused } = await scene.until(({ accepted, refused }) =>
-    accepted + refused.too_many === silent.length
+    accepted + (refused.too_many ?? 0) === silent.length
   );
   assertEquals([opening, refused.too_many], [600, 100]);
   for (const wire of silent) wire[Symbol.dispose]();

@@ -77,7 +77,7 @@ Deno.test("a held statement runs once, and only after the next epoch has opened 
     grant: { winner: 2, epoch: 2, startLsn: FORK_LSN },
     seen: reportsByMember([2, routedPrimaryReport(2, 2)]),
   });
-  await scene.until(({ why }) => why.includes("about to open"));
+  await scene.until(({ why_waiting: why }) => !!why?.includes("about to open"));
   assertEquals(fakeServerOf(scene, 2).count(), 0);
   openNext(scene);
   const next = await fakeServerOf(scene, 2).session();

@@ -29,7 +29,7 @@ Deno.test("a router routes writers to the primary and relays their traffic", asy
   await echo(client, server, "to the server");
   await echo(server, client, "to the client");
   const { sessions } = await scene.router.stats();
-  assertEquals(sessions, [{ portKind: "read_write", member: 1, epoch: 1, count: 1 }]);
+  assertEquals(sessions, [{ port: "read_write", node: 1, role: "primary", epoch: 1, count: 1 }]);
 });
 
 Deno.test("a router lets writers wait for a primary, and connects them when it opens", async () => {
@@ -41,9 +41,9 @@ Deno.test("a router lets writers wait for a primary, and connects them when it o
     await fakeServerOf(scene, 2).session();
     await client.take(GREETING_BYTES);
   }
-  const { waiting, longestWaitEverMs } = await scene.router.stats();
+  const { waiting, longest_wait_ever_ms } = await scene.router.stats();
   assertEquals(waiting, 0);
-  assert(longestWaitEverMs > 0);
+  assert(longest_wait_ever_ms > 0);
 });
 
 Deno.test("a router turns a writer away that has waited long enough, and says why", async () => {
@@ -116,7 +116,7 @@ Deno.test("a router that has lost the quorum makes new writers wait and keeps ol
   await using scene = await openRouterFixture();
   const old = await establishSession(scene);
   scene.know({ hasContact: false });
-  await scene.until(({ isTrusted }) => !isTrusted);
+  await scene.until(({ in_contact }) => !in_contact);
   const client = await scene.login();
   await scene.until(({ waiting }) => waiting === 1);
   await establishSession(scene, 2, "read_only");
@@ -298,8 +298,8 @@ Deno.test("a router closes the connection instead of relaying the success of an 
 Deno.test("a router that is drained takes nobody new, and resumes", async () => {
   await using scene = await openRouterFixture();
   const old = await establishSession(scene);
-  const { isDrained } = await scene.router.setDrained(true);
-  assertEquals(isDrained, true);
+  const { drained } = await scene.router.setDrained(true);
+  assertEquals(drained, true);
   await assertRejects(() => scene.dial(), Deno.errors.ConnectionRefused);
   await echo(old.client, old.server, "still here");
   await scene.router.setDrained(false);

@@ -48,9 +48,9 @@ Deno.test("a router adds threads as clients come, and balances clients over them
     await echo(server, client, "to the client");
   }
   const stats = await scene.router.stats();
-  assertEquals(stats.sessions, [{ portKind: "read_write", member: 1, epoch: 1, count: 15 }]);
+  assertEquals(stats.sessions, [{ port: "read_write", node: 1, role: "primary", epoch: 1, count: 15 }]);
   assertEquals(stats.accepted, 15);
-  assert(stats.bytesFromClients >= 15 * "to the server".length);
+  assert(stats.bytes_from_clients >= 15 * "to the server".length);
 });
 
 Deno.test("a router with one thread stays with it", async () => {
@@ -181,7 +181,7 @@ Deno.test("a cancel request of another thread is held while the commit waits, an
   carried[Symbol.dispose]();
   for (const cancel of cancels) assertEquals(await cancel.rest(), "");
   assertEquals(fakeServerOf(scene, 1).count(), sessions.length + 1);
-  assertEquals((await scene.router.stats()).heldCancels, sessions.length);
+  assertEquals((await scene.router.stats()).held_cancels, sessions.length);
 });
 
 Deno.test("a cancel request of another thread is dropped when the epoch is over", async () => {

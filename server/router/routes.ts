@@ -1,6 +1,5 @@
-import * as v from "valibot";
 import { messageOf } from "../../base/mod.ts";
-import { MEMBER_ID_FIELD, type ResponseOf } from "../platform/http/contract.ts";
+import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, defineRoute, jsonResponse, type Route } from "../platform/http/route.ts";
 import { READY_RESPONSE } from "../platform/http/schemas.ts";
@@ -8,54 +7,11 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
-import type { RouterStats } from "./loop/messages.ts";
 import type { Router } from "./router.ts";
-import { ROUTER_API, type RouterJson } from "./schemas.ts";
+import { POLL_BODY, QUESTION_BODY, ROUTER_API, type RouterJson } from "./schemas.ts";
 import type { Routing } from "./service.ts";
 
 const AUDIT = logger("audit");
-const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
-const NAME = v.pipe(v.string(), v.maxLength(200));
-const TEXT = v.pipe(v.string(), v.maxLength(8192));
-/** `quiet_timeout` and `hold_timeout` at their highest, and some slack. */
-const MAX_PATIENCE_MS = 31_000;
-const POLL_BODY = v.object({
-  router: NAME,
-  sequence: COUNT,
-  version: NAME,
-  confirm: v.boolean(),
-  follows: v.boolean(),
-  report: v.nullable(v.object({
-    stop: v.nullable(TEXT),
-    stage: v.picklist(["waiting", "quiet", "holding", "held"]),
-    patienceMs: v.pipe(COUNT, v.maxValue(MAX_PATIENCE_MS)),
-  })),
-  answers: v.array(v.object({
-    id: COUNT,
-    answer: v.object({
-      survey: v.array(v.object({ reason: NAME, text: TEXT, count: COUNT })),
-      clients: v.record(NAME, NAME),
-      isTaken: v.boolean(),
-      members: v.array(MEMBER_ID_FIELD),
-    }),
-  })),
-});
-const QUESTION_BODY = v.variant("kind", [
-  v.object({
-    kind: v.literal("verifier"),
-    member: MEMBER_ID_FIELD,
-    user: NAME,
-    proof: v.variant("kind", [
-      v.object({ kind: v.literal("scram"), authMessage: TEXT, proof: TEXT }),
-      v.object({ kind: v.literal("md5"), salt: NAME, message: TEXT }),
-    ]),
-  }),
-  v.object({ kind: v.literal("replay"), member: MEMBER_ID_FIELD, lsn: v.union([COUNT, v.literal("latest")]) }),
-  v.object({ kind: v.literal("cancelling_role"), user: NAME }),
-  v.object({ kind: v.literal("search"), member: MEMBER_ID_FIELD, database: NAME, user: NAME }),
-  v.object({ kind: v.literal("sync_waiters"), member: MEMBER_ID_FIELD }),
-  v.object({ kind: v.literal("cancel"), pid: v.number(), key: TEXT }),
-]);
 const FOR_ROUTERS = { 200: { summary: "Only pgraft router reads it, and it may change", schema: { type: "object" } } };
 
 /** The routes of this node's router, and those for standalone routers. */
@@ -82,7 +38,7 @@ export function routerRoutes(routing: Routing): Route[] {
       response: READY_RESPONSE,
     }, async () => {
       const stats = await routing.router?.stats().catch(() => null);
-      return stats?.isTrusted && !stats.isDrained
+      return stats?.in_contact && !stats.drained
         ? { ready: true }
         : { ready: false, reason: "See pgraft ctl router status" };
     }, ({ ready }) => ready),
@@ -115,7 +71,7 @@ function requireAttached(routing: Routing): AttachedRouters {
 
 async function queryRouter(
   { router: own }: Routing,
-  ask: (router: Router) => Promise<RouterStats>,
+  ask: (router: Router) => Promise<RouterJson>,
 ): Promise<RouterJson> {
   if (!own) {
     throw new Problem(
@@ -124,41 +80,10 @@ async function queryRouter(
     );
   }
   try {
-    return routerToJson(await ask(own));
+    return await ask(own);
   } catch (error) {
     throw new Problem("busy", messageOf(error));
   }
-}
-
-/** Formats the router's statistics for `GET /v1/router`. */
-export function routerToJson(stats: RouterStats): Required<RouterJson> {
-  return {
-    threads: stats.threads,
-    drained: stats.isDrained,
-    in_contact: stats.isTrusted,
-    epoch: stats.epoch,
-    why_waiting: stats.why === "" ? null : stats.why,
-    sessions: stats.sessions.map(({ portKind, member, epoch, count }) => ({
-      port: portKind,
-      node: member,
-      role: epoch === 0 ? "standby" : "primary",
-      epoch,
-      count,
-    })),
-    opening: stats.opening,
-    waiting: stats.waiting,
-    longest_wait_ms: Math.round(stats.longestWaitMs),
-    longest_wait_ever_ms: Math.round(stats.longestWaitEverMs),
-    accepted: stats.accepted,
-    refused: stats.refused,
-    ended: stats.ended,
-    moved: stats.moved,
-    cancels: stats.cancels,
-    held_cancels: stats.heldCancels,
-    dropped_cancels: stats.droppedCancels,
-    bytes_from_clients: stats.bytesFromClients,
-    bytes_from_servers: stats.bytesFromServers,
-  };
 }
 
 export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GET /v1/routers"]> {

@@ -1,6 +1,77 @@
 import * as v from "valibot";
-import { type Contracts, EMPTY_BODY, type JsonOf, stringParameter } from "../platform/http/contract.ts";
+import {
+  type Contracts,
+  EMPTY_BODY,
+  type JsonOf,
+  MEMBER_ID_FIELD,
+  stringParameter,
+} from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
+
+const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
+const NAME = v.pipe(v.string(), v.maxLength(200));
+const TEXT = v.pipe(v.string(), v.maxLength(8192));
+/** `quiet_timeout` and `hold_timeout` at their highest, and some slack. */
+const MAX_PATIENCE_MS = 31_000;
+
+const SESSION_ANSWER = v.object({
+  /** The primary's sessions by `movable` or the obstacle, whose text completes the phrase "a session that". */
+  survey: v.array(v.object({ reason: NAME, text: TEXT, count: COUNT })),
+  /** The address of each backend's client. */
+  clients: v.record(NAME, NAME),
+  /** Whether a cancel request was carried out; if not, the servers that have sessions with unknown keys. */
+  isTaken: v.boolean(),
+  members: v.array(MEMBER_ID_FIELD),
+});
+/** The answer of a loop, a router or several routers. Only the part that was asked for is filled. */
+export type SessionAnswer = JsonOf<typeof SESSION_ANSWER>;
+
+export const POLL_BODY = v.object({
+  /** A random ID of the router's process. */
+  router: NAME,
+  /** Orders the router's requests. */
+  sequence: COUNT,
+  /** The version of the routes that the router has from this node. Empty asks for an immediate response. */
+  version: NAME,
+  /** Whether the routes must first be confirmed by a majority. */
+  confirm: v.boolean(),
+  /** Whether it follows this node's routes. Only that node asks about its sessions, so none is counted twice. */
+  follows: v.boolean(),
+  /** Null before it listens. */
+  report: v.nullable(v.object({
+    stop: v.nullable(TEXT),
+    stage: v.picklist(["waiting", "quiet", "holding", "held"]),
+    patienceMs: v.pipe(COUNT, v.maxValue(MAX_PATIENCE_MS)),
+  })),
+  answers: v.array(v.object({ id: COUNT, answer: SESSION_ANSWER })),
+});
+/** A standalone router's long poll. */
+export type RouterPoll = JsonOf<typeof POLL_BODY>;
+
+export const QUESTION_BODY = v.variant("kind", [
+  // The role's password verifier; empty if the proof does not match it.
+  v.object({
+    kind: v.literal("verifier"),
+    member: MEMBER_ID_FIELD,
+    user: NAME,
+    proof: v.variant("kind", [
+      v.object({ kind: v.literal("scram"), authMessage: TEXT, proof: TEXT }),
+      v.object({ kind: v.literal("md5"), salt: NAME, message: TEXT }),
+    ]),
+  }),
+  // Answers with an empty string once the member has replayed that far. `latest` is the primary's current position.
+  v.object({ kind: v.literal("replay"), member: MEMBER_ID_FIELD, lsn: v.union([COUNT, v.literal("latest")]) }),
+  // Answers with an empty string once it is recorded for all routers that this role cancels by process ID.
+  v.object({ kind: v.literal("cancelling_role"), user: NAME }),
+  // What a member finds in a database for a role, or why it can't search it, as JSON.
+  v.object({ kind: v.literal("search"), member: MEMBER_ID_FIELD, database: NAME, user: NAME }),
+  // The process IDs that wait for standbys, with commas.
+  v.object({ kind: v.literal("sync_waiters"), member: MEMBER_ID_FIELD }),
+  // Has the other routers carry out a cancel request, and gives their answer as JSON.
+  v.object({ kind: v.literal("cancel"), pid: v.number(), key: TEXT }),
+]);
+/** A router's request to a node, which can reach the agents. The answer is null if the request failed. */
+export type LoopQuestion = JsonOf<typeof QUESTION_BODY>;
 
 export const MOVE_RISKS_RESPONSE = responseSchema(
   "What a change of primary would empty, and what keeps all sessions of a database from moving",

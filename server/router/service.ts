@@ -18,7 +18,6 @@ import {
   mergeProgress,
   mergeSessionAnswers,
   NO_SESSIONS,
-  type SessionAnswer,
   type SessionQuery,
 } from "./loop/messages.ts";
 import { defineRouterMetrics } from "./metrics.ts";
@@ -32,6 +31,7 @@ import {
 } from "./queries.ts";
 import { CANCELLING_ROLES, listedRoleName } from "./route_table.ts";
 import type { Router } from "./router.ts";
+import type { SessionAnswer } from "./schemas.ts";
 import type { CancelRequest } from "./wire/startup.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;

@@ -63,7 +63,7 @@ async function answerHealthCheck(router: Router | null, { url }: Request): Promi
     defineRouterMetrics(collectors, () => stats);
     return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
   }
-  const ready = stats.isTrusted && !stats.isDrained;
+  const ready = stats.in_contact && !stats.drained;
   return Response.json({ ready }, { status: ready ? 200 : 503 });
 }
 

@@ -2,17 +2,15 @@ import { messageOf, sideModuleUrl } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Libc } from "./loop/libc.ts";
 import {
-  CLIENT_REFUSAL_REASONS,
   type ListeningPorts,
   type LoopSettings,
   type LoopStart,
-  type RouterStats,
-  SESSION_END_REASONS,
   sumSessions,
   type ThreadCommand,
   type ThreadEvent,
 } from "./loop/messages.ts";
 import { SharedState } from "./loop/shared_state.ts";
+import type { RouterJson } from "./schemas.ts";
 
 const LOG = logger("router");
 
@@ -153,30 +151,25 @@ export class ThreadPool {
 }
 
 /** Merges the statistics of all loops. */
-export function mergeStats(parts: readonly RouterStats[]): RouterStats {
+export function mergeStats(parts: readonly RouterJson[]): RouterJson {
   return parts.reduce((one, other) => ({
-    ...addUp(one, other, [
-      "opening",
-      "waiting",
-      "cancels",
-      "accepted",
-      "heldCancels",
-      "droppedCancels",
-      "bytesFromClients",
-      "bytesFromServers",
-      "moved",
-    ]),
+    ...addUp(one, other),
+    epoch: one.epoch,
     // Only the first loop listens, so only that is ever drained.
-    isDrained: one.isDrained || other.isDrained,
-    isTrusted: one.isTrusted && other.isTrusted,
+    drained: one.drained || other.drained,
+    in_contact: one.in_contact && other.in_contact,
     sessions: sumSessions([...one.sessions, ...other.sessions]),
-    longestWaitMs: Math.max(one.longestWaitMs, other.longestWaitMs),
-    longestWaitEverMs: Math.max(one.longestWaitEverMs, other.longestWaitEverMs),
-    refused: addUp(one.refused, other.refused, CLIENT_REFUSAL_REASONS),
-    ended: addUp(one.ended, other.ended, SESSION_END_REASONS),
+    longest_wait_ms: Math.max(one.longest_wait_ms, other.longest_wait_ms),
+    longest_wait_ever_ms: Math.max(one.longest_wait_ever_ms, other.longest_wait_ever_ms),
+    refused: addUp(one.refused, other.refused),
+    ended: addUp(one.ended, other.ended),
   }));
 }
 
-function addUp<K extends string, T extends Record<K, number>>(one: T, other: T, keys: readonly K[]): T {
-  return { ...one, ...Object.fromEntries(keys.map((key) => [key, one[key] + other[key]])) };
+/** Adds up the fields that are numbers, and takes the rest from the first. */
+function addUp<T extends Record<string, unknown>>(one: T, other: T): T {
+  const sums = Object.entries(one).flatMap(([key, value]) =>
+    typeof value === "number" ? [[key, value + Number(other[key])]] : []
+  );
+  return { ...one, ...Object.fromEntries(sums) };
 }

@@ -31,7 +31,7 @@ export function beginCancel(session: Session, request: CancelRequest): void {
   const { cancels, counters, shared } = loop;
   // Requests need no login, so the limits keep floods away from other threads, routers and servers.
   if (cancels.size >= MAX_CANCELS || !shared.mayHaveKey(request) && !shared.claimCancel(slot, loop.nowMs)) {
-    counters.droppedCancels += 1;
+    counters.dropped_cancels += 1;
     return session.close();
   }
   session.disconnectServer();
@@ -44,7 +44,7 @@ export function beginCancel(session: Session, request: CancelRequest): void {
   loop.ask({ kind: "cancel", ...request }, (answer) => {
     const { isTaken, members }: CancelLookupResult = JSON.parse(present(answer, "the result of a lookup"));
     if (isTaken) return endIfDone(loop, cancel);
-    if (members.length === 0) counters.droppedCancels += 1;
+    if (members.length === 0) counters.dropped_cancels += 1;
     dispatch(loop, cancel, loop.table.servers.filter(({ member }) => members.includes(member)));
   });
 }
@@ -73,7 +73,7 @@ function cancelOwnSession(loop: Loop, request: CancelRequest, onDone: () => void
   if (!session?.readable) return false;
   const { stage, cancel, target, readable: { movedKey, backend: { readyCount } } } = session;
   const isRepeated = cancel !== null && loop.cancels.has(cancel) && cancel.aim?.readyCount === readyCount;
-  if (isRepeated) loop.counters.droppedCancels += 1;
+  if (isRepeated) loop.counters.dropped_cancels += 1;
   if (session.readable.move) cancelHeldRequest(session);
   if (stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) onDone();
   else {
@@ -140,7 +140,7 @@ function applyVerdict(loop: Loop, cancel: PendingCancel, verdict: string | null)
   const { held, aim } = cancel;
   if (!held) return;
   cancel.held = null;
-  if (verdict === "after_wait") loop.counters.heldCancels += 1;
+  if (verdict === "after_wait") loop.counters.held_cancels += 1;
   // The session's next statement must not be cancelled.
   const isRunning = aim
     ? aim.session.stage === "open" && aim.session.readable?.backend.readyCount === aim.readyCount

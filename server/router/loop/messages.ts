@@ -1,9 +1,9 @@
-import { formatHostPort, type HostPort, type Lsn } from "../../../base/mod.ts";
+import { formatHostPort, type HostPort } from "../../../base/mod.ts";
 import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../../pg/policy/mod.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import type { Routes } from "../route_table.ts";
-import type { PasswordProof } from "../scripts/log_in.ts";
+import type { LoopQuestion, RouterJson, SessionAnswer } from "../schemas.ts";
 import type { CancelRequest } from "../wire/startup.ts";
 import type { HbaCheckSettings } from "./hba_check.ts";
 import type { RouterCertificates } from "./openssl.ts";
@@ -21,21 +21,6 @@ export interface LoopSettings extends Omit<RouterSettings, "readWrite" | "readOn
   readonly access: HbaCheckSettings;
 }
 
-/** A router's request to a node, which can reach the agents. The answer is null if the request failed. */
-export type LoopQuestion =
-  /** The role's password verifier; empty if the proof does not match it. */
-  | { readonly kind: "verifier"; readonly member: MemberId; readonly user: string; readonly proof: PasswordProof }
-  /** Answers with an empty string once the member has replayed that far. `latest` is the primary's current position. */
-  | { readonly kind: "replay"; readonly member: MemberId; readonly lsn: Lsn | "latest" }
-  /** Answers with an empty string once it is recorded for all routers that this role cancels by process ID. */
-  | { readonly kind: "cancelling_role"; readonly user: string }
-  /** What a member finds in a database for a role, or why it can't search it, as JSON. */
-  | { readonly kind: "search"; readonly member: MemberId; readonly database: string; readonly user: string }
-  /** The process IDs that wait for standbys, with commas. */
-  | { readonly kind: "sync_waiters"; readonly member: MemberId }
-  /** The other routers' {@linkcode CancelLookupResult}, as JSON. */
-  | ({ readonly kind: "cancel" } & CancelRequest);
-
 /** A cancel request that a loop holds until it knows whether the backend on the primary waits for standbys. */
 export interface HeldCancel {
   readonly kind: "held_cancel";
@@ -51,13 +36,6 @@ export type SessionQuery =
   | { readonly kind: "clients"; readonly backends: readonly string[] }
   /** Cancel the statement of the session that has this key. */
   | ({ readonly kind: "cancel" } & CancelRequest);
-
-/** The answer of a loop, a router or several routers. Only the part that was asked for is filled. */
-export interface SessionAnswer extends CancelLookupResult {
-  readonly survey: SessionSurvey;
-  /** The address of each backend's client. */
-  readonly clients: Readonly<Record<string, string>>;
-}
 
 /** Joins the answers of several loops or routers. */
 export function mergeSessionAnswers(parts: readonly SessionAnswer[]): SessionAnswer {
@@ -76,8 +54,8 @@ export function sumCounts<T extends { readonly count: number }>(items: readonly 
   );
 }
 
-export function sumSessions(counts: readonly TargetCount[]): TargetCount[] {
-  return sumCounts(counts, ({ portKind, member, epoch }) => `${portKind} ${member} ${epoch}`);
+export function sumSessions(counts: RouterJson["sessions"]): RouterJson["sessions"] {
+  return sumCounts(counts, ({ port, node, epoch }) => `${port} ${node} ${epoch}`);
 }
 
 /** The answer of a router without sessions. */
@@ -94,15 +72,6 @@ export function backendKeysOf(member: MemberId, pid: number, router: HostPort): 
 /** A loop's progress towards a planned stop. */
 export type StopProgress = Omit<RouterReport, "patienceMs">;
 
-/** How many of the primary's sessions can move, and how many can't, by reason. */
-export type SessionSurvey = readonly {
-  /** A key of `MOVE_OBSTACLES`, or `movable`. */
-  readonly reason: string;
-  /** Completes the phrase "a session that"; empty for those that can move. */
-  readonly text: string;
-  readonly count: number;
-}[];
-
 /** How long the routes may be trusted, by the machine's monotonic clock. */
 export interface RouteLease {
   readonly untilMs: number;
@@ -110,13 +79,7 @@ export interface RouteLease {
   readonly renewMs: number;
 }
 
-/**
- * Whether a router has carried out a cancel request; if not, the servers on which it has sessions with unknown keys.
- */
-export interface CancelLookupResult {
-  readonly isTaken: boolean;
-  readonly members: readonly MemberId[];
-}
+export type CancelLookupResult = Pick<SessionAnswer, "isTaken" | "members">;
 
 /** The first message to a router thread. */
 export interface LoopStart {
@@ -129,7 +92,7 @@ export interface LoopStart {
   readonly handFd: number;
 }
 
-/** What the main thread asks of all loops. Each replies with {@linkcode RouterStats} or a {@linkcode SessionAnswer}. */
+/** What the main thread asks of all loops. Each replies with {@linkcode RouterJson} or a {@linkcode SessionAnswer}. */
 export type LoopRequest = SessionQuery | { readonly kind: "stats" };
 
 /** A command from the main thread to a router thread. */
@@ -165,7 +128,7 @@ export type ThreadEvent =
   | { readonly kind: "crowded" }
   /** A session needs the primary, and the route lease is due for renewal. */
   | { readonly kind: "renew_lease" }
-  | { readonly kind: "reply"; readonly id: number; readonly reply: RouterStats | SessionAnswer }
+  | { readonly kind: "reply"; readonly id: number; readonly reply: RouterJson | SessionAnswer }
   | { readonly kind: "question"; readonly id: number; readonly question: LoopQuestion | HeldCancel }
   | { readonly kind: "progress"; readonly progress: StopProgress }
   | {
@@ -223,47 +186,6 @@ export const SESSION_END_REASONS = [
 ] as const;
 
 export type SessionEndReason = typeof SESSION_END_REASONS[number];
-
-/** The number of sessions from one port to one server. */
-interface TargetCount {
-  readonly portKind: PortKind;
-  readonly member: number;
-  /** 0 for a standby. */
-  readonly epoch: number;
-  readonly count: number;
-}
-
-/** The statistics of a router or of one of its loops. */
-export interface RouterStats {
-  /** How many clients each of the loops has. */
-  readonly threads: readonly number[];
-  readonly isDrained: boolean;
-  readonly isTrusted: boolean;
-  readonly epoch: number;
-  /** Why read-write sessions wait; empty while they don't. */
-  readonly why: string;
-  readonly sessions: readonly TargetCount[];
-  /** Clients that are in startup or being refused. */
-  readonly opening: number;
-  readonly waiting: number;
-  /** Cancel requests that are held or in progress. */
-  readonly cancels: number;
-  /** The longest current wait. */
-  readonly longestWaitMs: number;
-  /** The longest wait so far that ended in a connection. */
-  readonly longestWaitEverMs: number;
-  readonly accepted: number;
-  readonly refused: Readonly<Record<ClientRefusalReason, number>>;
-  readonly ended: Readonly<Record<SessionEndReason, number>>;
-  /** Cancel requests that were held because a commit waited for standbys. */
-  readonly heldCancels: number;
-  /** Cancel requests that were dropped: no session of this router has their key, or there were too many. */
-  readonly droppedCancels: number;
-  readonly bytesFromClients: number;
-  readonly bytesFromServers: number;
-  /** Sessions that moved to another server after a planned stop. */
-  readonly moved: number;
-}
 
 const STAGES = ["waiting", "quiet", "holding", "held"] as const;
 

@@ -8,6 +8,7 @@ import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../pg/policy/mod.ts";
 import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { EMPTY_ROUTING_TABLE, isCancellingRole, type RoutingTarget } from "../route_table.ts";
+import type { LoopQuestion, SessionAnswer } from "../schemas.ts";
 import type { SessionSnapshot } from "../scripts/inspect_session.ts";
 import { type MoveObstacle, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
@@ -26,12 +27,10 @@ import {
   CLIENT_REFUSAL_REASONS,
   type HeldCancel,
   type LoopLogLevel,
-  type LoopQuestion,
   type LoopSettings,
   type RouteLease,
   SESSION_END_REASONS,
   type SessionEndReason,
-  type SessionSurvey,
   type ThreadEvent,
 } from "./messages.ts";
 import type { RouterCertificates } from "./openssl.ts";
@@ -107,7 +106,7 @@ export interface InspectionRound {
   /** The sessions whose inspection has begun. */
   readonly inspecting: Set<Session>;
   /** Each gets the survey at its end. */
-  readonly surveys: ((survey: SessionSurvey) => void)[];
+  readonly surveys: ((survey: SessionAnswer["survey"]) => void)[];
 }
 
 /** A cancel request in progress. */
@@ -172,9 +171,9 @@ export class Loop {
 
   readonly counters = {
     accepted: 0,
-    longestWaitEverMs: 0,
-    heldCancels: 0,
-    droppedCancels: 0,
+    longest_wait_ever_ms: 0,
+    held_cancels: 0,
+    dropped_cancels: 0,
     moved: 0,
     refused: zeros(CLIENT_REFUSAL_REASONS),
     ended: zeros(SESSION_END_REASONS),

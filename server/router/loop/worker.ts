@@ -7,6 +7,7 @@
 import { getPriority } from "node:os";
 import { messageOf, normalNice, openFileLimit, setNice, shareFiles } from "../../../base/mod.ts";
 import type { Routes, RoutingTable } from "../route_table.ts";
+import type { RouterJson, SessionAnswer } from "../schemas.ts";
 import { adoptCancel, closeCancelConnections, dropOldCancels } from "./cancels.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
 import { endOldSessions, failConnect, refuseClient, retryWaitingSessions } from "./connecting.ts";
@@ -16,8 +17,6 @@ import {
   type LoopStart,
   NO_SESSIONS,
   type RouterSettings,
-  type RouterStats,
-  type SessionAnswer,
   sumSessions,
   type ThreadCommand,
   type ThreadEvent,
@@ -369,28 +368,30 @@ function expire(session: Session): void {
   }
 }
 
-function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
-  const { table, waiting, hasLease, bytes: [bytesFromClients = 0, bytesFromServers = 0] } = loop;
+function statsOf(loop: Loop, { isDrained }: Listeners): RouterJson {
+  const { table, waiting, hasLease, bytes } = loop;
   const sessions = [...loop.sessions];
   return {
     ...loop.counters,
     threads: loop.shared.clients(),
-    isDrained,
-    isTrusted: hasLease,
+    drained: isDrained,
+    in_contact: hasLease,
     epoch: table.epoch,
-    why: hasLease ? table.why : "This node has no contact with a majority of the cluster",
+    why_waiting: hasLease ? table.why || null : "This node has no contact with a majority of the cluster",
     sessions: sumSessions(
-      sessions.flatMap(({ portKind, target }) =>
-        target ? { portKind, member: target.member, epoch: target.epoch, count: 1 } : []
+      sessions.flatMap(({ portKind: port, target }) =>
+        target
+          ? { port, node: target.member, role: target.epoch ? "primary" : "standby", epoch: target.epoch, count: 1 }
+          : []
       ),
     ),
     opening:
       sessions.filter(({ target, stage }) => !target && !["cancelling", "waiting", "parked"].includes(stage)).length,
     waiting: waiting.size,
     cancels: sessions.filter(({ stage }) => stage === "cancelling").length,
-    longestWaitMs: Math.max(0, ...[...waiting].map(({ routingSinceMs }) => loop.nowMs - routingSinceMs)),
-    bytesFromClients,
-    bytesFromServers,
+    longest_wait_ms: Math.max(0, ...[...waiting].map(({ routingSinceMs }) => Math.ceil(loop.nowMs - routingSinceMs))),
+    bytes_from_clients: bytes[0] ?? 0,
+    bytes_from_servers: bytes[1] ?? 0,
   };
 }
 

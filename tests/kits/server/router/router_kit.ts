@@ -8,8 +8,8 @@ import {
   ClusterRoutes,
   type ClusterRoutesOptions,
 } from "../../../../server/router/cluster_routes.ts";
-import type { RouterStats } from "../../../../server/router/loop/messages.ts";
 import { Router, type RouterOptions } from "../../../../server/router/router.ts";
+import type { RouterJson } from "../../../../server/router/schemas.ts";
 import type { DatabaseMoveFacts } from "../../../../server/router/scripts/database_facts.ts";
 import {
   openPhase,
@@ -41,7 +41,7 @@ export interface RouterFixture extends AsyncDisposable {
   /** Opens a client connection and sends the startup packet. */
   login(portKind?: "read_write" | "read_only"): Promise<TestConnection>;
   /** Waits until the router's statistics meet a condition. */
-  until(holds: (stats: RouterStats) => boolean): Promise<RouterStats>;
+  until(holds: (stats: RouterJson) => boolean): Promise<RouterJson>;
 }
 
 /** The cluster view of the router's node. */
