@@ -130,8 +130,8 @@ export const ROUTER_SETTINGS = {
   passthroughName: defineSetting({
     key: "passthrough_name",
     isShared: true,
-    type: NAME_TYPE,
-    default: "passthrough",
+    type: optionalType(NAME_TYPE, "none"),
+    default: "",
     help: "A client's TLS passes through to PostgreSQL if the host name that it gives begins with this label",
   }),
   quietTimeoutMs: defineSetting({

@@ -22,7 +22,7 @@ const SETTINGS: LoopSettings = {
   quietTimeoutMs: 3000,
   holdTimeoutMs: 2000,
   tls: "terminate",
-  passthroughName: "passthrough",
+  passthroughName: null,
   sessionSettings: [],
   readAfter: "off",
 };

@@ -153,7 +153,7 @@ function passesThrough(session: Session): boolean {
   const [label] = hello.serverName.toLowerCase().split(".");
   // PostgreSQL requires ALPN for direct TLS too, against protocol confusion.
   if (!session.hasAgreedToTls && !hello.offersPostgres) session.close();
-  else if (tls === "passthrough" || label && label === passthroughName) return true;
+  else if (tls === "passthrough" || label === passthroughName) return true;
   else session.run("negotiating", acceptTls(session));
   return false;
 }

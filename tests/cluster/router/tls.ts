@@ -12,9 +12,11 @@ const PASSED_THROUGH = { ssl: { rejectUnauthorized: false, servername: "passthro
 async function hardensWithoutSurprises(cluster: PgCluster): Promise<void> {
   const { readWrite } = cluster.node(1).router;
   await (await cluster.settled()).primary.query(`create role by_certificate login password '${TEST_PASSWORD}'`);
+  // No client can choose passthrough, and so skip the router's checks, until the operator allows it.
+  await using unchosen = await openTestSession(readWrite, PASSED_THROUGH);
   await runCtl(
     cluster,
-    "config set ssl_min_protocol_version=TLSv1.3 'hba.c=hostssl all by_certificate 127.0.0.0/8 cert' hba_order=c",
+    "config set router.passthrough_name=passthrough ssl_min_protocol_version=TLSv1.3 'hba.c=hostssl all by_certificate 127.0.0.0/8 cert' hba_order=c",
   );
   const refusalOf = (options: Record<string, unknown>): Promise<string> =>
     openTestSession(readWrite, options).then(
@@ -31,9 +33,9 @@ async function hardensWithoutSurprises(cluster: PgCluster): Promise<void> {
   await using passed = await openTestSession(readWrite, PASSED_THROUGH);
   assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), "1 × a session that is encrypted");
   await switchOverAndSettle(cluster);
-  assertEquals(await ended.value("select 1"), "1");
+  for (const moved of [ended, unchosen]) assertEquals(await moved.value("select 1"), "1");
   await passed.ended();
-  await runCtl(cluster, "config set --unset ssl_min_protocol_version --unset hba.c");
+  await runCtl(cluster, "config set --unset ssl_min_protocol_version --unset hba.c --unset router.passthrough_name");
 }
 
 async function endsDirectTls(cluster: PgCluster): Promise<void> {
@@ -61,6 +63,7 @@ export async function servesWithoutMajority(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const [last, other] = await cluster.standbys();
   assert(last && other);
+  await runCtl(cluster, "config set router.passthrough_name=passthrough");
   await other.kill();
   await primary.kill();
   const refusal = async (port: number, options: Record<string, unknown>): Promise<unknown> =>

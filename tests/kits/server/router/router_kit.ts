@@ -154,7 +154,7 @@ export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
   readOnlyFallback: true,
   proxyProtocol: false,
   tls: "passthrough",
-  passthroughName: "passthrough",
+  passthroughName: null,
   readOnlyWithoutLeader: false,
   quietTimeoutMs: 3000,
   holdTimeoutMs: 2000,
