@@ -1,4 +1,4 @@
-import { commandWord, formatRoundedBytes, quoteIdentifier, splitHostPort } from "../../base/mod.ts";
+import { commandWord, formatRoundedBytes, splitHostPort } from "../../base/mod.ts";
 import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, hidesRule, parseHba } from "../../pg/protocol/mod.ts";
 import { findMisfit } from "../ha/tuning.ts";
@@ -20,6 +20,7 @@ import {
   nameOf,
   problem,
   queryOn,
+  quoteRoleDefault,
   type Rule,
   serverLog,
   warning,
@@ -299,9 +300,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
   check: "database",
   *member(member, { primary }): Drafts {
     if (member.id !== primary?.id) return;
-    for (const { role, database } of member.weakCommits ?? []) {
-      const who = (role === null ? "all" : quoteIdentifier(role)) +
-        (database === null ? "" : ` in database ${quoteIdentifier(database)}`);
+    for (const who of member.weakCommits?.map(quoteRoleDefault) ?? []) {
       yield warning(
         "weak_commits",
         `synchronous_commit is lowered for ${who}`,

@@ -53,7 +53,8 @@ export interface Examination extends Measured {
   /** The sections whose port other machines reach without TLS. */
   readonly withoutTls: readonly string[];
   readonly links: readonly LinkFacts[];
-  readonly weakCommits: readonly WeakCommit[];
+  /** The defaults with which commits do not wait for a standby's flush. */
+  readonly weakCommits: readonly RoleDefault[];
 }
 
 export interface Disk {
@@ -125,14 +126,17 @@ export interface ServerFacts {
   readonly isArchiveFailing: boolean;
   /** The file that turns `default_transaction_read_only` on; null for none, and on a standby. */
   readonly readOnlyFile: string | null;
+  /** Whether the server's own `client_min_messages` hides warnings, and the defaults that do. */
+  readonly hidesWarnings: boolean;
+  readonly hiddenWarnings: readonly RoleDefault[];
   /** The names in postgresql.auto.conf. */
   readonly altered: readonly string[];
   /** The names whose lines there pgraft has made comments. */
   readonly disabled: readonly string[];
 }
 
-/** A default of a role or a database with which commits do not wait for a standby's flush. */
-interface WeakCommit {
+/** Whom a default of `ALTER ROLE` or `ALTER DATABASE` is for. Null stands for all. */
+export interface RoleDefault {
   readonly role: string | null;
   readonly database: string | null;
 }
@@ -167,6 +171,20 @@ const SLOT_COLUMNS = `
   restart_lsn, safe_wal_size as safe_bytes,
   greatest(0, case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
     else pg_catalog.pg_current_wal_lsn() end - restart_lsn) as retained_bytes`;
+
+const MAX_ROLE_DEFAULTS = 100;
+const ABOVE_WARNING = "error";
+
+/** Selects the roles and databases that have a default which matches a pattern. */
+function roleDefaults(pattern: string): string {
+  return `
+select r.rolname as role, d.datname as database
+from pg_catalog.pg_db_role_setting as s
+  left join pg_catalog.pg_roles as r on r.oid = s.setrole
+  left join pg_catalog.pg_database as d on d.oid = s.setdatabase
+where exists (select from pg_catalog.unnest(s.setconfig) as one where one ~* '^${pattern}$')
+order by 1, 2 limit ${MAX_ROLE_DEFAULTS}`;
+}
 
 /**
  * Columns that not every version has are read through JSON. The read-only default is read from the files, because
@@ -205,6 +223,11 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
   case when not pg_catalog.pg_is_in_recovery() then (
     select case when setting::boolean then sourcefile end from pg_catalog.pg_file_settings
     where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile",
+  exists (select from pg_catalog.pg_file_settings
+    where applied and pg_catalog.lower(name) = 'client_min_messages' and setting ~* '${ABOVE_WARNING}') as "hidesWarnings",
+  array(select pg_catalog.to_json(one) from (${
+  roleDefaults(`client_min_messages=${ABOVE_WARNING}`)
+}) as one) as "hiddenWarnings",
   array(select name from (${ALTERED_SETTINGS}) as altered) as altered,
   array(select (pg_catalog.regexp_matches(
     pg_catalog.encode(pg_catalog.pg_read_binary_file('postgresql.auto.conf', 0, 65536, true), 'escape'),
@@ -222,14 +245,6 @@ select (select pg_catalog.count(*) from waits) as sessions, ${millisecondsSince(
   (select state from pg_catalog.pg_stat_activity where pid = holder) as "holderState"
 from oldest`;
 
-const WEAK_COMMITS = `
-select r.rolname as role, d.datname as database
-from pg_catalog.pg_db_role_setting as s
-  left join pg_catalog.pg_roles as r on r.oid = s.setrole
-  left join pg_catalog.pg_database as d on d.oid = s.setdatabase
-where exists (select from pg_catalog.unnest(s.setconfig) as one
-  where one ~* '^synchronous_commit=(off|local|remote_write|false|no|0)$')`;
-
 export function querySlots(query: InspectQuery): Promise<LocalSlot[]> {
   return query(`select ${SLOT_COLUMNS} from pg_catalog.pg_replication_slots order by slot_name`);
 }
@@ -244,8 +259,8 @@ export async function queryLocks(query: InspectQuery): Promise<LockWaits | null>
   return (await query<LockWaits>(LOCK_WAITS))[0] ?? null;
 }
 
-export function queryWeakCommits(query: InspectQuery): Promise<WeakCommit[]> {
-  return query(WEAK_COMMITS);
+export function queryWeakCommits(query: InspectQuery): Promise<RoleDefault[]> {
+  return query(roleDefaults("synchronous_commit=(off|local|remote_write|false|no|0)"));
 }
 
 /** The row of `pg_stat_replication` for a member that streams from this server. */

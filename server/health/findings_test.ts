@@ -305,6 +305,12 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /on_role_change for standby exited with 1/,
   ],
   [
+    "a role that gets no warnings",
+    { server: { hiddenWarnings: [{ role: "app", database: "shop" }] } },
+    'Writable, but client_min_messages hides warnings from "app" in database "shop".',
+    /may lose it.*alter role "app" in database "shop" reset client_min_messages/,
+  ],
+  [
     "advice about the setup",
     {
       ids: [1, 2],

@@ -8,14 +8,14 @@
  *
  * @module
  */
-import { commandWord } from "../../base/mod.ts";
+import { commandWord, quoteIdentifier } from "../../base/mod.ts";
 import type { BackupProblem } from "../../pg/archive/mod.ts";
 import type { HistoryRecord, NamedHbaRule, Upgrade } from "../../pg/cluster/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import type { FindingJson, JobJson, MemberJson } from "../ha/schemas.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
 import type { MoveRisks } from "../router/queries.ts";
-import type { Examination } from "./facts.ts";
+import type { Examination, RoleDefault } from "./facts.ts";
 import type { ClusterView } from "./status.ts";
 
 export const MB = 1024 ** 2;
@@ -190,4 +190,10 @@ export function clientOptions({ socketDir, port, superuser = "USER" }: MemberFac
 
 export function doubleParameter(parameter: string, now: number): string {
   return `pgraft ctl config set ${parameter}=${2 * now} && pgraft ctl restart --pending`;
+}
+
+/** Whom a default is for, in the words of `ALTER ROLE`. */
+export function quoteRoleDefault({ role, database }: RoleDefault): string {
+  return (role === null ? "all" : quoteIdentifier(role)) +
+    (database === null ? "" : ` in database ${quoteIdentifier(database)}`);
 }

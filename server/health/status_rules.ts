@@ -28,6 +28,7 @@ import {
   notice,
   problem,
   queryOn,
+  quoteRoleDefault,
   type Rule,
   serverLog,
   warning,
@@ -215,6 +216,26 @@ export const STATUS_RULES: readonly Rule[] = [{
         "Its archive lacks the newest commits. Archiving fails, so WAL piles up",
         serverLog(id),
       );
+    }
+  },
+}, {
+  check: "database",
+  *member(member, { primary }): Drafts {
+    const { id, server } = member;
+    if (!server || id !== primary?.id) return;
+    const hidden = (who: string, how: string, command: string) =>
+      warning(
+        "hidden_warnings",
+        `client_min_messages hides warnings from ${who}`,
+        `A commit whose wait for standbys is cancelled then looks like a safe one, and a failover may lose it. ${how}`,
+        command,
+      );
+    if (server.hidesWarnings) {
+      yield hidden("all sessions", "Lower it", "pgraft ctl config set client_min_messages=warning");
+    }
+    for (const who of server.hiddenWarnings.map(quoteRoleDefault)) {
+      const reset = commandWord(`alter role ${who} reset client_min_messages`);
+      yield hidden(who, `Run this ${asSuperuser(member)}`, `${queryOn(member)} ${reset}`);
     }
   },
 }, {

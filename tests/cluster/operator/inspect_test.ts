@@ -282,6 +282,23 @@ async function findsReadOnlyDefault(scene: Scene): Promise<void> {
   await mend();
 }
 
+async function namesHiddenWarnings(scene: Scene): Promise<void> {
+  const { primary } = scene;
+  await primary.query(`create role "Quiet"; create role terse; alter role terse set client_min_messages = warning;
+    alter role "Quiet" set client_min_messages = 'ERROR'; alter database template1 set client_min_messages = error`);
+  await shows(scene, "config set client_min_messages=error", /exit 0$/);
+  const untilNamed = (...expected: string[]): Promise<FindingJson[]> =>
+    until(async () => {
+      const { findings }: ClusterJson = JSON.parse((await tryCtl(scene, "health --json")).out);
+      const named = findings.filter(({ code }) => code === "hidden_warnings");
+      assertEquals(named.map(({ title }) => title.split(" from ")[1]), expected);
+      return named;
+    }, { what: `health names ${expected}`, ...PATIENCE });
+  const findings = await untilNamed("all sessions", '"Quiet"', 'all in database "template1"');
+  for (const { command } of findings) await runWithoutPassword(primary, command);
+  await untilNamed();
+}
+
 async function namesFrozenReceiver(scene: Scene): Promise<void> {
   const { far } = scene;
   const pid = Number((await far.query("select pid from pg_stat_wal_receiver")).rows[0]?.[0]);
@@ -403,6 +420,7 @@ Deno.test("an operator who looks for trouble through one node", (t) =>
       });
     await step("mends the doctor's findings with its commands", mendsFindings);
     await step("learns of a read-only default, and mends it", findsReadOnlyDefault);
+    await step("learns whose defaults hide the warning of a cancelled wait", namesHiddenWarnings);
     await step("learns which standby's WAL receiver is frozen", namesFrozenReceiver);
     await step("uses the keys . and ..", takesDotKeys);
     // On a busy machine a failover would end the sessions that the steps look at.

@@ -45,6 +45,8 @@ const SERVER: ServerFacts = {
   oldestXidAge: 9,
   isArchiveFailing: false,
   readOnlyFile: null,
+  hidesWarnings: false,
+  hiddenWarnings: [],
   altered: [],
   disabled: [],
 };
