@@ -23,6 +23,7 @@ export interface Measured {
   readonly disks: readonly Disk[];
   /** Whether the Raft log's writes wait for space, as they may also at a quota. */
   readonly isRaftDiskFull: boolean;
+  readonly isRouterHung: boolean;
   /** The CPU quota in cores, if the node has just used it up. */
   readonly throttledAtCores?: number;
   readonly certificates: readonly { readonly path: string; readonly expiresAtMs: number }[];

@@ -311,6 +311,12 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /may lose it.*alter role "app" in database "shop" reset client_min_messages/,
   ],
   [
+    "a router that hangs",
+    { measured: { isRouterHung: true } },
+    "Writable, but a thread of the router on n1 hangs.",
+    /keep their locks.*systemctl restart pgraft/,
+  ],
+  [
     "advice about the setup",
     {
       ids: [1, 2],

@@ -253,6 +253,7 @@ export class Meter {
       socketDir: this.#ha.local?.instance.data.socketDir ?? null,
       disks: this.#diskUsage(),
       isRaftDiskFull: this.#ha.node.isDiskFull,
+      isRouterHung: this.routing.router?.isHung ?? false,
       certificates: [...ends].map(([path, expiresAtMs]) => ({ path, expiresAtMs })),
       server: null,
       locks: null,

@@ -455,6 +455,17 @@ export const STATUS_RULES: readonly Rule[] = [{
   },
 }, {
   check: "sessions",
+  *member(member): Drafts {
+    if (!member.isRouterHung) return;
+    yield problem(
+      "router_hung",
+      `a thread of the router on ${member.name} hangs`,
+      "Its sessions get no answer, and keep their locks. Restart pgraft there, which ends that router's sessions",
+      commandsFor(member).restart,
+    );
+  },
+}, {
+  check: "sessions",
   *member({ id, name, locks, nowMs = 0 }): Drafts {
     if (!locks) return;
     const { sessions, longestMs, database, holder, holderState } = locks;

@@ -52,6 +52,8 @@ const MAX_REQUESTS = 1000;
 const MAX_ENDING_MS = 30_000;
 const DRAIN_POLL_MS = 100;
 
+const HUNG = "A thread of the router hangs, and its sessions with it; restart pgraft here";
+
 const LOG = logger("router");
 const CERTIFICATE_CHECK_MS = 5000;
 /** How long a resolved address is cached. */
@@ -139,7 +141,11 @@ export class Router {
     await router.#startThreads();
     if (certificates) router.#tasks.own(router.#watchCertificates(certificates));
     // An agent's silence causes no event, so poll.
+    let wasHung = false;
     const timer = every(clock, electionTimeoutMs / REFRESHES_PER_TIMEOUT, () => {
+      const { isHung } = router;
+      if (isHung && !wasHung) LOG.error(HUNG);
+      wasHung = isHung;
       router.refreshRoutes();
       if (router.#isLeaseWanted) void router.#confirm();
     });
@@ -149,6 +155,15 @@ export class Router {
 
   get ports(): ListeningPorts {
     return this.#ports;
+  }
+
+  get isHung(): boolean {
+    return this.#pool?.isHung ?? false;
+  }
+
+  /** Whether it takes sessions, and has contact with a majority. */
+  isReady(): Promise<boolean> {
+    return this.stats().then(({ in_contact, drained }) => in_contact && !drained, () => false);
   }
 
   /** Sends the routes to the loops if they have changed. */
@@ -316,6 +331,7 @@ export class Router {
   }
 
   async #collectStats(): Promise<RouterJson> {
+    if (this.isHung) throw new Error(HUNG);
     return this.#lastStats = mergeStats(await this.#request({ kind: "stats" }));
   }
 

@@ -37,8 +37,7 @@ export function routerRoutes(routing: Routing): Route[] {
       summary: "Whether this node's router takes sessions, and has contact with a majority",
       response: READY_RESPONSE,
     }, async () => {
-      const stats = await routing.router?.stats().catch(() => null);
-      return stats?.in_contact && !stats.drained
+      return await routing.router?.isReady()
         ? { ready: true }
         : { ready: false, reason: "See pgraft ctl router status" };
     }, ({ ready }) => ready),

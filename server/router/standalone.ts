@@ -53,18 +53,22 @@ export async function writeRouterCertificate(
 }
 
 async function answerHealthCheck(router: Router | null, { url }: Request): Promise<Response> {
-  const { pathname } = new URL(url);
-  if (pathname === "/livez") return Response.json({ live: true });
-  if (pathname !== "/readyz" && pathname !== "/metrics") return new Response(null, { status: 404 });
-  if (!router) return Response.json({ ready: false }, { status: 503 });
-  const stats = await router.stats();
-  if (pathname === "/metrics") {
-    const collectors = new MetricRegistry();
-    defineRouterMetrics(collectors, () => stats);
-    return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
+  const answer = (key: string, isWell: boolean) => Response.json({ [key]: isWell }, { status: isWell ? 200 : 503 });
+  switch (new URL(url).pathname) {
+    case "/livez":
+      return answer("live", !router?.isHung);
+    case "/readyz":
+      return answer("ready", !!await router?.isReady());
+    case "/metrics": {
+      const stats = await router?.stats().catch(() => null);
+      if (!stats) return answer("ready", false);
+      const collectors = new MetricRegistry();
+      defineRouterMetrics(collectors, () => stats);
+      return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
+    }
+    default:
+      return new Response(null, { status: 404 });
   }
-  const ready = stats.in_contact && !stats.drained;
-  return Response.json({ ready }, { status: ready ? 200 : 503 });
 }
 
 /**

@@ -1,4 +1,4 @@
-import { messageOf, sideModuleUrl } from "../../base/mod.ts";
+import { messageOf, sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Libc } from "./loop/libc.ts";
 import {
@@ -13,6 +13,8 @@ import { SharedState } from "./loop/shared_state.ts";
 import type { RouterJson } from "./schemas.ts";
 
 const LOG = logger("router");
+/** A thread that has not stopped by then is terminated, and its sockets stay open. */
+const STOP_TIMEOUT_MS = 3000;
 
 /** One of a router's loops in its thread. */
 interface RouterThread {
@@ -47,6 +49,10 @@ export class ThreadPool {
 
   get size(): number {
     return this.#threads.length;
+  }
+
+  get isHung(): boolean {
+    return this.#shared.hasHungLoop(this.nowMs());
   }
 
   /**
@@ -115,8 +121,10 @@ export class ThreadPool {
     const ready = Promise.withResolvers<ListeningPorts>();
     const ended = Promise.withResolvers<string | null>();
     let isOver = false;
+    let deadline: Timer | undefined;
     const finish = (why: string | null): void => {
       isOver = true;
+      deadline?.cancel();
       worker.terminate();
       ready.reject(
         new Error(
@@ -138,6 +146,8 @@ export class ThreadPool {
     };
     const send = (command: ThreadCommand): void => {
       if (isOver) return;
+      if (command.kind === "stop") deadline = systemClock().after(STOP_TIMEOUT_MS, () => finish("It hangs"));
+      this.#shared.setBusy(index, libc.nowMs());
       worker.postMessage(command);
       libc.call.eventfd_write(wakeFd, 1n);
     };

@@ -11,14 +11,18 @@ import { decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "./libc.ts";
 
 const MAX_LOOPS = 64;
 
-// The words of `counters`: three single ones, and then four rows with a word for each loop.
+// The words of `counters`: three single ones, and then five rows with a word for each loop.
 const LOOPS = 0;
 const SESSIONS = 1;
 const TURN = 2;
 const CLIENTS = 3;
 const PUT = CLIENTS + MAX_LOOPS;
 const TAKEN = PUT + MAX_LOOPS;
-const WAKE_FD = TAKEN + MAX_LOOPS;
+const BUSY_SINCE = TAKEN + MAX_LOOPS;
+const WAKE_FD = BUSY_SINCE + MAX_LOOPS;
+
+/** An iteration of a loop takes milliseconds. One that has not ended after this time hangs. */
+const HUNG_S = 4;
 
 /** The capacity of each loop's handover queue. A slot has the socket, the port kind and the address. */
 const RING_SLOTS = 64;
@@ -95,6 +99,19 @@ export class SharedState {
 
   wakeFd(loop: number): number {
     return this.#read(WAKE_FD + loop);
+  }
+
+  /** Records that a loop has had work since then, unless it had some before. */
+  setBusy(loop: number, sinceMs: number): void {
+    Atomics.compareExchange(this.memory.counters, BUSY_SINCE + loop, 0, sinceMs / 1000);
+  }
+
+  setIdle(loop: number): void {
+    Atomics.store(this.memory.counters, BUSY_SINCE + loop, 0);
+  }
+
+  hasHungLoop(nowMs: number): boolean {
+    return this.memory.counters.subarray(BUSY_SINCE, WAKE_FD).some((since) => since && nowMs / 1000 > since + HUNG_S);
   }
 
   /** The number of clients of each loop. */

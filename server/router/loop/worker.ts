@@ -160,7 +160,7 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
   const { libc, poller, shared } = loop;
   const listeners = new Listeners(loop);
   const readClock = (): void => {
-    loop.nowMs = libc.nowMs();
+    shared.setBusy(index, loop.nowMs = libc.nowMs());
   };
   libc.yieldToWakers();
   let why: string | null = null;
@@ -178,6 +178,7 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
       for (let client; (client = shared.take(index));) startSession(loop, client);
     });
     for (let [sweptMs, watchedMs] = [loop.nowMs, loop.nowMs];; woken = 0) {
+      shared.setIdle(index);
       poller.wait(pollTimeoutMs(loop, listeners), readClock);
       if (loop.isLoginFree) {
         retryWaitingSessions(loop);

@@ -80,6 +80,7 @@ export function measuredWith({ measured, server }: FactsChange = {}): Examinatio
     settings: {},
     disks: [],
     isRaftDiskFull: false,
+    isRouterHung: false,
     maxOpenFiles: 65536,
     machine: null,
     certificates: [],

@@ -1,0 +1,55 @@
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { openTestSession, withSessionCluster } from "../../kits/postgres/session_kit.ts";
+
+const PTRACE = { seize: 0x4206, interrupt: 0x4207, detach: 17 };
+/** Only the router's threads have the scheduling policy SCHED_BATCH. This is its field after the thread's name. */
+const POLICY = { field: 38, batch: "3" };
+
+/** Stops one thread of a process's router, and no other. */
+function freezeRouterThread(pid: number): Disposable {
+  const tasks = `/proc/${pid}/task`;
+  const { name } = present(
+    [...Deno.readDirSync(tasks)].find(({ name }) =>
+      Deno.readTextFileSync(`${tasks}/${name}/stat`).split(") ")[1]?.split(" ")[POLICY.field] === POLICY.batch
+    ),
+    "a thread of the router",
+  );
+  const libc = Deno.dlopen("libc.so.6", { ptrace: { parameters: ["i32", "i32", "usize", "usize"], result: "i32" } });
+  const ptrace = (request: number): void => assertEquals(libc.symbols.ptrace(request, Number(name), 0n, 0n), 0);
+  ptrace(PTRACE.seize);
+  ptrace(PTRACE.interrupt);
+  return {
+    [Symbol.dispose]: () => {
+      ptrace(PTRACE.detach);
+      libc.close();
+    },
+  };
+}
+
+Deno.test("a router thread that hangs is reported and fails the router's check, and its node stays the primary", () =>
+  withSessionCluster({}, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const { agent, router } = primary;
+    const statusOf = async (path: string): Promise<unknown> => (await agent.client.request("GET", path)).status;
+    const untilReported = (isHung: boolean): Promise<unknown> =>
+      until(async () => (await tryCtl(cluster, "health --json")).out.includes('"router_hung"') === isHung || null, {
+        what: `health says ${isHung ? "that the router hangs" : "nothing of it"}`,
+        timeoutMs: 60_000,
+      });
+    await using session = await openTestSession(router.readWrite);
+    const history = await runCtl(cluster, "history --json");
+    {
+      using _frozen = freezeRouterThread(agent.process().pid);
+      await untilReported(true);
+      assertEquals(await Promise.all(["/readyz/router", "/livez", "/primary"].map(statusOf)), [503, 200, 200]);
+      assertStringIncludes(agent.output(), "A thread of the router hangs");
+      await primary.query("create table written ()");
+    }
+    await untilReported(false);
+    assertEquals(await statusOf("/readyz/router"), 200);
+    assertEquals(await session.value("select 1"), "1");
+    assertEquals(await runCtl(cluster, "history --json"), history);
+  }));
