@@ -1,4 +1,4 @@
-import { type Clock, formatLsn, type Lsn, messageOf, parseLsn, pollUntil } from "../../base/mod.ts";
+import { type Clock, type Lsn, messageOf, parseLsn, pollUntil } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { type DatabaseSearch, OPERATION_TABLE } from "./database_search.ts";
@@ -6,11 +6,7 @@ import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
 
 const QUERY_TIMEOUT_MS = 500;
 /** How long one question waits for replay. The router asks again. */
-const REPLAY_WAIT_MS = 200;
-/** The wait shares a connection with other queries of routers, so each poll is short. */
-const LOOK_MS = 5;
-const POLL_MS = 1;
-const FIRST_MAJOR_WITH_WAIT = 19;
+const REPLAY_WAIT = { timeoutMs: 200, everyMs: 1 };
 /** The caller waits four seconds. It can ask again for the databases that are left. */
 const TOTAL_MS = 1500;
 const MAX_LISTED = 200;
@@ -48,20 +44,12 @@ export async function queryWalPosition(
 }
 
 /** Waits briefly for a WAL position, and returns the one that the server has reached. */
-export async function awaitWalPosition(
-  instance: Instance,
-  { lsn, major, clock }: { readonly lsn: Lsn; readonly major: number; readonly clock: Clock },
-): Promise<Lsn> {
+export async function awaitWalPosition(instance: Instance, lsn: Lsn, clock: Clock): Promise<Lsn> {
   let reached = 0;
-  await pollUntil(async () => {
-    const position = await queryWalPosition(instance);
-    reached = position.lsn;
-    if (reached >= lsn) return true;
-    if (position.isStandby && major >= FIRST_MAJOR_WITH_WAIT) {
-      await ask(instance, `wait for lsn '${formatLsn(lsn)}' with (timeout '${LOOK_MS}ms', no_throw)`);
-    }
-    return null;
-  }, { clock, timeoutMs: REPLAY_WAIT_MS, everyMs: major >= FIRST_MAJOR_WITH_WAIT ? 0 : POLL_MS });
+  await pollUntil(async () => (reached = (await queryWalPosition(instance)).lsn) >= lsn || null, {
+    clock,
+    ...REPLAY_WAIT,
+  });
   return reached;
 }
 

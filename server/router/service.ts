@@ -188,7 +188,7 @@ export class Routing {
       const report = reports.report(node.id);
       // An LSN is meaningless in the history of another epoch.
       if (!ha.local || (report?.primary ?? report?.following)?.epoch !== epoch) return 0;
-      return await awaitWalPosition(ha.local.instance, { lsn, major: ha.local.binaries.major, clock: node.clock });
+      return await awaitWalPosition(ha.local.instance, lsn, node.clock);
     });
     const findWaiters = shareFreshCalls(() => querySyncWaiters(ha.requireInstance()), node.clock, WAITERS_INTERVAL_MS);
     const waiters = question<null, number[]>("sync_waiters", findWaiters, SYNC_WAITERS_TIMEOUT_MS);
