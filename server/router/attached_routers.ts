@@ -75,9 +75,6 @@ function withoutSecrets(rules: string): string {
 
 /** The standalone routers that poll this node. */
 export class AttachedRouters {
-  readonly #describe: () => ClusterDescription;
-  readonly #clock: Clock;
-  readonly #onReport: () => void;
   readonly #routers = new Map<string, AttachedRouter>();
   readonly #answers = new Map<number, (answer: SessionAnswer) => void>();
   readonly #boot = crypto.randomUUID();
@@ -87,12 +84,8 @@ export class AttachedRouters {
   /** `source` provides their routes, and answers their questions. */
   constructor(
     readonly source: RouteSource,
-    { describe, clock, onReport }: { describe(): ClusterDescription; readonly clock: Clock; onReport(): void },
-  ) {
-    this.#describe = describe;
-    this.#clock = clock;
-    this.#onReport = onReport;
-  }
+    private readonly node: { describe(): ClusterDescription; readonly clock: Clock; onReport(): void },
+  ) {}
 
   /** Responds to a long poll as soon as there are new routes or queries. */
   async poll(poll: RouterPoll): Promise<RouterUpdate> {
@@ -103,7 +96,7 @@ export class AttachedRouters {
       router.wake?.();
       router.wake = resolve;
       router.version = poll.version;
-      await withTimeout(promise, { clock: this.#clock, timeoutMs: POLL_MS });
+      await withTimeout(promise, { clock: this.node.clock, timeoutMs: POLL_MS });
       if (router.wake === resolve) router.wake = null;
     }
     return { ...this.#current(), boot: this.#boot, sequence: this.#nextId++, queries: router.queries.splice(0) };
@@ -143,14 +136,14 @@ export class AttachedRouters {
     this.#answers.set(id, resolve);
     router.queries.push({ id, query });
     router.wake?.();
-    const answer = await withTimeout(promise, { clock: this.#clock, timeoutMs: QUERY_TIMEOUT_MS });
+    const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs: QUERY_TIMEOUT_MS });
     this.#answers.delete(id);
     if (answer) return answer.value;
     throw new Problem("conflict", "A router that runs alone does not answer");
   }
 
   #present(withinMs = ABSENT_MS): AttachedRouter[] {
-    const nowMs = this.#clock.nowMs();
+    const nowMs = this.node.clock.nowMs();
     for (const [id, { heardAtMs }] of this.#routers) {
       if (nowMs - heardAtMs > FORGOTTEN_MS) this.#routers.delete(id);
     }
@@ -165,16 +158,16 @@ export class AttachedRouters {
     const router = known ?? { poll, heardAtMs: 0, queries: [], wake: null, version: "" };
     const isChanged = !known || JSON.stringify(known.poll.report) !== JSON.stringify(poll.report);
     if (poll.sequence > router.poll.sequence) router.poll = poll;
-    router.heardAtMs = this.#clock.nowMs();
+    router.heardAtMs = this.node.clock.nowMs();
     this.#routers.set(poll.router, router);
     for (const { id, answer } of poll.answers) this.#answers.get(id)?.(answer);
-    if (isChanged) this.#onReport();
+    if (isChanged) this.node.onReport();
     return router;
   }
 
   #current(): Pick<RouterUpdate, "version" | "routes"> {
     const { table, hba } = this.source.routes();
-    const described = this.#describe();
+    const described = this.node.describe();
     const routes: SentRoutes = {
       ...described,
       access: { ...described.access, hba: withoutSecrets(described.access.hba) },

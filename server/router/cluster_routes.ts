@@ -1,15 +1,12 @@
-import { type Clock, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
+import { type Clock, type Lsn, pollUntil } from "../../base/mod.ts";
 import { type ClusterState, currentPrimary, type Epoch, type MemberId } from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { shareFreshCalls } from "./fresh_calls.ts";
-import type { CancelLookupResult } from "./loop/messages.ts";
 import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 import type { LoopQuestion } from "./schemas.ts";
-import type { DatabaseMoveFacts } from "./scripts/database_facts.ts";
 import { isProofOf } from "./scripts/log_in.ts";
-import type { CancelRequest } from "./wire/startup.ts";
 
 /** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
 export interface AgentQueries {
@@ -19,13 +16,8 @@ export interface AgentQueries {
   flushPosition(member: MemberId, epoch: Epoch): Promise<Lsn | null>;
   /** Waits briefly for a member to replay an epoch's WAL up to a position. Returns its replay position. */
   awaitReplay(member: MemberId, epoch: Epoch, lsn: Lsn): Promise<Lsn>;
-  search(member: MemberId, database: string, user: string): Promise<DatabaseMoveFacts>;
-  /** Which backends of a member wait for synchronous replication. */
-  syncWaiters(member: MemberId): Promise<readonly number[]>;
-  /** Hands a cancel request to all routers. */
-  cancel(request: CancelRequest): Promise<CancelLookupResult>;
-  /** Records for the cluster that a role cancels by process ID. */
-  noteCancellingRole(user: string): Promise<void>;
+  /** The questions that need no knowledge of the routes. */
+  answer(question: Exclude<LoopQuestion, Question<"verifier" | "replay">>): Promise<string>;
 }
 
 export interface ClusterRoutesOptions {
@@ -55,7 +47,6 @@ type Question<K> = Extract<LoopQuestion, { kind: K }>;
 
 /** What a node tells routers: its own, and the standalone ones. */
 export class ClusterRoutes implements RouteSource {
-  readonly #node: ClusterRoutesOptions;
   /** The planned stop that is prepared, and since when. */
   #prepared: { readonly id: string | null; readonly sinceMs: number } = { id: null, sinceMs: 0 };
   readonly #verifiers = new Map<string, { readonly found: Promise<string | null>; readonly untilMs: number }>();
@@ -63,62 +54,52 @@ export class ClusterRoutes implements RouteSource {
   readonly #waits = new Map<string, Promise<Lsn>>();
   readonly #latest;
 
-  constructor(node: ClusterRoutesOptions) {
-    this.#node = node;
+  constructor(private readonly node: ClusterRoutesOptions) {
     this.#latest = shareFreshCalls(() => this.#latestPosition(), node.clock);
   }
 
   routes(): Routes {
-    const { id, clock } = this.#node;
-    const settings = this.#node.settings();
-    const [state, seen] = [this.#node.state(), this.#node.observations()];
+    const { id, clock } = this.node;
+    const settings = this.node.settings();
+    const [state, seen] = [this.node.state(), this.node.observations()];
     if (seen === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
     const stop = isStopPrepared(state, seen) ? plannedStopOf(state, seen)?.id ?? null : null;
     if (stop !== this.#prepared.id) this.#prepared = { id: stop, sinceMs: clock.nowMs() };
     const table = computeRoutingTable(state, seen, {
       ...settings,
       near: id,
-      lastResort: settings.readOnlyWithoutLeader && !this.#node.hasLeader() ? id : null,
+      lastResort: settings.readOnlyWithoutLeader && !this.node.hasLeader() ? id : null,
       preparedMs: clock.nowMs() - this.#prepared.sinceMs,
     });
     return { table, hba: hbaTextsOf(state, table.hbaVersions) };
   }
 
   confirm(): Promise<void> {
-    return this.#node.confirm(this.#node.electionTimeoutMs);
+    return this.node.confirm(this.node.electionTimeoutMs);
   }
 
   answer(question: LoopQuestion): Promise<string | null> {
-    return this.#answer(question).catch(() => null);
+    const answer = question.kind === "verifier"
+      ? this.#provenVerifier(question)
+      : question.kind === "replay"
+      ? this.#awaitReplay(question)
+      : this.node.agents.answer(question);
+    return answer.catch(() => null);
   }
 
-  async #answer(question: LoopQuestion): Promise<string | null> {
-    const { agents, clock, signal } = this.#node;
-    switch (question.kind) {
-      case "verifier":
-        return await this.#provenVerifier(question);
-      case "search":
-        return JSON.stringify(await agents.search(question.member, question.database, question.user).catch(messageOf));
-      case "sync_waiters":
-        return (await agents.syncWaiters(question.member)).join();
-      case "cancel":
-        return JSON.stringify(await agents.cancel(question));
-      case "cancelling_role":
-        await agents.noteCancellingRole(question.user);
-        return "";
-      case "replay":
-        return await pollUntil(() => this.#hasReplayed(question).then((has) => has ? "" : null, () => null), {
-          clock,
-          timeoutMs: this.#node.settings().waitTimeoutMs,
-          everyMs: RETRY_MS,
-          signal,
-        });
-    }
+  #awaitReplay(question: Question<"replay">): Promise<string | null> {
+    const { clock, signal, settings } = this.node;
+    return pollUntil(() => this.#hasReplayed(question).then((has) => has ? "" : null, () => null), {
+      clock,
+      timeoutMs: settings().waitTimeoutMs,
+      everyMs: RETRY_MS,
+      signal,
+    });
   }
 
   /** This node's PostgreSQL is asked first. It may be down, or not have replayed a new password yet. */
   async #provenVerifier({ member, user, proof }: Question<"verifier">): Promise<string | null> {
-    const { agents, clock, signal } = this.#node;
+    const { agents, clock, signal } = this.node;
     const recent = await this.#recentVerifier(user);
     if (recent !== null && proof.kind === "scram" && isProofOf(proof, recent)) return recent;
     const found = await pollUntil(() => agents.verifier(member, user).then((one) => one ?? "", () => null), {
@@ -135,7 +116,7 @@ export class ClusterRoutes implements RouteSource {
   }
 
   #recentVerifier(user: string): Promise<string | null> {
-    const { id, agents, clock } = this.#node;
+    const { id, agents, clock } = this.node;
     const known = this.#verifiers.get(user);
     if (known && known.untilMs > clock.nowMs()) return known.found;
     if (this.#verifiers.size >= MAX_VERIFIERS) this.#verifiers.clear();
@@ -146,7 +127,7 @@ export class ClusterRoutes implements RouteSource {
 
   /** An upper bound on the position of every commit acknowledged before the call; null while there is no primary. */
   async #latestPosition(): Promise<{ epoch: Epoch; lsn: Lsn } | null> {
-    const { state, agents } = this.#node;
+    const { state, agents } = this.node;
     const { phase } = state();
     const primary = currentPrimary(state());
     if (phase.kind !== "open" || !primary) return null;
@@ -158,14 +139,14 @@ export class ClusterRoutes implements RouteSource {
   }
 
   async #hasReplayed({ member, lsn: wanted }: Question<"replay">): Promise<boolean> {
-    const { phase } = this.#node.state();
+    const { phase } = this.node.state();
     if (phase.kind !== "open") return false;
     const position = wanted === "latest" ? await this.#latest() : { epoch: phase.epoch, lsn: wanted };
     if (position === null) return false;
     const { epoch, lsn } = position;
     const key = `${member} ${epoch} ${lsn}`;
     const wait = this.#waits.get(key) ??
-      this.#node.agents.awaitReplay(member, epoch, lsn).finally(() => this.#waits.delete(key));
+      this.node.agents.awaitReplay(member, epoch, lsn).finally(() => this.#waits.delete(key));
     this.#waits.set(key, wait);
     return await wait >= lsn;
   }

@@ -51,7 +51,6 @@ function dropClient(link: NodeLink): void {
 
 /** The routes of a standalone router. It reports to all nodes, and follows the routes of one. */
 export class RemoteRoutes implements RouteSource {
-  readonly #options: RemoteRoutesOptions;
   readonly #id = crypto.randomUUID();
   readonly #links = new Map<string, NodeLink>();
   readonly #tasks = new Tasks();
@@ -62,8 +61,7 @@ export class RemoteRoutes implements RouteSource {
   #sequence = 0;
   #isStopped = false;
 
-  constructor(options: RemoteRoutesOptions) {
-    this.#options = options;
+  constructor(private readonly options: RemoteRoutesOptions) {
     for (const url of options.apis) this.#link(url);
   }
 
@@ -125,7 +123,7 @@ export class RemoteRoutes implements RouteSource {
         dropClient(link);
         this.#logFailure(link, error);
         this.#choose();
-        await pause(this.#options.clock, RETRY_MS, signal);
+        await pause(this.options.clock, RETRY_MS, signal);
       }
     }
     dropClient(link);
@@ -139,7 +137,7 @@ export class RemoteRoutes implements RouteSource {
     );
     if (this.#routes && link.lastError !== why) LOG.warning(`The node at ${link.url} gives no routes: ${why}`);
     link.lastError = why;
-    const [links, nowMs] = [[...this.#links.values()], this.#options.clock.nowMs()];
+    const [links, nowMs] = [[...this.#links.values()], this.options.clock.nowMs()];
     if (this.#routes || nowMs < this.#nextWaitLineMs || links.some(({ lastError }) => lastError === "")) return;
     this.#nextWaitLineMs = nowMs + WAIT_LINE_MS;
     const causes = [...Map.groupBy(links, ({ lastError }) => lastError)].map(([cause, same]) =>
@@ -160,7 +158,7 @@ export class RemoteRoutes implements RouteSource {
       version: "",
       confirm: false,
       follows: link === this.#followed,
-      report: this.#options.report(),
+      report: this.options.report(),
       answers: [],
       ...part,
     };
@@ -169,14 +167,14 @@ export class RemoteRoutes implements RouteSource {
     if (!isOld) link.update = update;
     for (const { id, query } of update.queries) {
       this.#tasks.own(
-        this.#options.query(query).then((answer) => this.#send(link, { answers: [{ id, answer }] }), () => {}),
+        this.options.query(query).then((answer) => this.#send(link, { answers: [{ id, answer }] }), () => {}),
       );
     }
     this.#choose();
   }
 
   async #post<T>(link: NodeLink, path: string, body: unknown, timeoutMs: number): Promise<T> {
-    const { clock, authorities, token } = this.#options;
+    const { clock, authorities, token } = this.options;
     link.stopping.signal.throwIfAborted();
     const client = link.client ??= Deno.createHttpClient({ caCerts: authorities() });
     return await withDeadline(clock, timeoutMs, link.stopping.signal, async (signal) => {
@@ -206,7 +204,7 @@ export class RemoteRoutes implements RouteSource {
       former ?? present(links[0], "a node"),
     );
     const routes = best.update?.routes;
-    const nowMs = this.#options.clock.nowMs();
+    const nowMs = this.options.clock.nowMs();
     const isBehind = (routes?.progress ?? 0) < (this.#routes?.progress ?? 0) && nowMs - this.#followedAtMs < BEHIND_MS;
     this.#followed = routes && !isBehind ? best : null;
     if (routes && !isBehind) {
@@ -215,11 +213,11 @@ export class RemoteRoutes implements RouteSource {
       this.#linkMembers(new URL(best.url).protocol, routes.apis);
     } else if (!routes && links.filter((one) => one.isRefusing).length > links.length / 2) this.#routes = null;
     if (this.#followed !== former) this.sendReport();
-    this.#options.onChange();
+    this.options.onChange();
   }
 
   #linkMembers(protocol: string, apis: readonly string[]): void {
-    const urls = [...this.#options.apis, ...apis.map((one) => `${protocol}//${one}`)];
+    const urls = [...this.options.apis, ...apis.map((one) => `${protocol}//${one}`)];
     for (const url of urls) this.#link(url);
     for (const link of this.#links.values()) {
       if (urls.includes(link.url) || link === this.#followed) continue;

@@ -87,8 +87,6 @@ export interface RouterOptions {
 
 /** Manages the threads that relay sessions: sends them the routes, and answers their questions. */
 export class Router {
-  readonly #options: RouterOptions;
-  readonly #settings: LoopSettings;
   #sentSettings: RouterSettings | null = null;
   readonly #addresses = new Map<string, { address: string | null; dueMs: number; isAsking: boolean }>();
   readonly #findWaiters: () => Promise<string | null>;
@@ -99,7 +97,7 @@ export class Router {
   /** How far each loop has come before a planned stop. */
   readonly #progress = new Map<number, StopProgress>();
   #pool: ThreadPool | null = null;
-  #ports: ListeningPorts = { read_write: null, read_only: null };
+  ports: ListeningPorts = { read_write: null, read_only: null };
   #table = EMPTY_ROUTING_TABLE;
   #sentTable = "";
   #renewLeaseMs = -Infinity;
@@ -107,13 +105,12 @@ export class Router {
   #confirming: Promise<void> | null = null;
   #isDrained = false;
   #hasCertificates = false;
-  #lastStats: RouterJson | null = null;
+  /** The last collected statistics. */
+  lastStats: RouterJson | null = null;
   #nextId = 1;
 
-  private constructor(options: RouterOptions, settings: LoopSettings) {
+  private constructor(private readonly options: RouterOptions, private readonly settings: LoopSettings) {
     const { clock, source } = options;
-    this.#options = options;
-    this.#settings = settings;
     this.#findWaiters = shareFreshCalls(
       () =>
         source.answer({ kind: "sync_waiters", member: this.#table.servers.find(({ epoch }) => epoch)?.member ?? 0 }),
@@ -153,10 +150,6 @@ export class Router {
     return router;
   }
 
-  get ports(): ListeningPorts {
-    return this.#ports;
-  }
-
   get isHung(): boolean {
     return this.#pool?.isHung ?? false;
   }
@@ -169,10 +162,10 @@ export class Router {
   /** Sends the routes to the loops if they have changed. */
   refreshRoutes(): void {
     if (!this.#pool) return;
-    const settings = this.#options.settings();
+    const settings = this.options.settings();
     if (settings !== this.#sentSettings) this.#pool.send({ kind: "settings", settings });
     this.#sentSettings = settings;
-    const { table, hba } = this.#options.source.routes();
+    const { table, hba } = this.options.source.routes();
     this.#table = resolveHosts(table, (host) => this.#addressOf(host));
     const text = JSON.stringify(this.#table);
     if (text === this.#sentTable) return;
@@ -188,11 +181,6 @@ export class Router {
     return await this.#collectStats();
   }
 
-  /** The last collected statistics, or null. */
-  lastStats(): RouterJson | null {
-    return this.#lastStats;
-  }
-
   /** Asks all loops about their sessions. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
     return mergeSessionAnswers(await this.#request(query));
@@ -200,7 +188,7 @@ export class Router {
 
   /** The router's progress towards a planned stop; null once it has stopped. */
   report(): RouterReport | null {
-    const { quietTimeoutMs, holdTimeoutMs } = this.#options.settings();
+    const { quietTimeoutMs, holdTimeoutMs } = this.options.settings();
     const patienceMs = quietTimeoutMs + holdTimeoutMs + STOP_SLACK_MS;
     if (this.#stopping.signal.aborted) return null;
     const parts = [...this.#progress.values()];
@@ -217,7 +205,7 @@ export class Router {
 
   /** Takes no new sessions, and resolves when the last has ended, the time is over, or the signal aborts. */
   async drain(timeoutMs: number, signal: AbortSignal): Promise<void> {
-    const { clock } = this.#options;
+    const { clock } = this.options;
     const deadlineMs = clock.nowMs() + timeoutMs;
     const endingMs = deadlineMs - Math.min(MAX_ENDING_MS, timeoutMs / 2);
     await this.setDrained(true).catch(() => {});
@@ -238,8 +226,8 @@ export class Router {
   }
 
   async #startThreads(): Promise<void> {
-    const pool: ThreadPool = new ThreadPool(this.#settings, (event, loop) => this.#handle(pool, event, loop));
-    const ports = this.#ports = await pool.start();
+    const pool: ThreadPool = new ThreadPool(this.settings, (event, loop) => this.#handle(pool, event, loop));
+    const ports = this.ports = await pool.start();
     this.#pool = pool;
     this.#sentTable = "";
     this.#sentSettings = null;
@@ -257,7 +245,7 @@ export class Router {
   }
 
   #scheduleRestart(): void {
-    this.#options.clock.after(RESTART_MS, () => {
+    this.options.clock.after(RESTART_MS, () => {
       if (this.#stopping.signal.aborted) return;
       this.#startThreads().catch((error) => {
         LOG.error(messageOf(error));
@@ -267,7 +255,7 @@ export class Router {
   }
 
   #sendCertificates(): void {
-    const files = this.#options.certificates;
+    const files = this.options.certificates;
     if (files && this.#hasCertificates) this.#pool?.send({ kind: "certificates", files });
   }
 
@@ -281,7 +269,7 @@ export class Router {
    * start, so this router misses a change of primary for one election timeout at most.
    */
   async #takeLease(): Promise<void> {
-    const [pool, { source, electionTimeoutMs }] = [this.#pool, this.#options];
+    const [pool, { source, electionTimeoutMs }] = [this.#pool, this.options];
     if (!pool) return;
     const startedMs = pool.nowMs();
     try {
@@ -305,7 +293,7 @@ export class Router {
         return void this.#confirm();
       case "progress":
         this.#progress.set(loop, event.progress);
-        return this.#options.onReport();
+        return this.options.onReport();
       case "question":
         return this.#tasks.own(
           this.#answer(event.question).then((answer) => pool.sendTo(loop, { kind: "answer", id: event.id, answer })),
@@ -316,7 +304,7 @@ export class Router {
   }
 
   async #answer(question: LoopQuestion | HeldCancel): Promise<string | null> {
-    const { source } = this.#options;
+    const { source } = this.options;
     if (question.kind === "held_cancel") {
       const isEpochOpen = (): boolean => !this.#stopping.signal.aborted && this.#table.epoch === question.epoch;
       return await holdCancel(question.pid, isEpochOpen, this.#findWaiters);
@@ -332,7 +320,7 @@ export class Router {
 
   async #collectStats(): Promise<RouterJson> {
     if (this.isHung) throw new Error(HUNG);
-    return this.#lastStats = mergeStats(await this.#request({ kind: "stats" }));
+    return this.lastStats = mergeStats(await this.#request({ kind: "stats" }));
   }
 
   /** Returns the replies of all loops. */
@@ -348,7 +336,7 @@ export class Router {
     });
     this.#pool.send({ kind: "request", id, request });
     await withTimeout(promise, {
-      clock: this.#options.clock,
+      clock: this.options.clock,
       timeoutMs: ANSWER_TIMEOUT_MS,
       signal: this.#stopping.signal,
     });
@@ -360,7 +348,7 @@ export class Router {
   /** Unusable files are ignored: the agent reports them, and PostgreSQL keeps the former ones too. */
   async #watchCertificates(files: RouterCertificates): Promise<void> {
     const { signal } = this.#stopping;
-    const { clock } = this.#options;
+    const { clock } = this.options;
     const nextCheck = (): Promise<void> => pause(clock, delayToNextTick(clock.nowMs(), CERTIFICATE_CHECK_MS), signal);
     for (let known = ""; !signal.aborted; await nextCheck()) {
       const found = await readTls(files).then(JSON.stringify, () => known);
@@ -376,7 +364,7 @@ export class Router {
     if (isIP(host) !== 0) return host;
     const known = this.#addresses.get(host) ?? { address: null, dueMs: -Infinity, isAsking: false };
     if (this.#addresses.size < MAX_HOSTS) this.#addresses.set(host, known);
-    const nowMs = this.#options.clock.nowMs();
+    const nowMs = this.options.clock.nowMs();
     if (known.isAsking || nowMs < known.dueMs) return known.address;
     known.isAsking = true;
     known.dueMs = nowMs + ADDRESS_TTL_MS;

@@ -1,4 +1,4 @@
-import { pause, pollUntil, shareResult } from "../../base/mod.ts";
+import { messageOf, pause, pollUntil, shareResult } from "../../base/mod.ts";
 import { currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { changeConfig, currentClusterConfig, NO_CHANGE } from "../ha/cluster_config.ts";
@@ -102,7 +102,7 @@ export class Routing {
       new AttachedRouters(source, { describe: () => this.#describe(), clock, onReport: () => ha.agent.report() });
     signal.addEventListener("abort", () => this.attached?.stop());
     reports.listeners.push(() => this.refresh());
-    defineRouterMetrics(node.metrics.collectors, () => this.router?.lastStats() ?? null);
+    defineRouterMetrics(node.metrics.collectors, () => this.router?.lastStats ?? null);
   }
 
   /** Starts the node's own router, if one is configured. */
@@ -194,13 +194,22 @@ export class Routing {
     const waiters = question<null, number[]>("sync_waiters", findWaiters, SYNC_WAITERS_TIMEOUT_MS);
     const searched = question("search", (input: [string, string]) => search.run(...input), SEARCH_TIMEOUT_MS);
     return {
-      search: (id, database, user) => searched.ask(id, [database, user]),
       verifier: (id, user) => verifier.ask(id, user),
       flushPosition: (id, epoch) => flushed.ask(id, epoch),
       awaitReplay: (id, epoch, lsn) => replayed.ask(id, [epoch, lsn]),
-      syncWaiters: (id) => waiters.ask(id, null),
-      noteCancellingRole: (user) => noteCancellingRole(ha, user),
-      cancel: (request) => this.#cancel(request),
+      answer: async (asked) => {
+        switch (asked.kind) {
+          case "search":
+            return JSON.stringify(await searched.ask(asked.member, [asked.database, asked.user]).catch(messageOf));
+          case "sync_waiters":
+            return (await waiters.ask(asked.member, null)).join();
+          case "cancel":
+            return JSON.stringify(await this.#cancel(asked));
+          case "cancelling_role":
+            await noteCancellingRole(ha, asked.user);
+            return "";
+        }
+      },
     };
   }
 

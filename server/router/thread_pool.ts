@@ -26,8 +26,6 @@ interface RouterThread {
 
 /** The router's threads, each with one event loop. The first listens; more start as clients arrive. */
 export class ThreadPool {
-  readonly #settings: LoopSettings;
-  readonly #onEvent: (event: ThreadEvent, loop: number) => void;
   readonly #libc = new Libc();
   readonly #shared = new SharedState();
   readonly #threads: RouterThread[] = [];
@@ -42,10 +40,10 @@ export class ThreadPool {
   #ending: Promise<void> | null = null;
 
   /** The hosts in `settings` must be IP addresses. `onEvent` also gets the index of the loop. */
-  constructor(settings: LoopSettings, onEvent: (event: ThreadEvent, loop: number) => void) {
-    this.#settings = settings;
-    this.#onEvent = onEvent;
-  }
+  constructor(
+    private readonly settings: LoopSettings,
+    private readonly onEvent: (event: ThreadEvent, loop: number) => void,
+  ) {}
 
   get size(): number {
     return this.#threads.length;
@@ -62,7 +60,7 @@ export class ThreadPool {
    */
   async start(): Promise<ListeningPorts> {
     try {
-      return await this.#startThread(this.#settings);
+      return await this.#startThread(this.settings);
     } catch (error) {
       await this.stop();
       throw error;
@@ -107,7 +105,7 @@ export class ThreadPool {
   /** If that fails, the running threads serve all clients, only slower. */
   #grow(): void {
     if (this.#ending) return;
-    this.#growing ??= this.#startThread({ ...this.#settings, listen: { read_write: null, read_only: null } })
+    this.#growing ??= this.#startThread({ ...this.settings, listen: { read_write: null, read_only: null } })
       .catch((error) => LOG.warning("The router could not start another thread", { reason: messageOf(error) }))
       .finally(() => this.#growing = null);
   }
@@ -138,7 +136,7 @@ export class ThreadPool {
       else if (data.kind === "ready") ready.resolve(data.ports);
       else if (data.kind === "stopped") finish(data.why);
       else if (data.kind === "crowded") this.#grow();
-      else this.#onEvent(data, index);
+      else this.onEvent(data, index);
     };
     worker.onerror = (event): void => {
       event.preventDefault();

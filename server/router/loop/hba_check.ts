@@ -59,14 +59,12 @@ const MAX_ANSWERS = 1000;
 
 /** Checks a client's real address against pg_hba.conf, because PostgreSQL sees only the router's. */
 export class HbaCheck {
-  readonly #settings: HbaCheckSettings;
   readonly #ofFile: RuleCheck;
   #checks = new Map<number, RuleCheck>();
   #interfaces: readonly NetworkInterface[] = [];
   #readAtMs = -Infinity;
 
-  constructor(settings: HbaCheckSettings) {
-    this.#settings = settings;
+  constructor(private readonly settings: HbaCheckSettings) {
     this.#ofFile = createRuleCheck(settings, settings.hba);
   }
 
@@ -74,7 +72,7 @@ export class HbaCheck {
   setRules(texts: ReadonlyMap<number, string>): void {
     this.#checks = new Map(
       [...texts]
-        .map(([version, text]) => [version, this.#checks.get(version) ?? createRuleCheck(this.#settings, text)]),
+        .map(([version, text]) => [version, this.#checks.get(version) ?? createRuleCheck(this.settings, text)]),
     );
   }
 

@@ -143,18 +143,16 @@ export class Openssl {
  * epoll does not see it.
  */
 export class TlsConnection {
-  readonly #ssl: Libssl;
   readonly #pointer: Deno.PointerValue;
 
-  constructor(ssl: Libssl, context: Deno.PointerValue) {
-    this.#ssl = ssl;
+  constructor(private readonly ssl: Libssl, context: Deno.PointerValue) {
     this.#pointer = ssl.SSL_new(context);
     if (this.#pointer === null) throw new Error(takeError(ssl));
   }
 
   /** Begins as the server of a client whose first bytes were read, or as the client of a server with this name. */
   begin(fd: number, peer: Uint8Array | string): void {
-    const [ssl, connection] = [this.#ssl, this.#pointer];
+    const [ssl, connection] = [this.ssl, this.#pointer];
     ssl.SSL_set_fd(connection, fd);
     if (typeof peer === "string") {
       if (ssl.SSL_set1_host(connection, cString(peer)) !== 1) throw new Error(takeError(ssl));
@@ -170,17 +168,17 @@ export class TlsConnection {
 
   /** Continues the handshake, and says what it waits for; null when it is done. It throws if that has failed. */
   handshake(): "readable" | "writable" | null {
-    const result = this.#ssl.SSL_do_handshake(this.#pointer);
+    const result = this.ssl.SSL_do_handshake(this.#pointer);
     if (result === 1) return null;
-    const code = this.#ssl.SSL_get_error(this.#pointer, result);
+    const code = this.ssl.SSL_get_error(this.#pointer, result);
     if (code === OPENSSL.wantRead) return "readable";
     if (code === OPENSSL.wantWrite) return "writable";
-    throw new Error(`TLS has failed: ${takeError(this.#ssl)}`);
+    throw new Error(`TLS has failed: ${takeError(this.ssl)}`);
   }
 
   /** The hash of the TLS server's certificate; empty if its algorithm has none (RFC 5929). */
   certificateHash(): RawText {
-    const [ssl, connection] = [this.#ssl, this.#pointer];
+    const [ssl, connection] = [this.ssl, this.#pointer];
     const certificate = ssl.SSL_is_server(connection) === 1
       ? ssl.SSL_get_certificate(connection)
       : ssl.SSL_get0_peer_certificate(connection);
@@ -196,13 +194,13 @@ export class TlsConnection {
   }
 
   receive(buffer: Uint8Array): number {
-    const got = this.#ssl.SSL_read(this.#pointer, buffer, buffer.length);
+    const got = this.ssl.SSL_read(this.#pointer, buffer, buffer.length);
     return got > 0 ? got : this.#failure(got);
   }
 
   send(bytes: Uint8Array, size: number): number {
     for (let sent = 0; sent < size;) {
-      const wrote = this.#ssl.SSL_write(this.#pointer, sent === 0 ? bytes : bytes.subarray(sent), size - sent);
+      const wrote = this.ssl.SSL_write(this.#pointer, sent === 0 ? bytes : bytes.subarray(sent), size - sent);
       if (wrote <= 0) return this.#failure(wrote) === WOULD_BLOCK ? sent : SOCKET_ERROR;
       sent += wrote;
     }
@@ -210,18 +208,18 @@ export class TlsConnection {
   }
 
   shutdown(): void {
-    this.#ssl.SSL_shutdown(this.#pointer);
-    this.#ssl.ERR_clear_error();
+    this.ssl.SSL_shutdown(this.#pointer);
+    this.ssl.ERR_clear_error();
   }
 
   free(): void {
-    this.#ssl.SSL_free(this.#pointer);
+    this.ssl.SSL_free(this.#pointer);
   }
 
   #failure(result: number): number {
-    const code = this.#ssl.SSL_get_error(this.#pointer, result);
+    const code = this.ssl.SSL_get_error(this.#pointer, result);
     if (code === OPENSSL.wantRead || code === OPENSSL.wantWrite) return WOULD_BLOCK;
-    this.#ssl.ERR_clear_error();
+    this.ssl.ERR_clear_error();
     return code === OPENSSL.zeroReturn ? 0 : SOCKET_ERROR;
   }
 }

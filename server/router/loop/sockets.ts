@@ -219,17 +219,12 @@ export class Socket {
   }
 }
 
-/** A script's connection over a socket. It reads at most `maxBytes`. */
+/** A script's connection over a socket. It reads at most `leftBytes`. */
 export class SocketLine implements ScriptLine {
   readonly others: RawMessage[] = [];
   readonly #reader = new MessageReader();
-  readonly #socket: Socket;
-  #leftBytes: number;
 
-  constructor(socket: Socket, maxBytes: number) {
-    this.#socket = socket;
-    this.#leftBytes = maxBytes;
-  }
+  constructor(private readonly socket: Socket, private leftBytes: number) {}
 
   /** What was read beyond the last message. */
   get unread(): RawText {
@@ -237,11 +232,11 @@ export class SocketLine implements ScriptLine {
   }
 
   certificateHash(): RawText | null {
-    return this.#socket.tls?.certificateHash() ?? null;
+    return this.socket.tls?.certificateHash() ?? null;
   }
 
   send(text: RawText): RouterScript<void> {
-    return this.#socket.sendAll(bytesOfRawText(text));
+    return this.socket.sendAll(bytesOfRawText(text));
   }
 
   *receive(): RouterScript<RawMessage> {
@@ -251,9 +246,9 @@ export class SocketLine implements ScriptLine {
       });
       if (message) return message;
       // The thread's other sessions get their turn between two reads.
-      yield* this.#socket.until("readable");
-      const bytes = yield* this.#socket.receiveSome();
-      if ((this.#leftBytes -= bytes.length) < 0) throw new Error("too much data has come");
+      yield* this.socket.until("readable");
+      const bytes = yield* this.socket.receiveSome();
+      if ((this.leftBytes -= bytes.length) < 0) throw new Error("too much data has come");
       this.#reader.push(bytes);
     }
   }

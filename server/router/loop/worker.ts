@@ -56,7 +56,6 @@ class Listeners {
   isDrained = false;
   /** When accepting resumes after file descriptors ran out; 0 if it is not paused. */
   pausedUntilMs = 0;
-  readonly #loop: Loop;
   /** Where port 0 was configured, the port that was assigned first stays. */
   readonly ports: Record<PortKind, number | null> = { read_write: null, read_only: null };
   readonly #sockets: Socket[] = [];
@@ -64,12 +63,10 @@ class Listeners {
   /** The number of loops when another was last requested. */
   #loopsAtLastRequest = 0;
 
-  constructor(loop: Loop) {
-    this.#loop = loop;
-  }
+  constructor(private readonly loop: Loop) {}
 
   open(): void {
-    const { libc, poller, settings } = this.#loop;
+    const { libc, poller, settings } = this.loop;
     for (const portKind of PORT_KINDS) {
       const address = settings.listen[portKind];
       if (address === null) continue;
@@ -82,7 +79,7 @@ class Listeners {
   }
 
   close(): void {
-    for (const socket of this.#sockets.splice(0)) this.#loop.poller.remove(socket);
+    for (const socket of this.#sockets.splice(0)) this.loop.poller.remove(socket);
   }
 
   /** If another process took a port meanwhile, the router stays drained until the operator retries. */
@@ -98,18 +95,18 @@ class Listeners {
       this.open();
     } catch (error) {
       this.setDrained(true);
-      this.#loop.log("warning", "The router can't listen again", { reason: messageOf(error) });
+      this.loop.log("warning", "The router can't listen again", { reason: messageOf(error) });
     }
   }
 
   resumeIfDue(): void {
-    if (this.#loop.nowMs < this.pausedUntilMs) return;
+    if (this.loop.nowMs < this.pausedUntilMs) return;
     this.pausedUntilMs = 0;
     for (const socket of this.#sockets) socket.watch(POLL_EVENT.readable);
   }
 
   #accept(portKind: PortKind, listener: number): void {
-    const loop = this.#loop;
+    const loop = this.loop;
     for (let left = MAX_ACCEPTS; left > 0; left--) {
       const taken = loop.libc.accept(listener);
       if (taken === null) return;

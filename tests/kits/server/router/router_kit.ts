@@ -3,11 +3,7 @@ import { present, systemClock } from "../../../../base/mod.ts";
 import type { ClusterPhase, ClusterState } from "../../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../../pg/policy/mod.ts";
 import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
-import {
-  type AgentQueries,
-  ClusterRoutes,
-  type ClusterRoutesOptions,
-} from "../../../../server/router/cluster_routes.ts";
+import { ClusterRoutes, type ClusterRoutesOptions } from "../../../../server/router/cluster_routes.ts";
 import { Router, type RouterOptions } from "../../../../server/router/router.ts";
 import type { RouterJson } from "../../../../server/router/schemas.ts";
 import type { DatabaseMoveFacts } from "../../../../server/router/scripts/database_facts.ts";
@@ -183,7 +179,7 @@ export function startTestRouter(
   hba: string,
   { syncWaiters = noAgent, ...cluster }:
     & Pick<ClusterRoutesOptions, "state" | "observations" | "confirm" | "electionTimeoutMs">
-    & Partial<Pick<AgentQueries, "syncWaiters">>,
+    & { syncWaiters?(): Promise<readonly number[]> },
   certificates: RouterOptions["certificates"] = null,
 ): Promise<Router> {
   const all = { ...TEST_ROUTER_SETTINGS, ...settings };
@@ -194,13 +190,13 @@ export function startTestRouter(
     signal: new AbortController().signal,
     hasLeader: () => true,
     agents: {
-      syncWaiters,
-      search: () => Promise.resolve(EMPTY_DATABASE),
+      answer: async ({ kind }) => {
+        if (kind === "search") return JSON.stringify(EMPTY_DATABASE);
+        return kind === "sync_waiters" ? (await syncWaiters()).join() : noAgent();
+      },
       verifier: noAgent,
       flushPosition: noAgent,
       awaitReplay: noAgent,
-      cancel: noAgent,
-      noteCancellingRole: noAgent,
     },
   });
   return Router.start({ ...node, source, certificates, access: { hba, guarded: ["postgres"] }, onReport: () => {} });
