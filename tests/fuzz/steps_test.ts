@@ -1,0 +1,104 @@
+import { assert, assertEquals } from "@std/assert";
+import { randomBelow, seededRandom } from "../../base/mod.ts";
+import {
+  bytesOfRawText,
+  encodeRawMessage,
+  parseClientFirst,
+  rawInteger,
+  scramMismatch,
+} from "../../pg/protocol/mod.ts";
+import { statementsOf } from "../../server/router/scripts/statements.ts";
+import { FrontendParser } from "../../server/router/wire/parsers.ts";
+import { readClientHello, readLogin } from "../../server/router/wire/startup.ts";
+import { IS_LONG_RUN, longTest } from "../kits/long.ts";
+import { countSteps } from "./steps.ts";
+
+/** What the router looks for, and what comes between. */
+const FRAGMENTS = [
+  ...`set reset local session all discard do load language execute prepare create function begin then exception when
+  set_config current_setting setseed currval pg_cancel_backend( seed pgraft.read_after datestyle to null is now a a.b e
+  u& 1 . , ; = ( ) ' '' " $ $$ \\ -- /* */ :: é`.split(/\s+/),
+  ...[" ", " ", " ", "\n", "\t", "\xa0", "\0"],
+];
+/** Inputs that have stalled a router, or nearly: a beginning, what is repeated, and an end. */
+const FOUND: readonly Input[] = [
+  ["set pgraft.read_after", " ", "x"],
+  ["select ", "=", " nul"],
+  ["select ", "set_config(", ""],
+  ["select ", "'a' ", "set pgraft.read_after"],
+];
+const INPUTS = IS_LONG_RUN ? 10_000 : 150;
+/** The work for a text four times as long may be this many times as much. */
+const MAX_GROWTH = 5;
+const MAX_STEPS_PER_CHAR = 1000;
+
+type Input = readonly [start: string, repeated: string, end: string];
+
+function* inputs(count: number): Iterable<Input> {
+  yield* FOUND;
+  const random = seededRandom(55);
+  const phrase = (min: number): string =>
+    Array.from(
+      { length: min + randomBelow(random, 3) },
+      () => FRAGMENTS[randomBelow(random, FRAGMENTS.length)] + (randomBelow(random, 3) ? "" : " "),
+    ).join("");
+  for (let left = count; left > 0; left--) yield [phrase(0), phrase(1), phrase(0)];
+}
+
+function textOf([start, repeated, end]: Input, chars: number): string {
+  return start + repeated.repeat(chars / repeated.length) + end;
+}
+
+function send(type: string, body: string, { isLoggedIn = true, pieceBytes = Infinity } = {}): void {
+  const parser = new FrontendParser();
+  if (isLoggedIn) parser.responses = null;
+  const bytes = bytesOfRawText(encodeRawMessage(type, body));
+  for (let at = 0; at < bytes.length; at += pieceBytes) {
+    const piece = bytes.subarray(at, at + pieceBytes);
+    parser.parse(piece, piece.length);
+  }
+}
+
+function assertLinear(read: (text: string) => unknown, input: Input, chars: number): void {
+  const [short = 0, long = 0] = [chars, 4 * chars].map((size) => countSteps(() => read(textOf(input, size))));
+  const said = `${JSON.stringify(input)}: ${short} steps for ${chars} characters, ${long} for four times as many`;
+  // A cut can complete a word, and so let one more pattern run.
+  assert(long <= MAX_GROWTH * short + 20 * chars, said);
+  assert(long <= 4 * chars * MAX_STEPS_PER_CHAR, said);
+}
+
+/** Everything that reads a client's text. The clue makes sure that a statement is searched. */
+const READERS: Readonly<Record<string, (text: string) => unknown>> = {
+  "a query": (text) => send("Q", `${text} /* set */\0`),
+  "a Parse that comes in pieces": (text) => send("P", `\0${text}\0\0\0`, { pieceBytes: 7 }),
+  "a prepared statement that is inspected": (text) =>
+    ["sql", "protocol"].map((kind) => statementsOf([[kind, "s", `prepare ${text}`]], true)),
+  "a startup packet": (text) =>
+    readLogin(bytesOfRawText(encodeRawMessage("", `${rawInteger(196_608)}options\0${text}\0\0`))),
+  "a TLS hello": (text) => readClientHello(bytesOfRawText(`\x16\x03\x01${rawInteger(text.length).slice(2)}${text}`)),
+  "a SCRAM message": (text) => [parseClientFirst(text), scramMismatch(text, text, text)],
+};
+
+for (const [what, read] of Object.entries(READERS)) {
+  Deno.test(`the work for ${what} grows no faster than its text`, () => {
+    for (const input of inputs(INPUTS)) assertLinear(read, input, 150);
+  });
+}
+
+longTest("the work for a statement that is searched piece by piece grows no faster than its text", () => {
+  for (const input of inputs(30)) {
+    assertLinear((text) => send("Q", `${text}\0`, { pieceBytes: 16_384 }), input, 100_000);
+  }
+  return Promise.resolve();
+});
+
+Deno.test("no SQL is read before the login has succeeded", () => {
+  for (const type of ["Q", "P"]) {
+    assertEquals(countSteps(() => send(type, "set pgraft.read_after = off\0", { isLoggedIn: false })), 0);
+  }
+});
+
+Deno.test("the count shows a pattern that backtracks", () => {
+  const [short = 0, long = 0] = [100, 400].map((size) => countSteps(() => /\s*=\s*x/.test(" ".repeat(size))));
+  assert(long > 10 * short);
+});
