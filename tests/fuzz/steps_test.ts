@@ -22,8 +22,9 @@ const FRAGMENTS = [
 ];
 /** Inputs that have stalled a router, or nearly: a beginning, what is repeated, and an end. */
 const FOUND: readonly Input[] = [
-  ["set pgraft.read_after", " ", "x"],
-  ["select ", "=", " nul"],
+  ["set pgraft.read_after =", " ", "x y"],
+  ["select ", "null ", ""],
+  ["", "set$", ""],
   ["select ", "set_config(", ""],
   ["select ", "'a' ", "set pgraft.read_after"],
 ];

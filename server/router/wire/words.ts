@@ -22,7 +22,7 @@ const SET = String.raw`set[\s"] (?:(?:session|local)[\s"] )?`;
 const CODE = String.raw`${START}do\b|\bcreate (?:or replace )?(?:function|procedure)\b`;
 const EXECUTE = String.raw`\bexecute\b`;
 /** A comment in the place of a setting's name, or within it. */
-const SET_COMMENT = String.raw`${START}set\b (?:(?:session|local)\b )?(?:${PART} \. )*(?:${PART} )?(?:${COMMENT})`;
+const SET_COMMENT = String.raw`${START}(?:set|${SET}(?:${PART} \. )*(?:${PART} )?)(?:${COMMENT})`;
 
 /** The two forms. Each captures a name. A setting that is read may have been set by a computed name. */
 export const NAME_PATTERNS: readonly string[] = [
