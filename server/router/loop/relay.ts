@@ -34,7 +34,7 @@ const LOST_SEQUENCE_VALUE = {
   hint: "Connect again. Earlier statements have had their effect.",
 } as const;
 
-/** Ends a moved session whose client uses a stale statement a second time. */
+/** Ends a moved session whose client uses a stale statement a second time, or asks for its description. */
 const LOST_STATEMENT: ClientRefusal = {
   code: "57P01",
   message:
@@ -125,7 +125,7 @@ function relayBytes(session: Session, bytes: Uint8Array, got: number, isServer: 
     if (session.stage === "open") send(session, client, server, bytes, size, isGated);
     return;
   }
-  if (readable?.untold || readable?.backend.errors?.length) {
+  if (readable?.untold || readable?.backend.suspects?.length) {
     sendAmended(session, readable, server, rawTextOf(bytes, 0, size));
   } else send(session, server, client, bytes, size);
   if (size < got && session.stage === "open") session.terminate("cancelled_wait");
@@ -215,17 +215,18 @@ function sendAmended(session: Session, readable: ReadableSession, server: Socket
   let [text, copied] = [readable.untold, 0];
   let loss: ClientRefusal | null = null;
   readable.untold = "";
-  for (const start of backend.errors?.splice(0) ?? []) {
-    const error = answer.slice(start, start + 1 + rawIntegerAt(answer, start + 1));
-    const id = STALE_STATEMENT.exec(error)?.[1];
-    if (id === undefined && !NO_SEQUENCE_VALUE.test(error)) continue;
+  for (const start of backend.suspects?.splice(0) ?? []) {
+    const message = answer.slice(start, start + 1 + rawIntegerAt(answer, start + 1));
+    const [isStale, id] = STALE_STATEMENT.exec(message) ?? [];
+    if (!isStale && !NO_SEQUENCE_VALUE.test(message)) continue;
     text += answer.slice(copied, start);
-    if (id === undefined) loss = LOST_SEQUENCE_VALUE;
     // A driver that does not prepare the statement again would otherwise get the error for good.
-    else if (staleErrors.includes(id) || staleErrors.push(id) > MAX_STALE_ERRORS) loss = LOST_STATEMENT;
+    if (!id || staleErrors.includes(id) || staleErrors.push(id) > MAX_STALE_ERRORS) {
+      loss = isStale ? LOST_STATEMENT : LOST_SEQUENCE_VALUE;
+    }
     if (loss) break;
     text += STALE_PLAN;
-    copied = start + error.length;
+    copied = start + message.length;
   }
   text += loss ? rawTextOf(encodeClientRefusal(loss)) : answer.slice(copied);
   send(session, server, session.client, bytesOfRawText(text), text.length);

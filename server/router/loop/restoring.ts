@@ -163,7 +163,7 @@ function* moveSession(
   readable.mayMissSequence = snapshot.facts.sequenceReader !== null;
   readable.carried = snapshot.settings.own.map(([name]) => lowerAscii(name)).filter((name) => name.includes("."));
   readable.move = readable.inspected = null;
-  backend.errors = [];
+  backend.suspects = [];
   session.failed = [];
   loop.moving.delete(session);
   loop.counters.moved += 1;

@@ -5,6 +5,7 @@
  * @module
  */
 import { decodeRawText, encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
+import { STAND_IN } from "../wire/parsers.ts";
 import {
   encodeParse,
   encodeStatement,
@@ -15,9 +16,8 @@ import {
   sendRequest,
 } from "./line.ts";
 
-const STAND_IN = "pgraft: prepare this statement again";
-/** Finds the ID of a stale statement's stand-in in its error. */
-export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN} (.{36})`);
+/** Finds the ID of a stale statement's stand-in in its error. Its description has none. */
+export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN}(?: (.{36}))?`);
 /** A server reads no more while its answers are not read, so a request describes only this many statements. */
 const BATCH_SIZE = 64;
 /** The classes of errors which say that a statement does not fit the schema, as opposed to a server's failure. */
@@ -97,7 +97,7 @@ export function* restoreStatements(
     columns === undefined || columns !== restored[at]?.columns || types !== restored[at]?.types
   );
   const standIns = yield* describeStatements(server, stale, ({ name, types }) => {
-    const standIn = `select '${STAND_IN} ${crypto.randomUUID()}'::pg_catalog.text::pg_catalog.int4`;
+    const standIn = `select '${STAND_IN} ${crypto.randomUUID()}'::pg_catalog.text::pg_catalog.int4 as "${STAND_IN}"`;
     return encodeRawMessage("C", `S${name}\0`) + encodeParse(name, standIn, types);
   });
   const lost = standIns.find(({ columns }) => columns === undefined);

@@ -22,10 +22,14 @@ const KEY_DATA = codeOf("K");
 const NOTICE = codeOf("N");
 const PARAMETER = codeOf("S");
 const READY = codeOf("Z");
+const ROW_DESCRIPTION = codeOf("T");
 /** The status in ReadyForQuery outside a transaction. */
 const IDLE = codeOf("I");
 /** The routine field of PostgreSQL's warning about a cancelled wait for standbys. This field is never translated. */
 const CANCELLED_WAIT = new TextEncoder().encode("RSyncRepWaitForLSN");
+/** The column of the statement that stands in for a stale one, and the size of its RowDescription. */
+export const STAND_IN = "pgraft: prepare this statement again";
+const STAND_IN_BYTES = STAND_IN.length + 21;
 /** How much of a message is buffered. The warning of interest names its routine well within this. */
 const MAX_KEPT_BYTES = 4096;
 /** The parameters that determine how literals are parsed when a statement is prepared. */
@@ -125,8 +129,8 @@ export class BackendParser {
   readonly parameters = new Map<RawText, RawText>();
   /** Set when a parameter changes by which constants are read. The caller clears it. */
   hasNewStyle = false;
-  /** If not null, it collects the offsets of the errors that are wholly in a buffer. The caller empties it. */
-  errors: number[] | null = null;
+  /** After a move, the offsets of the whole messages in a buffer that the move may have caused. The caller empties it. */
+  suspects: number[] | null = null;
   /** The buffered body of the current message; null if it is skipped. */
   #kept: Uint8Array | null = null;
 
@@ -150,7 +154,8 @@ export class BackendParser {
           if (isCancelledWaitNotice(bytes, at, at += left)) return start;
           continue;
         }
-        if (type === ERROR && isNew && left <= size - at) this.errors?.push(start);
+        const isSuspect = type === ERROR || type === ROW_DESCRIPTION && left === STAND_IN_BYTES;
+        if (isSuspect && isNew && left <= size - at) this.suspects?.push(start);
         this.#begin(type, left);
       }
       const taken = Math.min(framing.left, size - at);
