@@ -6,11 +6,11 @@
 import { present } from "../../../base/mod.ts";
 import { filledFilesOf, unloggedObstacle } from "../scripts/database_facts.ts";
 import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
-import { inspectIdleSession, knownObstacle, type Search, searchFor, snapshotOfSession } from "./inspecting.ts";
+import { inspectIdleSession, knownObstacle, searchFor, snapshotOfSession } from "./inspecting.ts";
 import { type StopProgress, sumCounts } from "./messages.ts";
 import { resumeRelay } from "./relay.ts";
 import { POLL_EVENT } from "./sockets.ts";
-import type { InspectionRound, Loop, LoopStop, ReadableSession, Session } from "./state.ts";
+import type { InspectionRound, Loop, LoopStop, ReadableSession, Search, Session } from "./state.ts";
 
 /** A moment is quiet if no transaction has been open for longer than this. */
 const SHORT_TRANSACTION_MS = 100;

@@ -5,26 +5,18 @@
  */
 import { present } from "../../../base/mod.ts";
 import { encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
-import { type DatabaseMoveFacts, MOVE_SETTING } from "../scripts/database_facts.ts";
+import { MOVE_SETTING } from "../scripts/database_facts.ts";
 import { inspectSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
 import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
 import { HiddenState, READ_AFTER_SETTING } from "../wire/hidden_state.ts";
 import { codeOf } from "../wire/parsers.ts";
 import { lowerAscii } from "../wire/words.ts";
 import type { Socket } from "./sockets.ts";
-import type { Session } from "./state.ts";
+import type { Search, Session } from "./state.ts";
 
 /** How many searches a loop asks for at a time. */
 const MAX_SEARCHING = 16;
 const NOTIFICATION = codeOf("A");
-
-/** A search of a database for one role, which the agent of its server runs while the sessions go on. */
-export interface Search {
-  readonly key: string;
-  readonly askedMs: number;
-  /** Or why it has failed; null until it has ended. */
-  facts: DatabaseMoveFacts | string | null;
-}
 
 /** The search for a session's database and role. Null until it has ended; the first call begins it. */
 export function searchFor({ loop, readable, target }: Session): Search | null {

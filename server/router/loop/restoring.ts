@@ -15,10 +15,10 @@ import { splitParameter } from "../wire/parsers.ts";
 import { cancelKeyOf } from "../wire/startup.ts";
 import { judgeClient, openServer, READ_ONLY_SETTING, startupPacketFor } from "./connecting.ts";
 import { endUnmovedSession, parkSession } from "./holding.ts";
-import { inspectIdleSession, knownObstacle, type Search, searchFor, snapshotOfSession } from "./inspecting.ts";
+import { inspectIdleSession, knownObstacle, searchFor, snapshotOfSession } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
 import type { Socket } from "./sockets.ts";
-import type { Loop, Session } from "./state.ts";
+import type { Loop, Search, Session } from "./state.ts";
 
 /** How many sessions a loop restores at a time. */
 const MAX_RESTORING = 32;

@@ -9,6 +9,7 @@ import type { RouterStage } from "../../../pg/policy/mod.ts";
 import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { EMPTY_ROUTING_TABLE, isCancellingRole, type RoutingTarget } from "../route_table.ts";
 import type { LoopQuestion, SessionAnswer } from "../schemas.ts";
+import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
 import type { SessionSnapshot } from "../scripts/inspect_session.ts";
 import { type MoveObstacle, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
@@ -21,7 +22,6 @@ import {
   type StartupParameters,
 } from "../wire/startup.ts";
 import { HbaCheck } from "./hba_check.ts";
-import type { Search } from "./inspecting.ts";
 import { Libc } from "./libc.ts";
 import {
   CLIENT_REFUSAL_REASONS,
@@ -107,6 +107,14 @@ export interface InspectionRound {
   readonly inspecting: Set<Session>;
   /** Each gets the survey at its end. */
   readonly surveys: ((survey: SessionAnswer["survey"]) => void)[];
+}
+
+/** A search of a database, which the agent of its server runs while the sessions go on. */
+export interface Search {
+  readonly key: string;
+  readonly askedMs: number;
+  /** Or why it has failed; null until it has ended. */
+  facts: DatabaseMoveFacts | string | null;
 }
 
 /** A cancel request in progress. */
