@@ -29,6 +29,7 @@ jobs:
           - test:long nodes
           - test:long pg
           - test:long postgres
+          - test:long router
           - test:long server
           - test:long setup
           - test:long stand

@@ -1,0 +1,191 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import postgres from "postgres";
+import { messageOf } from "../../../base/mod.ts";
+import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import {
+  openTestSession,
+  type PgQuery,
+  switchOverAndSettle,
+  type TestSession,
+  withSessionCluster,
+} from "../../kits/postgres/session_kit.ts";
+
+const SERVER = "select inet_server_port()";
+const REPLAN = "cached plan must not change result type";
+
+function open(cluster: PgCluster, options: Record<string, unknown> = {}): Promise<TestSession> {
+  return openTestSession(cluster.node(1).router.readWrite, { query_timeout: 60_000, ...options });
+}
+
+async function assertOnPrimary(cluster: PgCluster, session: TestSession): Promise<void> {
+  assertEquals(await session.value(SERVER), `${(await cluster.settled()).primary.port}`);
+}
+
+/** The switchover waits for the migration, which changes its tables after the session `idle` was inspected. */
+async function migrateDuringSwitchover(cluster: PgCluster, sql: string): Promise<void> {
+  const { primary } = await cluster.settled();
+  const activity = async (what: string): Promise<unknown> =>
+    (await primary.query(`select ${what} from pg_stat_activity where application_name = 'idle'`)).rows[0]?.[0];
+  const since = await activity("state_change");
+  await using migration = await open(cluster);
+  await migration.value("begin");
+  const migrate = async (): Promise<void> => {
+    await until(async () => await activity(`state = 'idle' and state_change > '${since}'`) === "t" || null, {
+      what: "the idle session is inspected",
+    });
+    await migration.client.query(`${sql}; commit`);
+  };
+  await Promise.all([switchOverAndSettle(cluster), migrate()]);
+}
+
+/** Postgres.js keeps a statement's column names, and prepares it again if it is told to. */
+async function keepsValuesUnderTheirNames(cluster: PgCluster): Promise<void> {
+  const sql = postgres({
+    host: "127.0.0.1",
+    port: cluster.node(1).router.readWrite,
+    user: "app",
+    password: TEST_PASSWORD,
+    database: "postgres",
+    max: 1,
+    connection: { application_name: "idle" },
+  });
+  await using _ending = { [Symbol.asyncDispose]: () => sql.end() };
+  const read = async (): Promise<unknown[]> => [...await sql`select * from reordered`, ...await sql`table renamed`];
+  await sql`create table reordered as select 100 as balance, 5000 as credit`;
+  await sql`create table renamed as select 1 as low, 9 as high`;
+  await sql`set work_mem = '7MB'`;
+  assertEquals(await read(), [{ balance: 100, credit: 5000 }, { low: 1, high: 9 }]);
+  await migrateDuringSwitchover(
+    cluster,
+    `alter table reordered drop balance, add cents int default 10000;
+    alter table renamed rename low to first; alter table renamed rename high to low`,
+  );
+  assertEquals(await read(), [{ credit: 5000, cents: 10000 }, { first: 1, low: 9 }]);
+  assertEquals([...await sql`show work_mem`], [{ work_mem: "7MB" }], "it is the same session");
+}
+
+async function keepsParameterTypes(cluster: PgCluster): Promise<void> {
+  await using session = await open(cluster, { application_name: "idle" });
+  const insert = "insert into codes values ($1) returning code::text";
+  const uses: PgQuery[] = [{ name: "by_protocol", text: insert, values: ["007"] }, "execute by_sql('007')"];
+  await session.value("create table codes (code int)");
+  await session.value(`prepare by_sql as ${insert}`);
+  for (const use of uses) assertEquals(await session.value(use), "7");
+  await migrateDuringSwitchover(cluster, "alter table codes alter code type text");
+  await assertOnPrimary(cluster, session);
+  for (const use of uses) assertMatch(await session.value(use).catch(messageOf), new RegExp(`^(7|${REPLAN})$`));
+}
+
+async function endsOrServesLocalStatements(cluster: PgCluster): Promise<void> {
+  await (await cluster.settled()).primary.query(
+    `create role tenant; create role guest login noinherit password '${TEST_PASSWORD}' in role tenant;
+    create schema tenant create table orders (n int); insert into tenant.orders values (42);
+    grant all on schema tenant to tenant, app; grant all on tenant.orders to tenant, app`,
+  );
+  await using byPath = await open(cluster);
+  await using byRole = await open(cluster, { user: "guest" });
+  const cases = [[byPath, "search_path = tenant", "orders"], [byRole, "role tenant", "tenant.orders"]] as const;
+  // node-postgres never prepares a statement again.
+  const use = async ([session, local, table]: typeof cases[number]): Promise<string> => {
+    await session.client.query(`rollback; begin; set local ${local}`);
+    const answer = await session.value({ name: "orders", text: `select n from ${table}` });
+    await session.value("commit");
+    return answer;
+  };
+  for (const one of cases) assertEquals(await use(one), "42");
+  await switchOverAndSettle(cluster);
+  for (const one of cases) {
+    const first = await use(one).catch(messageOf);
+    if (first === "42") continue;
+    assertEquals(first, REPLAN);
+    assertMatch(await use(one).catch(messageOf), /could not be prepared as it was/);
+    await one[0].ended();
+  }
+}
+
+async function waitsForShortCursors(cluster: PgCluster): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const sessions: TestSession[] = [];
+  while (sessions.length < 10) sessions.push(stack.use(await open(cluster)));
+  let isOver = false;
+  const iterate = async (session: TestSession): Promise<string> => {
+    while (!isOver) {
+      await session.value("declare numbers cursor with hold for select generate_series(1, 3)");
+      for (const row of ["1", "2", "3"]) assertEquals(await session.value("fetch 1 from numbers"), row);
+      await session.value("close numbers");
+    }
+    return await session.value(SERVER);
+  };
+  const iterating = Promise.all(sessions.map((one) => iterate(one).catch(messageOf)));
+  await switchOverAndSettle(cluster).finally(() => isOver = true);
+  const { primary } = await cluster.settled();
+  assertEquals(await iterating, sessions.map(() => `${primary.port}`));
+}
+
+/** How many functions are added, and an expression for their body. */
+const FUNCTIONS = [
+  ["one function of 3 MB", 1, "repeat('set_config(''a.b'',', 180000)"],
+  ["600 more of 100 kB", 600, "repeat('update t set n = 1; ', 5000)"],
+] as const;
+
+async function looksWithoutHarm(cluster: PgCluster): Promise<void> {
+  const { primary, epoch } = await cluster.settled();
+  await primary.query("create database large");
+  await using stack = new AsyncDisposableStack();
+  const owner = stack.use(await primary.connect("large"));
+  const sessions = [stack.use(await open(cluster))];
+  for (const { router } of cluster.nodes) {
+    sessions.push(stack.use(await openTestSession(router.readWrite, { database: "large" })));
+  }
+  for (const [what, count, body] of FUNCTIONS) {
+    await owner.query(
+      `set check_function_bodies = off; do $$ begin for n in 1..${count} loop
+        execute format('create function f_${count}_%s() returns void language plpgsql as %L', n, ${body});
+      end loop; end $$`,
+      120_000,
+    );
+    for (const command of ["switchover --dry-run", "doctor"]) {
+      const beganMs = performance.now();
+      const { out, err } = await tryCtl(cluster, command);
+      const tookMs = Math.round(performance.now() - beganMs);
+      const said = /^(?:Of the routers|sessions ).*(?:\n .*)*/m.exec(out)?.[0];
+      await printToTerminal(`${command} with ${what}, ${tookMs} ms:\n${said}\n`);
+      assert(said, out + err);
+      for (const session of sessions) await assertOnPrimary(cluster, session);
+      assertEquals((await cluster.settled()).epoch, epoch);
+    }
+  }
+  await stack.disposeAsync();
+  await primary.query("drop database large with (force)");
+}
+
+async function movesBesideLongStatement(cluster: PgCluster): Promise<void> {
+  await using hostile = await open(cluster);
+  await using other = await open(cluster);
+  await hostile.value({ name: "nulls", text: `select case ${"when null then null ".repeat(50_000)} end` });
+  // After a change of style, the router looks at the constants of a statement.
+  await hostile.value("set timezone = 'Asia/Tokyo'");
+  await switchOverAndSettle(cluster);
+  await assertOnPrimary(cluster, other);
+}
+
+/** All sessions of a router share one thread. A busy machine may take long over a transaction. */
+const FLAGS = { ...PATIENT_FLAGS, "router-threads": "1", "router-quiet-timeout": "10s" };
+
+Deno.test("in a switchover:", (t) =>
+  withSessionCluster({ flags: FLAGS }, (cluster) =>
+    runSteps(t, cluster, [
+      ["a migration puts no value under a wrong name", keepsValuesUnderTheirNames],
+      ["a migration changes no parameter's type unnoticed", keepsParameterTypes],
+      [
+        "a statement prepared under SET LOCAL works, or fails once before its session ends",
+        endsOrServesLocalStatements,
+      ],
+      ["sessions that close their held cursors soon all move", waitsForShortCursors],
+      ["a dry run and the doctor harm nobody in a database with large functions", looksWithoutHarm],
+      ["a prepared statement of 1 MB keeps no other session from moving", movesBesideLongStatement],
+    ])));
