@@ -1,4 +1,4 @@
-// Needs Debian's python3-psycopg, libpostgresql-jdbc-java and default-jdk-headless. SWITCHOVERS sets their number.
+// Needs the drivers that `.ci/install --long` installs. SWITCHOVERS sets the number of switchovers.
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { messageOf, pause, systemClock } from "../../../base/mod.ts";
@@ -15,8 +15,9 @@ import {
 } from "../../kits/postgres/session_kit.ts";
 
 const SWITCHOVERS = Number(Deno.env.get("SWITCHOVERS") ?? 100);
-/** With pgbench's six, there are more than 200 sessions. */
-const POOL_SIZE = 65;
+/** Three pools, two frameworks and pgbench's six make more than 200 sessions. */
+const POOL_SIZE = 45;
+const FRAMEWORK_SIZE = 30;
 /** So often a transaction stays open, which makes the switchover wait. */
 const LONG_TRANSACTION_EVERY = 10;
 const DRIVERS = join(import.meta.dirname ?? ".", "drivers");
@@ -85,16 +86,20 @@ async function changeAgainAndAgain(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, "restart --all --yes");
 }
 
-Deno.test(`200 sessions of four drivers outlive ${SWITCHOVERS} switchovers and a rolling restart`, () =>
+Deno.test(`200 sessions of six drivers outlive ${SWITCHOVERS} switchovers and a rolling restart`, () =>
   withSessionCluster({
     areServices: true,
-    parameters: { max_connections: "300" },
-    flags: { "router-session-settings": "app.tenant" },
+    // All sessions log in at once, which takes long on a busy machine.
+    parameters: { max_connections: "300", authentication_timeout: "60" },
+    flags: { "router-session-settings": "app.tenant", "router-startup-timeout": "60s", "router-max-logins": "300" },
   }, async (cluster) => {
     const rows = async (sql: string): Promise<unknown[]> =>
       (await (await cluster.settled()).primary.query(sql)).rows.map(([one]) => one);
     await rows("create table turns (client text, turn int); grant all on turns to app");
-    const words = (id: number): string[] => [`${cluster.node(id).router.readWrite}`, `${POOL_SIZE}`, TEST_PASSWORD];
+    const words = (
+      id: number,
+      size = POOL_SIZE,
+    ): string[] => [`${cluster.node(id).router.readWrite}`, `${size}`, TEST_PASSWORD];
     await using python = startProgram("/usr/bin/python3", join(DRIVERS, "pool.py"), ...words(1));
     await using java = startProgram(
       "java",
@@ -104,9 +109,12 @@ Deno.test(`200 sessions of four drivers outlive ${SWITCHOVERS} switchovers and a
       ...words(2),
     );
     await using node = startNodePostgres(cluster.node(3).router.readWrite);
+    await using django = startProgram("/usr/bin/python3", join(DRIVERS, "django_pool.py"), ...words(2, FRAMEWORK_SIZE));
+    await using rails = startProgram("ruby", join(DRIVERS, "active_record.rb"), ...words(3, FRAMEWORK_SIZE));
+    const sessions = 3 * POOL_SIZE + 2 * FRAMEWORK_SIZE;
     const stopPools = async (): Promise<string[]> =>
-      (await Promise.all([python, java, node].map((pool) => pool.stop()))).flat();
-    await until(async () => (await rows("select distinct client from turns")).length === 3 * POOL_SIZE || null, {
+      (await Promise.all([python, java, node, django, rails].map((pool) => pool.stop()))).flat();
+    await until(async () => (await rows("select distinct client from turns")).length === sessions || null, {
       what: "all sessions write",
       timeoutMs: 60_000,
     }).catch(async (cause) => {
