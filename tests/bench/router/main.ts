@@ -1,7 +1,7 @@
 /**
  * Measures pgbench against a primary, alternating between a direct connection, the router, and HAProxy and PgBouncer
  * if they are on PATH. --idle measures the cost of idle sessions instead. --failover measures how soon many clients
- * write again after the primary dies.
+ * write again after the primary dies. --stall measures how long a hostile client holds up another.
  *
  * @module
  */
@@ -15,6 +15,7 @@ import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
 import { measureFailover } from "./failover.ts";
 import { measureIdle } from "./idle.ts";
 import { type ProxyEndpoint, startProxies } from "./proxies.ts";
+import { measureStalls } from "./stall.ts";
 
 const USAGE = `Usage: deno task bench router [options]
 
@@ -27,6 +28,7 @@ const USAGE = `Usage: deno task bench router [options]
   --sessions N    how many of them (5000)
   --failover      measure instead how soon clients write again through three routers when the primary dies
   --writers N     how many of them (200)
+  --stall         measure instead how long a hostile client holds up another session of its router's thread
 `;
 
 interface Options {
@@ -37,6 +39,7 @@ interface Options {
   readonly isIdle: boolean;
   readonly isSwitchover: boolean;
   readonly isFailover: boolean;
+  readonly isStall: boolean;
   readonly writers: number;
   readonly sessions: number;
 }
@@ -266,7 +269,7 @@ async function measureSwitchovers(cluster: PgCluster, { rounds }: Options): Prom
 
 function readOptions(args: string[]): Options | null {
   const given = parseArgs(args, {
-    boolean: ["help", "idle", "failover", "switchover"],
+    boolean: ["help", "idle", "failover", "switchover", "stall"],
     string: ["rounds", "seconds", "clients", "scripts", "sessions", "writers"],
     alias: { help: "h" },
     default: {
@@ -288,6 +291,7 @@ function readOptions(args: string[]): Options | null {
     isSwitchover: given.switchover === true,
     sessions: Number(given.sessions),
     isFailover: given.failover === true,
+    isStall: given.stall === true,
     writers: Number(given.writers),
   };
 }
@@ -298,6 +302,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   if (options.isIdle) {
     return await Promise.race([interrupted, measureIdle(options.sessions)]);
   }
+  if (options.isStall) return await measureStalls(options.seconds, interrupted);
   await using cluster = await startPgCluster({
     isHandWritten: options.isFailover,
     hba: options.isFailover ? [] : ["host all postgres 127.0.0.1/32 trust"],
