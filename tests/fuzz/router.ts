@@ -133,8 +133,8 @@ function takeRequests(input: Bytes): void {
   const [whole, pieces] = [[input], cutsOf(input)].map((parts) => {
     const parser = new FrontendParser();
     for (const part of parts) parser.parse(part, part.length);
-    const { requestCount, isUnsynced, framing: { isLost, left }, unnamedSize } = parser;
-    return String([requestCount, isUnsynced, isLost, left, unnamedSize]);
+    const { requestCount, isUnsynced, framing: { isLost, left } } = parser;
+    return String([requestCount, isUnsynced, isLost, left, parser.unnamedStatement()]);
   });
   must(whole === pieces, `${pieces} is not ${whole}`);
 }

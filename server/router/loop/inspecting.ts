@@ -44,7 +44,6 @@ export function knownObstacle({ loop, readable }: Session): MoveObstacle | null 
   if (login.isReplication) return new MoveObstacle("replication");
   if (credential?.kind === "other") return new MoveObstacle("login");
   if (loop.isCancellingRole(login.user)) return new MoveObstacle("cancels_by_pid");
-  if (frontend.hasLongUnnamed) return new MoveObstacle("too_large");
   // More may follow than an inspection could keep for the client.
   if (backend.framing.type === NOTIFICATION) return new MoveObstacle("listener");
   const command = frontend.notes?.words.get("command");

@@ -16,8 +16,11 @@ import {
   sendRequest,
 } from "./line.ts";
 
-/** Finds the ID of a stale statement's stand-in in its error. Its description has none. */
-export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN}(?: (.{36}))?`);
+/**
+ * Finds the ID of a stale statement's stand-in in its error. Its description has none, nor has the error about an
+ * unnamed statement that was left behind.
+ */
+export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN}(?: (.{36}))?|\0C26000\0[^]*\0Rexec_`);
 /** A server reads no more while its answers are not read, so a request describes only this many statements. */
 const BATCH_SIZE = 64;
 /** The classes of errors which say that a statement does not fit the schema, as opposed to a server's failure. */

@@ -50,7 +50,7 @@ const QUERY = codeOf("Q");
 const SYNC = codeOf("S");
 /** The functions `set_config` and `setseed`, which a FunctionCall names by these numbers. */
 const STATEFUL_FUNCTIONS = [2078, 1599];
-/** A longer unnamed statement is not kept, and its session can't move until it has been executed. */
+/** A longer unnamed statement is left behind in a move. */
 const MAX_UNNAMED_BYTES = 32 * 1024;
 const MAX_RESPONSE_BYTES = 2048;
 /** A longer statement is searched piece by piece. */
@@ -229,8 +229,6 @@ export class FrontendParser {
   requestCount = 1;
   /** Whether a message of the extended protocol has had no Sync yet. */
   isUnsynced = false;
-  /** The size of the last Parse without a name; 0 for none. It may exceed the buffer, which then lacks it. */
-  unnamedSize = 0;
   /** Whether the client has prepared a statement that it may use again. */
   hasPrepared = false;
   /** The notes on hidden state taken from the statements; null if there are none. */
@@ -246,19 +244,15 @@ export class FrontendParser {
   /** The server's `copyCount` that `requestCount` allows for. */
   #copyCount = 0;
   #unnamed: Uint8Array | null = null;
+  #unnamedSize = 0;
   /** Whether the current message is a Parse without a name. */
   #isInUnnamed = false;
   /** What has come of the current statement and is not searched yet, after the end of what is. */
   #text: RawText = "";
 
-  /** Whether the last Parse without a name was too long to be kept. */
-  get hasLongUnnamed(): boolean {
-    return this.unnamedSize > MAX_UNNAMED_BYTES;
-  }
-
-  /** The body of that message, which PostgreSQL lists nowhere; empty for none. */
+  /** The body of the last Parse without a name, which PostgreSQL lists nowhere; empty for none. */
   unnamedStatement(): RawText {
-    return this.#unnamed && !this.hasLongUnnamed ? rawTextOf(this.#unnamed, 0, this.unnamedSize) : "";
+    return this.#unnamed ? rawTextOf(this.#unnamed, 0, this.#unnamedSize) : "";
   }
 
   parse(bytes: Uint8Array, size: number): void {
@@ -301,7 +295,7 @@ export class FrontendParser {
       case FUNCTION_CALL:
         this.requestCount += 1;
         this.#lateSyncs = 0;
-        if (type === QUERY) this.unnamedSize = 0;
+        if (type === QUERY) this.#unnamedSize = 0;
         return;
       case SYNC:
         this.isUnsynced = false;
@@ -319,9 +313,7 @@ export class FrontendParser {
         return;
       default:
         this.isUnsynced = true;
-        if (type !== EXECUTE) return;
-        this.#lateSyncs = 0;
-        if (this.hasLongUnnamed) this.unnamedSize = 0;
+        if (type === EXECUTE) this.#lateSyncs = 0;
     }
   }
 
@@ -365,8 +357,9 @@ export class FrontendParser {
       this.hasPrepared = true;
       return;
     }
-    const size = this.unnamedSize = this.framing.length - 4;
-    if (size > MAX_UNNAMED_BYTES) return;
+    const size = this.framing.length - 4;
+    this.#unnamedSize = size > MAX_UNNAMED_BYTES ? 0 : size;
+    if (this.#unnamedSize === 0) return;
     if (this.#unnamed === null || this.#unnamed.length < size) this.#unnamed = new Uint8Array(size);
     this.#unnamed.set(bytes.subarray(from, to), offset);
   }

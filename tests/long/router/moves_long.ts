@@ -107,6 +107,16 @@ async function endsOrServesLocalStatements(cluster: PgCluster): Promise<void> {
   }
 }
 
+async function endsWithoutLongUnnamed(cluster: PgCluster): Promise<void> {
+  await using session = await open(cluster);
+  await session.value({ text: `select $1::int in (${"1,".repeat(20_000)}2)`, values: [2] });
+  await switchOverAndSettle(cluster);
+  const { connection } = session.client;
+  connection.bind({ values: ["2"] });
+  connection.sync();
+  assertMatch(await session.ended(), /could not be prepared as it was/);
+}
+
 async function waitsForShortCursors(cluster: PgCluster): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const sessions: TestSession[] = [];
@@ -185,6 +195,7 @@ Deno.test("in a switchover:", (t) =>
         "a statement prepared under SET LOCAL works, or fails once before its session ends",
         endsOrServesLocalStatements,
       ],
+      ["a session ends when it uses an unnamed statement that was too long to move", endsWithoutLongUnnamed],
       ["sessions that close their held cursors soon all move", waitsForShortCursors],
       ["a dry run and the doctor harm nobody in a database with large functions", looksWithoutHarm],
       ["a prepared statement of 1 MB keeps no other session from moving", movesBesideLongStatement],
