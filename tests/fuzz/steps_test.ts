@@ -72,8 +72,9 @@ function assertLinear(read: (text: string) => unknown, input: Input, chars: numb
 const READERS: Readonly<Record<string, (text: string) => unknown>> = {
   "a query": (text) => send("Q", `${text} /* set */\0`),
   "a Parse that comes in pieces": (text) => send("P", `\0${text}\0\0\0`, { pieceBytes: 7 }),
-  "a prepared statement that is inspected": (text) =>
-    ["sql", "protocol"].map((kind) => statementsOf([[kind, "s", `prepare ${text}`]], true)),
+  "a prepared statement that is inspected": (
+    text,
+  ) => [statementsOf([["sql", "s", `prepare ${text}`]], true), statementsOf([["protocol", "s", text]], true)],
   "a startup packet": (text) =>
     readLogin(bytesOfRawText(encodeRawMessage("", `${rawInteger(196_608)}options\0${text}\0\0`))),
   "a TLS hello": (text) => readClientHello(bytesOfRawText(`\x16\x03\x01${rawInteger(text.length).slice(2)}${text}`)),

@@ -32,6 +32,9 @@ const STYLED_CONSTANT = /'[^'\d\\]*[\d\\]|\$\D|(?<!is |not )\bnull\b/i;
 /** PostgreSQL keeps the whole query that held a PREPARE, and nothing else in it may run again. */
 const LONE_PREPARE = /^\s*prepare\s[^;]*(?:;\s*)?$/i;
 
+/** PostgreSQL crashes when it describes a FETCH whose cursor is closed. A comment may come before the word. */
+export const MAY_BE_FETCH = /^(?!\s*(?!fetch)\w)(?:[^]*[\n\r;/])?[ \t\f\v]*fetch\b/i;
+
 /** Timeouts for the rest of a request, so that the client waits for no lock and no long query. */
 export const LIMITS: RawText = encodeStatement(
   `select where pg_catalog.concat(pg_catalog.set_config('jit', 'off', true),
@@ -55,7 +58,8 @@ export function statementsOf(rows: RawRows, hasNewStyle: boolean): SessionStatem
   const statements = rows.filter(([kind]) => kind === "sql" || kind === "protocol")
     .map(([kind, name = "", text = ""]) => ({ name, text, isSql: kind === "sql" }));
   const altered = statements.find(({ text, isSql }) =>
-    isSql && !LONE_PREPARE.test(text) || TIMED_CONSTANT.test(text) || hasNewStyle && STYLED_CONSTANT.test(text)
+    (isSql ? !LONE_PREPARE.test(text) : MAY_BE_FETCH.test(text)) || TIMED_CONSTANT.test(text) ||
+    hasNewStyle && STYLED_CONSTANT.test(text)
   );
   return altered ? new MoveObstacle("prepared_statement", decodeRawText(altered.name)) : statements;
 }

@@ -52,6 +52,7 @@ const STAGING = "create unlogged table staging as select 1 as n";
 const NAMED = { name: "twice", text: "select 2 * $1::int", values: [21] };
 const STALE = { name: "all", text: "select * from wide" };
 const OF_TENANT = { name: "tenant", text: "insert into only_a values (1)" };
+const CURSOR = "begin; declare c cursor for select 1";
 const REPLAN = "cached plan must not change result type";
 
 function declare(name: string, value: string): string {
@@ -123,12 +124,18 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "Prepared statements": [
     { session: [], same: NAMED },
+    { session: [], same: { name: "first", text: "select 1\nfetch first 1 row only" } },
+    { session: [CURSOR, { text: "fetch 5 from c", queryMode: "extended" }, { name: "end", text: "commit" }] },
     { session: ["prepare plus (int) as select $1 + 1;"], same: "execute plus(1)" },
     { session: [{ text: `select $1::int in (${"1,".repeat(20_000)}2)`, values: [2] }] },
   ],
   "`PREPARE` among other statements": [{
     session: ["prepare plus (int) as select $1 + 1; insert into marks values (1)"],
     ends: /prepared statement.*plus/,
+  }],
+  "A prepared `FETCH`": [{
+    session: [CURSOR, { name: "next", text: "/* a page */ FETCH 5 from c" }, "commit"],
+    ends: /prepared statement.*next/,
   }],
   "Stale prepared statements": [
     { session: [STALE, "alter table wide add m int"], fails: [STALE, REPLAN] },

@@ -7,7 +7,12 @@ import { post } from "./scenario_kit.ts";
 import { TEST_PASSWORD } from "./wire.ts";
 
 /** A statement with a name is prepared once for each connection. */
-export type PgQuery = string | { readonly name?: string; readonly text: string; readonly values?: readonly unknown[] };
+export type PgQuery = string | {
+  readonly name?: string;
+  readonly text: string;
+  readonly values?: readonly unknown[];
+  readonly queryMode?: "extended";
+};
 
 /** What the tests use of node-postgres, which comes without types. */
 export interface NodePostgresClient {
