@@ -16,7 +16,7 @@ import { countSteps } from "./steps.ts";
 /** What the router looks for, and what comes between. */
 const FRAGMENTS = [
   ...`set reset local session all discard do load language execute prepare create function begin then exception when
-  set_config current_setting setseed currval pg_cancel_backend( seed pgraft.read_after datestyle to null is now a a.b e
+  set_config current_setting setseed currval pg_cancel_backend( seed pgraft.read_after datestyle to null is now fetch a a.b e
   u& 1 . , ; = ( ) ' '' " $ $$ \\ -- /* */ :: é`.split(/\s+/),
   ...[" ", " ", " ", "\n", "\t", "\xa0", "\0"],
 ];
@@ -25,6 +25,8 @@ const FOUND: readonly Input[] = [
   ["set pgraft.read_after =", " ", "x y"],
   ["select ", "null ", ""],
   ["", "set$", ""],
+  ["", "set\xa0", ""],
+  ["select pg_cancel_backend(1) '", "1", ""],
   ["select ", "set_config(", ""],
   ["select ", "'a' ", "set pgraft.read_after"],
 ];
@@ -80,6 +82,20 @@ const READERS: Readonly<Record<string, (text: string) => unknown>> = {
   "a TLS hello": (text) => readClientHello(bytesOfRawText(`\x16\x03\x01${rawInteger(text.length).slice(2)}${text}`)),
   "a SCRAM message": (text) => [parseClientFirst(text), scramMismatch(text, text, text)],
 };
+
+/** A pattern that backtracks needs its word, and then a run of one or two fragments. Chance rarely finds both. */
+longTest("the work for a query grows no faster than its text, with any word before a run of any two fragments", () => {
+  const read = (text: string): void => send("Q", `${text} /* set */\0`);
+  for (const first of new Set(FRAGMENTS)) {
+    for (const second of new Set(FRAGMENTS)) {
+      assertLinear(read, ["", first + second, ""], 150);
+      for (const start of ["", "execute set_config pg_cancel_backend("]) {
+        assertLinear(read, [start + first, second, ""], 150);
+      }
+    }
+  }
+  return Promise.resolve();
+});
 
 for (const [what, read] of Object.entries(READERS)) {
   Deno.test(`the work for ${what} grows no faster than its text`, () => {

@@ -85,6 +85,8 @@ for (
     ["insert into posts values (7, 'call pg_cancel_backend(17) if an exception when it hangs')", ""],
     ["set work_mem = '4.5MB'", ""],
     ["select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'", ""],
+    ["select pg_terminate_backend(pid) from pg_stat_activity where state_change < now() - interval '5 minutes'", ""],
+    ["select 7, 'try pg_cancel_backend(pid)' /*controller=posts*/", ""],
     ["do $$ begin execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n); end $$", ""],
     // The two forms.
     ["set local app.tenant = 1", "app.tenant"],

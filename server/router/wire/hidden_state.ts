@@ -47,13 +47,14 @@ export class HiddenState {
   }
 }
 
+/** A string, whose digits are captured if it has nothing else, or a comment. */
+const DATA = /'(?:(\d+)'|[^']*'?)|\/\*[^]*?(?:\*\/|$)|--.*/g;
+
 /**
  * Whether a signal goes to a process ID that the client has given. That concerns the role's other sessions too, so
  * a mention in plain data must not count.
  */
 function cancelsByPid(text: RawText): boolean {
-  const code = /--|\/\*|\$\D|\\/.test(text.replaceAll(/'[^']*'/g, ""))
-    ? text
-    : text.replaceAll(/'(\d*)[^']*'/g, " $1 ");
+  const code = text.replaceAll(DATA, " $1 ");
   return /_backend\s?\(/.test(code) && /\b\d/.test(code);
 }

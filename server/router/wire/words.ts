@@ -63,7 +63,7 @@ export const WORDS: readonly Word[] = [
   ["command", "a Unicode escape", String.raw`\bu&[\s"']`],
   ["command", "DO without dollar quotes", String.raw`${START}do\b (?:language \w+ )?(?:e?'|${COMMENT})`],
   ["command", "an escape in code", `${CODE}|${EXECUTE}`, String.raw`\be'`, String.raw`\\`],
-  ["command", "a string of several lines in code", `${CODE}|${EXECUTE}`, String.raw`\w'\s '\w`],
+  ["command", "a string of several lines in code", `${CODE}|${EXECUTE}`, String.raw`\w'[\s] '\w`],
   ["computed", "", String.raw`\bset_config(?:_by_name)?\b(?! \( e?(?:'${NAME}+'|''${NAME}+'') (?::: ${NAME}+ )?,)`],
   ["computed", "", SET_COMMENT],
   ["computed", "", EXECUTE, String.raw`['$;] set\b(?! local\b)|\bexecute (?:${COMMENT})`],
@@ -85,9 +85,9 @@ export function patternForServer(pattern: string): string {
   return pattern.replaceAll(" ", '[\\s"]*').replaceAll("\\b", "\\y");
 }
 
-/** A pattern for {@linkcode foldSql}'s result, in which no gap is longer than one character. */
+/** A pattern for {@linkcode foldSql}'s result, in which no gap is longer than one character, nor is U+00A0 one. */
 function compile(pattern: string, flags = ""): RegExp {
-  return new RegExp(pattern.replaceAll(" ", "[ \\n]?"), flags);
+  return new RegExp(pattern.replaceAll(" ", "[ \\n]?").replaceAll("\\s", " \\n"), flags);
 }
 
 const COMPILED_WORDS = WORDS.map(([kind, cause, ...patterns]) => ({
