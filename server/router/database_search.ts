@@ -195,7 +195,6 @@ async function searchDatabase(query: InspectQuery, user: string): Promise<Databa
     named.noteName(lowerAscii(encodeRawText(name)));
   }
   const isListComplete = declared("session_settings_complete").some(isOn);
-  const computed = named.words.has("computed") ? ["too many names"] : [];
   const unlogged = await query<Omit<DatabaseMoveFacts["unlogged"][number], "isCache">>(UNLOGGED, [role, oid]);
   const unused = unlogged.length === 0 ? [] : await query<{ file: string }>(UNUSED_SEQUENCES, [oid]).catch(() => []);
   if (unlogged.length === MAX_UNLOGGED) throw new Error(`its database has ${MAX_UNLOGGED} unlogged relations or more`);
@@ -208,13 +207,11 @@ async function searchDatabase(query: InspectQuery, user: string): Promise<Databa
     isListComplete,
     movePreset: own.findLast(({ name }) => name === MOVE_SETTING)?.value ?? null,
     obstacles: [
-      ...named.words.has("command") ? [new MoveObstacle("backend_state", "its default for seed")] : [],
+      ...named.words.values().map((cause) => new MoveObstacle("backend_state", cause)),
       ...ofKind("command").map((what) =>
         new MoveObstacle("backend_state", `${what}, which pgraft.stateless does not name`)
       ),
-      ...isListComplete
-        ? []
-        : [...ofKind("computed"), ...computed].map((what) => new MoveObstacle("computed_setting", what)),
+      ...isListComplete ? [] : ofKind("computed").map((what) => new MoveObstacle("computed_setting", what)),
     ],
     sequenceReader: ofKind("sequence")[0] ?? null,
     catchesErrors: ofKind("handler").length > 0,

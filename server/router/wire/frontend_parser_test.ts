@@ -72,6 +72,7 @@ function summaryOf({ notes }: FrontendParser): string {
   return [...notes?.settings ?? [], ...[...notes?.words ?? []].map(([kind, cause]) => cause || kind)].join(", ");
 }
 
+const HIDDEN = "a comment or dollar quotes at a setting's name";
 const HEADER = `/* ${"a long comment ".repeat(20)} */${" ".repeat(200)}`;
 
 for (
@@ -99,17 +100,22 @@ for (
       "do $$ begin execute format('set local a.b = %L', v); execute 'select set_config(''c.d'', $1, true)'; end $$",
       "a.b, c.d",
     ],
+    ["do $$ begin perform set_config('a.b', v, true); execute replace(q, '-', '_'); end $$", "a.b"],
     ["select current_setting('a.b', true)", "a.b"],
     [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
     // Other setters.
     ["select set_config($1, $2, true)", "computed"],
-    ["select set_config /**/ ('a.b', v, false)", "computed"],
+    ["select set_config /**/ ('a.b', v, false)", `${HIDDEN}, computed`],
+    ["select set_config($$a.b$$, v, false)", `${HIDDEN}, computed`],
+    ["select set_config(/* name */ 'a.b', v, false)", `${HIDDEN}, computed`],
+    ["do $$ begin execute format('set local.%s = 1', k); end $$", "computed"],
+    ["do $$ begin execute format('set \"local\".%s = 1', k); end $$", "computed"],
     ["select set_config('ctx.' || k, f(v, true), false)", "ctx., computed"],
     ["select 'a\\'', set_config(n, v, false) --'", "computed"],
-    ["set -- why\napp.tenant = 1", "computed"],
-    ["/* x */ set app /* so */ .tenant = 1", "computed"],
-    ["set app.tenant /* so */ = 1", "computed"],
-    [`set a.${"b".repeat(300)} = 1`, "computed"],
+    ["set -- why\napp.tenant = 1", HIDDEN],
+    ["/* x */ set app /* so */ .tenant = 1", HIDDEN],
+    ["set app.tenant /* so */ = 1", HIDDEN],
+    [`set a.${"b".repeat(300)} = 1`, "too many settings"],
     ["do $$ begin execute format('set ctx.%I = 1', n); end $$", "computed"],
     ["do $$ begin execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v); end $$", "computed"],
     ["do $$ begin execute format('%s ctx.%I = 1', 'SET', k); end $$", "computed"],
@@ -127,7 +133,7 @@ for (
     ["do $$ begin load 'auto_explain'; end $$", "LOAD"],
     ["do $$ begin execute 'load ''auto_explain'' '; end $$", "LOAD"],
     ["set seed = 0.5", "SET seed"],
-    ["set /**/ seed = 0.5", "SET seed, computed"],
+    ["set /**/ seed = 0.5", HIDDEN],
     ["select set_config('seed', '0.5', false)", "SET seed"],
     ...[
       "setseed",

@@ -3,7 +3,7 @@ import { findNames, findWords, type WordKind } from "./words.ts";
 
 /** The setting by which a session asks to see earlier commits on a standby. */
 export const READ_AFTER_SETTING = "pgraft.read_after";
-/** With more names or a longer one, they count as computed. */
+/** With more names or a longer one, a session does not move. */
 export const MAX_SETTINGS = 1024;
 const MAX_NAME_CHARS = 200;
 
@@ -25,8 +25,9 @@ export class HiddenState {
     const name = spelled.replaceAll(/[ \t\n\r\f\v"]/g, "");
     if (name === "seed") this.words.set("command", "SET seed");
     if (!name.includes(".")) return;
-    if (this.settings.size >= MAX_SETTINGS || name.length > MAX_NAME_CHARS) this.words.set("computed", "");
-    // SET shortens each part of a name, and set_config does not.
+    if (this.settings.size >= MAX_SETTINGS || name.length > MAX_NAME_CHARS) {
+      this.words.set("command", "too many settings");
+    } // SET shortens each part of a name, and set_config does not.
     else this.settings.add(name).add(name.split(".").map((part) => part.slice(0, 63)).join("."));
   }
 

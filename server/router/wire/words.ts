@@ -21,8 +21,9 @@ const PART = String.raw`[\w$\x80-\uffff]+`;
 const SET = String.raw`set[\s"] (?:(?:session|local)[\s"] )?`;
 const CODE = String.raw`${START}do\b|\bcreate (?:or replace )?(?:function|procedure)\b`;
 const EXECUTE = String.raw`\bexecute\b`;
-/** A comment in the place of a setting's name, or within it. */
-const SET_COMMENT = String.raw`${START}(?:set|${SET}(?:${PART} \. )*(?:${PART} )?)(?:${COMMENT})`;
+/** A comment in the place of a setting's name or within it, or a name in dollar quotes. */
+const HIDDEN_NAME = String
+  .raw`${START}(?:set|${SET}(?:${PART} \. )*(?:${PART} )?)(?:${COMMENT})|\bset_config (?:\( )?(?:${COMMENT}|\$\w*\$)`;
 
 /** The two forms. Each captures a name. A setting that is read may have been set by a computed name. */
 export const NAME_PATTERNS: readonly string[] = [
@@ -59,15 +60,20 @@ export const WORDS: readonly Word[] = [
   ]),
   ["command", "LOAD", String.raw`${START}load (?:e?'|\$|${COMMENT})`],
   ["command", "SET seed", String.raw`${START}${SET}seed\b|\bset_config \( e?'+seed'`],
-  ["command", "SET seed", SET_COMMENT, String.raw`\bseed\b`],
+  ["command", "a comment or dollar quotes at a setting's name", HIDDEN_NAME],
   ["command", "a Unicode escape", String.raw`\bu&[\s"']`],
   ["command", "DO without dollar quotes", String.raw`${START}do\b (?:language \w+ )?(?:e?'|${COMMENT})`],
   ["command", "an escape in code", `${CODE}|${EXECUTE}`, String.raw`\be'`, String.raw`\\`],
   ["command", "a string of several lines in code", `${CODE}|${EXECUTE}`, String.raw`\w'[\s] '\w`],
   ["computed", "", String.raw`\bset_config(?:_by_name)?\b(?! \( e?(?:'${NAME}+'|''${NAME}+'') (?::: ${NAME}+ )?,)`],
-  ["computed", "", SET_COMMENT],
-  ["computed", "", EXECUTE, String.raw`['$;] set\b(?! local\b)|\bexecute (?:${COMMENT})`],
-  ["computed", "", EXECUTE, "set_config", String.raw`(?:replace|overlay|translate) \(`],
+  ["computed", "", EXECUTE, String.raw`['$;] set\b(?! local[\s] [^\s.])|\bexecute (?:${COMMENT})`],
+  [
+    "computed",
+    "",
+    EXECUTE,
+    String.raw`set_config(?! \([^,()]*,[^,]*, true \))`,
+    String.raw`(?:replace|overlay|translate) \(`,
+  ],
   ["sequence", "", String.raw`\b(?:curr|last)val (?:\(|${COMMENT})`],
   ["handler", "", String.raw`\bexception (?:when\b|${COMMENT})`, CODE],
   ["hidden_style", "", "timezone_abbreviations|array_nulls|transform_null_equals|lc_monetary"],

@@ -108,6 +108,12 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       ends: /computed name.*function public.enter/,
     },
     {
+      database:
+        "create function enter(k text) returns void language plpgsql as $$ begin execute 'set local.' || k; end $$",
+      session: [],
+      ends: /computed name.*function public.enter/,
+    },
+    {
       database: "create function run(q text) returns void language plpgsql as $$ begin execute q; end $$",
       session: ["select run('set ctx.unit = 1')"],
       ends: /computed name.*function public.run/,
@@ -185,7 +191,11 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       ends: /LOAD in function public.plans/,
     },
   ],
-  "Spellings that could hide a word": [{ session: ["do E'begin s\\145t a.b = 1; end'"], ends: /escape in code/ }],
+  "Spellings that could hide a word": [{ session: ["do E'begin s\\145t a.b = 1; end'"], ends: /escape in code/ }, {
+    database: declare("session_settings_complete", "on"),
+    session: ["set /* why */ app.unit = 1"],
+    ends: /comment or dollar quotes/,
+  }],
   "Too much state": [
     {
       session: ["select length(set_config('app.large', repeat('x', 20000000), false))"],
