@@ -59,6 +59,9 @@ export function encodeStatement(text: RawText, parameters: readonly RawText[] = 
  */
 const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage("C", `S${OWN_STATEMENT}\0`);
 
+/** In a session whose transactions are deferrable, a query could wait for other sessions without limit. */
+const NOT_DEFERRABLE = encodeStatement("set transaction_deferrable = off");
+
 /** A null value is an empty text. */
 export type RawRows = readonly (readonly RawText[])[];
 
@@ -73,7 +76,7 @@ export interface ServerAnswer {
 
 /** Sends a request, and reads its answer. A failure leaves no statement of the router behind. */
 export function* sendRequest(server: ScriptLine, messages: RawText): RouterScript<ServerAnswer> {
-  const answer = yield* exchange(server, messages);
+  const answer = yield* exchange(server, NOT_DEFERRABLE + messages);
   if (answer.error) yield* exchange(server, CLOSE_OWN_STATEMENT);
   return answer;
 }

@@ -136,6 +136,17 @@ async function waitsForShortCursors(cluster: PgCluster): Promise<void> {
   assertEquals(await iterating, sessions.map(() => `${primary.port}`));
 }
 
+async function looksAtDeferrableSession(cluster: PgCluster): Promise<void> {
+  await using reader = await open(cluster);
+  await using writer = await open(cluster);
+  await reader.value("set session characteristics as transaction isolation level serializable, read only, deferrable");
+  await writer.client.query("begin isolation level serializable; create table serial_rows as select 1");
+  assertMatch((await tryCtl(cluster, "switchover --dry-run")).out, /1 would move and 1 would end/);
+  await writer.value("commit");
+  await switchOverAndSettle(cluster);
+  assertEquals(await reader.value("show transaction_deferrable"), "on");
+}
+
 /** How many functions are added, and an expression for their body. */
 const FUNCTIONS = [
   ["one function of 3 MB", 1, "repeat('set_config(''a.b'',', 180000)"],
@@ -198,5 +209,6 @@ Deno.test("in a switchover:", (t) =>
       ["a session ends when it uses an unnamed statement that was too long to move", endsWithoutLongUnnamed],
       ["sessions that close their held cursors soon all move", waitsForShortCursors],
       ["a dry run and the doctor harm nobody in a database with large functions", looksWithoutHarm],
+      ["a session of deferrable transactions is inspected without a wait", looksAtDeferrableSession],
       ["a prepared statement of 1 MB keeps no other session from moving", movesBesideLongStatement],
     ])));
