@@ -213,7 +213,12 @@ function isWorking(session: Session): boolean {
   return !isIdle || !!round?.cursors.has(session);
 }
 
-function advanceStop(loop: Loop, stop: LoopStop, { verdicts }: InspectionRound, concerned: readonly Session[]): void {
+function advanceStop(
+  loop: Loop,
+  stop: LoopStop,
+  { verdicts }: InspectionRound,
+  concerned: readonly Session[],
+): void {
   const { nowMs, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
   const heldMs = nowMs - stop.holdMs;
   if (stop.stage === "holding") {
@@ -227,10 +232,11 @@ function advanceStop(loop: Loop, stop: LoopStop, { verdicts }: InspectionRound, 
     };
     if (heldMs >= holdTimeoutMs || !concerned.some(isAwaited)) stop.stage = "held";
   } else if (stop.preparedMs !== null && stop.stage !== "held") {
+    // A session without a verdict may have a held cursor, which counts as a long transaction.
     const isReady = (one: Session): boolean =>
       isWorking(one)
-        ? nowMs - one.busySinceMs <= SHORT_TRANSACTION_MS
-        : verdicts.has(one) || !one.isIdle || !!knownObstacle(one);
+        ? nowMs - one.busySinceMs <= SHORT_TRANSACTION_MS && verdicts.has(one)
+        : verdicts.has(one) || !one.isIdle && one.stage !== "inspecting" || !!knownObstacle(one);
     const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs || loop.searching === 0 && concerned.every(isReady);
     stop.stage = isQuiet ? "quiet" : "waiting";
   }

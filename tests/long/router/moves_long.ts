@@ -136,6 +136,18 @@ async function waitsForShortCursors(cluster: PgCluster): Promise<void> {
   assertEquals(await iterating, sessions.map(() => `${primary.port}`));
 }
 
+/** The cursor stays open for longer than a hold would wait. */
+async function waitsForLongCursor(cluster: PgCluster): Promise<void> {
+  await using session = await open(cluster);
+  await session.value("declare numbers cursor with hold for select generate_series(1, 300)");
+  const iterate = async (): Promise<void> => {
+    for (let row = 1; row <= 300; row++) await session.client.query("fetch 1 from numbers; select pg_sleep(0.01)");
+    await session.value("close numbers");
+  };
+  await Promise.all([iterate(), switchOverAndSettle(cluster)]);
+  await assertOnPrimary(cluster, session);
+}
+
 async function looksAtDeferrableSession(cluster: PgCluster): Promise<void> {
   await using reader = await open(cluster);
   await using writer = await open(cluster);
@@ -208,6 +220,7 @@ Deno.test("in a switchover:", (t) =>
       ],
       ["a session ends when it uses an unnamed statement that was too long to move", endsWithoutLongUnnamed],
       ["sessions that close their held cursors soon all move", waitsForShortCursors],
+      ["a held cursor gets the time of a long transaction", waitsForLongCursor],
       ["a dry run and the doctor harm nobody in a database with large functions", looksWithoutHarm],
       ["a session of deferrable transactions is inspected without a wait", looksAtDeferrableSession],
       ["a prepared statement of 1 MB keeps no other session from moving", movesBesideLongStatement],
