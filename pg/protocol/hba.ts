@@ -143,13 +143,14 @@ export function hidesRule(first: ParsedHbaRule, later: ParsedHbaRule): boolean {
       one.text === text && one.isQuoted === isQuoted ||
       one.text === "all" && !one.isQuoted && !/^(?:replication$|@)/.test(text)
     );
-  const [wide, narrow] = [first.address, later.address];
-  const hasAddress = wide.kind === "all" || wide.kind === "network" && narrow.kind === "network" &&
-      isInNetwork(narrow.address, wide.address, wide.mask) && wide.mask.every((byte, at) =>
-        byte <= (narrow.mask[at] ?? 0)
-      );
-  return hasAddress && (first.type === "host" || first.type === later.type) &&
+  return coversAddress(first.address, later.address) && (first.type === "host" || first.type === later.type) &&
     later.databases.every((one) => has(first.databases, one)) && later.users.every((one) => has(first.users, one));
+}
+
+function coversAddress(wide: HbaAddress, narrow: HbaAddress): boolean {
+  return wide.kind === "all" || wide.kind === "network" && narrow.kind === "network" &&
+      isInNetwork(narrow.address, wide.address, wide.mask) &&
+      wide.mask.every((byte, at) => byte <= (narrow.mask[at] ?? 0));
 }
 
 /** Whether a rule matches. `maybe` means that only the server can decide. */
@@ -229,20 +230,37 @@ const METHODS_OF_REQUEST: Readonly<Record<number, string>> = {
  */
 export function fitsClientRule(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin, request: number): boolean {
   const methods = ["trust", ...METHODS_OF_REQUEST[request]?.split(" ") ?? []];
-  return possibleMatches(rules, proxied, proxied.client)
-    .some((one) => one && methods.includes(one.method) && !one.options.includes("clientcert"));
+  const own = possibleMatches(rules, proxied, proxied.client);
+  const isTrust = (rule: FirstMatch): boolean => rule?.method === "trust";
+  if (request === 0 && mayBeEvaded(rules, proxied, isTrust)) return false;
+  return own.some((one) => one && methods.includes(one.method) && !one.options.includes("clientcert"));
 }
 
 /**
- * Refuses what no rule can admit. Behind NAT the server sees an address that is not known here. So where only the server
- * can tell whether the client's rule matches, no rule for another machine may admit that login.
+ * Where only the server can tell which rule is the client's, it must tell by that rule. But behind NAT it sees an
+ * address that is not known here. So this asks whether another address could lead to a lenient rule where the client's
+ * leads to a strict one: to a rule for other machines, or past a strict rule for a smaller network.
  */
+function mayBeEvaded(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+  isLenient: (rule: FirstMatch) => boolean,
+): boolean {
+  const own = possibleMatches(rules, proxied, proxied.client);
+  const isReached = (rule: ParsedHbaRule): boolean =>
+    !own.includes(rule) ||
+    own.slice(0, own.indexOf(rule)).some((one) => one && !isLenient(one) && !coversAddress(one.address, rule.address));
+  return !own.every(isLenient) &&
+    rules.some((rule) =>
+      isLenient(rule) && !isLocalhost(rule.address) && matchConnection(rule, proxied) !== "no" && isReached(rule)
+    );
+}
+
+/** Refuses what no rule can admit, and what the server might admit only because it sees another address. */
 function findRefusal(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): HbaBypass | null {
   const { guarded, login } = proxied;
   const own = possibleMatches(rules, proxied, proxied.client);
-  const admitsOther = (rule: ParsedHbaRule): boolean =>
-    admitsLogin(rule) && !own.includes(rule) && !isLocalhost(rule.address) && matchConnection(rule, proxied) !== "no";
-  if (!own.some(admitsLogin) || !own.every(admitsLogin) && rules.some(admitsOther)) {
+  if (!own.some(admitsLogin) || mayBeEvaded(rules, proxied, admitsLogin)) {
     return { kind: own.at(-1) ? "rejected" : "no_entry" };
   }
   if (guarded.includes(login.user) && own.some((one) => one && admitsLogin(one) && !namesRoleAndAddress(one, login))) {

@@ -1,6 +1,13 @@
 import { assertEquals } from "@std/assert";
 import { ipBytes, present } from "../../base/mod.ts";
-import { findEncryptedHbaBypass, findHbaBypass, type HbaMatch, type HbaOrigin, parseHba } from "./hba.ts";
+import {
+  findEncryptedHbaBypass,
+  findHbaBypass,
+  fitsClientRule,
+  type HbaMatch,
+  type HbaOrigin,
+  parseHba,
+} from "./hba.ts";
 
 /** The router's node, as the server sees it. */
 const NODE = "10.0.0.2";
@@ -54,6 +61,9 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
   ["host all +staff 10.0.0.0/8 md5\nhost all all 192.0.2.1/32 md5", {}, "no_entry"],
   ["host all +staff all md5\nhost all all 10.9.9.9/32 reject\nhost all all 192.0.2.1/32 md5", {}, "rejected"],
   ["host all all 10.9.0.0/16 reject\nhost all all all md5", {}, "rejected"],
+  ["host all +barred 10.0.0.0/8 reject\nhost all all all md5", {}, "rejected"],
+  ["host all +barred 10.0.0.0/8 reject\nhost all all 10.0.0.0/8 md5", {}, "fine"],
+  ["host all +barred all reject\nhost all all 10.0.0.0/8 md5", {}, "fine"],
   ["host all all 10.0.0.0/24 trust\nhost all all all scram-sha-256", {}, "scram-sha-256 but trust"],
   ["host all all 10.9.0.0/16 trust\nhost all all all scram-sha-256", {}, "fine"],
   ["host all all 10.9.0.0/16 scram-sha-256\nhost all all 10.0.0.0/24 scram-sha-256", {}, "fine"],
@@ -138,5 +148,27 @@ for (const [text, expected] of HIDDEN) {
       encryption: "tls",
     });
     assertEquals(wordsOf(objection), expected);
+  });
+}
+
+for (
+  const [text, fits] of [
+    ["host all all 10.9.9.9/32 trust\nhost all all 192.0.2.1/32 trust", true],
+    ["host all all 10.0.0.0/8 md5\nhost all all 192.0.2.1/32 trust", false],
+    ["host all +staff 10.0.0.0/8 trust\nhost all all all md5", true],
+    ["host all +staff 10.0.0.0/8 trust\nhost all all 192.0.2.1/32 trust\nhost all all all md5", false],
+    ["host all +staff 10.0.0.0/8 md5\nhost all all all trust", false],
+  ] as const
+) {
+  Deno.test(`a login without any proof ${fits ? "fits" : "may not fit"} the client's rule in "${text}"`, () => {
+    const login = { user: "app", database: "shop", isPhysical: false };
+    const proxied = {
+      client: originOf("10.9.9.9"),
+      seen: originOf(NODE),
+      encryption: "none",
+      login,
+      guarded: [],
+    } as const;
+    assertEquals(fitsClientRule(parseHba(text), proxied, 0), fits);
   });
 }
