@@ -5,7 +5,7 @@
  * @module
  */
 import { type Clock, pollUntil } from "../../base/mod.ts";
-import type { Instance } from "../../pg/instance/mod.ts";
+import type { Instance, InstanceError } from "../../pg/instance/mod.ts";
 import { encodeRawText } from "../../pg/protocol/mod.ts";
 import { type InspectQuery, jsonQueryOf } from "../ha/inspect.ts";
 import { type DatabaseMoveFacts, FUNCTIONS_VERSION, isOn, MOVE_SETTING } from "./scripts/database_facts.ts";
@@ -14,12 +14,18 @@ import { HiddenState, MAX_SETTINGS } from "./wire/hidden_state.ts";
 import { lowerAscii, NAME_PATTERNS, patternForServer, WORDS } from "./wire/words.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
+/** A query that waits for a lock keeps those that it has, so it gives up soon and is tried again. */
+const SETTINGS = { statement_timeout: `${SEARCH_TIMEOUT_MS}`, lock_timeout: "10" };
+const LOCK_WAIT = { timeoutMs: 3000, everyMs: 100 };
+const LOCK_NOT_AVAILABLE = "55P03";
 /** Each takes one of PostgreSQL's connections, which may be a reserved one. */
 const MAX_RUNNING = 2;
 const MAX_WAITING = 200;
 const TURN_WAIT = { timeoutMs: 5000, everyMs: 10 };
 const MAX_OBSTACLES = 200;
 const MAX_UNLOGGED = 2000;
+/** Further roles count as able to use every unlogged relation. */
+const MAX_ROLES = 100;
 
 /** pgraft's own unlogged table. Its row is useless on another server, so no session misses it. */
 export const OPERATION_TABLE = "pgraft._operation";
@@ -35,18 +41,16 @@ const STATELESS_EXTENSIONS = `pgraft vector postgis postgis_raster postgis_sfcga
   pg_surgery pg_trgm pg_visibility pg_walinspect pgcrypto pgrowlocks pgstattuple plpgsql postgres_fdw refint seg
   sslinfo tablefunc tcn tsm_system_rows tsm_system_time unaccent uuid-ossp xml2`.split(/\s+/);
 
-/** The custom settings that a new session of the role $1 gets. A later row overrides an earlier one. */
+/** The custom settings that new sessions get, with the values that matter here. A later row overrides an earlier one. */
 const PRESETS = `
-select pg_catalog.lower(name) as name, setting as value, false as "isOwn", 0 as setrole, 0 as setdatabase
-  from pg_catalog.pg_file_settings where applied and name ~* '^pgraft[.]'
-union all select pg_catalog.lower(pg_catalog.split_part(one, '=', 1)), pg_catalog.substring(one, '^pgraft[^=]*=(.*)'), true, setrole, setdatabase
-  from pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) as one
-  where setrole in (0, $1) and setdatabase in (0, $2)
-order by 3, 4, 5 limit ${MAX_SETTINGS}`;
+select pg_catalog.lower(name) as name, setting as value, null as role, 0 as rank from pg_catalog.pg_file_settings where applied and name ~* '^pgraft[.]'
+union select pg_catalog.lower(pg_catalog.split_part(one, '=', 1)), pg_catalog.substring(one, '^pgraft[^=]*=(.*)'),
+    case when setrole = 0 then '' when one ~ '^pgraft' then pg_catalog.pg_get_userbyid(setrole) end, (setdatabase <> 0)::int + 1
+  from pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) as one where setdatabase in (0, $1) and one ~ '^[^=]*[.]|^seed='
+order by rank limit ${MAX_SETTINGS}`;
 
-const LOGIN = `
-select r.oid as role, d.oid as oid, ${FUNCTIONS_VERSION} as version from pg_catalog.pg_roles as r, pg_catalog.pg_database as d
-where rolname = coalesce(nullif($1, ''), session_user) and datname = pg_catalog.current_database()`;
+const DATABASE =
+  `select oid, ${FUNCTIONS_VERSION} as version from pg_catalog.pg_database where datname = pg_catalog.current_database()`;
 
 const ROUTINES = `
 routine as not materialized (
@@ -72,10 +76,16 @@ const WORD_ROWS = SEARCHED.map(([kind, cause, ...patterns]) => ({
   patterns: patterns.map(patternForServer),
 }));
 const NAMES = NAME_PATTERNS.map(patternForServer);
+const SEARCH_FOR = [
+  [...WORD_ROWS.map(({ patterns: [word] }) => word), ...NAMES].join("|"),
+  JSON.stringify(WORD_ROWS),
+  JSON.stringify(NAMES),
+];
 
 /**
  * One pass picks the definitions that have any word or form ($1). Only those are tested for each word ($2) and form
- * ($3). Definitions that the operator has declared stateless ($4) give only their names of settings.
+ * ($3). Definitions that the operator has declared stateless ($4) give only their names of settings. With $5 it
+ * reads the definitions that PostgreSQL must put together. That locks their tables, so the large rest is read apart.
  */
 const SEARCH = String.raw`
 with ${ROUTINES},
@@ -83,7 +93,7 @@ definition (type, name, extname, parameters, body) as (
   select 'function', name, extname, proargnames, concat(coalesce(pg_get_function_sqlbody(oid), prosrc),
       case when lanname = 'internal' then '()' end, ';', pg_get_expr(proargdefaults, 0),
       (select string_agg(';reset ' || split_part(one, '=', 1) || ';', '') from unnest(proconfig) as one))
-    from routine where lanname in ('sql', 'plpgsql', 'internal')
+    from routine where lanname in ('sql', 'plpgsql', 'internal') and (prosqlbody is not null) = $5
   union all select type, name, null, null, body from (
     select 'view', ev_class::regclass::text, pg_get_ruledef(oid) from pg_rewrite where oid >= 16384 and ev_action${CALLS}
     union all select 'default of', adrelid::regclass::text, pg_get_expr(adbin, adrelid) from pg_attrdef where adbin${CALLS}
@@ -92,7 +102,7 @@ definition (type, name, extname, parameters, body) as (
     union all select 'constraint', conname, pg_get_constraintdef(oid) from pg_constraint where conbin${CALLS}
     union all select 'trigger', tgname, pg_get_triggerdef(oid) from pg_trigger where tgqual${CALLS}
     union all select 'policy', polname, concat(pg_get_expr(polqual, polrelid), ';', pg_get_expr(polwithcheck, polrelid))
-      from pg_policy where polqual${CALLS} or polwithcheck${CALLS}) as other (type, name, body)),
+      from pg_policy where polqual${CALLS} or polwithcheck${CALLS}) as other (type, name, body) where $5),
 suspect as materialized (
   select * from (select type, name, extname, parameters, lower(body collate "C") as body from definition offset 0) as lowered
   where body ~ $1),
@@ -102,8 +112,8 @@ hit (kind, cause, type, name, extname) as (
   union all select 'computed', '', type, name, extname from suspect where exists (
     select from regexp_matches(body, '${RUNS_VARIABLE}', 'g') as found
     where found[1] like '$%' or found[1] in (select lower(unnest(parameters))))
-  union all select 'command', '', '', coalesce(extname, name), extname from routine where lanname not in ('sql', 'plpgsql', 'internal')
-  union all select 'command', '', 'login trigger', evtname, null from pg_event_trigger where evtevent = 'login' and evtenabled <> 'D'),
+  union all select 'command', '', '', coalesce(extname, name), extname from routine where lanname not in ('sql', 'plpgsql', 'internal') and $5
+  union all select 'command', '', 'login trigger', evtname, null from pg_event_trigger where evtevent = 'login' and evtenabled <> 'D' and $5),
 counted as (
   select distinct kind, concat(nullif(cause, '') || ' in ', nullif(type, '') || ' ', name) as what from hit
   where not string_to_array($4, ',') && array[name::text, substring(name from '^public[.](.*)'), extname::text])
@@ -111,23 +121,26 @@ select kind, what from (select *, row_number() over (partition by kind order by 
   where row_number <= ${MAX_OBSTACLES}
 union all (select distinct 'name', left(found[1], 1000)
   from suspect, json_array_elements_text($3::text::json) as form, regexp_matches(body, form, 'g') as found
-  where found[1] like '%.%' limit ${MAX_SETTINGS + 1})
-union all select 'handler', '' where exists (select from counted where kind = 'sequence') and exists (select from routine
-  where prosrc ~* '\mexception\M.*\m(others|55000|object_not_in_prerequisite_state)\M')`;
+  where found[1] like '%.%' limit ${MAX_SETTINGS + 1})`;
 
-/** The role $1 may become any of its roles. A view, a parent, a foreign key or a function may lend it more rights. */
+const HANDLER = String.raw`with ${ROUTINES}
+select from routine where prosrc ~* '\mexception\M.*\m(others|55000|object_not_in_prerequisite_state)\M' limit 1`;
+
+/** A role may become any of its roles. A view, a parent, a foreign key or a function may lend it more rights. */
 const UNLOGGED = `
-with ${ROUTINES}
+with ${ROUTINES},
+login as materialized (select usename, array(select oid from pg_roles where pg_has_role(usesysid, oid, 'member')) as roles
+  from (select distinct usename, usesysid from pg_stat_activity where datid = $1::text::oid and usename > '' limit ${MAX_ROLES}) as one)
 select nspname || '.' || case when own.relpersistence = 'u' then own.relname else c.relname end as name,
-  array_remove(array[$2 || '/' || pg_relation_filenode(c.oid), $2 || '/' || pg_relation_filenode(c.reltoastrelid)], null) as files,
+  array_remove(array[$1 || '/' || pg_relation_filenode(c.oid), $1 || '/' || pg_relation_filenode(c.reltoastrelid)], null) as files,
   case when pg_relation_size(c.oid) = 0 then 0 else pg_table_size(c.oid) end as bytes,
-  exists (select from routine where prosecdef)
+  array(select usename from login where not (exists (select from routine where prosecdef)
     or exists (select from pg_constraint where conrelid = own.oid and contype = 'f')
     or exists (select from pg_inherits where inhrelid = own.oid)
     or exists (select from pg_depend where refobjid in (c.oid, own.oid) and classid = 'pg_rewrite'::regclass)
-    or exists (select from pg_roles as r where pg_has_role($1::oid, r.oid, 'member') and (
-      has_any_column_privilege(r.oid, own.oid, 'select, insert, update') or has_table_privilege(r.oid, own.oid, 'delete')
-      or case when c.relkind = 'S' then has_sequence_privilege(r.oid, c.oid, 'select, usage, update') end)) as "isUsable"
+    or exists (select from unnest(roles) as r where has_any_column_privilege(r, own.oid, 'select, insert, update')
+      or has_table_privilege(r, own.oid, 'delete')
+      or case when c.relkind = 'S' then has_sequence_privilege(r, c.oid, 'select, usage, update') end))) as "barredRoles"
 from pg_class as c
   join pg_class as own on own.oid = coalesce((select refobjid from pg_depend
     where classid = c.tableoid and refclassid = c.tableoid and objid = c.oid and c.relkind = 'S' limit 1), c.oid)
@@ -139,7 +152,7 @@ const UNUSED_SEQUENCES = `
 select $1 || '/' || pg_catalog.pg_relation_filenode(oid) as file from pg_catalog.pg_class
 where case when relpersistence = 'u' and relkind = 'S' then pg_catalog.pg_sequence_last_value(oid) is null end limit ${MAX_UNLOGGED}`;
 
-/** Searches the local PostgreSQL's databases: each for one role at a time, so that a large one holds up no other. */
+/** Searches the local PostgreSQL's databases. One that is large takes only one turn at a time. */
 export class DatabaseSearch {
   readonly #running = new Set<string>();
   /** The searches that have not begun. Whoever asks for the same shares one. */
@@ -147,57 +160,58 @@ export class DatabaseSearch {
 
   constructor(private readonly instance: () => Instance, private readonly clock: Clock) {}
 
-  /** Without a role, the facts are those for the superuser. */
-  run(database: string, role = ""): Promise<DatabaseMoveFacts> {
-    const key = `${database}\0${role}`;
-    const search = this.#waiting.get(key) ?? this.#runInTurn(key, database, role);
-    this.#waiting.set(key, search);
+  run(database: string): Promise<DatabaseMoveFacts> {
+    const search = this.#waiting.get(database) ?? this.#runInTurn(database);
+    this.#waiting.set(database, search);
     return search;
   }
 
-  async #runInTurn(key: string, database: string, role: string): Promise<DatabaseMoveFacts> {
+  async #runInTurn(database: string): Promise<DatabaseMoveFacts> {
     const running = this.#running;
     const hasTurn = await pollUntil(
       () => running.size < MAX_RUNNING && !running.has(database) ? running.add(database) : null,
       { clock: this.clock, ...TURN_WAIT, ...this.#waiting.size >= MAX_WAITING && { timeoutMs: 0 } },
     );
-    this.#waiting.delete(key);
+    this.#waiting.delete(database);
     if (!hasTurn) throw new Error("too many databases are being searched");
     await using stack = new AsyncDisposableStack();
     stack.defer(() => void running.delete(database));
-    const settings = { statement_timeout: `${SEARCH_TIMEOUT_MS}` };
-    const connection = await this.instance().open({ database, settings, timeoutMs: SEARCH_TIMEOUT_MS });
+    const connection = await this.instance().open({ database, settings: SETTINGS, timeoutMs: SEARCH_TIMEOUT_MS });
     stack.defer(() => connection.end());
-    return await searchDatabase(
-      jsonQueryOf((text, params) => connection.run(text, params, 2 * SEARCH_TIMEOUT_MS)),
-      role,
-    );
+    return await searchDatabase(jsonQueryOf(async (text, params) => {
+      const run = () => connection.run<{ json: string }>(text, params, 2 * SEARCH_TIMEOUT_MS);
+      const unlessLocked = (error: InstanceError) =>
+        error.sqlState === LOCK_NOT_AVAILABLE ? null : Promise.reject(error);
+      return await pollUntil(() => run().catch(unlessLocked), { clock: this.clock, ...LOCK_WAIT }) ?? run();
+    }));
   }
 }
 
-async function searchDatabase(query: InspectQuery, user: string): Promise<DatabaseMoveFacts> {
-  const [login] = await query<{ role: string; oid: string; version: string }>(LOGIN, [user]);
-  if (!login) throw new Error("its role does not exist any more");
-  const { role, oid, version } = login;
-  const presets = await query<{ name: string; value: string | null; isOwn: boolean }>(PRESETS, [role, oid]);
-  const own = presets.filter(({ isOwn }) => isOwn);
+async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
+  const [{ oid = "", version = "" } = {}] = await query<{ oid: string; version: string }>(DATABASE);
+  const presets = await query<{ name: string; value: string; role: string | null; rank: number }>(PRESETS, [oid]);
   const declared = (key: string): string[] =>
-    presets.findLast(({ name }) => name === `pgraft.${key}`)?.value?.split(",").map((one) => one.trim()) ?? [];
-  const found = await query<{ kind: string; what: string }>(SEARCH, [
-    [...WORD_ROWS.map(({ patterns: [word] }) => word), ...NAMES].join("|"),
-    JSON.stringify(WORD_ROWS),
-    JSON.stringify(NAMES),
-    declared("stateless").join(),
-  ]);
+    presets.findLast(({ name, role }) => name === `pgraft.${key}` && !role)?.value.split(",").map((one) =>
+      one.trim()
+    ) ?? [];
+  const search = (isStored: boolean) =>
+    query<{ kind: string; what: string }>(SEARCH, [...SEARCH_FOR, declared("stateless").join(), isStored]);
+  const found = [...await search(false), ...await search(true)];
   const ofKind = (wanted: string): string[] => found.flatMap(({ kind, what }) => kind === wanted ? what : []);
   const named = new HiddenState();
-  for (const name of [...declared("session_settings"), ...own.map(({ name }) => name), ...ofKind("name")]) {
+  // The settings of the files differ from node to node.
+  const listed = presets.flatMap(({ name, value, rank }) =>
+    name === "pgraft.session_settings" ? value.split(",") : rank > 0 ? name : []
+  );
+  for (const name of [...listed, ...ofKind("name")]) {
     named.noteName(lowerAscii(encodeRawText(name)));
   }
   const isListComplete = declared("session_settings_complete").some(isOn);
-  const unlogged = await query<Omit<DatabaseMoveFacts["unlogged"][number], "isCache">>(UNLOGGED, [role, oid]);
+  const unlogged = await query<Omit<DatabaseMoveFacts["unlogged"][number], "isCache">>(UNLOGGED, [oid]);
   const unused = unlogged.length === 0 ? [] : await query<{ file: string }>(UNUSED_SEQUENCES, [oid]).catch(() => []);
-  if (unlogged.length === MAX_UNLOGGED) throw new Error(`its database has ${MAX_UNLOGGED} unlogged relations or more`);
+  if (unlogged.length === MAX_UNLOGGED || presets.length === MAX_SETTINGS) {
+    throw new Error("it has too many unlogged relations or defaults");
+  }
   const unusedFiles = new Set(unused.map(({ file }) => file));
   const caches = [OPERATION_TABLE, ...declared("unlogged_caches").flatMap((name) => [name, `public.${name}`])];
   return {
@@ -205,7 +219,9 @@ async function searchDatabase(query: InspectQuery, user: string): Promise<Databa
     version,
     settings: [...named.settings],
     isListComplete,
-    movePreset: own.findLast(({ name }) => name === MOVE_SETTING)?.value ?? null,
+    movePresets: presets.flatMap(({ name, role, value }) =>
+      name === MOVE_SETTING && role !== null ? { role, value } : []
+    ),
     obstacles: [
       ...named.words.values().map((cause) => new MoveObstacle("backend_state", cause)),
       ...ofKind("command").map((what) =>
@@ -214,7 +230,7 @@ async function searchDatabase(query: InspectQuery, user: string): Promise<Databa
       ...isListComplete ? [] : ofKind("computed").map((what) => new MoveObstacle("computed_setting", what)),
     ],
     sequenceReader: ofKind("sequence")[0] ?? null,
-    catchesErrors: ofKind("handler").length > 0,
+    catchesErrors: ofKind("sequence").length > 0 && (await query(HANDLER)).length > 0,
     unlogged: unlogged.map((one) => ({
       ...one,
       bytes: one.files.some((file) => unusedFiles.has(file)) ? 0 : one.bytes,

@@ -63,8 +63,8 @@ export const QUESTION_BODY = v.variant("kind", [
   v.object({ kind: v.literal("replay"), member: MEMBER_ID_FIELD, lsn: v.union([COUNT, v.literal("latest")]) }),
   // Answers with an empty string once it is recorded for all routers that this role cancels by process ID.
   v.object({ kind: v.literal("cancelling_role"), user: NAME }),
-  // What a member finds in a database for a role, or why it can't search it, as JSON.
-  v.object({ kind: v.literal("search"), member: MEMBER_ID_FIELD, database: NAME, user: NAME }),
+  // What a member finds in a database, or why it can't search it, as JSON.
+  v.object({ kind: v.literal("search"), member: MEMBER_ID_FIELD, database: NAME }),
   // The process IDs that wait for standbys, with commas.
   v.object({ kind: v.literal("sync_waiters"), member: MEMBER_ID_FIELD }),
   // Has the other routers carry out a cancel request, and gives their answer as JSON.

@@ -192,7 +192,7 @@ export class Routing {
     });
     const findWaiters = shareFreshCalls(() => querySyncWaiters(ha.requireInstance()), node.clock, WAITERS_INTERVAL_MS);
     const waiters = question<null, number[]>("sync_waiters", findWaiters, SYNC_WAITERS_TIMEOUT_MS);
-    const searched = question("search", (input: [string, string]) => search.run(...input), SEARCH_TIMEOUT_MS);
+    const searched = question("search", (database: string) => search.run(database), SEARCH_TIMEOUT_MS);
     return {
       verifier: (id, user) => verifier.ask(id, user),
       flushPosition: (id, epoch) => flushed.ask(id, epoch),
@@ -200,7 +200,7 @@ export class Routing {
       answer: async (asked) => {
         switch (asked.kind) {
           case "search":
-            return JSON.stringify(await searched.ask(asked.member, [asked.database, asked.user]).catch(messageOf));
+            return JSON.stringify(await searched.ask(asked.member, asked.database).catch(messageOf));
           case "sync_waiters":
             return (await waiters.ask(asked.member, null)).join();
           case "cancel":

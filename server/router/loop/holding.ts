@@ -48,7 +48,7 @@ function* inspect(
   else if (found) {
     round.verdicts.set(
       session,
-      isObstacle ? found : unloggedObstacle(found.facts, filledFilesOf(found.facts)) ?? "movable",
+      isObstacle ? found : unloggedObstacle(found.facts, filledFilesOf(found.facts), session.user) ?? "movable",
     );
   }
   resumeRelay(session, server, forClient);

@@ -18,17 +18,17 @@ import type { Search, Session } from "./state.ts";
 const MAX_SEARCHING = 16;
 const NOTIFICATION = codeOf("A");
 
-/** The search for a session's database and role. Null until it has ended; the first call begins it. */
+/** The search for a session's database. Null until it has ended; the first call begins it. */
 export function searchFor({ loop, readable, target }: Session): Search | null {
-  const { user = "", database = "" } = readable?.login ?? {};
+  const database = readable?.login?.database ?? "";
   const member = target?.member ?? 0;
-  const key = `${member}\0${user}\0${database}`;
+  const key = `${member}\0${database}`;
   const known = loop.searches.get(key);
   if (known || loop.searching >= MAX_SEARCHING) return known?.facts ? known : null;
   const search: Search = { key, askedMs: loop.nowMs, facts: null };
   loop.searches.set(key, search);
   loop.searching += 1;
-  loop.ask({ kind: "search", member, database, user }, (answer) => {
+  loop.ask({ kind: "search", member, database }, (answer) => {
     loop.searching -= 1;
     search.facts = answer === null ? "no node answers" : JSON.parse(answer);
   });
@@ -90,9 +90,11 @@ export function* inspectIdleSession(
     ...loop.settings.sessionSettings,
     ...carried,
   ];
+  const presetOf = (user: string) => facts.movePresets.findLast(({ role }) => role === user);
   const server = session.lineTo(socket);
   const found = yield* inspectSession(server, {
     facts,
+    movePreset: (presetOf(session.user) ?? presetOf(""))?.value,
     names: [...new Set(names)].join(),
     hasNewStyle: hasNewStyle || notes.words.has("hidden_style"),
     unnamed: frontend.unnamedStatement(),

@@ -53,7 +53,7 @@ function awaitsUnloggedReport(session: Session): boolean {
   const { nowMs, primarySinceMs } = session.loop;
   const facts = snapshotOfSession(session)?.facts;
   return !!facts && nowMs - primarySinceMs < UNLOGGED_WAIT_MS && lostUnloggedFiles(session) === null &&
-    unloggedObstacle(facts, null) !== null;
+    unloggedObstacle(facts, null, session.user) !== null;
 }
 
 /** Begins to restore parked sessions, first those whose clients wait. */
@@ -87,7 +87,8 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
     if (move.epoch > 0 && snapshot.lsn > (loop.table.forks[move.epoch] ?? -1)) {
       throw new MoveRefusal("the new primary may lack some of its commits");
     }
-    const obstacle = knownObstacle(session) ?? unloggedObstacle(snapshot.facts, lostUnloggedFiles(session)) ??
+    const obstacle = knownObstacle(session) ??
+      unloggedObstacle(snapshot.facts, lostUnloggedFiles(session), session.user) ??
       (yield* moveSession(session, target, snapshot));
     if (obstacle) endUnmovedSession(session, obstacle);
   } catch (error) {
@@ -207,7 +208,9 @@ function* returnReader(session: Session, target: RoutingTarget, search: Search):
   const { loop, target: formerTarget } = session;
   const former = present(session.server, "an idle session's server");
   const { found, forClient } = yield* inspectIdleSession(session, former, search, false);
-  if (!found || found instanceof MoveObstacle || forClient !== "" || unloggedObstacle(found.facts, null)) {
+  if (
+    !found || found instanceof MoveObstacle || forClient !== "" || unloggedObstacle(found.facts, null, session.user)
+  ) {
     return resumeRelay(session, former, forClient);
   }
   session.formerServer = former;

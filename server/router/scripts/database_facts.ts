@@ -23,11 +23,11 @@ interface UnloggedRelation {
   /** 0 if it has no content. */
   readonly bytes: number;
   readonly isCache: boolean;
-  /** Whether the role that has logged in could use it. */
-  readonly isUsable: boolean;
+  /** Roles with a session that could not use it. */
+  readonly barredRoles: readonly string[];
 }
 
-/** What a database holds, for one role. It travels as JSON. */
+/** What a database holds. It travels as JSON. */
 export interface DatabaseMoveFacts {
   readonly oid: string;
   /** The value of {@linkcode FUNCTIONS_VERSION}. */
@@ -35,8 +35,8 @@ export interface DatabaseMoveFacts {
   /** The custom settings that its definitions, its defaults and the operator name, in UTF-8. */
   readonly settings: readonly RawText[];
   readonly isListComplete: boolean;
-  /** The value of {@linkcode MOVE_SETTING} that a new session would get from its role or database; null for none. */
-  readonly movePreset: string | null;
+  /** The defaults for {@linkcode MOVE_SETTING}. The empty role stands for all, and a later one overrides an earlier. */
+  readonly movePresets: readonly { readonly role: string; readonly value: string }[];
   /** Each keeps all sessions from moving. */
   readonly obstacles: readonly MoveObstacle[];
   /** A function that reads `currval`, or another definition; null for none. */
@@ -59,8 +59,9 @@ export function isOn(value: string): boolean {
 export function unloggedObstacle(
   { oid, unlogged }: DatabaseMoveFacts,
   filled: readonly string[] | null,
+  user: string,
 ): MoveObstacle | null {
-  const counts = ({ isUsable, isCache }: UnloggedRelation): boolean => isUsable && !isCache;
+  const counts = ({ barredRoles, isCache }: UnloggedRelation): boolean => !barredRoles.includes(user) && !isCache;
   if (filled === null) {
     const any = unlogged.find(counts);
     return any ? new MoveObstacle("unlogged", any.name) : null;

@@ -49,6 +49,8 @@ export interface SessionSnapshot {
 /** What {@linkcode inspectSession} needs. */
 interface SessionInspection {
   readonly facts: DatabaseMoveFacts;
+  /** The value of {@linkcode MOVE_SETTING} that a new session would get from its role or database. */
+  readonly movePreset: string | undefined;
   /** The custom settings that it may have, with commas. */
   readonly names: RawText;
   /** Whether the style of dates or strings has changed since it has prepared a statement. */
@@ -112,7 +114,7 @@ union all select 'position', case when $1 then ${FUNCTIONS_VERSION} end, case wh
 
 function obstacleOf(
   rows: RawRows,
-  { movePreset }: DatabaseMoveFacts,
+  movePreset: string | undefined,
   { custom }: SessionSettings,
 ): MoveObstacle | null {
   const [value = "", preset = ""] = custom.get(MOVE_SETTING) ?? [];
@@ -125,7 +127,7 @@ function obstacleOf(
 /** Queries an idle session's state, without changing it. Null if the facts are too old for it. */
 export function* inspectSession(
   server: ScriptLine,
-  { facts, names, hasNewStyle, unnamed, isSurvey, mayBeNewer }: SessionInspection,
+  { facts, movePreset, names, hasNewStyle, unnamed, isSurvey, mayBeNewer }: SessionInspection,
 ): RouterScript<SessionSnapshot | MoveObstacle | null> {
   try {
     const asksVersion = mayBeNewer && !isSurvey;
@@ -135,7 +137,7 @@ export function* inspectSession(
     );
     if (error) throw error;
     const settings = sessionSettingsOf(rows);
-    const named = obstacleOf(rows, facts, settings) ?? statementsOf(rows, hasNewStyle);
+    const named = obstacleOf(rows, movePreset, settings) ?? statementsOf(rows, hasNewStyle);
     if (named instanceof MoveObstacle) return named;
     const [, version, position = ""] = rows.find(([kind]) => kind === "position") ?? [];
     if (asksVersion && version !== facts.version) return null;

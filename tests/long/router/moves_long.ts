@@ -196,6 +196,44 @@ async function looksWithoutHarm(cluster: PgCluster): Promise<void> {
   await primary.query("drop database large with (force)");
 }
 
+/** A search that waited for the lock on one table would keep that on the other. */
+async function looksWithoutKeepingLocks(cluster: PgCluster): Promise<void> {
+  await using locker = await open(cluster);
+  await using other = await open(cluster);
+  for (const table of ["first_table", "second_table"]) {
+    await other.client.query(
+      `create table ${table} (t text); create view of_${table} as select from ${table} where t = current_setting('app.t')`,
+    );
+  }
+  await other.value("set lock_timeout = '1s'");
+  await locker.client.query("begin; lock second_table");
+  let isOver = false;
+  const truncate = async (): Promise<void> => {
+    while (!isOver) await other.value("truncate first_table");
+  };
+  await Promise.all([truncate(), tryCtl(cluster, "switchover --dry-run").finally(() => isOver = true)]);
+  await Promise.all([locker.client.query("select pg_sleep(2.2); commit"), switchOverAndSettle(cluster)]);
+  await assertOnPrimary(cluster, other);
+}
+
+async function movesManyRoles(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await primary.query("create database tenants");
+  await using stack = new AsyncDisposableStack();
+  await stack.use(await primary.connect("tenants")).query(
+    `do $$ begin for n in 1..600 loop execute format('create function f%s() returns void language plpgsql as %L', n,
+      'begin perform current_setting(''app.t''); ' || repeat('update t set n = 1; ', 50) || 'end'); end loop; end $$`,
+    120_000,
+  );
+  const sessions: TestSession[] = [];
+  for (let number = 0; number < 40; number++) {
+    await primary.query(`create role tenant_${number} login password '${TEST_PASSWORD}'`);
+    sessions.push(stack.use(await open(cluster, { user: `tenant_${number}`, database: "tenants" })));
+  }
+  await switchOverAndSettle(cluster);
+  for (const session of sessions) await assertOnPrimary(cluster, session);
+}
+
 async function movesBesideLongStatement(cluster: PgCluster): Promise<void> {
   await using hostile = await open(cluster);
   await using other = await open(cluster);
@@ -223,5 +261,7 @@ Deno.test("in a switchover:", (t) =>
       ["a held cursor gets the time of a long transaction", waitsForLongCursor],
       ["a dry run and the doctor harm nobody in a database with large functions", looksWithoutHarm],
       ["a session of deferrable transactions is inspected without a wait", looksAtDeferrableSession],
+      ["a search gives way to a locked table, and tries again", looksWithoutKeepingLocks],
+      ["the sessions of forty roles share the search of their database", movesManyRoles],
       ["a prepared statement of 1 MB keeps no other session from moving", movesBesideLongStatement],
     ])));

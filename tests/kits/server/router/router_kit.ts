@@ -164,7 +164,7 @@ export const EMPTY_DATABASE: DatabaseMoveFacts = {
   version: "",
   settings: [],
   isListComplete: false,
-  movePreset: null,
+  movePresets: [],
   obstacles: [],
   sequenceReader: null,
   catchesErrors: false,
