@@ -134,7 +134,7 @@ function takeRequests(input: Bytes): void {
     const parser = new FrontendParser();
     for (const part of parts) parser.parse(part, part.length);
     const { requestCount, isUnsynced, framing: { isLost, left } } = parser;
-    return String([requestCount, isUnsynced, isLost, left, parser.unnamedStatement()]);
+    return String([requestCount, isUnsynced, isLost, left, parser.unnamed]);
   });
   must(whole === pieces, `${pieces} is not ${whole}`);
 }

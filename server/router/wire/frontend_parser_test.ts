@@ -60,11 +60,11 @@ Deno.test("the last unnamed statement is kept until a simple query replaces it",
   const unnamed = ["P", "\0select 1\0\0\0"] as const;
   for (const size of PIECE_SIZES) {
     const after = (...messages: (readonly [string, string])[]): string =>
-      parsed(size, ["P", "\0select 'a longer one'\0\0\0"], ...messages).unnamedStatement();
+      parsed(size, ["P", "\0select 'a longer one'\0\0\0"], ...messages).unnamed;
     assertEquals(after(unnamed, ["P", "named\0select 2\0\0\0"]), unnamed[1]);
     assertEquals(after(unnamed, ["Q", "select 3\0"]), "");
   }
-  assertEquals(parsed(1000, unnamed, ["P", "\0".repeat(40_000)]).unnamedStatement(), "");
+  assertEquals(parsed(1000, unnamed, ["P", "\0".repeat(40_000)]).unnamed, "");
 });
 
 /** The names that were noted, and the words by their cause or else their kind. */

@@ -26,7 +26,7 @@ const ROW_DESCRIPTION = codeOf("T");
 /** The status in ReadyForQuery outside a transaction. */
 const IDLE = codeOf("I");
 /** The routine field of PostgreSQL's warning about a cancelled wait for standbys. This field is never translated. */
-const CANCELLED_WAIT = new TextEncoder().encode("RSyncRepWaitForLSN");
+const CANCELLED_WAIT = "\0RSyncRepWaitForLSN\0";
 /** The column of the statement that stands in for a stale one, and the size of its RowDescription. */
 export const STAND_IN = "pgraft: prepare this statement again";
 const STAND_IN_BYTES = STAND_IN.length + 21;
@@ -132,7 +132,7 @@ export class BackendParser {
   /** After a move, the offsets of the whole messages in a buffer that the move may have caused. The caller empties it. */
   suspects: number[] | null = null;
   /** The buffered body of the current message; null if it is skipped. */
-  #kept: Uint8Array | null = null;
+  #kept: RawText | null = null;
 
   /**
    * Returns how many of the bytes may be forwarded: all, unless the server warns that a commit's wait for standbys was
@@ -148,31 +148,23 @@ export class BackendParser {
         at = framing.readHeader(bytes, at, size);
         if (framing.headerSize > 0) break;
         const { type, left } = framing;
-        // Copying each of a flood of notices would hold up the thread's other sessions.
-        if (type === NOTICE && left <= size - at) {
-          framing.left = 0;
-          if (isCancelledWaitNotice(bytes, at, at += left)) return start;
-          continue;
-        }
         const isSuspect = type === ERROR || type === ROW_DESCRIPTION && left === STAND_IN_BYTES;
         if (isSuspect && isNew && left <= size - at) this.suspects?.push(start);
-        this.#begin(type, left);
+        this.#begin(type);
       }
       const taken = Math.min(framing.left, size - at);
-      const kept = this.#kept;
-      if (kept !== null && taken > 0) {
-        const offset = Math.min(framing.length - 4 - framing.left, kept.length);
-        kept.set(bytes.subarray(at, at + Math.min(taken, kept.length - offset)), offset);
+      if (this.#kept !== null) {
+        this.#kept += rawTextOf(bytes, at, at + Math.min(taken, MAX_KEPT_BYTES - this.#kept.length));
       }
       if (framing.type === READY && taken > 0) this.isInTransaction = bytes[at] !== IDLE;
       framing.left -= taken;
       at += taken;
-      if (framing.left === 0 && kept !== null && !this.#end(framing.type, kept)) return start;
+      if (framing.left === 0 && this.#kept !== null && !this.#end(framing.type, this.#kept)) return start;
     }
     return size;
   }
 
-  #begin(type: number, size: number): void {
+  #begin(type: number): void {
     if (type === READY) this.readyCount += 1;
     if (type === COPY_IN) this.isCopying = true;
     else if (this.isCopying && (type === COMPLETE || type === ERROR)) {
@@ -182,14 +174,13 @@ export class BackendParser {
     const isKept = type === NOTICE || type === PARAMETER || (type === KEY_DATA && this.pid === 0) ||
       (type === ERROR && this.readyCount === 0) ||
       (type === AUTHENTICATION && this.challenges !== null && this.challenges.length <= MAX_LOGIN_MESSAGES);
-    this.#kept = isKept ? new Uint8Array(Math.min(size, MAX_KEPT_BYTES)) : null;
+    this.#kept = isKept ? "" : null;
   }
 
   /** Processes a buffered message. Returns whether the session may continue. */
-  #end(type: number, kept: Uint8Array): boolean {
+  #end(type: number, body: RawText): boolean {
     this.#kept = null;
-    if (type === NOTICE) return !isCancelledWaitNotice(kept, 0, kept.length);
-    const body = rawTextOf(kept);
+    if (type === NOTICE) return !`\0${body}`.includes(CANCELLED_WAIT);
     if (type === AUTHENTICATION) this.challenges?.push(body);
     else if (type === ERROR) this.loginError = body;
     else if (type === PARAMETER) this.#noteParameter(body);
@@ -206,22 +197,6 @@ export class BackendParser {
   }
 }
 
-/** Reads only as much as would be buffered, so that the result does not depend on how the bytes arrive. */
-function isCancelledWaitNotice(bytes: Uint8Array, from: number, to: number): boolean {
-  const last = Math.min(to, from + MAX_KEPT_BYTES);
-  let start = from;
-  for (let end = from; end <= last; end++) {
-    if (end < last && bytes[end] !== 0) continue;
-    if (end - start === CANCELLED_WAIT.length && isCancelledWaitAt(bytes, start)) return true;
-    start = end + 1;
-  }
-  return false;
-}
-
-function isCancelledWaitAt(bytes: Uint8Array, start: number): boolean {
-  return CANCELLED_WAIT.every((byte, at) => bytes[start + at] === byte);
-}
-
 /** Follows a client's messages after its startup packet. */
 export class FrontendParser {
   readonly framing = new MessageFraming();
@@ -229,6 +204,8 @@ export class FrontendParser {
   requestCount = 1;
   /** Whether a message of the extended protocol has had no Sync yet. */
   isUnsynced = false;
+  /** The body of the last Parse without a name, which PostgreSQL lists nowhere; empty for none. */
+  unnamed: RawText = "";
   /** Whether the client has prepared a statement that it may use again. */
   hasPrepared = false;
   /** The notes on hidden state taken from the statements; null if there are none. */
@@ -243,17 +220,10 @@ export class FrontendParser {
   #copySyncs = 0;
   /** The server's `copyCount` that `requestCount` allows for. */
   #copyCount = 0;
-  #unnamed: Uint8Array | null = null;
-  #unnamedSize = 0;
   /** Whether the current message is a Parse without a name. */
   #isInUnnamed = false;
   /** What has come of the current statement and is not searched yet, after the end of what is. */
   #text: RawText = "";
-
-  /** The body of the last Parse without a name, which PostgreSQL lists nowhere; empty for none. */
-  unnamedStatement(): RawText {
-    return this.#unnamed ? rawTextOf(this.#unnamed, 0, this.#unnamedSize) : "";
-  }
 
   parse(bytes: Uint8Array, size: number): void {
     const { framing } = this;
@@ -295,7 +265,7 @@ export class FrontendParser {
       case FUNCTION_CALL:
         this.requestCount += 1;
         this.#lateSyncs = 0;
-        if (type === QUERY) this.#unnamedSize = 0;
+        if (type === QUERY) this.unnamed = "";
         return;
       case SYNC:
         this.isUnsynced = false;
@@ -326,8 +296,11 @@ export class FrontendParser {
       const former = offset === 0 ? "" : responses.pop();
       return void responses.push(length > MAX_RESPONSE_BYTES ? "" : former + rawTextOf(bytes, from, to));
     }
-    if (type === PARSE) this.#keepUnnamed(bytes, from, to, offset);
-    if (type === QUERY || type === PARSE) this.#readStatement(rawTextOf(bytes, from, to), to - from === left);
+    if (type === QUERY || type === PARSE) {
+      const piece = rawTextOf(bytes, from, to);
+      if (type === PARSE) this.#keepUnnamed(piece, offset === 0);
+      this.#readStatement(piece, to - from === left);
+    }
     if (type !== FUNCTION_CALL || offset > 0) return;
     if (to - from < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(rawTextOf(bytes, from, from + 4)))) {
       (this.notes ??= new HiddenState()).words.set("command", "a fast-path call");
@@ -351,16 +324,9 @@ export class FrontendParser {
     this.hasPrepared ||= notes.words.has("prepare");
   }
 
-  #keepUnnamed(bytes: Uint8Array, from: number, to: number, offset: number): void {
-    if (offset === 0) this.#isInUnnamed = bytes[from] === 0;
-    if (!this.#isInUnnamed) {
-      this.hasPrepared = true;
-      return;
-    }
-    const size = this.framing.length - 4;
-    this.#unnamedSize = size > MAX_UNNAMED_BYTES ? 0 : size;
-    if (this.#unnamedSize === 0) return;
-    if (this.#unnamed === null || this.#unnamed.length < size) this.#unnamed = new Uint8Array(size);
-    this.#unnamed.set(bytes.subarray(from, to), offset);
+  #keepUnnamed(piece: RawText, isFirst: boolean): void {
+    if (isFirst) this.#isInUnnamed = piece.startsWith("\0");
+    if (!this.#isInUnnamed) this.hasPrepared = true;
+    else this.unnamed = this.framing.length > MAX_UNNAMED_BYTES ? "" : (isFirst ? "" : this.unnamed) + piece;
   }
 }
