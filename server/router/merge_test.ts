@@ -16,7 +16,6 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
     waiting: 2 * unit,
     cancels: 3 * unit,
     longest_wait_ms: 4 * unit,
-    longest_wait_ever_ms: 5 * unit,
     accepted: 6 * unit,
     refused: {
       wait_timeout: unit,
@@ -67,7 +66,6 @@ Deno.test("mergeStats() adds up the loops' counts, and takes the longest wait", 
         { port: "read_only", node: 1, role: "standby", epoch: 0, count: 2 },
       ],
       longest_wait_ms: 40,
-      longest_wait_ever_ms: 50,
     }),
   );
 });

@@ -41,9 +41,8 @@ Deno.test("a router lets writers wait for a primary, and connects them when it o
     await fakeServerOf(scene, 2).session();
     await client.take(GREETING_BYTES);
   }
-  const { waiting, longest_wait_ever_ms } = await scene.router.stats();
+  const { waiting } = await scene.router.stats();
   assertEquals(waiting, 0);
-  assert(longest_wait_ever_ms > 0);
 });
 
 Deno.test("a router turns a writer away that has waited long enough, and says why", async () => {

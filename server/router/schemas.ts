@@ -111,7 +111,6 @@ const ROUTER_RESPONSE = responseSchema("The router of this node", {
   opening: described(UINT, "Clients that have not finished their startup"),
   waiting: UINT,
   longest_wait_ms: UINT,
-  longest_wait_ever_ms: described(UINT, "The longest wait that ended in a connection"),
   accepted: UINT,
   refused: described(v.record(v.string(), UINT), "Refused clients by reason"),
   ended: described(v.record(v.string(), UINT), "Sessions that the router ended, by reason"),

@@ -168,7 +168,6 @@ export function mergeStats(parts: readonly RouterJson[]): RouterJson {
     in_contact: one.in_contact && other.in_contact,
     sessions: sumSessions([...one.sessions, ...other.sessions]),
     longest_wait_ms: Math.max(one.longest_wait_ms, other.longest_wait_ms),
-    longest_wait_ever_ms: Math.max(one.longest_wait_ever_ms, other.longest_wait_ever_ms),
     refused: addUp(one.refused, other.refused),
     ended: addUp(one.ended, other.ended),
   }));

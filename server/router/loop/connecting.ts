@@ -107,10 +107,9 @@ function onServerWithoutRelay(session: Session, events: number): void {
 }
 
 function onConnected(session: Session, server: Socket): void {
-  const { loop: { libc, counters, nowMs }, portKind, hasTls } = session;
+  const { loop: { libc }, portKind, hasTls } = session;
   const { member, name } = present(session.target, "a target");
   if (!libc.isConnected(server.fd)) return failConnect(session);
-  counters.longest_wait_ever_ms = Math.max(counters.longest_wait_ever_ms, Math.ceil(nowMs - session.routingSinceMs));
   session.log("debug", "A session begins", { door: portKind, member });
   if (!hasTls && !session.hasAgreedToTls) return forwardStartup(session, server);
   function* beginTls(): RouterScript<void> {

@@ -179,7 +179,6 @@ export class Loop {
 
   readonly counters = {
     accepted: 0,
-    longest_wait_ever_ms: 0,
     held_cancels: 0,
     dropped_cancels: 0,
     moved: 0,
