@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import { openFileLimit, shareFiles } from "../../../base/mod.ts";
 import type { RouterScript } from "../scripts/line.ts";
 import { parseFirstPacket, readClientHello, readProxyHeader } from "../wire/startup.ts";
@@ -63,10 +64,7 @@ function receive(session: Session): void {
   const got = session.client.receive();
   if (got === WOULD_BLOCK) return;
   if (got <= 0) return session.close();
-  const held = new Uint8Array(session.held.length + got);
-  held.set(session.held);
-  held.set(session.loop.poller.buffer.subarray(0, got), session.held.length);
-  session.held = held;
+  session.held = Buffer.concat([session.held, session.loop.poller.buffer.subarray(0, got)]);
   if (session.awaitsHeader) consumeProxyHeader(session);
   if (!session.awaitsHeader && session.held.length > 0) handleFirstPacket(session);
 }

@@ -59,7 +59,6 @@ class Listeners {
   /** Where port 0 was configured, the port that was assigned first stays. */
   readonly ports: Record<PortKind, number | null> = { read_write: null, read_only: null };
   readonly #sockets: Socket[] = [];
-  readonly #accepts: (() => void)[] = [];
   /** The number of loops when another was last requested. */
   #loopsAtLastRequest = 0;
 
@@ -72,9 +71,7 @@ class Listeners {
       if (address === null) continue;
       const fd = libc.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
       this.ports[portKind] = libc.ownAddress(fd).port;
-      const accept = (): void => this.#accept(portKind, fd);
-      this.#accepts.push(accept);
-      this.#sockets.push(poller.add(fd, POLL_EVENT.readable, accept));
+      this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
     }
   }
 
@@ -88,7 +85,7 @@ class Listeners {
     this.isDrained = isDrained;
     if (isDrained) {
       // Closing a port would reset the clients in its backlog.
-      for (const accept of this.#accepts.splice(0)) accept();
+      for (const socket of this.#sockets) socket.onEvents(POLL_EVENT.readable);
       return this.close();
     }
     try {
@@ -116,11 +113,12 @@ class Listeners {
         for (const socket of this.#sockets) socket.watch(0);
         return loop.log("warning", "Too many open files: the router pauses accepting clients");
       }
-      this.#assign(loop, { portKind, ...taken });
+      this.#assign({ portKind, ...taken });
     }
   }
 
-  #assign(loop: Loop, client: HandedClient): void {
+  #assign(client: HandedClient): void {
+    const { loop } = this;
     const { shared, settings, libc } = loop;
     const clients = shared.clients().reduce((sum, count) => sum + count, 0);
     if (clients >= settings.maxConnections + MAX_CLIENTS_IN_STARTUP) {
