@@ -11,14 +11,7 @@ import {
   sendRequest,
   ServerRefusal,
 } from "./line.ts";
-import {
-  describeStatements,
-  LIMITS,
-  MAY_BE_FETCH,
-  restoreStatements,
-  type SessionStatement,
-  statementsOf,
-} from "./statements.ts";
+import { describeSession, LIMITS, restoreStatements, type SessionStatement, statementsOf } from "./statements.ts";
 
 /** A session with more in its settings, or in its prepared statements, does not move. */
 const MAX_STATE_BYTES = 4 << 20;
@@ -145,10 +138,7 @@ export function* inspectSession(
       const { error } = yield* sendRequest(server, LIMITS + encodeStatement("select pg_catalog.lastval()"));
       if (error?.code !== NOT_YET_DEFINED) return new MoveObstacle("sequence_value", facts.sequenceReader);
     }
-    const [, text] = unnamed.split("\0", 2);
-    const all = text === undefined || MAY_BE_FETCH.test(text) ? named : [...named, { name: "", text, isSql: false }];
-    // Without a description of its parameters, the server does not have the unnamed statement.
-    const statements = isSurvey ? [] : (yield* describeStatements(server, all)).filter(({ types }) => types);
+    const statements = isSurvey ? [] : yield* describeSession(server, named, unnamed);
     return { facts, names, settings, statements, lsn: parseLsn(position) ?? Infinity };
   } catch (error) {
     if (error instanceof ServerRefusal) return new MoveObstacle("unreadable", decodeRawText(error.message));

@@ -16,11 +16,8 @@ import {
   sendRequest,
 } from "./line.ts";
 
-/**
- * Finds the ID of a stale statement's stand-in in its error. Its description has none, nor has the error about an
- * unnamed statement that was left behind.
- */
-export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN}(?: (.{36}))?|\0C26000\0[^]*\0Rexec_`);
+/** Finds the ID of a stale statement's stand-in in its error. Its description has none. */
+export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN}(?: (.{36}))?`);
 /** A server reads no more while its answers are not read, so a request describes only this many statements. */
 const BATCH_SIZE = 64;
 /** The classes of errors which say that a statement does not fit the schema, as opposed to a server's failure. */
@@ -33,7 +30,7 @@ const STYLED_CONSTANT = /'[^'\d\\]*[\d\\]|\$\D|(?<!is |not )\bnull\b/i;
 const LONE_PREPARE = /^\s*prepare\s[^;]*(?:;\s*)?$/i;
 
 /** PostgreSQL crashes when it describes a FETCH whose cursor is closed. A comment may come before the word. */
-export const MAY_BE_FETCH = /^(?!\s*(?!fetch)\w)(?:[^]*[\n\r;/])?[ \t\f\v]*fetch\b/i;
+const MAY_BE_FETCH = /^(?!\s*(?!fetch)\w)(?:[^]*[\n\r;/])?[ \t\f\v]*fetch\b(?!.{0,40} rows? only)/i;
 
 /** Timeouts for the rest of a request, so that the client waits for no lock and no long query. */
 export const LIMITS: RawText = encodeStatement(
@@ -70,7 +67,7 @@ export function statementsOf(rows: RawRows, hasNewStyle: boolean): SessionStatem
  * @throws {ServerRefusal} If that fails for another reason than a stale statement. Most drivers leave an unnamed
  * statement behind that they never use again, so that one counts as stale after any failure.
  */
-export function* describeStatements(
+function* describeStatements(
   server: ScriptLine,
   statements: readonly SessionStatement[],
   before: (statement: SessionStatement) => RawText = () => "",
@@ -88,6 +85,21 @@ export function* describeStatements(
     size = error ? 1 : BATCH_SIZE;
   }
   return described;
+}
+
+/** Describes the named statements, and that of the last Parse without a name, whose body may be cut or empty. */
+export function* describeSession(
+  server: ScriptLine,
+  named: readonly SessionStatement[],
+  parse: RawText,
+): RouterScript<SessionStatement[]> {
+  const [, text = "", rest] = parse.split("\0", 3);
+  // A part of a statement could be valid, and mean something else.
+  const unnamed = { name: "", text: rest === undefined ? "no statement" : text, isSql: false };
+  const isFetch = MAY_BE_FETCH.test(text);
+  const described = yield* describeStatements(server, parse && !isFetch ? [...named, unnamed] : named);
+  // Without a description of its parameters, the server does not have the unnamed statement.
+  return isFetch ? [...described, { ...unnamed, types: "\0\0" }] : described.filter(({ types }) => types);
 }
 
 /** Prepares described statements again. A stale one keeps its name, which the client may still deallocate. */

@@ -64,7 +64,7 @@ Deno.test("the last unnamed statement is kept until a simple query replaces it",
     assertEquals(after(unnamed, ["P", "named\0select 2\0\0\0"]), unnamed[1]);
     assertEquals(after(unnamed, ["Q", "select 3\0"]), "");
   }
-  assertEquals(parsed(1000, unnamed, ["P", "\0".repeat(40_000)]).unnamed, "");
+  assertEquals(parsed(1000, unnamed, ["P", "\0".repeat(40_000)]).unnamed.length, 32_768);
 });
 
 /** The names that were noted, and the words by their cause or else their kind. */

@@ -50,7 +50,7 @@ const QUERY = codeOf("Q");
 const SYNC = codeOf("S");
 /** The functions `set_config` and `setseed`, which a FunctionCall names by these numbers. */
 const STATEFUL_FUNCTIONS = [2078, 1599];
-/** A longer unnamed statement is left behind in a move. */
+/** A longer unnamed statement is cut, and so is stale after a move. */
 const MAX_UNNAMED_BYTES = 32 * 1024;
 const MAX_RESPONSE_BYTES = 2048;
 /** A longer statement is searched piece by piece. */
@@ -327,6 +327,6 @@ export class FrontendParser {
   #keepUnnamed(piece: RawText, isFirst: boolean): void {
     if (isFirst) this.#isInUnnamed = piece.startsWith("\0");
     if (!this.#isInUnnamed) this.hasPrepared = true;
-    else this.unnamed = this.framing.length > MAX_UNNAMED_BYTES ? "" : (isFirst ? "" : this.unnamed) + piece;
+    else this.unnamed = ((isFirst ? "" : this.unnamed) + piece).slice(0, MAX_UNNAMED_BYTES);
   }
 }

@@ -130,7 +130,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "Prepared statements": [
     { session: [], same: NAMED },
-    { session: [], same: { name: "first", text: "select 1\nfetch first 1 row only" } },
+    { session: [], same: { name: "first", text: "-- one row\nselect 1\nfetch first 1 row only" } },
     { session: [CURSOR, { text: "fetch 5 from c", queryMode: "extended" }, { name: "end", text: "commit" }] },
     { session: ["prepare plus (int) as select $1 + 1;"], same: "execute plus(1)" },
     { session: [{ text: `select $1::int in (${"1,".repeat(20_000)}2)`, values: [2] }] },

@@ -16,7 +16,7 @@ export type PgQuery = string | {
 
 /** What the tests use of node-postgres, which comes without types. */
 export interface NodePostgresClient {
-  readonly connection: { bind(message: { readonly values: readonly string[] }): void; sync(): void };
+  readonly connection: { bind(message: { readonly values: readonly string[] }): void; execute(): void; sync(): void };
   readonly processID: number;
   readonly secretKey: number;
   connect(): Promise<void>;

@@ -112,9 +112,13 @@ async function endsWithoutLongUnnamed(cluster: PgCluster): Promise<void> {
   await session.value({ text: `select $1::int in (${"1,".repeat(20_000)}2)`, values: [2] });
   await switchOverAndSettle(cluster);
   const { connection } = session.client;
-  connection.bind({ values: ["2"] });
-  connection.sync();
-  assertMatch(await session.ended(), /could not be prepared as it was/);
+  for (let left = 2; left > 0; left--) {
+    connection.bind({ values: ["2"] });
+    connection.execute();
+    connection.sync();
+  }
+  assertEquals(await session.ended(), REPLAN);
+  await assertRejects(() => session.value("select 1"));
 }
 
 async function waitsForShortCursors(cluster: PgCluster): Promise<void> {
