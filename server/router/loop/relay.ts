@@ -276,12 +276,14 @@ export function setReadAfter(session: Session, given: string): void {
  * pending for the server. The wait takes place outside the session, so it works within a transaction too.
  */
 function gateStatement(session: Session): boolean {
-  const notes = session.readable?.frontend.notes;
-  if (notes && notes.readAfter !== null) {
-    setReadAfter(session, notes.readAfter);
-    notes.readAfter = null;
+  const { server, target, readable } = session;
+  // A pipeline may change the value between its statements, and all of it waits as one.
+  let lsn = session.readAfter;
+  for (const value of readable?.frontend.notes?.readAfter.splice(0) ?? []) {
+    setReadAfter(session, value);
+    if (session.stage === "closed") return false;
+    lsn = lsn === null ? session.readAfter : "latest";
   }
-  const { readAfter: lsn, server, target, readable } = session;
   if (lsn === null || !server || !target || readable?.backend.readyCount === 0) return false;
   const { member } = target;
   session.loop.ask({ kind: "replay", member, lsn }, (answer) => {

@@ -202,9 +202,17 @@ Deno.test("pgraft.read_after is read from a plain statement, and any other chang
     ] as const
   ) {
     for (const size of PIECE_SIZES) {
-      for (const message of [["Q", `${statement}\0`], ["P", `s1\0${statement}\0\0\0`]] as const) {
-        assertEquals(parsed(size, message).notes?.readAfter ?? null, value, statement);
+      for (const message of [["Q", `${statement}\0`], ["P", `\0${statement}\0\0\0`]] as const) {
+        assertEquals(parsed(size, message).notes?.readAfter.at(-1) ?? null, value, statement);
       }
     }
   }
+});
+
+Deno.test("pgraft.read_after stays latest once a prepared statement can change it", () => {
+  const { notes } = parsed(1000, ["Q", "set pgraft.read_after = off\0"], ["P", "s\0reset all\0\0\0"], [
+    "Q",
+    "reset all\0",
+  ]);
+  assertEquals(notes?.readAfter, ["off", "latest", "latest"]);
 });

@@ -17,8 +17,10 @@ export class HiddenState {
   readonly settings = new Set<RawText>();
   /** The words that were seen, with their causes. The router removes those that it has acted on. */
   readonly words = new Map<WordKind, string>();
-  /** The value that the client has given to {@linkcode READ_AFTER_SETTING}, until the router takes it. */
-  readAfter: string | null = null;
+  /** The values that the client has given to {@linkcode READ_AFTER_SETTING}, until the router takes them. */
+  readonly readAfter: string[] = [];
+  /** Whether a statement that changes it may run again unseen. */
+  #mayRepeat = false;
 
   /** Notes the name of a setting, in lower case. */
   noteName(spelled: RawText): void {
@@ -32,10 +34,10 @@ export class HiddenState {
   }
 
   /** Notes a folded statement, or a piece of a long one. */
-  noteSql(text: RawText, isWhole: boolean, isParse: boolean): void {
+  noteSql(text: RawText, isWhole: boolean, message: "query" | "unnamed" | "named"): void {
     const words = findWords(text, isWhole);
     // The server reports only the net change of a style at the end of a request, which may have prepared a statement.
-    if (words.has("style") && (isParse || words.has("prepare"))) words.set("hidden_style", "");
+    if (words.has("style") && (message !== "query" || words.has("prepare"))) words.set("hidden_style", "");
     if (words.has("cancel") && !(isWhole && cancelsByPid(text))) words.delete("cancel");
     words.forEach((cause, kind) => this.words.set(kind, cause));
     for (const name of new Set(findNames(text))) this.noteName(name);
@@ -44,7 +46,8 @@ export class HiddenState {
     }
     // What is not understood gets the strictest value.
     const [isUnderstood, value = "default"] = isWhole && READ_AFTER.exec(text) || [];
-    this.readAfter = isUnderstood ? value : "latest";
+    this.#mayRepeat ||= !isUnderstood || message === "named";
+    this.readAfter.push(this.#mayRepeat ? "latest" : value);
   }
 }
 

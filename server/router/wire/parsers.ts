@@ -320,7 +320,11 @@ export class FrontendParser {
     const folded = foldSql(text);
     if (!isLast) this.#text = folded.slice(-OVERLAP_CHARS);
     const notes = this.notes ??= new HiddenState();
-    notes.noteSql(folded, length <= MAX_WHOLE_BYTES, type === PARSE);
+    notes.noteSql(
+      folded,
+      length <= MAX_WHOLE_BYTES,
+      type === QUERY ? "query" : this.#isInUnnamed ? "unnamed" : "named",
+    );
     this.hasPrepared ||= notes.words.has("prepare");
   }
 

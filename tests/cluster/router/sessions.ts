@@ -242,7 +242,12 @@ async function readsItsWrites(cluster: PgCluster): Promise<void> {
   assertEquals(await readWhilePaused(() => Promise.resolve()), "1");
   await reader.value("set pgraft.read_after = off");
   assertEquals(await readWhilePaused((lsn) => reader.value(`set pgraft.read_after = '${lsn}'`)), "2");
-  await assertRejects(() => reader.value("set pgraft.read_after = soon"), Error, "invalid value");
+  await using invalid = await openTestSession(readOnly);
+  await assertRejects(() => invalid.value("set pgraft.read_after = soon"), Error, "invalid value");
+  const prepared = { name: "latest", text: "set pgraft.read_after = latest" };
+  await reader.value(prepared);
+  await reader.value("set pgraft.read_after = off");
+  assertEquals(await readWhilePaused(() => reader.value(prepared)), "3");
 }
 
 async function refusesWrongPassword(cluster: PgCluster): Promise<void> {
