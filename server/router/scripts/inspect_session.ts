@@ -130,7 +130,8 @@ export function* inspectSession(
     );
     if (error) throw error;
     const settings = sessionSettingsOf(rows);
-    const named = obstacleOf(rows, movePreset, settings) ?? statementsOf(rows, hasNewStyle);
+    // An idle backend applies a reload, and reports a new style, only with this request.
+    const named = obstacleOf(rows, movePreset, settings) ?? statementsOf(rows, hasNewStyle || server.others.length > 0);
     if (named instanceof MoveObstacle) return named;
     const [, version, position = ""] = rows.find(([kind]) => kind === "position") ?? [];
     if (asksVersion && version !== facts.version) return null;

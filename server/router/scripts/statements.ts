@@ -56,7 +56,7 @@ export function statementsOf(rows: RawRows, hasNewStyle: boolean): SessionStatem
     .map(([kind, name = "", text = ""]) => ({ name, text, isSql: kind === "sql" }));
   const altered = statements.find(({ text, isSql }) =>
     (isSql ? !LONE_PREPARE.test(text) : MAY_BE_FETCH.test(text)) || TIMED_CONSTANT.test(text) ||
-    hasNewStyle && STYLED_CONSTANT.test(text)
+    hasNewStyle && STYLED_CONSTANT.test(text.replaceAll(/'[a-z_ ]*'/gi, ""))
   );
   return altered ? new MoveObstacle("prepared_statement", decodeRawText(altered.name)) : statements;
 }

@@ -130,6 +130,10 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "Prepared statements": [
     { session: [], same: NAMED },
+    {
+      session: [{ text: "set time zone 'UTC'", queryMode: "extended" }],
+      same: { name: "plain", text: "select 'open' where 1 = $1", values: [1] },
+    },
     { session: [], same: { name: "first", text: "-- one row\nselect 1\nfetch first 1 row only" } },
     { session: [CURSOR, { text: "fetch 5 from c", queryMode: "extended" }, { name: "end", text: "commit" }] },
     { session: ["prepare plus (int) as select $1 + 1;"], same: "execute plus(1)" },

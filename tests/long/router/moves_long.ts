@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
 import { messageOf } from "../../../base/mod.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
@@ -152,6 +152,20 @@ async function waitsForLongCursor(cluster: PgCluster): Promise<void> {
   await assertOnPrimary(cluster, session);
 }
 
+async function endsAfterUnreportedStyle(cluster: PgCluster): Promise<void> {
+  await using idle = await open(cluster);
+  await idle.value("prepare moment as select '2024-01-01'::timestamptz");
+  await tryCtl(cluster, "config set timezone=Asia/Tokyo");
+  for (const node of cluster.nodes) {
+    await until(async () => (await node.queryLocally("show timezone")).rows[0]?.[0] === "Asia/Tokyo" || null, {
+      what: "the time zone is in force",
+    });
+  }
+  await switchOverAndSettle(cluster);
+  await assertRejects(() => idle.value("execute moment"));
+  await tryCtl(cluster, "config set --unset timezone");
+}
+
 async function looksAtDeferrableSession(cluster: PgCluster): Promise<void> {
   await using reader = await open(cluster);
   await using writer = await open(cluster);
@@ -268,4 +282,5 @@ Deno.test("in a switchover:", (t) =>
       ["a search gives way to a locked table, and tries again", looksWithoutKeepingLocks],
       ["the sessions of forty roles share the search of their database", movesManyRoles],
       ["a prepared statement of 1 MB keeps no other session from moving", movesBesideLongStatement],
+      ["an idle session's constants do not outlive the cluster's time zone", endsAfterUnreportedStyle],
     ])));
