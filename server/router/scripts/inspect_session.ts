@@ -62,7 +62,7 @@ function bounded(query: string): string {
 with found (kind, name, value, extra) as materialized (${query}),
 size as (select pg_catalog.count(*) operator(pg_catalog.<=) ${MAX_STATE_ROWS}::pg_catalog.int8 and pg_catalog.sum(
   pg_catalog.octet_length(pg_catalog.concat(value, extra))) operator(pg_catalog.<=) ${MAX_STATE_BYTES}::pg_catalog.int8 as fits from found)
-select found.* from found, size where fits union all select 'obstacle', 'too_large', '', '' from size where not fits`;
+select * from found where (select fits from size) union all select 'obstacle', 'too_large', '', '' from size where not fits`;
 }
 
 /** They change what a statement means or returns, so they must be equal even if a node's own file sets them. */

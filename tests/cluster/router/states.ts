@@ -60,11 +60,15 @@ function declare(name: string, value: string): string {
 }
 
 const CASES: Readonly<Record<string, readonly StateCase[]>> = {
-  "Settings and roles": [{
-    session: ["set work_mem = '7MB'; set timezone = 'Asia/Tokyo'; set search_path = a; set role reader"],
-    same:
-      "select concat_ws('|', current_user, session_user, current_setting('work_mem'), current_setting('search_path'), current_setting('timezone'))",
-  }, { session: ["select set_limit(0.9)"], same: "select current_setting('pg_trgm.similarity_threshold')" }],
+  "Settings and roles": [
+    {
+      session: ["set work_mem = '7MB'; set timezone = 'Asia/Tokyo'; set search_path = a; set role reader"],
+      same:
+        "select concat_ws('|', current_user, session_user, current_setting('work_mem'), current_setting('search_path'), current_setting('timezone'))",
+    },
+    { session: ["set enable_nestloop = off; set statement_timeout = 500"], same: "show enable_nestloop" },
+    { session: ["select set_limit(0.9)"], same: "select current_setting('pg_trgm.similarity_threshold')" },
+  ],
   "Custom settings": [
     {
       session: ["set app.other = 'ü'; set app.empty = ''"],
