@@ -9,7 +9,7 @@ import type { Instance, InstanceError } from "../../pg/instance/mod.ts";
 import { encodeRawText } from "../../pg/protocol/mod.ts";
 import { type InspectQuery, jsonQueryOf } from "../ha/inspect.ts";
 import { type DatabaseMoveFacts, FUNCTIONS_VERSION, isOn, MOVE_SETTING } from "./scripts/database_facts.ts";
-import { MoveObstacle } from "./scripts/line.ts";
+import { LOCK_NOT_AVAILABLE, MoveObstacle } from "./scripts/line.ts";
 import { HiddenState, MAX_SETTINGS } from "./wire/hidden_state.ts";
 import { lowerAscii, NAME_PATTERNS, patternForServer, WORDS } from "./wire/words.ts";
 
@@ -17,7 +17,6 @@ const SEARCH_TIMEOUT_MS = 2000;
 /** A query that waits for a lock keeps those that it has, so it gives up soon and is tried again. */
 const SETTINGS = { statement_timeout: `${SEARCH_TIMEOUT_MS}`, lock_timeout: "10" };
 const LOCK_WAIT = { timeoutMs: 3000, everyMs: 100 };
-const LOCK_NOT_AVAILABLE = "55P03";
 /** Each takes one of PostgreSQL's connections, which may be a reserved one. */
 const MAX_RUNNING = 2;
 const MAX_WAITING = 200;

@@ -3,6 +3,7 @@ import { decodeRawText, type RawText } from "../../../pg/protocol/mod.ts";
 import { type DatabaseMoveFacts, FUNCTIONS_VERSION, isOn, MOVE_SETTING } from "./database_facts.ts";
 import {
   encodeStatement,
+  LOCK_NOT_AVAILABLE,
   MoveObstacle,
   OWN_STATEMENT,
   type RawRows,
@@ -117,7 +118,7 @@ function obstacleOf(
   return reason ? new MoveObstacle(reason as MoveObstacle["reason"]) : null;
 }
 
-/** Queries an idle session's state, without changing it. Null if the facts are too old for it. */
+/** Queries an idle session's state, without changing it. Null if the facts are too old for it, or a table is locked. */
 export function* inspectSession(
   server: ScriptLine,
   { facts, movePreset, names, hasNewStyle, unnamed, isSurvey, mayBeNewer }: SessionInspection,
@@ -142,8 +143,8 @@ export function* inspectSession(
     const statements = isSurvey ? [] : yield* describeSession(server, named, unnamed);
     return { facts, names, settings, statements, lsn: parseLsn(position) ?? Infinity };
   } catch (error) {
-    if (error instanceof ServerRefusal) return new MoveObstacle("unreadable", decodeRawText(error.message));
-    throw error;
+    if (!(error instanceof ServerRefusal)) throw error;
+    return error.code === LOCK_NOT_AVAILABLE ? null : new MoveObstacle("unreadable", decodeRawText(error.message));
   }
 }
 

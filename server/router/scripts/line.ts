@@ -9,6 +9,8 @@ import {
 /** The name of the router's own prepared statement. An unnamed one would replace the client's. */
 export const OWN_STATEMENT = "pgraft_router";
 
+export const LOCK_NOT_AVAILABLE = "55P03";
+
 /** Ends a request of the extended protocol. */
 const SYNC_MESSAGE: RawText = encodeRawMessage("S");
 

@@ -234,6 +234,16 @@ async function looksWithoutKeepingLocks(cluster: PgCluster): Promise<void> {
   await assertOnPrimary(cluster, other);
 }
 
+async function movesAfterShortLock(cluster: PgCluster): Promise<void> {
+  await using idle = await open(cluster);
+  await using locker = await open(cluster);
+  await idle.value("create table staged (n int)");
+  await idle.value("prepare staged as table staged");
+  await locker.client.query("begin; truncate staged");
+  await Promise.all([locker.client.query("select pg_sleep(1); commit"), switchOverAndSettle(cluster)]);
+  await assertOnPrimary(cluster, idle);
+}
+
 async function movesManyRoles(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await primary.query("create database tenants");
@@ -280,6 +290,7 @@ Deno.test("in a switchover:", (t) =>
       ["a dry run and the doctor harm nobody in a database with large functions", looksWithoutHarm],
       ["a session of deferrable transactions is inspected without a wait", looksAtDeferrableSession],
       ["a search gives way to a locked table, and tries again", looksWithoutKeepingLocks],
+      ["a session moves although the table of its statement was locked for a while", movesAfterShortLock],
       ["the sessions of forty roles share the search of their database", movesManyRoles],
       ["a prepared statement of 1 MB keeps no other session from moving", movesBesideLongStatement],
       ["an idle session's constants do not outlive the cluster's time zone", endsAfterUnreportedStyle],
