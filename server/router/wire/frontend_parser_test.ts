@@ -87,6 +87,7 @@ for (
     ["set work_mem = '4.5MB'", ""],
     ["select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'", ""],
     ["select pg_terminate_backend(pid) from pg_stat_activity where state_change < now() - interval '5 minutes'", ""],
+    ["select pg_terminate_backend(pid) from pg_stat_activity where datname = $1 limit 5", ""],
     ["select 7, 'try pg_cancel_backend(pid)' /*controller=posts*/", ""],
     ["do $$ begin execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n); end $$", ""],
     // The two forms.
@@ -147,6 +148,7 @@ for (
     // What matters after a move, or to prepared statements.
     ["do $$ begin perform CurrVal('s'); exception when others then end $$", "sequence, handler"],
     ["select pg_cancel_backend(17)", "cancel"],
+    ["select pg_cancel_backend(pid) from pg_stat_activity where pid = any ($1)", "cancel"],
     ["select 'x', pg_terminate_backend('17')", "cancel"],
     ["/* it's late */ select pg_cancel_backend($1), 'x'", "cancel"],
     ["set time zone 'UTC'", "style"],

@@ -60,5 +60,5 @@ const DATA = /'(?:(\d+)'|[^']*'?)|\/\*[^]*?(?:\*\/|$)|--.*/g;
  */
 function cancelsByPid(text: RawText): boolean {
   const code = text.replaceAll(DATA, " $1 ");
-  return /_backend\s?\(/.test(code) && /\b\d/.test(code);
+  return /_backend\s?\(/.test(code) && /(?:_backend|unnest|\bpid\s?(?:=|in))(?:[\s([]|any|array|cast)*\$?\d/.test(code);
 }
