@@ -101,7 +101,7 @@ for (
       "do $$ begin execute format('set local a.b = %L', v); execute 'select set_config(''c.d'', $1, true)'; end $$",
       "a.b, c.d",
     ],
-    ["do $$ begin perform set_config('a.b', v, true); execute replace(q, '-', '_'); end $$", "a.b"],
+    ["do $$ begin perform set_config('a.b', coalesce(v, w), true); execute replace(q, '-', '_'); end $$", "a.b"],
     ["select current_setting('a.b', true)", "a.b"],
     [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
     // Other setters.

@@ -71,7 +71,7 @@ export const WORDS: readonly Word[] = [
     "computed",
     "",
     EXECUTE,
-    String.raw`set_config(?! \([^,()]*,[^,]*, true \))`,
+    String.raw`set_config(?! \([^,()]*,(?:[^,()]|\([^()]*\))*, true \))`,
     String.raw`(?:replace|overlay|translate) \(`,
   ],
   ["sequence", "", String.raw`\b(?:curr|last)val (?:\(|${COMMENT})`],

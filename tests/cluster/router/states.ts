@@ -43,6 +43,7 @@ create function enter(v text) returns text language plpgsql as $$ begin return s
 create function by_default(v text default set_config('app.by_default', 'b', false)) returns text return v;
 create domain marked as text default set_config('app.by_domain', 'b', false);
 create function for_transaction(v text) returns text language sql as $$ select set_config('app.local', v, true) $$;
+create function stored(v text) returns text language sql begin atomic select set_config('app.local', v, true); end;
 create table rows_of_tenants (tenant text); alter table rows_of_tenants enable row level security;
 create policy own on rows_of_tenants using (tenant = current_setting('app.local'));
 create function touch(t text, c text) returns void language plpgsql as $$ begin execute format('update %I set %I = 1', t, c); end $$`;
