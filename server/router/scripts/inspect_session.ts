@@ -102,6 +102,7 @@ union all select 'obstacle', 'advisory_lock', '', '' where exists (select from p
 union all select 'obstacle', 'temporary_object', '', '' where exists (select from pg_catalog.pg_depend
   where refclassid ${IS} 'pg_catalog.pg_namespace'::pg_catalog.regclass::pg_catalog.oid
     and refobjid ${IS} pg_catalog.pg_my_temp_schema())
+  or exists (select from pg_catalog.pg_replication_slots where temporary and active_pid ${IS} pg_catalog.pg_backend_pid())
 union all select 'obstacle', 'cursor', '', '' where exists (select from pg_catalog.pg_cursor() where is_holdable)
 union all select 'position', case when $1 then ${FUNCTIONS_VERSION} end, case when pg_catalog.pg_is_in_recovery()
   then pg_catalog.pg_last_wal_replay_lsn() else pg_catalog.pg_current_wal_insert_lsn() end::pg_catalog.text, ''`);

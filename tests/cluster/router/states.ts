@@ -213,6 +213,11 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "Temporary objects, held cursors, advisory locks": [
     { session: ["create temp table t (n int)"], ends: /temporary table/ },
+    {
+      isSuperuser: true,
+      session: ["select pg_create_physical_replication_slot('mine', true, true)"],
+      ends: /temporary object/,
+    },
     { session: ["declare c cursor with hold for select 1"], ends: /cursor with hold/ },
     { session: ["select pg_advisory_lock(7)"], ends: /advisory lock/ },
   ],
