@@ -218,3 +218,8 @@ Deno.test("pgraft.read_after stays latest once a prepared statement can change i
   ]);
   assertEquals(notes?.readAfter, ["off", "latest", "latest"]);
 });
+
+Deno.test("a flood of tiny statements is not searched to its end, and that is noted", () => {
+  const flood = Array.from({ length: 8000 }, () => ["Q", "do\0"] as const);
+  assertEquals(summaryOf(parsed(100_000, ...flood, ["Q", "set a.b = 1\0"])), "too many statements at once");
+});

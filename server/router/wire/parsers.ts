@@ -55,6 +55,8 @@ const MAX_UNNAMED_BYTES = 32 * 1024;
 const MAX_RESPONSE_BYTES = 2048;
 /** A longer statement is searched piece by piece. */
 const MAX_WHOLE_BYTES = 64 * 1024;
+/** Each search has a fixed cost, so only this many statements of one read get one. */
+const MAX_SEARCHES = 2000;
 /** Such pieces overlap by this much. */
 const OVERLAP_CHARS = 512;
 
@@ -224,9 +226,11 @@ export class FrontendParser {
   #isInUnnamed = false;
   /** What has come of the current statement and is not searched yet, after the end of what is. */
   #text: RawText = "";
+  #searches = 0;
 
   parse(bytes: Uint8Array, size: number): void {
     const { framing } = this;
+    this.#searches = 0;
     for (let at = 0; at < size && !framing.isLost;) {
       if (framing.left === 0) {
         at = framing.readHeader(bytes, at, size);
@@ -238,6 +242,9 @@ export class FrontendParser {
       framing.left -= end - at;
       at = end;
     }
+    if (this.#searches <= MAX_SEARCHES) return;
+    this.notes?.words.set("command", "too many statements at once");
+    this.notes?.readAfter.push("latest");
   }
 
   /** Call it after the server's messages. Only a COPY that has succeeded shows that its Syncs were ignored. */
@@ -313,7 +320,7 @@ export class FrontendParser {
     const isSearched = isLast || text.length > MAX_WHOLE_BYTES;
     this.#text = isSearched ? "" : text;
     if (!isSearched) return;
-    if (!CLUES.test(text)) {
+    if (!CLUES.test(text) || ++this.#searches > MAX_SEARCHES) {
       if (!isLast) this.#text = text.slice(-OVERLAP_CHARS);
       return;
     }
