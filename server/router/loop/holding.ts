@@ -248,13 +248,15 @@ function advanceSurvey(
   { startMs, verdicts, cursors, surveys }: InspectionRound,
   concerned: readonly Session[],
 ): void {
-  const elapsedMs = nowMs - startMs;
-  const isAwaited = (session: Session): boolean =>
-    !verdicts.has(session) && (isWorking(session) ? elapsedMs < settings.holdTimeoutMs : !knownObstacle(session));
-  if (elapsedMs < MAX_SURVEY_MS && concerned.some(isAwaited)) return;
+  const verdictOf = (session: Session) =>
+    verdicts.get(session) ??
+      (isWorking(session)
+        ? nowMs - Math.max(startMs, session.busySinceMs) >= settings.holdTimeoutMs &&
+          (cursors.get(session) ?? new MoveObstacle("open_transaction"))
+        : knownObstacle(session));
+  if (nowMs - startMs < MAX_SURVEY_MS && !concerned.every(verdictOf)) return;
   const counts = concerned.filter(({ hasLogin, target }) => !hasLogin && target?.epoch).map((session) => {
-    const verdict = verdicts.get(session) ?? knownObstacle(session) ?? cursors.get(session) ??
-      (isWorking(session) ? new MoveObstacle("open_transaction") : new MoveObstacle("unreadable", "no time was left"));
+    const verdict = verdictOf(session) || new MoveObstacle("unreadable", "no time was left");
     const { reason, text } = verdict === "movable" ? { reason: verdict, text: "" } : verdict;
     return { reason, text, count: 1 };
   });
