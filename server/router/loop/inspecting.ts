@@ -97,7 +97,7 @@ export function* inspectIdleSession(
     movePreset: (presetOf(session.user) ?? presetOf(""))?.value,
     names: [...new Set(names)].join(),
     hasNewStyle: hasNewStyle || notes.words.has("hidden_style"),
-    unnamed: frontend.unnamed,
+    frontend,
     isSurvey,
     mayBeNewer: session.lastTrafficMs > search.askedMs,
   });

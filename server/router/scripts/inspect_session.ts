@@ -1,5 +1,6 @@
 import { type Lsn, parseLsn } from "../../../base/mod.ts";
 import { decodeRawText, type RawText } from "../../../pg/protocol/mod.ts";
+import type { FrontendParser } from "../wire/parsers.ts";
 import { type DatabaseMoveFacts, FUNCTIONS_VERSION, isOn, MOVE_SETTING } from "./database_facts.ts";
 import {
   encodeStatement,
@@ -49,8 +50,7 @@ interface SessionInspection {
   readonly names: RawText;
   /** Whether the style of dates or strings has changed since it has prepared a statement. */
   readonly hasNewStyle: boolean;
-  /** The body of the client's last Parse without a name; empty for none. */
-  readonly unnamed: RawText;
+  readonly frontend: FrontendParser;
   /** A survey leaves out what may wait for a lock, or grows with the catalog. Its snapshot is of no use for a move. */
   readonly isSurvey: boolean;
   /** Whether the session has worked since the search for the facts began, and so may have called a newer function. */
@@ -122,7 +122,7 @@ function obstacleOf(
 /** Queries an idle session's state, without changing it. Null if the facts are too old for it, or a table is locked. */
 export function* inspectSession(
   server: ScriptLine,
-  { facts, movePreset, names, hasNewStyle, unnamed, isSurvey, mayBeNewer }: SessionInspection,
+  { facts, movePreset, names, hasNewStyle, frontend, isSurvey, mayBeNewer }: SessionInspection,
 ): RouterScript<SessionSnapshot | MoveObstacle | null> {
   try {
     const asksVersion = mayBeNewer && !isSurvey;
@@ -141,7 +141,7 @@ export function* inspectSession(
       const { error } = yield* sendRequest(server, LIMITS + encodeStatement("select pg_catalog.lastval()"));
       if (error?.code !== NOT_YET_DEFINED) return new MoveObstacle("sequence_value", facts.sequenceReader);
     }
-    const statements = isSurvey ? [] : yield* describeSession(server, named, unnamed);
+    const statements = isSurvey ? [] : yield* describeSession(server, named, frontend);
     return { facts, names, settings, statements, lsn: parseLsn(position) ?? Infinity };
   } catch (error) {
     if (!(error instanceof ServerRefusal)) throw error;

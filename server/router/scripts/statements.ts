@@ -5,7 +5,8 @@
  * @module
  */
 import { decodeRawText, encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
-import { STAND_IN } from "../wire/parsers.ts";
+import { type FrontendParser, STAND_IN } from "../wire/parsers.ts";
+import { MAY_BE_FETCH } from "../wire/words.ts";
 import {
   encodeParse,
   encodeStatement,
@@ -28,9 +29,6 @@ const TIMED_CONSTANT = /['$[({,"\d]\s*(?:now|today|tomorrow|yesterday)\b(?!\()|\
 const STYLED_CONSTANT = /'[^'\d\\]*[\d\\]|\$\D|(?<!is |not )\bnull\b/i;
 /** PostgreSQL keeps the whole query that held a PREPARE, and nothing else in it may run again. */
 const LONE_PREPARE = /^\s*prepare\s[^;]*(?:;\s*)?$/i;
-
-/** PostgreSQL crashes when it describes a FETCH whose cursor is closed. A comment may come before the word. */
-const MAY_BE_FETCH = /^(?!\s*(?!fetch)\w)(?:[^]*[\n\r;/])?[ \t\f\v]*fetch\b(?!.{0,40} rows? only)/i;
 
 /** Timeouts for the rest of a request, so that the client waits for no lock and no long query. */
 export const LIMITS: RawText = encodeStatement(
@@ -91,15 +89,14 @@ function* describeStatements(
 export function* describeSession(
   server: ScriptLine,
   named: readonly SessionStatement[],
-  parse: RawText,
+  { unnamed: parse, hasFetched }: FrontendParser,
 ): RouterScript<SessionStatement[]> {
   const [, text = "", rest] = parse.split("\0", 3);
   // A part of a statement could be valid, and mean something else.
   const unnamed = { name: "", text: rest === undefined ? "no statement" : text, isSql: false };
-  const isFetch = MAY_BE_FETCH.test(text);
-  const described = yield* describeStatements(server, parse && !isFetch ? [...named, unnamed] : named);
+  const described = yield* describeStatements(server, parse && !hasFetched ? [...named, unnamed] : named);
   // Without a description of its parameters, the server does not have the unnamed statement.
-  return isFetch ? [...described, { ...unnamed, types: "\0\0" }] : described.filter(({ types }) => types);
+  return hasFetched ? [...described, { ...unnamed, types: "\0\0" }] : described.filter(({ types }) => types);
 }
 
 /** Prepares described statements again. A stale one keeps its name, which the client may still deallocate. */

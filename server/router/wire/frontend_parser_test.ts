@@ -223,3 +223,18 @@ Deno.test("a flood of tiny statements is not searched to its end, and that is no
   const flood = Array.from({ length: 8000 }, () => ["Q", "do\0"] as const);
   assertEquals(summaryOf(parsed(100_000, ...flood, ["Q", "set a.b = 1\0"])), "too many statements at once");
 });
+
+Deno.test("an unnamed FETCH is remembered, because the server may have skipped the Parse after it", () => {
+  for (
+    const [text, isFetch] of [
+      ["FETCH all from c", true],
+      [" /* a /* nested */ comment */ fetch 100 from c -- the first 100 rows only", true],
+      ["-- one row\nselect 1\nfetch first 1 row only", false],
+      ["select 'fetch'", false],
+    ] as const
+  ) {
+    for (const size of PIECE_SIZES) {
+      assertEquals(parsed(size, ["P", `\0${text}\0\0\0`], ["P", "\0close c\0\0\0"]).hasFetched, isFetch, text);
+    }
+  }
+});

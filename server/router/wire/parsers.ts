@@ -7,7 +7,7 @@
 import { rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { HiddenState } from "./hidden_state.ts";
 import { cancelKeyOf } from "./startup.ts";
-import { CLUES, foldSql } from "./words.ts";
+import { CLUES, foldSql, MAY_BE_FETCH } from "./words.ts";
 
 const HEADER_BYTES = 5;
 /** No method that the router can repeat needs more messages. */
@@ -208,6 +208,8 @@ export class FrontendParser {
   isUnsynced = false;
   /** The body of the last Parse without a name, which PostgreSQL lists nowhere; empty for none. */
   unnamed: RawText = "";
+  /** Whether one such statement may have been a FETCH. After an error the server skips a Parse, and keeps the former. */
+  hasFetched = false;
   /** Whether the client has prepared a statement that it may use again. */
   hasPrepared = false;
   /** The notes on hidden state taken from the statements; null if there are none. */
@@ -306,7 +308,9 @@ export class FrontendParser {
     if (type === QUERY || type === PARSE) {
       const piece = rawTextOf(bytes, from, to);
       if (type === PARSE) this.#keepUnnamed(piece, offset === 0);
-      this.#readStatement(piece, to - from === left);
+      const isLast = to - from === left;
+      this.hasFetched ||= isLast && type === PARSE && this.#isInUnnamed && MAY_BE_FETCH.test(this.unnamed);
+      this.#readStatement(piece, isLast);
     }
     if (type !== FUNCTION_CALL || offset > 0) return;
     if (to - from < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(rawTextOf(bytes, from, from + 4)))) {

@@ -86,6 +86,12 @@ export const WORDS: readonly Word[] = [
 export const CLUES: RegExp =
   /\b(?:(?:re)?set|load|do\b|u&|execute|prepare|discard|create|exception)|set_config|_setting|dblink_|_setup|pg_backup|isn_weak|(?:curr|last)val|_backend|zone_abb|_null|lc_mon/i;
 
+/**
+ * PostgreSQL crashes when it describes a FETCH whose cursor is closed. After a comment, the word may be the first.
+ */
+export const MAY_BE_FETCH: RegExp =
+  /^(?![\s\0]*(?!fetch)\w)(?:[^]*[\0\n\r;/])?[ \t\f\v]*fetch\b(?! (?:first|next) [\w$]+ rows? only)/i;
+
 /** A pattern as PostgreSQL takes it. */
 export function patternForServer(pattern: string): string {
   return pattern.replaceAll(" ", '[\\s"]*').replaceAll("\\b", "\\y");
