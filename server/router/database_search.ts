@@ -66,7 +66,7 @@ routine as not materialized (
 /** In a stored expression, a call of set_config, current_setting, setseed, currval, lastval or an origin's setup. */
 const CALLS = "::text ~ ':funcid (2078|2077|3294|1599|1575|2559|6006) '";
 /** Captures what is executed, which may be a function's parameter. */
-const RUNS_VARIABLE = patternForServer(String.raw`\bexecute\b ([\w$]+) (?:;|into\b|using\b|loop\b|--|/\*)`);
+const RUNS_VARIABLE = patternForServer(String.raw`\bexecute\b ([\w$]+) (?:[;|]|into\b|using\b|loop\b|--|/\*)`);
 
 const SEARCHED = WORDS.filter(([kind]) => ["command", "computed", "sequence"].includes(kind));
 const WORD_ROWS = SEARCHED.map(([kind, cause, ...patterns]) => ({

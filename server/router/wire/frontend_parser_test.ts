@@ -109,6 +109,7 @@ for (
     ["select set_config /**/ ('a.b', v, false)", `${HIDDEN}, computed`],
     ["select set_config($$a.b$$, v, false)", `${HIDDEN}, computed`],
     ["select set_config(/* name */ 'a.b', v, false)", `${HIDDEN}, computed`],
+    ["do $$ begin execute format($f$ -- why\n SET ctx.%I = 1 $f$, k); end $$", "computed"],
     ["do $$ begin execute format('set local.%s = 1', k); end $$", "computed"],
     ["do $$ begin execute format('set \"local\".%s = 1', k); end $$", "computed"],
     ["select set_config('ctx.' || k, f(v, true), false)", "ctx., computed"],

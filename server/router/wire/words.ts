@@ -67,6 +67,7 @@ export const WORDS: readonly Word[] = [
   ["command", "a string of several lines in code", `${CODE}|${EXECUTE}`, String.raw`\w'[\s] '\w`],
   ["computed", "", String.raw`\bset_config(?:_by_name)?\b(?! \( e?(?:'${NAME}+'|''${NAME}+'') (?::: ${NAME}+ )?,)`],
   ["computed", "", EXECUTE, String.raw`['$;] set\b(?! local[\s] [^\s.])|\bexecute (?:${COMMENT})`],
+  ["computed", "", EXECUTE, String.raw`[\n\r/] set[\s] (?:session )?(?:${PART} \. )*[%']`, COMMENT],
   [
     "computed",
     "",

@@ -119,7 +119,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       ends: /computed name.*function public.enter/,
     },
     {
-      database: "create function run(q text) returns void language plpgsql as $$ begin execute q; end $$",
+      database: "create function run(q text) returns void language plpgsql as $$ begin execute q || ';'; end $$",
       session: ["select run('set ctx.unit = 1')"],
       ends: /computed name.*function public.run/,
     },
