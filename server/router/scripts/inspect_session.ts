@@ -172,25 +172,29 @@ function sessionSettingsOf(rows: RawRows): SessionSettings {
     if (kind === "setting" || kind === "custom" && (value !== extra || !value)) own.push([name, value]);
     if (kind === "custom") custom.set(name, [value, extra]);
     if (kind !== "default") continue;
-    if (name.includes(".")) {
-      if (extra !== "default") ofLibraries.add(name.toLowerCase());
-    } else if (OF_LOGIN.test(extra) || DECISIVE_SETTINGS.includes(name)) {
-      defaults.set(name, value);
-    }
+    if (name.includes(".") && extra !== "default") ofLibraries.add(name.toLowerCase());
+    if (OF_LOGIN.test(extra) || DECISIVE_SETTINGS.includes(name)) defaults.set(name, value);
   }
   const rank = ([name]: [RawText, RawText]): number => name === SET_FIRST ? -2 : SET_LAST.indexOf(name);
   own.sort((one, other) => rank(one) - rank(other));
   return { own, custom, defaults, ofLibraries };
 }
 
-/** Returns the names of the settings in which a rebuilt session differs from the former one. */
+/**
+ * Returns the names of the settings in which a rebuilt session differs from the former one. Only one of them may have
+ * loaded a library, so of its settings only the defaults from the login are compared.
+ */
 function differingSettings(former: SessionSettings, rebuilt: SessionSettings): RawText[] {
-  return (["custom", "defaults"] as const).flatMap((kind) =>
-    [...new Set([...former[kind].keys(), ...rebuilt[kind].keys()])].filter((name) =>
-      !former.ofLibraries.has(name) && !rebuilt.ofLibraries.has(name) &&
-      JSON.stringify(former[kind].get(name)) !== JSON.stringify(rebuilt[kind].get(name))
-    )
-  );
+  const isLoaded = (name: RawText): boolean => former.ofLibraries.has(name) || rebuilt.ofLibraries.has(name);
+  const stateOf = ({ custom, defaults }: SessionSettings, name: RawText): string =>
+    JSON.stringify(
+      isLoaded(name) ? defaults.get(name) ?? custom.get(name)?.[1] : defaults.get(name) ?? custom.get(name),
+    );
+  const names = [former, rebuilt].flatMap(({ custom, defaults }) => [
+    ...custom.keys().filter((name) => !isLoaded(name)),
+    ...defaults.keys(),
+  ]);
+  return [...new Set(names)].filter((name) => stateOf(former, name) !== stateOf(rebuilt, name));
 }
 
 /**

@@ -131,6 +131,12 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       later: "alter role first_name rename to other_name; create role first_name role %",
       ends: /other defaults.*role/,
     },
+    {
+      database: `create extension pg_trgm; ${declare("similarity_threshold", "0.2").replace("pgraft", "pg_trgm")}`,
+      session: ["select 'hello' % 'help'"],
+      later: "alter role % set pg_trgm.similarity_threshold = 0.9",
+      ends: /other defaults.*similarity_threshold/,
+    },
     { session: [], later: "alter role % set ctx.unit = 'a'", ends: /other defaults.*ctx.unit/ },
   ],
   "Prepared statements": [
@@ -172,15 +178,23 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       ends: /prepared statement.*nothing/,
     },
   ],
-  "Known extensions": [{ session: [], same: "select digest('a', 'md5')::text || similarity('ab', 'abc')" }, {
-    database:
-      `create schema pgraft; create function pgraft.own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages';
+  "Known extensions": [
+    {
+      database: `create extension pg_trgm; ${declare("similarity_threshold", "0.2").replace("pgraft", "pg_trgm")}`,
+      session: [],
+      same: "select 'hello' % 'help'",
+    },
+    { session: [], same: "select digest('a', 'md5')::text || similarity('ab', 'abc')" },
+    {
+      database:
+        `create schema pgraft; create function pgraft.own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages';
       create unlogged table pgraft._operation as select 1 as n; grant all on pgraft._operation to app;
       create function own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'; ${
-        declare("stateless", "own")
-      }`,
-    session: [],
-  }],
+          declare("stateless", "own")
+        }`,
+      session: [],
+    },
+  ],
   "Other extensions and languages": [{
     database: "create function own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'",
     session: [],
