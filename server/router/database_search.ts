@@ -188,7 +188,7 @@ export class DatabaseSearch {
 
 async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
   const [{ oid = "", version = "" } = {}] = await query<{ oid: string; version: string }>(DATABASE);
-  const presets = await query<{ name: string; value: string; role: string | null; rank: number }>(PRESETS, [oid]);
+  const presets = await query<{ name: string; value: string; role: string | null }>(PRESETS, [oid]);
   const declared = (key: string): string[] =>
     presets.findLast(({ name, role }) => name === `pgraft.${key}` && !role)?.value.split(",").map((one) =>
       one.trim()
@@ -198,9 +198,9 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
   const found = [...await search(false), ...await search(true)];
   const ofKind = (wanted: string): string[] => found.flatMap(({ kind, what }) => kind === wanted ? what : []);
   const named = new HiddenState();
-  // The settings of the files differ from node to node.
-  const listed = presets.flatMap(({ name, value, rank }) =>
-    name === "pgraft.session_settings" ? value.split(",") : rank > 0 ? name : []
+  // pgraft's own settings differ from node to node, and a declaration must not end the sessions that it is to save.
+  const listed = presets.flatMap(({ name, value }) =>
+    name === "pgraft.session_settings" ? value.split(",") : name.startsWith("pgraft.") ? [] : name
   );
   for (const name of [...listed, ...ofKind("name")]) {
     named.noteName(lowerAscii(encodeRawText(name)));

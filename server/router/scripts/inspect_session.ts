@@ -113,8 +113,7 @@ function obstacleOf(
   { custom }: SessionSettings,
 ): MoveObstacle | null {
   const [value = "", preset = ""] = custom.get(MOVE_SETTING) ?? [];
-  const move = value === preset ? movePreset ?? value : value;
-  if (move !== "" && !isOn(move)) return new MoveObstacle("disabled");
+  if ([value, value === preset && movePreset].some((one) => one && !isOn(one))) return new MoveObstacle("disabled");
   const [, reason] = rows.find(([kind]) => kind === "obstacle") ?? [];
   return reason ? new MoveObstacle(reason as MoveObstacle["reason"]) : null;
 }
@@ -151,7 +150,7 @@ export function* inspectSession(
 
 interface SessionSettings {
   /** Those that it has set itself, in the order in which they must be set. */
-  readonly own: readonly (readonly [name: RawText, value: RawText])[];
+  readonly own: readonly (readonly [name: RawText, value: RawText | null])[];
   /** The value and the default of each custom setting. */
   readonly custom: ReadonlyMap<RawText, readonly [RawText, RawText]>;
   /** The defaults that come from its role, database or startup packet, and the decisive ones. */
@@ -162,20 +161,21 @@ interface SessionSettings {
 
 /** Reads the rows of {@linkcode SESSION_SETTINGS}, and skips all others. */
 function sessionSettingsOf(rows: RawRows): SessionSettings {
-  const own: [RawText, RawText][] = [];
+  const own: [RawText, RawText | null][] = [];
   const custom = new Map<RawText, [RawText, RawText]>();
   const defaults = new Map<RawText, RawText>();
   const ofLibraries = new Set<RawText>();
   for (const [kind, name = "", value = "", extra = ""] of rows) {
     if (OF_TRANSACTION.test(name)) continue;
-    // An empty setting differs from a missing one, which is null.
-    if (kind === "setting" || kind === "custom" && (value !== extra || !value)) own.push([name, value]);
+    // An empty setting differs from a missing one. A reset makes it, and lets a later reload change it.
+    if (kind === "setting" || kind === "custom" && value !== extra) own.push([name, value]);
+    else if (kind === "custom" && !value) own.push([name, null]);
     if (kind === "custom") custom.set(name, [value, extra]);
     if (kind !== "default") continue;
     if (name.includes(".") && extra !== "default") ofLibraries.add(name.toLowerCase());
     if (OF_LOGIN.test(extra) || DECISIVE_SETTINGS.includes(name)) defaults.set(name, value);
   }
-  const rank = ([name]: [RawText, RawText]): number => name === SET_FIRST ? -2 : SET_LAST.indexOf(name);
+  const rank = ([name]: typeof own[number]): number => name === SET_FIRST ? -2 : SET_LAST.indexOf(name);
   own.sort((one, other) => rank(one) - rank(other));
   return { own, custom, defaults, ofLibraries };
 }

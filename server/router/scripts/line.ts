@@ -50,7 +50,7 @@ export function encodeParse(name: RawText, text: RawText, types: RawText = "\0\0
 }
 
 /** Encodes a statement of the router's own. Unlike a simple query, it can't be more than one statement. */
-export function encodeStatement(text: RawText, parameters: readonly RawText[] = []): RawText {
+export function encodeStatement(text: RawText, parameters: readonly (RawText | null)[] = []): RawText {
   return encodeParse(OWN_STATEMENT, text) +
     encodeRawMessage("B", `\0${OWN_STATEMENT}\0\0\0${encodeValues(parameters)}\0\0`) +
     encodeRawMessage("E", "\0\0\0\0\0") + CLOSE_OWN_STATEMENT;
