@@ -23,6 +23,9 @@ const MAX_WAITING = 200;
 const TURN_WAIT = { timeoutMs: 5000, everyMs: 10 };
 const MAX_OBSTACLES = 200;
 const MAX_UNLOGGED = 2000;
+/** A new database has 145 views of its own. */
+const VIEWS_PER_PART = 150;
+const MAX_PARTS = 40;
 /** Further roles count as able to use every unlogged relation. */
 const MAX_ROLES = 100;
 
@@ -48,8 +51,8 @@ union select pg_catalog.lower(pg_catalog.split_part(one, '=', 1)), pg_catalog.su
   from pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) as one where setdatabase in (0, $1) and one ~ '^[^=]*[.]|^seed='
 order by rank limit ${MAX_SETTINGS}`;
 
-const DATABASE =
-  `select oid, ${FUNCTIONS_VERSION} as version from pg_catalog.pg_database where datname = pg_catalog.current_database()`;
+const DATABASE = `select oid, ${FUNCTIONS_VERSION} as version,
+  (select least(${MAX_PARTS}, 1 + pg_catalog.count(*) / ${VIEWS_PER_PART}) from pg_catalog.pg_rewrite) as parts from pg_catalog.pg_database where datname = pg_catalog.current_database()`;
 
 const ROUTINES = `
 routine as not materialized (
@@ -83,8 +86,9 @@ const SEARCH_FOR = [
 
 /**
  * One pass picks the definitions that have any word or form ($1). Only those are tested for each word ($2) and form
- * ($3). Definitions that the operator has declared stateless ($4) give only their names of settings. With $5 it
- * reads the definitions that PostgreSQL must put together. That locks their tables, so the large rest is read apart.
+ * ($3). Definitions that the operator has declared stateless ($4) give only their names of settings. Definitions
+ * that PostgreSQL must put together lock their tables, so they are read in $6 short parts. $5 is the number of the
+ * part, and -1 for the large rest.
  */
 const SEARCH = String.raw`
 with ${ROUTINES},
@@ -92,16 +96,16 @@ definition (type, name, extname, parameters, body) as (
   select 'function', name, extname, proargnames, concat(coalesce(pg_get_function_sqlbody(oid), prosrc),
       case when lanname = 'internal' then '()' end, ';', pg_get_expr(proargdefaults, 0),
       (select string_agg(';reset ' || split_part(one, '=', 1) || ';', '') from unnest(proconfig) as one))
-    from routine where lanname in ('sql', 'plpgsql', 'internal') and (prosqlbody is not null) = $5
+    from routine where lanname in ('sql', 'plpgsql', 'internal') and $5 = case when prosqlbody is null then -1 else oid::int8 % $6 end
+  union all select 'view', ev_class::regclass::text, null, null, pg_get_ruledef(oid) from pg_rewrite where oid >= 16384 and oid::int8 % $6 = $5 and ev_action${CALLS}
   union all select type, name, null, null, body from (
-    select 'view', ev_class::regclass::text, pg_get_ruledef(oid) from pg_rewrite where oid >= 16384 and ev_action${CALLS}
-    union all select 'default of', adrelid::regclass::text, pg_get_expr(adbin, adrelid) from pg_attrdef where adbin${CALLS}
+    select 'default of', adrelid::regclass::text, pg_get_expr(adbin, adrelid) from pg_attrdef where adbin${CALLS}
     union all select 'default of', typname, pg_get_expr(typdefaultbin, 0) from pg_type where typdefaultbin${CALLS}
     union all select 'function', aggfnoid::text, 'set_config()' from pg_aggregate where 2078 in (aggtransfn, aggfinalfn, aggmtransfn)
     union all select 'constraint', conname, pg_get_constraintdef(oid) from pg_constraint where conbin${CALLS}
     union all select 'trigger', tgname, pg_get_triggerdef(oid) from pg_trigger where tgqual${CALLS}
     union all select 'policy', polname, concat(pg_get_expr(polqual, polrelid), ';', pg_get_expr(polwithcheck, polrelid))
-      from pg_policy where polqual${CALLS} or polwithcheck${CALLS}) as other (type, name, body) where $5),
+      from pg_policy where polqual${CALLS} or polwithcheck${CALLS}) as other (type, name, body) where $5 = 0),
 suspect as materialized (
   select * from (select type, name, extname, parameters, lower(replace(body, ' AS set_config', '') collate "C") as body from definition offset 0) as lowered
   where body ~ $1),
@@ -111,8 +115,8 @@ hit (kind, cause, type, name, extname) as (
   union all select 'computed', '', type, name, extname from suspect where exists (
     select from regexp_matches(body, '${RUNS_VARIABLE}', 'g') as found
     where found[1] like '$%' or found[1] in (select lower(unnest(parameters))))
-  union all select 'command', '', '', coalesce(extname, name), extname from routine where lanname not in ('sql', 'plpgsql', 'internal') and $5
-  union all select 'command', '', 'login trigger', evtname, null from pg_event_trigger where evtevent = 'login' and evtenabled <> 'D' and $5),
+  union all select 'command', '', '', coalesce(extname, name), extname from routine where lanname not in ('sql', 'plpgsql', 'internal') and $5 = 0
+  union all select 'command', '', 'login trigger', evtname, null from pg_event_trigger where evtevent = 'login' and evtenabled <> 'D' and $5 = 0),
 counted as (
   select distinct kind, concat(nullif(cause, '') || ' in ', nullif(type, '') || ' ', name) as what from hit
   where not string_to_array($4, ',') && array[name::text, substring(name from '^public[.](.*)'), extname::text])
@@ -187,15 +191,20 @@ export class DatabaseSearch {
 }
 
 async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
-  const [{ oid = "", version = "" } = {}] = await query<{ oid: string; version: string }>(DATABASE);
+  const [{ oid = "", version = "", parts = 1 } = {}] = await query<{ oid: string; version: string; parts: number }>(
+    DATABASE,
+  );
   const presets = await query<{ name: string; value: string; role: string | null }>(PRESETS, [oid]);
   const declared = (key: string): string[] =>
     presets.findLast(({ name, role }) => name === `pgraft.${key}` && !role)?.value.split(",").map((one) =>
       one.trim()
     ) ?? [];
-  const search = (isStored: boolean) =>
-    query<{ kind: string; what: string }>(SEARCH, [...SEARCH_FOR, declared("stateless").join(), isStored]);
-  const found = [...await search(false), ...await search(true)];
+  const found: { kind: string; what: string }[] = [];
+  for (let part = -1; part < parts; part++) {
+    found.push(
+      ...await query<typeof found[number]>(SEARCH, [...SEARCH_FOR, declared("stateless").join(), part, parts]),
+    );
+  }
   const ofKind = (wanted: string): string[] => found.flatMap(({ kind, what }) => kind === wanted ? what : []);
   const named = new HiddenState();
   // pgraft's own settings differ from node to node, and a declaration must not end the sessions that it is to save.
