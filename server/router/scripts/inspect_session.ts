@@ -79,7 +79,8 @@ const DECISIVE_SETTINGS = `array_nulls backslash_quote bytea_output DateStyle de
  */
 const SESSION_SETTINGS = bounded(`
 with listed as materialized (select name, setting, reset_val, source from pg_catalog.pg_settings
-  where not source ${IS} 'default' or name operator(pg_catalog.~~) '%.%' or name ${IS} any ('{${DECISIVE_SETTINGS}}'::pg_catalog.text[]))
+  where not name ${IS} 'jit' and (not source ${IS} 'default' or name operator(pg_catalog.~~) '%.%'
+    or name ${IS} any ('{${DECISIVE_SETTINGS}}'::pg_catalog.text[])))
 select 'setting', name, setting, '' from listed where source ${IS} 'session'
 union all select 'default', name, reset_val, source from listed
 union all select 'setting', name, pg_catalog.current_setting(name), ''
@@ -91,6 +92,10 @@ union all select 'custom', name, value, pg_catalog.set_config(name, null, true) 
     from pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) as one (name)
     where not exists (select from listed where pg_catalog.lower(listed.name) ${IS} one.name) offset 0
   ) as custom where value is not null`);
+
+/** A session's settings could have those queries compiled for a second. This lists `jit`, and then turns it off. */
+const WITHOUT_JIT = encodeStatement(`select case when source ${IS} 'session' then 'setting' end, name, setting,
+  pg_catalog.set_config(name, 'off', true) from pg_catalog.pg_settings where name ${IS} 'jit'`);
 
 /** All else that PostgreSQL lists of a session. With $1, also the version of the database's functions. */
 const STATE = bounded(`
@@ -127,7 +132,7 @@ export function* inspectSession(
     const asksVersion = mayBeNewer && !isSurvey;
     const { rows, error } = yield* sendRequest(
       server,
-      encodeStatement(SESSION_SETTINGS, [names]) + LIMITS + encodeStatement(STATE, [`${asksVersion}`]),
+      WITHOUT_JIT + encodeStatement(SESSION_SETTINGS, [names]) + LIMITS + encodeStatement(STATE, [`${asksVersion}`]),
     );
     if (error) throw error;
     const settings = sessionSettingsOf(rows);
@@ -211,7 +216,10 @@ export function* rebuildSession(
   exempt: string | null,
 ): RouterScript<MoveObstacle | null> {
   const own = settings.own.filter(([name]) => name !== exempt).map((setting) => encodeStatement(SET, setting));
-  const { rows, error } = yield* sendRequest(server, own.join("") + encodeStatement(SESSION_SETTINGS, [names]));
+  const { rows, error } = yield* sendRequest(
+    server,
+    own.join("") + WITHOUT_JIT + encodeStatement(SESSION_SETTINGS, [names]),
+  );
   if (error) throw error;
   const others = differingSettings(settings, sessionSettingsOf(rows)).filter((name) => name !== exempt);
   if (others.length > 0) return new MoveObstacle("defaults", decodeRawText(others.join(", ")));

@@ -32,8 +32,8 @@ const LONE_PREPARE = /^\s*prepare\s[^;]*(?:;\s*)?$/i;
 
 /** Timeouts for the rest of a request, so that the client waits for no lock and no long query. */
 export const LIMITS: RawText = encodeStatement(
-  `select where pg_catalog.concat(pg_catalog.set_config('jit', 'off', true),
-  pg_catalog.set_config('lock_timeout', '200ms', true), pg_catalog.set_config('statement_timeout', '3s', true)) is null`,
+  `select where pg_catalog.concat(pg_catalog.set_config('lock_timeout', '200ms', true),
+  pg_catalog.set_config('statement_timeout', '3s', true)) is null`,
 );
 
 /** A prepared statement of a session. */

@@ -67,7 +67,8 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       same:
         "select concat_ws('|', current_user, session_user, current_setting('work_mem'), current_setting('search_path'), current_setting('timezone'))",
     },
-    { session: ["set enable_nestloop = off; set statement_timeout = 500"], same: "show enable_nestloop" },
+    { session: ["set enable_nestloop = off; set enable_hashjoin = off; set enable_mergejoin = off"], same: "show jit" },
+    { session: ["set jit = off"], same: "show jit" },
     { session: ["select set_limit(0.9)"], same: "select current_setting('pg_trgm.similarity_threshold')" },
   ],
   "Custom settings": [
