@@ -74,8 +74,9 @@ function cancelOwnSession(loop: Loop, request: CancelRequest, onDone: () => void
   const { stage, cancel, target, readable: { movedKey, backend: { readyCount } } } = session;
   const isRepeated = cancel !== null && loop.cancels.has(cancel) && cancel.aim?.readyCount === readyCount;
   if (isRepeated) loop.counters.dropped_cancels += 1;
-  if (session.readable.move) cancelHeldRequest(session);
-  if (stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) onDone();
+  const isHeld = session.readable.move || loop.isHolding && (stage === "inspecting" || session.isIdle);
+  if (isHeld) cancelHeldRequest(session);
+  if (isHeld || stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) onDone();
   else {
     session.cancel = register(loop, movedKey ?? request, { session, readyCount }, onDone);
     dispatch(loop, session.cancel, [target]);
@@ -96,10 +97,10 @@ function cancelHeldRequest(session: Session): void {
   sent.parse(buffer, got);
   const request = rawTextOf(buffer, 0, got);
   const names = new Set(request.split("\0"));
-  const used = snapshotOfSession(session)?.statements.filter(({ name }) => names.has(name)) ?? [];
+  const used = snapshotOfSession(session)?.statements.filter(({ name }) => names.has(name));
   const isAlone = sent.requestCount === 2 && !sent.isUnsynced && sent.framing.isBetweenMessages &&
     client.receive() === WOULD_BLOCK;
-  if (!isAlone || [request, ...used.map(({ text }) => text)].some((text) => BEGINS_TRANSACTION.test(text))) {
+  if (!isAlone || !used || [request, ...used.map(({ text }) => text)].some((text) => BEGINS_TRANSACTION.test(text))) {
     return session.terminate("not_moved", {
       code: "57014",
       message: `pgraft: ${CANCELLED}, while a transaction or a pipeline was held for a planned stop`,
