@@ -48,13 +48,13 @@ export interface SessionStatement {
   readonly columns?: RawText | undefined;
 }
 
-/** Reads a session's statements from the rows of its state. */
+/** Reads a session's statements from the rows of its state. Those of PREPARE come first: others may execute them. */
 export function statementsOf(rows: RawRows, hasNewStyle: boolean): SessionStatement[] | MoveObstacle {
-  const statements = rows.filter(([kind]) => kind === "sql" || kind === "protocol")
+  const statements = ["sql", "protocol"].flatMap((first) => rows.filter(([kind]) => kind === first))
     .map(([kind, name = "", text = ""]) => ({ name, text, isSql: kind === "sql" }));
   const altered = statements.find(({ text, isSql }) =>
     (isSql ? !LONE_PREPARE.test(text) : MAY_BE_FETCH.test(text)) || TIMED_CONSTANT.test(text) ||
-    hasNewStyle && STYLED_CONSTANT.test(text.replaceAll(/'[a-z_ ]*'/gi, ""))
+    hasNewStyle && STYLED_CONSTANT.test(text.replaceAll(/'[a-z_ ]{3,}'/gi, ""))
   );
   return altered ? new MoveObstacle("prepared_statement", decodeRawText(altered.name)) : statements;
 }

@@ -142,6 +142,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "Prepared statements": [
     { session: [], same: NAMED },
+    ...["a", "b", "c"].map((name) => ({ session: ["prepare plan as select 1"], same: { name, text: "execute plan" } })),
     {
       session: [{ text: "set time zone 'UTC'", queryMode: "extended" }],
       same: { name: "plain", text: "select 'open' where 1 = $1", values: [1] },
