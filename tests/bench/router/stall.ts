@@ -10,7 +10,7 @@ import { connectPostgres, type PgCluster, startPgCluster } from "../../kits/post
 import { writersOf } from "../../kits/postgres/router_kit.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession } from "../../kits/postgres/session_kit.ts";
-import { frontendMessage, startup, WireError } from "../../kits/postgres/wire.ts";
+import { frontendMessage, startup } from "../../kits/postgres/wire.ts";
 import { type FigureColumn, formatFigure, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal } from "../measure/terminal.ts";
 
@@ -46,12 +46,12 @@ function beforeLogin(text: string): Attack {
 
 /** PostgreSQL refuses the statement at its first word, so the time is the router's. */
 function afterLogin(text: string): Attack {
-  const message = `refused;${text}`;
+  // Encoding it would hold up the bystander, which runs in this process.
+  const packet = frontendMessage("Q", `refused;${text}\0`);
   return async (cluster) => {
-    using session = await connectPostgres({ place: writersOf(cluster.node(1)), user: "app" });
-    await session.query(message, TIMEOUT_MS).catch((error) => {
-      if (!(error instanceof WireError && error.failure === "refused")) throw error;
-    });
+    await using session = await openTestSession(cluster.node(1).router.readWrite);
+    session.client.connection.stream.write(packet);
+    await session.ended();
   };
 }
 

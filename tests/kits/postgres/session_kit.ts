@@ -16,7 +16,12 @@ export type PgQuery = string | {
 
 /** What the tests use of node-postgres, which comes without types. */
 export interface NodePostgresClient {
-  readonly connection: { bind(message: { readonly values: readonly string[] }): void; execute(): void; sync(): void };
+  readonly connection: {
+    readonly stream: { write(bytes: Uint8Array): void };
+    bind(message: { readonly values: readonly string[] }): void;
+    execute(): void;
+    sync(): void;
+  };
   readonly processID: number;
   readonly secretKey: number;
   connect(): Promise<void>;
