@@ -107,6 +107,7 @@ export class Node {
     sql?: Promise<void>;
     raft?: Promise<void>;
     joined?: Promise<void>;
+    confirmed?: Promise<void>;
   } = {};
   #onStop: NodeConfig["postgresql"]["onStop"];
   #ending: Promise<void> | null = null;
@@ -237,6 +238,7 @@ export class Node {
   async #join(): Promise<void> {
     await commitRestored(this.local, KV);
     if (!await this.membership.join()) return;
+    this.#running.confirmed = this.local.confirmOnce();
     const member = this.#running.member = await Member.start({ ha: this.#ha, routing: this.#routing, sql: this.sql });
     await member?.started;
     await this.membership.register();
@@ -283,7 +285,7 @@ export class Node {
     await node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS });
     // If Raft never started, it does not stop the transport. Stopping it also aborts calls to a frozen member.
     await node.peers.transport.stop();
-    await Promise.all([running.loops, running.member?.ended()]);
+    await Promise.all([running.loops, running.confirmed, running.member?.ended()]);
     await Promise.all([node.credentials.close(), node.audit.saved()]);
     node.metrics.stop();
   }

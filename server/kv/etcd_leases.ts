@@ -93,6 +93,7 @@ export function etcdLeaseRoutes(node: LocalNode): Route[] {
     }),
     defineRoute("POST /v3/lease/leases", {
       ...ETCD_INFO,
+      isData: true,
       summary: "All leases, as etcd lists them",
       body: etcdBody({}),
       response: ETCD_LEASES_RESPONSE,

@@ -190,6 +190,7 @@ export const KV_API = {
   },
   "GET /v1/log": {
     access: "read",
+    isData: true,
     summary: "Read a range of entries",
     params: {
       from: optionalIntegerParameter(1, "The first position", { min: 1 }),
@@ -205,6 +206,7 @@ export const KV_API = {
   // Status 504 is an expected result, and no reason to repeat the call.
   "GET /v1/log/wait": {
     access: "read",
+    isData: true,
     summary: "Wait until an entry is committed",
     params: {
       index: integerParameter("The entry's index", { min: 1 }),
@@ -218,6 +220,7 @@ export const KV_API = {
   },
   "GET /v1/log/:index": {
     access: "read",
+    isData: true,
     summary: "Read an entry",
     params: { index: integerParameter("The entry's index", { min: 1 }), ...STALE },
     response: LOG_ENTRY_RESPONSE,

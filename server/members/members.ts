@@ -283,6 +283,10 @@ export class Members {
       : call.request;
     authorizeRequest(request, caller);
     if (!node.hasJoined) throw new Problem("no_quorum", "The node has not joined yet");
+    const proven = this.secret();
+    if (!caller.isMember && await node.vouch(() => this.secret()) !== proven) {
+      throw new Problem("no_quorum", "The cluster's secret has changed; try again");
+    }
     const { members, leaderId } = node.raft.status();
     const former = request.kind === "join" ? members.find(({ id }) => id === request.id) : undefined;
     if (request.kind === "join" && former?.incarnation !== request.incarnation) {

@@ -157,9 +157,8 @@ async function admit(
   }
   members.node.requireMember();
   const authority = await requireAuthority(members.node);
-  await members.node.read(() => {});
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
-  if (members.secret() !== secret) throw invalidToken();
+  if (await members.node.vouch(() => members.secret()) !== secret) throw invalidToken();
   const replaces = await findReplaced(members, request);
   refuseNewcomer(members.node, request, authority, replaces?.id);
   requireReadyCluster(members.node);

@@ -5,7 +5,7 @@ import { bindRoutes, defineRoute, type Route, type RouteCall, type RouteResponse
 import { findToken, isTokenName, makeToken, TOKENS } from "../platform/http/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
-import { createPageLink, LINK_LIFE_MS, verifyPageLink } from "./links.ts";
+import { createPageLink, LINK_LIFE_MS, type PageLink, verifyPageLink } from "./links.ts";
 import { PAGE_API } from "./schemas.ts";
 
 /** A cached script of an older version would not fit the node's answers. */
@@ -37,20 +37,22 @@ function signInRoutes(members: Members): Route[] {
       }
       const [, maker = ""] = /^token (.*)/.exec(identity.caller) ?? [];
       const by = node.state(TOKENS).values().find(({ name }) => name === maker)?.hash.slice(0, MAKER_DIGITS) ?? "";
-      // It may have been revoked while the request's body arrived.
-      if (by === "" && isTokenName(maker)) throw new Problem("unauthorized", "Your token has been revoked");
       return createPageLink(node.config, members.secret(), { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
     },
     "POST /v1/page/session": async (_input, { request, from }) => {
-      node.requireMember();
       const text = request.headers.get("authorization")?.replace("Bearer ", "") ?? "";
-      const link = verifyPageLink(members.secret(), text, Date.now());
-      if (!link) throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
-      const { name, right, by } = link;
+      const requireLink = (): PageLink => {
+        const link = verifyPageLink(members.secret(), text, Date.now());
+        if (link) return link;
+        throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
+      };
+      // A stranger must not be able to make the node ask its leader.
+      if (node.hasConfirmed) requireLink();
+      const { name, right, by } = await node.vouch(requireLink);
       const used = new Problem("unauthorized", "This link has been used already");
       // Whoever finds a used link must not be able to fill the Raft log.
-      if (await node.read(() => node.state(TOKENS).values().some((one) => one.name === name))) throw used;
       const tokens = node.state(TOKENS);
+      if (tokens.values().some((one) => one.name === name)) throw used;
       if (by && !tokens.keys().some((hash) => hash.startsWith(by) && findToken(tokens, hash, Date.now()))) {
         throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
       }

@@ -1,5 +1,13 @@
 import { createHash } from "node:crypto";
-import { formatHostPort, messageOf, type NameOf, systemClock, waitForChange, withNodeNamesIn } from "../../base/mod.ts";
+import {
+  formatHostPort,
+  messageOf,
+  type NameOf,
+  pause,
+  systemClock,
+  waitForChange,
+  withNodeNamesIn,
+} from "../../base/mod.ts";
 import { type ClusterSettings, DEFAULT_SITE, type Place } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,
@@ -32,6 +40,7 @@ import { Proposer, proposerOf } from "./state/propose.ts";
 
 /** An idle peer pings four times in this time. */
 const PEER_SILENCE_MS = 1000;
+const CONFIRM_RETRY_MS = 100;
 const NOT_JOINED = "The node has not joined the cluster yet";
 const LOG = logger("node");
 
@@ -115,6 +124,8 @@ export class LocalNode {
   /** What only this node holds, after another site has gone on without it (R48). */
   leftBehind: string | null = null;
   raftRuns = false;
+  /** Whether a majority has confirmed the applied state at any time since this process started. */
+  #hasConfirmed = false;
   isDiskFull = false;
   /** It can be changed for the whole cluster. */
   electionTimeoutMs: number;
@@ -224,6 +235,37 @@ export class LocalNode {
     if (isStale) this.requireJoined();
     else this.requireMember();
     return await this.raft.read(query, { consistency: isStale ? "stale" : "linearizable" });
+  }
+
+  /** Whether the state is at least as new as this node's start. Until then it may lack a revocation. */
+  get hasConfirmed(): boolean {
+    return this.#hasConfirmed && this.stage === "running";
+  }
+
+  /**
+   * Judges a credential that the replicated state vouches for: a token, a link, a join token, or a proof of the
+   * cluster's secret. It is the only way to do so. `judge` runs once a majority has confirmed the state.
+   *
+   * @throws {Problem} Without a majority.
+   */
+  async vouch<T>(judge: () => T, timeoutMs?: number): Promise<T> {
+    this.requireMember();
+    await this.raft.read(() => {}, timeoutMs === undefined ? {} : { timeoutMs }).catch((cause) => {
+      throw new Problem(
+        "no_quorum",
+        "No majority has confirmed that the credential is still valid, so nothing was done; try again, or use this node's socket",
+        { cause },
+      );
+    });
+    this.#hasConfirmed = true;
+    return judge();
+  }
+
+  /** Confirms the state for the first time, so that tokens can read the status if the majority is lost later. */
+  async confirmOnce(): Promise<void> {
+    while (!this.#hasConfirmed && this.stage === "running" && !this.signal.aborted) {
+      await this.vouch(() => {}).catch(() => pause(this.clock, CONFIRM_RETRY_MS, this.signal));
+    }
   }
 
   /** Waits for a condition that changes only with Raft's state. Returns whether it holds. */

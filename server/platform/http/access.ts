@@ -25,6 +25,8 @@ type AccessedRoute = Pick<Route, "method" | "access" | "anyContentType">;
 export interface AccessRules {
   /** Returns a token's identity, or null if it is unknown. Runs in constant time. */
   readonly identify: (token: string) => CallerIdentity | null;
+  /** Whether an unknown token may be valid, because this node has not caught up yet. */
+  readonly mayBeUnapplied?: (token: string) => boolean;
   /** Whether loopback clients get the operate right without a token. Meant for trying pgraft out. */
   readonly trustsLoopback: boolean;
   /** The `Host` values allowed for a trusted loopback request: `host:port` of this node and of loopback. */
@@ -63,7 +65,8 @@ export function authenticate(
   if (!identity) return ANONYMOUS;
   if (identity === TRUSTED) checkBrowser(rules, route, request);
   from.trust?.();
-  return identity;
+  // Nothing checks a named token on an open route, so it gives no right there.
+  return route.access === "open" && identity.named ? { caller: identity.caller, right: null } : identity;
 }
 
 /** @throws {Problem} If a caller may not use a route. */
@@ -71,12 +74,24 @@ export function authorize(identity: CallerIdentity, { access, isForKeys }: Pick<
   if (access !== "open" && !(isForKeys && identity.right === "keys")) requireRight(identity, access);
 }
 
+/** Whether a route only routes or reads the status. Keys and entries are no status. */
+export function isStatusRoute({ method, access, isForKeys, isData }: Route): boolean {
+  return access === "route" || access === "read" && method !== "DELETE" && !isForKeys && !isData;
+}
+
 function identityOf(rules: AccessRules, { headers }: RouteRequest, host: string): CallerIdentity {
   const authorization = headers.get("authorization");
   const isTrusted = authorization === null && rules.trustsLoopback && isLoopback(host) && !isProxied(headers);
   if (isTrusted) return TRUSTED;
-  const identity = rules.identify(tokenOf(authorization ?? "", headers));
+  const token = tokenOf(authorization ?? "", headers);
+  const identity = rules.identify(token);
   if (identity !== null) return identity;
+  if (rules.mayBeUnapplied?.(token)) {
+    throw new Problem(
+      "no_quorum",
+      "This node has not caught up with its cluster, so it can't check a token; try again",
+    );
+  }
   const what = authorization === null
     ? "A call over TCP needs a token, also from this machine"
     : "The token is not valid on this node";

@@ -26,7 +26,7 @@ import { openapiOf } from "./openapi.ts";
 import { type CallerIdentity, Problem } from "./problem.ts";
 import { RequestHandler } from "./request_handler.ts";
 import { jsonResponse, type Route, type RouteRequest, type RouteResponse } from "./route.ts";
-import { findToken, hashToken, TOKENS } from "./tokens.ts";
+import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts";
 
 /** The overhead of base64 and JSON around the log entry in a request body. */
 const BODY_OVERHEAD_RATIO = 1.5;
@@ -76,11 +76,11 @@ function accessRules(node: LocalNode): AccessRules {
   return {
     identify: (token) => {
       const asked = hashToken(token);
-      const named = findToken(node.state(TOKENS), asked.toString("hex"), Date.now());
-      if (named) return { caller: `token ${named.name}`, right: named.right, prefix: named.prefix };
       // Compare the hashes of all file tokens, so that timing reveals nothing about them.
-      return known.filter(([hash]) => timingSafeEqual(asked, hash))[0]?.[1] ?? null;
+      return known.filter(([hash]) => timingSafeEqual(asked, hash))[0]?.[1] ??
+        identifyNamedToken(node, asked.toString("hex"));
     },
+    mayBeUnapplied: (token) => mayBeUnappliedToken(node, token),
     trustsLoopback: trustLoopback,
     hosts: new Set([
       ...["localhost", "127.0.0.1", "[::1]"].map((name) => `${name}:${listen.port}`),

@@ -71,7 +71,7 @@ export interface Contract {
   readonly status?: number;
   /** The responses other than problems, if the handler makes the whole response itself. */
   readonly answers?: ResponseSpecs;
-  /** Whether the route only writes keys or entries. Such calls arrive by the thousand per second. */
+  /** Whether the route reads or writes only keys or entries. Such calls arrive by the thousand per second. */
   readonly isData?: boolean;
   /** Whether a read returns a secret. The audit log records it like a change. */
   readonly isSecret?: boolean;

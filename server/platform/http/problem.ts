@@ -95,6 +95,27 @@ export interface CallerIdentity {
   readonly right: Right | null;
   /** With the right `keys`, what every key must begin with. */
   readonly prefix?: string;
+  /** For a token of the replicated state, which may have been revoked. */
+  readonly named?: NamedCredential;
+}
+
+/** How a named token is checked again while its call goes on. */
+export interface NamedCredential {
+  /** Whether it is valid by the state as it is applied here now. */
+  isValid(): boolean;
+  /**
+   * Checks it before a call takes effect, and returns the right that it has for that call.
+   *
+   * @param isStatus Whether the call only routes or reads the status, which goes on without a majority.
+   */
+  check(isStatus: boolean, deadline: CallDeadline): Promise<Right>;
+}
+
+/** The refusal of a token that was valid when its call began. */
+export function revokedProblem(): Problem {
+  return new Problem("unauthorized", "The token has expired or was revoked", {
+    headers: { "www-authenticate": 'Bearer error="invalid_token"' },
+  });
 }
 
 /** Whether a caller has a right, or one that includes it. */
@@ -141,15 +162,17 @@ interface CallDeadlineOptions {
   readonly signal: AbortSignal | null;
   /** The client's idempotency key; null if it sent none. */
   readonly id: string | null;
+  /** A call whose token is revoked before it has committed a step has no time left. */
+  readonly named?: NamedCredential | undefined;
 }
 
 /** Creates the deadline of a call. */
-export function createCallDeadline({ nowMs, endMs, signal, id }: CallDeadlineOptions): CallDeadline {
+export function createCallDeadline({ nowMs, endMs, signal, id, named }: CallDeadlineOptions): CallDeadline {
   let hasCommitted = false;
   return {
     remainingMs(): number {
       if (hasCommitted) return Infinity;
-      return signal?.aborted ? 0 : Math.max(endMs - nowMs(), 0);
+      return signal?.aborted || named?.isValid() === false ? 0 : Math.max(endMs - nowMs(), 0);
     },
     markCommitted(): void {
       hasCommitted = true;

@@ -1,7 +1,7 @@
 import { Deadlines, messageOf, systemClock, withNodeNames } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import type { AuditLog } from "../observe/audit.ts";
-import { type AccessRules, authenticate, authorize, type RequestSource } from "./access.ts";
+import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
 import { NAMES_HEADER } from "./contract.ts";
 import {
   busyProblem,
@@ -15,6 +15,7 @@ import {
   type ProblemCode,
   problemOfCall,
   requireTimeLeft,
+  revokedProblem,
 } from "./problem.ts";
 import {
   isMutatingRoute,
@@ -114,14 +115,19 @@ export class RequestHandler {
           // Data writes arrive by the thousand per second and start at once, so skip the cost of the signal.
           signal: route.isData ? null : request.signal,
           id: idempotencyKeyOf(request, identity),
+          named: identity.named,
         });
       }
       // An unauthenticated client must not hold memory or a slot with a slow body.
       if (route.access !== "open" && route.method !== "GET" && route.method !== "DELETE") {
         body = await readBodyText(request, maxBodyBytes, this.#bodies);
       }
+      const { named } = identity;
+      if (named) identity = { ...identity, right: await named.check(isStatusRoute(route), deadline) };
       requireTimeLeft(deadline);
       const answer = await route.handle({ request, params, query, body, requestId, identity, from, deadline });
+      // A read may have waited. A change may have revoked its own token.
+      if (!isChange && !answer.stream && method !== "DELETE" && named?.isValid() === false) throw revokedProblem();
       response = toHttpResponse(answer, requestId);
     } catch (error) {
       const problem = problemOfCall(problemOf(error, isChange), deadline);

@@ -3,7 +3,14 @@ import { createHash, randomBytes } from "node:crypto";
 import type { LocalNode } from "../local_node.ts";
 import { MAP_CODEC, valuePart } from "../state/machine.ts";
 import type { Right } from "./contract.ts";
-import { Problem, shortDigestOf } from "./problem.ts";
+import {
+  type CallDeadline,
+  type CallerIdentity,
+  Problem,
+  proposeLimitsFor,
+  revokedProblem,
+  shortDigestOf,
+} from "./problem.ts";
 import { bindRoutes, type Route } from "./route.ts";
 import { type ChangeJson, PLATFORM_API, type TokenJson } from "./schemas.ts";
 
@@ -63,6 +70,35 @@ export function findToken(table: TokenTable, hash: string, nowMs: number): Named
   const token = table.get(hash);
   // A revoked session must not work again on a node whose clock is behind.
   return token && !hasExpired(token, Math.max(nowMs, token.createdAtMs)) ? token : null;
+}
+
+/**
+ * The caller that has a named token; null if the state, as it is applied here, has no such token. That is not yet a
+ * permission: `named.check()` decides.
+ */
+export function identifyNamedToken(node: LocalNode, hash: string): CallerIdentity | null {
+  const find = (): NamedToken | null => findToken(node.state(TOKENS), hash, Date.now());
+  const token = find();
+  if (!token) return null;
+  const isValid = (): boolean => find() !== null;
+  const judge = (right = token.right): Right => {
+    if (isValid()) return right;
+    throw revokedProblem();
+  };
+  const check = async (isStatus: boolean, deadline: CallDeadline): Promise<Right> => {
+    if (!isStatus || !node.hasConfirmed) return await node.vouch(judge, proposeLimitsFor(deadline).timeoutMs);
+    if (token.right !== "administer") return judge();
+    // An administrator's status has statements and the values of parameters, which may be secrets.
+    const hasMajority = node.raft.leadership().leaderId !== 0 &&
+      await node.vouch(() => true, node.electionTimeoutMs).catch(() => false);
+    return judge(hasMajority ? token.right : "read");
+  };
+  return { caller: `token ${token.name}`, right: token.right, prefix: token.prefix, named: { isValid, check } };
+}
+
+/** Whether a text that is not known as a token may be one that this node has not applied yet. */
+export function mayBeUnappliedToken(node: LocalNode, text: string): boolean {
+  return !node.hasConfirmed && text.startsWith(TOKEN_PREFIX);
 }
 
 export function hashToken(token: string): Buffer {
