@@ -293,6 +293,7 @@ export const HEALTH_API = {
   },
   "GET /v1/overview": {
     access: "read",
+    maxOpen: 50,
     summary: "The cluster in one sentence, what is wrong, and what helps",
     params: { follow: booleanParameter("Send a line after each event and every two seconds, for a minute") },
     response: OVERVIEW_RESPONSE,
@@ -307,6 +308,7 @@ export const HEALTH_API = {
   },
   "GET /v1/events": {
     access: "read",
+    maxOpen: 50,
     summary: "Follow what happens on this node and in its cluster",
     params: {
       last: optionalIntegerParameter(

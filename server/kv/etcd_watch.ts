@@ -1,6 +1,6 @@
 import { jsonAnswers } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { defineRoute, type Route, type RouteResponse } from "../platform/http/route.ts";
+import { defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { ETCD_READ, etcdHeader, recordToEtcd } from "./etcd.ts";
 import {
@@ -45,9 +45,9 @@ export function etcdWatchRoutes(node: LocalNode, hub: WatchHub): Route[] {
       summary: "Watch keys, as etcd does: a line of JSON for each revision",
       body: etcdBody(WATCH),
       answers: jsonAnswers(ETCD_WATCH_RESPONSE),
-    }, ({ body: { create_request: create } }, { request, identity }) => {
-      requireKeys(identity, keyRangeOf(create));
-      return watch(node, hub, create, request);
+    }, ({ body: { create_request: create } }, call) => {
+      requireKeys(call.identity, keyRangeOf(create));
+      return watch(node, hub, create, call);
     }),
   ];
 }
@@ -68,7 +68,7 @@ async function watch(
   node: LocalNode,
   hub: WatchHub,
   create: CreateRequest,
-  request: Pick<Request, "signal">,
+  { request, open }: RouteCall,
 ): Promise<RouteResponse> {
   const { start_revision: from } = create;
   const start = await resolveWatchStart(node, from > 0 ? from - 1 : null);
@@ -78,6 +78,7 @@ async function watch(
     after: start.kind === "after" ? start.after : from - 1,
     format: etcdFormat(node, create),
     signal: request.signal,
+    load: open?.load,
   });
   return {
     status: 200,

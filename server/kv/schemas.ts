@@ -206,6 +206,7 @@ export const KV_API = {
   // Status 504 is an expected result, and no reason to repeat the call.
   "GET /v1/log/wait": {
     access: "read",
+    isWaiting: true,
     isData: true,
     summary: "Wait until an entry is committed",
     params: {

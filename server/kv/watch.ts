@@ -1,6 +1,7 @@
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
 import type { RaftServer } from "../../raft/mod.ts";
 import { textToByteString } from "../../raft/node/mod.ts";
+import type { CallerLoad } from "../platform/http/caller_load.ts";
 import { integerParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, readParameter, type Route } from "../platform/http/route.ts";
@@ -25,7 +26,7 @@ const LAST_EVENT_ID = integerParameter("The last revision that the watcher has")
 /** The route that watches keys. */
 export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
   return bindRoutes(KV_API, {
-    "GET /v1/watch": async ({ prefix, key, from, previous }, { request, identity }) => {
+    "GET /v1/watch": async ({ prefix, key, from, previous }, { request, identity, open }) => {
       if (prefix !== "" && key !== "") {
         throw new Problem("bad_request", "prefix and key exclude each other; send one of them");
       }
@@ -44,6 +45,7 @@ export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
         after: start.after,
         format: eventFormat(previous),
         signal: request.signal,
+        load: open?.load,
       });
       return {
         status: 200,
@@ -152,6 +154,7 @@ interface KeyWatchOptions<T> extends KvRange {
   readonly format: WatchFormat<T>;
   /** Aborted when the watcher disconnects. */
   readonly signal: AbortSignal;
+  readonly load?: CallerLoad | undefined;
 }
 
 /** The status of one watcher. */
@@ -184,7 +187,7 @@ export class WatchHub {
     return [...this.#watchers].map(({ at }) => ({ ...at }));
   }
 
-  watch<T>({ key, rangeEnd, after, format, signal }: KeyWatchOptions<T>): ReadableStream<T> {
+  watch<T>({ key, rangeEnd, after, format, signal, load }: KeyWatchOptions<T>): ReadableStream<T> {
     if (this.#watchers.size >= MAX_WATCHERS) {
       throw new Problem("busy", `${MAX_WATCHERS} watchers are served; end some, or watch another node`, {
         headers: { "retry-after": "1" },
@@ -195,6 +198,7 @@ export class WatchHub {
     const at = { id: this.#nextId++, told: 0, through: after };
     return followStream({
       signal,
+      load,
       first: format.started(after),
       keepAlive: () => format.progress(at.through),
       mustEnd: () => {

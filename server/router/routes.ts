@@ -43,12 +43,14 @@ export function routerRoutes(routing: Routing): Route[] {
     }, ({ ready }) => ready),
     defineRoute("POST /v1/routers/poll", {
       access: "route",
+      isWaiting: true,
       summary: "For a router that runs alone: report, and wait for new routes",
       body: POLL_BODY,
       answers: FOR_ROUTERS,
     }, async ({ body }) => jsonResponse(await requireAttached(routing).poll(body))),
     defineRoute("POST /v1/routers/ask", {
       access: "route",
+      isWaiting: true,
       summary: "For a router that runs alone: ask on behalf of a session",
       body: QUESTION_BODY,
       answers: FOR_ROUTERS,

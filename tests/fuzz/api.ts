@@ -120,7 +120,6 @@ function serve(routes: readonly Route[], stack: AsyncDisposableStack): Served {
     routes,
     rules: rulesOf(),
     maxBodyBytes: 2 * FUZZ_ENTRY_BYTES,
-    maxRequests: 4096,
     apiOf: () => "",
     begin: () => {},
     observe: () => {},

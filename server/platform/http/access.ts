@@ -16,7 +16,9 @@ export type RequestSource =
     readonly kind: "tcp";
     readonly host: string;
     /** Called when the request has presented a valid token. */
-    readonly trust?: () => void;
+    readonly trust?: (caller: string) => void;
+    /** Calls a function once the response is sent, or its connection is lost. */
+    readonly onSent?: (run: () => void) => void;
   };
 
 type AccessedRoute = Pick<Route, "method" | "access" | "anyContentType">;
@@ -64,7 +66,7 @@ export function authenticate(
   const identity = route.access === "open" ? bearer && rules.identify(bearer) : identityOf(rules, request, from.host);
   if (!identity) return ANONYMOUS;
   if (identity === TRUSTED) checkBrowser(rules, route, request);
-  from.trust?.();
+  from.trust?.(identity.caller);
   // Nothing checks a named token on an open route, so it gives no right there.
   return route.access === "open" && identity.named ? { caller: identity.caller, right: null } : identity;
 }

@@ -31,8 +31,6 @@ import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts"
 /** The overhead of base64 and JSON around the log entry in a request body. */
 const BODY_OVERHEAD_RATIO = 1.5;
 const BODY_OVERHEAD_BYTES = 4096;
-/** How many requests are served at once. */
-const MAX_REQUESTS = 4096;
 /** How long a stop waits for requests in flight. */
 const DRAIN_TIMEOUT_MS = 500;
 
@@ -101,7 +99,6 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
     routes,
     rules: accessRules(node),
     maxBodyBytes: BODY_OVERHEAD_BYTES + config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
-    maxRequests: MAX_REQUESTS,
     apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
     names: () => new Map(node.state(MEMBER_TABLE).keys().map((id) => [id, node.knownName(id)])),
     begin: (route) => {
@@ -146,7 +143,7 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
   const source = credentials.certificates.api;
   const server = await listenHttp1({
     where: { host, port },
-    handler: (request, { host, trust }) => forBrowsers(request, { kind: "tcp", host, trust }),
+    handler: (request, client) => forBrowsers(request, { kind: "tcp", ...client }),
     limits: { ...HTTP_LISTENER_LIMITS, maxConnections: shareFiles(openFileLimit()).api },
     clock,
     around: node.telemetry?.serve,

@@ -28,6 +28,8 @@ export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
 
 /** The memory of a connection with TLS and an unfinished header. */
 export const CONNECTION_BYTES = 80 << 10;
+/** A few more than the requests that one caller may have open, so that it can be told of that limit. */
+const MAX_CALLER_CONNECTIONS = 1100;
 /** One address may have this share of the strangers' memory. */
 const ADDRESS_SHARE = 0.75;
 
@@ -61,6 +63,8 @@ export interface HttpListenerStats {
 export interface HttpConnection {
   /** The caller's address. */
   readonly host: string;
+  /** Who has shown the first credential on it; its address where callers have no names. */
+  caller: string;
   readonly sinceMs: number;
   readonly close: () => void;
   /** Whether it has TLS state or an inner server. */
@@ -73,11 +77,13 @@ export interface HttpConnection {
   stalledSinceMs: number | null;
 }
 
-/** Connections with a weight each, by address. */
+/** Connections with a weight each, by address or by caller. */
 class Pool {
   readonly #hosts = new Map<string, { weight: number; readonly members: Set<HttpConnection> }>();
   readonly weights = new Map<HttpConnection, number>();
   total = 0;
+
+  constructor(private readonly keyOf = ({ host }: HttpConnection): string => host) {}
 
   weightOf(host: string): number {
     return this.#hosts.get(host)?.weight ?? 0;
@@ -85,17 +91,18 @@ class Pool {
 
   /** Adds a connection, or changes its weight by this much. One without weight leaves. */
   add(connection: HttpConnection, weight: number): void {
-    const host = this.#hosts.get(connection.host) ?? { weight: 0, members: new Set() };
+    const key = this.keyOf(connection);
+    const host = this.#hosts.get(key) ?? { weight: 0, members: new Set() };
     const own = (this.weights.get(connection) ?? 0) + weight;
     this.total += weight;
     host.weight += weight;
     this.weights.set(connection, own);
-    this.#hosts.set(connection.host, host);
+    this.#hosts.set(key, host);
     host.members.add(connection);
     if (own > 0) return;
     this.weights.delete(connection);
     host.members.delete(connection);
-    if (host.members.size === 0) this.#hosts.delete(connection.host);
+    if (host.members.size === 0) this.#hosts.delete(key);
   }
 
   delete(connection: HttpConnection): boolean {
@@ -124,6 +131,8 @@ export class ConnectionTable {
   readonly #limits: HttpListenerLimits;
   readonly #strangers = new Pool();
   readonly #trusted = new Pool();
+  /** The trusted connections again. */
+  readonly #callers = new Pool(({ caller }) => caller);
   readonly #cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
   /** A leaky bucket for each address, which counts the costly strangers that have disconnected. */
   readonly #departed = new Map<string, number>();
@@ -150,6 +159,7 @@ export class ConnectionTable {
   add(host: string, nowMs: number, close: () => void): HttpConnection {
     const connection = {
       host,
+      caller: host,
       sinceMs: nowMs,
       close,
       isCostly: false,
@@ -169,16 +179,19 @@ export class ConnectionTable {
     this.#displaceStrangers(connection.host);
   }
 
-  /** Records that a connection has shown a valid credential. */
-  trust(connection: HttpConnection): void {
+  /** Records that a connection has shown a valid credential. Without room, the caller with the most loses one. */
+  trust(connection: HttpConnection, caller = connection.host): void {
     if (!this.#strangers.delete(connection)) return;
+    connection.caller = caller;
     this.#trusted.add(connection, 1);
-    if (this.#trusted.total <= this.#maxTrusted) return;
-    this.#cut(this.#trusted.victim((_, weight) => weight), "displaced");
+    this.#callers.add(connection, 1);
+    if (this.#trusted.total <= this.#maxTrusted && this.#callers.weightOf(caller) <= MAX_CALLER_CONNECTIONS) return;
+    this.#cut(this.#callers.victim((_, weight) => weight), "displaced");
   }
 
   delete(connection: HttpConnection): void {
     const heldBytes = this.#strangers.weights.get(connection) ?? 0;
+    this.#callers.delete(connection);
     if (!this.#strangers.delete(connection)) this.#trusted.delete(connection);
     else if (connection.isCostly) {
       // A connection with unread responses leaves more garbage, and counts as several.

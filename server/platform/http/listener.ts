@@ -36,7 +36,9 @@ const LARGE_TEXT_CHARS = 16 << 10;
 export interface HttpClient {
   readonly host: string;
   /** Call it once the request has shown a valid credential. Until then the connection has a stranger's limits. */
-  trust(): void;
+  trust(caller: string): void;
+  /** Calls a function once the response is sent, or its connection is lost. */
+  onSent(run: () => void): void;
 }
 
 interface HttpListenerOptions {
@@ -260,11 +262,21 @@ async function respond(
   const { socket } = message;
   const request = new IncomingRequest(message);
   let heldBytes = 0;
-  const abort = (): void => request.abort();
+  let isSent = false;
+  let onSent = (): void => {};
+  const sent = (): void => {
+    isSent = true;
+    onSent();
+  };
+  const abort = (): void => {
+    request.abort();
+    sent();
+  };
   connection.active += 1;
   socket.once("close", abort);
   out.once("finish", () => {
     socket.off("close", abort);
+    sent();
     // Drain the rest of the body, because the next request follows it.
     message.resume();
     connection.active -= 1;
@@ -273,7 +285,11 @@ async function respond(
     table.hold(connection, -heldBytes);
     if (listener.isShuttingDown) socket.destroySoon();
   });
-  const response = await handler(request, { host: connection.host, trust: () => table.trust(connection) });
+  const response = await handler(request, {
+    host: connection.host,
+    trust: (caller) => table.trust(connection, caller),
+    onSent: (run) => isSent ? run() : onSent = run,
+  });
   const { status, headers, body } = response;
   if (headers.has("content-length") || !body) {
     const text = await response.text();

@@ -37,7 +37,7 @@ Deno.test("HTTP/2 is not served, because its streams would each hold a response"
 Deno.test("strangers that do not read lose their responses, and a client with a token keeps its own", () => {
   const large = "x".repeat(8 << 20);
   return withHttpListener({}, ({ url }, { trust }) => {
-    if (url.endsWith("/token")) trust();
+    if (url.endsWith("/token")) trust("token a");
     return new Response(large, { headers: { "content-length": `${large.length}` } });
   }, async (httpListener) => {
     using stack = new DisposableStack();

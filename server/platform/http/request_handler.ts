@@ -2,9 +2,9 @@ import { Deadlines, messageOf, systemClock, withNodeNames } from "../../../base/
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import type { AuditLog } from "../observe/audit.ts";
 import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
+import { ASSUMED_BYTES, CallerLoad, COPIES, type OpenRequest } from "./caller_load.ts";
 import { NAMES_HEADER } from "./contract.ts";
 import {
-  busyProblem,
   type CallerIdentity,
   clientTimeoutOf,
   createCallDeadline,
@@ -19,6 +19,7 @@ import {
 } from "./problem.ts";
 import {
   isMutatingRoute,
+  jsonResponse,
   type Route,
   type RouteMatch,
   type RouteRequest,
@@ -49,8 +50,6 @@ export interface RequestHandlerOptions {
   readonly rules: AccessRules;
   /** The largest body. */
   readonly maxBodyBytes: number;
-  /** How many requests are served at once; more are refused as busy. */
-  readonly maxRequests: number;
   /** Returns a leader's API address, if known. */
   readonly apiOf: (id: number) => string;
   /** The names of the present and former members, by ID. */
@@ -72,6 +71,8 @@ export class RequestHandler {
   readonly #table: RouteTable;
   readonly #bodies = new Deadlines(systemClock(), BODY_TIMEOUT_MS);
   readonly #idPrefix = crypto.getRandomValues(new Uint8Array(4)).toHex();
+  /** The callers that have open requests. The routes that need no token are bounded by the listener. */
+  readonly #loads = new Map<string, CallerLoad>();
   #lastId = 0;
   #active = 0;
   /** Set once the node is stopping. */
@@ -83,7 +84,7 @@ export class RequestHandler {
   }
 
   async handle(request: RouteRequest, source: RequestSource): Promise<Response> {
-    const { nowMs, rules, maxRequests, maxBodyBytes, audit, begin, observe } = this.#options;
+    const { nowMs, rules, maxBodyBytes, audit, begin, observe } = this.#options;
     const startedAtMs = nowMs();
     const { method } = request;
     const { path, search } = splitUrl(request.url);
@@ -98,9 +99,10 @@ export class RequestHandler {
     let body = "";
     let outcome = "done";
     let response: Response;
+    let open: OpenRequest | null = null;
+    this.#active += 1;
     begin(route);
     try {
-      if (++this.#active > maxRequests) throw busyProblem(`${maxRequests} requests are under way; try again`);
       if (match.kind !== "route") throw problemOfMiss(match, method);
       const { route, params } = match;
       if (route.access !== "open" && this.#drained) {
@@ -119,16 +121,24 @@ export class RequestHandler {
         });
       }
       // An unauthenticated client must not hold memory or a slot with a slow body.
-      if (route.access !== "open" && route.method !== "GET" && route.method !== "DELETE") {
-        body = await readBodyText(request, maxBodyBytes, this.#bodies);
+      if (route.access !== "open") {
+        const hasBody = route.method !== "GET" && route.method !== "DELETE";
+        const bodyBytes = hasBody
+          ? Math.min(maxBodyBytes, Number(request.headers.get("content-length") ?? Infinity))
+          : 0;
+        const assumedBytes = route.isWaiting ? 0 : ASSUMED_BYTES[isChange ? "change" : "read"];
+        open = this.#loadOf(identity.caller).open(route);
+        await open.reserve(COPIES * (bodyBytes || 0) + assumedBytes);
+        if (hasBody) body = await readBodyText(request, maxBodyBytes, this.#bodies);
       }
       const { named } = identity;
       if (named) identity = { ...identity, right: await named.check(isStatusRoute(route), deadline) };
       requireTimeLeft(deadline);
-      const answer = await route.handle({ request, params, query, body, requestId, identity, from, deadline });
+      const answer = await route.handle({ request, params, query, body, requestId, identity, from, deadline, open });
       // A read may have waited. A change may have revoked its own token.
       if (!isChange && !answer.stream && method !== "DELETE" && named?.isValid() === false) throw revokedProblem();
-      response = toHttpResponse(answer, requestId);
+      const stream = answer.stream && open?.follow(answer.stream, () => named?.isValid() ?? true);
+      response = toHttpResponse(stream ? { ...answer, stream } : answer, requestId);
     } catch (error) {
       const problem = problemOfCall(problemOf(error, isChange), deadline);
       outcome = problem.code;
@@ -140,6 +150,10 @@ export class RequestHandler {
     } finally {
       if (--this.#active === 0) this.#drained?.resolve();
     }
+    const length = response.headers.get("content-length");
+    open?.respond(COPIES * Number(length));
+    if (open && source.kind === "tcp" && source.onSent) source.onSent(open.close);
+    else if (length !== null) open?.close();
     if (!route?.isForKeys && identity && hasRight(identity, "read") && request.headers.has(NAMES_HEADER)) {
       response.headers.set(NAMES_HEADER, JSON.stringify([...this.#options.names?.() ?? []]));
     }
@@ -166,6 +180,8 @@ export class RequestHandler {
     }
     if (method !== "HEAD" && method !== "OPTIONS") return response;
     await response.body?.cancel();
+    // Only the answer to HEAD may announce a body that it does not send.
+    if (method === "OPTIONS") response.headers.set("content-length", "0");
     return new Response(null, { status: response.status, headers: response.headers });
   }
 
@@ -179,6 +195,12 @@ export class RequestHandler {
   /** Cancels the timer of the bodies' deadlines. */
   close(): void {
     this.#bodies.stop();
+  }
+
+  #loadOf(caller: string): CallerLoad {
+    const load = this.#loads.get(caller) ?? new CallerLoad(caller, () => this.#loads.delete(caller));
+    this.#loads.set(caller, load);
+    return load;
   }
 
   #idOf({ headers }: RouteRequest): string {
@@ -206,10 +228,8 @@ export class RequestHandler {
       // ramd's clients read the text of an error from this field.
       ...path.startsWith("/api/v1/") && { error: message },
     };
-    return new Response(`${JSON.stringify(body)}\n`, {
-      status,
-      headers: { "content-type": "application/problem+json", "x-request-id": requestId, ...headers },
-    });
+    const answer = { ...jsonResponse(body, status), contentType: "application/problem+json" };
+    return toHttpResponse(headers ? { ...answer, headers } : answer, requestId);
   }
 }
 

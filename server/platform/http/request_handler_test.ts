@@ -2,6 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import { type AuditedCall, AuditTrail } from "../observe/audit.ts";
 import type { AccessRules, RequestSource } from "./access.ts";
+import { MAX_CALLER_BYTES, MAX_CALLER_REQUESTS } from "./caller_load.ts";
 import { Problem } from "./problem.ts";
 import { RequestHandler, type RequestHandlerOptions } from "./request_handler.ts";
 import { jsonResponse, type Route } from "./route.ts";
@@ -40,7 +41,6 @@ function handlerOf(
     routes: [route("GET", "read"), route("POST", "operate"), { ...route("GET", "open"), path: "/open" }],
     rules: RULES,
     maxBodyBytes: 10,
-    maxRequests: 2,
     apiOf: (id) => `api-${id}`,
     begin: () => {},
     observe: () => {},
@@ -181,20 +181,49 @@ Deno.test("a body over the limit never reaches its handler", async () => {
   assertEquals((await response.json()).code, "too_large");
 });
 
-Deno.test("more requests at once than allowed are refused as busy, and later ones served", async () => {
+Deno.test("a caller with too many requests is refused as busy, and neither others nor health checks are", async () => {
   const held = Promise.withResolvers<void>();
-  const handler = handlerOf(async () => {
-    await held.promise;
+  const handle: Handle = async ({ identity }) => {
+    if (identity.right === "read") await held.promise;
     return jsonResponse({});
-  });
-  const first = [handler(get()), handler(get())];
+  };
+  const route = { method: "GET", path: "/a", access: "read", summary: "", isWaiting: true, handle } as const;
+  const routes = [route, { ...route, path: "/open", access: "open" } as const];
+  const handler = handlerOf(handle, { routes }, { kind: "tcp", host: "10.0.0.9" });
+  const ask = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
+  const first = Array.from({ length: MAX_CALLER_REQUESTS }, () => ask(READER));
 
-  const third = await handler(get());
+  const refused = await ask(READER);
+  assertEquals([refused.status, refused.headers.get("retry-after")], [429, "1"]);
+  assertMatch((await refused.json()).detail, /1024 requests of token reader/);
+  assertEquals([(await ask(ADMIN)).status, (await handler(get("/open"))).status], [200, 200]);
   held.resolve();
 
-  assertEquals([third.status, third.headers.get("retry-after")], [429, "1"]);
-  assertEquals((await Promise.all(first)).map(({ status }) => status), [200, 200]);
-  assertEquals((await handler(get())).status, 200);
+  assertEquals(new Set((await Promise.all(first)).map(({ status }) => status)), new Set([200]));
+  assertEquals((await ask(READER)).status, 200);
+});
+
+Deno.test("no more responses are made for a caller than it has room for, until it reads them", async () => {
+  const unread: (() => void)[] = [];
+  const handler = handlerOf(() => jsonResponse("x".repeat(MAX_CALLER_BYTES)), {}, {
+    kind: "tcp",
+    host: "10.0.0.9",
+    onSent: (run) => unread.push(run),
+  });
+  const ask = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
+  await ask(READER);
+  const second = ask(READER);
+  await ask(ADMIN);
+  assertEquals(unread.length, 2);
+  unread[0]?.();
+  assertEquals((await second).status, 200);
+});
+
+Deno.test("OPTIONS announces no body, and HEAD that of GET", async () => {
+  const handler = handlerOf(() => jsonResponse({}));
+  for (const [method, length] of [["OPTIONS", "0"], ["HEAD", "3"]] as const) {
+    assertEquals((await handler(new Request("http://a/open", { method }))).headers.get("content-length"), length);
+  }
 });
 
 Deno.test("a node that stops answers health only", async () => {

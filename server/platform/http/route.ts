@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
 import * as v from "valibot";
 import { isObject, present } from "../../../base/mod.ts";
+import type { OpenRequest } from "./caller_load.ts";
 import {
   type Contract,
   type Contracts,
@@ -33,6 +34,8 @@ export interface RouteCall {
   readonly from: string;
   /** The deadline for starting a change. */
   readonly deadline: CallDeadline;
+  /** Its part of what the caller makes this node hold; null on an open route. */
+  readonly open?: OpenRequest | null;
 }
 
 /** A contract with its handler. */

@@ -1,4 +1,5 @@
 import { systemClock, Waker } from "../../../base/mod.ts";
+import { ASSUMED_BYTES, type CallerLoad, type Release } from "./caller_load.ts";
 
 /** How a source notifies a stream. */
 export interface StreamListener {
@@ -21,21 +22,26 @@ interface StreamSource<T> {
   subscribe(listener: StreamListener): () => void;
   /** Aborted when the client disconnects. */
   readonly signal: AbortSignal;
+  /** Messages that may be large are made only while this caller has room for them. */
+  readonly load?: CallerLoad | undefined;
 }
 
 /** Creates a pull stream. It reads the source only when the client reads, so a slow client needs no queue. */
 export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
-  const { signal } = source;
+  const { signal, load } = source;
   const waker = new Waker(systemClock());
   let out: ReadableStreamDefaultController<T>;
   let unsubscribe: () => void;
   let isEnded = false;
   let isDue = false;
+  /** Held from the making of messages until they are taken. */
+  let giveBack: Release | undefined;
 
   const release = (): void => {
     if (isEnded) return;
     isEnded = true;
     unsubscribe();
+    giveBack?.();
     signal.removeEventListener("abort", changed);
     waker.wake();
   };
@@ -65,8 +71,11 @@ export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
       changed();
     },
     async pull(): Promise<void> {
+      giveBack?.();
       while (!isEnded) {
-        const messages = source.next(end);
+        giveBack = load?.isFull ? await load.take(ASSUMED_BYTES.read) : load?.hold(ASSUMED_BYTES.read);
+        const messages = isEnded ? [] : source.next(end);
+        if (isEnded || messages.length === 0) giveBack?.();
         for (const message of messages) out.enqueue(message);
         if (isEnded || messages.length > 0) return;
         const keepAlive = isDue ? source.keepAlive() : null;
@@ -76,5 +85,5 @@ export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
       }
     },
     cancel: release,
-  });
+  }, { highWaterMark: 0 });
 }

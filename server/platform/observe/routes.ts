@@ -88,7 +88,7 @@ export class MetricsPage {
       this.#answers.clear();
       this.#total = 0;
     }
-    if (identity.right !== null) return this.#text;
+    if (identity.caller !== "nobody") return this.#text;
     const answers = this.#answers.get(from) ?? 0;
     if (answers >= (this.#total < BUSY_RESPONSES ? MAX_RESPONSES : 1)) {
       throw busyProblem("Too many requests for /metrics came from this address within a second; send a token");
