@@ -8,6 +8,8 @@ import {
   issueNodeCertificate,
 } from "../members/authority.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
+import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
+import { listenHttp1 } from "../platform/http/listener.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
 import type { RouterSettings } from "./loop/messages.ts";
@@ -36,6 +38,8 @@ export interface StandaloneRouterOptions {
 
 /** How often the files of the token and of the authorities are read again. */
 const REREAD_MS = 5000;
+/** Nobody shows a credential there, so half of these can be open. */
+const MAX_HEALTH_CONNECTIONS = 256;
 const LOG = logger("router");
 
 /** Without the cluster's authority, the certificate is still enough for `sslmode=require` and for channel binding. */
@@ -52,7 +56,7 @@ export async function writeRouterCertificate(
   return files;
 }
 
-async function answerHealthCheck(router: Router | null, { url }: Request): Promise<Response> {
+async function answerHealthCheck(router: Router | null, { url }: Pick<Request, "url">): Promise<Response> {
   const answer = (key: string, isWell: boolean) => Response.json({ [key]: isWell }, { status: isWell ? 200 : 503 });
   switch (new URL(url).pathname) {
     case "/livez":
@@ -108,8 +112,14 @@ export async function runStandaloneRouter(
   const files = { ...tls ?? await writeRouterCertificate(directory), ca: join(directory, "ca.crt") };
   if (tls) await readTls({ ...tls, ca: tls.cert });
   if (health) {
-    const listen = { hostname: health.host, port: health.port, onListen: () => {} };
-    stack.use(Deno.serve(listen, (request) => answerHealthCheck(router, request)));
+    const limits = { ...HTTP_LISTENER_LIMITS, maxConnections: MAX_HEALTH_CONNECTIONS };
+    const listener = await listenHttp1({
+      where: health,
+      limits,
+      clock,
+      handler: (request) => answerHealthCheck(router, request),
+    });
+    stack.defer(() => listener.close());
   }
   for (let written: string | null = null; !isOver; await waker.sleep(REREAD_MS)) {
     token = await readSecretFile(tokenFile).catch((error) => {

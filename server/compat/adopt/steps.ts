@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import * as v from "valibot";
-import { formatHostPort, formatLsn, messageOf, quoteLiteral } from "../../../base/mod.ts";
+import { formatHostPort, formatLsn, messageOf, quoteLiteral, systemClock } from "../../../base/mod.ts";
 import { keepAdoptedStandby } from "../../../pg/agent/mod.ts";
 import { createInstance, findBinaries, type Instance, runCommand } from "../../../pg/instance/mod.ts";
 import { instanceOptions, reportAdoption } from "../../ha/local_postgres.ts";
@@ -11,6 +11,8 @@ import { loadConfiguration } from "../../platform/config/load.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { loadSettingTexts } from "../../platform/config/report.ts";
 import { readFileIfThere } from "../../platform/config/secret_file.ts";
+import { HTTP_LISTENER_LIMITS } from "../../platform/http/connection_table.ts";
+import { listenHttp1 } from "../../platform/http/listener.ts";
 import { markDirectory } from "../../platform/os/data_directory.ts";
 import {
   continueAs,
@@ -251,9 +253,14 @@ async function meetMembers({ id, settings }: StepInput<"meet">): Promise<void> {
   continueAs(postgresql.osUser);
   const others = cluster.members.filter((member) => member.id !== node.id);
   const unheard = new Set(others.map((member) => `/${id}/${member.id}`));
-  const server = Deno.serve({ hostname: raft.listen.host, port: raft.listen.port, onListen: () => {} }, (request) => {
-    unheard.delete(new URL(request.url).pathname);
-    return new Response(`${id}/${node.id}`, { headers: { connection: "close" } });
+  const server = await listenHttp1({
+    where: raft.listen,
+    limits: HTTP_LISTENER_LIMITS,
+    clock: systemClock(),
+    handler: ({ url }) => {
+      unheard.delete(new URL(url).pathname);
+      return new Response(`${id}/${node.id}`, { headers: { connection: "close" } });
+    },
   });
   try {
     await Promise.all(others.map((member) => {
