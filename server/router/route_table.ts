@@ -25,8 +25,6 @@ import {
 const MAX_FORKS = 8;
 /** How long sessions wait for the new version to open, after the longest pause. */
 const UPGRADE_OPENING_MS = 60_000;
-/** The parameter in which the routers record the roles that cancel by process ID. */
-export const CANCELLING_ROLES = "pgraft.cancelling_roles";
 /** PostgreSQL's default. */
 const DEFAULT_MAX_CONNECTIONS = 100;
 /** With fewer slots, one unresponsive client would block others. */
@@ -71,8 +69,6 @@ export interface RoutingTable {
   readonly stop: RoutedStop | null;
   /** How long sessions may wait for a major upgrade, beyond `wait_timeout`; 0 while none makes them wait. */
   readonly upgradeWaitMs: number;
-  /** The roles that cancel statements by process ID; `*` for all. */
-  readonly cancellingRoles: readonly string[];
   /** All servers, to which a cancel request may have to go. */
   readonly servers: readonly RoutingTarget[];
   /** The members whose readers should move elsewhere. */
@@ -109,7 +105,6 @@ export const EMPTY_ROUTING_TABLE: RoutingTable = {
   unlogged: [],
   stop: null,
   upgradeWaitMs: 0,
-  cancellingRoles: [],
   servers: [],
   drained: [],
   lastResort: null,
@@ -157,7 +152,6 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
     upgradeWaitMs: upgrade?.stage === "paused" || upgrade?.stage === "committed"
       ? upgrade.maxPauseMs + UPGRADE_OPENING_MS
       : 0,
-    cancellingRoles: parameters[CANCELLING_ROLES]?.split(",").map((one) => one.trim()) ?? [],
     servers: [...members.values()].map((one) => targetOf(one, one.id === winner ? epoch : 0)),
     lastResort: own && isReadable && readers.includes(own.id) && !isExcludedFromReads(own) ? targetOf(own, 0) : null,
   };
@@ -250,16 +244,6 @@ function mayRead(
   return role === "standby" && state === "streaming" && !isClosed && loginsRefused === undefined && !serverStop &&
     following?.epoch === epoch &&
     following.streaming && replayLsn >= leastLsn;
-}
-
-/** A role's name as {@linkcode CANCELLING_ROLES} lists it. */
-export function listedRoleName(role: string): string {
-  return encodeURIComponent(role.toWellFormed()).replaceAll("*", "%2A");
-}
-
-/** Whether a role is known to cancel statements by process ID. */
-export function isCancellingRole({ cancellingRoles }: RoutingTable, role: string): boolean {
-  return cancellingRoles.includes("*") || cancellingRoles.includes(listedRoleName(role));
 }
 
 /** For each member, the versions of the configuration whose pg_hba rules it may apply; 0 stands for a node's file. */

@@ -1,7 +1,6 @@
-import { messageOf, pause, pollUntil, shareResult } from "../../base/mod.ts";
+import { messageOf, pause, shareResult } from "../../base/mod.ts";
 import { currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import { changeConfig, currentClusterConfig, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { postgresCertificatesOf, routerAccessOf } from "../ha/local_postgres.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -29,10 +28,8 @@ import {
   querySyncWaiters,
   queryWalPosition,
 } from "./queries.ts";
-import { CANCELLING_ROLES, listedRoleName } from "./route_table.ts";
 import type { Router } from "./router.ts";
 import type { SessionAnswer } from "./schemas.ts";
-import type { CancelRequest } from "./wire/startup.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;
 /** A search may wait for its turn. */
@@ -42,11 +39,6 @@ const SYNC_WAITERS_TIMEOUT_MS = 1000;
 const CA_CACHE_MS = 5000;
 /** The phases of an epoch, in order. */
 const PHASES = ["unformed", "founding", "sealing", "granted", "open"];
-/** A longer list of cancelling roles becomes `*`. */
-const MAX_ROLE_LIST_CHARS = 2000;
-/** Recording a role is a compare-and-set of the configuration, so it is retried for this long. */
-const NOTE_ROLE_TIMEOUT_MS = 10_000;
-const NOTE_ROLE_RETRY_MS = 100;
 /** Anybody can send cancel requests. Spaced this far apart, their lookups share one connection to each member. */
 const CANCEL_LOOKUP_INTERVAL_MS = 15;
 /** A lookup that would have to wait longer for its turn is dropped. */
@@ -203,44 +195,24 @@ export class Routing {
             return JSON.stringify(await searched.ask(asked.member, asked.database).catch(messageOf));
           case "sync_waiters":
             return (await waiters.ask(asked.member, null)).join();
-          case "cancel":
-            return JSON.stringify(await this.#cancel(asked));
-          case "cancelling_role":
-            await noteCancellingRole(ha, asked.user);
-            return "";
+          default:
+            return JSON.stringify(await this.#tellRouters(asked));
         }
       },
     };
   }
 
-  async #cancel({ pid, key }: CancelRequest): Promise<CancelLookupResult> {
+  /** Resolves as soon as one router has taken a cancel request, and else when all have answered. */
+  async #tellRouters(query: SessionQuery): Promise<CancelLookupResult> {
     const { node: { clock, signal }, reports } = this.ha;
     const waitMs = Math.max(0, this.#nextLookupMs - clock.nowMs());
     if (waitMs > MAX_CANCEL_LOOKUP_WAIT_MS) return NO_SESSIONS;
     this.#nextLookupMs = clock.nowMs() + waitMs + CANCEL_LOOKUP_INTERVAL_MS;
     if (waitMs > 0) await pause(clock, waitMs, signal);
     const asked = [...this.ha.state().members.keys()].filter((id) => !reports.isLost(id)).map((id) =>
-      this.#sessions.ask(id, { kind: "cancel", pid, key }).catch(() => NO_SESSIONS)
+      this.#sessions.ask(id, query).catch(() => NO_SESSIONS)
     );
     const taken = Promise.any(asked.map((one) => one.then((answer) => answer.isTaken ? answer : Promise.reject())));
     return await taken.catch(async () => mergeSessionAnswers(await Promise.all(asked)));
   }
-}
-
-/** The list is a parameter of the cluster, so an operator can see it in the history, and clear it. */
-async function noteCancellingRole(ha: Ha, user: string): Promise<void> {
-  const added = await pollUntil(async () => {
-    const { version, parameters } = currentClusterConfig(ha.state());
-    const listed = parameters[CANCELLING_ROLES]?.split(",").map((one) => one.trim()) ?? [];
-    if (listed.includes(listedRoleName(user)) || listed.includes("*")) return true;
-    const roles = [...listed, listedRoleName(user)].join();
-    return await changeConfig(ha, {
-      ...NO_CHANGE,
-      parameters: { [CANCELLING_ROLES]: roles.length > MAX_ROLE_LIST_CHARS ? "*" : roles },
-      author: "a router",
-      comment: "The role cancels statements by process ID, so its sessions no longer move",
-      expectedVersion: version,
-    }).catch(() => null);
-  }, { clock: ha.node.clock, timeoutMs: NOTE_ROLE_TIMEOUT_MS, everyMs: NOTE_ROLE_RETRY_MS, signal: ha.node.signal });
-  if (added === null) throw new Error("The cluster's configuration could not be changed");
 }

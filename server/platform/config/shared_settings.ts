@@ -15,7 +15,6 @@ export const SHARED_SETTINGS: ReadonlyMap<string, KnownSetting> = new Map(
 
 /** What the routers read from PostgreSQL's parameters. */
 const ROUTER_PARAMETERS = [
-  "cancelling_roles",
   "move_sessions",
   "read_after",
   "session_settings",

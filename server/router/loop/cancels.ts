@@ -8,7 +8,7 @@ import {
   rawTextOf,
   READY_FOR_QUERY,
 } from "../../../pg/protocol/mod.ts";
-import { isCancellingRole, type RoutingTarget } from "../route_table.ts";
+import type { RoutingTarget } from "../route_table.ts";
 import { FrontendParser } from "../wire/parsers.ts";
 import type { CancelRequest } from "../wire/startup.ts";
 import { snapshotOfSession } from "./inspecting.ts";
@@ -196,7 +196,7 @@ function endIfDone(loop: Loop, cancel: PendingCancel): void {
 /** Ends a moved session whose role cancels by process ID, and cancels its statement, as the role may have meant to. */
 export function endIfPidIsStale(session: Session): void {
   const { loop, readable, stage, target } = session;
-  if (!readable?.movedKey || !isCancellingRole(loop.table, session.user)) return;
+  if (!readable?.movedKey || !loop.isCancellingRole(session.user)) return;
   // Cancel explicitly: the backend would not notice the closed connection in time.
   if (stage === "open" && target && session.hasUnansweredRequest) {
     dispatch(loop, register(loop, readable.movedKey, null, () => {}), [target]);

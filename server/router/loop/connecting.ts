@@ -17,7 +17,6 @@ import type { RoutingTarget } from "../route_table.ts";
 import { MoveObstacle, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { isScramRequest, relayScram } from "../scripts/log_in.ts";
 import { type ClientRefusal, encodeClientRefusal, parseFirstPacket, withStartupParameter } from "../wire/startup.ts";
-import { endIfPidIsStale } from "./cancels.ts";
 import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
 import { endUnmovedSession, parkSession } from "./holding.ts";
 import { knownObstacle } from "./inspecting.ts";
@@ -268,7 +267,6 @@ function* logIn(session: Session, socket: Socket, fits: (request: number) => boo
 export function endOldSessions(loop: Loop): void {
   const { epoch, readers } = loop.table;
   for (const session of [...loop.sessions]) {
-    endIfPidIsStale(session);
     const { target, stage } = session;
     if (target === null || stage === "cancelling" || stage === "closed") continue;
     const mayLive = target.epoch === 0 ? readers.includes(target.member) : target.epoch === epoch;

@@ -42,6 +42,8 @@ const LOST_STATEMENT: ClientRefusal = {
   hint: LOST_SEQUENCE_VALUE.hint,
 };
 const MAX_STALE_ERRORS = 1000;
+/** A cancelling role is reported again and again, for the routers that have started since. */
+const REPORT_INTERVAL_MS = 1000;
 
 /** Drivers know this error by its code and routine, and prepare the statement again. */
 const STALE_PLAN = encodeRawMessage(
@@ -248,9 +250,9 @@ function checkStatementNotes(
 }
 
 function reportCancellingRole({ loop, user }: Session): void {
-  if (loop.isCancellingRole(user)) return;
-  loop.reportedRoles.add(user);
-  loop.ask({ kind: "cancelling_role", user }, () => loop.reportedRoles.delete(user));
+  if (loop.isCancellingRole(user, REPORT_INTERVAL_MS)) return;
+  loop.noteCancellingRole(user);
+  loop.ask({ kind: "cancelling_role", user }, () => {});
 }
 
 /** Applies a client's value of `pgraft.read_after`. An invalid one ends the session, because PostgreSQL accepts any. */

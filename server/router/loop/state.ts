@@ -7,7 +7,7 @@ import { formatHostPort, type HostPort, type Lsn, messageOf } from "../../../bas
 import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../pg/policy/mod.ts";
 import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
-import { EMPTY_ROUTING_TABLE, isCancellingRole, type RoutingTarget } from "../route_table.ts";
+import { EMPTY_ROUTING_TABLE, type RoutingTarget } from "../route_table.ts";
 import type { LoopQuestion, SessionAnswer } from "../schemas.ts";
 import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
 import type { SessionSnapshot } from "../scripts/inspect_session.ts";
@@ -38,6 +38,9 @@ import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
 import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "./sockets.ts";
 
 const LOG_LINES_PER_S = 20;
+/** A role that is forgotten is noticed again at its next cancel. */
+const CANCELLING_ROLE_MS = 86_400_000;
+const MAX_CANCELLING_ROLES = 1000;
 /** The most that one script reads from a server. The queries of an inspection give less. */
 const MAX_SERVER_BYTES = 16 * 1024 * 1024;
 /** A script reads a client only before that has logged in. */
@@ -148,8 +151,8 @@ export class Loop {
   /** Until then, the time that a session waits for a major upgrade does not count. */
   upgradeUntilMs = 0;
   standbysSinceMs = 0;
-  /** The roles that this loop has reported as cancelling by process ID, and that the table does not have yet. */
-  readonly reportedRoles = new Set<string>();
+  /** The roles that cancel statements by process ID, each with the last time that a router has seen it do so. */
+  readonly #cancellingRoles = new Map<string, number>();
 
   readonly sessions = new Set<Session>();
   /** The waiting room, in order of arrival. */
@@ -238,8 +241,13 @@ export class Loop {
     return usable(this.#underLease(fallback)) ?? (readAfter === null ? usable(lastResort) : null);
   }
 
-  isCancellingRole(user: string): boolean {
-    return this.reportedRoles.has(user) || isCancellingRole(this.table, user);
+  isCancellingRole(user: string, withinMs = CANCELLING_ROLE_MS): boolean {
+    return this.nowMs - (this.#cancellingRoles.get(user) ?? -Infinity) < withinMs;
+  }
+
+  noteCancellingRole(user: string): void {
+    if (this.#cancellingRoles.size >= MAX_CANCELLING_ROLES) this.#cancellingRoles.clear();
+    this.#cancellingRoles.set(user, this.nowMs);
   }
 
   /** Asks the main thread, which always answers. */

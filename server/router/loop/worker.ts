@@ -8,7 +8,7 @@ import { getPriority } from "node:os";
 import { messageOf, normalNice, openFileLimit, setNice, shareFiles } from "../../../base/mod.ts";
 import type { Routes, RoutingTable } from "../route_table.ts";
 import type { RouterJson, SessionAnswer } from "../schemas.ts";
-import { adoptCancel, closeCancelConnections, dropOldCancels } from "./cancels.ts";
+import { adoptCancel, closeCancelConnections, dropOldCancels, endIfPidIsStale } from "./cancels.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
 import { endOldSessions, failConnect, refuseClient, retryWaitingSessions } from "./connecting.ts";
 import { beginRound, endUnmovedSession, followPlannedStop, watchIntervalMs, watchSessions } from "./holding.ts";
@@ -247,7 +247,12 @@ function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand)
       if (request.kind === "stats") loop.emit({ kind: "reply", id, reply: statsOf(loop, listeners) });
       else if (request.kind === "survey") beginRound(loop).surveys.push((survey) => answer({ survey }));
       else if (request.kind === "cancel") adoptCancel(loop, request, answer);
-      else answer({ clients: findClients(loop, request.backends) });
+      else if (request.kind === "clients") answer({ clients: findClients(loop, request.backends) });
+      else {
+        loop.noteCancellingRole(request.user);
+        loop.sessions.forEach(endIfPidIsStale);
+        answer({});
+      }
     }
   }
 }
