@@ -21,11 +21,11 @@ const RCLONE_TARGET = /^rclone:\w[\w.-]*:\/?\w[\w.-]*(?:\/\w[\w.-]*)*$/;
 
 const TARGET_TYPE: SettingType<string> = {
   placeholder: "TARGET",
-  allowed: "an absolute path, s3://BUCKET/PREFIX, rclone:REMOTE:PATH or exec:/PROGRAM",
+  allowed: "an absolute path, s3://BUCKET/PREFIX or rclone:REMOTE:PATH",
   parse: (given) => {
     const text = given.replace(/(?<=.)\/+$/, "");
     const isValid = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/.test(text) || RCLONE_TARGET.test(text) ||
-      PATH_TYPE.parse(text.replace(/^exec:/, "")).ok;
+      PATH_TYPE.parse(text).ok;
     return parsedValue(isValid ? text : null);
   },
   format: String,

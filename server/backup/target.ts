@@ -84,14 +84,11 @@ async function openStore(
   if (name.startsWith("s3:")) {
     return stack.use(await (await import("./s3_target.ts")).openS3Target(name, settings, signal));
   }
-  if (name.startsWith("rclone:")) {
-    const { RcloneStore } = await import("./rclone_target.ts");
-    return stack.adopt(
-      new RcloneStore(name.slice("rclone:".length), signal),
-      (store) => void store[Symbol.asyncDispose](),
-    );
-  }
-  return (await import("./program_target.ts")).createProgramStore(name.slice("exec:".length), signal);
+  const { RcloneStore } = await import("./rclone_target.ts");
+  return stack.adopt(
+    new RcloneStore(name.slice("rclone:".length), signal),
+    (store) => void store[Symbol.asyncDispose](),
+  );
 }
 
 async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {

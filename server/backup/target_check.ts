@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { messageOf, removeIfThere, writePrivateFile } from "../../base/mod.ts";
+import { messageOf, present, removeIfThere, writePrivateFile } from "../../base/mod.ts";
 import {
   ArchiveDamage,
   ARCHIVES_FOLDER,
@@ -244,11 +244,7 @@ export async function tryTarget(
   signal: AbortSignal,
 ): Promise<string | null> {
   const settings = backupSettingsOf(node.config, setup);
-  if (settings.target === null) {
-    throw new Error(
-      "Its own file does not name this target, as it must for a program: set target in [backup] there, and restart pgraft",
-    );
-  }
+  const target = present(settings.target, "the target that is tried");
   await using stack = new AsyncDisposableStack();
   const draft = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
   if (setup.credentials !== null) {
@@ -256,7 +252,7 @@ export async function tryTarget(
     await writePrivateFile(draft, setup.credentials);
   }
   const s3CredentialsFile = setup.credentials === null ? settings.s3CredentialsFile : draft;
-  const access = stack.use(await accessTarget(settings.target, { ...settings, s3CredentialsFile }, signal));
+  const access = stack.use(await accessTarget(target, { ...settings, s3CredentialsFile }, signal));
   const key = `probes/${probe}`;
   if (typeof step === "object") await writeEnding(access, step.ended, step.next);
   if (step === "put") await access.raw.create(key, Uint8Array.of(1));

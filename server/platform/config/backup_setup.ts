@@ -56,8 +56,6 @@ export function backupSettingsOf({ backup: own, node }: NodeConfig, setup: Backu
     const parsed = text === undefined ? null : row.type.parse(text);
     if (parsed?.ok) Reflect.set(settings, property, parsed.value);
   }
-  // Nothing that comes over the network may choose a program for this machine.
-  if (settings.target?.startsWith("exec:") && settings.target !== own.target) settings.target = null;
   if (setup.credentials !== null) settings.s3CredentialsFile = join(node.dataDir, BACKUP_CREDENTIALS_FILE);
   return settings;
 }

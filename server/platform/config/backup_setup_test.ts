@@ -22,8 +22,6 @@ Deno.test("the setup wins over a node's file, and that over another member's", a
     [[], { inherited, given: { keep_full: "4" } }, ["/other", 4]],
     [["--backup-target=/own"], { inherited, given: { target: "" } }, [null, 2]],
     [[], { inherited: { target: "exec:/bin/put" } }, [null, 2]],
-    [["--backup-target=exec:/bin/own"], { given: { target: "exec:/bin/put" } }, [null, 2]],
-    [["--backup-target=exec:/bin/put"], { given: { target: "exec:/bin/put" } }, ["exec:/bin/put", 2]],
   ];
   for (const [args, setup, want] of cases) {
     const config = await configFrom({ args: [...MINIMAL_ARGS, ...args] });

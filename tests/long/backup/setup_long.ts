@@ -38,7 +38,6 @@ function untilSound(cluster: PgCluster, target: string): Promise<BackupsJson> {
 
 async function refusesWhatCannotWork(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
   await assertRefused(cluster, `${root}/absent`, /Nothing was changed\. node1, node2: .*mount it/);
-  await assertRefused(cluster, "exec:/bin/true", /node1, node2: Its own file does not name/);
   await assertRefused(cluster, `${path} --keep-for soon`, /--keep-for is "soon"; allowed/);
   await assertRefused(cluster, "''", /TARGET must be/);
   await runCtl(cluster, `backup setup ${path} --dry-run`);

@@ -5,4 +5,3 @@
  */
 export { assertStored, checkStoreContract, randomObject } from "./contract.ts";
 export { createPatientClock, type PatientClock } from "./patient_clock.ts";
-export { makeTargetScript, type TargetScript } from "./script.ts";
