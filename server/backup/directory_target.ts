@@ -8,6 +8,7 @@ import {
   listNames,
   messageOf,
   nullIfMissing,
+  readFully,
   removeIfThere,
   syncPath,
   systemClock,
@@ -15,14 +16,12 @@ import {
   writeAll,
   writeBytes,
 } from "../../base/mod.ts";
-import { type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
+import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
+import { isOldDraft, MAX_NAMES, MAX_TRANSFER_BYTES, maxBytesOf, oversizedObject } from "./object_names.ts";
 
 const TIMEOUT_MS = 60_000;
 /** Objects are written here, and linked to their keys when they are whole. */
 const DRAFTS = ".drafts";
-const DRAFT_LIFETIME_MS = 3_600_000;
-/** The most that a target may send for one object or listing. */
-export const MAX_TRANSFER_BYTES = 80 * 1024 * 1024;
 const SLOWEST_BYTES_PER_MS = 64;
 /** What a network file system gives while its server is away: ENOENT, EIO, ENOTCONN, ETIMEDOUT, EHOSTDOWN, ESTALE. */
 const AWAY = /does not answer|\(os error (2|5|107|110|112|116)\)/;
@@ -107,14 +106,27 @@ async function createFile(
 function removeOldDrafts(root: string): Promise<void> {
   return inFolder(root, DRAFTS, async (drafts) => {
     for (const name of await listNames(drafts)) {
-      if (Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS) await removeIfThere(drafts + name);
+      if (isOldDraft(name)) await removeIfThere(drafts + name);
     }
   });
 }
 
-async function readFile(path: string): Promise<Bytes> {
+async function readFile(root: string, key: string): Promise<Bytes> {
+  const path = join(root, key);
   if (!(await Deno.lstat(path)).isFile) throw new Error(`${basename(path)} is no regular file`);
-  return await Deno.readFile(path);
+  using file = await Deno.open(path);
+  const { size } = await file.stat();
+  if (size > maxBytesOf(key)) throw oversizedObject(key);
+  const bytes = new Uint8Array(size);
+  return bytes.subarray(0, await readFully(file, bytes));
+}
+
+async function listFiles(path: string): Promise<string[]> {
+  const names: string[] = [];
+  for await (const { isFile, name } of Deno.readDir(path)) {
+    if (isFile && names.push(name) > MAX_NAMES) throw new Error("a folder has too many objects");
+  }
+  return names.sort();
 }
 
 function adviceFor(error: unknown, root: string): string {
@@ -150,6 +162,7 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
       throw new Error("it does not answer");
     } catch (error) {
       signal.throwIfAborted();
+      if (error instanceof ArchiveDamage) throw error;
       // The rest names a draft, and would make each failure look new.
       const [why] = messageOf(error).split(" (os error");
       throw new (AWAY.test(messageOf(error)) ? TargetAway : Error)(
@@ -164,13 +177,8 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
         await (cleaning ??= removeOldDrafts(root).catch(() => {}));
         return await createFile(root, key, bytes, neighbors);
       }),
-    read: (key) => call(() => nullIfMissing(readFile(join(root, key)))),
-    list: (folder) =>
-      call(async () => {
-        const entries = await nullIfMissing(inFolder(root, folder, (path) => Array.fromAsync(Deno.readDir(path)))) ??
-          [];
-        return entries.filter(({ isFile }) => isFile).map(({ name }) => name).sort();
-      }),
+    read: (key) => call(() => nullIfMissing(readFile(root, key))),
+    list: (folder) => call(async () => await nullIfMissing(inFolder(root, folder, listFiles)) ?? []),
     remove: (key) =>
       call(async () =>
         void await nullIfMissing(inFolder(root, dirname(key), (folder) => removeIfThere(folder + basename(key))))
@@ -187,6 +195,7 @@ export function slowestTransferMs(sizeBytes: number): number {
 export async function readTransfer(
   stream: ReadableStream<Uint8Array>,
   signal: AbortSignal,
+  maxBytes = MAX_TRANSFER_BYTES,
   onProgress: () => void = () => {},
 ): Promise<Bytes | null> {
   const writer = createByteWriter(new Uint8Array());
@@ -199,7 +208,7 @@ export async function readTransfer(
       const { done, value } = await reader.read();
       signal.throwIfAborted();
       if (done) return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
-      if (writer.at + value.length > MAX_TRANSFER_BYTES) return null;
+      if (writer.at + value.length > maxBytes) return null;
       writeBytes(writer, value);
       onProgress();
     }

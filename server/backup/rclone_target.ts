@@ -16,9 +16,10 @@ import {
   withNormalPriority,
   withTimeout,
 } from "../../base/mod.ts";
-import { type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
+import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import { createDirectClient } from "../../raft/transport/mod.ts";
-import { MAX_TRANSFER_BYTES, readTransfer, slowestTransferMs } from "./directory_target.ts";
+import { readTransfer, slowestTransferMs } from "./directory_target.ts";
+import { isOldDraft, MAX_TRANSFER_BYTES, maxBytesOf, oversizedObject } from "./object_names.ts";
 
 /** The time for the transfer is added to this. */
 const TIMEOUT_MS = 60_000;
@@ -26,7 +27,6 @@ const EXIT_TIMEOUT_MS = 5000;
 const MAX_LOG_CHARACTERS = 2000;
 const MAX_REASON_CHARACTERS = 300;
 const DRAFTS = ".drafts";
-const DRAFT_LIFETIME_MS = 3_600_000;
 
 /** When standard input closes, also because pgraft was killed, the uploads' folder and the process group go. */
 const SUPERVISOR = `exec 3<&0
@@ -98,7 +98,7 @@ class Daemon {
   }
 
   /** Returns the answer, or null if rclone says that the object or folder is missing. */
-  async request(path: string, input: object | null, signal: AbortSignal): Promise<Bytes | null> {
+  async request(path: string, input: object | null, signal: AbortSignal, key?: string): Promise<Bytes | null> {
     const origin = await abortable(this.#origin.promise, signal);
     if (origin === null || this.hasEnded) throw new Error(this.#lastWords ?? "");
     const { status, body } = await fetch(`${origin}/${path}`, {
@@ -111,8 +111,10 @@ class Daemon {
       client: this.#client,
       signal,
     }).catch(() => Promise.reject(new Error("it has ended")));
-    const bytes = body ? await readTransfer(body, signal) : new Uint8Array();
-    if (bytes === null) throw new Error("an answer is too large");
+    const bytes = body
+      ? await readTransfer(body, signal, key ? maxBytesOf(key) : MAX_TRANSFER_BYTES)
+      : new Uint8Array();
+    if (bytes === null) throw key ? oversizedObject(key) : new Error("an answer is too large");
     if (status === 200) return bytes;
     const { error } = parseAnswer(FAILURE, bytes);
     if (status === 404 && /(object|directory) not found$/.test(error)) return null;
@@ -193,7 +195,7 @@ async function prepareUploads(call: Call): Promise<boolean> {
   // In a bucket an object appears whole. Elsewhere a file grows under its name.
   if (parseAnswer(INFO, await operate(call, "fsinfo", {})).Features.BucketBased) return false;
   for (const name of await listFolder(call, DRAFTS)) {
-    if (Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS) await removeObject(call, `${DRAFTS}/${name}`);
+    if (isOldDraft(name)) await removeObject(call, `${DRAFTS}/${name}`);
   }
   return true;
 }
@@ -254,7 +256,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
     return this.#call(
       "read",
       MAX_TRANSFER_BYTES,
-      ({ daemon, fs, signal }) => daemon.request(`[${fs}]/${key}`, null, signal),
+      ({ daemon, fs, signal }) => daemon.request(`[${fs}]/${key}`, null, signal, key),
     );
   };
 
@@ -295,6 +297,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
           }),
       );
     } catch (error) {
+      if (error instanceof ArchiveDamage) throw error;
       // The next call gets new connections, and a configuration that may have been corrected.
       if (this.#current === daemon) this.#current = null;
       this.#signal.throwIfAborted();

@@ -5,7 +5,7 @@ import { pollUntil, systemClock } from "../../base/mod.ts";
 import { allocatePorts } from "../../tests/kits/base/ports.ts";
 import { makeAuthority, withCertificates } from "../../tests/kits/certificates/mod.ts";
 import { createPatientClock } from "../../tests/kits/server/store/mod.ts";
-import { MAX_TRANSFER_BYTES } from "./directory_target.ts";
+import { MAX_TRANSFER_BYTES } from "./object_names.ts";
 import { createS3Store, type S3StoreOptions } from "./s3_target.ts";
 
 const POLLING = { clock: systemClock(), timeoutMs: 120_000, everyMs: 10 };

@@ -4,7 +4,8 @@ import { type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.t
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { AwsRole } from "./aws_role.ts";
-import { MAX_TRANSFER_BYTES, readTransfer, slowestTransferMs } from "./directory_target.ts";
+import { readTransfer, slowestTransferMs } from "./directory_target.ts";
+import { MAX_NAMES, MAX_TRANSFER_BYTES, maxBytesOf } from "./object_names.ts";
 
 /** How long a server may send nothing, not counting the time for an upload. */
 const SILENCE_TIMEOUT_MS = 15_000;
@@ -16,7 +17,6 @@ const MAX_TRIES = 5;
 const MAX_TIMEOUTS = 2;
 const RETRY_DELAY = { firstMs: 100, maxMs: 800 };
 const MAX_PAGES = 5000;
-const MAX_NAMES = 2_000_000;
 /** A smaller upload fits into the buffers of the sockets. */
 const LARGE_UPLOAD_BYTES = 65_536;
 /** The cheaper storage classes bill a smaller object as if it had this size. */
@@ -57,6 +57,8 @@ interface S3Request {
   readonly query?: Readonly<Record<string, string>>;
   readonly headers?: Readonly<Record<string, string>>;
   readonly body?: Bytes;
+  /** The limit for the response. */
+  readonly maxBytes?: number;
 }
 
 function urlOf({ base, bucket }: S3Session, { key, query = {} }: S3Request): URL {
@@ -72,6 +74,7 @@ async function fetchWhole(
   url: URL,
   init: RequestInit & { readonly body: Bytes | null },
   deadline: AbortSignal,
+  maxBytes: number | undefined,
 ): Promise<S3Response | S3Failure> {
   const controller = new AbortController();
   const signal = AbortSignal.any([controller.signal, deadline]);
@@ -84,7 +87,7 @@ async function fetchWhole(
   try {
     const { status, headers, body: stream } = await fetch(url, { ...init, client, signal, redirect: "manual" });
     onProgress();
-    const body = stream ? await readTransfer(stream, signal, onProgress) : new Uint8Array();
+    const body = stream ? await readTransfer(stream, signal, maxBytes, onProgress) : new Uint8Array();
     return body
       ? { kind: "response", status, headers, body }
       : refusal("a response is too large", "check that only pgraft writes under the prefix");
@@ -116,7 +119,7 @@ async function sendS3Request(session: S3Session, request: S3Request): Promise<S3
     clock,
     REQUEST_TIMEOUT_MS,
     signal,
-    (deadline) => fetchWhole(session, url, init, deadline),
+    (deadline) => fetchWhole(session, url, init, deadline, request.maxBytes),
   );
   signal.throwIfAborted();
   return result;
@@ -505,7 +508,7 @@ export function createS3Store(options: S3StoreOptions, clock: Clock = systemCloc
         session,
         // Without the second, AWS answers 403 for a missing object.
         `s3:GetObject and s3:ListBucket${usesKms ? " and kms:Decrypt" : ""}`,
-        { method: "GET", key: root + key },
+        { method: "GET", key: root + key, maxBytes: maxBytesOf(key) },
         (response) => response.status === 200 || isMissing(response),
       );
       return status === 200 ? body : null;

@@ -11,6 +11,7 @@ import {
 import { type BackupProgress, lanesOf, type Patience, runDataTask, withPatience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
+import { withOwnObjects } from "./object_names.ts";
 import { type Protection, Sealer, withEncoding } from "./seal.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
@@ -61,7 +62,7 @@ export async function accessTarget(
   onProgress?: BackupProgress,
 ): Promise<TargetAccess> {
   using stack = new DisposableStack();
-  const raw = await openStore(name, settings, signal, stack);
+  const raw = withOwnObjects(await openStore(name, settings, signal, stack), name);
   const workers = new WorkerPool(name, settings, signal);
   stack.defer(workers.close);
   // A wrong address is said at once, and not waited for.

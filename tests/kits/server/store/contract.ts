@@ -24,7 +24,7 @@ export async function checkStoreContract(
 ): Promise<void> {
   await t.step("an object of any size is kept and never replaced", async () => {
     for (const size of [0, 1, 20 * 1024 * 1024]) {
-      const [key, bytes] = [`sizes/a_b-c.${size}`, randomObject(size)];
+      const [key, bytes] = [`a/base/b/manifest_a-b.${size}`, randomObject(size)];
       assertEquals(await store.create(key, bytes), "created");
       assertEquals(await store.create(key, new Uint8Array(size || 1)), "exists");
       await assertStored(store, key, bytes);
