@@ -63,14 +63,18 @@ const ALONE = [
 const AS_COPY = [...ALONE, "archive_mode=off"];
 
 const DATABASES = "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
-/** The libraries and extensions that a database needs, and the files that hold its rows. 2613 and 2683 have large objects. */
+/**
+ * The libraries and extensions that a database needs, and the files that hold its rows. 2613 and 2683 have large objects.
+ * Any role may set `local_preload_libraries`, so only the names count that PostgreSQL would load for it.
+ */
 const CONTENTS = `
 select distinct 'library' as kind, probin as name from pg_catalog.pg_proc where oid >= 16384 and probin <> ''
 union all select 'library', case when setting like 'local%' and name !~ '/' then '$libdir/plugins/' else '' end || name
   from pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) setting,
     pg_catalog.regexp_split_to_table(
       pg_catalog.translate(pg_catalog.split_part(setting, '=', 2), '" ', ''), ',') name
-  where setting ~ '^(session|local)_preload_libraries=' and name <> ''
+  where setting ~ '^session_preload_libraries=' and name <> ''
+    or setting ~ '^local_preload_libraries=' and name ~ '^([$]libdir/plugins/)?[^/]+$'
 union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
 union all select 'relation', pg_catalog.pg_relation_filepath(oid) from pg_catalog.pg_class
   where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;

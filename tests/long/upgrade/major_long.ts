@@ -83,6 +83,8 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       assertEquals((await cluster.history()).length, 1);
     });
     await step("the rehearsal tells the pause", async () => {
+      // PostgreSQL refuses this role such a library, so the upgrade must not try to load it.
+      await primary.query("create role sly; alter role sly set local_preload_libraries = '/tmp/planted'");
       const said = await run(upgradeBlock("rehearse"));
       assertMatch(said, /expect clients to wait/);
     });
