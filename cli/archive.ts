@@ -2,6 +2,7 @@ import { resolve } from "node:path";
 import { formatRoundedBytes, messageOf, pathExists, type ValueType } from "../base/mod.ts";
 import type { ArchiveSource, ListedArchive } from "../server/backup/open_archive.ts";
 import { loadBackupSettings } from "../server/platform/config/load.ts";
+import { formatConfigProblem } from "../server/platform/config/sources.ts";
 import { readFileIfThere } from "../server/platform/config/secret_file.ts";
 import {
   type CliCommand,
@@ -69,7 +70,7 @@ function pathType(placeholder: string): ValueType<string> {
   );
 }
 
-/** On a node's machine root becomes the node's user, who can change the key and the target's program. */
+/** On a node's machine root becomes the node's user, who can change the settings, the key and rclone's file. */
 async function loadSource(
   context: CliContext,
   settings: readonly string[],
@@ -77,12 +78,25 @@ async function loadSource(
   signal = new AbortController().signal,
 ): Promise<ArchiveSource> {
   const args = [...settings, ...target === null ? [] : [`--backup-target=${target}`]];
-  const source = await loadBackupSettings(args, nodeEnvironment(context), readFileIfThere).catch((error) => {
+  let hasFile = false;
+  const readFile = async (path: string): Promise<string | null> => {
+    const text = await readFileIfThere(path);
+    hasFile ||= text !== null;
+    return text;
+  };
+  const source = await loadBackupSettings(args, nodeEnvironment(context), readFile).catch((error) => {
     throw usageFailure(messageOf(error));
   });
-  if (context.io.isRoot && await pathExists(source.dataDir)) {
+  if (context.io.isRoot && (hasFile || await pathExists(source.dataDir))) {
     const node = await createConfigLoader(context, args)();
-    if (node.ok) await (await import("../server/mod.ts")).dropRootPrivileges(node, { runs: false });
+    if (!node.ok) {
+      throw usageFailure(
+        `Root obeys this node's files only as the node's user, and its settings are not valid: ${
+          node.errors.map(formatConfigProblem).join("; ")
+        }. Correct them, or run this as that user, such as with sudo -u postgres`,
+      );
+    }
+    await (await import("../server/mod.ts")).dropRootPrivileges(node, { runs: false });
   }
   return { ...source, signal };
 }

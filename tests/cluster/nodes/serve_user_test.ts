@@ -178,3 +178,20 @@ Deno.test({
       assertMatch(said, /root follows no link/);
     }),
 });
+
+Deno.test({
+  name: "root reads no archive by a node's file unless it can become that node's user",
+  ignore: !IS_ROOT,
+  fn: () =>
+    inPlace(async ({ root, config }) => {
+      const target = join(root, "target");
+      await Deno.mkdir(target, { mode: 0o700 });
+      await Deno.writeTextFile(config, `[backup]\ntarget = ${target}\n`, { append: true });
+      const list = (): ReturnType<typeof run> =>
+        run([Deno.execPath(), ...RUN_PGRAFT, "archive", "list", "--unverified", "--config", config]);
+      // The node's directory is missing, and only root may read the target.
+      assertMatch((await list()).said, new RegExp(`let the user ${nodeAccount()?.name} read`));
+      await Deno.writeTextFile(config, "[raft]\nelection_timeout = soon\n", { append: true });
+      assertMatch((await list()).said, /Root obeys this node's files only as the node's user.*election_timeout/s);
+    }),
+});
