@@ -49,31 +49,45 @@ services:
     image: ${PGRAFT_IMAGE:-pgraft:17}
     pull_policy: never
     hostname: router
+    depends_on: { router-files: { condition: service_completed_successfully } }
     environment:
-      PGRAFT_SECRET: ${PGRAFT_SECRET:-}
       PGRAFT_ROUTER_API: https://pg1:8008,https://pg2:8008,https://pg3:8008
-      PGRAFT_ROUTER_TOKEN_FILE: /tmp/route_token
-      PGRAFT_ROUTER_CA_FILE: /tmp/ca.crt
-      PGRAFT_ROUTER_TLS_CERT: /tmp/router.crt
-      PGRAFT_ROUTER_TLS_KEY: /tmp/router.key
+      PGRAFT_ROUTER_TOKEN_FILE: /run/pgraft/route_token
+      PGRAFT_ROUTER_CA_FILE: /run/pgraft/ca.crt
+      PGRAFT_ROUTER_TLS_CERT: /run/pgraft/router.crt
+      PGRAFT_ROUTER_TLS_KEY: /run/pgraft/router.key
       PGRAFT_ROUTER_READ_WRITE: 0.0.0.0:7432
       PGRAFT_ROUTER_READ_ONLY: 0.0.0.0:7433
     command:
       - bash
       - -ec
       - |
-          pgraft prepare-router /tmp
-          unset PGRAFT_SECRET
           socat TCP-LISTEN:8008,fork,reuseaddr,nodelay OPENSSL:db:8008,pf=ip4,verify=0,nodelay,connect-timeout=1 &
           exec pgraft router
     ports: ["127.0.0.1:${POSTGRES_PORT:-5432}:7432", "127.0.0.1:${PAGE_PORT:-8008}:8008"]
     healthcheck:
       test: [CMD, pg_isready, --host=127.0.0.1, --port=7432]
       interval: 5s
+    volumes: ["router:/run/pgraft:ro"]
     read_only: true
     tmpfs: [/tmp]
     cap_drop: [ALL]
     restart: unless-stopped
+
+  # Makes the router's token and certificate, and ends. So the router, which every client can reach, has no secret that
+  # admits nodes or signs links.
+  router-files:
+    image: ${PGRAFT_IMAGE:-pgraft:17}
+    pull_policy: never
+    hostname: router
+    network_mode: none
+    environment:
+      PGRAFT_SECRET: ${PGRAFT_SECRET:-}
+    command: [pgraft, prepare-router, /run/pgraft]
+    volumes: ["router:/run/pgraft"]
+    healthcheck: { disable: true }
+    read_only: true
+    cap_drop: [ALL]
 
   # With a line such as PGRAFT_UPGRADE_TO=18 in .env, this upgrades PostgreSQL through pg1's socket, and ends.
   upgrade:
@@ -116,4 +130,5 @@ volumes:
   pg2:
   pg3:
   backups:
+  router:
   socket:

@@ -125,7 +125,16 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
     await shell.run("mkdir -p deploy/prometheus");
     // Their images can't be pulled here.
     const listed = await shell.run(docBlock("docs/docker.md#monitoring", { "up -d": "config --services" }));
-    assertEquals(listed.split("\n").toSorted(), ["grafana", "pg1", "pg2", "pg3", "prometheus", "router", "upgrade"]);
+    assertEquals(listed.split("\n").toSorted(), [
+      "grafana",
+      "pg1",
+      "pg2",
+      "pg3",
+      "prometheus",
+      "router",
+      "router-files",
+      "upgrade",
+    ]);
   });
 });
 
