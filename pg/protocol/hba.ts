@@ -194,6 +194,8 @@ export type HbaBypass =
   | { readonly kind: "no_proxy_entry" }
   /** The rule for the proxy's address does not enforce the authentication that the client's rule requires. */
   | { readonly kind: "differs"; readonly asked: string; readonly seen: string }
+  /** The login is encrypted, so it may be the superuser's, and the proxy's address needs no proof for some. */
+  | { readonly kind: "trusted" }
   /** A guarded role matches a rule that does not name it or that allows every address. */
   | { readonly kind: "guarded" };
 
@@ -328,6 +330,7 @@ export function findEncryptedHbaBypass(
         const one = { ...proxied, login, guarded: [] };
         const bypass = compareAddresses(rules, one);
         if (bypass) return bypass;
+        if (possibleMatches(rules, one, one.seen).some((rule) => rule?.method === "trust")) return { kind: "trusted" };
         refusals.push(findRefusal(rules, one));
       }
     }

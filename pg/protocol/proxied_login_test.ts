@@ -130,6 +130,8 @@ for (
 /** The same for a client whose login can't be read. */
 const HIDDEN: readonly (readonly [string, string])[] = [
   ["hostssl all all all scram-sha-256", "fine"],
+  ["hostssl all all all trust", "trusted"],
+  ["hostssl all all 127.0.0.1/32 trust\nhostssl all all all scram-sha-256", "fine"],
   ["hostssl shop app 10.9.0.0/16 scram-sha-256\nhostssl shop app 10.0.0.0/24 scram-sha-256", "fine"],
   ["hostssl shop app 10.9.0.0/16 scram-sha-256\nhostssl shop all 10.0.0.0/24 scram-sha-256", "no_entry"],
   ["hostssl all monitor 10.0.0.0/24 trust\nhostssl all all all scram-sha-256", "scram-sha-256 but trust"],

@@ -185,6 +185,8 @@ function describeObjection(objection: HbaBypass, { client, seen, encryption, log
       return `pg_hba.conf rejects connection for ${who}`;
     case "no_proxy_entry":
       return `pg_hba.conf admits ${who}, but not the router's host "${seen}"`;
+    case "trusted":
+      return `pg_hba.conf trusts the router's host "${seen}", so the router passes no encryption through for ${who}`;
     case "guarded":
       return `no pg_hba.conf entry names both role and address for ${who}`;
     case "differs":
