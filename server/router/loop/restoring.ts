@@ -25,6 +25,8 @@ const MAX_RESTORING = 32;
 /** The limit for sessions whose clients do not wait. It leaves the CPU to the others. */
 const MAX_RESTORING_IDLE = 2;
 const RETRY_MS = 50;
+/** On a busy machine a connect may time out, or the next switchover may come. With more, the timeout runs. */
+const FORGIVEN_FAILURES = 3;
 /** Transient errors: the server is starting, stopping or has no free connection, or a table is locked. */
 const PASSING_CODES: readonly string[] = ["57P01", "57P02", "57P03", "53300", "55P03"];
 /** A server that has just opened may not have loaded its rules yet. */
@@ -69,7 +71,7 @@ export function restoreParkedSessions(loop: Loop): void {
     else if (restoring < (isWanted(session) ? MAX_RESTORING : MAX_RESTORING_IDLE)) {
       restoring += 1;
       session.run("restoring", restore(session, target));
-    } else if (session.readable?.move?.failures === 0) {
+    } else if ((session.readable?.move?.failures ?? 0) <= FORGIVEN_FAILURES) {
       // It waits only for its turn, which does not count towards its timeout.
       session.routingSinceMs = loop.nowMs;
       session.enter("parked", loop.settings.waitTimeoutMs);
