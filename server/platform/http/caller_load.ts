@@ -12,6 +12,8 @@ export const ASSUMED_BYTES = { read: 1 << 20, change: 256 << 10 };
 export const COPIES = 3;
 /** How long a request waits for its caller's memory. */
 const WAIT_MS = 5000;
+/** A body arrives while its request waits, so one that is larger is refused at once. */
+const MAX_WAITING_BODY_BYTES = 16 << 10;
 
 /** Gives back what was taken. A second call does nothing. */
 export type Release = () => void;
@@ -90,13 +92,16 @@ export class OpenRequest {
   constructor(readonly load: CallerLoad, private readonly onClose: () => void) {}
 
   /** @throws {Problem} If the caller has no room for so many bytes in time. */
-  async reserve(bytes: number): Promise<void> {
+  async reserve(assumedBytes: number, bodyBytes: number): Promise<void> {
+    const bytes = assumedBytes + COPIES * bodyBytes;
     const { load } = this;
     if (!load.isFull) return this.respond(bytes);
-    const taking = load.take(bytes);
-    const taken = await withTimeout(taking, { clock: systemClock(), timeoutMs: WAIT_MS });
-    if (taken) return void (this.#release = taken.value);
-    void taking.then((release) => release());
+    if (bodyBytes <= MAX_WAITING_BODY_BYTES) {
+      const taking = load.take(bytes);
+      const taken = await withTimeout(taking, { clock: systemClock(), timeoutMs: WAIT_MS });
+      if (taken) return void (this.#release = taken.value);
+      void taking.then((release) => release());
+    }
     throw busyProblem(
       `The requests and unread responses of ${load.caller} take ${MAX_CALLER_BYTES >> 20} MB; read those, or send less`,
     );

@@ -29,8 +29,8 @@ const BACKLOG = 511;
 const MAX_HEADER_BYTES = 16 << 10;
 /** A client with more unanswered requests on one connection is disconnected. */
 export const MAX_PIPELINED = 4;
-/** A longer text would be copied to the heap once more, to join it with its header. */
-const LARGE_TEXT_CHARS = 16 << 10;
+/** A connection keeps buffers as large as its largest write, so more is written in pieces. */
+const PIECE_BYTES = 16 << 10;
 
 /** What a handler knows of its connection. */
 export interface HttpClient {
@@ -273,12 +273,12 @@ async function respond(
     sent();
   };
   connection.active += 1;
+  if (!["POST", "PUT", "PATCH"].includes(request.method)) message.resume();
   socket.once("close", abort);
   out.once("finish", () => {
     socket.off("close", abort);
     sent();
-    // Drain the rest of the body, because the next request follows it.
-    message.resume();
+
     connection.active -= 1;
     connection.idleSinceMs = clock.nowMs();
     connection.stalledSinceMs = null;
@@ -290,24 +290,37 @@ async function respond(
     trust: (caller) => table.trust(connection, caller),
     onSent: (run) => isSent ? run() : onSent = run,
   });
+  // The platform reads a body into memory whether or not anybody takes it.
+  message.resume();
   const { status, headers, body } = response;
-  if (headers.has("content-length") || !body) {
-    const text = await response.text();
-    out.writeHead(status, [...headers].flat()).end(text.length < LARGE_TEXT_CHARS ? text : Buffer.from(text));
+  out.writeHead(status, [...headers].flat());
+  const hold = (bytes: number): void => {
     // Unsent output is held three times: as text, as bytes, and encrypted.
-    heldBytes = 3 * out.writableLength;
+    heldBytes = 3 * bytes;
     if (heldBytes === 0) return;
     connection.stalledSinceMs ??= clock.nowMs();
-    return table.hold(connection, heldBytes);
-  }
-  out.writeHead(status, [...headers].flat()).flushHeaders();
-  // At most one chunk is buffered.
-  for await (const chunk of chunksOf(response, request.signal)) {
-    if (out.write(chunk)) continue;
+    table.hold(connection, heldBytes);
+  };
+  const write = async (bytes: Uint8Array): Promise<void> => {
+    for (let at = 0; at < bytes.length; at += PIECE_BYTES) {
+      if (out.write(bytes.subarray(at, at + PIECE_BYTES))) continue;
+      connection.stalledSinceMs ??= clock.nowMs();
+      await once(out, "drain", { signal: request.signal });
+      connection.stalledSinceMs = null;
+    }
+  };
+  if (headers.has("content-length") || !body) {
+    const text = await response.text();
+    if (text.length < PIECE_BYTES) return hold(out.end(text).writableLength);
+    const bytes = Buffer.from(text);
+    hold(bytes.length);
+    await write(bytes.subarray(0, -1));
     connection.stalledSinceMs ??= clock.nowMs();
-    await once(out, "drain", { signal: request.signal });
-    connection.stalledSinceMs = null;
+    return void out.end(bytes.subarray(-1));
   }
+  out.flushHeaders();
+  // At most one chunk is buffered.
+  for await (const chunk of chunksOf(response, request.signal)) await write(chunk);
   // Over TLS, Deno never finishes a response if `end()` writes no bytes.
   if (out.chunkedEncoding) out.end();
   else socket.destroySoon();

@@ -128,7 +128,7 @@ export class RequestHandler {
           : 0;
         const assumedBytes = route.isWaiting ? 0 : ASSUMED_BYTES[isChange ? "change" : "read"];
         open = this.#loadOf(identity.caller).open(route);
-        await open.reserve(COPIES * (bodyBytes || 0) + assumedBytes);
+        await open.reserve(assumedBytes, bodyBytes || 0);
         if (hasBody) body = await readBodyText(request, maxBodyBytes, this.#bodies);
       }
       const { named } = identity;

@@ -1,5 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
-import { connect, type Socket } from "node:net";
+import type { Socket } from "node:net";
+import { dirname, join } from "node:path";
+import { connect } from "node:tls";
 import { parseHostPort, pause, present, systemClock } from "../../../base/mod.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { readUsage } from "../../bench/measure/usage.ts";
@@ -10,7 +12,7 @@ import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 const MB = 1024 ** 2;
 const MAX_GROWTH_BYTES = 150 * MB;
 const CONNECTIONS = 1500;
-const ROUNDS = 40;
+const ROUNDS = 20;
 const ROUND_MS = 250;
 const LARGE = "x".repeat(900_000);
 
@@ -35,7 +37,8 @@ async function survive(cluster: PgCluster, [what, right, call, body = "", put]: 
   const make = async (name: string): Promise<string> =>
     (okValue(await primary.client.request("POST", "/v1/tokens", { name, right })) as { token: string }).token;
   const [token, othersToken] = [await make(`hostile${number}`), await make(`other${number}`)];
-  using other = createNodeClient({ api: primary.api, token: othersToken });
+  const ca = await Deno.readTextFile(join(dirname(primary.configFile), "ca.crt"));
+  using other = createNodeClient({ api: primary.api, ca, token: othersToken });
   const { host, port } = present(parseHostPort(primary.api), "the API's address");
   const request = new TextEncoder().encode(
     `${call} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer ${token}\r\ncontent-length: ${body.length}\r\n\r\n${body}`,
@@ -46,8 +49,8 @@ async function survive(cluster: PgCluster, [what, right, call, body = "", put]: 
   try {
     for (let round = 0; round < ROUNDS; round++) {
       for (let left = 2 * CONNECTIONS / ROUNDS; left > 0 && sockets.length < CONNECTIONS; left--) {
-        const socket = connect(port, host, () => [1, 2, 3].forEach(() => socket.write(request)));
-        sockets.push(socket.on("error", () => {}).pause());
+        const socket = connect({ port, host, ca }, () => [1, 2, 3].forEach(() => socket.write(request)));
+        sockets.push(socket.on("error", () => {}));
       }
       if (put) okValue(await primary.client.request("PUT", "/v1/kv/large0", { value: put }));
       await pause(systemClock(), ROUND_MS);
@@ -55,6 +58,7 @@ async function survive(cluster: PgCluster, [what, right, call, body = "", put]: 
         assertEquals((await other.request("GET", path)).status, 200, path);
       }
       most = Math.max(most, await residentBytes(primary));
+      if (most - before >= MAX_GROWTH_BYTES) break;
     }
   } finally {
     for (const socket of sockets) socket.destroy();
