@@ -20,7 +20,13 @@ import {
   UNSIGNED_FIELD,
   unsupportedField,
 } from "./etcd_body.ts";
-import { type KvListing, type KvMachine, REVISION_COMPACTED, REVISION_IN_FUTURE } from "./machine.ts";
+import {
+  type KvListing,
+  type KvMachine,
+  MAX_RETURNED_BYTES,
+  REVISION_COMPACTED,
+  REVISION_IN_FUTURE,
+} from "./machine.ts";
 import type { KvComparison, KvRange, KvRecord, KvRelation, KvStep, KvStepResult } from "./operation.ts";
 import { commitKvOperation, requireKeys } from "./routes.ts";
 import {
@@ -189,13 +195,13 @@ function rangeLimitOf(
 /** Reads a range at a revision. Throws if the revision is in the future or compacted. */
 function listAtRevision(kv: KvMachine, range: KvRange, revision: number, limit: number): KvListing {
   if (revision > kv.revision()) throw etcdProblem(REVISION_IN_FUTURE);
-  const listing = kv.listAt(range, revision, { limit });
+  const listing = kv.listAt(range, revision, { limit, maxBytes: MAX_RETURNED_BYTES });
   if (listing) return listing;
   throw etcdProblem(REVISION_COMPACTED);
 }
 
 function listRange(kv: KvMachine, range: KvRange, limit: number): KvListing {
-  if (range.rangeEnd !== "") return kv.list(range, { limit });
+  if (range.rangeEnd !== "") return kv.list(range, { limit, maxBytes: MAX_RETURNED_BYTES });
   const record = kv.get(range.key);
   const records = record && limit > 0 ? [record] : [];
   return { records, count: record ? 1 : 0, more: false };

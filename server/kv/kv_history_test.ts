@@ -105,8 +105,8 @@ Deno.test("one answer of changes() is bounded, and the next goes on behind it", 
   const first = machine.changes({ ...EVERYTHING, after: 0 });
   assert(first.type === "changes");
   const { length } = first.revisions;
-  // So many of the least changes are 64 KiB.
-  assertEquals([length, first.through], [509, 509]);
+  // So many of the least changes, with what they replace, are 64 KiB.
+  assertEquals([length, first.through], [255, 255]);
   const none = machine.changes({ ...prefixRange("z"), after: 0 });
   assertEquals(none, { type: "changes", revisions: [], through: 1024 });
 });

@@ -42,6 +42,8 @@ const MAX_TRANSACTION_STEPS = 128;
 const MAX_COMPARED_KEYS = 10_000;
 /** The size limit for the records in a result. The last record may exceed it. */
 const MAX_RESULT_BYTES = 1024 * 1024;
+/** The same for all that one operation returns, and for a list over HTTP. One last record may exceed it. */
+export const MAX_RETURNED_BYTES = 2 * MAX_RESULT_BYTES;
 /** The number of changes scanned per call of `changes`. The last revision is always completed. */
 const MAX_SCANNED_CHANGES = 1024;
 /** The size of the changes per call, not counting the last revision. This much is buffered for a stalled watcher. */
@@ -105,12 +107,12 @@ export class KvMachine implements RaftStateMachine {
   }
 
   /** A `limit` of 0 only counts. */
-  list(range: KvRange, options?: { readonly limit?: number }): KvListing {
+  list(range: KvRange, options?: { readonly limit?: number; readonly maxBytes?: number }): KvListing {
     return present(this.listAt(range, this.revision(), options), "the current revision");
   }
 
   /** Lists a range at a revision, by undoing the later changes; null if this member's history no longer reaches it. */
-  listAt(range: KvRange, revision: number, { limit = DEFAULT_LIST_LIMIT } = {}): KvListing | null {
+  listAt(range: KvRange, revision: number, { limit = DEFAULT_LIST_LIMIT, maxBytes = Infinity } = {}): KvListing | null {
     const { history, keys } = this.#store;
     if (revision < history.floor) return null;
     const span = spanOf(range);
@@ -122,10 +124,13 @@ export class KvMachine implements RaftStateMachine {
       count += (before ? 1 : 0) - (this.get(key) ? 1 : 0);
     }
     const records: KvRecord[] = [];
+    let bytes = 0;
     for (const key of mergeSorted(keys.keys(span), [...old.keys()].sort())) {
-      if (records.length >= limit) break;
+      if (records.length >= limit || bytes >= maxBytes) break;
       const record = old.has(key) ? old.get(key) : this.get(key);
-      if (record) records.push(record);
+      if (!record) continue;
+      records.push(record);
+      bytes += recordBytes(record);
     }
     return { records, count, more: records.length < count };
   }
@@ -147,7 +152,7 @@ export class KvMachine implements RaftStateMachine {
       through = modRevision;
       scanned += 1;
       if (!isInSpan(key, span)) continue;
-      bytes += recordBytes(change.after);
+      bytes += recordBytes(change.after) + (change.before ? recordBytes(change.before) : 0);
       const last = revisions.at(-1);
       if (last?.revision === modRevision) last.changes.push(change);
       else revisions.push({ revision: modRevision, changes: [change] });
@@ -244,7 +249,7 @@ export class KvMachine implements RaftStateMachine {
         return this.#refuseSet(operation) ?? this.#refuseLeases([operation]) ??
           this.#put(operation, next, operation.atMs);
       case "delete":
-        return this.#delete(operation, next);
+        return this.#refuseResult([operation]) ?? this.#delete(operation, next);
       case "compare_and_set":
         return this.#refuseSet(operation) ?? this.#compareAndSet(operation, next);
       case "transaction":
@@ -302,7 +307,7 @@ export class KvMachine implements RaftStateMachine {
 
   #delete(operation: KvOperationOf<"delete">, next: number): KvResult & KvStepResult {
     const records = this.#store.delete(spanOf(operation), next);
-    const previous = operation.returnPrevious ? firstRecords(records, Infinity) : [];
+    const previous = operation.returnPrevious ? records : [];
     return { type: "delete", revision: this.revision(), deleted: records.length, previous };
   }
 
@@ -334,7 +339,7 @@ export class KvMachine implements RaftStateMachine {
     });
     const steps = succeeded ? success : failure;
     const puts = steps.filter((step) => step.type === "put");
-    const refused = this.#refuseLeases(puts) ?? this.#refuseGrowth(puts);
+    const refused = this.#refuseLeases(puts) ?? this.#refuseGrowth(puts) ?? this.#refuseResult(steps);
     if (refused) return refused;
     const answers = steps.map((step): KvStepResult => {
       if (step.type === "put") return this.#put(step, next, atMs);
@@ -348,6 +353,27 @@ export class KvMachine implements RaftStateMachine {
       };
     });
     return { type: "transaction", revision: store.revision, succeeded, answers };
+  }
+
+  /** Every member makes the result, so one that would be too large is refused before anything has changed. */
+  #refuseResult(steps: KvOperationOf<"transaction">["success"]): KvResult | null {
+    let bytes = 0;
+    for (const step of steps) {
+      if (step.type !== "range" && !step.returnPrevious) continue;
+      const span = step.type === "put" ? spanOfKey(step.key) : spanOf(step);
+      const stored = this.#store.records(span);
+      const earlier = steps.slice(0, steps.indexOf(step)).filter((one) => one.type === "put");
+      for (const records of [step.type === "range" ? firstRecords(stored, step.limit) : stored, earlier]) {
+        for (const { key, value } of records) {
+          if (!isInSpan(key, span)) continue;
+          if (bytes > MAX_RETURNED_BYTES) {
+            return refusal("invalid", "The result would exceed 2 MB; ask for fewer keys or previous values at once");
+          }
+          bytes += key.length + value.length;
+        }
+      }
+    }
+    return null;
   }
 
   #grant({ id, ttlMs }: KvOperationOf<"lease_grant">): KvResult {

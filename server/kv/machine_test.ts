@@ -239,14 +239,25 @@ Deno.test("applyOperation() refuses what would enlarge a full store, and nothing
   assertEquals(put(machine, "c", "1").type, "put");
 });
 
-Deno.test("a delete returns about a mebibyte of records at most", () => {
+Deno.test("an operation whose result would be too large is refused, and changes nothing", () => {
   const machine = createKvMachine();
   for (let i = 0; i < 30; i++) put(machine, `k${i + 10}`, "x".repeat(100_000));
-  const result = apply(machine, { type: "delete", ...EVERYTHING, returnPrevious: true });
-  assert(result.type === "delete");
-  assertEquals(result.deleted, 30);
-  assertEquals(result.previous.length, 11);
-  assertEquals(result.previous[0]?.key, "k10");
+  const reads = (key: string) => Array(30).fill({ type: "range", key, rangeEnd: "", limit: 1 });
+  const write = { type: "put", key: "new", value: "x".repeat(100_000), returnPrevious: false } as const;
+  const transaction = { type: "transaction", comparisons: [], failure: [], atMs: 0 } as const;
+  assertEquals(
+    [
+      apply(machine, { type: "delete", ...EVERYTHING, returnPrevious: true }).type,
+      apply(machine, { ...transaction, success: reads("k10") }).type,
+      apply(machine, { ...transaction, success: [write, ...reads("new")] }).type,
+    ],
+    ["refused", "refused", "refused"],
+  );
+  assertEquals(machine.list(EVERYTHING).count, 30);
+  const { records, more } = machine.list(EVERYTHING, { maxBytes: 250_000 });
+  assertEquals([records.length, more], [3, true]);
+  const result = apply(machine, { type: "delete", ...prefixRange("k1"), returnPrevious: true });
+  assertEquals(result.type === "delete" && result.previous.length, 10);
 });
 
 Deno.test("prefixRange() covers exactly the keys that begin so", () => {

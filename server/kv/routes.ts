@@ -14,6 +14,7 @@ import {
   type KvResult,
   prefixRange,
 } from "./operation.ts";
+import { MAX_RETURNED_BYTES } from "./machine.ts";
 import { KV_API, type KvRecordJson, type LogEntryJson } from "./schemas.ts";
 import { appendToLog, KV, REPLICATED_LOG } from "./state.ts";
 
@@ -29,7 +30,7 @@ export function kvRoutes(node: LocalNode): Route[] {
         const range = prefixRange(key);
         const { listing, revision } = await node.readAt(
           stale,
-          () => ({ listing: kv.list(range, { limit }), revision: kv.revision() }),
+          () => ({ listing: kv.list(range, { limit, maxBytes: MAX_RETURNED_BYTES }), revision: kv.revision() }),
         );
         const { records, count, more } = listing;
         return { kvs: records.map(kvRecordToJson), count, more, revision };

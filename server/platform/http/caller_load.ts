@@ -7,7 +7,7 @@ export const MAX_CALLER_REQUESTS = 1024;
 /** The memory of one caller's bodies, of its work in progress, and of the responses that it has not read yet. */
 export const MAX_CALLER_BYTES = 24 << 20;
 /** What a read or a change is taken to need until its response is known. That can have a megabyte or more. */
-export const ASSUMED_BYTES = { read: 1 << 20, change: 256 << 10 };
+export const ASSUMED_BYTES = { read: 2 << 20, change: 256 << 10 };
 /** A body or a response is held three times: as text, as bytes, and encrypted. */
 export const COPIES = 3;
 /** How long a request waits for its caller's memory. */
