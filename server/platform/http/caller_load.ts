@@ -66,8 +66,13 @@ export class CallerLoad {
     return new Promise((resolve) => this.#waiting.add(() => resolve(this.hold(bytes))));
   }
 
+  get isOverBound(): boolean {
+    return this.#bytes >= MAX_CALLER_BYTES;
+  }
+
+  /** Whether something new must wait. */
   get isFull(): boolean {
-    return this.#waiting.size > 0 || this.#bytes >= MAX_CALLER_BYTES;
+    return this.#waiting.size > 0 || this.isOverBound;
   }
 
   #wakeSoon(): void {
@@ -76,7 +81,7 @@ export class CallerLoad {
     setImmediate(() => {
       this.#isWaking = false;
       for (const wake of this.#waiting) {
-        if (this.#bytes >= MAX_CALLER_BYTES) return;
+        if (this.isOverBound) return;
         this.#waiting.delete(wake);
         wake();
       }

@@ -1,5 +1,5 @@
 import { systemClock, Waker } from "../../../base/mod.ts";
-import { ASSUMED_BYTES, type CallerLoad, type Release } from "./caller_load.ts";
+import { type CallerLoad, COPIES, type Release } from "./caller_load.ts";
 
 /** How a source notifies a stream. */
 export interface StreamListener {
@@ -73,9 +73,13 @@ export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
     async pull(): Promise<void> {
       giveBack?.();
       while (!isEnded) {
-        giveBack = load?.isFull ? await load.take(ASSUMED_BYTES.read) : load?.hold(ASSUMED_BYTES.read);
-        const messages = isEnded ? [] : source.next(end);
-        if (isEnded || messages.length === 0) giveBack?.();
+        // The size is known only afterwards, so each stream looks for itself whether there is room.
+        if (load?.isFull) {
+          do (await load.take(0))(); while (load.isOverBound && !isEnded);
+        }
+        if (isEnded) return;
+        const messages = source.next(end);
+        if (!isEnded) giveBack = load?.hold(COPIES * messages.reduce((sum, one) => sum + sizeOf(one), 0));
         for (const message of messages) out.enqueue(message);
         if (isEnded || messages.length > 0) return;
         const keepAlive = isDue ? source.keepAlive() : null;
@@ -86,4 +90,10 @@ export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
     },
     cancel: release,
   }, { highWaterMark: 0 });
+}
+
+/** A message is a text, bytes, or a server-sent event. */
+function sizeOf(message: unknown): number {
+  const { length = 0, data = "" } = Object(message);
+  return length + data.length;
 }
