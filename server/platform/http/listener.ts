@@ -37,6 +37,8 @@ export interface HttpClient {
   readonly host: string;
   /** Call it once the request has shown a valid credential. Until then the connection has a stranger's limits. */
   trust(caller: string): void;
+  /** The caller of the first such request; null before it. */
+  trusted(): string | null;
   /** Calls a function once the response is sent, or its connection is lost. */
   onSent(run: () => void): void;
 }
@@ -288,6 +290,7 @@ async function respond(
   const response = await handler(request, {
     host: connection.host,
     trust: (caller) => table.trust(connection, caller),
+    trusted: () => connection.caller === connection.host ? null : connection.caller,
     onSent: (run) => isSent ? run() : onSent = run,
   });
   // The platform reads a body into memory whether or not anybody takes it.

@@ -29,6 +29,8 @@ import {
 
 /** The shared empty query. It must not be modified. */
 const NO_QUERY = new URLSearchParams();
+/** On a connection that has shown a token, a longer response of an open route counts as its caller's. */
+const SMALL_RESPONSE_CHARS = 4096;
 /** The time limit for receiving a whole body. */
 const BODY_TIMEOUT_MS = 30_000;
 
@@ -137,6 +139,8 @@ export class RequestHandler {
       const answer = await route.handle({ request, params, query, body, requestId, identity, from, deadline, open });
       // A read may have waited. A change may have revoked its own token.
       if (!isChange && !answer.stream && method !== "DELETE" && named?.isValid() === false) throw revokedProblem();
+      const trusted = !open && answer.text.length > SMALL_RESPONSE_CHARS && source.kind === "tcp" && source.trusted?.();
+      if (trusted) await (open = this.#loadOf(trusted).open(route)).reserve(0, answer.text.length);
       const stream = answer.stream && open?.follow(answer.stream, () => named?.isValid() ?? true);
       response = toHttpResponse(stream ? { ...answer, stream } : answer, requestId);
     } catch (error) {
