@@ -59,7 +59,8 @@ const MAX_ROUTERS = 256;
 const MAX_QUERIES = 1000;
 
 interface AttachedRouter {
-  poll: RouterPoll;
+  readonly caller: string;
+  poll: Omit<RouterPoll, "answers">;
   heardAtMs: number;
   readonly queries: NumberedQuery[];
   /** Ends the open long poll; null if there is none. */
@@ -70,7 +71,10 @@ interface AttachedRouter {
 
 /** An option of a rule may be the password of an LDAP or RADIUS server. The router only compares options. */
 function withoutSecrets(rules: string): string {
-  return rules.replaceAll(/\b(ldapbindpasswd|radiussecrets)=("[^"]*"|\S)*/g, "$1=hidden");
+  return rules.replaceAll(/(?:"[^"\n]*"|\S)+/g, (word) => {
+    const [option] = /\b(?:ldapbindpasswd|radiussecrets)=/.exec(word.replaceAll('"', "")) ?? [];
+    return option ? `${option}hidden` : word;
+  });
 }
 
 /** The standalone routers that poll this node. */
@@ -88,8 +92,8 @@ export class AttachedRouters {
   ) {}
 
   /** Responds to a long poll as soon as there are new routes or queries. */
-  async poll(poll: RouterPoll): Promise<RouterUpdate> {
-    const router = this.#record(poll);
+  async poll(poll: RouterPoll, caller = ""): Promise<RouterUpdate> {
+    const router = this.#record(poll, caller);
     if (poll.confirm) await this.source.confirm();
     if (poll.version === this.#current().version && router.queries.length === 0) {
       const { promise, resolve } = Promise.withResolvers<void>();
@@ -150,17 +154,18 @@ export class AttachedRouters {
     return this.#isStopped ? [] : [...this.#routers.values()].filter(({ heardAtMs }) => nowMs - heardAtMs <= withinMs);
   }
 
-  #record(poll: RouterPoll): AttachedRouter {
-    const known = this.#routers.get(poll.router);
-    if (!known && this.#present().length >= MAX_ROUTERS) {
-      throw new Problem("busy", `This node serves ${MAX_ROUTERS} routers already`);
+  #record({ answers, ...poll }: RouterPoll, caller: string): AttachedRouter {
+    const key = `${caller} ${poll.router}`;
+    const known = this.#routers.get(key);
+    if (!known && this.#present(FORGOTTEN_MS).filter((one) => one.caller === caller).length >= MAX_ROUTERS) {
+      throw new Problem("busy", `This node serves ${MAX_ROUTERS} routers with this token already`);
     }
-    const router = known ?? { poll, heardAtMs: 0, queries: [], wake: null, version: "" };
+    const router = known ?? { caller, poll, heardAtMs: 0, queries: [], wake: null, version: "" };
     const isChanged = !known || JSON.stringify(known.poll.report) !== JSON.stringify(poll.report);
     if (poll.sequence > router.poll.sequence) router.poll = poll;
     router.heardAtMs = this.node.clock.nowMs();
-    this.#routers.set(poll.router, router);
-    for (const { id, answer } of poll.answers) this.#answers.get(id)?.(answer);
+    this.#routers.set(key, router);
+    for (const { id, answer } of answers) this.#answers.get(id)?.(answer);
     if (isChanged) this.node.onReport();
     return router;
   }

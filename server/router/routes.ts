@@ -47,7 +47,7 @@ export function routerRoutes(routing: Routing): Route[] {
       summary: "For a router that runs alone: report, and wait for new routes",
       body: POLL_BODY,
       answers: FOR_ROUTERS,
-    }, async ({ body }) => jsonResponse(await requireAttached(routing).poll(body))),
+    }, async ({ body }, { identity }) => jsonResponse(await requireAttached(routing).poll(body, identity.caller))),
     defineRoute("POST /v1/routers/ask", {
       access: "route",
       isWaiting: true,
