@@ -1,4 +1,5 @@
 import { bytesToByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
+import { ASSUMED_BYTES } from "../platform/http/caller_load.ts";
 import { type CallerIdentity, Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -96,6 +97,7 @@ type KvSuccess = Exclude<KvResult, { type: "refused" }>;
 /** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
 export async function commitKvOperation(node: LocalNode, call: RouteCall, operation: KvOperation): Promise<KvSuccess> {
   requireOperation(node, call.identity, operation);
+  if (returnsRecords(operation)) await call.open?.reserve(ASSUMED_BYTES.read, call.body.length);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(await node.proposer.proposeOnce(KV, data, call));
   if (result.type === "refused") throw refusalProblem(result);
@@ -109,6 +111,11 @@ export async function commitKvOperation(node: LocalNode, call: RouteCall, operat
       : "The key does not exist, so the condition failed",
     { extra },
   );
+}
+
+function returnsRecords(operation: KvOperation): boolean {
+  return operation.type === "compare_and_set" || operation.type === "transaction" ||
+    "returnPrevious" in operation && operation.returnPrevious;
 }
 
 function refusalProblem(refusal: Extract<KvResult, { type: "refused" }>): Problem {

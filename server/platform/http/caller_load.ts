@@ -3,11 +3,11 @@ import { systemClock, withTimeout } from "../../../base/mod.ts";
 import { busyProblem } from "./problem.ts";
 
 /** How many requests one caller may have open, with its streams. */
-export const MAX_CALLER_REQUESTS = 1024;
+export const MAX_CALLER_REQUESTS = 512;
 /** The memory of one caller's bodies, of its work in progress, and of the responses that it has not read yet. */
 export const MAX_CALLER_BYTES = 24 << 20;
-/** What a read or a change is taken to need until its response is known. That can have a megabyte or more. */
-export const ASSUMED_BYTES = { read: 2 << 20, change: 256 << 10 };
+/** What a read or a change is taken to need until its response is known. A change that returns keys counts as a read. */
+export const ASSUMED_BYTES = { read: 3 << 20, change: 32 << 10 };
 /** A body or a response is held three times: as text, as bytes, and encrypted. */
 export const COPIES = 3;
 /** How long a request waits for its caller's memory. */
@@ -100,6 +100,7 @@ export class OpenRequest {
   async reserve(assumedBytes: number, bodyBytes: number): Promise<void> {
     const bytes = assumedBytes + COPIES * bodyBytes;
     const { load } = this;
+    this.#release();
     if (!load.isFull) return this.respond(bytes);
     if (bodyBytes <= MAX_WAITING_BODY_BYTES) {
       const taking = load.take(bytes);

@@ -20,6 +20,7 @@ import {
   type HttpListenerStats,
 } from "./connection_table.ts";
 import type { RouteRequest } from "./route.ts";
+import { limitSocketBuffers } from "./socket_buffers.ts";
 import type { TlsSource } from "./tls.ts";
 
 /** The first byte of a TLS handshake record. No HTTP request starts with it. */
@@ -31,6 +32,7 @@ const MAX_HEADER_BYTES = 16 << 10;
 export const MAX_PIPELINED = 4;
 /** A connection keeps buffers as large as its largest write, so more is written in pieces. */
 const PIECE_BYTES = 16 << 10;
+const MAX_DISCARDING = 4;
 
 /** What a handler knows of its connection. */
 export interface HttpClient {
@@ -75,6 +77,8 @@ type ServeSocket = (socket: net.Socket, connection: HttpConnection, listener: Ht
  */
 export class HttpListener {
   readonly table: ConnectionTable;
+  /** The connections with a large body that is read only to be dropped. */
+  readonly discarding = new Set<HttpConnection>();
   readonly #options: HttpListenerOptions;
   readonly #serve: ServeSocket;
   readonly #server = net.createServer({ noDelay: true }, (raw) => this.#accept(raw));
@@ -166,6 +170,7 @@ export class HttpListener {
     raw.on("error", close).once("close", () => {
       close();
       this.table.delete(connection);
+      this.discarding.delete(connection);
       if (this.stats().connections === 0) this.#emptied?.resolve();
     });
     const connection = this.table.add(raw.remoteAddress ?? "", clock.nowMs(), close);
@@ -250,6 +255,7 @@ export async function listenHttp1(options: Http1Options): Promise<HttpListener> 
     connections.set(socket, connection);
     parser.emit("connection", socket);
   });
+  limitSocketBuffers(listener.address.port);
   return listener;
 }
 
@@ -275,7 +281,17 @@ async function respond(
     sent();
   };
   connection.active += 1;
-  if (!["POST", "PUT", "PATCH"].includes(request.method)) message.resume();
+  // The platform reads a body into memory whether or not anybody takes it, and faster than it can be dropped. A few
+  // are read to their end, so that their clients get the response. Other connections are closed.
+  const discardBody = (): void => {
+    const isLarge = request.headers.has("transfer-encoding") ||
+      Number(request.headers.get("content-length")) > PIECE_BYTES;
+    if (message.readableFlowing || message.resume().complete || !isLarge) return;
+    if (listener.discarding.size >= MAX_DISCARDING) return void socket.destroy();
+    listener.discarding.add(connection);
+    message.once("end", () => listener.discarding.delete(connection));
+  };
+  if (!["POST", "PUT", "PATCH"].includes(request.method)) discardBody();
   socket.once("close", abort);
   out.once("finish", () => {
     socket.off("close", abort);
@@ -293,8 +309,7 @@ async function respond(
     trusted: () => connection.caller === connection.host ? null : connection.caller,
     onSent: (run) => isSent ? run() : onSent = run,
   });
-  // The platform reads a body into memory whether or not anybody takes it.
-  message.resume();
+  discardBody();
   const { status, headers, body } = response;
   out.writeHead(status, [...headers].flat());
   const hold = (bytes: number): void => {
