@@ -19,6 +19,7 @@ import {
   type HttpListenerLimits,
   type HttpListenerStats,
 } from "./connection_table.ts";
+import { noteLargeMessage } from "./garbage.ts";
 import type { RouteRequest } from "./route.ts";
 import { limitSocketBuffers } from "./socket_buffers.ts";
 import type { TlsSource } from "./tls.ts";
@@ -310,6 +311,8 @@ async function respond(
     onSent: (run) => isSent ? run() : onSent = run,
   });
   discardBody();
+  const bodyBytes = Number(request.headers.get("content-length"));
+  if (bodyBytes > PIECE_BYTES) noteLargeMessage(Math.min(bodyBytes, 1 << 20));
   const { status, headers, body } = response;
   out.writeHead(status, [...headers].flat());
   const hold = (bytes: number): void => {
@@ -320,6 +323,7 @@ async function respond(
     table.hold(connection, heldBytes);
   };
   const write = async (bytes: Uint8Array): Promise<void> => {
+    if (bytes.length > PIECE_BYTES) noteLargeMessage(bytes.length);
     for (let at = 0; at < bytes.length; at += PIECE_BYTES) {
       if (out.write(bytes.subarray(at, at + PIECE_BYTES))) continue;
       connection.stalledSinceMs ??= clock.nowMs();
