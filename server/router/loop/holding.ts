@@ -72,8 +72,9 @@ export function parkSession(session: Session): void {
   if (stage === "held" && server) {
     const obstacle = knownObstacle(session);
     if (obstacle) return endUnmovedSession(session, obstacle);
-    session.routingSinceMs = loop.nowMs;
   }
+  // Each planned stop gives a session the whole wait, also one that was still being restored after the last.
+  if (server && (stage === "held" || loop.isHolding)) session.routingSinceMs = loop.nowMs;
   if (stage === "held") session.retryMs = 0;
   session.disconnectServer();
   session.script = null;

@@ -113,6 +113,8 @@ function* connectAgain(session: Session, target: RoutingTarget): RouterScript<So
   session.deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
   if (server) yield* server.until("writable");
   if (!server || !loop.libc.isConnected(server.fd)) throw new Error(`node ${target.member} can't be reached`);
+  // There is no other primary to try, and a busy one would only have to begin its handshakes again.
+  if (target.epoch > 0) session.deadlineMs = deadlineMs;
   if (session.hasTls) {
     yield* server.requestTls();
     yield* server.handshake(target.name);
