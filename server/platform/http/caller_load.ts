@@ -3,13 +3,15 @@ import { systemClock, withTimeout } from "../../../base/mod.ts";
 import { busyProblem } from "./problem.ts";
 
 /** How many requests one caller may have open, with its streams. */
-export const MAX_CALLER_REQUESTS = 512;
+export const MAX_CALLER_REQUESTS = 256;
 /** The memory of one caller's bodies, of its work in progress, and of the responses that it has not read yet. */
 export const MAX_CALLER_BYTES = 24 << 20;
 /** What a read or a change is taken to need until its response is known. A change that returns keys counts as a read. */
 export const ASSUMED_BYTES = { read: 3 << 20, change: 32 << 10 };
-/** A body or a response is held three times: as text, as bytes, and encrypted. */
+/** A response is held three times: as text, as bytes, and encrypted. */
 export const COPIES = 3;
+/** A body is also parsed, logged and sent to the peers. */
+const BODY_COPIES = 6;
 /** How long a request waits for its caller's memory. */
 const WAIT_MS = 5000;
 /** A body arrives while its request waits, so one that is larger is refused at once. */
@@ -98,7 +100,7 @@ export class OpenRequest {
 
   /** @throws {Problem} If the caller has no room for so many bytes in time. */
   async reserve(assumedBytes: number, bodyBytes: number): Promise<void> {
-    const bytes = assumedBytes + COPIES * bodyBytes;
+    const bytes = assumedBytes + BODY_COPIES * bodyBytes;
     const { load } = this;
     this.#release();
     if (!load.isFull) return this.respond(bytes);

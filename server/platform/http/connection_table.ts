@@ -29,7 +29,7 @@ export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
 /** The memory of a connection with TLS and an unfinished header. */
 export const CONNECTION_BYTES = 80 << 10;
 /** A few more than the requests that one caller may have open, so that it can be told of that limit. */
-const MAX_CALLER_CONNECTIONS = 550;
+const MAX_CALLER_CONNECTIONS = 280;
 /** One address may have this share of the strangers' memory. */
 const ADDRESS_SHARE = 0.75;
 

@@ -195,7 +195,7 @@ Deno.test("a caller with too many requests is refused as busy, and neither other
 
   const refused = await ask(READER);
   assertEquals([refused.status, refused.headers.get("retry-after")], [429, "1"]);
-  assertMatch((await refused.json()).detail, /512 requests of token reader/);
+  assertMatch((await refused.json()).detail, /256 requests of token reader/);
   assertEquals([(await ask(ADMIN)).status, (await handler(get("/open"))).status], [200, 200]);
   held.resolve();
 
