@@ -44,6 +44,9 @@ async function learnsNoSecret(cluster: PgCluster): Promise<void> {
     200,
     '{"answer":""}',
   ]);
+  const history = await runCtl(cluster, "config history --json");
+  assertEquals((await call("/v1/routers/ask", { kind: "cancelling_role", user: "somebody" }))[0], 200);
+  assertEquals(await runCtl(cluster, "config history --json"), history);
   for (const path of ["/v1/config", "/v1/cluster", "/v1/kv/key"]) {
     assertEquals((await call(path))[0], 403);
   }
@@ -57,7 +60,10 @@ testOnCluster("a router that runs alone", {
   flags: { "postgresql-on-stop": "stop", "router-read-only-without-leader": "true", "router-wait-timeout": "2s" },
 }, [
   ["keeps its sessions while each node is stopped in turn", outlivesEveryNode],
-  ["gets no verifier without a proof, and nothing once its token is revoked", learnsNoSecret],
+  [
+    "gets no verifier without a proof, changes no configuration, and gets nothing once its token is revoked",
+    learnsNoSecret,
+  ],
   [
     "and a node's own router, without a majority, refuses inside TLS and offers its standby",
     servesWithoutMajority,

@@ -8,6 +8,7 @@ import { runCtl } from "./live_ctl_kit.ts";
 export interface StandaloneRouter extends AsyncDisposable {
   readonly readWrite: number;
   readonly readOnly: number;
+  readonly health: number;
   readonly pid: number;
   readonly token: string;
   /** Whether `/readyz` says so. */
@@ -53,6 +54,7 @@ export async function spawnStandaloneRouter(
   return {
     readWrite,
     readOnly,
+    health,
     pid: child.pid,
     token,
     exitCode,

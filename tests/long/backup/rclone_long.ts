@@ -3,6 +3,8 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { listNames, listPids, readCommandLine, readProcessStat, sendSignal } from "../../../base/mod.ts";
 import { RcloneStore } from "../../../server/backup/rclone_target.ts";
+import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { readUsage } from "../../bench/measure/usage.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 import {
@@ -10,6 +12,7 @@ import {
   makeTestTarget,
   runBackupCtl,
   type TestTarget,
+  untilBackups,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
@@ -68,7 +71,7 @@ Deno.test("an SFTP server is a backup target", async (t) => {
   const [port = 0] = allocatePorts(1);
   const drafts = join(target.path, "shop/.drafts");
   await Deno.mkdir(drafts, { recursive: true });
-  await Deno.writeTextFile(join(drafts, "1000000000000-old"), "");
+  await Deno.writeTextFile(join(drafts, `1000000000000-${crypto.randomUUID()}`), "");
   await using store = new RcloneStore("vault:shop", signal, createPatientClock());
   {
     await using _server = await serveSftp(target, port);
@@ -140,5 +143,34 @@ Deno.test("a cluster is backed up and tested by SFTP, and rclone ends with a nod
     await until(() => !daemons.some((one) => readCommandLine(one)[0]) && !folders.some(existsSync) || null, {
       what: "rclone ends",
     });
+  });
+});
+
+Deno.test("a writer of the storage runs no program by a name, and fills no memory by a size", async () => {
+  await using target = await makeTestTarget();
+  await using _server = await serveSftp(target, allocatePorts(1)[0] ?? 0);
+  const flags = { ...target.flags, "backup-target": "rclone:vault:shop", "backup-test-interval": "0" };
+  await withPgCluster({ size: 1, flags }, async (cluster) => {
+    const { archive } = await untilRestorable(cluster);
+    const { agent } = (await cluster.opened()).primary;
+    const residentBytes = async (): Promise<number> =>
+      (await readUsage([agent.process().pid]))[0]?.residentBytes ?? NaN;
+    const before = await residentBytes();
+    const [shop, id = ""] = [join(target.path, "shop"), archive?.id];
+    const name = "..\\..\\..\\..\\[:sftp,host=x,ssh='touch ran':]x";
+    await Deno.writeTextFile(join(shop, id, "history", name), "");
+    await Deno.remove(join(shop, "archives", id));
+    await Deno.remove(join(shop, "pgraft-target.json"));
+    await until(() => agent.process().output().includes("an object that is not pgraft's") || null, {
+      what: "the node reports the name",
+      timeoutMs: BACKUP_WAIT_MS,
+    });
+    await untilRestorable(cluster);
+    assert(existsSync(join(shop, id, "history", name)));
+    await Deno.truncate(join(shop, "pgraft-target.json"), 600 << 20);
+    await untilBackups(cluster, "the marker is refused", (json) => JSON.stringify(json).includes("too large"));
+    const grownBytes = await residentBytes() - before;
+    await printToTerminal(`a marker of 600 MB: ${grownBytes >> 20} MB more\n`);
+    assert(grownBytes < 150 << 20);
   });
 });
