@@ -51,11 +51,6 @@ const REPLAY_BUFFERS_MB = { min: 128, max: 8192 };
 const REACHED = `
 select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
   pg_catalog.date_part('epoch', pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "atMs"`;
-const DATABASES = "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
-/** A table of that name that is not a superuser's could have a trigger. */
-const HAS_OPERATIONS = `
-select from pg_catalog.pg_class as c join pg_catalog.pg_roles as r on r.oid = c.relowner
-where c.oid = pg_catalog.to_regclass('pgraft.applied_entries') and r.rolsuper`;
 
 /** The state that a recovery has reached. */
 export interface RecoveredState {
@@ -126,16 +121,15 @@ async function replay(
       shared_buffers: site.parameters.get("shared_buffers") ?? await replayBuffers(plan),
     },
   }, (name) => feed.provide(name));
-  const query = async <T>(database: string, text: string): Promise<T[]> => {
-    const session = await server.connect(superuser, database);
-    return await session.run<T>(text, [], STATEMENT_TIMEOUT_MS).finally(() => session.end());
-  };
   if (!await server.untilReady()) {
     const errors = await server.ended;
     feed.requireNothingWithheld();
     return errors;
   }
-  const [row] = await query<{ lsn: string; atMs: number | null }>("postgres", REACHED);
+  // It enters no other database: any owner can make a login there fail or wait.
+  const session = await server.connect(superuser, "postgres");
+  const [row] = await session.run<{ lsn: string; atMs: number | null }>(REACHED, [], STATEMENT_TIMEOUT_MS)
+    .finally(() => session.end());
   const lsn = requireLsn(row?.lsn);
   if (stop.kind === "latest") {
     feed.requireNothingWithheld();
@@ -144,12 +138,6 @@ async function replay(
       throw new ArchiveDamage(
         `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
       );
-    }
-  }
-  if (site.purpose === "node") {
-    // The new cluster numbers its SQL operations from the start, and would take those with a known number for done.
-    for (const { name } of await query<{ name: string }>("postgres", DATABASES)) {
-      if ((await query(name, HAS_OPERATIONS)).length > 0) await query(name, "truncate pgraft.applied_entries");
     }
   }
   await server.stop();

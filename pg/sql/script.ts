@@ -359,8 +359,8 @@ function executeSql(create: string): string {
   raft_term bigint NOT NULL,
   entry_type integer NOT NULL,
   applied_at timestamptz NOT NULL DEFAULT clock_timestamp(),
-  system_id text NOT NULL,
-  PRIMARY KEY (raft_index, system_id)
+  cluster_id text NOT NULL,
+  PRIMARY KEY (raft_index, cluster_id)
 );
 COMMENT ON TABLE pgraft.applied_entries IS 'Operations of replicated SQL that were run here, each in its own transaction';
 GRANT SELECT ON pgraft.applied_entries TO pgraft_monitor;
@@ -398,15 +398,19 @@ END
 $pgraft$;
 GRANT EXECUTE ON FUNCTION pgraft._open_submission(text, text, boolean) TO pgraft_admin;
 
-CREATE UNLOGGED TABLE IF NOT EXISTS pgraft._operation (raft_index bigint NOT NULL, token_digest bytea NOT NULL);
+CREATE UNLOGGED TABLE IF NOT EXISTS pgraft._operation (
+  raft_index bigint NOT NULL,
+  cluster_id text NOT NULL,
+  token_digest bytea NOT NULL
+);
 
-${create} FUNCTION pgraft._operation_token(raft_index bigint) RETURNS text
+${create} FUNCTION pgraft._operation_token(raft_index bigint, cluster_id text) RETURNS text
 LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $pgraft$
 DECLARE
   token CONSTANT text := concat(gen_random_uuid(), gen_random_uuid());
 BEGIN
   DELETE FROM pgraft._operation;
-  INSERT INTO pgraft._operation VALUES (raft_index, sha256(convert_to(token, 'UTF8')));
+  INSERT INTO pgraft._operation VALUES (raft_index, cluster_id, sha256(convert_to(token, 'UTF8')));
   RETURN token;
 END
 $pgraft$;
@@ -419,7 +423,7 @@ BEGIN
     RAISE EXCEPTION 'Only the agent marks operations' USING ERRCODE = 'insufficient_privilege';
   END IF;
   INSERT INTO pgraft.applied_entries VALUES (raft_index, raft_term, entry_type, clock_timestamp(),
-    (SELECT system_identifier::text FROM pg_control_system()));
+    (SELECT o.cluster_id FROM pgraft._operation AS o));
 END
 $pgraft$;
 GRANT USAGE ON SCHEMA pgraft TO pgraft_executor;

@@ -147,7 +147,9 @@ export class SqlExecutor {
       return failed("3F000", `The extension pgraft is not in the database "${database}": create it there`);
     }
     await removeOperationRole(own);
-    const [row] = await own<{ isSuper: boolean | null; applied: boolean }>(READINESS, [index, role]);
+    // A cluster that is restored or loaded from a dump numbers its operations from the start.
+    const clusterId = String(this.#ha.state().foundedAtMs);
+    const [row] = await own<{ isSuper: boolean | null; applied: boolean }>(READINESS, [index, role, clusterId]);
     const { isSuper, applied } = present(row, "PostgreSQL's answer");
     if (applied) return DONE;
     // Only now is it certain that no earlier attempt has committed or still can.
@@ -156,9 +158,13 @@ export class SqlExecutor {
     try {
       await makeOperationRole(own, operation, isSuper);
       // The token is needed to mark the operation as applied. The user's statements never see it.
-      const [secret] = await own<{ token: string }>("select pgraft._operation_token($1::pg_catalog.int8) as token", [
-        index,
-      ]);
+      const [secret] = await own<{ token: string }>(
+        "select pgraft._operation_token($1::pg_catalog.int8, $2::pg_catalog.text) as token",
+        [
+          index,
+          clusterId,
+        ],
+      );
       const { token } = present(secret, "token");
       return await this.#connect(
         operation,
@@ -234,14 +240,14 @@ from (
     where oid = pg_catalog.to_regclass('pgraft.applied_entries') and relkind = 'r'
   union all
   select proowner from pg_catalog.pg_proc
-    where oid = pg_catalog.to_regprocedure('pgraft._operation_token(bigint)')
+    where oid = pg_catalog.to_regprocedure('pgraft._operation_token(bigint, text)')
       or oid = pg_catalog.to_regprocedure('pgraft._mark_applied(bigint, bigint, integer, text)')
 ) as o join pg_catalog.pg_roles as r on r.oid = o.owner`;
 
 const READINESS = `
   select (select rolsuper from pg_catalog.pg_roles where rolname = $2) as "isSuper",
     exists (select from pgraft.applied_entries where raft_index = $1::pg_catalog.int8
-      and system_id = (select system_identifier::pg_catalog.text from pg_catalog.pg_control_system())) as applied`;
+      and cluster_id = $3::pg_catalog.text) as applied`;
 
 /**
  * The statements are passed as a setting, so that pg_stat_activity does not show them. Inside EXECUTE they cannot end

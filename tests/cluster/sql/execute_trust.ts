@@ -223,7 +223,7 @@ async function trustsNoOwner(cluster: PgCluster): Promise<void> {
   await rowsOf(
     primary,
     `create schema pgraft; ${trap("pgraft._schema_version() returns text", "carol")};
-     ${trap("pgraft._operation_token(bigint) returns text", "carol")}`,
+     ${trap("pgraft._operation_token(bigint, text) returns text", "carol")}`,
     { database: "shop_carol", role: "carol" },
   );
   await rowsOf(

@@ -109,7 +109,7 @@ async function keepsStrangersOut(cluster: PgCluster): Promise<void> {
       "select pgraft._call('pgraft_version', '[]', 1000, false)",
       "select pgraft._dblink_connect('x', 'dbname=postgres')",
       "select * from pgraft._operation",
-      "select pgraft._operation_token(1)",
+      "select pgraft._operation_token(1, '')",
       "select pgraft._mark_applied(1, 1, 1, 'x')",
     ]
   ) await assertFails(primary, inner, "42501", { role: "chief" });
