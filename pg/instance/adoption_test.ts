@@ -72,6 +72,11 @@ longTest(
       const { dataDir, instance } = made;
       // As in databases that PostgreSQL 14 made.
       await runSingle(made.options.binaries, dataDir, ["GRANT CREATE ON SCHEMA public TO PUBLIC"]);
+      await runSingle(made.options.binaries, dataDir, [
+        'CREATE DATABASE "--work_mem=none" TEMPLATE postgres',
+        "CREATE DATABASE dropped",
+        "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'dropped'",
+      ]);
       const before = await contentsOf(dataDir);
       const survey = await surveyAdoption(made.options);
       assertEquals(await contentsOf(dataDir), before);
@@ -89,6 +94,7 @@ longTest(
       ) assertMatch(words, part);
       await instance.founding.adopt({ resumes: false });
       assertMatch(made.log.join("\n"), /Everybody may create in the schema public of the database "postgres"/);
+      assertMatch(made.log.join("\n"), /of the database "--work_mem=none"/);
       // As after a crash in the middle.
       await Deno.remove(join(dataDir, "standby.signal"));
       await startByHand(made);

@@ -197,9 +197,10 @@ export class Founding {
       "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid",
     ]);
     for (const [, name] of listed.matchAll(/datname = "(.*)"\t/g).take(MAX_LOOKED_AT)) {
+      // A database that can't be entered is no obstacle.
       const said = await this.#single([
         "SELECT pg_catalog.has_schema_privilege('public', oid, 'CREATE') AS open FROM pg_catalog.pg_namespace WHERE nspname = 'public'",
-      ], name);
+      ], name).catch(messageOf);
       if (!/open = "t"/.test(said)) continue;
       this.#data.options.log(
         "warning",
@@ -282,6 +283,7 @@ export function runSingle(
     "-D",
     dataDir,
     ...settingFlags([...settings, ...Object.entries(SINGLE_SETTINGS)]),
+    "--",
     database,
   ], { timeoutMs: STATEMENT_TIMEOUT_MS, stdin: `${[OWN_PATH, ...statements].join("\n")}\n` });
 }
