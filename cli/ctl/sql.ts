@@ -17,7 +17,7 @@ import {
   type Values,
   valueType,
 } from "../command.ts";
-import { commandFailure, escapeLine, type Io, readExactText, untilInterrupted, usageFailure } from "../io.ts";
+import { commandFailure, escapeLine, readExactText, untilInterrupted, usageFailure } from "../io.ts";
 import { chooseMember, MEMBER_OPTIONS } from "./lookups.ts";
 import { ctlCommand, type CtlSession, promptForPassword } from "./session.ts";
 import type { SqlLogin, SqlSession } from "./sql_session.ts";
@@ -69,14 +69,22 @@ async function resolveSqlLogin(session: CtlSession, options: Values<typeof LOGIN
   const isUsable = socket && await Deno.stat(join(socket.directory, `.s.PGSQL.${socket.port}`)).catch(() => null);
   const place = isUsable && { host: socket.directory, port: socket.port };
   const login = { ...member, ...place, user, database: options.dbname ?? "postgres" };
-  const password = options.password ? await promptForPassword(io, `Password of ${user}`) : io.env["PGPASSWORD"] ||
-    findInPgpass(await readPgpass(io), [member.host, String(member.port), login.database, user]);
+  if (options.password) return { ...login, password: await promptForPassword(io, `Password of ${user}`) };
+  if (place) return { ...login, password: "" };
+  const password = io.env["PGPASSWORD"] ||
+    findInPgpass(await readPgpass(session), [member.host, String(member.port), login.database, user]);
   return { ...login, password };
 }
 
+/** The service's user can say where root logs in and as whom, so root's own passwords are not at hand. */
+function pgpassPathOf({ client, io: { env } }: CtlSession): string {
+  if (client.isLocal && Deno.uid() === 0) return "/dev/null/pgpass";
+  return env["PGPASSFILE"] || join(env["HOME"] ?? "/", ".pgpass");
+}
+
 /** Like libpq, ignores a file that others can read. */
-async function readPgpass({ env }: Io): Promise<string> {
-  const path = env["PGPASSFILE"] || join(env["HOME"] ?? "/", ".pgpass");
+async function readPgpass(session: CtlSession): Promise<string> {
+  const path = pgpassPathOf(session);
   const info = await Deno.stat(path).catch(() => null);
   return info?.isFile && ((info.mode ?? 0) & 0o077) === 0 ? await Deno.readTextFile(path) : "";
 }
@@ -103,9 +111,9 @@ async function runOnce(session: CtlSession, login: SqlLogin, text: string): Outc
   throw commandFailure(`Failed on node ${login.id}: ${session.verbatim(error)}`);
 }
 
-async function runPsql({ io }: CtlSession, login: SqlLogin, args: readonly string[]): Promise<number> {
+async function runPsql(session: CtlSession, login: SqlLogin, args: readonly string[]): Promise<number> {
   // These two variables would redirect the connection to another server.
-  const inherited = Object.entries(io.env).filter(([name]) => name !== "PGHOSTADDR" && name !== "PGSERVICE");
+  const inherited = Object.entries(session.io.env).filter(([name]) => name !== "PGHOSTADDR" && name !== "PGSERVICE");
   const env = {
     ...Object.fromEntries(inherited.map(([name, value = ""]) => [name, value])),
     PGHOST: login.host,
@@ -113,6 +121,7 @@ async function runPsql({ io }: CtlSession, login: SqlLogin, args: readonly strin
     PGUSER: login.user,
     PGDATABASE: login.database,
     PGPASSWORD: login.password,
+    PGPASSFILE: pgpassPathOf(session),
   };
   return (await new Deno.Command("psql", { args: [...args], clearEnv: true, env }).spawn().status).code;
 }

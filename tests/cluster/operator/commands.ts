@@ -84,6 +84,10 @@ async function makesUsers(cluster: PgCluster): Promise<void> {
   };
   await runCtl(cluster, `database create 'a"; b' --owner bob`);
   assertEquals(await logIn(created.out.trim()), "user,?column?,?column?_3\nbob,,1\n");
+  const PGPASSFILE = join(cluster.root, "pgpass");
+  await Deno.writeTextFile(PGPASSFILE, `*:*:*:*:${created.out}`, { mode: 0o600 });
+  const { code } = await runMain(["ctl", "--api", api, "query", "-Ubob", "-c", "select"], { env: { PGPASSFILE } });
+  assertEquals(code === 0, Deno.uid() !== 0, "root gives a local node none of its own passwords");
   await runCtl(cluster, "user password bob --force --password-file -", "grün'\n");
   assertMatch(await logIn(created.out.trim()), /password authentication failed/);
   assertMatch(await logIn("grün'"), /^user/);
