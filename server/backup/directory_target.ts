@@ -1,4 +1,4 @@
-import { open } from "node:fs/promises";
+import { type FileHandle, open } from "node:fs/promises";
 import { constants } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import {
@@ -26,19 +26,24 @@ const SLOWEST_BYTES_PER_MS = 64;
 /** What a network file system gives while its server is away: ENOENT, EIO, ENOTCONN, ETIMEDOUT, EHOSTDOWN, ESTALE. */
 const AWAY = /does not answer|\(os error (2|5|107|110|112|116)\)/;
 
+/** It never waits, as it would for ever at a named pipe. */
+function openToRead(path: string, flags: number): Promise<FileHandle> {
+  return open(path, constants.O_RDONLY | constants.O_NONBLOCK | flags).catch((error) => {
+    // In the words of Deno's own calls, which are judged alike.
+    const [, first = "", rest = ""] = /^\w+: (.)([^,]*)/.exec(error.message) ?? [];
+    const message = `${first.toUpperCase()}${rest} (os error ${-error.errno})`;
+    if (error.code === "ENOENT") throw new Deno.errors.NotFound(message);
+    throw error.code === "EACCES" ? new Deno.errors.PermissionDenied(message) : new Error(message);
+  });
+}
+
 /**
  * Runs a function with a path that leads to a folder of the target and nowhere else, even while somebody replaces that
  * folder. Whoever can write to the target could otherwise link it to the data directory, and have that deleted.
  */
 async function inFolder<T>(root: string, folder: string, run: (path: string) => Promise<T>): Promise<T> {
   const path = resolve(await Deno.realPath(root), folder);
-  const opened = await open(path, constants.O_RDONLY | constants.O_DIRECTORY).catch((error) => {
-    throw error.code === "ENOENT"
-      ? new Deno.errors.NotFound(error.message)
-      : error.code === "EACCES"
-      ? new Deno.errors.PermissionDenied(error.message)
-      : error;
-  });
+  const opened = await openToRead(path, constants.O_DIRECTORY);
   try {
     const held = Deno.build.os === "linux" ? `/proc/self/fd/${opened.fd}` : path;
     if (await Deno.realPath(held) !== path) throw new Error(`${folder} is behind a symbolic link`);
@@ -114,10 +119,13 @@ function removeOldDrafts(root: string): Promise<void> {
 async function readFile(root: string, key: string): Promise<Bytes> {
   const path = join(root, key);
   if (!(await Deno.lstat(path)).isFile) throw new Error(`${basename(path)} is no regular file`);
-  using file = await Deno.open(path);
-  const { size } = await file.stat();
+  // Somebody may replace the file now. What is open can't change, and a pipe has no size.
+  await using opened = await openToRead(path, constants.O_NOFOLLOW);
+  const { size } = await opened.stat();
   if (size > maxBytesOf(key)) throw oversizedObject(key);
   const bytes = new Uint8Array(size);
+  if (size === 0) return bytes;
+  using file = await Deno.open(Deno.build.os === "linux" ? `/proc/self/fd/${opened.fd}` : path);
   return bytes.subarray(0, await readFully(file, bytes));
 }
 

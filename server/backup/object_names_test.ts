@@ -1,4 +1,4 @@
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { ArchiveDamage } from "../../pg/archive/mod.ts";
 import { removeBackupObjects } from "../../pg/archive/cleanup.ts";
@@ -48,3 +48,13 @@ Deno.test("WAL may be as large as its key says", () => {
   assertEquals(maxBytesOf("a/wal/00000001-0000000001000000-0000000002000000-5"), 17 * MB);
   assertEquals(maxBytesOf("a/wal/00000001-0000000000000000-7000000000000000-5"), 80 * MB);
 });
+
+Deno.test("no read waits for a pipe that takes an object's place", () =>
+  withTarget(async ({ raw }, root) => {
+    const swap = "mkfifo pipe; echo a >file; while :; do for one in pipe file; do ln $one next; mv next 0; done; done";
+    await using swapping = new Deno.Command("sh", { args: ["-c", swap], cwd: root, stderr: "null" }).spawn();
+    for (let reads = 0; reads < 3000; reads++) {
+      await raw.read("0").catch((error) => assertMatch(error.message, /no regular file/));
+    }
+    swapping.kill();
+  }));
