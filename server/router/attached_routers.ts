@@ -80,7 +80,7 @@ function withoutSecrets(rules: string): string {
 /** The standalone routers that poll this node. */
 export class AttachedRouters {
   readonly #routers = new Map<string, AttachedRouter>();
-  readonly #answers = new Map<number, (answer: SessionAnswer) => void>();
+  readonly #answers = new Map<number, { readonly router: AttachedRouter; resolve(answer: SessionAnswer): void }>();
   readonly #boot = crypto.randomUUID();
   #nextId = 1;
   #isStopped = false;
@@ -137,7 +137,7 @@ export class AttachedRouters {
     if (this.#answers.size >= MAX_QUERIES) throw new Problem("busy", "Too many questions to routers are under way");
     const { promise, resolve } = Promise.withResolvers<SessionAnswer>();
     const id = this.#nextId++;
-    this.#answers.set(id, resolve);
+    this.#answers.set(id, { router, resolve });
     router.queries.push({ id, query });
     router.wake?.();
     const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs: QUERY_TIMEOUT_MS });
@@ -165,7 +165,10 @@ export class AttachedRouters {
     if (poll.sequence > router.poll.sequence) router.poll = poll;
     router.heardAtMs = this.node.clock.nowMs();
     this.#routers.set(key, router);
-    for (const { id, answer } of answers) this.#answers.get(id)?.(answer);
+    for (const { id, answer } of answers) {
+      const asked = this.#answers.get(id);
+      if (asked?.router === router) asked.resolve(answer);
+    }
     if (isChanged) this.node.onReport();
     return router;
   }
