@@ -22,7 +22,7 @@ import type { ShutdownCheckpoint } from "./control_file.ts";
 import { CONTROL_FILE, listBackup, totalBytesOf } from "./copying.ts";
 import { type DataDir, dataMajor, writeStandbySignal } from "./data_dir.ts";
 import { locationsOf, makePrivate, renameDurably, writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+import { InstanceError, sqlStateOf } from "./errors.ts";
 import type { Founding } from "./founding.ts";
 import {
   CLOCK,
@@ -78,6 +78,8 @@ union all select 'library', case when setting like 'local%' and name !~ '/' then
 union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
 union all select 'relation', pg_catalog.pg_relation_filepath(oid) from pg_catalog.pg_class
   where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
+/** The SQLSTATEs of a login to a database whose name or encoding has no form in UTF-8. */
+const UNREACHABLE = ["3D000", "0A000"];
 const LOCALE = `
 select pg_catalog.pg_encoding_to_char(encoding) as encoding, datcollate as "lc-collate", datctype as "lc-ctype"
 from pg_catalog.pg_database where datname = 'template0'`;
@@ -227,9 +229,15 @@ export class MajorUpgrade {
   async #listContents(): Promise<Contents> {
     const found = { library: new Set<string>(), extension: new Set<string>(), relation: new Set<string>() };
     for (const database of await this.#databases()) {
-      for (const { kind, name } of await this.#query<{ kind: keyof Contents; name: string }>(database, CONTENTS)) {
-        found[kind].add(name);
-      }
+      const rows = await this.#query<{ kind: keyof Contents; name: string }>(database, CONTENTS).catch((cause) => {
+        if (!UNREACHABLE.includes(sqlStateOf(cause) ?? "")) throw cause;
+        throw new Error(
+          `The database ${quoteIdentifier(database)} can't be entered with UTF-8, so it can't be checked: ` +
+            "give it a name in ASCII, or dump and drop it if its encoding is MULE_INTERNAL",
+          { cause },
+        );
+      });
+      for (const { kind, name } of rows) found[kind].add(name);
     }
     return found;
   }
