@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import { clipIdentifier, messageOf, parseLsn, present, resetPriority, type ValueType } from "../base/mod.ts";
+import { clipIdentifier, messageOf, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
 import type { RestoreTarget } from "../pg/archive/mod.ts";
 import type { RestoreChoice } from "../server/backup/find_plan.ts";
 import type { TableName } from "../server/backup/past_copy.ts";
@@ -53,8 +53,6 @@ const ABOUT_COPY = "Run it on a data member's machine that has room for a second
 interface RescueRequest extends Values<typeof COPY_OPTIONS> {
   readonly to: RestoreTarget;
   readonly beforeDrop: TableName | null;
-  /** Null opens the copy instead. */
-  readonly load: { readonly table: TableName; readonly into: string } | null;
 }
 
 /** A copy of the cluster may write to the same target. Without an answer from the node, all archives are searched. */
@@ -79,7 +77,7 @@ async function askForOwnArchive(client: CtlClient, to: RestoreTarget): Promise<P
 }
 
 async function rescue(request: RescueRequest, context: CliContext): Outcome {
-  const { api, cluster, clusterName, config: file, json, output, timeout, load, dir, archive, database } = request;
+  const { api, cluster, clusterName, config: file, json, output, timeout, dir, archive } = request;
   if (api.length > 0 || cluster !== null || json || output !== null) {
     throw usageFailure(
       "This command works on this machine's node, and prints text: leave out --api, PGRAFT_API, --cluster and --output",
@@ -119,27 +117,9 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
       signal,
       onProgress,
     };
-    if (load === null) {
-      await server.previewRestore(config, options, (open) => print(previewText(open)));
-      return EXIT.ok;
-    }
-    const lines = await server.rescueTable(config, {
-      ...options,
-      ...load,
-      database: database ?? load.into,
-      findPrimary: async () => {
-        const { socket } = await client.call("GET /v1/local-login");
-        const { directory: socketDir, port } = present(socket, "a data member's socket");
-        return { socketDir, port };
-      },
-    });
-    for (const line of lines) await print(line);
+    await server.previewRestore(config, options, (open) => print(previewText(open)));
     return EXIT.ok;
   } catch (error) {
-    if (error instanceof server.RescueInDoubt) {
-      onProgress(error.message);
-      return EXIT.unknown;
-    }
     onProgress(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
     return signal.aborted ? EXIT.interrupted : EXIT.failure;
   } finally {
@@ -157,21 +137,16 @@ export const PREVIEW_COMMANDS: readonly CliCommand[] = [
     options: COPY_OPTIONS,
     args: { backup: requiredArgument(textType("BACKUP"), "Its ID or name") },
     run: ({ options, args }, context) =>
-      rescue({ ...options, to: { kind: "name", name: args.backup }, beforeDrop: null, load: null }, context),
+      rescue({ ...options, to: { kind: "name", name: args.backup }, beforeDrop: null }, context),
   }),
   defineCommand({
     path: "ctl rescue",
     heading: "Operate",
-    summary: "Get a table back, or open a past second beside the cluster",
-    about: [
-      "With --into, the table is loaded into the running cluster in one transaction, under a new name if its own is " +
-      "taken. Without, the past state is opened read-only, and the cluster is not changed.",
-      ABOUT_COPY,
-    ],
+    summary: "Open a past second beside the cluster, to get a table back",
+    about: ["The past state is opened read-only, and the cluster is not changed. Copy back with pg_dump.", ABOUT_COPY],
     examples: {
-      "pgraft ctl rescue --table orders --into shop": "Get a dropped table back",
-      "pgraft ctl rescue --table orders --into shop --time 14:05:30": "Get it as it was before a wrong UPDATE",
       "pgraft ctl rescue --before-drop orders": "See all databases just before the DROP TABLE",
+      "pgraft ctl rescue --time 14:05:30 --database shop": "See one database as it was before a wrong UPDATE",
     },
     options: {
       time: valueOption(
@@ -179,25 +154,11 @@ export const PREVIEW_COMMANDS: readonly CliCommand[] = [
         `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
       ),
       beforeDrop: valueOption(TABLE_TYPE, "The state just before the last commit that dropped this table"),
-      table: valueOption(TABLE_TYPE, "The table to get back; by default as it was when it was dropped"),
-      into: valueOption(
-        textType("DATABASE"),
-        "The database that gets the table, and had it unless --database is given",
-      ),
       ...COPY_OPTIONS,
     },
-    run: ({ options: { time, table: named, into, ...options } }, context) => {
-      if (time && options.beforeDrop) throw usageFailure("Give either --time or --before-drop");
-      const table = named ?? options.beforeDrop;
-      if (!time && !table) throw usageFailure("Give --time, --before-drop, or --table with --into");
-      if (named && into === null) throw usageFailure("--table needs --into, the database that gets it");
-      if (!table && into !== null) throw usageFailure("--into needs --table");
-      return rescue({
-        ...options,
-        to: time?.(context.io.now()) ?? { kind: "latest" },
-        beforeDrop: time ? null : options.beforeDrop ?? table,
-        load: table && into !== null ? { table, into } : null,
-      }, context);
+    run: ({ options: { time, ...options } }, context) => {
+      if ((time === null) === (options.beforeDrop === null)) throw usageFailure("Give either --time or --before-drop");
+      return rescue({ ...options, to: time?.(context.io.now()) ?? { kind: "latest" } }, context);
     },
   }),
 ];

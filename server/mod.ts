@@ -7,7 +7,6 @@ export { setUpForRestore } from "./backup/empty_machine.ts";
 export { exportFromTarget, listTarget, readWalFile } from "./backup/open_archive.ts";
 export { previewRestore } from "./backup/preview.ts";
 export { surveyArchiveForRecovery } from "./backup/reach.ts";
-export { RescueInDoubt, rescueTable } from "./backup/rescue.ts";
 export { restoreLocalNode } from "./backup/restore.ts";
 export { ejectLocalNode } from "./members/eject.ts";
 export { dropRootPrivileges } from "./members/host_checks.ts";

@@ -51,7 +51,7 @@ export interface CopyOptions extends RestoreChoice {
 }
 
 /** A relation in a copy. */
-export interface FoundTable {
+interface FoundTable {
   readonly oid: number;
   readonly schema: string;
   readonly name: string;
@@ -59,13 +59,7 @@ export interface FoundTable {
   readonly sql: string;
 }
 
-interface RestoredCopy {
-  /** Its state, in words. */
-  readonly text: string;
-  readonly dropped: FoundTable | null;
-}
-
-export function findTables(query: RunSql, { schema, name }: TableName): Promise<FoundTable[]> {
+function findTables(query: RunSql, { schema, name }: TableName): Promise<FoundTable[]> {
   return query(
     `select c.oid::pg_catalog.int8::pg_catalog.float8, nspname as schema, relname as name, pg_catalog.format('%I.%I',
       nspname, relname) as sql
@@ -145,13 +139,10 @@ export class PastCopy implements AsyncDisposable {
     await removeTemporaryCopy(this.site.dataDir);
   }
 
-  /** Leaves a copy that is shut down. Returns null after a dry run. */
-  async restore(): Promise<RestoredCopy | null> {
+  /** Leaves a copy that is shut down. Returns its state in words, or null after a dry run. */
+  async restore(): Promise<string | null> {
     const { beforeDrop, database, signal, onProgress } = this.#options;
-    if (!beforeDrop) {
-      const text = await this.#restore(this.#first);
-      return text === null ? null : { text, dropped: null };
-    }
+    if (!beforeDrop) return await this.#restore(this.#first);
     const { major, databaseNames } = await readPlannedManifest(this.#first.plan);
     const names = Object.values(databaseNames);
     const drops = findTableDrops(this.#first.plan.wal, major, beforeDrop.name, () => {
@@ -169,9 +160,7 @@ export class PastCopy implements AsyncDisposable {
       if (await this.#restore(await this.#find({ kind: "lsn", lsn: drop.lsn })) === null) return null;
       const found = await this.#findDropped(drop, beforeDrop);
       if (found) {
-        const text =
-          `Restored to just before the commit at ${when}, which dropped ${found.table.sql} in ${found.database}`;
-        return { text, dropped: found.table };
+        return `Restored to just before the commit at ${when}, which dropped ${found.table.sql} in ${found.database}`;
       }
       onProgress("That was another table");
     }
@@ -184,7 +173,7 @@ export class PastCopy implements AsyncDisposable {
   }
 
   /** Starts the copy for writing, and shuts it down afterwards. */
-  async whileOpen<T>(run: (queryIn: (database: string) => RunSql) => Promise<T>): Promise<T> {
+  async #whileOpen<T>(run: (queryIn: (database: string) => RunSql) => Promise<T>): Promise<T> {
     await using server = await startTemporaryServer(this.site, { session_replication_role: "replica" }, null);
     if (!await server.untilReady()) throw new Error(`The restored copy does not start: ${await server.ended}`);
     const result = await run((database) => async <R>(text: string, ...params: string[]) => {
@@ -196,7 +185,7 @@ export class PastCopy implements AsyncDisposable {
   }
 
   #findDropped(drop: TableDrop, wanted: TableName): Promise<{ table: FoundTable; database: string } | null> {
-    return this.whileOpen(async (queryIn) => {
+    return this.#whileOpen(async (queryIn) => {
       const [row] = await queryIn("postgres")<{ database: string }>(
         `select datname as database from pg_catalog.pg_database where oid = ${drop.databaseOid}`,
       );
@@ -230,7 +219,7 @@ export class PastCopy implements AsyncDisposable {
       plan,
     );
     if (!database) return text;
-    const restoredOid = await this.whileOpen((queryIn) => removeOtherDatabases(queryIn("postgres"), database));
+    const restoredOid = await this.#whileOpen((queryIn) => removeOtherDatabases(queryIn("postgres"), database));
     if (others.length === 0 || restoredOid === oid) return text;
     onProgress(`${database} was made or renamed after the backup, so all databases are needed`);
     await removeTemporaryCopy(this.site.dataDir);
@@ -253,7 +242,7 @@ async function removeOtherDatabases(query: RunSql, wanted: string): Promise<stri
 }
 
 /** They were not committed at that time, and their locks would last for ever. */
-export async function rollBackPrepared(query: RunSql): Promise<void> {
+async function rollBackPrepared(query: RunSql): Promise<void> {
   const prepared = await query<{ gid: string }>(
     "select gid from pg_catalog.pg_prepared_xacts where database = pg_catalog.current_database()",
   );

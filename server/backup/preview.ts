@@ -39,12 +39,12 @@ export async function previewRestore(
 ): Promise<void> {
   await using copy = await PastCopy.prepare(config, options);
   const { site, superuser } = copy;
-  const restored = await copy.restore();
-  if (restored === null) return;
+  const text = await copy.restore();
+  if (text === null) return;
   await Deno.writeTextFile(join(site.dataDir, "standby.signal"), "");
   await using server = await startTemporaryServer(site, { hot_standby: "on", wal_retrieve_retry_interval: "1h" }, null);
   if (await server.untilReady()) {
-    await onOpen({ socketDir: site.socketDir, port: site.port, superuser, text: restored.text });
+    await onOpen({ socketDir: site.socketDir, port: site.port, superuser, text });
   }
   await keepOpen(server, site);
 }

@@ -3,8 +3,7 @@ import { join } from "node:path";
 import { commandWord, listNames, present } from "../../../base/mod.ts";
 import { findTableDrops } from "../../../pg/archive/mod.ts";
 import { requireLsn } from "../../../pg/instance/mod.ts";
-import { docBlock } from "../../kits/docs/mod.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { giveToNodes } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   flagsOfNode,
@@ -12,7 +11,6 @@ import {
   onPrimary,
   runBackupCtl,
   runWithNodeFlags,
-  startWithNodeFlags,
   untilRestorable,
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
@@ -23,36 +21,13 @@ const ODD = `"Odd ""Schema"""."Größe.*'\\ x"`;
 const SHOP = `
 create table customers (id int primary key);
 insert into customers values (1), (2);
-create table orders (
-  id serial primary key, number int generated always as identity, customer int references customers,
-  parent int references orders, note text not null default 'none' check (note <> ''));
-create index by_note on orders (note);
+create table orders (id serial primary key, customer int references customers);
 insert into orders (customer) values (1), (2), (2);
-create role clerk; create role stranger;
-alter table orders owner to app;
-grant select, update (note) on orders to clerk;
-create view open_orders as select * from orders;
-create table items (order_id int references orders);
 create schema "Odd ""Schema""";
 create table ${ODD} (id int primary key, day int) partition by range (id);
-create table low partition of ${ODD} for values from (0) to (10);
-create table high partition of ${ODD} for values from (10) to (99);
+create table low partition of ${ODD} for values from (0) to (99);
 insert into ${ODD} select generate_series(1, 20);
-create unlogged table fleeting ();
-create type mood as enum ('fine');
-create table diary (mood mood);
-create schema attic; create table attic.orders (id int primary key);
-alter default privileges grant select on tables to stranger`;
-
-/** All that the catalog says of a table, and its rows. */
-function describeSql(table: string): string {
-  return `select concat_ws(' | ', relowner::regrole, relacl,
-    (select string_agg(conname || pg_get_constraintdef(oid), ',' order by conname) from pg_constraint where conrelid = c.oid),
-    (select string_agg(pg_get_indexdef(indexrelid), ',' order by indexrelid::regclass::text) from pg_index where indrelid = c.oid),
-    (select string_agg(pg_get_expr(adbin, adrelid), ',' order by adnum) from pg_attrdef where adrelid = c.oid),
-    (select string_agg(concat(attname, attacl, attidentity), ',' order by attnum) from pg_attribute where attrelid = c.oid),
-    (select string_agg(t::text, ',' order by id) from ${table} as t)) from pg_class as c where oid = '${table}'::regclass`;
-}
+create schema attic; create table attic.orders (id int primary key)`;
 
 async function inShop(cluster: PgCluster, ...statements: string[]): Promise<string> {
   using session = await (await cluster.settled()).primary.connect("shop");
@@ -107,103 +82,29 @@ async function findsDropsInWal(cluster: PgCluster): Promise<void> {
   }
 }
 
-async function bringsADroppedTableBack(cluster: PgCluster): Promise<void> {
-  await inShop(cluster, "insert into orders (customer, note) values (1, E'last\\n\\\\.')");
-  const before = await inShop(cluster, describeSql("orders"));
-  await inShop(cluster, "drop table orders cascade");
+async function findsAnOddName(cluster: PgCluster): Promise<void> {
+  await inShop(cluster, `drop schema "Odd ""Schema""" cascade`);
   await untilRestorable(cluster);
-  const said = await runWithNodeFlags(flagsOfNode(await standbyOf(cluster)), docBlock("docs/backup.md#rescue-table"));
-  assertMatch(
-    said,
-    /back in shop as public.orders\n.*items_order_id_fkey on table public.items\n.*view public.open_orders\n$/,
-  );
-  assertEquals(await inShop(cluster, describeSql("orders")), before);
-  assertEquals(await inShop(cluster, "insert into orders default values returning id > 4 and number > 4"), "t");
+  const line = `pgraft ctl rescue --before-drop ${commandWord(ODD)}`;
+  await withPreview(await standbyOf(cluster), line, async (_session, socketDir) => {
+    using shop = await connectPostgres({ place: { socket: join(socketDir, ".s.PGSQL.3") }, database: "shop" });
+    assertEquals((await shop.query(`select count(*) from ${ODD}`)).rows, [["20"]]);
+  });
 }
 
-async function bringsItBackBesideItself(cluster: PgCluster): Promise<void> {
-  const lsn = await inShop(cluster, "select pg_current_wal_insert_lsn()");
-  await inShop(cluster, "delete from orders where customer = 2; delete from customers where id = 2");
-  const before = await inShop(cluster, describeSql("orders"));
-  await untilRestorable(cluster);
-  const said = await runWithNodeFlags(
-    flagsOfNode((await cluster.settled()).primary),
-    `pgraft ctl rescue --table public.orders --into shop --time ${lsn}`,
-  );
-  assertMatch(
-    said,
-    /as public.orders_rescued\n[^]*foreign key is missing: .*violates.*\n +alter table public.orders_rescued add/,
-  );
-  assertEquals(
-    await inShop(cluster, "insert into orders_rescued default values", "select count(*) from orders_rescued"),
-    "6",
-  );
-  assertMatch(await inShop(cluster, describeSql("orders_rescued")), /REFERENCES orders_rescued.*orders_id_seq_rescued/);
-  assertEquals(await inShop(cluster, describeSql("orders")), before);
-}
-
-async function bringsPartitionsBack(cluster: PgCluster): Promise<void> {
-  assertMatch(await rescue(cluster, "--table low --into shop --time latest"), /low_rescued[^]*was a partition of/);
-  assertEquals(await inShop(cluster, "select count(*) from low_rescued"), "9");
-  await inShop(cluster, `drop schema "Odd ""Schema""" cascade; create table high ()`);
-  assertMatch(
-    await rescue(cluster, `--before-drop ${commandWord(ODD)} --into shop`),
-    /high_rescued[^]*schema .* made again/,
-  );
-  assertEquals(await inShop(cluster, `select count(*) || ' ' || count(distinct tableoid) from ${ODD}`), "20 2");
-}
-
-async function changesNothingIfItFails(cluster: PgCluster): Promise<void> {
-  await inShop(cluster, "drop table diary; drop type mood");
+async function saysWhyItFails(cluster: PgCluster): Promise<void> {
   for (
     const [words, said] of [
-      ["--table diary --into shop", /Nothing was restored.*type "public.mood" does not exist/],
-      ["--table diary --into shpo", /database "shpo" does not exist/],
-      ["--table never --into shop", /no commit that dropped never in shop/],
-      ["--table fleeting --into shop --time latest", /is unlogged/],
+      ["--time latest --database shpo", /no database shpo/],
+      ["--before-drop never --database shop", /no commit that dropped never in shop/],
       ["--time latest --dir /nowhere", /can't write to \/nowhere/],
     ] as const
   ) assertMatch(await rescue(cluster, words, 1), said);
-  assertEquals(await inShop(cluster, "select to_regclass('diary')"), "");
-}
-
-async function rollsBackWhenInterrupted(cluster: PgCluster): Promise<void> {
-  await inShop(
-    cluster,
-    "create table slow (id int check (pg_advisory_xact_lock(id)::text = ''))",
-    "insert into slow values (1)",
-    "drop table slow",
-  );
-  await untilRestorable(cluster);
-  using holder = await (await cluster.settled()).primary.connect("shop");
-  await holder.query("select pg_advisory_lock(1)");
-  await using process = startWithNodeFlags(
-    flagsOfNode(await standbyOf(cluster)),
-    "pgraft ctl rescue --table slow --into shop",
-  );
-  const untilLoads = (count: string, filter: string): Promise<unknown> =>
-    until(
-      async () =>
-        await onPrimary(
-          cluster,
-          `select count(*) from pg_stat_activity where application_name = 'pgraft rescue' and ${filter}`,
-        ) === count,
-      { what: `${count} loads run`, timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 500 },
-    );
-  await untilLoads("1", "wait_event = 'advisory'");
-  process.signal("SIGINT");
-  await process.ended;
-  await untilLoads("0", "true");
-  assertEquals(await inShop(cluster, "select to_regclass('slow')"), "");
 }
 
 async function worksWithoutItsNode(cluster: PgCluster): Promise<void> {
   const flags = [...flagsOfNode(cluster.node(1)), `--api-socket=${cluster.node(1).agent.directory}/none.sock`];
   assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), /can be restored here/);
-  assertMatch(
-    await runWithNodeFlags(flags, "pgraft ctl rescue --table slow --into shop", 1),
-    /No node could be reached/,
-  );
 }
 
 async function opensOneDatabaseBeforeADrop(cluster: PgCluster, dir: string): Promise<void> {
@@ -251,12 +152,9 @@ Deno.test("ctl rescue", async (t) => {
     await inShop(cluster, SHOP);
     await runSteps(t, cluster, [
       ["finds each drop in the WAL, and nothing else", findsDropsInWal],
-      ["brings a dropped table back from a standby, as it was", bringsADroppedTableBack],
-      ["brings it back under a new name, without a foreign key that no longer holds", bringsItBackBesideItself],
-      ["brings back a partition, and a partitioned table with an odd name", bringsPartitionsBack],
-      ["changes nothing if it fails, and says why", changesNothingIfItFails],
-      ["rolls the load back when it is interrupted", rollsBackWhenInterrupted],
-      ["needs its node only to load a table", worksWithoutItsNode],
+      ["finds the drop of a partitioned table with an odd name", findsAnOddName],
+      ["says why it fails", saysWhyItFails],
+      ["works without its node", worksWithoutItsNode],
       ["opens one database before a drop, on another disk", (cluster) => opensOneDatabaseBeforeADrop(cluster, dir)],
     ]);
     assertEquals(await listNames(scratch), []);
