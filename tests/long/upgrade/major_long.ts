@@ -91,13 +91,14 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
     await step("no client sees an error, and the tables keep their files", async () => {
       using same = await connectPostgres({ place: writersOf(primary) });
       using changed = await connectPostgres({ place: writersOf(primary) });
-      await same.query("set work_mem = '7MB'; prepare mine as select id from plain where id = 1");
+      await same.query("set work_mem = '7MB'");
+      await same.query("prepare mine as select id from plain where id = 1");
       // Each major version adds columns to this view.
       await changed.query("prepare theirs as select * from pg_stat_user_tables");
       await run(upgradeBlock("major"));
       assertEquals((await same.query("execute mine")).rows, [["1"]]);
       assertEquals((await same.query("show work_mem")).rows, [["7MB"]]);
-      await assertRejects(() => changed.query("execute theirs"), Error, "theirs");
+      await assertRejects(() => changed.query("execute theirs"), Error, "cached plan must not change result type");
       await ledger.untilAcknowledged(ROWS);
       await assertWhole(cluster, NEW.major, sums);
       assertEquals(ledger.rows().filter(({ outcome }) => outcome !== "acknowledged"), []);
