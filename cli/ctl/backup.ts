@@ -50,7 +50,7 @@ function* summaryLines({ health, warnings, archive, key, jobs }: BackupsJson): G
   yield* archive.gaps.map((gap) =>
     `Gap after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.why}`
   );
-  yield* archive.branches.map((one) =>
+  yield* archive.abandoned_timelines.map((one) =>
     `A failover abandoned timeline ${one.timeline} from ${one.fork_lsn} to ${one.end_lsn}. ` +
     `--time ${new Date(one.until_ms).toISOString()} or --timeline ${one.timeline} restores it`
   );

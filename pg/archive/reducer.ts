@@ -32,7 +32,7 @@ const MAX_JOBS = 12;
 const MAX_BACKUPS = 2000;
 const MAX_KEYS = 1000;
 /** The target has them all. The state only lists the newest. */
-const MAX_BRANCHES = 20;
+const MAX_ABANDONED = 20;
 
 /** The file in a data member's directory that holds the keys. */
 export const BACKUP_KEYS_FILE = "backup_keys";
@@ -109,7 +109,7 @@ function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistor
     backups: [],
     garbage: [],
     jobs: [],
-    branches: [],
+    abandoned: [],
     auditedAtMs: null,
     missing: [],
     damaged: [],
@@ -168,7 +168,7 @@ function onHistory(archive: WalArchive, given: WalHistory): WalArchive {
     archive.history.find(({ timeline, beginLsn }) => timeline === one.timeline && beginLsn === one.beginLsn) ?? one
   );
   const lsn = Math.min(position.lsn, sharedWalEnd(history, archive.history));
-  const branch = { timeline: position.timeline, forkLsn: lsn, endLsn: position.lsn, atMs: position.atMs };
+  const left = { timeline: position.timeline, forkLsn: lsn, endLsn: position.lsn, atMs: position.atMs };
   const isBeforeFork = (one: Defect): boolean => one.kind !== "wal" || one.fromLsn < lsn;
   return {
     ...archive,
@@ -180,8 +180,8 @@ function onHistory(archive: WalArchive, given: WalHistory): WalArchive {
       toLsn: Math.min(gap.toLsn, lsn),
     })),
     backups: archive.backups.map((one) => one.endLsn <= lsn ? one : { ...one, isAbandoned: true }),
-    branches: [...archive.branches, ...lsn < position.lsn && position.timeline > 0 ? [branch] : []].slice(
-      -MAX_BRANCHES,
+    abandoned: [...archive.abandoned, ...lsn < position.lsn && position.timeline > 0 ? [left] : []].slice(
+      -MAX_ABANDONED,
     ),
     missing: archive.missing.filter(isBeforeFork),
     damaged: archive.damaged.filter(isBeforeFork),

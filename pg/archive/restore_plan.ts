@@ -15,7 +15,7 @@ import {
   type WalObject,
 } from "./keys.ts";
 import {
-  type AbandonedBranch,
+  type AbandonedTimeline,
   type BaseBackup,
   type CatalogEntry,
   headOfHistory,
@@ -41,8 +41,8 @@ export type RecoveryStop =
 /** What an operator asks for. A name is that of a backup, or one given to `pg_create_restore_point()`. */
 export type RestoreTarget = RecoveryStop | { readonly kind: "name"; readonly name: string };
 
-/** An abandoned branch in the target, with the time in which its timeline was the primary's. */
-export interface ArchivedBranch extends AbandonedBranch {
+/** An abandoned timeline in the target, with the time in which its timeline was the primary's. */
+export interface TimedAbandonedTimeline extends AbandonedTimeline {
   /** Null if it is lost. */
   readonly history: WalHistory | null;
   readonly fromMs: number;
@@ -60,7 +60,7 @@ export interface ArchiveContent {
   /** By timeline. */
   readonly histories: ReadonlyMap<number, WalHistory>;
   /** The WAL that is not on that history, oldest first. */
-  readonly branches: readonly ArchivedBranch[];
+  readonly abandoned: readonly TimedAbandonedTimeline[];
   /** The backups that are not trusted, can't be read or lack an object, oldest first. */
   readonly refused: readonly { readonly id: string; readonly why: string }[];
 }
@@ -106,11 +106,11 @@ async function readHistories(store: ObjectStore, entries: readonly CatalogEntry[
   return histories;
 }
 
-function findBranches(
+function findAbandoned(
   objects: readonly WalObject[],
   histories: ArchiveContent["histories"],
   newest: WalHistory,
-): ArchivedBranch[] {
+): TimedAbandonedTimeline[] {
   const heads = [...histories.values()].map(headOfHistory).sort((a, b) => a.timeline - b.timeline);
   return [...Map.groupBy(objects, ({ timeline }) => timeline)].flatMap(([timeline, own]) => {
     const history = histories.get(timeline) ?? null;
@@ -142,14 +142,14 @@ export async function readArchiveContent(store: ObjectStore): Promise<ArchiveCon
   const histories = await readHistories(store, backups);
   const history = present(histories.get(Math.max(...histories.keys())), "a history");
   const wal = await openArchivedWal(store, history, identity.segmentBytes);
-  return { store, identity, backups, refused, wal, histories, branches: findBranches(objects, histories, history) };
+  return { store, identity, backups, refused, wal, histories, abandoned: findAbandoned(objects, histories, history) };
 }
 
 /** The same archive on the history of another timeline; null if that is not known. */
 export async function contentOnTimeline(content: ArchiveContent, timeline: number): Promise<ArchiveContent | null> {
   const history = content.histories.get(timeline);
   if (!history) return null;
-  return { ...content, branches: [], wal: await openArchivedWal(content.store, history, content.wal.segmentBytes) };
+  return { ...content, abandoned: [], wal: await openArchivedWal(content.store, history, content.wal.segmentBytes) };
 }
 
 /** One plan for each backup that can be restored, oldest first. */
@@ -184,16 +184,16 @@ export async function planRestore(content: ArchiveContent, target: RestoreTarget
 /** A time means the timeline that was the primary's at that time, even if a failover has abandoned it since. */
 async function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "time" }): Promise<RestorePlan | null> {
   const newest = headOfHistory(content.wal.history).timeline;
-  const branch = content.branches.findLast(({ timeline, fromMs, untilMs }) =>
+  const left = content.abandoned.findLast(({ timeline, fromMs, untilMs }) =>
     timeline < newest && fromMs <= stop.atMs && stop.atMs < untilMs
   );
-  if (!branch) return plansOf(content, stop).findLast(reachesStop) ?? null;
-  const own = await contentOnTimeline(content, branch.timeline);
+  if (!left) return plansOf(content, stop).findLast(reachesStop) ?? null;
+  const own = await contentOnTimeline(content, left.timeline);
   if (own === null) {
     throw new ArchiveDamage(
-      `Timeline ${branch.timeline} may have been the primary's at that time, but its history is lost. Put the object ` +
+      `Timeline ${left.timeline} may have been the primary's at that time, but its history is lost. Put the object ` +
         `${content.identity.id}/${
-          historyKey(branch.timeline)
+          historyKey(left.timeline)
         } back, or restore without its commits by --timeline ${newest}`,
     );
   }
@@ -205,10 +205,10 @@ async function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "t
 
 /** Says what the archive has, or had, beyond the end of a plan for its latest state; null if nothing is known. */
 export function whyShort(
-  { wal, branches, identity, backups }: ArchiveContent,
+  { wal, abandoned, identity, backups }: ArchiveContent,
   { stretch }: RestorePlan,
 ): string | null {
-  const unplaced = branches.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
+  const unplaced = abandoned.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
   if (unplaced) {
     return `The archive has WAL of timeline ${unplaced.timeline} up to ${new Date(unplaced.atMs).toISOString()}, ` +
       `but the object ${identity.id}/${historyKey(unplaced.timeline)}, which places it, is missing or damaged`;
@@ -271,7 +271,7 @@ async function planRestorePoint(content: ArchiveContent, name: string): Promise<
   return null;
 }
 
-/** Says which times and positions can be restored: one line for each stretch of WAL, and each abandoned branch. */
+/** Says which times and positions can be restored: one line for each stretch of WAL, and each abandoned timeline. */
 export function describeRestorable(content: ArchiveContent): string[] {
   const firsts = plansOf(content, { kind: "latest" }).filter((plan, at, all) => plan.stretch !== all[at - 1]?.stretch);
   return [
@@ -280,13 +280,13 @@ export function describeRestorable(content: ArchiveContent): string[] {
       const what = stretch.atMs < backup.endedAtMs ? `backup ${backup.id}` : times.join(" to ");
       return `${what} (${formatLsn(backup.endLsn)} to ${formatLsn(stretch.endLsn)})`;
     }),
-    ...content.branches.map((branch) =>
-      branch.history ? describeBranch(branch) : `timeline ${branch.timeline} has WAL, but its history is lost`
+    ...content.abandoned.map((left) =>
+      left.history ? describeAbandoned(left) : `timeline ${left.timeline} has WAL, but its history is lost`
     ),
   ];
 }
 
-export function describeBranch({ timeline, forkLsn, endLsn, atMs }: AbandonedBranch): string {
+export function describeAbandoned({ timeline, forkLsn, endLsn, atMs }: AbandonedTimeline): string {
   return `the abandoned timeline ${timeline} up to ${new Date(atMs).toISOString()} (${formatLsn(forkLsn)} to ${
     formatLsn(endLsn)
   })`;

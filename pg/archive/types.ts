@@ -57,7 +57,7 @@ export type Defect =
   );
 
 /** Archived WAL that a failover has left behind. */
-export interface AbandonedBranch {
+export interface AbandonedTimeline {
   readonly timeline: number;
   readonly forkLsn: Lsn;
   readonly endLsn: Lsn;
@@ -159,7 +159,7 @@ export interface WalArchive extends ArchiveIdentity {
   /** Failed, deleted and expired backups whose objects are still to be removed. */
   readonly garbage: readonly string[];
   readonly jobs: readonly BackupJob[];
-  readonly branches: readonly AbandonedBranch[];
+  readonly abandoned: readonly AbandonedTimeline[];
   /** When the target was last listed and compared with this state. */
   readonly auditedAtMs: number | null;
   /** What that audit could not find or write again. */

@@ -14,9 +14,9 @@ import {
 import { FILLER_TEXT, segmentOfName } from "../instance/mod.ts";
 
 /** Without its history, WAL of this timeline or of the newest one would pass for absent, and a recovery end before it. */
-function requireHistories({ branches, wal }: ArchiveContent, wanted: number | null): void {
+function requireHistories({ abandoned, wal }: ArchiveContent, wanted: number | null): void {
   const newest = headOfHistory(wal.history).timeline;
-  const lost = branches.find(({ history, timeline }) => !history && (timeline > newest || timeline === wanted));
+  const lost = abandoned.find(({ history, timeline }) => !history && (timeline > newest || timeline === wanted));
   if (!lost) return;
   throw new ArchiveDamage(
     `The archive has WAL of timeline ${lost.timeline}, but ${

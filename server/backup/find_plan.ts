@@ -6,7 +6,7 @@ import {
   backupChain,
   type BackupKey,
   contentOnTimeline,
-  describeBranch,
+  describeAbandoned,
   describeRestorable,
   findBackup,
   headOfHistory,
@@ -84,7 +84,7 @@ async function readCandidate(target: BackupTarget, id: string, choice: RestoreCh
 /** Why a plan for the latest state ends before the archive did; null if nothing shows that. */
 function findShortfall({ id, content }: Candidate, plan: RestorePlan, choice: RestoreChoice): string | null {
   const { known, timeline = null } = choice;
-  if (timeline !== null) return whyShort({ ...content, wal: plan.wal, branches: [] }, plan);
+  if (timeline !== null) return whyShort({ ...content, wal: plan.wal, abandoned: [] }, plan);
   if (known?.archive !== id) return whyShort(content, plan);
   // A running cluster uploads several segments at once, so a hole beyond its position may be closed in a moment.
   return plan.stretch.endLsn >= known.lsn
@@ -226,13 +226,13 @@ function describeEnd({ wal, stretch }: RestorePlan, { to, allowShort }: RestoreC
 
 function* notesOn(
   { backup, chain, wal, store, stop, stretch }: RestorePlan,
-  { identity, backups, refused, branches }: ArchiveContent,
+  { identity, backups, refused, abandoned }: ArchiveContent,
   end: string,
 ): Generator<string> {
   yield `Backup ${backup.id} of the cluster ${identity.cluster}, with WAL up to ${end}`;
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
-  const branch = branches.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
-  if (branch) yield `This follows ${describeBranch(branch)}, which a failover has left behind`;
+  const left = abandoned.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
+  if (left) yield `This follows ${describeAbandoned(left)}, which a failover has left behind`;
   const older = plansOf({ store, backups, wal }, stop).findLast((one) =>
     one.stretch.startLsn === stretch.startLsn && one.backup.endLsn < (chain[0]?.endLsn ?? 0)
   )?.backup;

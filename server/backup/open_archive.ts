@@ -49,7 +49,7 @@ export interface ListedArchive {
   readonly restorable: readonly string[];
   /** The stretches of WAL on the newest history. */
   readonly wal: readonly { readonly start_lsn: string; readonly end_lsn: string; readonly archived_at_ms: number }[];
-  readonly abandoned_branches: readonly {
+  readonly abandoned_timelines: readonly {
     readonly timeline: number;
     readonly fork_lsn: string;
     readonly end_lsn: string;
@@ -113,7 +113,7 @@ async function chooseArchives(
 }
 
 function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "is_readable"> {
-  const { identity, backups, branches, refused, wal: { stretches, segmentBytes } } = content;
+  const { identity, backups, abandoned, refused, wal: { stretches, segmentBytes } } = content;
   return {
     cluster: identity.cluster,
     restorable: describeRestorable(content),
@@ -122,7 +122,7 @@ function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "i
       end_lsn: formatLsn(endLsn),
       archived_at_ms: atMs,
     })),
-    abandoned_branches: branches.map(({ timeline, forkLsn, endLsn, atMs }) => ({
+    abandoned_timelines: abandoned.map(({ timeline, forkLsn, endLsn, atMs }) => ({
       timeline,
       fork_lsn: formatLsn(forkLsn),
       end_lsn: formatLsn(endLsn),
@@ -155,7 +155,7 @@ export async function listTarget(source: ArchiveSource, choice: ArchiveChoice): 
       cluster: null,
       restorable: [],
       wal: [],
-      abandoned_branches: [],
+      abandoned_timelines: [],
       backups: [],
       problems: [],
     };

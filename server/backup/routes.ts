@@ -178,7 +178,7 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
     tested_at_ms: tested?.atMs ?? null,
     test_took_ms: tested?.tookMs ?? null,
     audited_at_ms: archive.auditedAtMs,
-    branches: archive.branches.filter(({ forkLsn }) => forkLsn > oldestNeededLsn(archive)).map((one) => ({
+    abandoned_timelines: archive.abandoned.filter(({ forkLsn }) => forkLsn > oldestNeededLsn(archive)).map((one) => ({
       timeline: one.timeline,
       fork_lsn: formatLsn(one.forkLsn),
       end_lsn: formatLsn(one.endLsn),

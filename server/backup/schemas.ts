@@ -60,7 +60,7 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
     tested_at_ms: described(v.nullable(v.number()), "The last test restore that passed"),
     test_took_ms: v.nullable(v.number()),
     audited_at_ms: described(v.nullable(v.number()), "When the target was last compared with the catalog"),
-    branches: described(
+    abandoned_timelines: described(
       v.array(v.object({ timeline: UINT, fork_lsn: v.string(), end_lsn: v.string(), until_ms: v.number() })),
       "Archived WAL that failovers have abandoned",
     ),

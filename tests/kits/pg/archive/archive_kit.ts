@@ -89,7 +89,7 @@ export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
     backups: [sampleBackup(0)],
     garbage: [],
     jobs: [],
-    branches: [],
+    abandoned: [],
     auditedAtMs: backupDay(1),
     missing: [],
     damaged: [],
