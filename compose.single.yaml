@@ -8,10 +8,13 @@ services:
     extends: { file: compose.yaml, service: router }
     environment:
       PGRAFT_ROUTER_API: https://pg1:8008
+  router-files:
+    extends: { file: compose.yaml, service: router-files }
   upgrade:
     extends: { file: compose.yaml, service: upgrade }
 
 volumes:
   pg1:
   backups:
+  router:
   socket:
