@@ -56,14 +56,14 @@ interface RescueRequest extends Values<typeof COPY_OPTIONS> {
 }
 
 /** A copy of the cluster may write to the same target. Without an answer from the node, all archives are searched. */
-async function askForOwnArchive(client: CtlClient, to: RestoreTarget): Promise<Partial<RestoreChoice>> {
+async function askForOwnArchive(client: CtlClient, { to, branch }: RescueRequest): Promise<Partial<RestoreChoice>> {
   const { archive, backups: current = [], former_archives: former = [] } =
     await client.call("GET /v1/backups").catch(() => null) ?? {};
   const old = former.findLast((one) =>
     to.kind === "time" && to.atMs <= one.archived_at_ms && one.backups.some(({ ended_at_ms }) => ended_at_ms <= to.atMs)
   );
   const own = old ?? archive;
-  if (!own) return {};
+  if (!own || branch !== null && branch !== archive?.branch) return {};
   const backups = old?.backups ?? current;
   const known = {
     archive: own.id,
@@ -110,7 +110,7 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
     });
     const options = {
       ...request,
-      ...await askForOwnArchive(client, request.to),
+      ...await askForOwnArchive(client, request),
       ...archive !== null && { archive },
       dir: directory,
       isDryRun: request.dryRun,

@@ -33,6 +33,7 @@ import { type NodeRequest, restoreNode } from "./restore_node.ts";
 export const SHARED_OPTIONS = {
   archive: valueOption(textType("ID"), "Which of the target's archives, if several have that state"),
   from: valueOption(textType("BACKUP"), "Begin with this backup, if a newer one is damaged"),
+  branch: valueOption(textType("ID"), "Which cluster to follow, if several have used one archive"),
   timeline: valueOption(wholeNumberType("N", 1), "Follow this timeline, which a failover has abandoned"),
   allowShort: flagOption("With latest, stop at a hole or a damaged object instead of failing"),
   oldKeys: flagOption("Trust objects with a replaced key, which whoever knew it could forge"),
@@ -71,7 +72,8 @@ export function previewText({ text, socketDir, port, superuser }: OpenPreview): 
 }
 
 async function restore(
-  { to, archive, from, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, ...node }: RestoreRequest,
+  { to, archive, from, branch, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, ...node }:
+    RestoreRequest,
   context: CliContext,
 ): Outcome {
   const { io } = context;
@@ -88,6 +90,7 @@ async function restore(
     to: to(io.now()),
     archive,
     from,
+    branch,
     timeline,
     allowShort,
     oldKeys,

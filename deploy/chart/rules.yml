@@ -175,7 +175,7 @@ groups:
           description: "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`."
 
       - alert: PgraftBackupProblem
-        expr: max by (job) (pgraft_findings{code=~"backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_untested"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_branch|backup_untested"} and on (job, instance) pgraft_is_leader == 1)
         for: 10m
         labels:
           severity: warning
@@ -319,7 +319,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_untested|disk|connections|certificate|certificate_ends|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_branch|backup_untested|disk|connections|certificate|certificate_ends|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

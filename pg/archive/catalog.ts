@@ -1,4 +1,5 @@
 import { backoffMs, type Lsn } from "../../base/mod.ts";
+import { isContested } from "./branches.ts";
 import type {
   ArchiveState,
   BackupChange,
@@ -103,6 +104,7 @@ export function trustedBackup(archive: WalArchive): BaseBackup | null {
 export function whyNotDelete(archive: WalArchive, ids: readonly string[]): string | null {
   const job = activeBackupJob(archive);
   if (job) return `Job ${job.id} may need it; wait for its end`;
+  if (isContested(archive)) return "Another cluster may need it; see pgraft ctl backup list";
   const backups = archive.backups.filter(({ id }) => !ids.includes(id));
   if (backups.length + ids.length !== archive.backups.length) return "It is deleted already";
   const child = backups.find(({ parent }) => parent !== null && ids.includes(parent));
@@ -149,7 +151,7 @@ export function failedBackupJobs({ jobs }: WalArchive, kind: "backup" | "test"):
 
 /** Returns the job that is due. */
 export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupTask | null {
-  if (activeBackupJob(archive) !== null || archive.trouble !== null) return null;
+  if (activeBackupJob(archive) !== null || archive.trouble !== null || archive.branch.waiting) return null;
   // "Not equal", so that one job under a clock that ran ahead does not stop the schedule.
   const isDue = (lastMs: number | undefined, intervalMs: number): boolean =>
     intervalMs > 0 &&
@@ -197,6 +199,7 @@ function lastingBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, nowM
  * backups; null for nothing. Only sound backups count for these.
  */
 export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupChange | null {
+  if (isContested(archive)) return null;
   const { backups } = archive;
   const usable = soundBackups(archive).filter(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone);
   const byAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - policy.keepForMs);

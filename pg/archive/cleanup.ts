@@ -1,4 +1,5 @@
 import { forEachInParallel } from "../../base/mod.ts";
+import { isContested } from "./branches.ts";
 import { hasGapWithin, oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
 import { backupKeys, listCatalog, listKeys, listWalObjects, type WalObject, walObjectKey } from "./keys.ts";
 import { headOfHistory, type ObjectStore, timelineOfSegment, type WalArchive } from "./types.ts";
@@ -34,7 +35,8 @@ export async function removeNeedlessWal(
   archive: WalArchive,
   folder: WalObject["folder"],
 ): Promise<void> {
-  const neededLsn = oldestNeededLsn(archive);
+  if (archive.branch.waiting || archive.branch.isCopy) return;
+  const neededLsn = isContested(archive) ? 0 : oldestNeededLsn(archive);
   const spans = archive.backups.map((one) => walOfBackup(archive, one));
   const known = (await listWalObjects(store, folder)).filter(({ timeline }) =>
     timeline <= headOfHistory(archive.history).timeline
@@ -60,7 +62,9 @@ export async function removeBackupObjects(store: ObjectStore, id: string): Promi
  * Removes backups whose entry has arrived after their removal: from a job that had failed, or from the audit of a former
  * primary. Any other that has a part stays, because this state may be outdated too.
  */
-export async function removeLateBackups(store: ObjectStore, { backups, jobs }: WalArchive): Promise<void> {
+export async function removeLateBackups(store: ObjectStore, archive: WalArchive): Promise<void> {
+  if (isContested(archive)) return;
+  const { backups, jobs } = archive;
   for (const id of await listCatalog(store)) {
     if (backups.some((one) => one.id === id)) continue;
     if (jobs.some((job) => job.id === id && job.state === "failed")) await removeBackupObjects(store, id);
@@ -76,7 +80,7 @@ export async function removeArchive(store: ObjectStore, { garbage, jobs }: WalAr
   for (const id of new Set([...await listCatalog(store), ...garbage, ...jobs.map(({ id }) => id)])) {
     await removeBackupObjects(store, id);
   }
-  for (const folder of ["wal", "tail", "history", "cluster", "index"]) {
+  for (const folder of ["wal", "tail", "history", "cluster", "heartbeats", "index"]) {
     await forEachInParallel(await listKeys(store, folder), MAX_REMOVALS, (key) => store.remove(key));
   }
 }

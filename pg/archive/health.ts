@@ -1,4 +1,6 @@
 import { formatLsn } from "../../base/mod.ts";
+import { isContested } from "./branches.ts";
+import { WAITING_TEXT } from "./heartbeats.ts";
 import { commonBackupPolicy, currentBackups, defectsOf, failedBackupJobs, REPEATED_FAILURES } from "./catalog.ts";
 import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
 import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
@@ -62,8 +64,22 @@ function isOverdue(elapsedMs: number, intervalMs: number): boolean {
   return intervalMs > 0 && elapsedMs > 2 * intervalMs + GRACE_MS;
 }
 
+function* branchProblems({ branch: { id, rivals, waiting } }: WalArchive): Generator<BackupProblem> {
+  if (rivals.length === 0) return;
+  const others = rivals.map(({ branch, atMs }) => `${branch}, last seen at ${new Date(atMs).toISOString()}`);
+  yield problem(
+    "backup_branch",
+    "another cluster uses the archive",
+    `Another cluster uses the archive. This one is the branch ${id}, and the other ${others.join(", and ")}. ` +
+      `${waiting ? "No WAL is archived, nothing" : "Nothing"} expires, and a restore must be told which to follow. ` +
+      "Stop the cluster that does not count, or give it another target. " +
+      `If this one counts, then run pgraft ctl backup choose ${id}`,
+  );
+}
+
 function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
-  const { trouble, position, beganAtMs, auditedAtMs } = archive;
+  const { position, beganAtMs, auditedAtMs, branch } = archive;
+  const trouble = archive.trouble ?? (branch.waiting && WAITING_TEXT);
   const lagMs = nowMs - (position.atMs || beganAtMs);
   if (trouble !== null) yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}`);
   else if (lagMs > MAX_LAG_MS) {
@@ -198,11 +214,15 @@ export function backupHealthOf(state: ArchiveState, members: readonly number[], 
     (currentBackups(archive).some(({ isTested }) => isTested) ? "" : " but not with these backups");
   const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}${how}` : "not tested yet";
   return {
-    text: currentBackups(archive).length > 0
+    text: archive.branch.rivals.length > 0
+      ? "Several clusters use the archive"
+      : currentBackups(archive).length > 0 && !isContested(archive)
       ? `Restorable to ${ago(nowMs - archive.position.atMs)}, ${tested}`
       : "The present can't be restored",
     problems: [
-      ...[walProblems, baseBackupProblems, jobProblems].flatMap((find) => [...find(archive, policy, nowMs)]),
+      ...[branchProblems, walProblems, baseBackupProblems, jobProblems].flatMap((
+        find,
+      ) => [...find(archive, policy, nowMs)]),
       ...badPageProblems(archive, members),
       ...problems,
     ],

@@ -3,6 +3,7 @@ import {
   type BaseBackup,
   type Bytes,
   type CatalogEntry,
+  type Heartbeat,
   historyUpTo,
   type ObjectStore,
   parseWalHistory,
@@ -68,13 +69,20 @@ export async function listArchivedTimelines(store: ObjectStore): Promise<number[
   return (await store.list("history")).filter((name) => /^[0-9A-F]{8}$/.test(name)).map((name) => parseInt(name, 16));
 }
 
-/** The newest of them; 0 for none. */
-export async function newestArchivedTimeline(store: ObjectStore): Promise<number> {
-  return (await listArchivedTimelines(store)).at(-1) ?? 0;
-}
-
 export async function readArchivedHistory(store: ObjectStore, timeline: number): Promise<WalHistory> {
   return parseWalHistory(timeline, new TextDecoder().decode(await readObject(store, historyKey(timeline))));
+}
+
+export function heartbeatKey({ branch, number, nonce, atMs }: Heartbeat): string {
+  return `heartbeats/${branch}-${hex(number, 8)}-${nonce}-${atMs}`;
+}
+
+export async function listHeartbeats(store: ObjectStore): Promise<Heartbeat[]> {
+  return (await store.list("heartbeats")).flatMap((name) => {
+    const [, branch, number = "", nonce = "", time] =
+      /^([\da-f]{1,8})-([\dA-F]{8})-([\da-f]{8})-([1-9]\d{0,13})$/.exec(name) ?? [];
+    return branch ? [{ branch, number: parseInt(number, 16), nonce, atMs: Number(time) }] : [];
+  });
 }
 
 /** The keys of a backup. Its entries in the catalog are written last and removed first. */

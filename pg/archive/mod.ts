@@ -5,10 +5,12 @@
  * @module
  */
 export * from "./audit.ts";
+export * from "./branches.ts";
 export * from "./catalog.ts";
 export * from "./cleanup.ts";
 export * from "./dropped_tables.ts";
 export * from "./health.ts";
+export * from "./heartbeats.ts";
 export * from "./keys.ts";
 export * from "./reducer.ts";
 export * from "./restore_plan.ts";

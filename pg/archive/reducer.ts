@@ -1,3 +1,4 @@
+import { branchAfterRecovery, branchIdOf, firstBranchId, newBranch, withHeartbeat } from "./branches.ts";
 import { activeBackupJob, backupChain, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
 import { compactTime } from "./keys.ts";
 import {
@@ -56,7 +57,10 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
   }
   const { former } = state;
   if (command.type === "recover") {
-    const archive = afterRecovery(state.archive, command.found);
+    const { found, branch, atMs } = command;
+    const known = afterRecovery(state.archive, found);
+    const archive = known &&
+      { ...known, branch: branchAfterRecovery(known.branch, branch, atMs, found?.branch ?? null) };
     return { ...state, archive, former: former.filter(({ id }) => id !== archive?.id) };
   }
   if (command.type === "keys" || command.type === "keys_kept") return applyKeyChange(state, command, entry);
@@ -87,7 +91,10 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     return { ...state, former: former.map((one) => withMarks(one, [command.id], { isKept: command.isKept })) };
   }
   if (command.type === "begin") {
-    const archive = newArchive(command.identity, command.epoch, command.history);
+    const begun = newArchive(command.identity, command.epoch, command.history);
+    // A rival still makes a restore from this target ambiguous.
+    const rivals = state.archive?.marker === begun.marker ? state.archive.branch.rivals : [];
+    const archive = { ...begun, branch: { ...begun.branch, rivals } };
     return { ...state, archive, former: former.filter(({ marker }) => marker === archive.marker) };
   }
   if (state.archive === null) return NOT_BEGUN;
@@ -103,6 +110,7 @@ function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistor
     ...identity,
     epoch,
     history,
+    branch: newBranch(firstBranchId(identity.id)),
     position,
     trouble: null,
     gaps: [],
@@ -125,7 +133,11 @@ function applyPrimaryChange(
 ): WalArchive | string {
   switch (change.type) {
     case "resume":
-      return archive.epoch === epoch ? archive : { ...onHistory(archive, change.history), epoch };
+      return archive.epoch === epoch ? archive : { ...withOwnTimeline(onHistory(archive, change.history)), epoch };
+    case "heartbeat":
+      return change.archive === archive.id
+        ? { ...archive, branch: withHeartbeat(archive, change) }
+        : "The archive has ended";
     case "advance":
       return change.archive === archive.id && change.fromLsn === archive.position.lsn
         ? { ...archive, position: change.to, trouble: null }
@@ -144,6 +156,13 @@ function applyPrimaryChange(
     case "assign":
       return assignBackupJob(archive, change, epoch);
   }
+}
+
+/** Marks the first timeline of a new branch. */
+function withOwnTimeline(archive: WalArchive): WalArchive {
+  const { id, history, branch } = archive;
+  if (branchIdOf(id, history) === branch.id) return archive;
+  return { ...archive, history: history.with(-1, { ...headOfHistory(history), branch: branch.id }) };
 }
 
 function withGap(archive: WalArchive, toLsn: number, why: string): WalArchive {
@@ -238,6 +257,10 @@ function applyBackupChange(archive: WalArchive, change: BackupChange, entry: Arc
       return findBackup(backups, change.id)
         ? withMarks(archive, [change.id], { isKept: change.isKept })
         : "It is deleted";
+    case "choose":
+      return change.branch === archive.branch.id
+        ? { ...archive, branch: { ...archive.branch, isChosen: true } }
+        : `This cluster is the branch ${archive.branch.id}. Run the command on the cluster that counts, or found one from its branch with pgraft restore --branch`;
     case "removed":
       return { ...archive, garbage: garbage.filter((id) => id !== change.id) };
   }

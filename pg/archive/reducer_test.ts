@@ -6,6 +6,8 @@ import { storedIdentityOf } from "./keys.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, type ArchiveState, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
+const RECOVER = { type: "recover", branch: "b", atMs: 5 } as const;
+
 Deno.test("a refused archive command says why, and changes nothing", () => {
   const to = { timeline: 2, lsn: 5000, atMs: 1 };
   const advance = { type: "advance", epoch: 2, archive: "a", fromLsn: 4000, to } as const;
@@ -96,6 +98,7 @@ Deno.test("a recovery takes over what the survivor has missed, and lets nothing 
     sampleBackup(130, { timeline: 3 }),
   ];
   const found = {
+    branch: null,
     identity: storedIdentityOf(sampleArchive()),
     history,
     stretches: [{ startLsn: 0, endLsn: 8192, atMs: 1 }, { startLsn: 12288, endLsn: 14000, atMs: 2 }],
@@ -104,13 +107,16 @@ Deno.test("a recovery takes over what the survivor has missed, and lets nothing 
   };
   // Its job has ended since, and one of its backups has expired.
   const stale = { jobs: [sampleBackupJob("full")], backups: [sampleBackup(0), sampleBackup(1)], garbage: ["47"] };
-  const { backups, jobs, garbage, gaps, position } = applied(stale, { type: "recover", found });
+  const { backups, jobs, garbage, gaps, position } = applied(stale, { ...RECOVER, found });
   assertEquals(backups, [sampleBackup(0), missed, { ...abandoned, isAbandoned: true }, afterGap]);
   assertEquals([jobs, garbage, position], [[], ["47"], { timeline: 3, lsn: 14000, atMs: 2 }]);
   assertEquals(gaps.map(({ fromLsn, toLsn }) => [fromLsn, toLsn]), [[8192, 12288]]);
   // The survivor may still have the WAL of a hole after which no backup was made.
-  assertEquals(applied({}, { type: "recover", found: { ...found, backups: [missed] } }).position.lsn, 8192);
-  assertEquals(applied(stale, { type: "recover", found: null }), sampleArchive({ ...stale, jobs: [] }));
+  assertEquals(applied({}, { ...RECOVER, found: { ...found, backups: [missed] } }).position.lsn, 8192);
+  assertEquals(
+    { ...applied(stale, { ...RECOVER, found: null }), branch: sampleArchive().branch },
+    sampleArchive({ ...stale, jobs: [] }),
+  );
 });
 
 Deno.test("only an archive that an upgrade has left can expire, and not with a kept backup", () => {

@@ -1,16 +1,24 @@
-import { forEachInParallel, formatLsn, type Lsn, messageOf, present } from "../../base/mod.ts";
+import { forEachInParallel, formatLsn, type Lsn, messageOf } from "../../base/mod.ts";
+import {
+  type ArchivedBranch,
+  BranchConflict,
+  branchIdOf,
+  describeBranch,
+  headsOf,
+  historyOfBranch,
+  readBranches,
+  readHistories,
+} from "./branches.ts";
 import { backupChain, findBackup, hasGapWithin, soundBackups } from "./catalog.ts";
 import {
   ArchiveDamage,
   backupKeys,
   findLackedKey,
   historyKey,
-  listArchivedTimelines,
   listArchivedWal,
   listCatalog,
   listKeys,
   nullIfDamaged,
-  readArchivedHistory,
   readJsonObject,
   type WalObject,
 } from "./keys.ts";
@@ -19,7 +27,6 @@ import {
   type BaseBackup,
   type CatalogEntry,
   headOfHistory,
-  historyUpTo,
   type ObjectStore,
   sharedWalEnd,
   type StoredIdentity,
@@ -41,7 +48,7 @@ export type RecoveryStop =
 /** What an operator asks for. A name is that of a backup, or one given to `pg_create_restore_point()`. */
 export type RestoreTarget = RecoveryStop | { readonly kind: "name"; readonly name: string };
 
-/** An abandoned timeline in the target, with the time in which its timeline was the primary's. */
+/** An abandoned timeline in the target, with the time in which it was the primary's. */
 export interface TimedAbandonedTimeline extends AbandonedTimeline {
   /** Null if it is lost. */
   readonly history: WalHistory | null;
@@ -55,7 +62,13 @@ export interface ArchiveContent {
   readonly identity: StoredIdentity;
   /** Oldest first. */
   readonly backups: readonly BaseBackup[];
-  /** On the newest history that is known. */
+  /** All, oldest first. */
+  readonly branches: readonly ArchivedBranch[];
+  /** The one that is followed. */
+  readonly branch: ArchivedBranch;
+  /** The branches that count, if there are several and none was asked for; else empty. */
+  readonly rivals: readonly ArchivedBranch[];
+  /** On the newest history of that branch. */
   readonly wal: ArchivedWal;
   /** By timeline. */
   readonly histories: ReadonlyMap<number, WalHistory>;
@@ -91,29 +104,20 @@ export async function readCatalogEntry(store: ObjectStore, id: string): Promise<
   throw new ArchiveDamage(`Backup ${id} can't be used: the object ${entry.identity.id}/${lacked} is missing`);
 }
 
-/** Each history also gives those of its older timelines, so the loss of one rarely matters. */
-async function readHistories(store: ObjectStore, entries: readonly CatalogEntry[]): Promise<Map<number, WalHistory>> {
-  const found = entries.map(({ history }) => history);
-  await forEachInParallel(await listArchivedTimelines(store), MAX_READS, async (timeline) => {
-    found.push(await readArchivedHistory(store, timeline).catch(nullIfDamaged) ?? []);
-  });
-  const histories = new Map<number, WalHistory>();
-  for (const history of found) {
-    for (const { timeline } of history) {
-      if (!histories.has(timeline)) histories.set(timeline, historyUpTo(history, timeline));
-    }
-  }
-  return histories;
-}
-
+/** The timelines of other branches are none, nor are those that a parent has begun after this branch had left it. */
 function findAbandoned(
+  archive: string,
   objects: readonly WalObject[],
   histories: ArchiveContent["histories"],
   newest: WalHistory,
 ): TimedAbandonedTimeline[] {
-  const heads = [...histories.values()].map(headOfHistory).sort((a, b) => a.timeline - b.timeline);
+  const isOwn = (history: WalHistory): boolean =>
+    branchIdOf(archive, history) ===
+      branchIdOf(archive, newest.filter(({ timeline }) => timeline <= headOfHistory(history).timeline));
+  const heads = [...histories.values()].filter(isOwn).map(headOfHistory).sort((a, b) => a.timeline - b.timeline);
   return [...Map.groupBy(objects, ({ timeline }) => timeline)].flatMap(([timeline, own]) => {
     const history = histories.get(timeline) ?? null;
+    if (history && !isOwn(history)) return [];
     const { endLsn, atMs } = own.reduce((last, one) => one.endLsn > last.endLsn ? one : last);
     const forkLsn = history ? sharedWalEnd(history, newest) : 0;
     const fromMs = heads.findLast((one) => one.timeline <= timeline)?.beganAtMs ?? 0;
@@ -122,8 +126,15 @@ function findAbandoned(
   }).sort((a, b) => a.timeline - b.timeline);
 }
 
-/** Reads an archive, on the history of its last primary. Returns null if it has no backup. */
-export async function readArchiveContent(store: ObjectStore): Promise<ArchiveContent | null> {
+/**
+ * Reads an archive, on the history of a branch's last primary. Returns null if it has no backup.
+ *
+ * @param wanted The branch's ID; by default the oldest that counts. One that the archive lacks gives null too.
+ */
+export async function readArchiveContent(
+  store: ObjectStore,
+  wanted: string | null = null,
+): Promise<ArchiveContent | null> {
   const backups: CatalogEntry[] = [];
   const ids = await listCatalog(store);
   const refused: { id: string; why: string }[] = [];
@@ -139,17 +150,33 @@ export async function readArchiveContent(store: ObjectStore): Promise<ArchiveCon
   if (identity === null) return null;
   // In this order, WAL of a running cluster's new timeline is not seen without its history.
   const objects = await listArchivedWal(store);
-  const histories = await readHistories(store, backups);
-  const history = present(histories.get(Math.max(...histories.keys())), "a history");
+  const histories = await readHistories(store, backups.map(({ history }) => history));
+  const all = [...histories.values()];
+  const branches = await readBranches(store, identity.id, all);
+  const heads = headsOf(branches);
+  const historyOf = (one: ArchivedBranch): WalHistory | null => historyOfBranch(identity.id, branches, all, one);
+  const branch = wanted === null ? [...heads, ...branches].find(historyOf) : branches.find(({ id }) => id === wanted);
+  if (!branch) return null;
+  const history = historyOf(branch);
+  if (!history) throw new Error(`The branch ${branch.id} has put nothing into the archive ${identity.id}`);
   const wal = await openArchivedWal(store, history, identity.segmentBytes);
-  return { store, identity, backups, refused, wal, histories, abandoned: findAbandoned(objects, histories, history) };
+  const rivals = wanted === null && (heads.length > 1 || !heads.includes(branch))
+    ? [...new Set([branch, ...heads])]
+    : [];
+  const abandoned = findAbandoned(identity.id, objects, histories, history);
+  return { store, identity, backups, refused, branches, branch, rivals, wal, histories, abandoned };
 }
 
 /** The same archive on the history of another timeline; null if that is not known. */
 export async function contentOnTimeline(content: ArchiveContent, timeline: number): Promise<ArchiveContent | null> {
   const history = content.histories.get(timeline);
   if (!history) return null;
-  return { ...content, abandoned: [], wal: await openArchivedWal(content.store, history, content.wal.segmentBytes) };
+  return {
+    ...content,
+    abandoned: [],
+    rivals: [],
+    wal: await openArchivedWal(content.store, history, content.wal.segmentBytes),
+  };
 }
 
 /** One plan for each backup that can be restored, oldest first. */
@@ -171,8 +198,20 @@ function reachesStop({ backup, stretch, stop }: RestorePlan): boolean {
   return stop.kind === "latest" || backup.endLsn <= stop.lsn && stop.lsn <= stretch.endLsn;
 }
 
-/** Chooses the newest backup from which the target can be reached; null if there is none. */
+/** Whether only one branch can mean a target: a time before the second began, or a backup that is named alone. */
+function isUnambiguous({ rivals, backups }: ArchiveContent, target: RestoreTarget): boolean {
+  if (target.kind === "time") return rivals.slice(1).every(({ beganAtMs }) => target.atMs < beganAtMs);
+  const isNamed = ({ id, name }: BaseBackup): boolean => target.kind === "name" && [id, name].includes(target.name);
+  return rivals.length === 0 || backups.filter(isNamed).length === 1;
+}
+
+/**
+ * Chooses the newest backup from which the target can be reached; null if there is none.
+ *
+ * @throws {BranchConflict} If two branches could answer.
+ */
 export async function planRestore(content: ArchiveContent, target: RestoreTarget): Promise<RestorePlan | null> {
+  if (!isUnambiguous(content, target)) throw new BranchConflict(content.identity.id, content.rivals);
   if (target.kind === "time") return await planTime(content, target);
   if (target.kind !== "name") return plansOf(content, target).findLast(reachesStop) ?? null;
   const named = findBackup(content.backups, target.name);
@@ -205,9 +244,12 @@ async function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "t
 
 /** Says what the archive has, or had, beyond the end of a plan for its latest state; null if nothing is known. */
 export function whyShort(
-  { wal, abandoned, identity, backups }: ArchiveContent,
+  { wal, abandoned, identity, backups, branch }: ArchiveContent,
   { stretch }: RestorePlan,
 ): string | null {
+  if (branch.id !== branchIdOf(identity.id, wal.history)) {
+    return `A cluster has gone on as ${describeBranch(branch)}, but has archived nothing yet`;
+  }
   const unplaced = abandoned.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
   if (unplaced) {
     return `The archive has WAL of timeline ${unplaced.timeline} up to ${new Date(unplaced.atMs).toISOString()}, ` +
@@ -280,6 +322,12 @@ export function describeRestorable(content: ArchiveContent): string[] {
       const what = stretch.atMs < backup.endedAtMs ? `backup ${backup.id}` : times.join(" to ");
       return `${what} (${formatLsn(backup.endLsn)} to ${formatLsn(stretch.endLsn)})`;
     }),
+    ...content.branches.length > 1
+      ? content.branches.map((one) => {
+        const state = one === content.branch ? "the times above are its own" : "--branch chooses it";
+        return `${describeBranch(one)}: ${state}${content.rivals.includes(one) ? ", and it has a rival" : ""}`;
+      })
+      : [],
     ...content.abandoned.map((left) =>
       left.history ? describeAbandoned(left) : `timeline ${left.timeline} has WAL, but its history is lost`
     ),

@@ -145,11 +145,57 @@ export interface ArchivedPosition {
   readonly atMs: number;
 }
 
+/** A branch's sign of life in its archive. Each is committed before it is written. */
+export interface Heartbeat {
+  readonly branch: string;
+  readonly number: number;
+  /** Tells apart two copies of one cluster that have reached the same number. */
+  readonly nonce: string;
+  readonly atMs: number;
+}
+
+/** One history of grants, with its abandoned timelines: all that one cluster puts into an archive (R50). */
+export interface Branch {
+  readonly id: string;
+  /** The branch that it has left, and when; null and 0 for an archive's first. */
+  readonly parent: string | null;
+  readonly beganAtMs: number;
+  /** The last that was committed. */
+  readonly heartbeat: Heartbeat;
+  /** By branch ID, the number of the heartbeat up to which this branch counts in its place. */
+  readonly supersedes: Readonly<Record<string, number>>;
+  /** The newest heartbeat of each other branch that counts too. */
+  readonly rivals: readonly Heartbeat[];
+  /** While a new branch waits for the archive to be still: what was last seen of the others. */
+  readonly waiting: { readonly activity: string | null } | null;
+  /** It may have gone on in its parent's timeline, so it needs an archive of its own. */
+  readonly isCopy?: true;
+  /** An operator has chosen it. Its next heartbeat supersedes all rivals. */
+  readonly isChosen?: true;
+}
+
+/** What a primary has found in the archive, and its next heartbeat. */
+export interface BranchChange extends Pick<Heartbeat, "nonce" | "atMs"> {
+  readonly type: "heartbeat";
+  readonly archive: string;
+  /** The newest of each branch. */
+  readonly found: readonly Heartbeat[];
+  /** Null unless the branch waits. */
+  readonly activity: string | null;
+  readonly isStill: boolean;
+}
+
+/** The branch that `pgraft recover` continues, as the target shows it. */
+export interface FoundBranch extends Pick<Branch, "heartbeat" | "supersedes"> {
+  readonly activity: string;
+}
+
 /** The archive that the cluster writes to. */
 export interface WalArchive extends ArchiveIdentity {
   /** The epoch whose history the position is on. */
   readonly epoch: number;
   readonly history: WalHistory;
+  readonly branch: Branch;
   readonly position: ArchivedPosition;
   /** Why the primary can't upload. */
   readonly trouble: string | null;
@@ -243,6 +289,7 @@ export type PrimaryArchiveChange =
   | { readonly type: "expire"; readonly archive: string }
   | { readonly type: "forget"; readonly archive: string }
   | { readonly type: "command"; readonly progress: CommandProgress | null }
+  | BranchChange
   | { readonly type: "resume"; readonly history: WalHistory }
   | { readonly type: "advance"; readonly archive: string; readonly fromLsn: Lsn; readonly to: ArchivedPosition }
   | { readonly type: "gap"; readonly toLsn: Lsn; readonly why: string }
@@ -291,6 +338,7 @@ export type BackupChange =
   /** Lets the WAL after these backups expire. */
   | { readonly type: "trim"; readonly ids: readonly string[] }
   | { readonly type: "keep"; readonly id: string; readonly isKept: boolean }
+  | { readonly type: "choose"; readonly branch: string }
   | { readonly type: "removed"; readonly id: string };
 
 /** What `pgraft recover` has read in the target. */
@@ -299,6 +347,7 @@ export interface FoundArchive {
   readonly history: WalHistory;
   /** The WAL without holes, each from the start of a segment. */
   readonly stretches: readonly { readonly startLsn: Lsn; readonly endLsn: Lsn; readonly atMs: number }[];
+  readonly branch: FoundBranch | null;
   /** The IDs in the catalog. */
   readonly listed: readonly string[];
   /** Those of them that the survivor does not know, and that are whole. */
@@ -308,7 +357,7 @@ export interface FoundArchive {
 /** A change of {@linkcode ArchiveState}. */
 export type ArchiveCommand =
   | { readonly type: "target"; readonly member: number; readonly report: TargetReport | null }
-  | { readonly type: "recover"; readonly found: FoundArchive | null }
+  | { readonly type: "recover"; readonly found: FoundArchive | null; readonly branch: string; readonly atMs: number }
   | (PrimaryArchiveChange & { readonly epoch: number })
   | BackupChange
   | KeyChange;
@@ -335,23 +384,35 @@ export const NO_ARCHIVE: ArchiveState = {
   keptKeys: 0,
 };
 
-/** The timelines that lead to one, oldest first, with the position and, if known, the time at which each begins. */
-export type WalHistory = readonly { readonly timeline: number; readonly beginLsn: Lsn; readonly beganAtMs?: number }[];
+/** The timelines that lead to one, oldest first. */
+export type WalHistory = readonly {
+  readonly timeline: number;
+  readonly beginLsn: Lsn;
+  readonly beganAtMs?: number;
+  /** The ID of the branch that begins with it, unless that is the archive's first. */
+  readonly branch?: string;
+}[];
 
 /** Parses PostgreSQL's history file of a timeline. */
 export function parseWalHistory(timeline: number, text: string): WalHistory {
-  const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)(?:\tpgraft (\d+))?/gm)];
+  const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)(?:\tpgraft(?: (\d+))?(?: branch (\w+))?)?/gm)];
   return [...lines.map(([, number]) => Number(number)), timeline].map((one, at) => {
-    const [, , lsn = "", time] = lines[at - 1] ?? [];
-    return { timeline: one, beginLsn: parseLsn(lsn) ?? 0, ...time && { beganAtMs: Number(time) } };
+    const [, , lsn = "", time, branch] = lines[at - 1] ?? [];
+    return {
+      timeline: one,
+      beginLsn: parseLsn(lsn) ?? 0,
+      ...time && { beganAtMs: Number(time) },
+      ...branch && { branch },
+    };
   });
 }
 
 /** Writes a history file. PostgreSQL ignores the third column. */
 export function formatWalHistory(history: WalHistory): string {
-  return history.slice(1).map(({ beginLsn, beganAtMs }, at) =>
-    `${history[at]?.timeline}\t${formatLsn(beginLsn)}\tpgraft${beganAtMs === undefined ? "" : ` ${beganAtMs}`}\n`
-  ).join("");
+  return history.slice(1).map(({ beginLsn, beganAtMs, branch }, at) => {
+    const note = ["pgraft", ...beganAtMs === undefined ? [] : [beganAtMs], ...branch ? ["branch", branch] : []];
+    return `${history[at]?.timeline}\t${formatLsn(beginLsn)}\t${note.join(" ")}\n`;
+  }).join("");
 }
 
 /** The history of one of a history's timelines; empty if it has no such timeline. */

@@ -1,10 +1,10 @@
 import { forEachInParallel, formatLsn, type Lsn } from "../../base/mod.ts";
+import { branchIdOf } from "./branches.ts";
 import {
   ArchiveDamage,
   historyKey,
   listArchivedTimelines,
   listArchivedWal,
-  newestArchivedTimeline,
   nullIfDamaged,
   readArchivedHistory,
   type WalObject,
@@ -252,12 +252,24 @@ export async function uploadWalObjects(
 }
 
 /**
- * Stores the primary's history, which a restore then follows. Returns false if the archive has this timeline from
- * another primary, or a later one. That happens after `pgraft recover` on a member that was behind.
+ * Stores the primary's history, which a restore then follows. Returns false if its branch has a later timeline in the
+ * archive, or if another branch has given one of its new timelines' numbers another meaning.
  */
-export async function claimTimeline(store: ObjectStore, { history }: WalArchive): Promise<boolean> {
+export async function claimTimeline(store: ObjectStore, { id, history, position }: WalArchive): Promise<boolean> {
   const { timeline } = headOfHistory(history);
-  if (await newestArchivedTimeline(store) > timeline) return false;
+  const meaningOf = (some: WalHistory, number: number): string => {
+    const own = historyUpTo(some, number);
+    return `${own.at(-1)?.beginLsn} ${branchIdOf(id, own)}`;
+  };
+  for (const number of (await listArchivedTimelines(store)).filter((one) => one > position.timeline)) {
+    const other = await readArchivedHistory(store, number).catch(nullIfDamaged);
+    const isRival = other !== null && branchIdOf(id, other) !== branchIdOf(id, history);
+    const isAmbiguous = isRival &&
+      other.some(({ timeline: one }) =>
+        timelineEndLsn(history, one) > 0 && meaningOf(other, one) !== meaningOf(history, one)
+      );
+    if (isAmbiguous || number > timeline && !isRival) return false;
+  }
   const text = formatWalHistory(history);
   return await store.create(historyKey(timeline), new TextEncoder().encode(text)) === "created" ||
     // A damaged history proves nothing, so it counts as another primary's.

@@ -4,6 +4,7 @@ import {
   type ArchiveContent,
   ArchiveDamage,
   type ArchivedWal,
+  BranchConflict,
   contentOnTimeline,
   formatWalHistory,
   headOfHistory,
@@ -76,6 +77,7 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
  * @returns Null only if a recovery may end for want of this file.
  */
 export async function readStockWalFile(content: ArchiveContent, name: string): Promise<Uint8Array | null> {
+  if (content.rivals.length > 0) throw new BranchConflict(content.identity.id, content.rivals);
   const timeline = parseInt(name.slice(0, 8), 16);
   return name.endsWith(".history")
     ? historyFileOf(content, timeline)

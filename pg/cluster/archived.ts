@@ -24,8 +24,10 @@ export interface ArchiveReach {
   readonly history: ArchivedTimelines;
   /** The WAL of that history without holes, oldest first. */
   readonly stretches: readonly { readonly startLsn: Lsn; readonly endLsn: Lsn; readonly atMs: number }[];
-  /** The highest timeline of any object. */
+  /** The highest timeline of that history, or of WAL that no history places. */
   readonly timeline: Timeline;
+  /** The highest of all branches, if that is higher. */
+  readonly highestTimeline?: Timeline;
 }
 
 /** A copy that can be reached. */
@@ -92,11 +94,17 @@ interface Comparison extends ArchiveFinding {
 
 function compare(
   state: ClusterState,
-  { history: whole, stretches, timeline }: ArchiveReach,
+  { history: whole, stretches, timeline, highestTimeline = timeline }: ArchiveReach,
   survivors: readonly Survivor[],
   target: MemberId | null,
 ): Comparison {
-  const refuse = (text: string): Comparison => ({ text, timeline, isAhead: true, replay: null, isRefused: true });
+  const refuse = (text: string): Comparison => ({
+    text,
+    timeline: highestTimeline,
+    isAhead: true,
+    replay: null,
+    isRefused: true,
+  });
   const accept = (text: string): Comparison => ({ ...refuse(text), isAhead: false, isRefused: false });
   if (timeline > (whole.at(-1)?.timeline ?? 0)) {
     return refuse(`The archive has WAL of timeline ${timeline}, but has lost that timeline's history`);

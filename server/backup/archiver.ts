@@ -8,6 +8,7 @@ import {
   type FlushedWal,
   hasOnlyProbes,
   headOfHistory,
+  type Heartbeats,
   IDENTITY_KEY,
   nextWalObjects,
   storedIdentityOf,
@@ -20,7 +21,7 @@ import { segmentOf } from "../../pg/instance/mod.ts";
 import { readWalEnd } from "../members/site_recovery.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { moveSlot, readRange, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
-import { archivingMembers, type BackupMember, generateBackupKey, type ServingCopy } from "./member.ts";
+import { archivingMembers, type BackupMember, generateBackupKey, randomId, type ServingCopy } from "./member.ts";
 import { closingKeyOf } from "./removal_notice.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
@@ -58,7 +59,7 @@ async function beginArchive(
   await moveSlot(member, 0);
   const lsn = await member.walEnd(copy);
   const beganAtMs = Date.now();
-  const id = `${compactTime(beganAtMs)}-${crypto.randomUUID().slice(0, 8)}`;
+  const id = `${compactTime(beganAtMs)}-${randomId()}`;
   const cluster = member.node.clusterName;
   const identity = {
     id,
@@ -126,6 +127,7 @@ export class Archiver {
   readonly #member: BackupMember;
   readonly #targets: TargetCheck;
   readonly #backlog: WalBacklog;
+  readonly #heartbeats: Heartbeats;
   /** The archive and the epoch whose history is known to be in the target. */
   #claimed = "";
   #claimedCopy: ServingCopy | null = null;
@@ -136,7 +138,8 @@ export class Archiver {
   /** From the archive's position up to here, the WAL has only probes. */
   #idle = { claim: "", lsn: 0 };
 
-  constructor(member: BackupMember, targets: TargetCheck, backlog: WalBacklog) {
+  constructor(member: BackupMember, targets: TargetCheck, backlog: WalBacklog, heartbeats: Heartbeats) {
+    this.#heartbeats = heartbeats;
     this.#member = member;
     this.#targets = targets;
     this.#backlog = backlog;
@@ -154,7 +157,7 @@ export class Archiver {
       const { archive } = member.state();
       if (archive?.epoch !== epoch || archive.position.lsn >= flushed.lsn) return;
       try {
-        await this.#uploadNext(copy, archive, flushed);
+        await this.#uploadNext(copy, await this.#heartbeats.requireWriter(archive), flushed);
       } catch (error) {
         const why = messageOf(error);
         if (member.node.signal.aborted || member.node.stage === "removed" || why === archive.trouble) return;
@@ -169,7 +172,7 @@ export class Archiver {
     const [member, copy] = [this.#member, this.#claimedCopy];
     const { clock, signal, config } = member.node;
     const { archive } = member.state();
-    if (!copy || !archive || this.#claimed !== `${archive.id} ${archive.epoch}`) return;
+    if (!copy || !archive || this.#claimed !== `${archive.id} ${archive.epoch}` || archive.branch.isCopy) return;
     const { processes } = member.local.instance;
     const end = await pollUntil(() => !processes.isOccupied() || null, { clock, signal, ...STOP_WAIT }) &&
       await readWalEnd(config);
@@ -190,7 +193,7 @@ export class Archiver {
   /** An idle database would cost a request each second. Its commits are all archived, so only the time moves on. */
   async #skipProbes(copy: ServingCopy, { lsn: endLsn, atMs }: FlushedWal): Promise<boolean> {
     const { archive, keys } = this.#member.state();
-    if (!archive) return false;
+    if (!archive || !this.#heartbeats.mayWrite(archive) || archive.branch.isCopy) return false;
     const { id, epoch, position, segmentBytes, trouble } = archive;
     const { timeline } = headOfHistory(archive.history);
     const claim = `${id} ${epoch}`;
@@ -222,6 +225,7 @@ export class Archiver {
         `pgraft archives segments of up to ${formatByteSize(MAX_SEGMENT_BYTES)}: use archive_command instead`,
       );
     }
+    if (archive.branch.isCopy) return await beginArchive(member, copy, archive);
     const target = await this.#targets.require(archive);
     const store = target.archive(id);
     await target.confirm();

@@ -4,6 +4,7 @@ import {
   type ArchivedWal,
   formatWalHistory,
   headOfHistory,
+  Heartbeats,
   NO_ARCHIVE,
   openArchivedWal,
   plansOf,
@@ -21,7 +22,7 @@ import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
-import { archiveOfDatabase, type BackupMember, keepKeys, type Step } from "./member.ts";
+import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } from "./member.ts";
 import { revokeFence, writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
@@ -40,6 +41,22 @@ function historyOf(state: ClusterState, epoch: number): WalHistory {
     .flatMap((one) => grantOf(state, one) ?? [])
     .filter((grant) => !continuesTimeline(state, grant));
   return grants.map(({ timeline, startLsn }, at) => ({ timeline, beginLsn: at === 0 ? 0 : startLsn }));
+}
+
+function createHeartbeats(member: BackupMember, targets: TargetCheck): Heartbeats {
+  return new Heartbeats({
+    nowMs: () => member.node.clock.nowMs(),
+    wallMs: Date.now,
+    randomId,
+    archive: () => member.state().archive,
+    propose: (command) => member.propose(command),
+    async withStore(archive, run) {
+      const target = await targets.require(archive);
+      const result = await run(target.archive(archive.id));
+      await target.confirm();
+      return result;
+    },
+  });
 }
 
 /** A member's work with the backup target. Its code is loaded only in a cluster that has had one. */
@@ -61,10 +78,11 @@ export class Archiving {
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => Promise<KeySnapshot>) {
     const { ha, local, node: { config } } = this.#member = member;
     const targets = this.#targets = new TargetCheck(member);
-    const archiver = new Archiver(member, targets, backlog);
+    const heartbeats = createHeartbeats(member, targets);
+    const archiver = new Archiver(member, targets, backlog, heartbeats);
     targets.onFenced = (target) => archiver.finish(target);
-    const scheduler = new Scheduler(member, targets, backlog);
-    const recorder = new ClusterRecorder(member, targets);
+    const scheduler = new Scheduler(member, targets, backlog, heartbeats);
+    const recorder = new ClusterRecorder(member, targets, heartbeats);
     const compare = defineComparison(member, targets);
     let keptKeys = NO_ARCHIVE.keys;
     let announcedEpoch = 0;
@@ -93,6 +111,10 @@ export class Archiving {
         announcedEpoch = lost.epoch;
       }),
       archive: member.step("primary", (copy) => manageArchive(member, copy)),
+      heartbeat: member.step("primary", async ({ epoch }) => {
+        const { archive } = member.state();
+        if (archive?.epoch === epoch) await heartbeats.beatIfDue(archive);
+      }),
       upload: member.step("primary", (copy) => archiver.run(copy)),
       cluster: member.step("primary", (copy) => recorder.run(copy)),
       schedule: member.step("primary", (copy) => scheduler.run(copy)),

@@ -1,6 +1,7 @@
 /**
  * The configuration and the API tokens over time, in an archive's folder `cluster`. Each record is whole, and numbered,
- * so that a lost one is noticed. Nothing would show the loss of the newest, so each is stored twice.
+ * so that a lost one is noticed. Nothing would show the loss of the newest, so each is stored twice. A new branch has
+ * its ID in the names, and goes on from the records that its parent had then.
  *
  * @module
  */
@@ -9,9 +10,13 @@ import { present } from "../../base/mod.ts";
 import {
   ArchiveDamage,
   createJsonObject,
+  headOfHistory,
+  type Heartbeats,
+  isContested,
   isEncrypting,
   type ObjectStore,
   readJsonObject,
+  type WalHistory,
 } from "../../pg/archive/mod.ts";
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
 import { type NamedToken, TOKENS } from "../platform/http/tokens.ts";
@@ -50,20 +55,32 @@ export interface ClusterPast {
 interface ListedRecord {
   readonly number: number;
   readonly atMs: number;
+  /** Empty for the archive's first. */
+  readonly branch: string;
   /** The keys of the copies that are there. */
   readonly keys: readonly string[];
 }
 
-function keysOf(number: number, atMs: number): string[] {
-  return COPIES.map((copy) => `${FOLDER}/${String(number).padStart(NUMBER_DIGITS, "0")}-${atMs}.${copy}`);
+function keysOf({ number, atMs, branch }: Omit<ListedRecord, "keys">): string[] {
+  const stem = [String(number).padStart(NUMBER_DIGITS, "0"), atMs, ...branch ? [branch] : []].join("-");
+  return COPIES.map((copy) => `${FOLDER}/${stem}.${copy}`);
 }
 
-async function listRecords(store: ObjectStore): Promise<ListedRecord[]> {
-  const names = (await store.list(FOLDER)).filter((name) => /^\d+-\d+\.\w$/.test(name));
-  return [...Map.groupBy(names, (name) => name.slice(0, name.indexOf(".")))].map(([stem, copies]) => {
-    const [number = 0, atMs = 0] = stem.split("-").map(Number);
-    return { number, atMs, keys: copies.map((name) => `${FOLDER}/${name}`) };
+function branchesIn(history: WalHistory): string[] {
+  return ["", ...history.flatMap(({ branch }) => branch ?? [])];
+}
+
+/** The records that lead to a history's newest timeline. */
+async function listRecords(store: ObjectStore, history: WalHistory): Promise<ListedRecord[]> {
+  const names = (await store.list(FOLDER)).filter((name) => /^\d+-\d+(?:-\w+)?\.\w$/.test(name));
+  const all = [...Map.groupBy(names, (name) => name.slice(0, name.indexOf(".")))].map(([stem, copies]) => {
+    const [number, atMs, branch = ""] = stem.split("-");
+    return { number: Number(number), atMs: Number(atMs), branch, keys: copies.map((name) => `${FOLDER}/${name}`) };
   });
+  return branchesIn(history).reduce<ListedRecord[]>((earlier, branch) => {
+    const own = all.filter((one) => one.branch === branch);
+    return [...earlier.filter(({ number }) => number < (own[0]?.number ?? Infinity)), ...own];
+  }, []);
 }
 
 /** Returns the error if no copy can be trusted. A target that is away is no damage, and throws. */
@@ -125,10 +142,16 @@ function recordsAfter(
 export async function updateClusterRecords(
   store: ObjectStore,
   readState: () => Promise<RecordedState>,
-  { neededFromMs, nowMs }: { readonly neededFromMs: number; readonly nowMs: number },
+  { history, neededFromMs, nowMs }: {
+    readonly history: WalHistory;
+    readonly neededFromMs: number;
+    readonly nowMs: number;
+  },
 ): Promise<void> {
-  const listed = await listRecords(store);
-  const last = await readIfSound(store, listed.at(-1));
+  const listed = await listRecords(store, history);
+  const branch = branchesIn(history).at(-1) ?? "";
+  // A new branch begins with a record of its own, after which those of its parent no longer count for it.
+  const last = listed.at(-1)?.branch === branch ? await readIfSound(store, listed.at(-1)) : null;
   const state = await readState();
   const isNeeded = (at: number, all: readonly { atMs: number }[]): boolean =>
     (all[at + 1]?.atMs ?? Infinity) > neededFromMs;
@@ -140,14 +163,16 @@ export async function updateClusterRecords(
   for (const record of recordsAfter(last, { ...state, configs }, nowMs)) {
     // The times come from the clocks of several members.
     atMs = Math.max(atMs, last === null && listed.length > 0 ? nowMs : record.atMs);
-    for (const key of keysOf(++number, atMs)) await createJsonObject(store, key, { ...record, atMs });
+    for (const key of keysOf({ number: ++number, atMs, branch })) {
+      await createJsonObject(store, key, { ...record, atMs });
+    }
   }
   for (const [at, one] of listed.entries()) {
     if (!isNeeded(at, listed)) {
       for (const key of one.keys) await store.remove(key);
       continue;
     }
-    for (const key of keysOf(one.number, one.atMs).filter((key) => !one.keys.includes(key))) {
+    for (const key of keysOf(one).filter((key) => !one.keys.includes(key))) {
       const record = await readIfSound(store, one);
       if (record) await createJsonObject(store, key, record);
     }
@@ -155,8 +180,8 @@ export async function updateClusterRecords(
 }
 
 /** Reads what was in force at a time. */
-export async function readClusterPast(store: ObjectStore, atMs: number): Promise<ClusterPast> {
-  const listed = await listRecords(store);
+export async function readClusterPast(store: ObjectStore, history: WalHistory, atMs: number): Promise<ClusterPast> {
+  const listed = await listRecords(store, history);
   const newest = await readIfSound(store, listed.at(-1));
   const at = listed.findLastIndex((one) => one.atMs <= atMs);
   const [chosen, next] = [listed[at], listed[at + 1]];
@@ -176,11 +201,13 @@ export async function readClusterPast(store: ObjectStore, atMs: number): Promise
 export class ClusterRecorder {
   readonly #member: BackupMember;
   readonly #targets: TargetCheck;
+  readonly #heartbeats: Heartbeats;
   /** What the last update was made from. */
   #recorded: readonly unknown[] = [];
   #dueMs = 0;
 
-  constructor(member: BackupMember, targets: TargetCheck) {
+  constructor(member: BackupMember, targets: TargetCheck, heartbeats: Heartbeats) {
+    this.#heartbeats = heartbeats;
     this.#member = member;
     this.#targets = targets;
   }
@@ -188,7 +215,10 @@ export class ClusterRecorder {
   async run({ epoch }: ServingCopy): Promise<void> {
     const { ha, node } = this.#member;
     const { archive, keys } = this.#member.state();
-    if (archive?.epoch !== epoch) return;
+    if (archive?.epoch !== epoch || !this.#heartbeats.mayWrite(archive) || archive.branch.isCopy) return;
+    const { history, position } = archive;
+    // Until it has claimed its timeline, a new branch may yet need another archive.
+    if (archive.branch.parent !== null && position.timeline !== headOfHistory(history).timeline) return;
     const { configs, encrypts } = this.#state();
     const inputs = [archive.id, epoch, keys.at(-1)?.id, configs, node.state(TOKENS), encrypts];
     if (node.clock.nowMs() < this.#dueMs && inputs.every((one, at) => one === this.#recorded[at])) return;
@@ -196,7 +226,8 @@ export class ClusterRecorder {
     await target.confirm();
     const starts = archive.backups.map(({ startedAtMs }) => startedAtMs);
     await updateClusterRecords(target.archive(archive.id), () => ha.confirm().then(() => this.#state()), {
-      neededFromMs: starts.length > 0 ? Math.min(...starts) : archive.beganAtMs,
+      history,
+      neededFromMs: starts.length > 0 && !isContested(archive) ? Math.min(...starts) : archive.beganAtMs,
       nowMs: Date.now(),
     });
     await target.confirm();

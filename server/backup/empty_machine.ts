@@ -50,7 +50,7 @@ export async function setUpForRestore(
   }
   const name = given.settings["cluster.name"] ?? former;
   // In doubt, what was encrypted must not go on in clear.
-  const encrypts = (await readClusterPast(plan.store, Infinity)).newest?.encrypts ?? true;
+  const encrypts = (await readClusterPast(plan.store, plan.wal.history, Infinity)).newest?.encrypts ?? true;
   // The key file is a copy that goes back into its safe, and a cluster of another name may not write to this target.
   const kept = Object.entries(given.settings).filter(([setting]) =>
     setting !== "backup.key_file" && (name === former || !setting.startsWith("backup."))

@@ -5,6 +5,7 @@ import {
   ARCHIVES_FOLDER,
   backupChain,
   type BackupKey,
+  branchIdOf,
   contentOnTimeline,
   describeAbandoned,
   describeRestorable,
@@ -38,6 +39,8 @@ export interface RestoreChoice extends Waivers {
   readonly archive: string | null;
   /** The backup to begin with; null for the newest that fits. */
   readonly from: string | null;
+  /** The branch to follow, if several clusters have used the archive. */
+  readonly branch?: string | null;
   /** An abandoned timeline to follow; by default that of the wanted time, or else the newest. */
   readonly timeline?: number | null;
   /** Whether the latest state may be one before a hole. */
@@ -67,7 +70,7 @@ export async function listArchives({ store }: Pick<BackupTarget, "store">): Prom
 
 async function readCandidate(target: BackupTarget, id: string, choice: RestoreChoice): Promise<Candidate | null> {
   const { to, from, timeline = null, known } = choice;
-  const content = await readArchiveContent(target.archive(id));
+  const content = await readArchiveContent(target.archive(id), choice.branch);
   if (content === null) return null;
   const followed = timeline === null ? content : await contentOnTimeline(content, timeline);
   if (followed === null) return { id, content, plan: null };
@@ -84,7 +87,10 @@ async function readCandidate(target: BackupTarget, id: string, choice: RestoreCh
 /** Why a plan for the latest state ends before the archive did; null if nothing shows that. */
 function findShortfall({ id, content }: Candidate, plan: RestorePlan, choice: RestoreChoice): string | null {
   const { known, timeline = null } = choice;
-  if (timeline !== null) return whyShort({ ...content, wal: plan.wal, abandoned: [] }, plan);
+  if (timeline !== null) {
+    const branch = { ...content.branch, id: branchIdOf(id, plan.wal.history) };
+    return whyShort({ ...content, branch, wal: plan.wal, abandoned: [] }, plan);
+  }
   if (known?.archive !== id) return whyShort(content, plan);
   // A running cluster uploads several segments at once, so a hole beyond its position may be closed in a moment.
   return plan.stretch.endLsn >= known.lsn
@@ -169,8 +175,11 @@ export async function findRestorePlan(
   const chosen = fitting.at(-1);
   if (!chosen?.plan) {
     throw new Error(
-      `${access.name} does not have ${describeTarget(to)}${from === null ? "" : ` after a backup ${from}`}. It has${
-        offers(candidates) + unreadLines || " no finished backup"
+      `${access.name} does not have ${describeTarget(to)}${from === null ? "" : ` after a backup ${from}`}${
+        choice.branch ? ` on a branch ${choice.branch}` : ""
+      }. It has${
+        offers(candidates) + unreadLines ||
+        (choice.branch ? " no such branch; pgraft archive list shows them" : " no finished backup")
       }${left.length > 0 ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : ""}`,
     );
   }
@@ -184,7 +193,7 @@ export async function findRestorePlan(
   }
   // Nothing in the target tells a cluster that was lost from one that is idle, or whose archive is damaged.
   const original = identities.find(({ foundedAtMs }) => foundedAtMs < content.identity.foundedAtMs);
-  if (original && from === null) {
+  if (original && from === null && !choice.branch) {
     throw new Error(
       `Only the archive ${id} has ${
         describeTarget(to)

@@ -192,7 +192,7 @@ async function readEveryObject({ member, job, archive, target, signal, onProgres
 /** Plans as a restore after a disaster would, and compares that with what the cluster believes. */
 async function planTest({ member, archive, target }: Work, task: BackupTask & { kind: "test" }): Promise<RestorePlan> {
   const now = member.state().archive ?? archive;
-  const content = await readArchiveContent(target.archive(archive.id));
+  const content = await readArchiveContent(target.archive(archive.id), now.branch.id);
   const wanted = task.backup === null ? newestBackup(now) : findBackup(now.backups, task.backup);
   const plan = content &&
     (task.isScheduled
@@ -327,7 +327,8 @@ export async function runOwnJob(
   // A second run would mix its parts with those of the first.
   await member.ha.confirm();
   if (member.state().archive?.jobs.at(-1) !== job) return;
-  if (job.state === "running") return await fail(`It was interrupted on node ${job.member}`);
+  // A copy of this machine must not run, and then remove, a backup that the original has made.
+  if (job.state === "running" || whyAborted(member, job)) return await fail(`It was interrupted on node ${job.member}`);
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
     const outcome = await supervise({ member, job, archive, ...helpers, target: await targets.require(archive) });

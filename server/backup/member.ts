@@ -168,6 +168,11 @@ function keyOf(secret: string): BackupKey {
   return { id: digest.digest("hex").slice(0, 2 * KEY_ID_BYTES), secret };
 }
 
+/** Eight hexadecimal digits, for an archive, a branch or a heartbeat. */
+export function randomId(): string {
+  return crypto.randomUUID().slice(0, 8);
+}
+
 /** Makes a random key. */
 export function generateBackupKey(): BackupKey {
   return keyOf(crypto.getRandomValues(new Uint8Array(KEY_BYTES)).toHex());

@@ -1,19 +1,19 @@
 import { forEachInParallel, messageOf, systemClock, withTimeout } from "../../base/mod.ts";
 import {
   type BaseBackup,
+  type Branch,
   compactTime,
   findBackup,
+  type FoundBranch,
   IDENTITY_KEY,
-  listArchivedWal,
   listCatalog,
-  newestArchivedTimeline,
   nullIfDamaged,
   openArchivedWal,
-  readArchivedHistory,
   readCatalogEntry,
   readJsonObject,
   type StoredIdentity,
   storedIdentityOf,
+  surveyBranch,
   withKeys,
 } from "../../pg/archive/mod.ts";
 import type { ArchiveReach } from "../../pg/cluster/mod.ts";
@@ -22,7 +22,14 @@ import type { SurveyArchive } from "../members/recovery.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
 import { listArchives } from "./find_plan.ts";
-import { ARCHIVE, archiveOfDatabase, changesForLocalKeys, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
+import {
+  ARCHIVE,
+  archiveOfDatabase,
+  changesForLocalKeys,
+  randomId,
+  REACH_TIMEOUT_MS,
+  readLocalKeys,
+} from "./member.ts";
 import { closingKeyOf, readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
 import type { Protection } from "./seal.ts";
 import { accessTarget, openForRestore, openTarget, type TargetAccess } from "./target.ts";
@@ -33,18 +40,17 @@ async function readReach(
   access: TargetAccess,
   protection: () => Protection,
   { id, marker, segmentBytes }: StoredIdentity,
-): Promise<ArchiveReach> {
+  own: Branch | null,
+): Promise<{ readonly reach: ArchiveReach; readonly branch: FoundBranch | null }> {
   const store = openForRestore(access, protection).archive(id);
-  // WAL is stored after its history, so in this order a higher timeline means that a history is lost.
-  const objects = await listArchivedWal(store);
-  const newest = await newestArchivedTimeline(store);
-  const timeline = objects.reduce((highest, one) => Math.max(highest, one.timeline), newest);
-  if (newest === 0) {
-    // A directory that is not mounted is empty too.
-    if ((await openTarget(access, protection))?.marker === marker) return { history: [], stretches: [], timeline };
+  const { branch, ...timelines } = await surveyBranch(store, id, own);
+  const { history } = timelines;
+  // A directory that is not mounted is empty too.
+  if (history.length === 0 && (await openTarget(access, protection))?.marker !== marker) {
     throw new Error(`${access.name} does not hold it; is it mounted?`);
   }
-  const wal = await openArchivedWal(store, await readArchivedHistory(store, newest), segmentBytes);
+  if (history.length === 0) return { reach: { ...timelines, stretches: [] }, branch };
+  const wal = await openArchivedWal(store, history, segmentBytes);
   const last = wal.stretches.at(-1);
   if (last) await wal.proveTime(last);
   // A replay copies whole files, so it can't begin in a segment whose start is missing.
@@ -52,7 +58,7 @@ async function readReach(
     ...one,
     startLsn: Math.ceil(one.startLsn / segmentBytes) * segmentBytes,
   }));
-  return { history: wal.history, stretches, timeline };
+  return { reach: { ...timelines, stretches }, branch };
 }
 
 /** Returns what `read` finds in the target, or why it can't be read. */
@@ -112,7 +118,12 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
   const read = hasNone ? null : await lookIntoTarget(config, machine, async (access, protection) => {
     const identity = await findNewestArchive(access, protection, machine);
     if (identity === null) return null;
-    const reach = await readReach(access, protection, identity);
+    const { reach, branch } = await readReach(
+      access,
+      protection,
+      identity,
+      known?.id === identity.id ? known.branch : null,
+    );
     const store = openForRestore(access, protection).archive(identity.id);
     const listed = await listCatalog(store);
     const backups: BaseBackup[] = [];
@@ -122,7 +133,7 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
       const { identity: _identity, history: _history, ...backup } = entry;
       backups.push({ ...backup, ...backup.isMadeToKeep && { isKept: true } });
     });
-    const found = { identity, history: reach.history, stretches: reach.stretches, listed, backups };
+    const found = { identity, history: reach.history, stretches: reach.stretches, branch, listed, backups };
     return { reach, found, local: await readLocalKeys(config) };
   });
   return {
@@ -153,7 +164,7 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
       for (const change of changesForLocalKeys(machine.get(ARCHIVE).keys, local)) {
         await proposer.propose(ARCHIVE, change);
       }
-      await proposer.propose(ARCHIVE, { type: "recover", found });
+      await proposer.propose(ARCHIVE, { type: "recover", found, branch: randomId(), atMs: Date.now() });
     },
   };
 }
@@ -165,5 +176,9 @@ export async function readArchiveReach(
 ): Promise<ArchiveReach | string | null> {
   const archive = archiveOfDatabase(machine);
   return archive &&
-    await lookIntoTarget(config, machine, (access, protection) => readReach(access, protection, archive));
+    await lookIntoTarget(
+      config,
+      machine,
+      async (access, protection) => (await readReach(access, protection, archive, archive.branch)).reach,
+    );
 }

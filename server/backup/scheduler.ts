@@ -9,7 +9,11 @@ import {
   dueExpiry,
   dueFormerArchive,
   failedBackupJobs,
+  hasNewRival,
   headOfHistory,
+  type Heartbeats,
+  isContested,
+  listHeartbeats,
   oldestNeededLsn,
   removeArchive,
   removeBackupObjects,
@@ -72,6 +76,7 @@ export class Scheduler {
   readonly #member: BackupMember;
   readonly #targets: TargetCheck;
   readonly #backlog: WalBacklog;
+  readonly #heartbeats: Heartbeats;
   /** When the member of the running job was last there. */
   #seen = { job: "", atMs: 0 };
   /** The job for which the last audit was made. Each waits for one, so that it builds on nothing that is gone. */
@@ -80,7 +85,8 @@ export class Scheduler {
   #walKeptFor = "";
   #tails = { dueMs: 0, lsn: 0 };
 
-  constructor(member: BackupMember, targets: TargetCheck, backlog: WalBacklog) {
+  constructor(member: BackupMember, targets: TargetCheck, backlog: WalBacklog, heartbeats: Heartbeats) {
+    this.#heartbeats = heartbeats;
     this.#member = member;
     this.#targets = targets;
     this.#backlog = backlog;
@@ -97,7 +103,7 @@ export class Scheduler {
     if (job === null) {
       const policy = this.#policy();
       if (policy === null) return;
-      const expiry = dueExpiry(archive, policy, atMs);
+      const expiry = this.#heartbeats.hasLooked(archive) && dueExpiry(archive, policy, atMs);
       if (expiry) return await member.propose(expiry);
       const task = dueBackupTask(archive, policy, atMs);
       if (task) await member.propose({ type: "request", task, atMs });
@@ -122,7 +128,7 @@ export class Scheduler {
     try {
       const target = await this.#targets.require(archive);
       // Also while uploads fail: a removal needs no room, and may be what they wait for.
-      await this.#cleanUp(target, archive);
+      await this.#cleanUp(target, await this.#heartbeats.requireLook(archive));
       await this.#auditIfDue(target, copy);
     } catch (error) {
       if (job?.state !== "waiting" || this.#auditedFor === job.id) throw error;
@@ -137,10 +143,12 @@ export class Scheduler {
     const policy = this.#policy();
     if (archive?.epoch !== epoch || policy === null || activeUpgrade(member.ha.state())) return;
     const old = former.find(({ isExpired }) => isExpired) ?? dueFormerArchive(member.state(), policy, Date.now());
-    if (!old) return;
+    if (!old || isContested(old) || isContested(await this.#heartbeats.requireLook(archive))) return;
+    const target = await this.#targets.require(archive);
+    // This may be a copy whose original has stayed on the old version.
+    if (hasNewRival(old.branch, await listHeartbeats(target.archive(old.id)))) return;
     // After this entry, nobody can mark one of its backups to keep.
     if (!old.isExpired) return await member.propose({ type: "expire", epoch, archive: old.id });
-    const target = await this.#targets.require(archive);
     await removeArchive(target.archive(old.id), old);
     await target.confirm();
     await member.propose({ type: "forget", epoch, archive: old.id });
@@ -153,12 +161,14 @@ export class Scheduler {
 
   async #cleanUp(target: BackupTarget, archive: WalArchive): Promise<void> {
     const store = target.archive(archive.id);
-    for (const id of archive.garbage) {
+    for (const id of isContested(archive) ? [] : archive.garbage) {
       await removeBackupObjects(store, id);
       await target.confirm();
       await this.#member.propose({ type: "removed", id });
     }
-    const keptFor = `${oldestNeededLsn(archive)} ${archive.backups.filter(({ isStandalone }) => isStandalone).length}`;
+    const keptFor = `${isContested(archive)} ${oldestNeededLsn(archive)} ${
+      archive.backups.filter(({ isStandalone }) => isStandalone).length
+    }`;
     if (this.#walKeptFor !== keptFor) await removeNeedlessWal(store, archive, "wal");
     this.#walKeptFor = keptFor;
     const nowMs = this.#member.node.clock.nowMs();
@@ -182,9 +192,11 @@ export class Scheduler {
       if (archive.trouble === null) return;
       throw new Error(archive.trouble);
     }
-    // What is written again must not go into a directory that is no longer mounted.
-    await target.confirm();
-    const found = await auditArchive(target.archive(archive.id), archive, (range) => this.#backlog.read(copy, range));
+    // This also shows that a directory is still mounted, before anything is written again.
+    await this.#heartbeats.beat(archive);
+    const now = await this.#heartbeats.requireWriter(archive);
+    if (now.branch.isCopy) return;
+    const found = await auditArchive(target.archive(archive.id), now, (range) => this.#backlog.read(copy, range));
     const listed = await listArchives(target);
     await target.confirm();
     await member.propose({ type: "audit", epoch, atMs, ...found });

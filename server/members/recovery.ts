@@ -10,6 +10,7 @@ import {
   systemClock,
   withNodeNames,
 } from "../../base/mod.ts";
+import { STILL_MS } from "../../pg/archive/mod.ts";
 import {
   type ArchiveFinding,
   type ArchiveReach,
@@ -151,6 +152,7 @@ export async function openQuorumRecovery(
     wasRunning,
     lines: [
       ...describeRecovery(survey),
+      ...survey.archive ? [NEW_BRANCH] : [],
       ...isArchiving ? ["The other site has an open primary, which would be closed for good"] : [],
     ].map((line) => withNodeNames(line, nameOf)),
     lost: new Map(lostMemberIds(survey).map((id) => [id, nameOf(id) ?? `node${id}`])),
@@ -201,6 +203,8 @@ export async function openQuorumRecovery(
   };
 }
 
+const NEW_BRANCH = `It archives again once no other cluster has written to the archive for ${STILL_MS / 1000} s. ` +
+  "If this is a rehearsal, take its right to write to the backup target away first";
 const STILL_ARCHIVING = "The archive grows, so the other site has an open primary, and only the link is cut. " +
   "Mend the link, and nothing is lost. To close that site for good through the backup target, add --fence";
 

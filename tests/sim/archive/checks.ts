@@ -27,7 +27,7 @@ import { faultlessStore } from "./ports.ts";
 const MAX_IDLE_TAILS = 30;
 const MAX_HEALED_LAG_MS = 3000;
 
-async function checkBytes(sim: ArchiveSim, wal: ArchivedWal, startLsn: Lsn, endLsn: Lsn): Promise<void> {
+export async function checkBytes(sim: ArchiveSim, wal: ArchivedWal, startLsn: Lsn, endLsn: Lsn): Promise<void> {
   for (let lsn = startLsn - startLsn % SIM_SEGMENT_BYTES; lsn < endLsn; lsn += SIM_SEGMENT_BYTES) {
     const wanted = trueWal(sim, wal.history, lsn, endLsn);
     const found = await wal.readSegment(lsn / SIM_SEGMENT_BYTES, endLsn);

@@ -104,6 +104,7 @@ export function scheduleArchiveFaults(sim: ArchiveSim, untilMs: number): void {
     if (!fault) return;
     const [name, inject] = fault;
     schedule(world, atMs, () => {
+      if (sim.hasEnded) return;
       noteArchiveEvent(sim, name);
       inject(sim);
     });

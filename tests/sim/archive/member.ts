@@ -12,6 +12,7 @@ import {
   dueBackupTask,
   dueExpiry,
   type FlushedWal,
+  isContested,
   nextWalObjects,
   oldestNeededLsn,
   parentForIncremental,
@@ -20,7 +21,7 @@ import {
   uploadWalObjects,
   type WalArchive,
 } from "../../../pg/archive/mod.ts";
-import { chance, randomBetween, Violation } from "../raft/mod.ts";
+import { chance, randomBetween, schedule, Violation } from "../raft/mod.ts";
 import {
   type ArchiveProcess,
   type ArchiveSim,
@@ -34,6 +35,8 @@ import { type ArchivePorts, createArchivePorts, ignoreInjectedFault, InjectedFau
 
 // These steps follow those of server/backup. Change them together.
 
+export const IDLE_WRITE_BYTES = 5;
+const WRITE_INTERVAL_MS = 500;
 const INTERVAL_MS = 1000;
 const TAIL_CLEANUP_INTERVAL_MS = 5000;
 
@@ -52,17 +55,30 @@ function manager({ sim, process, propose }: ArchivePorts): Step {
   };
 }
 
-function uploader({ sim, process, store, propose }: ArchivePorts): Step {
+function heart({ process, heartbeats }: ArchivePorts): Step {
+  return async () => {
+    if (process.view.epoch === process.branch.epoch) await heartbeats.beatIfDue(process.view).catch(asFault);
+  };
+}
+
+/** A heartbeat says by a plain error that this primary must not go on now. */
+function asFault(error: Error): never {
+  throw error.constructor === Error ? new InjectedFault(error.message) : error;
+}
+
+function uploader({ sim, process, store, propose, heartbeats }: ArchivePorts): Step {
   const { world, trueTimes } = sim;
   const { epoch, history } = process.branch;
   let isClaimed = false;
 
   async function uploadNext(flushed: FlushedWal): Promise<void> {
-    const { view } = process;
-    if (!isClaimed && !await claimTimeline(store, view)) {
-      throw epoch === sim.openEpoch
-        ? new Error("The open primary can't claim its timeline")
-        : new InjectedFault("The epoch has ended");
+    const view = await heartbeats.requireWriter(process.view).catch(asFault);
+    if (view.branch.isCopy || !isClaimed && !await claimTimeline(store, view)) {
+      if (epoch !== sim.openEpoch) throw new InjectedFault("The epoch has ended");
+      if (!sim.hasRival) throw new Error("The open primary can't claim its timeline");
+      sim.hasEnded = true;
+      for (const one of sim.processes) one.status = "dead";
+      throw new InjectedFault("It begins an archive of its own");
     }
     const objects = nextWalObjects(view, flushed);
     const to = await uploadWalObjects(
@@ -97,13 +113,15 @@ function uploader({ sim, process, store, propose }: ArchivePorts): Step {
   };
 }
 
-function scheduler({ sim, process, propose }: ArchivePorts): Step {
+function scheduler({ sim, process, propose, heartbeats }: ArchivePorts): Step {
   return async () => {
     const { view, branch: { epoch, flushedLsn } } = process;
     if (view.epoch !== epoch) return;
     const job = activeBackupJob(view);
     const atMs = wallClockOf(sim, process);
     if (job?.state === "waiting") {
+      // A job waits for an audit, which needs that.
+      if (!heartbeats.mayWrite(view) || view.branch.isCopy) return;
       return await propose({ type: "assign", epoch, id: job.id, member: 1, checkpointLsn: flushedLsn });
     }
     if (job) {
@@ -112,14 +130,14 @@ function scheduler({ sim, process, propose }: ArchivePorts): Step {
       }
       return;
     }
-    const expiry = dueExpiry(view, sim.policy, atMs);
+    const expiry = heartbeats.hasLooked(view) && dueExpiry(view, sim.policy, atMs);
     if (expiry) return await propose(expiry);
     const task = dueBackupTask(view, sim.policy, atMs);
     if (task) await propose({ type: "request", task, atMs });
   };
 }
 
-function cleaner({ sim, process, store, propose }: ArchivePorts): Step {
+function cleaner({ sim, process, store, propose, heartbeats }: ArchivePorts): Step {
   const { world, policy } = sim;
   const { epoch, history } = process.branch;
   let [keptFor, tailsDueMs, auditDueMs] = ["", 0, 0];
@@ -136,20 +154,23 @@ function cleaner({ sim, process, store, propose }: ArchivePorts): Step {
     auditDueMs = world.nowMs + policy.auditIntervalMs;
   }
   return async () => {
-    const { view } = process;
-    if (view.epoch !== epoch) return;
-    for (const id of view.garbage) {
+    if (process.view.epoch !== epoch) return;
+    const view = await heartbeats.requireLook(process.view).catch(asFault);
+    for (const id of isContested(view) ? [] : view.garbage) {
       await removeBackupObjects(store, id);
       await propose({ type: "removed", id });
     }
-    const needed = `${oldestNeededLsn(view)} ${view.backups.filter(({ isStandalone }) => isStandalone).length}`;
+    const needed = `${isContested(view)} ${oldestNeededLsn(view)} ${
+      view.backups.filter(({ isStandalone }) => isStandalone).length
+    }`;
     if (keptFor !== needed) await removeNeedlessWal(store, view, "wal");
     keptFor = needed;
     if (world.nowMs >= tailsDueMs) {
       tailsDueMs = world.nowMs + TAIL_CLEANUP_INTERVAL_MS;
       await removeNeedlessWal(store, view, "tail");
     }
-    if (world.nowMs >= auditDueMs && process.view.position.timeline === epoch) await audit(process.view);
+    if (world.nowMs < auditDueMs || process.view.position.timeline !== epoch) return;
+    await audit(await heartbeats.requireWriter(process.view).catch(asFault));
   };
 }
 
@@ -220,6 +241,7 @@ async function repeat({ sim, sleep }: ArchivePorts, step: Step): Promise<void> {
 
 /** Starts the loops of an epoch's primary, and of the member that makes its backups. */
 export function startArchiveProcess(sim: ArchiveSim, branch: WalBranch): void {
+  if (sim.hasEnded) return;
   const process: ArchiveProcess = {
     branch,
     view: committedArchive(sim),
@@ -228,7 +250,24 @@ export function startArchiveProcess(sim: ArchiveSim, branch: WalBranch): void {
   };
   sim.processes = [...sim.processes.filter(({ status }) => status !== "dead"), process];
   const ports = createArchivePorts(sim, process);
-  for (const create of [manager, uploader, scheduler, cleaner, worker]) {
+  for (const create of [manager, heart, uploader, scheduler, cleaner, worker]) {
     repeat(ports, create(ports)).catch((error) => sim.errors.push(error));
   }
+}
+
+/** A former primary writes on, but acknowledges nothing. */
+export function keepWriting(sim: ArchiveSim): void {
+  const { world, maxWriteBytes } = sim;
+  for (const { branch, status } of sim.processes) {
+    if (status === "dead") continue;
+    const isSwitch = maxWriteBytes > IDLE_WRITE_BYTES && chance(world, 0.02);
+    branch.flushedLsn += isSwitch
+      ? SIM_SEGMENT_BYTES - branch.flushedLsn % SIM_SEGMENT_BYTES
+      : Math.ceil(randomBetween(world, 2, maxWriteBytes));
+    const { epoch, flushedLsn: lsn } = branch;
+    if (epoch === sim.openEpoch) {
+      sim.commits.push({ epoch, lsn, atMs: world.nowMs });
+    }
+  }
+  schedule(world, WRITE_INTERVAL_MS, () => keepWriting(sim));
 }

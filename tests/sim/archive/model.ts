@@ -39,6 +39,12 @@ export interface ArchiveSim {
   readonly written: Map<string, Uint8Array>;
   /** Until then, whatever an audit misses is a false alarm. */
   hasLostObjects: boolean;
+  /** Whether another cluster may have taken a timeline's number. */
+  hasRival: boolean;
+  /** It was stopped, or has left for an archive of its own. */
+  hasEnded: boolean;
+  /** From here on, its WAL differs from that of the cluster that it is a copy of. */
+  readonly ownFromLsn: Lsn;
   /** Whether WAL that is archived is gone from the members. */
   isWalRecycled: boolean;
   /** Oldest first. */
@@ -85,7 +91,12 @@ export function noteArchiveEvent({ world, counts }: ArchiveSim, name: string, de
 }
 
 /** The true WAL within one segment. Each byte depends on its position and on who wrote it. */
-export function trueWal({ files }: ArchiveSim, history: WalHistory, startLsn: Lsn, endLsn: Lsn): Uint8Array {
+export function trueWal(
+  { files, ownFromLsn }: ArchiveSim,
+  history: WalHistory,
+  startLsn: Lsn,
+  endLsn: Lsn,
+): Uint8Array {
   const segment = Math.floor(startLsn / SIM_SEGMENT_BYTES);
   const firstLsn = segment * SIM_SEGMENT_BYTES;
   const name = `${timelineOfSegment(history, segment, SIM_SEGMENT_BYTES)} ${segment}`;
@@ -95,7 +106,7 @@ export function trueWal({ files }: ArchiveSim, history: WalHistory, startLsn: Ls
     let at = file.length - 1;
     for (const { timeline, beginLsn } of history.toReversed()) {
       for (; at >= 0 && firstLsn + at >= beginLsn; at--) {
-        file[at] = 1 + (firstLsn + at + 37 * timeline) % 251;
+        file[at] = 1 + (firstLsn + at + 37 * timeline + (firstLsn + at < ownFromLsn ? 0 : 101)) % 251;
       }
     }
   }

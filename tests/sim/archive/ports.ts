@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
-import { applyArchiveCommand, type ArchiveCommand, type ObjectStore } from "../../../pg/archive/mod.ts";
+import { applyArchiveCommand, type ArchiveCommand, Heartbeats, type ObjectStore } from "../../../pg/archive/mod.ts";
 import { chance, randomBetween, schedule, traceLine, Violation } from "../raft/mod.ts";
-import { type ArchiveProcess, type ArchiveSim, committedArchive, noteArchiveEvent } from "./model.ts";
+import { type ArchiveProcess, type ArchiveSim, committedArchive, noteArchiveEvent, wallClockOf } from "./model.ts";
 
 const DELAY_MS = { usual: 80, slow: 5000, afterFailure: 20_000 };
 
@@ -15,6 +15,7 @@ export interface ArchivePorts {
   readonly sim: ArchiveSim;
   readonly process: ArchiveProcess;
   readonly store: ObjectStore;
+  readonly heartbeats: Heartbeats;
   sleep(delayMs: number): Promise<void>;
   propose(command: ArchiveCommand): Promise<void>;
 }
@@ -91,18 +92,21 @@ export function createArchivePorts(sim: ArchiveSim, process: ArchiveProcess): Ar
     return result;
   }
 
-  return {
-    sim,
-    process,
-    sleep,
-    store: storeBehind(sim, (effect) => call(effect, world.nowMs < sim.outageUntilMs)),
-    async propose(command): Promise<void> {
-      const isDone = await call(() => commitArchiveCommand(sim, command), false);
-      if (!isDone || process.status === "cut_off") {
-        throw new InjectedFault("The proposal has failed");
-      }
-    },
-  };
+  async function propose(command: ArchiveCommand): Promise<void> {
+    const isDone = await call(() => commitArchiveCommand(sim, command), false);
+    if (!isDone || process.status === "cut_off") throw new InjectedFault("The proposal has failed");
+  }
+
+  const store = storeBehind(sim, (effect) => call(effect, world.nowMs < sim.outageUntilMs));
+  const heartbeats = new Heartbeats({
+    nowMs: () => world.nowMs,
+    wallMs: () => wallClockOf(sim, process),
+    randomId: () => Math.floor(randomBetween(world, 2 ** 28, 2 ** 32)).toString(16),
+    archive: () => process.view,
+    propose,
+    withStore: (_archive, run) => run(store),
+  });
+  return { sim, process, sleep, store, heartbeats, propose };
 }
 
 /** Rethrows all but an injected fault. */

@@ -1,19 +1,20 @@
 import { setImmediate } from "node:timers/promises";
 import { NO_ARCHIVE } from "../../../pg/archive/mod.ts";
-import { chance, createWorld, pickRandom, randomBetween, runNext, schedule, type World } from "../raft/mod.ts";
+import { chance, createWorld, pickRandom, runNext, type World } from "../raft/mod.ts";
 import { checkArchive, checkHealedArchive, checkNotSilentlyShort, checkPromisedBackups } from "./checks.ts";
 import { loseObject, MAX_ARCHIVE_FAULT_MS, requestSimBackup, scheduleArchiveFaults } from "./faults.ts";
-import { startArchiveProcess } from "./member.ts";
+import { IDLE_WRITE_BYTES, keepWriting, startArchiveProcess } from "./member.ts";
 import { type ArchiveSim, newestBranch, SIM_SEGMENT_BYTES } from "./model.ts";
 import { commitArchiveCommand } from "./ports.ts";
+import { simulateSecondWriter } from "./second_writer.ts";
 
 const FAULTS_MS = 150_000;
 const IDLE_MS = 45_000;
-const IDLE_WRITE_BYTES = 5;
 const LOST_OBJECTS = 2;
+/** The other runs lose objects instead. */
+const SECOND_WRITER_SHARE = 0.5;
 /** An audit waits for the cleaner's other work. */
 const AUDIT_SLACK_MS = 5000;
-const WRITE_INTERVAL_MS = 500;
 const CHECK_INTERVAL_MS = 6000;
 
 function createSim(world: World): ArchiveSim {
@@ -35,6 +36,9 @@ function createSim(world: World): ArchiveSim {
     objects: new Map(),
     written: new Map(),
     hasLostObjects: false,
+    hasRival: false,
+    hasEnded: false,
+    ownFromLsn: Infinity,
     isWalRecycled: false,
     branches: [{ epoch: 2, history, flushedLsn: 2 * SIM_SEGMENT_BYTES + 1 }],
     files: new Map(),
@@ -53,24 +57,12 @@ function createSim(world: World): ArchiveSim {
   };
 }
 
-/** A former primary writes on, but acknowledges nothing. */
-function keepWriting(sim: ArchiveSim): void {
-  const { world, maxWriteBytes } = sim;
-  for (const { branch, status } of sim.processes) {
-    if (status === "dead") continue;
-    const isSwitch = maxWriteBytes > IDLE_WRITE_BYTES && chance(world, 0.02);
-    branch.flushedLsn += isSwitch
-      ? SIM_SEGMENT_BYTES - branch.flushedLsn % SIM_SEGMENT_BYTES
-      : Math.ceil(randomBetween(world, 2, maxWriteBytes));
-    const { epoch, flushedLsn: lsn } = branch;
-    if (epoch === sim.openEpoch) {
-      sim.commits.push({ epoch, lsn, atMs: world.nowMs });
-    }
-  }
-  schedule(world, WRITE_INTERVAL_MS, () => keepWriting(sim));
-}
-
-async function runFor(sim: ArchiveSim, lengthMs: number, checkEveryMs: number | null = Infinity): Promise<void> {
+async function runFor(
+  sim: ArchiveSim,
+  lengthMs: number,
+  checkEveryMs: number | null = Infinity,
+  check = () => checkArchive(sim),
+): Promise<void> {
   const { world, errors } = sim;
   const endMs = world.nowMs + lengthMs;
   for (let checkAtMs = 0; world.nowMs < endMs && runNext(world);) {
@@ -79,7 +71,7 @@ async function runFor(sim: ArchiveSim, lengthMs: number, checkEveryMs: number | 
     if (errors.length > 0) throw errors[0];
     if (checkEveryMs === null || world.nowMs < checkAtMs) continue;
     checkAtMs = world.nowMs + checkEveryMs;
-    await checkArchive(sim);
+    await check();
   }
 }
 
@@ -117,6 +109,11 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
   await checkArchive(sim);
   await checkHealedArchive(sim, idleFromLsn);
 
+  if (chance(sim.world, SECOND_WRITER_SHARE)) {
+    sim.maxWriteBytes = pickRandom(sim.world, [IDLE_WRITE_BYTES, 300]) ?? 0;
+    await simulateSecondWriter(sim, (lengthMs, check) => runFor(sim, lengthMs, CHECK_INTERVAL_MS, check));
+    return sim.counts;
+  }
   for (let losses = 0; losses < LOST_OBJECTS; losses++) {
     loseObject(sim);
     if (losses === 0) await checkNotSilentlyShort(sim);

@@ -216,6 +216,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
       "backup_copy_damaged",
       "backup_bad_page",
       "backup_unaudited",
+      "backup_branch",
       "backup_untested",
     ),
     after: "10m",
