@@ -4,60 +4,10 @@ import { type HostPort, messageOf, pause, quoteIdentifier, sendSignal } from "..
 import type { InstanceLog } from "./data_dir.ts";
 import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
 import { CLOCK, isLoginLocked, pidsIn, settleWithin, type Timeout, titleOf } from "./processes.ts";
+import { sessionSettings, type Settings } from "./session_settings.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
 export type ConnectionName = "control" | "probe" | "work" | "waits";
-type Settings = Readonly<Record<string, string>>;
-
-/**
- * Startup settings of every session. They override database and role defaults; with `role` a database owner could
- * otherwise choose the session's privileges.
- */
-export const START_SETTINGS: Settings = {
-  role: "none",
-  standard_conforming_strings: "on",
-  default_transaction_read_only: "off",
-  statement_timeout: "0",
-  lock_timeout: "0",
-  idle_session_timeout: "0",
-  idle_in_transaction_session_timeout: "0",
-  // An abandoned statement would otherwise keep waiting for a lock and hold its connection slot.
-  client_connection_check_interval: "1000",
-};
-
-/** Additional settings for the agent's own statements. */
-const OWN_SETTINGS: Settings = {
-  // With any other path, a superuser's session could run functions and operators planted by the database's owner or by
-  // anyone who may create in `public`.
-  search_path: "pg_catalog, pg_temp",
-  // A missing library would block the login. The client library omits empty values, hence the space.
-  local_preload_libraries: " ",
-  // Results are parsed, so their format must not be the user's choice.
-  DateStyle: "ISO, MDY",
-  IntervalStyle: "postgres",
-  TimeZone: "UTC",
-  bytea_output: "hex",
-  extra_float_digits: "1",
-  // A standby refuses every statement under "serializable".
-  default_transaction_isolation: "read committed",
-  // With jit_above_cost = 0 each health check takes seconds, and a healthy primary counts as hung.
-  jit: "off",
-  // Otherwise the status query is planned again at least five times on each new connection.
-  plan_cache_mode: "force_generic_plan",
-  exit_on_error: "off",
-};
-
-/** The first version of PostgreSQL that has login triggers and `transaction_timeout`. */
-export const LOGIN_TRIGGER_MAJOR = 17;
-
-/** Those of the agent's settings that only a superuser may set. */
-function superuserSettings(major: number): Settings {
-  return {
-    session_preload_libraries: " ",
-    temp_file_limit: "-1",
-    ...major >= LOGIN_TRIGGER_MAJOR && { event_triggers: "off" },
-  };
-}
 
 /** The statement that lets the agent in again, by the SQLSTATE with which its login is refused. */
 function cureOfLogin(sqlState: string | null, superuser: string): string | null {
@@ -297,11 +247,8 @@ export class Connections {
       },
       connection: {
         application_name: "pgraft",
-        ...START_SETTINGS,
-        ...major >= LOGIN_TRIGGER_MAJOR && { transaction_timeout: "0" },
-        ...!isForUsers && user === this.#target.superuser && superuserSettings(major),
+        ...sessionSettings(major, isForUsers ? "users" : user === this.#target.superuser ? "superuser" : "member"),
         ...settings,
-        ...!isForUsers && OWN_SETTINGS,
       },
     });
     const link: Link = { sql, user, database, pid: 0 };

@@ -24,6 +24,7 @@ import {
   settleWithin,
   type SubprocessResult,
 } from "./processes.ts";
+import { clientEnvironment } from "./session_settings.ts";
 import { linkTarget, WalDisk } from "./wal_disk.ts";
 
 /** The kernel limits a socket path to 108 bytes, including the terminating zero. */
@@ -158,7 +159,10 @@ export class DataDir {
 
   /** Runs one of PostgreSQL's programs. */
   run(program: string, args: readonly string[], options: CommandOptions): Promise<SubprocessResult> {
-    return runCommand(join(this.options.binaries.dir, program), args, options);
+    return runCommand(join(this.options.binaries.dir, program), args, {
+      env: clientEnvironment(this.options.binaries.major, "member"),
+      ...options,
+    });
   }
 
   /** Reads pg_control; null if it is invalid. */

@@ -1,6 +1,7 @@
 import { messageOf, quoteIdentifier, quoteLiteral, sendSignal } from "../../base/mod.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
-import { type Connections, DEFAULT_QUERY_TIMEOUT_MS, LOGIN_TRIGGER_MAJOR, type RunSql } from "./connection.ts";
+import { type Connections, DEFAULT_QUERY_TIMEOUT_MS, type RunSql } from "./connection.ts";
+import { LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
 import type { InstanceOptions } from "./data_dir.ts";
 import { hasCode, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
 import { IDENT_ALL_MAJOR, LOGIN_CHECK_ROLE } from "./hba.ts";

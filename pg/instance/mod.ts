@@ -9,6 +9,7 @@ export * from "./binaries.ts";
 export * from "./checks.ts";
 export * from "./config_files.ts";
 export * from "./connection.ts";
+export * from "./session_settings.ts";
 export * from "./control_file.ts";
 export * from "./copying.ts";
 export * from "./data_dir.ts";

@@ -33,6 +33,7 @@ import {
   pidsIn,
   runCommand,
 } from "./processes.ts";
+import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
 import { receiveUpgrade, relationOf, upgradeFrames } from "./upgrade_stream.ts";
 import type { Wal } from "./wal.ts";
 
@@ -573,6 +574,8 @@ export class MajorUpgrade {
       signal,
       stdin,
       directory,
+      // Those of the running version, which pg_upgrade's old server must know.
+      env: clientEnvironment(this.#data.options.binaries.major, "superuser"),
       timeoutMs: STEP_TIMEOUT_MS,
     });
     if (code === 0) return;

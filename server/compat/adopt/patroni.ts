@@ -1,6 +1,7 @@
 import { dirname, isAbsolute, join } from "node:path";
 import * as v from "valibot";
 import { isUnspecified, messageOf, parseHostPort, readCommandLine, readTextFileIfExists } from "../../../base/mod.ts";
+import { clientEnvironment } from "../../../pg/instance/mod.ts";
 import { importPatroniNode, isPatroniTrue, keysBelow, parsePatroniFile, type PatroniKeys } from "../import.ts";
 import { continueAs, MEMBER_WAIT_MS, type PatroniService, runOnMember } from "./machine.ts";
 
@@ -94,7 +95,8 @@ export class LocalPatroni {
       PGPORT: String(listen.port),
       PGCONNECT_TIMEOUT: String(READ_TIMEOUT_MS / 1000),
       PGCLIENTENCODING: "UTF8",
-      PGOPTIONS: "-c search_path=pg_catalog,pg_temp -c statement_timeout=0",
+      // Its version is not known yet.
+      ...clientEnvironment(0, "superuser"),
     });
   }
 }

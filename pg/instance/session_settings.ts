@@ -1,0 +1,77 @@
+/**
+ * The settings with which pgraft and the programs that it runs log in. They override whatever a user has set.
+ *
+ * @module
+ */
+
+export type Settings = Readonly<Record<string, string>>;
+
+/**
+ * Startup settings of every session. They override database and role defaults; with `role` a database owner could
+ * otherwise choose the session's privileges.
+ */
+const START_SETTINGS: Settings = {
+  role: "none",
+  standard_conforming_strings: "on",
+  default_transaction_read_only: "off",
+  statement_timeout: "0",
+  lock_timeout: "0",
+  idle_session_timeout: "0",
+  idle_in_transaction_session_timeout: "0",
+  // An abandoned statement would otherwise keep waiting for a lock and hold its connection slot.
+  client_connection_check_interval: "1000",
+};
+
+/** Additional settings for the agent's own statements. */
+const OWN_SETTINGS: Settings = {
+  // With any other path, a superuser's session could run functions and operators planted by the database's owner or by
+  // anyone who may create in `public`.
+  search_path: "pg_catalog, pg_temp",
+  // A missing library would block the login. The client library omits empty values, hence the space.
+  local_preload_libraries: " ",
+  // Results are parsed, so their format must not be the user's choice.
+  DateStyle: "ISO, MDY",
+  IntervalStyle: "postgres",
+  TimeZone: "UTC",
+  bytea_output: "hex",
+  extra_float_digits: "1",
+  // A standby refuses every statement under "serializable".
+  default_transaction_isolation: "read committed",
+  // With jit_above_cost = 0 each health check takes seconds, and a healthy primary counts as hung.
+  jit: "off",
+  // Otherwise the status query is planned again at least five times on each new connection.
+  plan_cache_mode: "force_generic_plan",
+  exit_on_error: "off",
+};
+
+/** The first version of PostgreSQL that has login triggers and `transaction_timeout`. */
+export const LOGIN_TRIGGER_MAJOR = 17;
+
+/** Those of the agent's settings that only a superuser may set. */
+function superuserSettings(major: number): Settings {
+  return {
+    session_preload_libraries: " ",
+    temp_file_limit: "-1",
+    ...major >= LOGIN_TRIGGER_MAJOR && { event_triggers: "off" },
+  };
+}
+
+/** Whom a session serves: pgraft as the superuser, pgraft as a member's role, or a user's statements. */
+type SessionUse = "superuser" | "member" | "users";
+
+export function sessionSettings(major: number, use: SessionUse): Settings {
+  return {
+    ...START_SETTINGS,
+    ...major >= LOGIN_TRIGGER_MAJOR && { transaction_timeout: "0" },
+    ...use === "superuser" && superuserSettings(major),
+    ...use !== "users" && OWN_SETTINGS,
+  };
+}
+
+/** Gives them to a program that uses libpq. `major` is that of the oldest server that it logs in to. */
+export function clientEnvironment(major: number, use: Exclude<SessionUse, "users">): Settings {
+  const flags = Object.entries(sessionSettings(major, use)).map(([name, value]) =>
+    `-c ${name}=${value.trim().replaceAll(" ", "\\ ")}`
+  );
+  return { PGOPTIONS: flags.join(" ") };
+}
