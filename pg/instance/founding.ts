@@ -125,7 +125,14 @@ export class Founding {
     return data.install(async (staging) => {
       await initdb(data, firstContent, signal);
       await this.#refuseBadRules(staging);
-      const result = await runSingle(binaries, staging, [...groupStatements(replicationUser, false), "CHECKPOINT"]);
+      // This replaces the limits that initdb has left in pg_control, which would count as a floor (T30).
+      const limits = new Map([...this.#files.loweredSettings].map(([name, value]) => [name, String(value)]));
+      const result = await runSingle(
+        binaries,
+        staging,
+        [...groupStatements(replicationUser, false), "CHECKPOINT"],
+        limits,
+      );
       outputOf(result, `Creating the role "${replicationUser}"`, "Nothing was left behind; mend that and start again");
       // Remove initdb's sample files, so that they are not backed up as the user's.
       await removeIfThere(join(staging, "pg_hba.conf"));
