@@ -48,7 +48,9 @@ export async function requireRestoreRoom({ dataDir: directory, purpose }: Unpack
   throw new NoRoom(
     `The restore needs ${Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)} MB in ${dirname(directory)}, and ${
       Math.floor(freeBytes / MB)
-    } MB are free: free some, or use another machine`,
+    } MB are free: free some, or ${
+      purpose === "node" ? "use another machine" : "choose another disk with --dir, or scratch_dir in [backup]"
+    }`,
   );
 }
 
