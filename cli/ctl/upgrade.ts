@@ -21,8 +21,6 @@ import { followWork, formatElapsed, waitTimeoutOption } from "./status.ts";
 const STATUS_LINE = "pgraft ctl upgrade status";
 export const UPGRADE_UNDER_WAY = ["preparing", "holding", "paused", "committed"];
 const DAY_MS = 86_400_000;
-/** The stop, the standbys' links and the start add about this much to pg_upgrade. */
-const PAUSE_FACTOR = 1.5;
 
 const OPTIONS = {
   to: valueOption(
@@ -83,7 +81,7 @@ export async function followUpgrade(session: CtlSession, number: number | undefi
       const lines = stepLines(upgrade).slice(printed, upgrade.stage === "failed" ? -1 : undefined);
       for (const line of lines) await session.note(line);
       printed += lines.length;
-      const isDone = upgrade.stage === "open" ? upgrade.analyzed : !UPGRADE_UNDER_WAY.includes(upgrade.stage);
+      const isDone = !upgrade.analyzing && !UPGRADE_UNDER_WAY.includes(upgrade.stage);
       return { text: "", result: isDone ? upgrade : null };
     },
   });
@@ -95,13 +93,14 @@ export async function followUpgrade(session: CtlSession, number: number | undefi
 async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to: string): Outcome {
   const body = { to, keep_old: options.keepOld, max_pause_ms: options.maxPause };
   if (options.dryRun || !options.yes) {
-    const { from, to: major, notes, rehearsal_ms: tookMs } = await runUpgrade(session, { ...body, dry_run: true });
-    const pauseMs = PAUSE_FACTOR * (tookMs ?? 0);
+    const { from, to: major, notes, rehearsal_ms: tookMs, expected_pause_ms: pauseMs } = await runUpgrade(session, {
+      ...body,
+      dry_run: true,
+    });
     const lines = compact([
       `PostgreSQL ${from} becomes ${major}. pg_upgrade took ${formatElapsed(tookMs)}, so expect clients to wait about ${
         formatElapsed(pauseMs)
       }.`,
-      pauseMs > options.maxPause && "That is more than --max-pause allows.",
       ...await surveyLines(session, true),
       ...notes,
       !options.keepOld && "Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.",

@@ -56,6 +56,8 @@ const BEGUN: UpgradeJson = {
   pause_ms: null,
   kept: null,
   analyzed: false,
+  analyzing: false,
+  expected_pause_ms: 3000,
   notes: [],
   steps: [{ stage: "preparing", text: "The members check", at_ms: 1000 }],
 };

@@ -4,6 +4,7 @@ import {
   grantOf,
   newestEpoch,
   PLACEHOLDER_LIST,
+  SLOT_SYNC_MAJOR,
   slotName,
   synchronousStandbyNames,
   type SyncRule,
@@ -16,6 +17,8 @@ import type { Observer } from "./observer.ts";
 import type { AgentOptions } from "./ports.ts";
 import type { ClusterParameters, ServerFiles } from "./server_files.ts";
 
+/** In an upgrade's pause, the shutdown waits no longer for anybody outside the cluster. */
+const PAUSE_WAIT_MS = 5000;
 /** How long the walreceiver has to end. */
 const CUT_TIMEOUT_MS = 5000;
 /** The pause between two looks at a replay that is nearly done, and at one that has more than a megabyte left. */
@@ -182,13 +185,22 @@ export class ServerControl {
     const { pg, log, ports, server, state: { upgrade } } = this.#ctx;
     if (mode === "fast") await this.awaitHeldReaders();
     log("info", `Stopping PostgreSQL (${mode}): ${why}`);
-    await pg.stop(mode, {
-      skipsArchiver: ports.state().phase.kind === "sealing" && ports.keepsUnarchivedWal(),
-      // pg_upgrade takes a logical slot along only if its consumer has confirmed all WAL.
-      ...upgrade?.stage === "paused"
-        ? { timeoutMs: upgrade.maxPauseMs }
-        : { ends: this.#observer.logical.slotReaderPids, consumers: this.#observer.logical.consumerPids },
-    });
+    const { slotReaderPids, consumerPids } = this.#observer.logical;
+    await pg.stop(
+      mode,
+      upgrade?.stage === "paused"
+        // From 17 on, pg_upgrade takes a logical slot along if its consumer has confirmed all WAL.
+        ? {
+          timeoutMs: upgrade.maxPauseMs,
+          outsidersMs: PAUSE_WAIT_MS,
+          ends: upgrade.formerMajor < SLOT_SYNC_MAJOR ? consumerPids : [],
+        }
+        : {
+          skipsArchiver: ports.state().phase.kind === "sealing" && ports.keepsUnarchivedWal(),
+          ends: slotReaderPids,
+          consumers: consumerPids,
+        },
+    );
     this.forget();
     if (server?.kind === "primary" && mode === "fast") this.#listingUnlogged = this.#listUnlogged();
   }

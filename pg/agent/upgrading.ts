@@ -62,7 +62,7 @@ export class Upgrading {
         ctx.log("warning", `A step of the major upgrade has failed: ${messageOf(error)}`, { step: work });
         const outcome = failureOf(work, ctx.options.id, redactParameterValues(ctx.state, messageOf(error)) ?? "");
         const isTold = outcome && await this.#propose(upgrade, outcome).then(() => true, () => false);
-        if (!isTold) await pause(ctx.clock, RETRY_MS, signal);
+        if (!isTold || work === "analyze") await pause(ctx.clock, RETRY_MS, signal);
       }).finally(() => {
         this.#running = null;
         if (ownsData) ctx.job = null;
@@ -97,7 +97,10 @@ export class Upgrading {
         return await pg.upgrade.link(present(end, "the primary's end"), present(systemId, "the new database"), bytes);
       }
       case "analyze":
-        return await this.#propose(upgrade, { step: "analyzed", notes: await pg.upgrade.analyze(signal) });
+        return await this.#propose(upgrade, {
+          step: "analyzed",
+          notes: await pg.upgrade.analyze(upgrade.failedAnalyses === 0, signal),
+        });
       case "discard":
         return await pg.upgrade.discard();
       case "drop_former":
@@ -130,5 +133,6 @@ export class Upgrading {
 
 function failureOf(work: UpgradeWork, id: MemberId, why: string): Outcome | null {
   if (work === "link") return { step: "left_out", id, why };
+  if (work === "analyze") return { step: "analysis_failed", why };
   return work === "prepare" || work === "upgrade" ? { step: "fail", why: `On node ${id}: ${why}` } : null;
 }

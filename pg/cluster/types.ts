@@ -447,6 +447,7 @@ export interface Upgrade extends UpgradeRequest {
   /** What a rollback brings back. */
   readonly former: Pick<ClusterState, "systemId" | "grants"> | null;
   readonly isAnalyzed: boolean;
+  readonly failedAnalyses: number;
   /** What has happened, oldest first. The last says why it ended. Times are Unix milliseconds. */
   readonly steps: readonly { readonly stage: UpgradeStage; readonly text: string; readonly atMs: number }[];
 }

@@ -31,11 +31,27 @@ import {
 /** pg_upgrade begins a new history. */
 const FIRST_TIMELINE = 1;
 
+/** The stop, the standbys' links and the start add about this much to pg_upgrade. */
+const PAUSE_FACTOR = 1.5;
+const MAX_ANALYSES = 3;
+export const ANALYSIS_ADVICE =
+  "The planner's statistics are incomplete, so queries may be slow. Mend the cause, and run vacuumdb --all --analyze-only";
+
 type Step<Name> = Extract<UpgradeCommand, { step: Name }>;
 
 /** Whether any failure still brings the old version back. */
 export function isUncommitted({ stage }: Upgrade): boolean {
   return stage === "preparing" || stage === "holding" || stage === "paused";
+}
+
+/** How long clients will wait; null before the rehearsal. */
+export function expectedPauseMs({ rehearsalMs }: Upgrade): number | null {
+  return rehearsalMs && Math.round(PAUSE_FACTOR * rehearsalMs);
+}
+
+/** Whether the new primary still has to gather the planner's statistics, and has a try left. */
+export function awaitsAnalysis({ stage, isAnalyzed, failedAnalyses }: Upgrade): boolean {
+  return stage === "open" && !isAnalyzed && failedAnalyses < MAX_ANALYSES;
 }
 
 /** The upgrade that has not ended; null for none. */
@@ -88,8 +104,17 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
     case "release":
       return upgrade.kept ? release(state, upgrade, atMs) : "No member is kept on the old version";
     case "analyzed":
-      if (stage !== "open" || upgrade.isAnalyzed) return "No statistics are awaited";
+      if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
       return record("The planner's statistics are complete", { isAnalyzed: true, notes: command.notes });
+    case "analysis_failed": {
+      if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
+      const failedAnalyses = upgrade.failedAnalyses + 1;
+      const notes = failedAnalyses < MAX_ANALYSES ? [] : [ANALYSIS_ADVICE];
+      return record(`Try ${failedAnalyses} of ${MAX_ANALYSES} at the planner's statistics has failed: ${command.why}`, {
+        failedAnalyses,
+        notes,
+      });
+    }
     case "finish":
       if (isUncommitted(upgrade)) return "The upgrade is not committed yet";
       return finish(upgrade.kept ? release(state, upgrade, atMs) : state, atMs);
@@ -173,6 +198,7 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
     kept: null,
     former: null,
     isAnalyzed: false,
+    failedAnalyses: 0,
     steps: [],
   };
   return withStep(state, upgrade, "The members check the new programs, and the primary rehearses", atMs, {});
@@ -200,6 +226,13 @@ function recordPrepared(
     notes: [...upgrade.notes, ...notes],
   };
   if (!state.members.keys().every((one) => next.prepared.includes(one))) return { ...state, upgrade: next };
+  const pauseMs = expectedPauseMs(next) ?? 0;
+  if (pauseMs > upgrade.maxPauseMs) {
+    const why = `By the rehearsal, clients would wait about ${Math.ceil(pauseMs / 1000)} s, and the limit is ${
+      upgrade.maxPauseMs / 1000
+    } s: allow more with --max-pause`;
+    return fail(state, next, why, atMs);
+  }
   if (upgrade.isDryRun) {
     return withStep(state, next, "The rehearsal has passed, and nothing was changed", atMs, { stage: "rehearsed" });
   }

@@ -116,10 +116,10 @@ export async function readCatalogVersion(dataDir: string): Promise<number> {
 }
 
 /** Reads a data directory's pg_control, even while the server runs, or returns why it is invalid. */
-export async function readControl(dataDir: string): Promise<ControlData | string> {
+export async function readControl(dataDir: string, name = "pg_control"): Promise<ControlData | string> {
   let found: ControlData | string = "it was not read";
   for (let reads = 0; reads < MAX_READS && typeof found === "string"; reads++) {
-    found = parseControl(await Deno.readFile(join(dataDir, "global", "pg_control")));
+    found = parseControl(await Deno.readFile(join(dataDir, "global", name)));
   }
   return found;
 }

@@ -103,6 +103,8 @@ interface ServerStopOptions {
   readonly ends?: readonly number[];
   /** Logical walsenders whose consumers first get a moment to confirm the last WAL. */
   readonly consumers?: readonly number[];
+  /** How long the shutdown may wait for `archive_command`, and for whoever streams and is no member. */
+  readonly outsidersMs?: number;
 }
 interface Loaded {
   readonly loaded: boolean;
@@ -362,18 +364,23 @@ export class Instance {
    */
   async stop(
     mode: "fast" | "immediate",
-    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [], consumers = [] }: ServerStopOptions = {},
+    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [], consumers = [], outsidersMs }: ServerStopOptions =
+      {},
   ): Promise<void> {
     const { data, processes } = this;
     const postmaster = await processes.postmaster();
     // Without a postmaster, the remaining processes can only exit by themselves or be killed. A stopped process reacts
     // only to SIGKILL.
     const isAsked = postmaster !== null && !/^[Tt]$/.test(readProcessStat(postmaster.pid)?.state ?? "");
-    const archiver = isAsked && mode === "fast" && skipsArchiver ? suspendArchiver(data) : null;
+    let archiver = isAsked && mode === "fast" && skipsArchiver ? suspendArchiver(data) : null;
     if (isAsked) sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
     for (const pid of ends) processes.signal(pid, "SIGTERM");
     if (isAsked && !await holdsWithin(CONSUMER_GRACE_MS, () => !consumers.some((pid) => processes.has(pid)))) {
       for (const pid of consumers) processes.signal(pid, "SIGTERM");
+    }
+    if (isAsked && outsidersMs && !await holdsWithin(outsidersMs, () => !processes.has(postmaster.pid))) {
+      endOutsideSenders(data);
+      archiver ??= suspendArchiver(data);
     }
     if (archiver !== null) await endSuspendedArchiver(data, archiver, timeoutMs);
     const hasEnded = isAsked && await holdsWithin(timeoutMs, () => !processes.has(postmaster.pid)) &&
@@ -654,6 +661,17 @@ function suspendArchiver(data: DataDir): number | null {
   const pid = pidsTitled(data, "archiver").find((one) => !/[([]/.test(titleOf(one))) ?? null;
   if (pid !== null) sendSignal(pid, "SIGSTOP");
   return pid;
+}
+
+/** Terminates the walsenders that serve no member. */
+function endOutsideSenders(data: DataDir): void {
+  const { replicationUser, log } = data.options;
+  for (const pid of pidsTitled(data, "walsender")) {
+    const title = titleOf(pid);
+    if (title.includes(` walsender ${replicationUser}_`)) continue;
+    log("warning", "The shutdown no longer waits for a replication client", { client: title });
+    sendSignal(pid, "SIGTERM");
+  }
 }
 
 /** Kills a suspended archiver once the shutdown checkpoint is written and sent. The postmaster would wait for it. */

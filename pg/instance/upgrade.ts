@@ -6,6 +6,7 @@ import {
   listNames,
   messageOf,
   pathExists,
+  pollUntil,
   present,
   quoteIdentifier,
   quoteLiteral,
@@ -34,6 +35,7 @@ import {
   runCommand,
 } from "./processes.ts";
 import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
+import { findChangedRelation } from "./upgrade_proof.ts";
 import { receiveUpgrade, relationOf, upgradeFrames } from "./upgrade_stream.ts";
 import type { Wal } from "./wal.ts";
 
@@ -45,23 +47,28 @@ const CATALOG_COPIES = 3;
 /** A step that runs for a day is considered stuck. The cluster limits the pause. */
 const STEP_TIMEOUT_MS = 24 * 3_600_000;
 const QUERY = { timeoutMs: 60_000 };
+/** A consumer that is not asked reports every ten seconds, by default. */
+const CONFIRM_WAIT = { timeoutMs: 15_000, everyMs: 100 };
 const MAX_SHOWN_LINES = 12;
 const MAX_JOBS = 8;
 /** What pg_upgrade does not carry over: configuration, certificates and the copy's mark. */
 const CARRIED_OVER = /\.(conf|crt|crl|key|pem)$|^conf\.d$|^pgraft_copy$/;
 /**
- * No standby confirms commits, no subscription may consume changes, and 17.0 to 17.5 refuse a limit on slots. Little
+ * No standby confirms commits, no subscription or other worker may write, and 17.0 to 17.5 refuse a limit on slots. Little
  * memory starts sooner, and a rehearsal must not take that of the server beside it.
  */
 const ALONE = [
   "synchronous_standby_names=",
   "max_logical_replication_workers=0",
+  "max_worker_processes=0",
   "max_slot_wal_keep_size=-1",
   "logging_collector=off",
   "shared_buffers=128MB",
   "huge_pages=off",
 ];
 const AS_COPY = [...ALONE, "archive_mode=off"];
+/** What the old server writes during pg_upgrade is read afterwards. */
+const KEEPS_WAL = "wal_keep_size=1TB";
 
 const DATABASES = "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
 /**
@@ -77,7 +84,7 @@ union all select 'library', case when setting like 'local%' and name !~ '/' then
   where setting ~ '^session_preload_libraries=' and name <> ''
     or setting ~ '^local_preload_libraries=' and name ~ '^([$]libdir/plugins/)?[^/]+$'
 union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
-union all select 'relation', pg_catalog.pg_relation_filepath(oid) from pg_catalog.pg_class
+union all select 'relation', pg_catalog.pg_relation_filepath(oid) || ' ' || oid::pg_catalog.regclass from pg_catalog.pg_class
   where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
 /** The SQLSTATEs of a login to a database whose name or encoding has no form in UTF-8. */
 const UNREACHABLE = ["3D000", "0A000"];
@@ -89,11 +96,18 @@ select name, coalesce(boot_val, '') as value from pg_catalog.pg_settings
 where source = 'default' and context <> 'internal' and name !~ '[.]' and category <> 'Developer Options'`;
 const LOGICAL_SLOTS =
   "select slot_name as name, active from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary";
+const FLUSHED = "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn";
+const SLOTS_BEFORE = `${LOGICAL_SLOTS} and (confirmed_flush_lsn >= $1::pg_catalog.text::pg_catalog.pg_lsn) is not true`;
 const SUBSCRIPTIONS = "select subname as name from pg_catalog.pg_subscription";
 const OUTDATED = `
 select name from pg_catalog.pg_available_extensions where installed_version <> default_version and name <> 'pgraft'`;
 
-type Contents = Record<"library" | "extension" | "relation", ReadonlySet<string>>;
+interface Contents {
+  readonly library: ReadonlySet<string>;
+  readonly extension: ReadonlySet<string>;
+  /** The names, by the path of the first file. */
+  readonly relation: ReadonlyMap<string, string>;
+}
 
 /** What is beside the data directory. `linked` is the system identifier of a whole and durable new directory. */
 interface StagedFiles {
@@ -129,6 +143,8 @@ export class MajorUpgrade {
   readonly #proof: string;
   /** Where the old directory stays until the operator finishes the upgrade. */
   readonly #formerDir: string;
+  /** The relations at the last preparation. */
+  #names: Contents["relation"] = new Map();
   #files: StagedFiles = { isStaged: false, linked: null, hasFormer: false };
 
   constructor(data: DataDir, connections: Connections, founding: Founding, wal: Wal) {
@@ -195,11 +211,13 @@ export class MajorUpgrade {
     await this.discard();
     await this.dropFormer();
     const contents = await this.#listContents();
+    this.#names = contents.relation;
     await this.#checkRoom(binaries, contents);
     await this.#checkSubscriptions();
     for (const one of [old, binaries]) await rememberBinaries(runDir, one);
     await makePrivate(this.#staging);
     await this.#look();
+    await this.#tryLink();
     await this.#makeEmptyDatabase(binaries, signal);
     const settings = await this.#tryLibraries(binaries, contents, signal);
     if (!isPrimary) {
@@ -211,7 +229,43 @@ export class MajorUpgrade {
     await this.#makeEmptyDatabase(binaries, signal);
     // Otherwise the pause would wait for what the rehearsal has written.
     await syncFileSystems(this.#newDir);
+    await this.#requireConfirmingConsumers(signal);
     return { major: binaries.major, rehearsalMs, notes };
+  }
+
+  /** The rehearsal links only within the staging directory. */
+  async #tryLink(): Promise<void> {
+    const { path } = this.#data;
+    const link = join(this.#staging, "link");
+    await Deno.link(this.#data.file("PG_VERSION"), link).catch((cause) => {
+      throw new Error(
+        `The files in "${path}" can't be linked beside it (${messageOf(cause).split(" (os error")[0]}). ` +
+          "If it is a mount point, move the data into a directory below that, and set data_dir in [postgresql]",
+        { cause },
+      );
+    });
+    await Deno.remove(link);
+  }
+
+  /** From 17 on, pg_upgrade takes a logical slot along only if its consumer has confirmed all WAL at the shutdown. */
+  async #requireConfirmingConsumers(signal: AbortSignal): Promise<void> {
+    if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) return;
+    const late = await this.#connections.session(QUERY, async (run) => {
+      const [{ lsn = "" } = {}] = await run<{ lsn?: string }>(FLUSHED);
+      let names: string[] = [];
+      await pollUntil(async () => {
+        names = (await run<{ name: string }>(SLOTS_BEFORE, lsn)).map(({ name }) => name);
+        return names.length === 0 || null;
+      }, { clock: CLOCK, signal, ...CONFIRM_WAIT });
+      return names;
+    });
+    if (late.length === 0) return;
+    throw new Error(
+      `The consumer of the logical slot ${late.join(", ")} has not confirmed the present within ${
+        CONFIRM_WAIT.timeoutMs / 1000
+      } s, ` +
+        "and the pause can't wait for it: let it catch up, or drop the slot",
+    );
   }
 
   async #query<T>(database: string, text: string): Promise<T[]> {
@@ -228,7 +282,7 @@ export class MajorUpgrade {
   }
 
   async #listContents(): Promise<Contents> {
-    const found = { library: new Set<string>(), extension: new Set<string>(), relation: new Set<string>() };
+    const found = { library: new Set<string>(), extension: new Set<string>(), relation: new Map<string, string>() };
     for (const database of await this.#databases()) {
       const rows = await this.#query<{ kind: keyof Contents; name: string }>(database, CONTENTS).catch((cause) => {
         if (!UNREACHABLE.includes(sqlStateOf(cause) ?? "")) throw cause;
@@ -238,7 +292,11 @@ export class MajorUpgrade {
           { cause },
         );
       });
-      for (const { kind, name } of rows) found[kind].add(name);
+      for (const { kind, name } of rows) {
+        const [path = ""] = name.split(" ", 1);
+        if (kind === "relation") found.relation.set(path, `${name.slice(path.length + 1)} in the database ${database}`);
+        else found[kind].add(name);
+      }
     }
     return found;
   }
@@ -415,7 +473,9 @@ export class MajorUpgrade {
     await writeDurably(join(this.#staging, "running"), "");
     try {
       await removeIfThere(join(path, "standby.signal"));
-      await this.#runPgUpgrade(binaries, path, ALONE, signal);
+      // Without a command, WAL stays until it is archived, and pg_upgrade waits for nobody.
+      const unarchived = ["archive_command=", ...this.#data.options.binaries.major < 15 ? [] : ["archive_library="]];
+      await this.#runPgUpgrade(binaries, path, [...ALONE, ...unarchived], signal);
     } finally {
       await this.#endPrograms();
     }
@@ -484,15 +544,18 @@ export class MajorUpgrade {
       await findBinaries(binDir, major).catch(() => findBinaries(null, major));
   }
 
-  /** Gathers the statistics that pg_upgrade has left behind, and returns the commands that update extensions. */
-  async analyze(signal: AbortSignal): Promise<string[]> {
+  /**
+   * Gathers the statistics that pg_upgrade has left behind, and returns the commands that update extensions. Stages give
+   * coarse statistics soon. A second try would replace good ones with those, and from 18 on would take them for done.
+   */
+  async analyze(isFirstTry: boolean, signal: AbortSignal): Promise<string[]> {
     const { socketDir, options: { binaries, listen, superuser } } = this.#data;
     await this.#run(binaries, "vacuumdb", signal, [
       `--host=${socketDir}`,
       `--port=${listen.port}`,
       `--username=${superuser}`,
       "--all",
-      "--analyze-in-stages",
+      isFirstTry && binaries.major < 18 ? "--analyze-in-stages" : "--analyze-only",
       ...binaries.major < 18 ? [] : ["--missing-stats-only"],
     ]);
     const notes: string[] = [];
@@ -549,6 +612,9 @@ export class MajorUpgrade {
     const { options, socketDir } = this.#data;
     // Its servers have only a socket, whose name must differ from that of the node's server.
     const port = options.listen.port === 1 ? 2 : 1;
+    const flagsFor = ({ major }: Binaries, settings: readonly string[]): string =>
+      asFlags([...settings, ...major < LOGIN_TRIGGER_MAJOR ? [] : ["event_triggers=off"]]).join(" ");
+    const { checkpointLsn } = present(await this.#data.control(oldDir), "the old pg_control");
     await this.#run(binaries, "pg_upgrade", signal, [
       "--link",
       "--no-sync",
@@ -558,14 +624,22 @@ export class MajorUpgrade {
       `--new-datadir=${this.#newDir}`,
       `--old-port=${port}`,
       `--new-port=${port}`,
-      `--old-options=${asFlags(oldSettings).join(" ")}`,
-      `--new-options=${asFlags(AS_COPY).join(" ")}`,
+      `--old-options=${flagsFor(options.binaries, [...oldSettings, KEEPS_WAL])}`,
+      `--new-options=${flagsFor(binaries, AS_COPY)}`,
       `--socketdir=${socketDir}`,
       `--username=${options.superuser}`,
       `--jobs=${Math.min(navigator.hardwareConcurrency, MAX_JOBS)}`,
     ]).catch(async (cause) => {
       throw new Error(await withReport(messageOf(cause), binaries), { cause });
     });
+    const path = await findChangedRelation(oldDir, this.#newDir, checkpointLsn);
+    if (path === null) return;
+    throw new Error(
+      `${
+        this.#names.get(path) ?? `The relation in ${path}`
+      } was changed during pg_upgrade, so the standbys would differ from the primary. ` +
+        "Take the library that does so out of shared_preload_libraries for the upgrade",
+    );
   }
 
   async #run({ dir }: Binaries, name: string, signal: AbortSignal, args: readonly string[], stdin = ""): Promise<void> {

@@ -45,7 +45,7 @@ async function formerDirectory(oldDir: string, directory: string): Promise<strin
 }
 
 /** The relations whose first file is the same in both directories. */
-async function findLinked(oldDir: string, newDir: string, paths: readonly string[]): Promise<Set<string>> {
+export async function findLinked(oldDir: string, newDir: string, paths: readonly string[]): Promise<Set<string>> {
   const linked = new Set<string>();
   for (const [directory, firsts] of Map.groupBy(paths.filter((path) => relationOf(path) === path), dirname)) {
     const former = await formerDirectory(oldDir, directory);

@@ -15,7 +15,7 @@ const PAGE_FLAGS = { continues: 1, longHeader: 2, overwritesRecord: 8 };
 const RECORD = { xid: 4, previous: 8, info: 16, manager: 17, crc: 20 };
 const RECORD_HEADER_BYTES = 24;
 
-/** How much of a record's beginning a visitor sees. */
+/** How much of a record's beginning a visitor sees, by default. */
 const HEAD_BYTES = 80;
 
 /** The record that ends a segment early. */
@@ -45,8 +45,8 @@ export class WalReader {
   readonly #dataDir: string;
   readonly #segmentBytes: number;
   readonly #visit: ((record: WalRecord) => void) | null;
-  readonly #head = new Uint8Array(HEAD_BYTES);
-  readonly #headView = new DataView(this.#head.buffer);
+  readonly #head: Uint8Array;
+  readonly #headView: DataView;
   #endLsn: Lsn;
   #nextLsn: Lsn;
   /** Where the last whole record and the current one begin. */
@@ -61,7 +61,10 @@ export class WalReader {
     segmentBytes: number,
     startLsn: Lsn,
     visit: ((record: WalRecord) => void) | null = null,
+    headBytes = HEAD_BYTES,
   ) {
+    this.#head = new Uint8Array(visit ? headBytes : RECORD_HEADER_BYTES);
+    this.#headView = new DataView(this.#head.buffer);
     this.#dataDir = dataDir;
     this.#segmentBytes = segmentBytes;
     this.#visit = visit;
@@ -143,7 +146,7 @@ export class WalReader {
 
   #take(view: DataView, at: number, count: number): void {
     const seenBytes = this.#seenBytes;
-    const keptBytes = this.#visit ? HEAD_BYTES : RECORD_HEADER_BYTES;
+    const keptBytes = this.#head.length;
     for (let i = 0; i < count && seenBytes + i < keptBytes; i++) this.#head[seenBytes + i] = view.getUint8(at + i);
     const headerBytes = Math.max(0, RECORD_HEADER_BYTES - seenBytes);
     this.#crc = extendCrc32c(this.#crc, view, at + headerBytes, at + count);

@@ -5,6 +5,7 @@
  */
 import {
   activeUpgrade,
+  awaitsAnalysis,
   type ClusterState,
   countsForQuorum,
   currentPrimary,
@@ -154,8 +155,8 @@ export function planUpgradeChore(state: ClusterState, view: LocalView): UpgradeW
   if (upgrade && isUncommitted(upgrade) || planUpgrade(state, view)) return null;
   if (own.isStaged) return "discard";
   if (!upgrade) return own.hasFormer ? "drop_former" : null;
-  const isOpen = upgrade.stage === "open" && view.server.kind === "primary" && view.rendered.hba === "open";
-  return isOpen && !upgrade.isAnalyzed ? "analyze" : null;
+  const isOpen = view.server.kind === "primary" && view.rendered.hba === "open";
+  return isOpen && awaitsAnalysis(upgrade) ? "analyze" : null;
 }
 
 /** The stage in which work is of use; null if it always is. */

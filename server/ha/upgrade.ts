@@ -1,5 +1,12 @@
 import type { Lsn } from "../../base/mod.ts";
-import { activeUpgrade, currentPrimary, type Upgrade, type UpgradeStage } from "../../pg/cluster/mod.ts";
+import {
+  activeUpgrade,
+  awaitsAnalysis,
+  currentPrimary,
+  expectedPauseMs,
+  type Upgrade,
+  type UpgradeStage,
+} from "../../pg/cluster/mod.ts";
 import { whyNotSettled } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
@@ -27,9 +34,11 @@ export function upgradeToJson({ node }: Ha): UpgradeJson | null {
     dry_run: isDryRun,
     author,
     rehearsal_ms: rehearsalMs,
+    expected_pause_ms: expectedPauseMs(upgrade),
     pause_ms: pausedAtMs === null || openAtMs === null ? null : Math.max(0, openAtMs - pausedAtMs),
     kept: kept?.id ?? null,
     analyzed: isAnalyzed,
+    analyzing: awaitsAnalysis(upgrade),
     notes: [...notes],
     steps: steps.map(({ stage, text, atMs }) => ({ stage, text: node.named(text), at_ms: atMs })),
   };

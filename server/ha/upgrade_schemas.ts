@@ -24,9 +24,11 @@ const UPGRADE = v.object({
   dry_run: v.boolean(),
   author: v.string(),
   rehearsal_ms: described(v.nullable(UINT), "How long pg_upgrade took on a copy of the schema"),
+  expected_pause_ms: described(v.nullable(UINT), "How long clients will wait, by that"),
   pause_ms: described(v.nullable(UINT), "How long clients waited; null until the new version is open"),
   kept: described(v.nullable(UINT), "The member that is still on the old version"),
   analyzed: v.boolean(),
+  analyzing: described(v.boolean(), "Whether the primary still gathers the planner's statistics"),
   notes: described(v.array(v.string()), "Before the commit, what does not come along; afterwards, what to do"),
   steps: v.array(v.object({ stage: STAGE, text: v.string(), at_ms: UINT })),
 });

@@ -356,7 +356,17 @@ const KEPT = { ...HALTED, postgresql_version: "15.18", trouble: "It keeps Postgr
 
 function upgradeAt(stage: UpgradeStage, keptId?: number): Pick<FactsChange, "upgrade"> {
   const kept = keptId ? { id: keptId, incarnation: 1 } : null;
-  return { upgrade: { stage, isDryRun: false, formerMajor: 15, kept, steps: [{ stage, text: "A step", atMs: 0 }] } };
+  return {
+    upgrade: {
+      stage,
+      isDryRun: false,
+      formerMajor: 15,
+      isAnalyzed: false,
+      failedAnalyses: 0,
+      kept,
+      steps: [{ stage, text: "A step", atMs: 0 }],
+    },
+  };
 }
 
 Deno.test("the doctor does not advise a restart of a member that an upgrade has left on the old version", () => {

@@ -76,7 +76,9 @@ export interface Facts extends ClusterView {
   readonly candidates: number | null;
   readonly jobs: readonly JobJson[];
   /** The major upgrade that has not ended. */
-  readonly upgrade: Pick<Upgrade, "stage" | "isDryRun" | "formerMajor" | "kept" | "steps"> | null;
+  readonly upgrade:
+    | Pick<Upgrade, "stage" | "isDryRun" | "formerMajor" | "kept" | "steps" | "isAnalyzed" | "failedAnalyses">
+    | null;
   readonly backupJob: BackupJobJson | null;
   readonly backupProblems: readonly BackupProblem[];
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };

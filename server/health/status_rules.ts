@@ -1,5 +1,5 @@
 import { commandWord, formatRoundedBytes } from "../../base/mod.ts";
-import { slotName } from "../../pg/cluster/mod.ts";
+import { ANALYSIS_ADVICE, slotName } from "../../pg/cluster/mod.ts";
 import { isFixedAtStart, ownedReason } from "../../pg/instance/mod.ts";
 import { ROUTINE_WORK } from "../../pg/policy/mod.ts";
 import { REMOVED_SERVICE } from "../ha/responses.ts";
@@ -611,7 +611,15 @@ export const STATUS_RULES: readonly Rule[] = [{
   check: "changes",
   *cluster({ upgrade }): Drafts {
     if (!upgrade) return;
-    const { stage, isDryRun, formerMajor, kept, steps } = upgrade;
+    const { stage, isDryRun, formerMajor, kept, steps, isAnalyzed, failedAnalyses } = upgrade;
+    if (failedAnalyses > 0 && !isAnalyzed) {
+      yield warning(
+        "upgrade_statistics",
+        "gathering the planner's statistics has failed",
+        ANALYSIS_ADVICE,
+        "pgraft ctl upgrade status",
+      );
+    }
     if (stage !== "open") {
       const title = `a major upgrade is ${isDryRun ? "being rehearsed" : "under way"}`;
       yield notice("upgrade", title, steps.at(-1)?.text ?? "", "pgraft ctl upgrade status");

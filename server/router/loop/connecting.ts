@@ -270,8 +270,14 @@ export function endOldSessions(loop: Loop): void {
     const { target, stage } = session;
     if (target === null || stage === "cancelling" || stage === "closed") continue;
     const mayLive = target.epoch === 0 ? readers.includes(target.member) : target.epoch === epoch;
-    if (!mayLive) reroute(session);
+    if (!mayLive && !isLeftToServer(session)) reroute(session);
   }
+}
+
+/** In an upgrade's pause, a consumer must confirm the primary's last WAL. One may be behind TLS that passes through. */
+function isLeftToServer({ loop: { table }, target, stage, readable }: Session): boolean {
+  const isPaused = table.upgradeWaitMs > 0 && table.epoch === 0;
+  return isPaused && !!target?.epoch && stage === "open" && (!readable || readable.login?.isReplication === true);
 }
 
 /** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
