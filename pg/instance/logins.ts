@@ -5,9 +5,10 @@ import { LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
 import type { InstanceOptions } from "./data_dir.ts";
 import { hasCode, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
 import { IDENT_ALL_MAJOR, LOGIN_CHECK_ROLE } from "./hba.ts";
-import { holdsWithin, type Timeout } from "./processes.ts";
+import { holdsWithin, settleWithin, type Timeout } from "./processes.ts";
 import { didNotEnd } from "./sessions.ts";
 
+const LOCK_POLL_MS = 100;
 /** The address at which this machine reaches a server that listens on all addresses. */
 const LOOPBACK_FOR: Readonly<Record<string, string>> = { "0.0.0.0": "127.0.0.1", "::": "::1" };
 /** The attributes of a disabled role. */
@@ -135,15 +136,16 @@ export class MemberLogins {
    */
   setReplicationRoles(wanted: ReplicationRoles, { timeoutMs }: Timeout): Promise<string[]> {
     const group = this.#options.replicationUser;
-    return this.#connections.session({ timeoutMs, settings: QUIET_SETTINGS }, async (run) => {
+    return this.#connections.session({ timeoutMs, settings: QUIET_SETTINGS }, async (run, ownPid) => {
       const [server] = await run<{ isStandby: boolean }>(`select pg_catalog.pg_is_in_recovery() as "isStandby"`);
-      const changed = server?.isStandby ? [] : await changeRoles(this.#options, wanted, run);
+      const changed = server?.isStandby
+        ? []
+        : await this.#pastMembersLocks(run, ownPid, () => changeRoles(this.#options, wanted, run));
       const posing = server?.isStandby ? [] : await stopPosing(group, run);
       const ended = new Set<number>();
       const areGone = await holdsWithin(timeoutMs, async () => {
         const sessions = await run<{ pid: number; name: string }>(
-          `select pid, usename as name from pg_catalog.pg_stat_activity
-          where usename = $1 or usename ~ ('^' || $1 || '_[0-9]+$')`,
+          `select pid, name from pg_catalog.pg_stat_activity, ${memberRoleSql("$1")} as name where name is not null`,
           group,
         );
         // Sessions that reconnect with the new password are spared.
@@ -164,6 +166,32 @@ export class MemberLogins {
       return posing;
     });
   }
+
+  /** From 16 on, a role may change its own password. A former member could so lock its row, and keep its login. */
+  async #pastMembersLocks<T>(run: RunSql, pid: number, change: () => Promise<T>): Promise<T> {
+    const group = this.#options.replicationUser;
+    const prepared = await run<{ gid: string }>(
+      "select gid from pg_catalog.pg_prepared_xacts where owner ~ ('^' || $1 || '_[0-9]+$')",
+      group,
+    );
+    for (const { gid } of prepared) await run(`rollback prepared ${quoteLiteral(gid)}`);
+    const changing = change();
+    while (!await settleWithin(LOCK_POLL_MS, changing)) {
+      const blockers = `select pg_catalog.pg_terminate_backend(pid) from pg_catalog.pg_stat_activity
+        where ${memberRoleSql("$1")} is not null and pid = any (pg_catalog.pg_blocking_pids($2))`;
+      await this.#connections.run("work", blockers, [group, pid], DEFAULT_QUERY_TIMEOUT_MS);
+    }
+    return await changing;
+  }
+}
+
+/**
+ * An SQL value of a row of `pg_stat_activity`: its role if that is a member's, else null. A stream outlives its role,
+ * whose name is then unknown, so it counts as that of the group, which no member uses.
+ */
+export function memberRoleSql(group: string): string {
+  return `coalesce(case when usename = ${group} or usename ~ ('^' || ${group} || '_[0-9]+$') then usename
+    when backend_type = 'walsender' and usesysid is not null and usename is null then ${group}::pg_catalog.name end)`;
 }
 
 function withoutLoginTriggers(role: string, major: number): string {

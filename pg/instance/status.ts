@@ -6,7 +6,7 @@ import { LEAST_SETTING_NAMES } from "./control_file.ts";
 import type { DataDir } from "./data_dir.ts";
 import { InstanceError, lacksTransactionIds } from "./errors.ts";
 import { withoutPasswords } from "./hba.ts";
-import { impersonatesMemberSql, revocableImpersonatorSql, usableVerifierSql } from "./logins.ts";
+import { impersonatesMemberSql, memberRoleSql, revocableImpersonatorSql, usableVerifierSql } from "./logins.ts";
 import type { PingResult, Processes } from "./postmaster.ts";
 import { CLOCK, helpersAmong, listTitles, pollFor, type Timeout } from "./processes.ts";
 import { IS_SESSION, WAITS_FOR_SESSIONS } from "./sessions.ts";
@@ -63,8 +63,8 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
       'sessions', pg_catalog.count(*) filter (
         where ${IS_SESSION} and pid <> pg_catalog.pg_backend_pid()
           and pid <> all (pg_catalog.string_to_array($1, ',')::int[])),
-      'replicationUsers', coalesce(pg_catalog.json_agg(distinct usename) filter (
-        where usename = $3 or usename ~ ('^' || $3 || '_[0-9]+$')
+      'replicationUsers', coalesce(pg_catalog.json_agg(distinct coalesce(${memberRoleSql("$3")}, usename)) filter (
+        where ${memberRoleSql("$3")} is not null
           or (not pg_catalog.pg_is_in_recovery() and ${revocableImpersonatorSql("$3")})), '[]'),
       'syncWaiters', pg_catalog.count(*) filter (where wait_event = 'SyncRep'),
       'startupPid', pg_catalog.max(pid) filter (where backend_type = 'startup'),

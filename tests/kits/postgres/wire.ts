@@ -41,6 +41,8 @@ export interface WireConnectOptions {
    * @default {"postgres"}
    */
   readonly database?: string;
+  /** Whether it is a connection for logical replication. */
+  readonly isReplication?: boolean;
   /**
    * The timeout for connecting and logging in.
    *
@@ -125,7 +127,7 @@ export async function connectPostgres(options: WireConnectOptions): Promise<Wire
     await line.within(timeoutMs, "connect", async () => {
       line.begin(await dial(place, line.opening));
       if (login !== null) await line.startTls(login.host);
-      await line.send(startup(user, database));
+      await line.send(startup(user, options.isReplication ? `${database}\0replication\0database` : database));
       for (let type = ""; type !== "Z";) {
         const told = await line.next();
         type = told.type;
