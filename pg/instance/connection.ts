@@ -223,6 +223,10 @@ export class Connections {
       "timeoutMs"
     >,
   ): Link {
+    // In a startup packet, it would end the name and begin a setting.
+    if (`${user}${database}`.includes("\0")) {
+      throw new InstanceError("query_failed", "No name has a NUL character", "3D000");
+    }
     const major = this.#target.major();
     const sql = postgres({
       // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
