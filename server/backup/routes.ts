@@ -23,7 +23,7 @@ import type { Ha } from "../ha/ha.ts";
 import type { AskArchiveReach } from "../ha/operator_requests.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { backupSettingsOf } from "../platform/config/backup_setup.ts";
-import { Problem } from "../platform/http/problem.ts";
+import { hasRight, Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
@@ -96,6 +96,12 @@ export function backupRoutes(ha: Ha): Route[] {
       changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
     "PUT /v1/backup-key/copy": ({ body }, call) => changeKeys(ha, call, { type: "keys_kept", ids: body.key_ids }),
     "POST /v1/backup-job": async ({ body }, call) => {
+      if (body.kind !== "test" && body.keep && !hasRight(call.identity, "administer")) {
+        throw new Problem(
+          "forbidden",
+          "Keeping a backup for good needs the right administer: leave --keep out, or use such a token",
+        );
+      }
       await requireArchive(ha, call);
       const task = body.kind === "test" ? body : { kind: body.kind, name: body.name, isKept: body.keep };
 
