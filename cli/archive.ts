@@ -28,7 +28,7 @@ import {
   TERMINAL_SIGNALS,
   usageFailure,
 } from "./io.ts";
-import { createConfigLoader, NODE_FLAGS, nodeEnvironment } from "./node_flags.ts";
+import { createConfigLoader, NODE_FLAGS, nodeEnvironment, resolveSecretFlags } from "./node_flags.ts";
 import { SHARED_OPTIONS, WANTED_STATE_TYPE } from "./restore.ts";
 
 /** PostgreSQL takes a code up to 125 from `restore_command` for the end of the archive, and gives up at a higher one. */
@@ -78,7 +78,7 @@ async function loadSource(
   target: string | null,
   signal = new AbortController().signal,
 ): Promise<ArchiveSource> {
-  const args = [...settings, ...target === null ? [] : [`--backup-target=${target}`]];
+  const args = [...resolveSecretFlags(settings).settings, ...target === null ? [] : [`--backup-target=${target}`]];
   let hasFile = false;
   const readFile = async (path: string): Promise<string | null> => {
     const text = await readFileIfThere(path);

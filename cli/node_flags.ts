@@ -1,4 +1,6 @@
+import { resolve } from "node:path";
 import { messageOf } from "../base/mod.ts";
+import type { NamedSecrets } from "../server/backup/named_secrets.ts";
 import { withBackupSetup } from "../server/platform/config/backup_setup.ts";
 import { type LoadConfigResult, loadConfiguration } from "../server/platform/config/load.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
@@ -9,7 +11,12 @@ import {
   type SettingTexts,
 } from "../server/platform/config/report.ts";
 import { readFileIfThere } from "../server/platform/config/secret_file.ts";
-import { CONFIG_FILE_VARIABLE, type Environment, SETTING_FLAG_NAMES } from "../server/platform/config/sources.ts";
+import {
+  CONFIG_FILE_VARIABLE,
+  type Environment,
+  readFlagLayer,
+  SETTING_FLAG_NAMES,
+} from "../server/platform/config/sources.ts";
 import { type CliContext, flagOption, restArguments, type SettingFlags } from "./command.ts";
 import { refuseWithoutSudo, usageFailure } from "./io.ts";
 
@@ -45,6 +52,23 @@ export function readWrittenFlags(flags: readonly string[]): SettingTexts {
   } catch (error) {
     throw usageFailure(messageOf(error));
   }
+}
+
+const SECRET_FLAG = /^(?:--backup-(?:key|s3-credentials)-file|(?:--set=)?backup\.(?:key|s3_credentials)_file)(?:=|$)/;
+
+/** Makes the paths of a key file and a credentials file among some flags absolute, and returns them too. */
+export function resolveSecretFlags(
+  flags: readonly string[],
+): { readonly settings: string[]; readonly paths: NamedSecrets } {
+  const settings = flags.map((word, at) => {
+    const [name = ""] = SECRET_FLAG.exec(word) ?? [];
+    const isValue = /^--[^=]*$/.test(flags[at - 1] ?? "") && SECRET_FLAG.test(flags[at - 1] ?? "");
+    const path = name.endsWith("=") || isValue ? word.slice(name.length) : "";
+    return path === "" ? word : name + resolve(path);
+  });
+  const pathOf = (name: string) => readFlagLayer(settings).assignments.findLast((one) => one.name === name)?.text;
+  const [keyFile, s3CredentialsFile] = [pathOf("backup.key_file"), pathOf("backup.s3_credentials_file")];
+  return { settings, paths: { ...keyFile && { keyFile }, ...s3CredentialsFile && { s3CredentialsFile } } };
 }
 
 /** Removes the environment variables of other commands, which a node would warn about as unknown. */

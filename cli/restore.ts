@@ -27,7 +27,7 @@ import {
   TERMINAL_SIGNALS,
   withProgressBar,
 } from "./io.ts";
-import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
+import { loadLocalConfig, NODE_ARGUMENTS, resolveSecretFlags } from "./node_flags.ts";
 import { type NodeRequest, restoreNode } from "./restore_node.ts";
 
 export const SHARED_OPTIONS = {
@@ -101,12 +101,19 @@ async function restore(
     onProgress,
   };
   try {
+    const { settings, paths } = resolveSecretFlags(node.settings);
+    const secrets = await server.readNamedSecrets(paths);
     if (preview) {
-      const config = await loadLocalConfig(context, node.settings, { makesDirectories: true });
+      const config = await loadLocalConfig(context, settings, { makesDirectories: true });
       // A restore must not run at a higher CPU priority than PostgreSQL.
       resetPriority();
-      await server.previewRestore(config, options, (open) => print(previewText(open)));
-    } else await print(await restoreNode(node, options, context));
+      await server.withNamedSecrets(
+        config,
+        secrets,
+        config.node.dataDir,
+        (config) => server.previewRestore(config, options, (open) => print(previewText(open))),
+      );
+    } else await print(await restoreNode({ ...node, settings }, secrets, options, context));
     return EXIT.ok;
   } catch (error) {
     if (error instanceof CommandFailure) throw error;

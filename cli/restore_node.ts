@@ -1,5 +1,6 @@
 import { basename, dirname, join, resolve } from "node:path";
 import { pathExists, resetPriority } from "../base/mod.ts";
+import type { NamedSecrets } from "../server/backup/named_secrets.ts";
 import type { RestoreOptions } from "../server/backup/restore.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import {
@@ -30,6 +31,7 @@ export interface NodeRequest {
 /** Restores this machine's node, which it sets up first if there is none. Returns the text for the operator. */
 export async function restoreNode(
   { dir, address, ifEmpty, settings }: NodeRequest,
+  secrets: NamedSecrets,
   options: RestoreOptions,
   context: CliContext,
 ): Promise<string> {
@@ -56,17 +58,27 @@ export async function restoreNode(
   };
   if (hasFile || hasId && dir === null) {
     const args = hasFile ? ["--config", configFile, ...settings] : settings;
-    return await restore(await loadLocalConfig(context, args, { makesDirectories: true }), KEPT_CONFIGURATION);
+    const own = await loadLocalConfig(context, args, { makesDirectories: true });
+    return await server.withNamedSecrets(
+      own,
+      secrets,
+      own.node.dataDir,
+      (config) => restore(config, KEPT_CONFIGURATION),
+    );
   }
   const directory = dirname(configFile);
-  const { config, notes } = await server.setUpForRestore({
-    directory,
-    host: address ?? await askForAddress(askerOf(io, false)),
-    settings: {
-      ...configFile !== DEFAULT_CONFIG_FILE && { "node.data_dir": join(directory, "data") },
-      ...readWrittenFlags(settings),
+  const { config, notes } = await server.setUpForRestore(
+    {
+      directory,
+      host: address ?? await askForAddress(askerOf(io, false)),
+      settings: {
+        ...configFile !== DEFAULT_CONFIG_FILE && { "node.data_dir": join(directory, "data") },
+        ...readWrittenFlags(settings),
+      },
     },
-  }, options);
+    secrets,
+    options,
+  );
   if (config === null) return notes.join("\n");
   // If the restore fails, the operator must know that the node is set up; the same command then goes on.
   for (const note of notes) options.onProgress(note);

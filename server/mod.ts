@@ -15,3 +15,4 @@ export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_c
 export { openQuorumRecovery } from "./members/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
 export { refuseOtherFormat } from "./platform/os/data_directory.ts";
+export { readNamedSecrets, withNamedSecrets } from "./backup/named_secrets.ts";

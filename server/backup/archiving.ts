@@ -1,4 +1,5 @@
-import { messageOf, numbersBetween, present } from "../../base/mod.ts";
+import { join } from "node:path";
+import { messageOf, numbersBetween, present, readTextFileIfExists } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
@@ -16,7 +17,7 @@ import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
 import { type ArchiveReplay, branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
 import { LOST_SITE } from "../members/lost_site.ts";
-import { changedBackupTexts } from "../platform/config/backup_setup.ts";
+import { BACKUP_CREDENTIALS_FILE, changedBackupTexts } from "../platform/config/backup_setup.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
@@ -97,7 +98,12 @@ export class Archiving {
       },
       async target(): Promise<void> {
         if (!isShared) {
-          await ha.node.internal.propose(BACKUP_SETUP, { type: "inherit", texts: changedBackupTexts(config) });
+          const credentials = await readTextFileIfExists(join(config.node.dataDir, BACKUP_CREDENTIALS_FILE));
+          await ha.node.internal.propose(BACKUP_SETUP, {
+            type: "inherit",
+            texts: changedBackupTexts(config),
+            credentials,
+          });
         }
         isShared = true;
         await targets.run();

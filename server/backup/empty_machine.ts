@@ -1,5 +1,6 @@
 import { dirname } from "node:path";
-import { withKeys } from "../../pg/archive/mod.ts";
+import { present } from "../../base/mod.ts";
+import { type BackupKey, withKeys } from "../../pg/archive/mod.ts";
 import { readPlannedManifest } from "../../pg/backup/mod.ts";
 import { removeBootstrapFile } from "../members/bootstrap.ts";
 import {
@@ -10,11 +11,14 @@ import {
   initFirstNode,
   type NodeChoices,
 } from "../members/init.ts";
+import { backupSettingsOf, keepBackupSetup } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readClusterPast } from "./cluster_records.ts";
 import { findRestorePlan } from "./find_plan.ts";
 import { keepKeys, readLocalKeys } from "./member.ts";
+import { type NamedSecrets, withNamedSecrets } from "./named_secrets.ts";
 import type { RestoreOptions } from "./restore.ts";
+import { NO_BACKUP_SETUP } from "./setup_state.ts";
 import { accessTarget } from "./target.ts";
 
 /** A node that was set up for a restore. */
@@ -24,13 +28,34 @@ export interface RestoringNode {
   readonly notes: readonly string[];
 }
 
+/** What the archive says of the cluster that it is to give back. */
+interface FormerCluster {
+  readonly keys: readonly BackupKey[];
+  readonly notes: readonly string[];
+  readonly former: string;
+  readonly superuser: string;
+  readonly encrypts: boolean;
+}
+
+async function surveyTarget(config: NodeConfig, target: string, options: RestoreOptions): Promise<FormerCluster> {
+  const local = await readLocalKeys(config);
+  const keys = withKeys(local.kept, local.given, true);
+  using access = await accessTarget(target, config.backup, options.signal);
+  const { plan, notes, identity } = await findRestorePlan(access, keys, options);
+  const { superuser } = await readPlannedManifest(plan);
+  // In doubt, what was encrypted must not go on in clear.
+  const encrypts = (await readClusterPast(plan.store, plan.wal.history, Infinity)).newest?.encrypts ?? true;
+  return { keys, notes, former: identity.cluster, superuser, encrypts };
+}
+
 /**
  * Writes the files of a first node as `pgraft init` does, with the names that the archive has. It reads the archive
  * first, so a wrong target, key or time changes nothing. Root is the node's user afterwards.
  */
 export async function setUpForRestore(
   given: NodeChoices,
-  { signal, isDryRun, ...choice }: RestoreOptions,
+  secrets: NamedSecrets,
+  options: RestoreOptions,
 ): Promise<RestoringNode> {
   const choices = { ...given, isRestored: true };
   await checkInitDirectory(choices.directory);
@@ -39,21 +64,21 @@ export async function setUpForRestore(
   if (backup.target === null) {
     throw new Error("This machine has no configuration, so no archive is named: give --target");
   }
-  const local = await readLocalKeys(planned);
-  const keys = withKeys(local.kept, local.given, true);
-  using access = await accessTarget(backup.target, backup, signal);
-  const { plan, notes, identity: { cluster: former } } = await findRestorePlan(access, keys, choice);
-  const { superuser } = await readPlannedManifest(plan);
-  if (isDryRun) {
+  const { keys, notes, former, superuser, encrypts } = await withNamedSecrets(
+    planned,
+    secrets,
+    null,
+    (config) => surveyTarget(config, present(backup.target, "a target"), options),
+  );
+  if (options.isDryRun) {
     const done = "Dry run: the key fits, and the target has that state. The version and the room were not checked.";
     return { config: null, notes: [...notes, done] };
   }
   const name = given.settings["cluster.name"] ?? former;
-  // In doubt, what was encrypted must not go on in clear.
-  const encrypts = (await readClusterPast(plan.store, plan.wal.history, Infinity)).newest?.encrypts ?? true;
-  // The key file is a copy that goes back into its safe, and a cluster of another name may not write to this target.
+  // Those files go back into their safe, and a cluster of another name may not write to this target.
+  const named = ["backup.key_file", "backup.s3_credentials_file"];
   const kept = Object.entries(given.settings).filter(([setting]) =>
-    setting !== "backup.key_file" && (name === former || !setting.startsWith("backup."))
+    !named.includes(setting) && (name === former || !setting.startsWith("backup."))
   );
   const settings = {
     "cluster.name": name,
@@ -65,8 +90,12 @@ export async function setUpForRestore(
   // If the restore fails, a start must not found an empty database.
   await removeBootstrapFile(config);
   await keepKeys(config.node.dataDir, keys);
+  // The node gives them to its cluster, so the others need none of their own.
+  const setup = { ...NO_BACKUP_SETUP, credentials: secrets.s3CredentialsFile ?? null };
+  await keepBackupSetup(config.node.dataDir, setup);
+  const own = { ...backup, keyFile: null, encrypt: config.backup.encrypt };
   return {
-    config: { ...config, backup: { ...backup, keyFile: null, encrypt: config.backup.encrypt } },
+    config: { ...config, backup: backupSettingsOf({ ...config, backup: own }, setup) },
     notes: [
       `Wrote the configuration of ${name}, a new secret and a new certificate authority to ${
         dirname(configFile)

@@ -26,7 +26,11 @@ function checkFile(path: string, info: Deno.FileInfo): void {
   const isRoots = info.uid === 0 && ownUid !== 0;
   if (info.uid !== ownUid && !isRoots) {
     throw new Error(
-      `The secret ${path} belongs to user ${info.uid}, who can change it; ${explainReadPermission(path)}`,
+      `The secret ${path} belongs to user ${info.uid}, who can change it; ${
+        ownUid === 0
+          ? `run chown root ${path} && chmod 600 ${path}, or run this as that user`
+          : explainReadPermission(path)
+      }`,
     );
   }
   const forbidden = isRoots ? ROOTS_OTHERS_MODE : OTHERS_MODE;

@@ -175,3 +175,60 @@ Deno.test(needing("the guide to backups works on a cluster made by init:", "mini
     },
   });
 });
+
+Deno.test(
+  needing("the examples of restore --help work at the first try, from S3 on an empty machine", "minio"),
+  async () => {
+    await using s3 = await startS3Server();
+    await using shell = await openInitShell();
+    const { run, serve, machine } = shell;
+    const [old, one, two] = [machine("old"), machine("a"), machine("b")];
+    const place = `s3://${s3.bucket}/shop`;
+    const flags =
+      `--backup-s3-endpoint ${s3.directEndpoint} --backup-s3-region ${s3.region} --backup-s3-credentials-file credentials`;
+    const ctl = (at: InitMachine, words: string): Promise<string> => run(`pgraft ctl --config ${at.config} ${words}`);
+    const eventually = (what: string, look: () => Promise<string>, pattern = /^/): Promise<void> =>
+      until(async () => assertMatch(await look(), pattern), {
+        what,
+        timeoutMs: BACKUP_WAIT_MS,
+        longestPauseMs: 2000,
+        vain: shell.failure,
+      });
+    await run(
+      `printf 'aws_access_key_id = %s\\naws_secret_access_key = %s\\n' ${s3.accessKeyId} ${s3.secretAccessKey} >credentials`,
+    );
+    await run(`chmod 600 credentials; pgraft init ${old.flags}`);
+    const founder = serve(old);
+    await eventually("it writes", () => ctl(old, "query 'create table if not exists ledger as select 7 as n'"));
+    await ctl(old, `backup setup ${place} ${flags.replaceAll("--backup-", "--")} --yes`);
+    await eventually("it has a backup", () => ctl(old, "backup list"), /Restorable/);
+    // As from a stick, whose files anybody may change.
+    await run(
+      `install -m 666 -o nobody ${old.directory}/data/backup_keys .; pgraft stop --postgres --config ${old.config}`,
+    );
+    await founder.ended;
+
+    const [restore = "", preview = "", ...others] = [
+      ...(await run("pgraft restore --help")).matchAll(/\$ (pgraft .*)/g),
+    ].map(([, line]) => line);
+    assertEquals(others, []);
+    const printed = await run(`${restore.replace("s3://backups/shop", place)} ${one.flags} ${flags}`);
+    await run("rm credentials backup_keys");
+    serve(one);
+    await eventually("it has the row", () => ctl(one, "query 'table ledger'"), /7/);
+    const [token] = /--join (\S+)/.exec(printed)?.slice(1) ?? [];
+    await run(`pgraft init --join ${token} ${two.flags}`);
+    serve(two);
+    await eventually("both use the target", () => ctl(two, "status"), /standby|replica/);
+    await eventually("a backup is made", () => ctl(two, "backup create"));
+    await eventually("backups are sound", () => ctl(two, "backup list --json"), /"problems": \[\]/);
+    const second = new Date();
+    await ctl(one, "query 'delete from ledger'");
+    const line = preview.replace("14:05:30", second.toISOString());
+    await eventually(
+      "the preview works",
+      () => run(`${line} --dry-run --config ${one.config}`),
+      /can be restored here/,
+    );
+  },
+);
