@@ -92,3 +92,13 @@ Deno.test("the way back is to the version that runs, even if no member has regis
   const state = applyAccepted(openState({ programs: { major: 17, binDir: null } }), beginUpgrade());
   assertEquals(state.upgrade?.formerMajor, 17);
 });
+
+Deno.test("an upgrade whose rehearsal does not fit into the pause fails before it (R44)", () => {
+  const prepared = (rehearsalMs: number): ClusterState =>
+    [1, 2, 3].reduce(
+      (state, id) => applyAccepted(state, upgradeStep({ step: "prepared", id, major: 18, rehearsalMs, notes: [] })),
+      applyAccepted(openState(), beginUpgrade({ maxPauseMs: 3000 })),
+    );
+  assertEquals(prepared(2000).upgrade?.stage, "holding");
+  assertEquals([prepared(2100).upgrade?.stage, prepared(2100).phase], ["failed", openState().phase]);
+});

@@ -120,4 +120,30 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "No restore is silently short",
     edits: [{ file: "pg/archive/restore_plan.ts", old: "startLsn > stretch.endLsn", new: "startLsn < 0" }],
   },
+  {
+    name: "archive_rival_ignored",
+    wrong: "A restore follows one of two rivals",
+    standsFor: "R50",
+    edits: [{
+      file: "pg/archive/restore_plan.ts",
+      old: "if (!isUnambiguous(content, target))",
+      new: "if (!isUnambiguous(content, target) && false)",
+    }],
+  },
+  {
+    name: "archive_copy_unnoticed",
+    wrong: "A cluster takes the heartbeats of its copy for its own",
+    standsFor: "R50",
+    edits: [{
+      file: "pg/archive/branches.ts",
+      old: "return branch === own.branch && (",
+      new: 'return branch === "" && (',
+    }],
+  },
+  {
+    name: "archive_live_parent_superseded",
+    wrong: "A recovery supersedes a cluster that has written since",
+    standsFor: "R50",
+    edits: [{ file: "pg/archive/branches.ts", old: "!isParentAlive || id !== own.parent", new: "isParentAlive || id" }],
+  },
 ].map((bug) => ({ ...bug, simulator: "archive", seeds: 500, says: "Violation" }));

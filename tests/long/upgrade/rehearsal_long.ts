@@ -1,0 +1,211 @@
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { join } from "node:path";
+import { present } from "../../../base/mod.ts";
+import { SLOT_SYNC_MAJOR } from "../../../pg/cluster/mod.ts";
+import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { startProcess, until } from "../../kits/nodes/mod.ts";
+import { onPrimary } from "../../kits/postgres/backup_kit.ts";
+import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { connectPostgres, type PgCluster, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
+import { sourceAt, untilTrue } from "../../kits/postgres/subscriber_kit.ts";
+import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
+
+const OPTIONS = {
+  flags: { "postgresql-bin-dir": OLD.dir },
+  parameters: { wal_level: "logical" },
+  readyTimeoutMs: UPGRADE_WAIT_MS,
+};
+
+function test(name: string, needs17: boolean, run: () => Promise<void>): void {
+  const lacks = LACKS_NEW || (needs17 && OLD.major < SLOT_SYNC_MAJOR ? " (lacks 17 or later in TEST_OLD_BIN_DIR)" : "");
+  Deno.test(name + lacks, { ignore: lacks !== "" }, run);
+}
+
+async function upgrade(cluster: PgCluster, more = "", code = 0): Promise<string> {
+  const said = await runBesideNode(
+    (await cluster.settled()).primary.agent,
+    `${upgradeBlock("major").trim()} ${more}`,
+    code,
+  );
+  await printToTerminal(said);
+  return said;
+}
+
+async function assertRefusedBeforePause(cluster: PgCluster, more: string, why: RegExp): Promise<void> {
+  const { epoch } = await cluster.settled();
+  assertMatch(await upgrade(cluster, more, 1), why);
+  assertEquals((await cluster.settled()).epoch, epoch);
+}
+
+/** Holds a slot on PostgreSQL's own port without a timeout, and confirms nothing. */
+async function startLazyConsumer(cluster: PgCluster): Promise<AsyncDisposable> {
+  const { primary } = await cluster.settled();
+  await primary.query("select pg_create_logical_replication_slot('lazy', 'test_decoding')");
+  const consumer = startProcess({
+    name: "pg_recvlogical",
+    command: join(OLD.dir, "pg_recvlogical"),
+    args: [
+      "-d",
+      `${sourceAt([primary.port])} options=-cwal_sender_timeout=0`,
+      "--slot=lazy",
+      "--start",
+      "--file=/dev/null",
+      "--no-loop",
+    ],
+  });
+  await untilTrue(primary, "select active from pg_replication_slots where slot_name = 'lazy'");
+  consumer.signal("SIGSTOP");
+  return {
+    async [Symbol.asyncDispose](): Promise<void> {
+      consumer.signal("SIGKILL");
+      await consumer.ended;
+    },
+  };
+}
+
+test(
+  "a pause that can't fit is refused, and nobody outside holds one up",
+  false,
+  () =>
+    withPgCluster({
+      ...OPTIONS,
+      size: 1,
+      parameters: { ...OPTIONS.parameters, archive_mode: "on", archive_command: "sleep 1000" },
+    }, async (cluster) => {
+      await assertRefusedBeforePause(cluster, "--max-pause 1s", /clients would wait about \d+ s.*--max-pause/);
+      await using _consumer = await startLazyConsumer(cluster);
+      if (OLD.major >= SLOT_SYNC_MAJOR) {
+        await assertRefusedBeforePause(cluster, "", /consumer of the logical slot lazy has not confirmed/);
+        await onPrimary(
+          cluster,
+          "select pg_terminate_backend(active_pid, 60000) from pg_replication_slots",
+          "select pg_drop_replication_slot('lazy')",
+        );
+      }
+      assertMatch(await upgrade(cluster, "--max-pause 50s"), /runs PostgreSQL/);
+    }),
+);
+
+test(
+  "a data directory that is a mount point is refused on a standby too",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 2, witness: true }, async (cluster) => {
+      const { dataDir, id } = present((await cluster.standbys())[0], "a standby");
+      await new Deno.Command("mount", { args: ["--bind", dataDir, dataDir] }).output();
+      try {
+        await assertRefusedBeforePause(cluster, "", new RegExp(`node ?${id}: The files in .* can't be linked`));
+      } finally {
+        await new Deno.Command("umount", { args: ["--lazy", dataDir] }).output();
+      }
+    }),
+);
+
+test(
+  "a user's timeout does not end the statistics, and a failure of them is shown and ends",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
+      await onPrimary(
+        cluster,
+        "create table switch (is_broken bool); insert into switch values (false)",
+        `create function slow(n int) returns int immutable language plpgsql as $$ begin
+         if current_setting('statement_timeout') <> '0' and current_setting('application_name') = 'vacuumdb' then raise 'timed'; end if;
+         if (select is_broken from public.switch) then raise 'broken'; end if;
+         return n; end $$`,
+        "create table late as select generate_series(1, 10) as n; create index on late (slow(n))",
+        "update switch set is_broken = true",
+        "alter database postgres set statement_timeout = '1min'",
+      );
+      const said = await upgrade(cluster);
+      assertMatch(said, /Try 3 of 3 .* has failed[^]*broken[^]*statistics are incomplete/);
+      assertNotMatch(said, /timed|Try 4/);
+      assertMatch((await tryCtl(cluster, "health")).out, /statistics has failed/);
+    }),
+);
+
+test("a login trigger leaves the standbys equal", true, () =>
+  withPgCluster(OPTIONS, async (cluster) => {
+    await onPrimary(
+      cluster,
+      "create table logins (id serial primary key)",
+      `create function count_login() returns event_trigger language plpgsql security definer as $$ begin
+         if not pg_is_in_recovery() then insert into public.logins default values; end if; end $$`,
+      "create event trigger counting on login execute function count_login()",
+    );
+    await upgrade(cluster);
+    await onPrimary(cluster, "drop event trigger counting");
+    const rows = "(select string_agg(id::text, ' ' order by id) from logins)";
+    const all = await onPrimary(cluster, `select ${rows}`);
+    for (const node of await cluster.standbys()) await untilTrue(node, `select ${rows} = '${all}'`);
+  }));
+
+test(
+  "a change of a table during pg_upgrade ends the upgrade, and names the table",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
+      const { primary } = await cluster.settled();
+      await primary.query("create table noted as select 1 as n");
+      // As a library could, this writes to the old server while pg_upgrade has it open, but not in the rehearsal.
+      const program = join(NEW.dir, "pg_dumpall");
+      await Deno.rename(program, `${program}.real`);
+      await using stack = new AsyncDisposableStack();
+      stack.defer(() => Deno.rename(`${program}.real`, program));
+      await Deno.writeTextFile(
+        program,
+        `#!/bin/sh
+       [ "$1" = --host ] && [ -e ../*.pgraft-upgrade/running ] && ${OLD.dir}/psql "$1" "$2" "$3" "$4" "$5" "$6" -c 'insert into public.noted values (2)' postgres
+       exec ${program}.real "$@"`,
+        { mode: 0o755 },
+      );
+      assertMatch(await upgrade(cluster, "", 1), /public.noted in the database postgres was changed during pg_upgrade/);
+      assertMatch(await onPrimary(cluster, "show server_version"), new RegExp(`^${OLD.major}`));
+    }),
+);
+
+test(
+  "a busy subscriber that reads through the routers is carried over",
+  true,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1 }, (other) =>
+      withPgCluster(OPTIONS, async (cluster) => {
+        const [subscriber, { primary }] = [other.node(1), await cluster.settled()];
+        for (const node of [subscriber, primary]) await node.query("create table busy (id bigserial primary key)");
+        await primary.query("create publication busy for table busy");
+        await subscriber.query(
+          `create subscription busy connection '${
+            sourceAt(cluster.nodes.map(({ router }) => router.readWrite))
+          }' publication busy with (failover = true)`,
+          UPGRADE_WAIT_MS,
+        );
+        using writer = await connectPostgres({
+          place: { host: "127.0.0.1", port: primary.router.readWrite, password: TEST_PASSWORD },
+        });
+        const beganMs = performance.now();
+        let [rows, isWriting] = [0, true];
+        const writing = (async () => {
+          while (isWriting) {
+            // It catches up after a wait, so the mean is 4,000 rows a second.
+            const wait = rows > 4 * (performance.now() - beganMs) ? 0.02 : 0;
+            await writer.query(
+              `insert into busy select from generate_series(1, 100), pg_sleep(${wait})`,
+              UPGRADE_WAIT_MS,
+            );
+            rows += 100;
+          }
+        })();
+        await upgrade(cluster).finally(() => isWriting = false);
+        await writing;
+        await printToTerminal(`${Math.round(1000 * rows / (performance.now() - beganMs))} rows a second\n`);
+        assert(rows > 0);
+        await until(
+          async () => assertEquals((await subscriber.query("select count(*) from busy")).rows, [[`${rows}`]]),
+          {
+            what: "the subscriber has every row",
+            timeoutMs: UPGRADE_WAIT_MS,
+          },
+        );
+      })),
+);
