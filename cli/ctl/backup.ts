@@ -225,10 +225,10 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
           "A restore of the latest state will follow this cluster, and lack the commits of any other.",
         ])
       ) return;
-      const all = await session.client.call("PUT /v1/backup-branch", { body: { branch } }, LIST_COMMAND);
+      const chosen = await session.client.call("PUT /v1/backup-branch", { body: { branch } }, LIST_COMMAND);
       await session.printSuccess(
-        all,
-        escapeLine(`The branch ${branch} counts as soon as the target has that word; ${LIST_COMMAND} shows it`),
+        chosen,
+        escapeLine(`The branch ${branch} counts from its next heartbeat on, which ${LIST_COMMAND} shows`),
       );
     },
   }),

@@ -90,7 +90,7 @@ export function backupRoutes(ha: Ha): Route[] {
     "PUT /v1/backup-branch": async ({ body: { branch } }, call) => {
       await requireArchive(ha, call);
       await propose(ha.node, call, { type: "choose", branch });
-      return backupsToJson(ha.node);
+      return { branch };
     },
     "POST /v1/backup-key": (_input, call) =>
       changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),

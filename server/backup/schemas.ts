@@ -116,7 +116,7 @@ export const BACKUP_API = {
     access: "administer",
     summary: "Choose this cluster's branch as the one that counts in its archive",
     body: v.strictObject({ branch: v.pipe(v.string(), v.maxLength(63)) }),
-    response: BACKUPS_RESPONSE,
+    response: responseSchema("The branch, which counts from its next heartbeat on", { branch: v.string() }),
     isIdempotent: true,
   },
   "POST /v1/backup-key": {

@@ -200,18 +200,21 @@ Deno.test(
     await run(`chmod 600 credentials; pgraft init ${old.flags}`);
     const founder = serve(old);
     await eventually("it writes", () => ctl(old, "query 'create table if not exists ledger as select 7 as n'"));
-    await ctl(old, `backup setup ${place} ${flags.replaceAll("--backup-", "--")} --yes`);
+    await ctl(old, `backup setup ${place} ${flags.replaceAll("--backup-", "--").replace("-file", "")} --yes`);
     await eventually("it has a backup", () => ctl(old, "backup list"), /Restorable/);
+    const [restore = "", preview = "", ...others] = [
+      ...(await run("pgraft restore --help")).matchAll(/\$ (pgraft .*)/g),
+    ].map(([, line]) => line);
+    assertEquals(others, []);
+    const line = `${preview.replace("14:05:30", new Date().toISOString())} --dry-run --config ${old.config}`;
+    await ctl(old, "query 'create table later ()'");
+    await eventually("the preview works", () => run(line), /can be restored here/);
     // As from a stick, whose files anybody may change.
     await run(
       `install -m 666 -o nobody ${old.directory}/data/backup_keys .; pgraft stop --postgres --config ${old.config}`,
     );
     await founder.ended;
 
-    const [restore = "", preview = "", ...others] = [
-      ...(await run("pgraft restore --help")).matchAll(/\$ (pgraft .*)/g),
-    ].map(([, line]) => line);
-    assertEquals(others, []);
     const printed = await run(`${restore.replace("s3://backups/shop", place)} ${one.flags} ${flags}`);
     await run("rm credentials backup_keys");
     serve(one);
@@ -222,13 +225,5 @@ Deno.test(
     await eventually("both use the target", () => ctl(two, "status"), /standby|replica/);
     await eventually("a backup is made", () => ctl(two, "backup create"));
     await eventually("backups are sound", () => ctl(two, "backup list --json"), /"problems": \[\]/);
-    const second = new Date();
-    await ctl(one, "query 'delete from ledger'");
-    const line = preview.replace("14:05:30", second.toISOString());
-    await eventually(
-      "the preview works",
-      () => run(`${line} --dry-run --config ${one.config}`),
-      /can be restored here/,
-    );
   },
 );
