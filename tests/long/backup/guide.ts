@@ -85,12 +85,12 @@ async function usesADirectory(site: GuideSite): Promise<void> {
 
 async function rescuesATable(site: GuideSite): Promise<void> {
   await asApp(site, "create table orders as select generate_series(1, 7) as id");
-  for (const block of ["rescue-table", "rescue"]) {
+  for (const block of [docBlock("docs/backup.md#rescue-table"), docBlock("docs/backup.md#rescue")]) {
     const before = await untilSound(site);
     await asApp(site, "drop table orders");
     await untilSound(site);
     await site.onMember(`said=$(mktemp)
-      ${docBlock(`docs/backup.md#${block}`).replace("14:05:30", before).trim()} >$said 2>&1 &
+      ${block.replace("14:05:30", before).trim()} >$said 2>&1 &
       trap 'kill $! || true; wait; cat $said; rm $said' EXIT
       until grep -q 'It is open' $said; do kill -0 $!; sleep 0.2; done
       ${docBlock("docs/backup.md#copy-back")}`);

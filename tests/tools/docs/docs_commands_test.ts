@@ -68,8 +68,8 @@ Deno.test("every shell block of docs/backup.md is in the walk that runs after in
   const left = docBlocks("docs/backup.md").filter(({ language, name }) =>
     SHELLS.includes(language) && !walk.includes(`docBlock("docs/backup.md#${name}"`)
   );
-  // That one is compose's own way back, which its test adds.
-  assertEquals(left.map(({ name }) => name), ["restore-compose"]);
+  // The first two need a second cluster. The last is compose's own way back, which its test adds.
+  assertEquals(left.map(({ name }) => name), ["read-only", "choose", "restore-compose"]);
 });
 
 Deno.test("every pgraft command and flag that the documentation names exists", () => {
