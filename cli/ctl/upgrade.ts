@@ -45,7 +45,7 @@ function stepLines({ steps }: UpgradeJson): string[] {
 }
 
 export function summaryLines({ stage, from, to, kept, pause_ms: pauseMs, notes }: UpgradeJson): string[] {
-  if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`];
+  if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`, ...notes];
   if (stage === "rolled_back") return [`The cluster is back on PostgreSQL ${from}.`];
   if (pauseMs === null) return [...notes];
   return compact([

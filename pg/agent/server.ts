@@ -67,6 +67,8 @@ export function heartbeatIntervalMs({ electionTimeoutMs }: AgentOptions): number
 
 /** Starts, stops, opens and closes PostgreSQL, changes its upstream, and keeps its guard. */
 export class ServerControl {
+  /** The sessions that have kept the last shutdown in an upgrade's pause from being clean. */
+  blockers: readonly string[] = [];
   /** The sync rule whose barrier has passed since PostgreSQL started or closed; 0 for none (R20). */
   barrierRule = 0;
   /** What the unlogged relations held when this primary shut down. Routers need it to tell what a session has lost. */
@@ -185,6 +187,7 @@ export class ServerControl {
     const { pg, log, ports, server, state: { upgrade } } = this.#ctx;
     if (mode === "fast") await this.awaitHeldReaders();
     log("info", `Stopping PostgreSQL (${mode}): ${why}`);
+    this.blockers = [];
     const { slotReaderPids, consumerPids } = this.#observer.logical;
     await pg.stop(
       mode,
@@ -193,6 +196,7 @@ export class ServerControl {
         ? {
           timeoutMs: upgrade.maxPauseMs,
           outsidersMs: PAUSE_WAIT_MS,
+          onBlocked: (titles) => this.blockers = titles,
           ends: upgrade.formerMajor < SLOT_SYNC_MAJOR ? consumerPids : [],
         }
         : {

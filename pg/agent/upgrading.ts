@@ -13,6 +13,8 @@ import type { ServerControl } from "./server.ts";
 
 /** The pause after failed work that nobody was told of. */
 const RETRY_MS = 5000;
+/** Then the files stay until the next upgrade, or a restart of the agent. */
+const MAX_REMOVALS = 3;
 
 type Outcome = UpgradeCommand extends infer Each ? Each extends unknown ? Omit<Each, "type" | "number" | "atMs"> : never
   : never;
@@ -22,6 +24,8 @@ export class Upgrading {
   readonly #ctx: Context;
   readonly #server: ServerControl;
   #running: { readonly work: UpgradeWork; readonly number: number; readonly abort: AbortController } | null = null;
+
+  #failedRemovals = 0;
 
   constructor(ctx: Context, server: ServerControl) {
     this.#ctx = ctx;
@@ -45,7 +49,8 @@ export class Upgrading {
       return;
     }
     const chore = planUpgradeChore(state, { ...view, upgrade: this.view() });
-    if (chore) this.start(chore);
+    if (chore === "prepare") this.#failedRemovals = 0;
+    if (chore && (stageOfWork(chore) !== null || this.#failedRemovals < MAX_REMOVALS)) this.start(chore);
   }
 
   start(work: UpgradeWork): void {
@@ -60,7 +65,9 @@ export class Upgrading {
       this.#run(work, upgrade, signal).catch(async (error) => {
         if (signal.aborted) return;
         ctx.log("warning", `A step of the major upgrade has failed: ${messageOf(error)}`, { step: work });
-        const outcome = failureOf(work, ctx.options.id, redactParameterValues(ctx.state, messageOf(error)) ?? "");
+        const isRetried = stageOfWork(work) === null && ++this.#failedRemovals < MAX_REMOVALS;
+        const why = redactParameterValues(ctx.state, messageOf(error)) ?? "";
+        const outcome = isRetried ? null : failureOf(work, ctx.options.id, why);
         const isTold = outcome && await this.#propose(upgrade, outcome).then(() => true, () => false);
         if (!isTold || work === "analyze") await pause(ctx.clock, RETRY_MS, signal);
       }).finally(() => {
@@ -85,7 +92,12 @@ export class Upgrading {
         if (end !== null) throw new Error("It was interrupted during pg_upgrade");
         const data = await pg.data.inspect();
         if (data.kind !== "present" || data.controlState !== "shut down") {
-          throw new Error("It has not shut down cleanly");
+          const [blocker] = this.#server.blockers;
+          throw new Error(
+            `It has not shut down cleanly${
+              blocker ? `, because this session did not end: ${blocker}. End what that waits for, and try again` : ""
+            }`,
+          );
         }
         const own = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
         await this.#propose(upgrade, { step: "stopped", end: own });
@@ -131,8 +143,10 @@ export class Upgrading {
   }
 }
 
-function failureOf(work: UpgradeWork, id: MemberId, why: string): Outcome | null {
+function failureOf(work: UpgradeWork, id: MemberId, why: string): Outcome {
   if (work === "link") return { step: "left_out", id, why };
   if (work === "analyze") return { step: "analysis_failed", why };
-  return work === "prepare" || work === "upgrade" ? { step: "fail", why: `On node ${id}: ${why}` } : null;
+  return work === "prepare" || work === "upgrade"
+    ? { step: "fail", why: `On node ${id}: ${why}` }
+    : { step: "removal_failed", id, why };
 }

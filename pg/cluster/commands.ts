@@ -90,6 +90,7 @@ export type UpgradeCommand =
     | { readonly step: "stopped"; readonly end: CleanEnd }
     | { readonly step: "linked"; readonly copy: Copy; readonly systemId: string }
     | { readonly step: "left_out"; readonly id: MemberId; readonly why: string }
+    | { readonly step: "removal_failed"; readonly id: MemberId; readonly why: string }
     | { readonly step: "fail" | "analysis_failed"; readonly why: string }
     | { readonly step: "analyzed"; readonly notes: readonly string[] }
     | { readonly step: "commit" | "release" | "finish" | "rollback" }

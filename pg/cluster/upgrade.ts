@@ -34,6 +34,7 @@ const FIRST_TIMELINE = 1;
 /** The stop, the standbys' links and the start add about this much to pg_upgrade. */
 const PAUSE_FACTOR = 1.5;
 const MAX_ANALYSES = 3;
+const MAX_NOTES = 1000;
 export const ANALYSIS_ADVICE =
   "The planner's statistics are incomplete, so queries may be slow. Mend the cause, and run vacuumdb --all --analyze-only";
 
@@ -81,6 +82,7 @@ export function linkedStandbys({ members }: ClusterState, { linked, primary }: U
 
 export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Transition {
   if (command.step === "begin") return begin(state, command);
+  if (command.step === "removal_failed") return recordFailedRemoval(state, command);
   const upgrade = activeUpgrade(state);
   if (upgrade?.number !== command.number) return "That upgrade is over";
   const { stage } = upgrade;
@@ -144,7 +146,7 @@ export function followPhase(state: ClusterState, atMs: number): ClusterState {
   const why = isSameEpoch && stage === "holding"
     ? "The primary's checkpoint, or a standby, was not ready in time"
     : "The primary is being changed";
-  return withStep(state, upgrade, why, time, { stage: "failed" });
+  return withStep(state, upgrade, why, time, { stage: "failed", notes: [] });
 }
 
 function withStep(
@@ -243,6 +245,14 @@ function recordPrepared(
   });
 }
 
+/** It comes after the upgrade has ended. */
+function recordFailedRemoval(state: ClusterState, { id, why }: { id: number; why: string }): Transition {
+  const { upgrade } = state;
+  if (!upgrade) return "There was no upgrade";
+  const note = `Node ${id} can't remove what the upgrade has left: ${why}. Mend that, and restart pgraft there`;
+  return { ...state, upgrade: { ...upgrade, notes: [...new Set([...upgrade.notes, note])].slice(-MAX_NOTES) } };
+}
+
 function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, atMs }: Step<"linked">): Transition {
   const isPrimary = isSameCopy(copy, upgrade.primary);
   if (upgrade.end === null || hasCopy(upgrade.linked, copy)) return "That copy is not awaited";
@@ -254,7 +264,7 @@ function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, a
 
 function fail(state: ClusterState, upgrade: Upgrade, why: string, atMs: number): ClusterState {
   const { phase } = state;
-  const failed = withStep(state, upgrade, why, atMs, { stage: "failed" });
+  const failed = withStep(state, upgrade, why, atMs, { stage: "failed", notes: [] });
   if (upgrade.stage === "paused") {
     return withNextAttempt(failed, { kind: "restart", target: upgrade.primary.id }, {
       detail: `A major upgrade was given up. ${why}`,

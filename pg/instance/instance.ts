@@ -28,6 +28,7 @@ import { withoutPasswords } from "./hba.ts";
 import { MemberLogins } from "./logins.ts";
 import { hasReacted, Processes, ServerLog, socketIn } from "./postmaster.ts";
 import {
+  CLIENT_ADDRESS,
   CLOCK,
   faultLines,
   holdsWithin,
@@ -105,6 +106,8 @@ interface ServerStopOptions {
   readonly consumers?: readonly number[];
   /** How long the shutdown may wait for `archive_command`, and for whoever streams and is no member. */
   readonly outsidersMs?: number;
+  /** Gets the titles of the sessions that have not ended by then. The shutdown then becomes an immediate one. */
+  readonly onBlocked?: (titles: readonly string[]) => void;
 }
 interface Loaded {
   readonly loaded: boolean;
@@ -364,8 +367,8 @@ export class Instance {
    */
   async stop(
     mode: "fast" | "immediate",
-    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [], consumers = [], outsidersMs }: ServerStopOptions =
-      {},
+    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [], consumers = [], outsidersMs, onBlocked }:
+      ServerStopOptions = {},
   ): Promise<void> {
     const { data, processes } = this;
     const postmaster = await processes.postmaster();
@@ -380,6 +383,13 @@ export class Instance {
     }
     if (isAsked && outsidersMs && !await holdsWithin(outsidersMs, () => !processes.has(postmaster.pid))) {
       endOutsideSenders(data);
+      const titles = listTitles(data.path).map(({ title }) => title).filter((title) =>
+        title.startsWith("postgres: ") && CLIENT_ADDRESS.test(title) && !title.includes(": walsender ")
+      );
+      if (titles.length > 0) {
+        onBlocked?.(titles);
+        return await this.stop("immediate");
+      }
       archiver ??= suspendArchiver(data);
     }
     if (archiver !== null) await endSuspendedArchiver(data, archiver, timeoutMs);

@@ -1,5 +1,5 @@
 import { cp, readFile } from "node:fs/promises";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import {
   commandWord,
   formatRoundedBytes,
@@ -22,7 +22,7 @@ import type { Connections } from "./connection.ts";
 import type { ShutdownCheckpoint } from "./control_file.ts";
 import { CONTROL_FILE, listBackup, totalBytesOf } from "./copying.ts";
 import { type DataDir, dataMajor, writeStandbySignal } from "./data_dir.ts";
-import { locationsOf, makePrivate, renameDurably, writeDurably } from "./disk.ts";
+import { locationsOf, makePrivate, parseMountPoints, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError, sqlStateOf } from "./errors.ts";
 import type { Founding } from "./founding.ts";
 import {
@@ -34,6 +34,7 @@ import {
   pidsIn,
   runCommand,
 } from "./processes.ts";
+import { SLOT_PREFIX } from "./sessions.ts";
 import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
 import { findChangedRelation } from "./upgrade_proof.ts";
 import { receiveUpgrade, relationOf, upgradeFrames } from "./upgrade_stream.ts";
@@ -83,6 +84,8 @@ union all select 'library', case when setting like 'local%' and name !~ '/' then
       pg_catalog.translate(pg_catalog.split_part(setting, '=', 2), '" ', ''), ',') name
   where setting ~ '^session_preload_libraries=' and name <> ''
     or setting ~ '^local_preload_libraries=' and name ~ '^([$]libdir/plugins/)?[^/]+$'
+union all select 'library', plugin from pg_catalog.pg_replication_slots
+  where plugin is not null and pg_catalog.current_setting('server_version_num')::int >= ${SLOT_SYNC_MAJOR * 10_000}
 union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
 union all select 'relation', pg_catalog.pg_relation_filepath(oid) || ' ' || oid::pg_catalog.regclass from pg_catalog.pg_class
   where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
@@ -98,6 +101,13 @@ const LOGICAL_SLOTS =
   "select slot_name as name, active from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary";
 const FLUSHED = "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn";
 const SLOTS_BEFORE = `${LOGICAL_SLOTS} and (confirmed_flush_lsn >= $1::pg_catalog.text::pg_catalog.pg_lsn) is not true`;
+const PHYSICAL_SLOTS = `
+select slot_name as name from pg_catalog.pg_replication_slots
+where slot_type = 'physical' and not temporary and not pg_catalog.starts_with(slot_name, '${SLOT_PREFIX}')`;
+/** vacuumdb and autovacuum pass them by. Before 18, analyzing one also analyzes its partitions. */
+const PARTITIONED = `
+select oid::pg_catalog.regclass::pg_catalog.text as name, relispartition as "isPartition"
+from pg_catalog.pg_class where relkind = 'p' and relpersistence <> 't'`;
 const SUBSCRIPTIONS = "select subname as name from pg_catalog.pg_subscription";
 const OUTDATED = `
 select name from pg_catalog.pg_available_extensions where installed_version <> default_version and name <> 'pgraft'`;
@@ -218,13 +228,16 @@ export class MajorUpgrade {
     await makePrivate(this.#staging);
     await this.#look();
     await this.#tryLink();
+    await this.#refuseInnerPlaces();
     await this.#makeEmptyDatabase(binaries, signal);
     const settings = await this.#tryLibraries(binaries, contents, signal);
+    const physical = (await this.#query<{ name: string }>("postgres", PHYSICAL_SLOTS)).map(({ name }) => name);
+    const lost = physical.length > 0 ? [`These physical slots will be gone: ${physical.join(", ")}`] : [];
     if (!isPrimary) {
       await this.discard();
-      return { major: binaries.major, rehearsalMs: null, notes: [] };
+      return { major: binaries.major, rehearsalMs: null, notes: lost };
     }
-    const notes = [...await this.#slotNotes(), ...await this.#settingNotes(settings)];
+    const notes = [...lost, ...await this.#slotNotes(), ...await this.#settingNotes(settings)];
     const rehearsalMs = await this.#rehearse(binaries, contents, signal);
     await this.#makeEmptyDatabase(binaries, signal);
     // Otherwise the pause would wait for what the rehearsal has written.
@@ -247,6 +260,23 @@ export class MajorUpgrade {
     await Deno.remove(link);
   }
 
+  /** The data directory is renamed after the commit, and would take them along. */
+  async #refuseInnerPlaces(): Promise<void> {
+    const path = await Deno.realPath(this.#data.path);
+    const walLink = join(path, "pg_wal");
+    const linked = [...await locationsOf(path), ...(await Deno.lstat(walLink)).isSymlink ? [walLink] : []];
+    const mounts = parseMountPoints(await readTextFileIfExists("/proc/self/mountinfo") ?? "");
+    const places = [
+      ...mounts,
+      ...await Promise.all(linked.map((one) => Deno.realPath(resolve(path, "pg_tblspc", one)))),
+    ];
+    const inner = places.find((one) => one.startsWith(`${path}/`));
+    if (inner === undefined) return;
+    throw new Error(
+      `"${inner}" is a tablespace, a mount point or linked WAL within the data directory, which the upgrade replaces: move it out of there`,
+    );
+  }
+
   /** From 17 on, pg_upgrade takes a logical slot along only if its consumer has confirmed all WAL at the shutdown. */
   async #requireConfirmingConsumers(signal: AbortSignal): Promise<void> {
     if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) return;
@@ -261,7 +291,7 @@ export class MajorUpgrade {
     });
     if (late.length === 0) return;
     throw new Error(
-      `The consumer of the logical slot ${late.join(", ")} has not confirmed the present within ${
+      `The consumer of the slot ${late.join(", ")} has not confirmed the present within ${
         CONFIRM_WAIT.timeoutMs / 1000
       } s, ` +
         "and the pause can't wait for it: let it catch up, or drop the slot",
@@ -423,7 +453,7 @@ export class MajorUpgrade {
     const idle = slots.find(({ active }) => !active);
     if (idle) {
       throw new Error(
-        `The logical slot ${idle.name} has no consumer, and pg_upgrade takes it only when all is consumed: start that, or drop the slot`,
+        `The slot ${idle.name} has no consumer, and pg_upgrade takes it only when all is consumed: start that, or drop the slot`,
       );
     }
     return [];
@@ -558,8 +588,14 @@ export class MajorUpgrade {
       isFirstTry && binaries.major < 18 ? "--analyze-in-stages" : "--analyze-only",
       ...binaries.major < 18 ? [] : ["--missing-stats-only"],
     ]);
-    const notes: string[] = [];
+    const unarchived = (await listNames(join(this.#formerDir, "pg_wal/archive_status"))).filter((name) =>
+      name.endsWith(".ready")
+    );
+    const notes = unarchived.length === 0 ? [] : [
+      `archive_command has not taken the last ${unarchived.length} WAL files of the old version. If you need them, copy them from "${this.#formerDir}/pg_wal" on the primary before you finish the upgrade`,
+    ];
     for (const database of await this.#databases()) {
+      await this.#analyzePartitioned(database, signal);
       for (const { name } of await this.#query<{ name: string }>(database, OUTDATED)) {
         notes.push(
           `An extension has a newer version: pgraft ctl query -d ${commandWord(database)} ${
@@ -569,6 +605,22 @@ export class MajorUpgrade {
       }
     }
     return notes;
+  }
+
+  async #analyzePartitioned(database: string, signal: AbortSignal): Promise<void> {
+    const only = this.#data.options.binaries.major < 18 ? "" : "only";
+    const connection = await this.#connections.open({ ...QUERY, database });
+    const end = (): void => void connection.end();
+    signal.addEventListener("abort", end);
+    try {
+      const tables = await connection.run<{ name: string; isPartition: boolean }>(PARTITIONED, [], QUERY.timeoutMs);
+      for (const { name } of tables.filter(({ isPartition }) => only || !isPartition)) {
+        await connection.run(`analyze ${only} ${name}`, [], STEP_TIMEOUT_MS);
+      }
+    } finally {
+      signal.removeEventListener("abort", end);
+      await connection.end();
+    }
   }
 
   /** Removes the staging directory. Its links to the tables' files go, and the files stay. */

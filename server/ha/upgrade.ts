@@ -39,7 +39,7 @@ export function upgradeToJson({ node }: Ha): UpgradeJson | null {
     kept: kept?.id ?? null,
     analyzed: isAnalyzed,
     analyzing: awaitsAnalysis(upgrade),
-    notes: [...notes],
+    notes: notes.map((note) => node.named(note)),
     steps: steps.map(({ stage, text, atMs }) => ({ stage, text: node.named(text), at_ms: atMs })),
   };
 }

@@ -1,10 +1,10 @@
 import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
-import { present } from "../../../base/mod.ts";
+import { present, sendSignal } from "../../../base/mod.ts";
 import { SLOT_SYNC_MAJOR } from "../../../pg/cluster/mod.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
-import { startProcess, until } from "../../kits/nodes/mod.ts";
+import { giveToNodes, startProcess, until } from "../../kits/nodes/mod.ts";
 import { onPrimary } from "../../kits/postgres/backup_kit.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -76,7 +76,7 @@ test(
       await assertRefusedBeforePause(cluster, "--max-pause 1s", /clients would wait about \d+ s.*--max-pause/);
       await using _consumer = await startLazyConsumer(cluster);
       if (OLD.major >= SLOT_SYNC_MAJOR) {
-        await assertRefusedBeforePause(cluster, "", /consumer of the logical slot lazy has not confirmed/);
+        await assertRefusedBeforePause(cluster, "", /consumer of the slot lazy has not confirmed/);
         await onPrimary(
           cluster,
           "select pg_terminate_backend(active_pid, 60000) from pg_replication_slots",
@@ -208,4 +208,30 @@ test(
           },
         );
       })),
+);
+
+test(
+  "a tablespace within the data directory is refused, and a session that does not end is named",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
+      const { primary } = await cluster.settled();
+      const inner = join(primary.dataDir, "inner");
+      await Deno.mkdir(inner);
+      await giveToNodes(inner);
+      await primary.query(`create tablespace inner_space location '${inner}'`);
+      await assertRefusedBeforePause(cluster, "", /inner" is a tablespace/);
+      await primary.query("drop tablespace inner_space");
+      using stuck = await primary.connect();
+      const pid = Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]);
+      sendSignal(pid, "SIGSTOP");
+      assertMatch(await upgrade(cluster, "", 1), /this session did not end: postgres: .* 127.0.0.1/);
+      await onPrimary(
+        cluster,
+        "create table parted (n int) partition by hash (n); create table part partition of parted for values with (modulus 1, remainder 0)",
+        "insert into parted select generate_series(1, 100)",
+      );
+      await upgrade(cluster);
+      assertEquals(await onPrimary(cluster, "select count(*) from pg_stats where tablename = 'parted'"), "1");
+    }),
 );

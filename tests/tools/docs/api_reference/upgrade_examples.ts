@@ -10,9 +10,11 @@ const BEGUN: UpgradeJson = {
   dry_run: false,
   author: "admin",
   rehearsal_ms: null,
+  expected_pause_ms: null,
   pause_ms: null,
   kept: null,
   analyzed: false,
+  analyzing: false,
   notes: [],
   steps: [{ stage: "preparing", text: "The members check the new programs, and the primary rehearses", at_ms: AT_MS }],
 };
@@ -40,6 +42,7 @@ export const UPGRADE_EXAMPLES: readonly ApiExample[] = [
     upgrade: {
       ...endedBy("finished", "The members remove the old files"),
       rehearsal_ms: 5000,
+      expected_pause_ms: 7500,
       pause_ms: 7000,
       analyzed: true,
     },
