@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { join } from "node:path";
-import { type Lsn, present, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import { type Lsn, present, writePrivateFile } from "../../base/mod.ts";
 import {
   applyArchiveCommand,
   type ArchiveCommand,
@@ -24,7 +24,7 @@ import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { CLUSTER, openEpochOf } from "../ha/state.ts";
 import { backupSettingsOf } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { checkSecretAccess } from "../platform/config/secret_file.ts";
+import { checkSecretAccess, readFileIfThere } from "../platform/config/secret_file.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type NodeMachine, valuePart } from "../platform/state/machine.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
@@ -192,7 +192,7 @@ export function parseBackupKeys(text: string, path: string): BackupKey[] {
 
 export async function readKeptKeys(directory: string): Promise<BackupKey[]> {
   const path = join(directory, BACKUP_KEYS_FILE);
-  const text = await readTextFileIfExists(path);
+  const text = await readFileIfThere(path);
   return text === null ? [] : parseBackupKeys(text, path);
 }
 
