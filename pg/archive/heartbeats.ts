@@ -116,7 +116,7 @@ export class Heartbeats {
     if (isNews) this.#looked = this.#written = { claim: "", atMs: 0 };
     // Without a majority nothing commits, and the WAL is still worth archiving.
     else if (this.#looked.claim === claim && former.rivals.length === 0) this.#looked = { claim, atMs };
-    if (isNews || this.#unwritten !== claim || former.isChosen) {
+    if (isNews || this.#unwritten !== claim || former.isChosen || isStill) {
       const nonce = ports.randomId();
       await ports.propose({
         type: "heartbeat",
