@@ -10,6 +10,7 @@
  */
 import { forEachInParallel } from "../../base/mod.ts";
 import {
+  createJsonObject,
   heartbeatKey,
   listArchivedTimelines,
   listArchivedWal,
@@ -26,6 +27,7 @@ import {
   type Heartbeat,
   historyUpTo,
   type ObjectStore,
+  type StoredIdentity,
   type WalArchive,
   type WalHistory,
 } from "./types.ts";
@@ -38,7 +40,10 @@ const MAX_BRANCHES = 20;
 const MAX_READS = 8;
 
 /** What a heartbeat's object holds. */
-export type HeartbeatContent = Pick<Branch, "parent" | "beganAtMs" | "supersedes">;
+interface HeartbeatContent extends Pick<Branch, "parent" | "beganAtMs" | "supersedes"> {
+  /** The branch has no WAL on a later timeline. It tells that also if a rival's history can't be read. */
+  readonly timeline?: number;
+}
 
 /** A branch as the target shows it. */
 export interface ArchivedBranch extends HeartbeatContent {
@@ -121,6 +126,7 @@ function superseding(supersedes: Branch["supersedes"], heartbeats: readonly Hear
 export function branchAfterRecovery(own: Branch, id: string, atMs: number, found: FoundBranch | null): Branch {
   const { heartbeat, supersedes, activity } = found ?? { ...own, activity: null };
   return newBranch(id, {
+    heartbeat: { branch: id, number: 0, nonce: id, atMs },
     parent: heartbeat.branch,
     beganAtMs: atMs,
     supersedes: superseding({ ...own.supersedes, ...supersedes }, [heartbeat]),
@@ -179,6 +185,13 @@ export async function readHistories(
     }
   }
   return histories;
+}
+
+/** Stores a branch's last committed heartbeat. */
+export async function writeHeartbeat(store: ObjectStore, branch: Branch, timeline?: number): Promise<void> {
+  const { heartbeat, parent, beganAtMs, supersedes } = branch;
+  const content: HeartbeatContent = { parent, beganAtMs, supersedes, ...timeline && { timeline } };
+  await createJsonObject(store, heartbeatKey(heartbeat), content);
 }
 
 /** Reads the branches that have a heartbeat or a timeline in an archive, oldest first. */
@@ -241,8 +254,8 @@ export async function surveyBranch(store: ObjectStore, archive: string, own: Bra
   const activity = await readActivity(store, newestHeartbeats(await listHeartbeats(store)));
   // WAL is stored after its history, so in this order WAL without one means that it is lost.
   const objects = await listArchivedWal(store);
-  const newest = (await listArchivedTimelines(store)).at(-1);
-  const histories = await readHistories(store, newest ? [await readArchivedHistory(store, newest)] : []);
+  const listed = await listArchivedTimelines(store);
+  const histories = await readHistories(store);
   const all = [...histories.values()];
   const branches = await readBranches(store, archive, all);
   const heads = headsOf(branches);
@@ -253,12 +266,31 @@ export async function surveyBranch(store: ObjectStore, archive: string, own: Bra
     throw new Error(`several clusters have used it: ${heads.map(describeBranch).join("; ")}`);
   }
   const history = followed && historyOfBranch(archive, branches, all, followed) || [];
-  const unplaced = new Set(objects.map(({ timeline }) => timeline)).difference(histories);
+  const timelines = new Set([...listed, ...objects.map(({ timeline }) => timeline)]);
+  const unplaced = [...timelines.difference(histories)].filter((one) => one <= (followed?.timeline ?? Infinity));
+  const newest = listed.findLast((one) => one <= (followed?.timeline ?? Infinity));
+  // This says what is wrong with it.
+  if (newest && unplaced.includes(newest)) await readArchivedHistory(store, newest);
   const timeline = Math.max(history.at(-1)?.timeline ?? 0, ...unplaced);
   return {
     branch: followed ? { heartbeat: followed.heartbeat, supersedes: followed.supersedes, activity } : null,
     history,
     timeline,
-    highestTimeline: Math.max(timeline, ...histories.keys()),
+    highestTimeline: Math.max(timeline, ...timelines, ...histories.keys()),
   };
+}
+
+/**
+ * The archives that a cluster has begun since one that it knows, oldest first. Those of its copies are left out.
+ *
+ * @param later The identities with its founding that are newer than that one, oldest first.
+ */
+export function archivesAfter(known: WalArchive | null, later: readonly StoredIdentity[]): StoredIdentity[] {
+  /** By archive, the cluster's branch there; null in a copy's. */
+  const branches = new Map<string, string | null>(known ? [[known.id, known.branch.id]] : []);
+  return later.filter(({ id, origin }) => {
+    const isOwn = !origin || !branches.has(origin.archive) || branches.get(origin.archive) === origin.branch;
+    branches.set(id, isOwn ? firstBranchId(id) : null);
+    return isOwn;
+  });
 }

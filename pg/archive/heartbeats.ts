@@ -2,13 +2,13 @@ import { forEachInParallel } from "../../base/mod.ts";
 import {
   hasNewRival,
   HEARTBEAT_INTERVAL_MS,
-  type HeartbeatContent,
   newestHeartbeats,
   readActivity,
   STILL_MS,
+  writeHeartbeat,
 } from "./branches.ts";
-import { createJsonObject, heartbeatKey, listHeartbeats } from "./keys.ts";
-import type { ArchiveCommand, Heartbeat, ObjectStore, WalArchive } from "./types.ts";
+import { heartbeatKey, listHeartbeats } from "./keys.ts";
+import { type ArchiveCommand, headOfHistory, type Heartbeat, type ObjectStore, type WalArchive } from "./types.ts";
 
 /** A primary changes the archive only for so long after it has looked for other writers. */
 const LEASE_MS = 2 * HEARTBEAT_INTERVAL_MS;
@@ -131,14 +131,10 @@ export class Heartbeats {
     }
     this.#unwritten = claim;
     this.#looked = { claim, atMs };
-    const { branch } = this.#current(archive);
-    const { heartbeat, parent, beganAtMs, supersedes } = branch;
+    const { branch, history } = this.#current(archive);
+    const { heartbeat } = branch;
     const again = await ports.withStore(archive, async (store) => {
-      await createJsonObject(
-        store,
-        heartbeatKey(heartbeat),
-        { parent, beganAtMs, supersedes } satisfies HeartbeatContent,
-      );
+      await writeHeartbeat(store, branch, headOfHistory(history).timeline);
       const old = all.filter((one) => one.branch === branch.id && one.number <= heartbeat.number - KEPT_HEARTBEATS);
       await forEachInParallel(old, MAX_REMOVALS, (one) => store.remove(heartbeatKey(one)));
       return this.#written.claim === claim ? [] : await listHeartbeats(store);

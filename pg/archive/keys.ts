@@ -123,8 +123,21 @@ export function findLackedKey({ id, parts }: BaseBackup, present: ReadonlySet<st
 }
 
 export function storedIdentityOf(archive: WalArchive): StoredIdentity {
-  const { id, cluster, target, marker, systemId, major, follows, segmentBytes, foundedAtMs, beganAtMs } = archive;
-  return { id, cluster, target, marker, systemId, major, follows, segmentBytes, foundedAtMs, beganAtMs };
+  const { id, cluster, target, marker, systemId, major, follows, origin, segmentBytes, foundedAtMs, beganAtMs } =
+    archive;
+  return {
+    id,
+    cluster,
+    target,
+    marker,
+    systemId,
+    major,
+    follows,
+    ...origin && { origin },
+    segmentBytes,
+    foundedAtMs,
+    beganAtMs,
+  };
 }
 
 /** Enters a backup on the archive's history in the target's catalog. */

@@ -92,9 +92,10 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
   }
   if (command.type === "begin") {
     const begun = newArchive(command.identity, command.epoch, command.history);
-    // A rival still makes a restore from this target ambiguous.
-    const rivals = state.archive?.marker === begun.marker ? state.archive.branch.rivals : [];
-    const archive = { ...begun, branch: { ...begun.branch, rivals } };
+    // A rival still makes a restore from this target ambiguous, and one that was superseded has left notices.
+    const left = state.archive ?? former.at(-1);
+    const { rivals, supersedes } = left?.marker === begun.marker ? left.branch : begun.branch;
+    const archive = { ...begun, branch: { ...begun.branch, rivals, supersedes } };
     return { ...state, archive, former: former.filter(({ marker }) => marker === archive.marker) };
   }
   if (state.archive === null) return NOT_BEGUN;

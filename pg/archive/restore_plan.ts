@@ -104,16 +104,19 @@ export async function readCatalogEntry(store: ObjectStore, id: string): Promise<
   throw new ArchiveDamage(`Backup ${id} can't be used: the object ${entry.identity.id}/${lacked} is missing`);
 }
 
-/** The timelines of other branches are none, nor are those that a parent has begun after this branch had left it. */
+/** False for the timelines of other branches, and for those that a parent has begun after this branch had left it. */
+function isInLineage(archive: string, newest: WalHistory, history: WalHistory): boolean {
+  const then = newest.filter(({ timeline }) => timeline <= (history.at(-1)?.timeline ?? 0));
+  return branchIdOf(archive, history) === branchIdOf(archive, then);
+}
+
 function findAbandoned(
   archive: string,
   objects: readonly WalObject[],
   histories: ArchiveContent["histories"],
   newest: WalHistory,
 ): TimedAbandonedTimeline[] {
-  const isOwn = (history: WalHistory): boolean =>
-    branchIdOf(archive, history) ===
-      branchIdOf(archive, newest.filter(({ timeline }) => timeline <= headOfHistory(history).timeline));
+  const isOwn = (history: WalHistory): boolean => isInLineage(archive, newest, history);
   const heads = [...histories.values()].filter(isOwn).map(headOfHistory).sort((a, b) => a.timeline - b.timeline);
   return [...Map.groupBy(objects, ({ timeline }) => timeline)].flatMap(([timeline, own]) => {
     const history = histories.get(timeline) ?? null;
@@ -163,8 +166,15 @@ export async function readArchiveContent(
   const rivals = wanted === null && (heads.length > 1 || !heads.includes(branch))
     ? [...new Set([branch, ...heads])]
     : [];
-  const abandoned = findAbandoned(identity.id, objects, histories, history);
-  return { store, identity, backups, refused, branches, branch, rivals, wal, histories, abandoned };
+  const reached = objects.filter(({ timeline }) => timeline <= (branch.timeline ?? Infinity));
+  const abandoned = findAbandoned(identity.id, reached, histories, history);
+  // A name must not lead to another cluster's backup, nor to one that a living parent has made since.
+  const own = backups.filter((one) => {
+    const maker = branchIdOf(identity.id, one.history);
+    return isInLineage(identity.id, history, one.history) &&
+      (maker === branch.id || maker in branch.supersedes || one.endLsn <= timelineEndLsn(history, one.timeline));
+  });
+  return { store, identity, backups: own, refused, branches, branch, rivals, wal, histories, abandoned };
 }
 
 /** The same archive on the history of another timeline; null if that is not known. */
@@ -198,11 +208,10 @@ function reachesStop({ backup, stretch, stop }: RestorePlan): boolean {
   return stop.kind === "latest" || backup.endLsn <= stop.lsn && stop.lsn <= stretch.endLsn;
 }
 
-/** Whether only one branch can mean a target: a time before the second began, or a backup that is named alone. */
-function isUnambiguous({ rivals, backups }: ArchiveContent, target: RestoreTarget): boolean {
-  if (target.kind === "time") return rivals.slice(1).every(({ beganAtMs }) => target.atMs < beganAtMs);
-  const isNamed = ({ id, name }: BaseBackup): boolean => target.kind === "name" && [id, name].includes(target.name);
-  return rivals.length === 0 || backups.filter(isNamed).length === 1;
+/** Whether only one branch can mean a target. Among rivals that is only a time before the second began. */
+function isUnambiguous({ rivals }: ArchiveContent, target: RestoreTarget): boolean {
+  if (target.kind !== "time") return rivals.length === 0;
+  return rivals.slice(1).every(({ beganAtMs }) => target.atMs < beganAtMs);
 }
 
 /**
@@ -247,7 +256,7 @@ export function whyShort(
   { wal, abandoned, identity, backups, branch }: ArchiveContent,
   { stretch }: RestorePlan,
 ): string | null {
-  if (branch.id !== branchIdOf(identity.id, wal.history)) {
+  if (branch.id !== branchIdOf(identity.id, wal.history) && branch.heartbeat.number > 0) {
     return `A cluster has gone on as ${describeBranch(branch)}, but has archived nothing yet`;
   }
   const unplaced = abandoned.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);

@@ -263,6 +263,8 @@ export async function claimTimeline(store: ObjectStore, { id, history, position 
   };
   for (const number of (await listArchivedTimelines(store)).filter((one) => one > position.timeline)) {
     const other = await readArchivedHistory(store, number).catch(nullIfDamaged);
+    // A rival may have a key of its own. With a timeline that is archived already, no number is in question.
+    if (other === null && position.timeline === timeline) continue;
     const isRival = other !== null && branchIdOf(id, other) !== branchIdOf(id, history);
     const isAmbiguous = isRival &&
       other.some(({ timeline: one }) =>

@@ -61,7 +61,9 @@ async function beginArchive(
   const beganAtMs = Date.now();
   const id = `${compactTime(beganAtMs)}-${randomId()}`;
   const cluster = member.node.clusterName;
+  const left = member.state().archive ?? member.state().former.at(-1);
   const identity = {
+    ...left && { origin: { archive: left.id, branch: left.branch.id } },
     id,
     cluster,
     target,

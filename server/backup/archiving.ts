@@ -113,7 +113,12 @@ export class Archiving {
       notices: member.step("primary", async () => {
         const [lost, { archive }] = [ha.node.state(LOST_SITE), member.state()];
         if (!lost || !archive || lost.epoch === announcedEpoch) return;
-        await writeRemovalNotices((await targets.require(archive)).store, lost.members, { expiresAtMs: null });
+        await writeRemovalNotices(
+          (await targets.require(archive)).store,
+          lost.members,
+          { expiresAtMs: null },
+          archive.branch,
+        );
         announcedEpoch = lost.epoch;
       }),
       archive: member.step("primary", (copy) => manageArchive(member, copy)),

@@ -100,13 +100,31 @@ function findShortfall({ id, content }: Candidate, plan: RestorePlan, choice: Re
     }`;
 }
 
+/** Says in which later archive the followed branch has gone on with the same database; null for none. */
+async function findMove(
+  target: BackupTarget,
+  ids: readonly string[],
+  { identity, branch }: ArchiveContent,
+): Promise<string | null> {
+  for (const id of ids.filter((one) => one !== identity.id)) {
+    const { origin, systemId } =
+      await readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch(nullIfDamaged) ?? {};
+    if (origin?.archive !== identity.id || origin.branch !== branch.id || systemId !== identity.systemId) continue;
+    return `That cluster has gone on in another archive, which --archive ${id} chooses`;
+  }
+  return null;
+}
+
 /**
  * The IDs that an upgrade or a rollback has left, even if the next archive has no backup yet. None if one of them went
- * on later, as after a recovery on a member that had missed the upgrade.
+ * on later, as after a recovery on a member that had missed the upgrade, or if only a copy was upgraded.
  */
 function leftArchives(identities: readonly StoredIdentity[], candidates: readonly Candidate[]): string[] {
-  const wentOn = identities.some(({ follows, beganAtMs }) =>
-    candidates.some(({ id, plan }) => follows.includes(id) && (plan?.stretch.atMs ?? 0) > beganAtMs)
+  const wentOn = identities.some(({ follows, beganAtMs, origin }) =>
+    candidates.some(({ id, plan, content }) =>
+      follows.includes(id) &&
+      ((plan?.stretch.atMs ?? 0) > beganAtMs || origin?.archive === id && origin.branch !== content.branch.id)
+    )
   );
   return wentOn ? [] : identities.flatMap(({ follows }) => follows);
 }
@@ -203,7 +221,9 @@ export async function findRestorePlan(
   }
   const unused = to.kind === "latest" && id !== ids.at(-1) ? [`The newer archive ${ids.at(-1)} is not used`] : [];
   const end = await describeEnd(plan, choice);
-  const shortfall = to.kind === "latest" ? findShortfall(chosen, plan, choice) ?? await readEnding(access, id) : null;
+  const shortfall = to.kind === "latest"
+    ? findShortfall(chosen, plan, choice) ?? await findMove(target, ids, content) ?? await readEnding(access, id)
+    : null;
   if (shortfall !== null && !choice.allowShort) {
     throw new ArchiveDamage(
       `${shortfall}. Unless you can get what is missing, add --allow-short to restore only up to ${end}`,

@@ -1,5 +1,6 @@
 import { forEachInParallel, messageOf, systemClock, withTimeout } from "../../base/mod.ts";
 import {
+  archivesAfter,
   type BaseBackup,
   type Branch,
   compactTime,
@@ -15,6 +16,7 @@ import {
   storedIdentityOf,
   surveyBranch,
   withKeys,
+  writeHeartbeat,
 } from "../../pg/archive/mod.ts";
 import type { ArchiveReach } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
@@ -101,14 +103,15 @@ async function findNewestArchive(
   if (!known && ids.length === 0 && !await openTarget(access, protection)) {
     throw new Error(`${access.name} has no marker; is it mounted?`);
   }
-  for (const id of ids.filter((id) => id > (known?.id ?? "")).toReversed()) {
+  const later: StoredIdentity[] = [];
+  for (const id of ids.filter((id) => id > (known?.id ?? ""))) {
     // Without an archive that can be replayed, one with an unknown key is likely to be this cluster's.
     const identity = await readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch((error) =>
       known || id < compactTime(foundedAtMs) ? nullIfDamaged(error) : Promise.reject(error)
     );
-    if (identity?.foundedAtMs === foundedAtMs && identity.systemId === systemId) return identity;
+    if (identity?.foundedAtMs === foundedAtMs) later.push(identity);
   }
-  return known && storedIdentityOf(known);
+  return archivesAfter(known, later).findLast((one) => one.systemId === systemId) ?? (known && storedIdentityOf(known));
 }
 
 /** Reads how far the archive reaches (R43), and what the survivor's state has missed of it. */
@@ -140,7 +143,11 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
     reach: typeof read === "string" ? read : read?.reach ?? null,
     announceRemoval: (members, expiresAtMs) =>
       lookIntoTarget(config, machine, async (access, protection) => {
-        await writeRemovalNotices(openForRestore(access, protection).store, members, { expiresAtMs });
+        const target = openForRestore(access, protection);
+        const { archive } = machine.get(ARCHIVE);
+        // If those members in fact run, their health then fails, before a cut makes them obey.
+        if (archive && expiresAtMs === null) await writeHeartbeat(target.archive(archive.id), archive.branch);
+        await writeRemovalNotices(target.store, members, { expiresAtMs }, archive?.branch);
         return null;
       }),
     isClosedAt: async (endLsn) =>
@@ -154,7 +161,7 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
       const notice = await lookIntoTarget(
         config,
         machine,
-        (access, protection) => readRemovalNotice(openForRestore(access, protection).store, member),
+        (access, protection) => readRemovalNotice(openForRestore(access, protection).store, member, known?.branch),
       );
       return notice === null || typeof notice === "string" ? null : `${removalKeyOf(member)} in the backup target`;
     },

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import type { ObjectStore } from "../../pg/archive/mod.ts";
+import { newBranch, type ObjectStore } from "../../pg/archive/mod.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { generateBackupKey } from "./member.ts";
 import { readRemovalNotice, writeRemovalNotices } from "./removal_notice.ts";
@@ -24,4 +24,16 @@ Deno.test("a notice removes only its member, with the cluster's key, and not aft
   assertEquals(await readRemovalNotice(store, member), { expiresAtMs: null });
   assertEquals(await readRemovalNotice(store, { ...member, incarnation: 11 }), null);
   assertEquals(await readRemovalNotice(withNewKey(), member), null);
+});
+
+Deno.test("a rehearsal's notice is void once the real cluster is chosen, and makes way for a real one", async () => {
+  await using stack = new AsyncDisposableStack();
+  const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+  const [store, member] = [createDirectoryStore(directory, new AbortController().signal), { id: 1, incarnation: 10 }];
+  const chosen = newBranch("a", { supersedes: { b: 0 } });
+  await writeRemovalNotices(store, [member], { expiresAtMs: null }, newBranch("b"));
+  assertEquals((await readRemovalNotice(store, member, newBranch("a")))?.branch, "b");
+  assertEquals(await readRemovalNotice(store, member, chosen), null);
+  await writeRemovalNotices(store, [member], { expiresAtMs: null }, { ...chosen, id: "c" });
+  assertEquals((await readRemovalNotice(store, member, chosen))?.branch, "c");
 });

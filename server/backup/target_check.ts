@@ -134,7 +134,7 @@ export class TargetCheck {
   /** Removes this node if a recovery in another site has left word of that in the target (R48). */
   async #stopIfRemoved(target: BackupTarget): Promise<void> {
     const { node, ha } = this.#member;
-    const notice = await readRemovalNotice(target.store, node);
+    const notice = await readRemovalNotice(target.store, node, this.#member.state().archive?.branch);
     if (notice === null) return;
     const isNewFence = notice.expiresAtMs !== null && node.stage !== "removed";
     node.leftBehind =

@@ -184,11 +184,13 @@ Deno.test(
   withRealCluster(3, async (cluster) => {
     await using copy = await recoverOnCopy(cluster);
     await writeRows(cluster);
+    await runBackupCtl(cluster, "create named");
     await runCtl(cluster, "pause");
     for (const { agent } of cluster.nodes) await agent.terminate();
     await copy.serve();
     const nowMs = Date.now();
     await copy.untilBackups("it archives", ({ archive }) => (archive?.archived_at_ms ?? 0) > nowMs);
+    await copy.until("a backup has the same name", () => copy.ctl("backup", "create", "named"));
     for (const node of cluster.nodes) node.restart();
     await cluster.settled();
     const [own, rival] = await assertContested(cluster);
@@ -200,6 +202,8 @@ Deno.test(
     await copy[Symbol.asyncDispose]();
     await choose(cluster, own);
     await writeRows(cluster);
+    const named = await withPreview(cluster.node(1), "pgraft ctl backup open named", (session) => session.query(COUNT));
+    assertEquals(named.rows, [[ROWS]]);
     assertEquals(await restored(cluster, ""), String(2 * Number(ROWS)));
     await runBackupCtl(cluster, "verify");
   }),
