@@ -3,12 +3,15 @@ import type { UpgradeJson } from "../../server/ha/upgrade_schemas.ts";
 import {
   type CliCommand,
   flagOption,
+  listOption,
   optionWithDefault,
   type Outcome,
+  parseValue,
   secondsType,
   textType,
   valueOption,
   type Values,
+  valueType,
 } from "../command.ts";
 import { commandFailure, compact, escapeLine, escapeLines, usageFailure } from "../io.ts";
 import { surveyLines } from "./change_primary.ts";
@@ -22,6 +25,8 @@ const STATUS_LINE = "pgraft ctl upgrade status";
 export const UPGRADE_UNDER_WAY = ["preparing", "holding", "paused", "committed"];
 const DAY_MS = 86_400_000;
 
+const SETTING = valueType("NAME=VALUE", "NAME=VALUE", (text) => /^(\w+)=(.*)$/.exec(text)?.slice(1));
+
 const OPTIONS = {
   to: valueOption(
     textType("VERSION"),
@@ -33,6 +38,11 @@ const OPTIONS = {
     "5min",
     "How long clients may wait before the old version comes back",
   ),
+  set: {
+    ...listOption(SETTING, "A parameter that only the new version knows; can be repeated", { fallback: "none" }),
+    // A value may have commas.
+    read: (given: readonly (string | null)[], name: string) => given.map((text) => parseValue(SETTING, text, name)),
+  },
   check: flagOption("Instead, show each node's versions, and whether the next may be restarted"),
   ...CONFIRM_OPTIONS,
   timeout: waitTimeoutOption(120),
@@ -91,7 +101,12 @@ export async function followUpgrade(session: CtlSession, number: number | undefi
 }
 
 async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to: string): Outcome {
-  const body = { to, keep_old: options.keepOld, max_pause_ms: options.maxPause };
+  const body = {
+    to,
+    keep_old: options.keepOld,
+    max_pause_ms: options.maxPause,
+    settings: Object.fromEntries(options.set),
+  };
   if (options.dryRun || !options.yes) {
     const { from, to: major, notes, rehearsal_ms: tookMs, expected_pause_ms: pauseMs } = await runUpgrade(session, {
       ...body,

@@ -84,7 +84,7 @@ export class Upgrading {
     const { to, primary, end, systemId } = upgrade;
     switch (work) {
       case "prepare": {
-        const found = await pg.upgrade.prepare(to, primary.id === id, signal);
+        const found = await pg.upgrade.prepare(upgrade, primary.id === id, signal);
         return await this.#propose(upgrade, { step: "prepared", id, ...found });
       }
       case "upgrade": {
@@ -95,18 +95,23 @@ export class Upgrading {
           const [blocker] = this.#server.blockers;
           throw new Error(
             `It has not shut down cleanly${
-              blocker ? `, because this session did not end: ${blocker}. End what that waits for, and try again` : ""
+              blocker ? `, because this process did not end: ${blocker}. End what that waits for, and try again` : ""
             }`,
           );
         }
         const own = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
         await this.#propose(upgrade, { step: "stopped", end: own });
         log("info", `Running pg_upgrade to PostgreSQL ${to.major}`);
-        return await pg.upgrade.run(to, signal);
+        return await pg.upgrade.run(upgrade, signal);
       }
       case "link": {
         const bytes = (): AsyncIterable<Uint8Array> => ports.openUpgrade(primary.id, signal);
-        return await pg.upgrade.link(present(end, "the primary's end"), present(systemId, "the new database"), bytes);
+        return await pg.upgrade.link(
+          present(end, "the primary's end"),
+          present(systemId, "the new database"),
+          bytes,
+          upgrade,
+        );
       }
       case "analyze":
         return await this.#propose(upgrade, {

@@ -411,6 +411,8 @@ export interface UpgradeRequest {
   readonly keepsOld: boolean;
   /** A longer pause brings the old version back. */
   readonly maxPauseMs: number;
+  /** Parameters that only the new version knows. */
+  readonly settings?: Readonly<Record<string, string>>;
   readonly author: string;
 }
 

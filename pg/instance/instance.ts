@@ -63,6 +63,10 @@ const LAUNCH_SCRIPT = 'log=$1; shift; "$@" </dev/null >>"$log" 2>&1 & echo $!';
 const STOP_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
 const ARCHIVER_POLL_MS = 20;
 const CONSUMER_GRACE_MS = 2_000;
+const SENDER_END_MS = 2000;
+const SENDER_SIGNAL_MS = 100;
+const SHUTDOWN_PROCESS =
+  /: (checkpointer|background writer|walwriter|archiver|logger|io worker|walsummarizer|stats collector|startup|walreceiver)\b/;
 /** How long a running `archive_command`, or another process in the directory, may continue after the shutdown. */
 const COMMAND_GRACE_MS = 250;
 /** If a reload takes longer than this, the files are checked for bad lines. */
@@ -106,7 +110,7 @@ interface ServerStopOptions {
   readonly consumers?: readonly number[];
   /** How long the shutdown may wait for `archive_command`, and for whoever streams and is no member. */
   readonly outsidersMs?: number;
-  /** Gets the titles of the sessions that have not ended by then. The shutdown then becomes an immediate one. */
+  /** Gets the titles of the processes that have not ended by then. The shutdown then becomes an immediate one. */
   readonly onBlocked?: (titles: readonly string[]) => void;
 }
 interface Loaded {
@@ -382,10 +386,8 @@ export class Instance {
       for (const pid of consumers) processes.signal(pid, "SIGTERM");
     }
     if (isAsked && outsidersMs && !await holdsWithin(outsidersMs, () => !processes.has(postmaster.pid))) {
-      endOutsideSenders(data);
-      const titles = listTitles(data.path).map(({ title }) => title).filter((title) =>
-        title.startsWith("postgres: ") && CLIENT_ADDRESS.test(title) && !title.includes(": walsender ")
-      );
+      await endOutsideSenders(data);
+      const titles = listTitles(data.path).map(({ title }) => title).filter((title) => isBlocker(data, title));
       if (titles.length > 0) {
         onBlocked?.(titles);
         return await this.stop("immediate");
@@ -673,15 +675,23 @@ function suspendArchiver(data: DataDir): number | null {
   return pid;
 }
 
-/** Terminates the walsenders that serve no member. */
-function endOutsideSenders(data: DataDir): void {
-  const { replicationUser, log } = data.options;
-  for (const pid of pidsTitled(data, "walsender")) {
-    const title = titleOf(pid);
-    if (title.includes(` walsender ${replicationUser}_`)) continue;
-    log("warning", "The shutdown no longer waits for a replication client", { client: title });
-    sendSignal(pid, "SIGTERM");
+/** Terminates the walsenders that serve no member. One whose client reads nothing needs a second signal. */
+async function endOutsideSenders(data: DataDir): Promise<void> {
+  const list = (): number[] => pidsTitled(data, "walsender").filter((pid) => isBlocker(data, titleOf(pid)));
+  for (const pid of list()) {
+    data.options.log("warning", "The shutdown no longer waits for a replication client", { client: titleOf(pid) });
   }
+  await holdsWithin(SENDER_END_MS, () => {
+    const pids = list();
+    for (const pid of pids) sendSignal(pid, "SIGTERM");
+    return pids.length === 0;
+  }, SENDER_SIGNAL_MS);
+}
+
+/** Whether a process of the server has no part in a clean shutdown, which waits for it. */
+function isBlocker({ options }: DataDir, title: string): boolean {
+  if (!title.startsWith("postgres: ") || title.includes(` walsender ${options.replicationUser}_`)) return false;
+  return CLIENT_ADDRESS.test(title) || !SHUTDOWN_PROCESS.test(title);
 }
 
 /** Kills a suspended archiver once the shutdown checkpoint is written and sent. The postmaster would wait for it. */

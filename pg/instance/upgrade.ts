@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import { cp, readFile } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import {
@@ -15,7 +16,7 @@ import {
   sendSignal,
   syncPath,
 } from "../../base/mod.ts";
-import { type Programs, SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
+import { type Programs, SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
 import { backupFrames, writeBackup } from "./backup_stream.ts";
 import { type Binaries, findBinaries, findRememberedBinaries, rememberBinaries, syncRaceFixedIn } from "./binaries.ts";
 import type { Connections } from "./connection.ts";
@@ -36,6 +37,7 @@ import {
 } from "./processes.ts";
 import { SLOT_PREFIX } from "./sessions.ts";
 import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
+import { formatSettings } from "./settings.ts";
 import { findChangedRelation } from "./upgrade_proof.ts";
 import { receiveUpgrade, relationOf, upgradeFrames } from "./upgrade_stream.ts";
 import type { Wal } from "./wal.ts";
@@ -50,6 +52,8 @@ const STEP_TIMEOUT_MS = 24 * 3_600_000;
 const QUERY = { timeoutMs: 60_000 };
 /** A consumer that is not asked reports every ten seconds, by default. */
 const CONFIRM_WAIT = { timeoutMs: 15_000, everyMs: 100 };
+/** A new slot waits for prepared transactions, which pg_upgrade then refuses. */
+const SLOT_WAIT_MS = 1000;
 const MAX_SHOWN_LINES = 12;
 const MAX_JOBS = 8;
 /** What pg_upgrade does not carry over: configuration, certificates and the copy's mark. */
@@ -74,6 +78,7 @@ const KEEPS_WAL = "wal_keep_size=1TB";
 const DATABASES = "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
 /**
  * The libraries and extensions that a database needs, and the files that hold its rows. 2613 and 2683 have large objects.
+ * A relation that is dropped meanwhile has no path, and a name in SQL_ASCII may have no form in UTF-8.
  * Any role may set `local_preload_libraries`, so only the names count that PostgreSQL would load for it.
  */
 const CONTENTS = `
@@ -87,8 +92,9 @@ union all select 'library', case when setting like 'local%' and name !~ '/' then
 union all select 'library', plugin from pg_catalog.pg_replication_slots
   where plugin is not null and pg_catalog.current_setting('server_version_num')::int >= ${SLOT_SYNC_MAJOR * 10_000}
 union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
-union all select 'relation', pg_catalog.pg_relation_filepath(oid) || ' ' || oid::pg_catalog.regclass from pg_catalog.pg_class
-  where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
+union all select 'relation', pg_catalog.concat(pg_catalog.pg_relation_filepath(oid), ' ', case
+    when pg_catalog.getdatabaseencoding() = 'SQL_ASCII' then 'OID ' || oid else oid::pg_catalog.regclass::pg_catalog.text end)
+  from pg_catalog.pg_class where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
 /** The SQLSTATEs of a login to a database whose name or encoding has no form in UTF-8. */
 const UNREACHABLE = ["3D000", "0A000"];
 const LOCALE = `
@@ -98,17 +104,23 @@ const DEFAULTS = `
 select name, coalesce(boot_val, '') as value from pg_catalog.pg_settings
 where source = 'default' and context <> 'internal' and name !~ '[.]' and category <> 'Developer Options'`;
 const LOGICAL_SLOTS =
-  "select slot_name as name, active from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary";
+  "select slot_name as name, active, plugin from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary";
 const FLUSHED = "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn";
 const SLOTS_BEFORE = `${LOGICAL_SLOTS} and (confirmed_flush_lsn >= $1::pg_catalog.text::pg_catalog.pg_lsn) is not true`;
 const PHYSICAL_SLOTS = `
 select slot_name as name from pg_catalog.pg_replication_slots
 where slot_type = 'physical' and not temporary and not pg_catalog.starts_with(slot_name, '${SLOT_PREFIX}')`;
-/** vacuumdb and autovacuum pass them by. Before 18, analyzing one also analyzes its partitions. */
-const PARTITIONED = `
-select oid::pg_catalog.regclass::pg_catalog.text as name, relispartition as "isPartition"
-from pg_catalog.pg_class where relkind = 'p' and relpersistence <> 't'`;
+const STANDBY_SLOTS = `
+select slot_name as name from pg_catalog.pg_replication_slots slot
+where slot_type = 'logical' and not temporary and pg_catalog.to_jsonb(slot) ->> 'synced' is distinct from 'true'`;
+const ORIGINS = "select roname as name from pg_catalog.pg_replication_origin where roname !~ '^pg_'";
 const SUBSCRIPTIONS = "select subname as name from pg_catalog.pg_subscription";
+/** What goes on at the other end of logical replication is not rolled back, and would skip rows afterwards. */
+const UNREVERSIBLE = `
+select 'the subscription ' || subname as name from pg_catalog.pg_subscription where subenabled
+union all select 'the failover slot ' || slot_name from pg_catalog.pg_replication_slots slot
+  where pg_catalog.to_jsonb(slot) ->> 'failover' = 'true'`;
+const SETTINGS = "select pg_catalog.lower(name) as name from pg_catalog.pg_settings";
 const OUTDATED = `
 select name from pg_catalog.pg_available_extensions where installed_version <> default_version and name <> 'pgraft'`;
 
@@ -214,7 +226,8 @@ export class MajorUpgrade {
   }
 
   /** Checks the new programs against this member's data, and on the primary rehearses, while the server runs. */
-  async prepare(to: Programs, isPrimary: boolean, signal: AbortSignal): Promise<Preparation> {
+  async prepare(request: UpgradeRequest, isPrimary: boolean, signal: AbortSignal): Promise<Preparation> {
+    const { to } = request;
     const { runDir, options: { binaries: old } } = this.#data;
     const binaries = await findBinaries(to.binDir, to.major);
     await checkPrograms(old, binaries);
@@ -224,26 +237,48 @@ export class MajorUpgrade {
     this.#names = contents.relation;
     await this.#checkRoom(binaries, contents);
     await this.#checkSubscriptions();
+    await this.#checkRequest(request);
     for (const one of [old, binaries]) await rememberBinaries(runDir, one);
     await makePrivate(this.#staging);
     await this.#look();
     await this.#tryLink();
     await this.#refuseInnerPlaces();
-    await this.#makeEmptyDatabase(binaries, signal);
+    await this.#makeEmptyDatabase(binaries, request, signal);
     const settings = await this.#tryLibraries(binaries, contents, signal);
-    const physical = (await this.#query<{ name: string }>("postgres", PHYSICAL_SLOTS)).map(({ name }) => name);
-    const lost = physical.length > 0 ? [`These physical slots will be gone: ${physical.join(", ")}`] : [];
+    const lost = [
+      ...await this.#noteLoss("physical slots", PHYSICAL_SLOTS),
+      ...isPrimary
+        ? await this.#noteLoss("replication origins", ORIGINS)
+        : await this.#noteLoss("logical slots of a standby", STANDBY_SLOTS),
+    ];
     if (!isPrimary) {
       await this.discard();
       return { major: binaries.major, rehearsalMs: null, notes: lost };
     }
     const notes = [...lost, ...await this.#slotNotes(), ...await this.#settingNotes(settings)];
     const rehearsalMs = await this.#rehearse(binaries, contents, signal);
-    await this.#makeEmptyDatabase(binaries, signal);
+    await this.#makeEmptyDatabase(binaries, request, signal);
     // Otherwise the pause would wait for what the rehearsal has written.
     await syncFileSystems(this.#newDir);
     await this.#requireConfirmingConsumers(signal);
     return { major: binaries.major, rehearsalMs, notes };
+  }
+
+  async #noteLoss(what: string, query: string): Promise<string[]> {
+    const names = await this.#listNames(query);
+    return names.length > 0 ? [`These ${what} will be gone: ${names.join(", ")}`] : [];
+  }
+
+  async #checkRequest({ keepsOld, settings = {} }: UpgradeRequest): Promise<void> {
+    const known = (await this.#listNames(SETTINGS)).find((name) => Object.hasOwn(settings, name));
+    if (known) {
+      throw new Error(`The old version knows ${known} too: leave it out of --set, and use pgraft ctl config set`);
+    }
+    const [obstacle] = keepsOld ? await this.#listNames(UNREVERSIBLE) : [];
+    if (obstacle === undefined) return;
+    throw new Error(
+      `After a rollback, ${obstacle} would skip rows: leave --keep-old out, or disable subscriptions and drop such slots until you have finished the upgrade`,
+    );
   }
 
   /** The rehearsal links only within the staging directory. */
@@ -307,13 +342,13 @@ export class MajorUpgrade {
     }
   }
 
-  async #databases(): Promise<string[]> {
-    return (await this.#query<{ name: string }>("postgres", DATABASES)).map(({ name }) => name);
+  async #listNames(query: string): Promise<string[]> {
+    return (await this.#query<{ name: string }>("postgres", query)).map(({ name }) => name);
   }
 
   async #listContents(): Promise<Contents> {
     const found = { library: new Set<string>(), extension: new Set<string>(), relation: new Map<string, string>() };
-    for (const database of await this.#databases()) {
+    for (const database of await this.#listNames(DATABASES)) {
       const rows = await this.#query<{ kind: keyof Contents; name: string }>(database, CONTENTS).catch((cause) => {
         if (!UNREACHABLE.includes(sqlStateOf(cause) ?? "")) throw cause;
         throw new Error(
@@ -324,8 +359,8 @@ export class MajorUpgrade {
       });
       for (const { kind, name } of rows) {
         const [path = ""] = name.split(" ", 1);
-        if (kind === "relation") found.relation.set(path, `${name.slice(path.length + 1)} in the database ${database}`);
-        else found[kind].add(name);
+        if (kind !== "relation") found[kind].add(name);
+        else if (path !== "") found.relation.set(path, `${name.slice(path.length + 1)} in the database ${database}`);
       }
     }
     return found;
@@ -347,7 +382,7 @@ export class MajorUpgrade {
     );
   }
 
-  async #makeEmptyDatabase(binaries: Binaries, signal: AbortSignal): Promise<void> {
+  async #makeEmptyDatabase(binaries: Binaries, request: UpgradeRequest, signal: AbortSignal): Promise<void> {
     const data = this.#data;
     const { segmentBytes, hasChecksums } = present(await data.control(), "the pg_control of a running server");
     const [locale = {}] = await this.#query<Record<string, string>>("postgres", LOCALE);
@@ -360,16 +395,21 @@ export class MajorUpgrade {
       "--no-sync",
     ]);
     await data.walDisk.place(this.#newDir);
-    await this.#carryOver();
+    await this.#carryOver(request);
   }
 
-  async #carryOver(): Promise<void> {
+  async #carryOver({ settings = {} }: UpgradeRequest): Promise<void> {
     const { path } = this.#data;
     for (const name of await listNames(path)) {
       if (CARRIED_OVER.test(name)) {
         await cp(join(path, name), join(this.#newDir, name), { recursive: true, dereference: true });
       }
     }
+    const auto = join(this.#newDir, "postgresql.auto.conf");
+    await Deno.writeFile(
+      auto,
+      Buffer.concat([Buffer.from(formatSettings(new Map(Object.entries(settings)))), await readFile(auto)]),
+    );
   }
 
   /** Starts the new version with this member's settings, and loads each library. Returns the defaults of its settings. */
@@ -423,7 +463,7 @@ export class MajorUpgrade {
   /** Before 17, pg_upgrade keeps a subscription but not its tables. Once enabled, it confirms rows and drops them. */
   async #checkSubscriptions(): Promise<void> {
     if (this.#data.options.binaries.major >= SLOT_SYNC_MAJOR) return;
-    const names = (await this.#query<{ name: string }>("postgres", SUBSCRIPTIONS)).map(({ name }) => name);
+    const names = await this.#listNames(SUBSCRIPTIONS);
     if (names.length === 0) return;
     throw new Error(
       `Before PostgreSQL 17, pg_upgrade loses the tables and the position of a subscription: drop ${
@@ -483,8 +523,9 @@ export class MajorUpgrade {
       onProgress: () => signal.throwIfAborted(),
     });
     // Replays the copy and shuts it down. Single-user mode starts no worker that could reach other servers.
-    const flags = asFlags([...AS_COPY, "ignore_invalid_pages=on", "fsync=off"]);
-    await this.#run(data.options.binaries, "postgres", signal, ["--single", "-D", copyDir, ...flags, "postgres"]);
+    const flags = asFlags([...AS_COPY, "ignore_invalid_pages=on", "fsync=off", `lock_timeout=${SLOT_WAIT_MS}`]);
+    const args = ["--single", "-D", copyDir, ...flags, "postgres"];
+    await this.#run(data.options.binaries, "postgres", signal, args, await this.#slotStatements());
     const startMs = CLOCK.nowMs();
     await this.#runPgUpgrade(binaries, copyDir, AS_COPY, signal);
     const tookMs = Math.round(CLOCK.nowMs() - startMs);
@@ -493,13 +534,22 @@ export class MajorUpgrade {
     return tookMs;
   }
 
+  /** A backup has no slots, and pg_upgrade must check them in the rehearsal too. */
+  async #slotStatements(): Promise<string> {
+    if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) return "\n";
+    const slots = await this.#query<{ name: string; plugin: string }>("postgres", LOGICAL_SLOTS);
+    return slots.map(({ name, plugin }) =>
+      `select pg_catalog.pg_create_logical_replication_slot(${quoteLiteral(name)}, ${quoteLiteral(plugin)})\n`
+    ).join("") + "\n";
+  }
+
   /** Makes the new directory from the stopped primary's, which stays as it is but for a few more WAL records. */
-  async run(to: Programs, signal: AbortSignal): Promise<void> {
+  async run(request: UpgradeRequest, signal: AbortSignal): Promise<void> {
     const { path } = this.#data;
     this.#data.requireStopped("upgrade");
     if (!await pathExists(this.#newDir)) throw new Error("Its preparation is gone");
-    const binaries = await this.#find(to);
-    await this.#carryOver();
+    const binaries = await this.#find(request.to);
+    await this.#carryOver(request);
     await writeDurably(join(this.#staging, "running"), "");
     try {
       await removeIfThere(join(path, "standby.signal"));
@@ -518,7 +568,12 @@ export class MajorUpgrade {
   }
 
   /** Makes a standby's new directory, if it has replayed all of the primary's WAL. Nothing else proves equal rows. */
-  async link(end: ShutdownCheckpoint, systemId: string, open: () => AsyncIterable<Uint8Array>): Promise<void> {
+  async link(
+    end: ShutdownCheckpoint,
+    systemId: string,
+    open: () => AsyncIterable<Uint8Array>,
+    request: UpgradeRequest,
+  ): Promise<void> {
     const why = await this.#founding.whyNotAt(end);
     if (why !== null) throw new Error(`It can't prove that it has all of the primary's data: ${why}`);
     await this.discard();
@@ -527,7 +582,7 @@ export class MajorUpgrade {
     await cp(this.#data.file(CONTROL_FILE), this.#proof);
     await this.#data.walDisk.place(this.#newDir);
     await receiveUpgrade(this.#data.path, this.#newDir, systemId, open());
-    await this.#carryOver();
+    await this.#carryOver(request);
     await this.#markLinked();
   }
 
@@ -594,7 +649,7 @@ export class MajorUpgrade {
     const notes = unarchived.length === 0 ? [] : [
       `archive_command has not taken the last ${unarchived.length} WAL files of the old version. If you need them, copy them from "${this.#formerDir}/pg_wal" on the primary before you finish the upgrade`,
     ];
-    for (const database of await this.#databases()) {
+    for (const database of await this.#listNames(DATABASES)) {
       await this.#analyzePartitioned(database, signal);
       for (const { name } of await this.#query<{ name: string }>(database, OUTDATED)) {
         notes.push(
@@ -607,16 +662,19 @@ export class MajorUpgrade {
     return notes;
   }
 
+  /** vacuumdb and autovacuum pass them by. Before 18, analyzing one also analyzes its partitions. */
   async #analyzePartitioned(database: string, signal: AbortSignal): Promise<void> {
-    const only = this.#data.options.binaries.major < 18 ? "" : "only";
+    const [only, which] = this.#data.options.binaries.major < 18 ? ["", "not relispartition"] : ["only", "true"];
+    const block = `do $$ declare name pg_catalog.regclass; begin
+      for name in select oid from pg_catalog.pg_class where relkind = 'p' and relpersistence <> 't' and ${which} loop
+        execute pg_catalog.format('analyze ${only} %s', name);
+        commit;
+      end loop; end $$`;
     const connection = await this.#connections.open({ ...QUERY, database });
     const end = (): void => void connection.end();
     signal.addEventListener("abort", end);
     try {
-      const tables = await connection.run<{ name: string; isPartition: boolean }>(PARTITIONED, [], QUERY.timeoutMs);
-      for (const { name } of tables.filter(({ isPartition }) => only || !isPartition)) {
-        await connection.run(`analyze ${only} ${name}`, [], STEP_TIMEOUT_MS);
-      }
+      await connection.run(block, [], STEP_TIMEOUT_MS);
     } finally {
       signal.removeEventListener("abort", end);
       await connection.end();

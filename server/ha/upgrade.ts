@@ -100,6 +100,7 @@ export function upgradeRoutes(shared: Ha): Route[] {
         isDryRun: body.dry_run,
         keepsOld: body.keep_old,
         maxPauseMs: body.max_pause_ms,
+        settings: body.settings,
         author: formatConfigAuthor(call.identity, body.author),
       };
       await proposeRequest(ha, {

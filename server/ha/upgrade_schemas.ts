@@ -4,6 +4,7 @@ import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 const MAX_PAUSE_MS = 86_400_000;
 const DEFAULT_PAUSE_MS = 300_000;
+const MAX_SETTINGS = 20;
 
 const STAGE = v.picklist([
   "preparing",
@@ -58,6 +59,19 @@ export const UPGRADE_API = {
       max_pause_ms: described(
         v.optional(v.pipe(UINT, v.minValue(1000), v.maxValue(MAX_PAUSE_MS)), DEFAULT_PAUSE_MS),
         "A longer pause brings the old version back",
+      ),
+      settings: described(
+        v.optional(
+          v.pipe(
+            v.record(
+              v.pipe(v.string(), v.regex(/^(?!include)[a-z_]{1,63}$/, "it must be a parameter's name in lower case")),
+              v.pipe(v.string(), v.regex(/^[ -~]{0,1000}$/, "it must be a short line of ASCII")),
+            ),
+            v.maxEntries(MAX_SETTINGS),
+          ),
+          {},
+        ),
+        "Parameters that only the new version knows, which each member sets as with ALTER SYSTEM",
       ),
       author: v.optional(v.pipe(v.string(), v.maxLength(100)), ""),
     }),

@@ -225,7 +225,7 @@ test(
       using stuck = await primary.connect();
       const pid = Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]);
       sendSignal(pid, "SIGSTOP");
-      assertMatch(await upgrade(cluster, "", 1), /this session did not end: postgres: .* 127.0.0.1/);
+      assertMatch(await upgrade(cluster, "", 1), /this process did not end: postgres: .* 127.0.0.1/);
       await onPrimary(
         cluster,
         "create table parted (n int) partition by hash (n); create table part partition of parted for values with (modulus 1, remainder 0)",
@@ -233,5 +233,96 @@ test(
       );
       await upgrade(cluster);
       assertEquals(await onPrimary(cluster, "select count(*) from pg_stats where tablename = 'parted'"), "1");
+    }),
+);
+
+test(
+  "a replication client that reads nothing is ended, and the shutdown stays clean",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1, hba: ["host replication postgres 127.0.0.1/32 trust"] }, async (cluster) => {
+      const { primary } = await cluster.settled();
+      await using stack = new AsyncDisposableStack();
+      const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+      await giveToNodes(directory);
+      const args = ["-d", sourceAt([primary.port]), "-D", directory, "--no-loop"];
+      const client = startProcess({ name: "pg_receivewal", command: join(OLD.dir, "pg_receivewal"), args });
+      stack.defer(async () => {
+        client.signal("SIGKILL");
+        await client.ended;
+      });
+      await untilTrue(primary, "select count(*) > 0 from pg_stat_replication where state = 'streaming'");
+      client.signal("SIGSTOP");
+      await onPrimary(
+        cluster,
+        "create unlogged table scratch as select generate_series(1, 100)",
+        "select pg_logical_emit_message(true, 'x', repeat('x', 1000000)) from generate_series(1, 20)",
+      );
+      await upgrade(cluster, "--max-pause 40s");
+      assertEquals(await onPrimary(cluster, "select count(*) from scratch"), "100");
+    }),
+);
+
+test(
+  "temporary tables that come and go, and names in SQL_ASCII, are no obstacle",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
+      const { primary } = await cluster.settled();
+      await onPrimary(
+        cluster,
+        "create database legacy encoding 'SQL_ASCII' locale 'C' template template0",
+        "create extension dblink",
+        `select dblink_exec('${sourceAt([primary.port])} dbname=legacy', $q$do $$ begin
+           execute 'create table "' || E'gr\\366sse' || '" (n int) partition by hash (n)';
+           execute 'create table "' || E'h\\366he' || '" (n int)'; end $$ $q$)`,
+        "do $$ begin for n in 1..300 loop execute format('create table t%s (id int primary key, note text)', n); end loop; end $$",
+      );
+      using busy = await primary.connect();
+      const churn = busy.query(
+        "do $$ begin loop create temp table brief (id int primary key, note text); commit; drop table brief; commit; perform pg_sleep(0.01); end loop; end $$",
+        UPGRADE_WAIT_MS,
+      ).catch(() => null);
+      assertMatch(await upgrade(cluster), /statistics are complete/);
+      await churn;
+    }),
+);
+
+test(
+  "slots and subscriptions are rehearsed, and can't be rolled back",
+  true,
+  () =>
+    withPgCluster(OPTIONS, async (cluster) => {
+      const { primary } = await cluster.settled();
+      const subscribe = (n: number): string =>
+        `create subscription s${n} connection 'host=127.0.0.1 port=1' publication p with (connect = false)`;
+      await onPrimary(
+        cluster,
+        subscribe(0),
+        "alter subscription s0 enable",
+        "select pg_replication_origin_create('own')",
+      );
+      await assertRefusedBeforePause(cluster, "--keep-old", /After a rollback, the subscription s0 would skip rows/);
+      await assertRefusedBeforePause(cluster, "--set work_mem=1MB", /The old version knows work_mem/);
+      await onPrimary(cluster, "alter subscription s0 disable");
+      await primary.query("select pg_create_logical_replication_slot('changes', '$libdir/test_decoding')");
+      const consumer = startProcess({
+        name: "pg_recvlogical",
+        command: join(OLD.dir, "pg_recvlogical"),
+        args: ["-d", sourceAt([primary.port]), "--slot=changes", "--start", "--file=/dev/null", "-s1", "-F1"],
+      });
+      await using stack = new AsyncDisposableStack();
+      stack.defer(async () => {
+        consumer.signal("SIGKILL");
+        await consumer.ended;
+      });
+      await untilTrue(primary, "select active from pg_replication_slots where slot_name = 'changes'");
+      await assertRefusedBeforePause(cluster, "", /output_plugin_libraries/);
+      const allow = "--set 'output_plugin_libraries=\"$libdir/test_decoding\"'";
+      assertMatch(await upgrade(cluster, `${allow} --dry-run`), /replication origins will be gone: own/);
+      await upgrade(cluster, allow);
+      for (const node of cluster.nodes) {
+        await untilTrue(node, "select current_setting('output_plugin_libraries', true) ~ 'libdir'");
+      }
     }),
 );

@@ -24,7 +24,7 @@ export function modelUpgrade(scheduler: Scheduler): Postgres["upgrade"] {
   return {
     view: () => ({ ...beside, linked: beside.linked?.systemId ?? null, major: node.programs }),
     recover: () => Promise.resolve(),
-    async prepare(to, isPrimary): ReturnType<Postgres["upgrade"]["prepare"]> {
+    async prepare({ to }, isPrimary): ReturnType<Postgres["upgrade"]["prepare"]> {
       await discard();
       await dropFormer();
       await scheduler.act([20, 300], () => {
@@ -33,7 +33,7 @@ export function modelUpgrade(scheduler: Scheduler): Postgres["upgrade"] {
       });
       return { major: majorOf(to), rehearsalMs: isPrimary ? 300 : null, notes: [] };
     },
-    run: (to, signal) => whileCopying(scheduler, () => runPgUpgrade(scheduler, majorOf(to), signal)),
+    run: ({ to }, signal) => whileCopying(scheduler, () => runPgUpgrade(scheduler, majorOf(to), signal)),
     async link(end, systemId, open): Promise<void> {
       await scheduler.after([1, 5], () => requireAt(node, end));
       await discard();
