@@ -122,14 +122,14 @@ function superseding(supersedes: Branch["supersedes"], heartbeats: readonly Hear
   return Object.fromEntries([...Object.entries(supersedes), ...added].slice(-2 * MAX_BRANCHES));
 }
 
-/** The branch that a recovery begins. It supersedes what the recovery has seen of the one that it continues. */
+/** The branch that a recovery begins. It supersedes what the recovery has seen of its own, and of the one that it continues. */
 export function branchAfterRecovery(own: Branch, id: string, atMs: number, found: FoundBranch | null): Branch {
   const { heartbeat, supersedes, activity } = found ?? { ...own, activity: null };
   return newBranch(id, {
     heartbeat: { branch: id, number: 0, nonce: id, atMs },
     parent: heartbeat.branch,
     beganAtMs: atMs,
-    supersedes: superseding({ ...own.supersedes, ...supersedes }, [heartbeat]),
+    supersedes: superseding({ ...own.supersedes, [own.id]: own.heartbeat.number, ...supersedes }, [heartbeat]),
     waiting: { activity },
   });
 }
@@ -200,13 +200,17 @@ export async function readBranches(
   archive: string,
   histories: readonly WalHistory[],
 ): Promise<ArchivedBranch[]> {
-  const heartbeats = newestHeartbeats(await listHeartbeats(store));
+  const all = await listHeartbeats(store);
+  const heartbeats = newestHeartbeats(all);
+  const read = (one?: Heartbeat): Promise<HeartbeatContent | null> | null =>
+    one ? readJsonObject<HeartbeatContent>(store, heartbeatKey(one)).catch(nullIfDamaged) : null;
   const ids = new Set([...histories.map((one) => branchIdOf(archive, one)), ...heartbeats.map(({ branch }) => branch)]);
   const branches = await Promise.all([...ids].map(async (id) => {
     const heartbeat = heartbeats.find(({ branch }) => branch === id);
-    // A branch whose heartbeat can't be read supersedes none.
-    const content = heartbeat && ids.size > 1 &&
-      await readJsonObject<HeartbeatContent>(store, heartbeatKey(heartbeat)).catch(nullIfDamaged);
+    const before = all.find(({ branch, number }) => branch === id && number + 1 === heartbeat?.number);
+    // A branch whose heartbeats can't be read supersedes none. The one before may know too low a timeline.
+    const content = ids.size > 1 &&
+      (await read(heartbeat) ?? await read(before)?.then((one) => one && { ...one, timeline: Infinity }));
     return { ...newBranch(id), ...content, ...heartbeat && { heartbeat } };
   }));
   return branches.sort((a, b) => a.beganAtMs - b.beganAtMs);
@@ -216,6 +220,17 @@ export async function readBranches(
 export function headsOf(branches: readonly ArchivedBranch[]): ArchivedBranch[] {
   const heads = branches.filter(({ heartbeat }) => !branches.some((other) => isSuperseded(other, heartbeat)));
   return heads.length > 0 ? heads : [...branches];
+}
+
+/** When the first of some branches left what they have in common. */
+export function splitAtMs(branches: readonly ArchivedBranch[], rivals: readonly ArchivedBranch[]): number {
+  const lines = rivals.map((rival) => {
+    const line = new Set([rival]);
+    for (const { parent } of line) for (const one of branches) if (one.id === parent) line.add(one);
+    return [...line];
+  });
+  const apart = lines.flat().filter((one) => !lines.every((line) => line.includes(one)));
+  return Math.min(...apart.map(({ beganAtMs }) => beganAtMs));
 }
 
 /** A branch's newest history. Until it has archived, that is the one of the branch that it has superseded; else null. */
@@ -247,7 +262,7 @@ interface BranchSurvey {
 /**
  * Finds the branch that counts, or among rivals the one that a survivor's state belongs to.
  *
- * @throws {Error} If there are rivals, and none is the survivor's.
+ * @throws {Error} If there are rivals, and none is the survivor's; or if only other branches have WAL.
  */
 export async function surveyBranch(store: ObjectStore, archive: string, own: Branch | null): Promise<BranchSurvey> {
   // First, so that whatever is written during this survey counts as later.
@@ -266,6 +281,9 @@ export async function surveyBranch(store: ObjectStore, archive: string, own: Bra
     throw new Error(`several clusters have used it: ${heads.map(describeBranch).join("; ")}`);
   }
   const history = followed && historyOfBranch(archive, branches, all, followed) || [];
+  if (followed && history.length === 0 && objects.some(({ timeline }) => histories.has(timeline))) {
+    throw new Error(`none of its WAL is that of ${describeBranch(followed)}`);
+  }
   const timelines = new Set([...listed, ...objects.map(({ timeline }) => timeline)]);
   const unplaced = [...timelines.difference(histories)].filter((one) => one <= (followed?.timeline ?? Infinity));
   const newest = listed.findLast((one) => one <= (followed?.timeline ?? Infinity));

@@ -1,4 +1,3 @@
-import { forEachInParallel } from "../../base/mod.ts";
 import {
   hasNewRival,
   HEARTBEAT_INTERVAL_MS,
@@ -102,7 +101,8 @@ export class Heartbeats {
 
   /**
    * Looks, commits the next heartbeat with what was found, and writes it. A first heartbeat counts only after a second
-   * look, so that of two copies which start at the same moment at least one sees the other before it uploads.
+   * look, so that of two copies which start at the same moment at least one sees the other before it uploads. A slow target
+   * is looked at again too, or the lease would be over when the heartbeat is written.
    */
   async #beat(archive: WalArchive): Promise<void> {
     const ports = this.#ports;
@@ -133,14 +133,17 @@ export class Heartbeats {
     this.#looked = { claim, atMs };
     const { branch, history } = this.#current(archive);
     const { heartbeat } = branch;
+    const old = all.filter((one) => one.branch === branch.id && one.number <= heartbeat.number - KEPT_HEARTBEATS);
     const again = await ports.withStore(archive, async (store) => {
       await writeHeartbeat(store, branch, headOfHistory(history).timeline);
-      const old = all.filter((one) => one.branch === branch.id && one.number <= heartbeat.number - KEPT_HEARTBEATS);
-      await forEachInParallel(old, MAX_REMOVALS, (one) => store.remove(heartbeatKey(one)));
-      return this.#written.claim === claim ? [] : await listHeartbeats(store);
+      // Old heartbeats do no harm, so a refused removal must not stop the archive.
+      await Promise.allSettled(old.slice(0, MAX_REMOVALS).map((one) => store.remove(heartbeatKey(one))));
+      const nowMs = ports.nowMs();
+      const isNeeded = this.#written.claim !== claim || nowMs - atMs > HEARTBEAT_INTERVAL_MS / 2;
+      return isNeeded ? { all: await listHeartbeats(store), atMs: nowMs } : { all: [], atMs };
     });
     this.#unwritten = "";
-    if (!hasNewRival(branch, again)) return void (this.#written = { claim, atMs });
+    if (!hasNewRival(branch, again.all)) return void (this.#looked = this.#written = { claim, atMs: again.atMs });
     this.#looked = { claim: "", atMs: 0 };
     throw new Error("Another cluster has just begun to use the archive");
   }

@@ -91,7 +91,9 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     return { ...state, former: former.map((one) => withMarks(one, [command.id], { isKept: command.isKept })) };
   }
   if (command.type === "begin") {
-    const begun = newArchive(command.identity, command.epoch, command.history);
+    // PostgreSQL copies the lines of a restored history into its own, with the branches of the archive that it came from.
+    const history = command.history.map(({ branch: _foreign, ...one }) => one);
+    const begun = newArchive(command.identity, command.epoch, history);
     // A rival still makes a restore from this target ambiguous, and one that was superseded has left notices.
     const left = state.archive ?? former.at(-1);
     const { rivals, supersedes } = left?.marker === begun.marker ? left.branch : begun.branch;

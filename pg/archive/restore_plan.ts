@@ -8,6 +8,7 @@ import {
   historyOfBranch,
   readBranches,
   readHistories,
+  splitAtMs,
 } from "./branches.ts";
 import { backupChain, findBackup, hasGapWithin, soundBackups } from "./catalog.ts";
 import {
@@ -208,10 +209,9 @@ function reachesStop({ backup, stretch, stop }: RestorePlan): boolean {
   return stop.kind === "latest" || backup.endLsn <= stop.lsn && stop.lsn <= stretch.endLsn;
 }
 
-/** Whether only one branch can mean a target. Among rivals that is only a time before the second began. */
-function isUnambiguous({ rivals }: ArchiveContent, target: RestoreTarget): boolean {
-  if (target.kind !== "time") return rivals.length === 0;
-  return rivals.slice(1).every(({ beganAtMs }) => target.atMs < beganAtMs);
+/** Whether only one branch can mean a target. Among rivals that is only a time before they split. */
+function isUnambiguous({ branches, rivals }: ArchiveContent, target: RestoreTarget): boolean {
+  return rivals.length === 0 || target.kind === "time" && target.atMs < splitAtMs(branches, rivals);
 }
 
 /**
