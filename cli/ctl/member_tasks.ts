@@ -257,7 +257,7 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
       if (!await session.mayProceed(options, lines)) return;
       const answer = await session.client.call("POST /v1/nodes/:id/stop", { id: node }, "pgraft ctl status");
       // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
-      await followMember(session, node, ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""));
+      await followMember(session, node, (member) => member.trouble_code === "kept_stopped");
       await session.printSuccess(answer, `PostgreSQL is stopped on node ${node} until pgraft ctl nodes start ${node}`);
     },
   }),

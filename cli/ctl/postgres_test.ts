@@ -4,7 +4,7 @@ import { CLUSTER_RESPONSE, type MemberJson } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { formatMemberState, formatPhases, postgresCells } from "./postgres.ts";
 
-const PRIMARY = { id: 1, name: "node1", role: "primary", timeline: 2, lag_bytes: 0, trouble: null };
+const PRIMARY = { id: 1, name: "node1", role: "primary", timeline: 2, lag_bytes: 0, trouble: null, trouble_code: null };
 const STANDBY = {
   id: 2,
   name: "node2",
@@ -13,6 +13,7 @@ const STANDBY = {
   timeline: 2,
   lag_bytes: 1536,
   trouble: null,
+  trouble_code: null,
 };
 const WITNESS = { id: 3, name: "node3", role: "none" };
 

@@ -75,7 +75,7 @@ Deno.test("status says that all is well, and keeps epochs and terms for --wide",
 });
 
 Deno.test("status puts a finding and its remedy below the verdict, and calls no dead node a follower", async () => {
-  const dead = { ...DATA_MEMBERS[2], role: "none", state: "stopped", trouble: AGENT_IS_SILENT };
+  const dead = { ...DATA_MEMBERS[2], role: "none", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" };
   const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
   const out = await statusOf({ ...WELL, findings, members: [...DATA_MEMBERS.slice(0, 2), dead] }, "--wide");
 

@@ -63,6 +63,11 @@ export function idle(why: string): AgentStep {
   return { kind: "idle", isHealthy: false, why };
 }
 
+/** The step of a member that waits for its own job. */
+export function underWay(job: string): AgentStep {
+  return { kind: "idle", isHealthy: false, why: `Under way: ${job}`, code: "work" };
+}
+
 /** The step that stops a hung server or orphaned processes, with the reason. */
 export function stopBrokenServer(server: Extract<LocalView["server"], { kind: "hung" | "leftovers" }>): AgentStep {
   const why = server.kind === "hung" ? server.detail : "The postmaster has exited and left processes";

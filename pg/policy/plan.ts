@@ -1,5 +1,5 @@
 import { type ClusterPhase, type ClusterState, type Epoch, grantOf, isSameCopy, newestGrant } from "../cluster/mod.ts";
-import { hasData, idle, localCopy, stopBrokenServer } from "./local_copy.ts";
+import { hasData, idle, localCopy, stopBrokenServer, underWay } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
 import { planPrimary } from "./plan_primary.ts";
 import { isShutDown, planSealing } from "./plan_sealing.ts";
@@ -16,7 +16,7 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   if (phase.kind === "unformed") return idle("Waiting for a member to make the database");
   if (phase.kind === "founding") return planFounding(phase, view);
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
-  if (view.job) return idle(`Under way: ${view.job.kind}`);
+  if (view.job) return underWay(view.job.kind);
   const stranger = planUpgrade(state, view) ?? planForeignData(state, view);
   if (stranger) return stranger;
   // A grant may have come after the operator's stop. A server that runs as a primary has its own rules (R33).
@@ -56,7 +56,9 @@ function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentSt
 function planStopped({ id, server }: LocalView): AgentStep {
   const why = `Stopped by an operator until pgraft ctl nodes start ${id}`;
   // Processes that remain in the data directory may be the operator's own tools.
-  if (server.kind === "stopped" || server.kind === "leftovers") return idle(why);
+  if (server.kind === "stopped" || server.kind === "leftovers") {
+    return { kind: "idle", isHealthy: false, why, code: "kept_stopped" };
+  }
   if (server.kind === "hung") return stopBrokenServer(server);
   return { kind: "stop", mode: "fast", why };
 }
@@ -66,7 +68,7 @@ function planFounding(
   { id, data, saved, job, adopts }: LocalView,
 ): AgentStep {
   const { founder, attempt } = phase;
-  if (job) return idle(`Under way: ${job.kind}`);
+  if (job) return underWay(job.kind);
   if (founder !== id) return idle(`Node ${founder} makes the database`);
   switch (data.kind) {
     case "empty":

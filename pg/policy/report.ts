@@ -194,6 +194,8 @@ export interface AgentReport {
   readonly config: ConfigReport;
   /** The member's problem, or what it waits for, as text; null for none. */
   readonly trouble: string | null;
+  /** Absent if there is no trouble, or if it is a fault of no other kind. */
+  readonly troubleCode?: TroubleCode;
   /** The worst recent delay of the reports on an overloaded machine; absent if they are on time. */
   readonly lateMs?: number;
   /** The agent's or the postmaster's longest recent wait for a processor; absent for none. */
@@ -268,3 +270,9 @@ export interface Decision {
   readonly command: ClusterCommand | null;
   readonly findings: readonly PolicyFinding[];
 }
+
+/**
+ * The kinds of trouble that code tells apart: work that is no fault, a server that an operator keeps stopped, and a
+ * server that runs but does not answer.
+ */
+export type TroubleCode = "work" | "kept_stopped" | "unanswered";

@@ -18,7 +18,7 @@ import {
 import { plan } from "./plan.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
-import type { AgentReport, FollowReport, InstanceState, PrimaryReport } from "./report.ts";
+import type { AgentReport, FollowReport, InstanceState, PrimaryReport, TroubleCode } from "./report.ts";
 import { planUpgrade } from "./upgrade.ts";
 import type { AgentStep, LocalView, ServerView } from "./view.ts";
 
@@ -49,6 +49,7 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     (sealed || (blank && saved.pledge >= phase.epoch));
   const loss = primaryFailureOf(state, view);
   const step = plan(state, view);
+  const trouble = troubleOf(view, step);
   return {
     id,
     pledge: saved.pledge,
@@ -77,7 +78,8 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     readyForSwitchover: phase.kind === "open" && hasNothingToDo(view, step) ? phase.handover?.number ?? 0 : 0,
     ...step.kind === "await_checkpoint" ? { awaitsCheckpoint: true } : {},
     config: { ...view.config, fault: redactParameterValues(state, view.config.fault) },
-    trouble: redactParameterValues(state, troubleOf(view, step)),
+    trouble: redactParameterValues(state, trouble.text),
+    ...trouble.code && { troubleCode: trouble.code },
   };
 }
 
@@ -247,23 +249,35 @@ function followReport(view: LocalView, step: AgentStep): FollowReport | null {
   };
 }
 
-/** Matches what {@linkcode troubleOf} says of work that is no fault. */
-export const ROUTINE_WORK = /^(Under way:|It replays its|It takes WAL|The standby must be rewound: waiting)/;
-
 /** Describes the member's problem or what it waits for; null if there is neither. */
-function troubleOf(view: LocalView, step: AgentStep): string | null {
-  if (view.failures > 0) return view.failure;
+function troubleOf(view: LocalView, step: AgentStep): { text: string | null; code?: TroubleCode } {
   const { server } = view;
-  if (server.kind === "primary" && server.failing) return server.failing.detail;
-  if (step.kind === "idle" && step.isHealthy) return view.agentRefused ?? null;
-  if (view.data.kind === "unusable") return view.data.why;
-  if (step.kind === "idle" || step.kind === "keep") return step.why;
-  if (step.kind === "unblock_replay") return "It replays its local WAL";
-  if (step.kind === "fetch_wal" || step.kind === "replay_archive") return "It takes WAL from the archive";
-  if (step.kind === "catch_up") return `It takes WAL from node ${step.catchUp.source.id}`;
-  return step.kind === "await_checkpoint"
-    ? `The standby must be rewound: waiting for a checkpoint of node ${step.source}`
-    : null;
+  const isUnanswered = server.kind === "hung" || "unanswered" in server && server.unanswered !== null;
+  const fault = (text: string | null) => ({
+    text,
+    ...text !== null && isUnanswered && { code: "unanswered" as const },
+  });
+  if (view.failures > 0) return fault(view.failure);
+  if (server.kind === "primary" && server.failing) return fault(server.failing.detail);
+  if (step.kind === "idle" && step.isHealthy) return fault(view.agentRefused ?? null);
+  if (view.data.kind === "unusable") return fault(view.data.why);
+  switch (step.kind) {
+    case "idle":
+      return step.code ? { text: step.why, code: step.code } : fault(step.why);
+    case "keep":
+      return fault(step.why);
+    case "unblock_replay":
+      return { text: "It replays its local WAL", code: "work" };
+    case "fetch_wal":
+    case "replay_archive":
+      return { text: "It takes WAL from the archive", code: "work" };
+    case "catch_up":
+      return { text: `It takes WAL from node ${step.catchUp.source.id}`, code: "work" };
+    case "await_checkpoint":
+      return { text: `The standby must be rewound: waiting for a checkpoint of node ${step.source}`, code: "work" };
+    default:
+      return { text: null };
+  }
 }
 
 /**

@@ -242,27 +242,30 @@ function whyStandbysAreMissing(state: ClusterState, observations: Observations):
     const seen = observations.get(id);
     if (seen?.agent !== "alive") return `Node ${id}: its agent does not answer`;
     const { state, trouble } = seen.report ?? {};
-    const why = state === "streaming" ? whyUnconfirmed(observations, id) : trouble ?? state;
+    const unconfirmed = whyUnconfirmed(observations, id);
+    const why = state === "streaming" ? unconfirmed && UNCONFIRMED_TEXTS[unconfirmed] : trouble ?? state;
     return why === null ? [] : `Node ${id}: ${why}`;
   }).join(". ");
 }
 
-/** What {@linkcode whyUnconfirmed} says while WAL arrives, as after every start. */
-export const CATCHES_UP = "It catches up with the primary";
+/** Why a primary gets no confirmations from a standby. A standby catches up after every start. */
+export const UNCONFIRMED_TEXTS = {
+  catches_up: "It catches up with the primary",
+  stalled: "The primary gets no confirmations from it: its WAL receiver, its disk or the network stands still",
+} as const;
 
 /**
- * Says that the primary misses a standby which reports that it streams from there; null otherwise. A frozen WAL
+ * Says why the primary misses a standby which reports that it streams from there; null if it does not. A frozen WAL
  * receiver keeps its status, so only the primary notices it.
  */
-export function whyUnconfirmed(observations: Observations, id: MemberId): string | null {
+export function whyUnconfirmed(observations: Observations, id: MemberId): keyof typeof UNCONFIRMED_TEXTS | null {
   const { state, following } = observations.get(id)?.report ?? {};
   if (state !== "streaming" || !following) return null;
   const upstream = observations.get(following.upstream);
   const absent = upstream?.report?.primary?.absent.find((one) => one.id === id);
   if (upstream?.agent !== "alive" || !absent || absent.ms < MIN_ABSENT_MS) return null;
   // The last report of a frozen node still says that WAL arrives.
-  if (Math.max(following.silentMs, observations.get(id)?.reportMs ?? 0) < MIN_ABSENT_MS) return CATCHES_UP;
-  return "The primary gets no confirmations from it: its WAL receiver, its disk or the network stands still";
+  return Math.max(following.silentMs, observations.get(id)?.reportMs ?? 0) < MIN_ABSENT_MS ? "catches_up" : "stalled";
 }
 
 /** Counts the streaming standbys that may become primary; null with fewer than two data members. */

@@ -12,7 +12,7 @@ import { alive, policyInput, primaryReport, report, unheard } from "../../tests/
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation, StandbyView } from "./report.ts";
-import { CATCHES_UP, describeService, type GroupView, type Service, whyUnconfirmed } from "./service.ts";
+import { describeService, type GroupView, type Service, whyUnconfirmed } from "./service.ts";
 
 /** A group of nodes 1 to `size`, of which the missing ones are not reached. */
 function group(size: number, missing: readonly number[] = []): GroupView {
@@ -135,7 +135,7 @@ Deno.test("a standby that believes it streams is named if the primary misses it"
     assertEquals(whyUnconfirmed(policyInput(all).observations, 3) !== null, expected, name);
   }
   assertStringIncludes(serviceOf(openState(), seen(5000, 1)).next ?? "", "Node 3: The primary gets no confirmations");
-  assertEquals(whyUnconfirmed(policyInput({ ...seen(5000, 1), 3: standby(3, 1, 20) }).observations, 3), CATCHES_UP);
+  assertEquals(whyUnconfirmed(policyInput({ ...seen(5000, 1), 3: standby(3, 1, 20) }).observations, 3), "catches_up");
 });
 
 Deno.test("the primary must not fail while no standby may replace it", () => {

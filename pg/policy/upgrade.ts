@@ -21,7 +21,7 @@ import {
   type UpgradeCommand,
   type UpgradeStage,
 } from "../cluster/mod.ts";
-import { idle, isRegisteredCopy, localCopy } from "./local_copy.ts";
+import { idle, isRegisteredCopy, localCopy, underWay } from "./local_copy.ts";
 import type { Observations, PolicyInput } from "./report.ts";
 import type { AgentStep, LocalView, UpgradeView, UpgradeWork } from "./view.ts";
 
@@ -134,14 +134,14 @@ function planPause(upgrade: Upgrade, own: UpgradeView, view: LocalView): AgentSt
       command: { type: "upgrade", number, atMs: 0, step: "linked", copy, systemId: own.linked },
     };
   }
-  if (copy && hasCopy(linked, copy) || leftOut.includes(id) || own.isBusy) return idle("Under way: upgrade");
+  if (copy && hasCopy(linked, copy) || leftOut.includes(id) || own.isBusy) return underWay("upgrade");
   if (server.kind === "stopped") {
-    return isPrimary ? work("upgrade") : systemId === null ? idle("Under way: upgrade") : work("link");
+    return isPrimary ? work("upgrade") : systemId === null ? underWay("upgrade") : work("link");
   }
   // The stream ends after the primary's last record. What the standby has then replayed is proven from its files.
   const awaitsWal = server.kind === "standby" &&
     (end === null || server.replayLsn <= end.checkpointLsn && (server.streaming || !server.replayDone));
-  if (awaitsWal) return server.isReplayBlocked ? { kind: "unblock_replay" } : idle("Under way: upgrade");
+  if (awaitsWal) return server.isReplayBlocked ? { kind: "unblock_replay" } : underWay("upgrade");
   const isSound = server.kind === "primary" || server.kind === "standby";
   return { kind: "stop", mode: isSound ? "fast" : "immediate", why: "The major upgrade begins" };
 }

@@ -11,6 +11,7 @@ import type {
   SyncRule,
   Timeline,
 } from "../cluster/mod.ts";
+import type { TroubleCode } from "./report.ts";
 import type { ConfigReport, StandbyView } from "./report.ts";
 
 /** The member and epoch that a standby is configured to stream from. */
@@ -338,7 +339,7 @@ export interface DivergedWal {
  */
 export type AgentStep =
   | { readonly kind: "idle"; readonly isHealthy: true }
-  | { readonly kind: "idle"; readonly isHealthy: false; readonly why: string }
+  | { readonly kind: "idle"; readonly isHealthy: false; readonly why: string; readonly code?: TroubleCode }
   /** Waits until no sync rule names the copy that will be discarded (R4). */
   | { readonly kind: "await_leave" }
   /** Keeps a copy that has WAL which its primary had lost, until an operator decides (R38). */

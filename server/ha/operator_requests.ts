@@ -27,7 +27,6 @@ import {
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import {
-  CATCHES_UP,
   isOpenPrimary,
   MAY_HAVE_OWN_WAL,
   whyNotSettled,
@@ -98,8 +97,7 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const task = state.members.get(id)?.order;
   if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
   const report = ha.reports.report(id);
-  const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
-  if (!report?.following?.streaming || unconfirmed !== null && unconfirmed !== CATCHES_UP) {
+  if (!report?.following?.streaming || whyUnconfirmed(ha.reports.observations(), id) === "stalled") {
     return `${name} does not stream`;
   }
   const primary = currentPrimary(state);

@@ -13,13 +13,13 @@ import {
 } from "../../pg/cluster/mod.ts";
 import {
   type AgentReport,
-  CATCHES_UP,
   type CopyProgress,
   countLocalMembers,
   describeService,
   explainMembers,
   type GroupView,
   type RoleChange,
+  UNCONFIRMED_TEXTS,
   whyUnconfirmed,
   whyUnreachable,
 } from "../../pg/policy/mod.ts";
@@ -91,6 +91,7 @@ export function memberPostgresToJson(
   const report = seen?.report ?? null;
   const isHeard = seen?.agent === "alive";
   const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
+  const { trouble, code } = troubleOf(ha, id);
   return {
     role: isHeard ? roleOf(state, member, report) : "none",
     state: !isHeard
@@ -108,12 +109,8 @@ export function memberPostgresToJson(
     upstream_id: isHeard && !unconfirmed && report?.following?.streaming ? report.following.upstream : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
-    trouble: isHeard
-      ? report?.trouble ?? (unconfirmed === CATCHES_UP ? null : unconfirmed) ??
-        whyUnreachable(ha.reports.observations(), id) ?? subscriptionTrouble(state, report)
-      : member.id === ha.node.id
-      ? "It has just started, and waits for a majority"
-      : AGENT_IS_SILENT,
+    trouble,
+    trouble_code: trouble === null ? null : code,
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
     leaving: member.leaving,
@@ -122,6 +119,20 @@ export function memberPostgresToJson(
     role_change: roleChangeToJson(report?.roleChange),
     tags: tagsToJson(member.tags),
   };
+}
+
+function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPostgresJson["trouble_code"] } {
+  const observations = ha.reports.observations();
+  const seen = observations.get(id);
+  if (seen?.agent !== "alive") {
+    return id === ha.node.id
+      ? { trouble: "It has just started, and waits for a majority", code: "fault" }
+      : { trouble: AGENT_IS_SILENT, code: "silent" };
+  }
+  const { report } = seen;
+  if (report?.trouble) return { trouble: report.trouble, code: report.troubleCode ?? "fault" };
+  if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
+  return { trouble: whyUnreachable(observations, id) ?? subscriptionTrouble(ha.state(), report), code: "fault" };
 }
 
 /**

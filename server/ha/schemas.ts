@@ -49,6 +49,10 @@ const POSTGRES = v.object({
   open: described(v.boolean(), "Whether the member is the primary and clients can log in"),
   sync_waiters: described(UINT, "Commits that wait for standbys"),
   trouble: described(v.nullable(v.string()), "What is wrong, or what the member waits for"),
+  trouble_code: described(
+    v.nullable(v.picklist(["work", "kept_stopped", "unanswered", "silent", "fault"])),
+    "The kind of trouble: work that is no fault, stopped by an operator, a server or an agent that does not answer, or another",
+  ),
   copy: described(v.nullable(v.object({ done_bytes: UINT, total_bytes: UINT })), "The progress of a running clone"),
   maintenance: v.boolean(),
   leaving: described(v.boolean(), "Whether the member is being removed"),
@@ -106,8 +110,8 @@ export type MemberJson = JsonOf<typeof MEMBER>;
 export const AGENT_IS_SILENT = "Its agent does not answer";
 
 /** Whether a member's pgraft does not answer. A PostgreSQL that is stopped is something else. */
-export function isMemberSilent({ state, trouble }: MemberJson): boolean {
-  return trouble === undefined ? state === "stopped" : trouble === AGENT_IS_SILENT;
+export function isMemberSilent({ state, trouble_code: code }: MemberJson): boolean {
+  return code === undefined ? state === "stopped" : code === "silent";
 }
 
 /** The service that a PostgreSQL client would get if it connected now. */

@@ -141,7 +141,7 @@ Deno.test("the doctor names a dead member once, and calls nothing ok that it cou
   const facts = factsWith({
     ...link({ error: "refused" }),
     cluster: { service: { code: "unprotected", writable: true, spare_nodes: 0, text: "", next: null } },
-    member: { state: "stopped", trouble: AGENT_IS_SILENT, lag_bytes: GB },
+    member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent", lag_bytes: GB },
   });
   const { checks } = diagnose(facts);
   assertEquals(checks.flatMap(({ findings }) => findings).map(({ member }) => member), ["n2"]);

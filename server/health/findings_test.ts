@@ -75,14 +75,14 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
           next: "Start nodes 2, 3",
         },
       },
-      member: { state: "stopped", trouble: AGENT_IS_SILENT },
+      member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" },
     },
     "Not writable: 1 of 3.",
     /^Start n2, or mend.*can lose commits \$ sudo systemctl start pgraft {2}# on n2$/,
   ],
   [
     "a silent member",
-    { member: { state: "stopped", trouble: AGENT_IS_SILENT } },
+    { member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
     "Writable, but pgraft on n2 does not answer.",
     /systemctl start pgraft/,
   ],
@@ -264,7 +264,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   ],
   [
     "a standby that fetches WAL after its start",
-    { member: { state: "running", trouble: "It takes WAL from the archive" } },
+    { member: { state: "running", trouble: "It takes WAL from the archive", trouble_code: "work" } },
     "Writable, but the server of n2 is starting.",
     /archive. That is normal/,
   ],
@@ -282,7 +282,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   ],
   [
     "a witness that is down",
-    { member: { kind: "witness", state: "stopped", trouble: AGENT_IS_SILENT } },
+    { member: { kind: "witness", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
     "Writable, but pgraft on n2 does not answer.",
     /start pgraft/,
   ],
@@ -339,8 +339,8 @@ for (const [name, change, headline, advice] of CASES) {
   });
 }
 
-const DEAD = { role: "none", state: "stopped", trouble: AGENT_IS_SILENT } as const;
-const HUNG = { trouble: "PostgreSQL did not answer" };
+const DEAD = { role: "none", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } as const;
+const HUNG = { trouble: "PostgreSQL did not answer", trouble_code: "unanswered" } as const;
 const CUT_OFF = { state: "running", trouble: "It does not reach PostgreSQL on node 1", unreached: 1 } as const;
 const SEALED = { state: "sealed", trouble: "Sealed" } as const;
 const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
@@ -351,8 +351,13 @@ function stopped(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Pa
   return { service: { code, writable: false, spare_nodes: 0, text: "Not writable", next: null }, ...more };
 }
 
-const HALTED = { role: "none", state: "stopped", trouble: "Under way: upgrade" } as const;
-const KEPT = { ...HALTED, postgresql_version: "15.18", trouble: "It keeps PostgreSQL 15" } as const;
+const HALTED = { role: "none", state: "stopped", trouble: "Under way: upgrade", trouble_code: "work" } as const;
+const KEPT = {
+  ...HALTED,
+  postgresql_version: "15.18",
+  trouble: "It keeps PostgreSQL 15",
+  trouble_code: "fault",
+} as const;
 
 function upgradeAt(stage: UpgradeStage, keptId?: number): Pick<FactsChange, "upgrade"> {
   const kept = keptId ? { id: keptId, incarnation: 1 } : null;
@@ -656,7 +661,9 @@ Deno.test("whatever needs an operator is a problem", () => {
 });
 
 Deno.test("a dead member gives one finding, whatever was last measured of it", () => {
-  const facts = factsWith({ member: { state: "stopped", trouble: AGENT_IS_SILENT, lag_bytes: 99 * MB } });
+  const facts = factsWith({
+    member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent", lag_bytes: 99 * MB },
+  });
   const stale = measuredWith({ measured: { ...FULL_DISK, failure: "Timed out" } });
   const members = facts.members.map((one) => one.id === 2 ? withMeasurements(one, stale) : one);
   assertEquals(new Findings().of({ ...facts, members }).map(({ code }) => code), ["silent"]);

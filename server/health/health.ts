@@ -171,6 +171,7 @@ export class Health {
       backupProblems: currentBackupHealth(node)?.problems ?? [],
       keys: this.keys(),
       webhookFailure: this.webhook.failure,
+      isRemoved: node.stage === "removed",
     };
   }
 }

@@ -83,6 +83,8 @@ export interface Facts extends ClusterView {
   readonly backupProblems: readonly BackupProblem[];
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };
   readonly webhookFailure?: string | null;
+  /** Whether the node that is asked is no member any more. */
+  readonly isRemoved?: boolean;
   /** Whether the doctor asks. Only it gathers the rest. */
   readonly isDoctor?: boolean;
   /** Absent while the cluster's configuration has no rules of its own. */

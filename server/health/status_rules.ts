@@ -1,7 +1,6 @@
 import { commandWord, formatRoundedBytes } from "../../base/mod.ts";
 import { ANALYSIS_ADVICE, slotName } from "../../pg/cluster/mod.ts";
 import { isFixedAtStart, ownedReason } from "../../pg/instance/mod.ts";
-import { ROUTINE_WORK } from "../../pg/policy/mod.ts";
 import { REMOVED_SERVICE } from "../ha/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
 import { type Disk, senderTo } from "./facts.ts";
@@ -63,7 +62,7 @@ export const STATUS_RULES: readonly Rule[] = [{
   *cluster(facts): Drafts {
     const { service, sync, members, candidates, primary } = facts;
     const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
-    if (service?.text.startsWith(REMOVED_SERVICE.text)) {
+    if (facts.isRemoved) {
       yield problem(
         "no_majority",
         "this node is no member any more",
@@ -369,7 +368,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       );
     } else if (trouble || !isServing(member) || kind === "data" && role !== "primary" && state !== "streaming") {
       const isComingUp = trouble
-        ? ROUTINE_WORK.test(trouble)
+        ? member.trouble_code === "work"
         : state !== "stopped" && state !== "failed" && state !== "sealed";
       const how = isServing(member)
         ? isComingUp ? "is starting" : "is in trouble"
@@ -381,7 +380,7 @@ export const STATUS_RULES: readonly Rule[] = [{
           ? `${trouble ? `${trouble}. ` : ""}That is normal for a while after a join, a start or a failover. ${NO_COPY}`
           : trouble ?? NO_COPY,
         serverLog(id),
-        [...whyNotServing(member, facts), ...trouble?.includes("did not answer") ? [["cpu", id] as const] : []],
+        [...whyNotServing(member, facts), ...member.trouble_code === "unanswered" ? [["cpu", id] as const] : []],
       );
     } else if (failure || lacksMeasurement(member, facts)) {
       // What could not be checked must not count as healthy.

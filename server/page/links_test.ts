@@ -107,7 +107,10 @@ for (
   ] as const
 ) {
   Deno.test(`the advice for a silent node fits ${runs}`, () => {
-    const facts = factsWith({ member: { state: "stopped", trouble: AGENT_IS_SILENT }, each: { 2: { runs } } });
+    const facts = factsWith({
+      member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" },
+      each: { 2: { runs } },
+    });
     assertEquals(new Findings().of(facts).map((one) => one.command), [command]);
   });
 }

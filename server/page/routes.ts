@@ -52,13 +52,14 @@ function signInRoutes(members: Members): Route[] {
       const used = new Problem("unauthorized", "This link has been used already");
       // Whoever finds a used link must not be able to fill the Raft log.
       const tokens = node.state(TOKENS);
-      if (tokens.values().some((one) => one.name === name)) throw used;
+      const isUsed = (): boolean => node.state(TOKENS).values().some((one) => one.name === name);
+      if (isUsed()) throw used;
       if (by && !tokens.keys().some((hash) => hash.startsWith(by) && findToken(tokens, hash, Date.now()))) {
         throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
       }
       const { secret, token } = makeToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
       const result = await node.proposer.propose(TOKENS, { type: "create", token });
-      if (result.kind === "refused") throw result.why.includes(name) ? used : new Problem("conflict", result.why);
+      if (result.kind === "refused") throw isUsed() ? used : new Problem("conflict", result.why);
       const call = "POST /v1/page/session";
       node.audit.record({
         kind: "control",

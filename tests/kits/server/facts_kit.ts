@@ -136,6 +136,7 @@ export function factsWith(change: FactsChange = {}): Facts {
       name: `n${id}`,
       postgresql_version: postgres,
       trouble: null,
+      trouble_code: null,
       ...id === 1 ? { role: "primary", state: "running", open: true } : standby,
       ...id === 2 && member,
     })),
