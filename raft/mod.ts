@@ -127,7 +127,6 @@ export {
   type Leadership,
   type MemberStatus,
   type NewMember,
-  operationBytesOf,
   type ProposeOptions,
   type RaftClusterConfig,
   type RaftServer,

@@ -214,11 +214,6 @@ export class Node {
     const { host, port } = running.api = await serveApi(node, this.routes);
     LOG.info("Serving the API", { address: `${host}:${port}` });
     node.metrics.start();
-    node.telemetry?.exportMetrics(() => {
-      // The exporter's callback is synchronous, so this refreshes the values for the next export.
-      void health.meter.refresh();
-      return node.metrics.collectors.scrape();
-    });
     running.loops = Promise.all([
       this.membership.runUpkeep(),
       health.run(),

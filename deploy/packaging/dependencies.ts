@@ -5,8 +5,6 @@ import { invariant } from "../../base/mod.ts";
 import { VERSION } from "../../cli/mod.ts";
 import { readSourceText, runBuildTool } from "./tools.ts";
 
-/** The program imports only the types of this package, so none of its code is shipped. */
-const TYPES_ONLY = "@opentelemetry/api@";
 const MODULE_GRAPH = v.object({
   modules: v.array(v.object({ npmPackage: v.optional(v.string()) })),
   npmPackages: v.record(v.string(), v.object({ dependencies: v.array(v.string()), localPath: v.string() })),
@@ -27,7 +25,6 @@ async function shippedPackages(): Promise<ShippedPackage[]> {
   const ids = new Set(graph.modules.flatMap((one) => one.npmPackage ?? []));
   const packages: ShippedPackage[] = [];
   for (const id of ids) {
-    if (id.startsWith(TYPES_ONLY)) continue;
     const [found, locked] = [graph.npmPackages[id], lock.npm[id]];
     invariant(found !== undefined && locked !== undefined, `${id} is not locked`);
     for (const dependency of found.dependencies) ids.add(dependency);

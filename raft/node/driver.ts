@@ -176,7 +176,6 @@ export class Driver {
     const ports = this.#ports;
     const isLeader = this.core.role === "leader";
     if (persist) {
-      ports.observer.appending?.(persist.entries, isLeader);
       // Batches that wait for an earlier write are merged into one write.
       const last = this.#writes.at(-1);
       const waits = this.#writes.length > (this.#isWriting ? 1 : 0);

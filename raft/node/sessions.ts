@@ -1,5 +1,5 @@
 import { invariant, present, SequenceMap, type Slab } from "../../base/mod.ts";
-import type { Entry, Index } from "../core/mod.ts";
+import type { Index } from "../core/mod.ts";
 import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
 
 /** The maximum number of sessions. The least recently used one, by log index, is evicted first. */
@@ -145,16 +145,6 @@ export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
     id: { session, sequence: readUint48(bytes, 7), ackedBelow: readUint48(bytes, 13) },
     operation: { kind, data: bytes.subarray(COMMAND_HEADER_BYTES) },
   };
-}
-
-/**
- * Extracts the proposed operation's data from an entry.
- *
- * @param entry An entry of the log.
- * @returns A view of the data, or null if the entry holds no operation.
- */
-export function operationBytesOf({ kind, data }: Entry): Uint8Array | null {
-  return kind === "command" && data[0] === OPERATION ? data.subarray(COMMAND_HEADER_BYTES) : null;
 }
 
 /** Big-endian. A `Uint8Array` keeps the lowest eight bits of what is assigned. */

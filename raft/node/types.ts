@@ -318,7 +318,7 @@ export interface DriverDisk {
   readSnapshot(index: Index, offset: number, maxBytes: number, done: (result: Uint8Array | Error) => void): void;
 }
 
-/** Hooks for metrics, logging and tracing. */
+/** Hooks for metrics, logging and the simulator. */
 export interface DriverObserver {
   /** A batch became durable. */
   readonly persisted?: (entries: number, tookMs: number) => void;
@@ -332,8 +332,6 @@ export interface DriverObserver {
   readonly snapshotUnreadable?: (index: number, error: Error) => void;
   /** A leader's snapshot is installed. */
   readonly snapshotInstalled?: (sizeBytes: number) => void;
-  /** Entries are about to be written to this node's log. */
-  readonly appending?: (entries: readonly Entry[], isLeader: boolean) => void;
   /** An entry is about to be applied. */
   readonly applying?: (entry: Entry) => void;
 }

@@ -31,7 +31,6 @@ import { ActivityRecorder, EventJournal } from "./observe/event_journal.ts";
 import { logger, type LogLevel, LogLevelControl } from "./observe/logger.ts";
 import type { RecentLogEvent } from "./observe/logging.ts";
 import { NodeMetrics, PROPOSAL_OUTCOMES } from "./observe/node_metrics.ts";
-import { findOtel, Telemetry } from "./observe/telemetry.ts";
 import { Peers } from "./peers/peers.ts";
 import type { PartOperation } from "./state/envelope.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
@@ -102,7 +101,7 @@ export class LocalNode {
   readonly machine: NodeMachine;
   readonly peers: Peers;
   readonly raft: RaftServer;
-  /** Proposes on behalf of clients. It is counted and traced, and refuses unless the node is a member. */
+  /** Proposes on behalf of clients. It is counted, and refuses unless the node is a member. */
   readonly proposer = new Proposer((operation, options) => this.#commit(operation, options));
   /** For pgraft's own commands. */
   readonly internal: Proposer;
@@ -111,11 +110,8 @@ export class LocalNode {
   readonly audit: AuditTrail;
   readonly logLevel: LogLevelControl;
   readonly metrics: NodeMetrics;
-  /** Null unless OpenTelemetry is on. */
-  readonly telemetry: Telemetry | null;
   readonly #ownConfig: NodeConfig;
   #inForce: { readonly shared: ClusterSettings["shared"]; readonly config: NodeConfig };
-  readonly #partNames: ReadonlyMap<number, string>;
   /** Identifies the data directory. */
   incarnation = 0;
   stage: NodeStage = "starting";
@@ -149,14 +145,10 @@ export class LocalNode {
     this.schemes = { peers: raft.tlsCert === null ? "http" : "https", api: api.tlsCert === null ? "http" : "https" };
     this.electionTimeoutMs = raft.electionTimeoutMs;
     this.machine = new NodeMachine(parts);
-    this.#partNames = new Map(parts.map(({ id, name }) => [id, name]));
     this.peers = new Peers(config, this.signal, () => this.raftRuns ? this.raft.status().commitIndex : 0);
     this.audit = new AuditTrail(log.audit);
     this.logLevel = new LogLevelControl(log.level, host.setLevel);
-    const otel = findOtel();
-    this.telemetry = otel && new Telemetry(otel, id, version);
     this.metrics = new NodeMetrics({
-      mirror: this.telemetry?.mirror,
       node: { id, name, cluster: cluster.name, version },
       status: () => this.hasJoined ? this.raft.status() : null,
       peers: () => this.hasJoined ? this.peers.http.stats() : null,
@@ -170,10 +162,10 @@ export class LocalNode {
         snapshotDistance: raft.snapshotDistance,
         maxEntrySizeBytes: raft.maxEntrySizeBytes,
       },
-      stateMachine: this.telemetry?.machine(this.machine) ?? this.machine,
+      stateMachine: this.machine,
       store,
       transport: this.peers.transport,
-      observer: observerOf(this.metrics, this.journal, this.telemetry),
+      observer: observerOf(this.metrics, this.journal),
       onDiskFull: (isFull) => {
         this.isDiskFull = isFull;
         if (isFull) LOG.error("The disk is full: writes wait until there is space, reads go on");
@@ -348,25 +340,19 @@ export class LocalNode {
 
   async #commit(operation: PartOperation, options: ProposeOptions): Promise<Uint8Array> {
     this.requireMember();
-    const trace = this.telemetry?.propose(
-      this.#partNames.get(operation.part) ?? "none",
-      this.raft.leadership().leaderId,
-    );
     try {
-      const result = await this.internal.commit({ ...operation, mark: trace?.mark ?? null }, options);
+      const result = await this.internal.commit(operation, options);
       this.metrics.proposals.applied.add();
-      trace?.ended(null);
       return result;
     } catch (error) {
       if (error instanceof RaftError) this.metrics.proposals[PROPOSAL_OUTCOMES[error.code]].add();
-      trace?.ended(error instanceof RaftError ? error.code : "failed");
       throw error;
     }
   }
 }
 
-/** Feeds the Raft driver's events to metrics and tracing, and records snapshots in the journal. */
-function observerOf({ observer }: NodeMetrics, journal: EventJournal, telemetry: Telemetry | null): DriverObserver {
+/** Feeds the Raft driver's events to metrics, and records snapshots in the journal. */
+function observerOf({ observer }: NodeMetrics, journal: EventJournal): DriverObserver {
   const tell = (what: "taken" | "installed", sizeBytes: number): void =>
     journal.record({
       kind: "snapshot",
@@ -377,7 +363,6 @@ function observerOf({ observer }: NodeMetrics, journal: EventJournal, telemetry:
     });
   return {
     ...observer,
-    ...telemetry ? { appending: telemetry.appending, applying: telemetry.applying } : {},
     snapshotTaken: (sizeBytes, tookMs) => {
       observer.snapshotTaken?.(sizeBytes, tookMs);
       tell("taken", sizeBytes);

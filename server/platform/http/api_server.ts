@@ -91,7 +91,7 @@ function accessRules(node: LocalNode): AccessRules {
 }
 
 function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandler {
-  const { config, metrics, telemetry, audit } = node;
+  const { config, metrics, audit } = node;
   const recorders = new Map(
     [...routes, null].map((route) => [route, metrics.responseRecorder(route?.path ?? OTHER_LABEL)]),
   );
@@ -101,12 +101,8 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
     maxBodyBytes: BODY_OVERHEAD_BYTES + config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
     apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
     names: () => new Map(node.state(MEMBER_TABLE).keys().map((id) => [id, node.knownName(id)])),
-    begin: (route) => {
-      if (route) telemetry?.routed(route.method, route.path);
-      metrics.requestsInFlight.add(1);
-    },
+    begin: () => metrics.requestsInFlight.add(1),
     observe: (route, { method }, status, tookMs) => {
-      telemetry?.answered(status);
       node.activity.ended(status < 400);
       metrics.requestsInFlight.add(-1);
       recorders.get(route)?.(method, status, tookMs);
@@ -146,7 +142,6 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
     handler: (request, client) => forBrowsers(request, { kind: "tcp", ...client }),
     limits: { ...HTTP_LISTENER_LIMITS, maxConnections: shareFiles(openFileLimit()).api },
     clock,
-    around: node.telemetry?.serve,
     tls: source && { source, isOptional: false, redirects: true, onFailure: logTlsFailures("the API", clock) },
   });
   node.apiStats = () => server.stats();

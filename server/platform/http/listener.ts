@@ -65,8 +65,6 @@ interface HttpListenerOptions {
 export interface Http1Options extends HttpListenerOptions {
   /** A response with a `content-length` is sent whole, and any other is streamed. */
   readonly handler: (request: RouteRequest, client: HttpClient) => Response | Promise<Response>;
-  /** Wraps the handling of a request for tracing. It gets the platform's response object. */
-  readonly around?: ((response: object, handle: () => void) => void) | undefined;
 }
 
 /** Speaks HTTP on an accepted socket, after any TLS handshake. */
@@ -237,18 +235,16 @@ function addressPairOf({ remoteAddress, remotePort, localAddress }: net.Socket):
 
 /** Serves HTTP/1.1 with the parser of `node:http`. */
 export async function listenHttp1(options: Http1Options): Promise<HttpListener> {
-  const { around = (_response, handle) => handle() } = options;
   const connections = new WeakMap<net.Socket, HttpConnection>();
   // It only parses, and does not listen. The table has the time limits.
   const parser = http.createServer(
     { maxHeaderSize: MAX_HEADER_BYTES, keepAliveTimeout: 0 },
-    (message, out) =>
-      around(out, () => {
-        const { socket } = message;
-        const connection = connections.get(socket);
-        if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) return void socket.destroy();
-        respond(options, listener, connection, message, out).catch(() => socket.destroy());
-      }),
+    (message, out) => {
+      const { socket } = message;
+      const connection = connections.get(socket);
+      if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) return void socket.destroy();
+      respond(options, listener, connection, message, out).catch(() => socket.destroy());
+    },
   );
   // Deno keeps a connection alive only if its server listens.
   Object.defineProperty(parser, "listening", { value: true });

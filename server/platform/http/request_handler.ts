@@ -57,7 +57,7 @@ export interface RequestHandlerOptions {
   /** The names of the present and former members, by ID. */
   readonly names?: () => ReadonlyMap<number, string | undefined>;
   /** Called when a request starts. */
-  readonly begin: (route: Route | null) => void;
+  readonly begin: () => void;
   /** Called when a request has been answered. */
   readonly observe: (route: Route | null, request: RouteRequest, status: number, tookMs: number) => void;
   /** Records changes, refusals, and reads that need the right to administer. */
@@ -103,7 +103,7 @@ export class RequestHandler {
     let response: Response;
     let open: OpenRequest | null = null;
     this.#active += 1;
-    begin(route);
+    begin();
     try {
       if (match.kind !== "route") throw problemOfMiss(match, method);
       const { route, params } = match;

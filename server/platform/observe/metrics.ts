@@ -90,13 +90,10 @@ export interface SeriesSample {
 }
 
 /** A metric with its current samples. */
-export interface ScrapedMetric extends Definition {
+interface ScrapedMetric extends Definition {
   readonly type: MetricType;
   readonly samples: readonly SeriesSample[];
 }
-
-/** An additional consumer of histogram values. It is called once for each histogram. */
-export type HistogramMirror = (definition: HistogramDefinition) => (value: number, labels: Labels) => void;
 
 /** A value that only grows. */
 export class Counter {
@@ -125,14 +122,12 @@ export class Gauge {
 export class Histogram {
   readonly #bounds: readonly number[];
   readonly #counts: Float64Array;
-  readonly #onValue: (value: number) => void;
   #sum = 0;
 
-  constructor(bounds: readonly number[], onValue: (value: number) => void) {
+  constructor(bounds: readonly number[]) {
     this.#bounds = bounds;
     // The last bucket is infinity.
     this.#counts = new Float64Array(bounds.length + 1);
-    this.#onValue = onValue;
   }
 
   observe(value: number): void {
@@ -141,7 +136,6 @@ export class Histogram {
     while (value > (this.#bounds[bucket] ?? Infinity)) bucket++;
     this.#counts[bucket] = (this.#counts[bucket] ?? 0) + 1;
     this.#sum += value;
-    this.#onValue(value);
   }
 
   reset(): void {
@@ -167,14 +161,9 @@ type Series = Counter | Gauge | Histogram;
 
 /** All metrics of a process. A duplicate or unconventional name is a programming error and throws. */
 export class MetricRegistry {
-  readonly #mirror: HistogramMirror | undefined;
   readonly #names = new Set<string>();
   readonly #readers: (() => ScrapedMetric[])[] = [];
   readonly #series: Series[] = [];
-
-  constructor(mirror?: HistogramMirror) {
-    this.#mirror = mirror;
-  }
 
   counter(definition: Definition): Counter {
     return this.counters({ ...definition, labels: [] }).with({});
@@ -202,8 +191,7 @@ export class MetricRegistry {
       bounds.every((bound, i) => Number.isFinite(bound) && bound > (bounds[i - 1] ?? -Infinity)),
       `The bounds of ${name} are finite and ascend`,
     );
-    const record = this.#mirror?.(definition);
-    return this.#family("histogram", definition, (labels) => new Histogram(bounds, (value) => record?.(value, labels)));
+    return this.#family("histogram", definition, () => new Histogram(bounds));
   }
 
   /** Defines metrics that share one source, which is called once per scrape. If it returns null, all are omitted. */
@@ -246,7 +234,7 @@ export class MetricRegistry {
   #family<L extends string, T extends Series>(
     type: MetricType,
     { name, help, labels }: Labelled<Definition, L>,
-    create: (labels: Labels) => T,
+    create: () => T,
   ): MetricFamily<L, T> {
     this.#register(type, { name, help });
     for (const fault of labels.map(validateLabelName)) invariant(fault === null, `${name}: ${fault}`);
@@ -258,7 +246,7 @@ export class MetricRegistry {
       if (family.size >= MAX_SERIES && pairs.some(([, value]) => value !== OTHER_LABEL)) {
         return find(labels.map((label) => [label, OTHER_LABEL]));
       }
-      const series = create(Object.fromEntries(pairs));
+      const series = create();
       family.set(key, { pairs, series });
       this.#series.push(series);
       return series;

@@ -178,16 +178,6 @@ Deno.test("scrape() reads all metrics, also those of a source, and those without
   assertEquals(read()[3], ["pgraft_term", "gauge", [[[], 3]]]);
 });
 
-Deno.test("a mirror gets every value of a histogram, with its labels", () => {
-  const told: unknown[] = [];
-  const collectors = new MetricRegistry(({ name }) => (value, labels) => told.push([name, value, labels]));
-  const bounds = [1];
-  collectors.histogram({ name: "pgraft_size_bytes", help: "Size", bounds }).observe(5);
-  collectors.histograms({ name: "pgraft_wait_seconds", help: "Wait", labels: ["room"], bounds }).with({ room: "a" })
-    .observe(0.5);
-  assertEquals(told, [["pgraft_size_bytes", 5, {}], ["pgraft_wait_seconds", 0.5, { room: "a" }]]);
-});
-
 Deno.test("reset() has counters and histograms begin at 0, and leaves gauges", () => {
   const collectors = new MetricRegistry();
   collectors.counter({ name: "pgraft_made_total", help: "Made" }).add(2);

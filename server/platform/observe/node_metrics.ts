@@ -10,7 +10,6 @@ import {
   DISK_BUCKETS_SECONDS,
   type Gauge,
   type Histogram,
-  type HistogramMirror,
   LATENCY_BUCKETS_SECONDS,
   type MetricFamily,
   MetricRegistry,
@@ -285,7 +284,6 @@ export interface NodeMetricsOptions {
   /** Null until the node has joined. */
   readonly status: () => RaftStatus | null;
   readonly peers: () => PeersStats | null;
-  readonly mirror?: HistogramMirror | undefined;
 }
 
 /** The metrics of Raft, the API and the process. Each feature adds its own to the registry. */
@@ -302,8 +300,8 @@ export class NodeMetrics {
   #lastTerm = 0;
   #sampler: Timer | null = null;
 
-  constructor({ node, status, peers, mirror }: NodeMetricsOptions) {
-    const collectors = this.collectors = new MetricRegistry(mirror);
+  constructor({ node, status, peers }: NodeMetricsOptions) {
+    const collectors = this.collectors = new MetricRegistry();
     collectors.gauges({
       name: "pgraft_node_info",
       help: "Always 1; the labels say which node this is",

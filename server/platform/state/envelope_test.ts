@@ -1,11 +1,11 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { STATE_PARTS } from "../../node.ts";
-import { decodePartOperation, encodePartOperation, type PartOperation, traceContextOf } from "./envelope.ts";
+import { decodePartOperation, encodePartOperation, type PartOperation } from "./envelope.ts";
 import { NodeMachine } from "./machine.ts";
 
 const KEY = { key: new Uint8Array(16).fill(1), fingerprint: new Uint8Array(16).fill(2) };
 
-for (const part of [0, 1, 63]) {
+for (const part of [0, 1, 127]) {
   for (const idempotencyKey of [null, KEY]) {
     for (const data of [new Uint8Array(), Uint8Array.of(0, 255, 7)]) {
       const operation: PartOperation = { part, idempotencyKey, data };
@@ -26,15 +26,3 @@ Deno.test("an operation for an unknown part, or without any bytes, is not applie
     assertThrows(() => new NodeMachine(STATE_PARTS).applyOperation({ kind: "custom", data }, 1));
   }
 });
-
-for (const idempotencyKey of [null, KEY]) {
-  Deno.test(`a trace context does not change an operation with${idempotencyKey ? "" : "out"} an idempotency key`, () => {
-    const mark = new Uint8Array(25).fill(9);
-    const data = Uint8Array.of(5, 6);
-    const bytes = encodePartOperation({ part: 6, idempotencyKey, mark, data });
-    assertEquals(decodePartOperation(bytes), { part: 6, idempotencyKey, data });
-    assertEquals(traceContextOf(bytes), mark);
-    const plain = encodePartOperation({ part: 6, idempotencyKey, data });
-    assertEquals([traceContextOf(plain), bytes.length - plain.length], [null, 25]);
-  });
-}

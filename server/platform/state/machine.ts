@@ -31,7 +31,7 @@ interface AppliedEntry {
 
 /** A feature's part of the replicated state: a state `S`, which commands `C` change with a result `R`. */
 export interface StatePart<S = unknown, C = unknown, R = unknown> {
-  /** From 1 to 63. Log entries and snapshots hold it, so it never changes. */
+  /** From 1 to 127. Log entries and snapshots hold it, so it never changes. */
   readonly id: number;
   readonly name: string;
   readonly commands: Codec<C>;
