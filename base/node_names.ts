@@ -1,5 +1,5 @@
 /**
- * Pure code knows members only by their IDs, and writes `node 5`, `nodes 2, 3` or `pgraft ctl top 5`. These functions
+ * Pure code knows members only by their IDs, and writes `node 5`, `nodes 2, 3` or `pgraft ctl logs 5`. These functions
  * put the names in, where pgraft's own sentences reach people. Never give them a user's data.
  *
  * @module
@@ -9,7 +9,7 @@
 export type NameOf = (id: number) => string | undefined;
 
 const NODE_COMMAND =
-  "start|stop|top|logs|maintenance|cancel|terminate|restart|reinit|explain|failover|switchover|remove|query -m";
+  "start|stop|logs|maintenance|cancel|terminate|restart|reinit|explain|failover|switchover|remove|query -m|session list";
 const MENTION = new RegExp(
   // What a sentence quotes may be the name of a database, or a statement. It matches only to be skipped.
   String.raw`"[^"\n]*"|(?<!\w)'[^'\n]*'|` +

@@ -14,7 +14,7 @@ import { DSN_COMMAND } from "./ctl/dsn.ts";
 import { EVENTS_COMMAND, WATCH_COMMAND } from "./ctl/events.ts";
 import { EXPLAIN_COMMAND, HISTORY_COMMAND } from "./ctl/explain.ts";
 import { EXTENSION_COMMANDS } from "./ctl/extension.ts";
-import { SIGNAL_COMMANDS, SLOTS_COMMAND } from "./ctl/inspect.ts";
+import { SESSION_COMMANDS, SLOTS_COMMAND } from "./ctl/inspect.ts";
 import { KV_COMMANDS, WATCH_KEYS_COMMAND } from "./ctl/kv.ts";
 import { LOG_COMMANDS } from "./ctl/log.ts";
 import { LOOKUP_COMMANDS } from "./ctl/lookups.ts";
@@ -34,7 +34,6 @@ import { CTL_OPTIONS } from "./ctl/session.ts";
 import { SITE_COMMANDS } from "./ctl/site.ts";
 import { FUNCTIONS_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
 import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
-import { TOP_COMMAND } from "./ctl/top.ts";
 import { TUNE_COMMAND } from "./ctl/tune.ts";
 import { UPGRADE_COMMANDS } from "./ctl/upgrade.ts";
 import { WEBHOOK_COMMANDS } from "./ctl/webhook.ts";
@@ -112,8 +111,7 @@ const COMMANDS: readonly CliCommand[] = [
   HISTORY_COMMAND,
   EVENTS_COMMAND,
   LOGS_COMMAND,
-  TOP_COMMAND,
-  ...SIGNAL_COMMANDS,
+  ...SESSION_COMMANDS,
   ...DOCTOR_COMMANDS,
   ...WEBHOOK_COMMANDS,
   SWITCHOVER_COMMAND,

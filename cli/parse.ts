@@ -60,7 +60,7 @@ export const OTHER_COMMANDS: ReadonlyMap<string, string> = new Map(
     ],
     "ctl health": ["endpoint", "ping"],
     "ctl doctor": ["check", "diagnose", "crosscheck", "matrix"],
-    "ctl top": ["activity", "sessions", "locks"],
+    "ctl session list": ["activity", "sessions", "locks", "top"],
     "ctl dsn": ["uri"],
     "ctl sql": ["shell", "connect"],
     "ctl raft": ["move-leader"],

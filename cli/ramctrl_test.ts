@@ -100,7 +100,7 @@ Deno.test("no word, in any group, leads to the suggestion of a destructive comma
     ...nodes.filter(({ options }) => options["yes"]),
     ...unasked.split(",").map((path) => root.find(...path.split(" "))),
   ]);
-  const harmless = [...OTHER_COMMANDS.keys(), "drop", "stat", "restore", "remote", "select", "failovers", "top"];
+  const harmless = [...OTHER_COMMANDS.keys(), "drop", "stat", "restore", "remote", "select", "failovers"];
   for (const group of nodes.filter(({ row }) => !row.run)) {
     const path = group.row.path.split(" ").filter(Boolean);
     // A near miss of each name is the word that is most likely to suggest it.

@@ -1,8 +1,16 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
 import type { SessionJson, SignalJson, SlotJson } from "../../server/health/schemas.ts";
-import { type CliCommand, flagOption, optionalArgument, requiredArgument, wholeNumberType } from "../command.ts";
+import {
+  choiceType,
+  type CliCommand,
+  flagOption,
+  optionalArgument,
+  optionWithDefault,
+  requiredArgument,
+  wholeNumberType,
+} from "../command.ts";
 import { commandFailure, escapeLine, EXIT, type Paint } from "../io.ts";
-import { tableLines } from "./output.ts";
+import { formatCell, tableLines } from "./output.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE, YES_OPTION } from "./session.ts";
 
 /** The output width without a terminal. */
@@ -13,9 +21,11 @@ const WIDE = /[\u1100-\u115f\u2e80-\u{10ffff}\p{Extended_Pictographic}]/u;
 /** The width left for member and slot names in 80 columns. */
 const NAME_COLUMNS = 34;
 const MEMBER_COLUMNS = 14;
+const USER_COLUMNS = 10;
+const VIEWS = ["busy", "running", "waiting", "blocking", "all"] as const;
 
 /** Escapes untrusted text, and cuts it to a number of columns. */
-export function fitColumns(text: string, columns: number): string {
+function fitColumns(text: string, columns: number): string {
   const escaped = escapeLine(text);
   let used = 0;
   let kept = "";
@@ -27,13 +37,13 @@ export function fitColumns(text: string, columns: number): string {
   return escaped;
 }
 
-function stateOf({ wal_status: status, active }: SlotJson): string {
+function slotStateOf({ wal_status: status, active }: SlotJson): string {
   if (status === "lost" || status === "unreserved") return status;
   return active ? "active" : "inactive";
 }
 
 /** Formats slots as a table. */
-export function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
+function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
   const longest = Math.max("MEMBER".length, ...slots.map(({ member }) => member.length));
   const memberColumns = Math.min(MEMBER_COLUMNS, longest);
   return tableLines(
@@ -42,7 +52,7 @@ export function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
       fitColumns(slot.member, memberColumns),
       fitColumns(slot.name, NAME_COLUMNS - memberColumns),
       slot.type,
-      stateOf(slot),
+      slotStateOf(slot),
       formatRoundedBytes(slot.retained_bytes),
       slot.safe_bytes === null ? "-" : formatRoundedBytes(Math.max(0, slot.safe_bytes)),
     ]),
@@ -67,8 +77,76 @@ export const SLOTS_COMMAND: CliCommand = ctlCommand({
   },
 });
 
+function isWaiting(one: SessionJson): boolean {
+  return one.waits_for_standbys || one.blocked_by.length > 0;
+}
+
+const IS_IN_VIEW: Readonly<Record<typeof VIEWS[number], (one: SessionJson) => boolean>> = {
+  busy: (one) => one.state !== "idle" || one.blocking,
+  running: (one) => one.state === "active" && !isWaiting(one),
+  waiting: isWaiting,
+  blocking: (one) => one.blocking,
+  all: () => true,
+};
+
+/** Formats a duration compactly: `1.5s`, `3min`, `2h`. */
+function formatLasted(ms: number | null): string {
+  if (ms === null) return "-";
+  if (ms < 60_000) return `${(ms / 1000).toFixed(1)}s`;
+  const minutes = Math.floor(ms / 60_000);
+  return minutes < 120 ? `${minutes}min` : `${Math.floor(minutes / 60)}h`;
+}
+
+function sessionStateOf(one: SessionJson): string {
+  if (one.waits_for_standbys) return "wait standbys";
+  if (isWaiting(one)) return `wait ${one.blocked_by[0] || "prepared"}`;
+  if (one.blocking) return one.state === "active" ? "blocking" : "idle, blocking";
+  if (one.state?.startsWith("idle in")) return "idle in tx";
+  return one.state === "active" ? "running" : formatCell(one.state);
+}
+
+function sessionLines(sessions: readonly SessionJson[], paint: Paint): string[] {
+  const [header = "", ...rows] = tableLines(
+    ["MEMBER", "PID", "USER", "TIME", "STATE", "STATEMENT"],
+    sessions.map((one) => [
+      one.member,
+      String(one.pid),
+      fitColumns(formatCell(one.user), USER_COLUMNS),
+      formatLasted(one.state_ms),
+      sessionStateOf(one),
+      one.statement?.trim().replaceAll(/\s+/g, " ") ?? "(for administrators)",
+    ]),
+    paint,
+  );
+  return [header, ...rows.map((row) => fitColumns(row, PLAIN_COLUMNS))];
+}
+
+const LIST_COMMAND: CliCommand = ctlCommand({
+  path: "ctl session list",
+  summary: "List the sessions and their statements",
+  about: [
+    "The view busy leaves out idle sessions that block nobody. Only administrators see the statements. " +
+    "--json adds each session's database and client. It exits with 1 if a member could not be asked.",
+  ],
+  examples: {
+    "pgraft ctl session list": "List the busy sessions of all members",
+    "pgraft ctl session list --view blocking": "See who blocks others",
+  },
+  options: { view: optionWithDefault(choiceType("VIEW", VIEWS), "busy", `What to list: ${VIEWS.join(", ")}`) },
+  args: { node: optionalArgument(NODE_TYPE, "Only this node's sessions") },
+  run: async ({ options: { view }, args: { node } }, session) => {
+    const { sessions: listed, totals, missing } = await session.client.call("GET /v1/sessions", { node });
+    const sessions = listed.filter(IS_IN_VIEW[view]);
+    await session.print({ sessions }, sessionLines(sessions, session.paint));
+    const unlisted = totals.reduce((sum, one) => sum + one.sessions, 0) - listed.length;
+    if (unlisted > 0) await session.note(`${unlisted} more sessions are not listed`);
+    if (missing.length === 0) return;
+    throw commandFailure("The list is incomplete", ...missing.map(({ why }) => why));
+  },
+});
+
 /** A request to cancel or terminate a listed session. */
-export interface SessionRequest {
+interface SessionRequest {
   readonly kind: "cancel" | "terminate";
   readonly target: SessionJson;
 }
@@ -93,7 +171,7 @@ function consequences({ kind, target }: SessionRequest): readonly string[] {
 }
 
 /** Describes the request's effect, in lines that are safe to print. */
-export function describeSessionRequest(order: SessionRequest): string[] {
+function describeSessionRequest(order: SessionRequest): string[] {
   const { kind, target: { pid, member, user, statement } } = order;
   const verb = kind === "cancel" ? "Cancel the statement of" : "Terminate";
   return [
@@ -104,7 +182,7 @@ export function describeSessionRequest(order: SessionRequest): string[] {
 }
 
 /** Sends the request and describes the outcome. It affects only the statement or session that was listed. */
-export async function sendSessionRequest(
+async function sendSessionRequest(
   { client }: CtlSession,
   { kind, target }: SessionRequest,
 ): Promise<{ body: SignalJson; lines: string[] }> {
@@ -115,7 +193,7 @@ export async function sendSessionRequest(
   const body = await client.call(
     `POST /v1/nodes/:id/${kind}`,
     { id, body: { pid, start } },
-    `pgraft ctl top ${id} --count 1`,
+    `pgraft ctl session list ${id}`,
   );
   const outcome = body.ended ? "has ended" : "got the signal, but has not ended yet";
   return { body, lines: [`${subject} ${outcome}`, ...body.waited_for_standbys ? NOT_ROLLED_BACK : []] };
@@ -126,7 +204,7 @@ async function findSession(session: CtlSession, node: number, pid: number): Prom
   if (found) return found;
   throw commandFailure(
     missing[0]?.why ?? `No client of node ${node} has the PID ${pid}`,
-    "Nothing was done; pgraft ctl top lists the sessions",
+    "Nothing was done; pgraft ctl session list --view all shows the sessions",
   );
 }
 
@@ -140,7 +218,7 @@ function signalCommand(kind: SessionRequest["kind"], summary: string, about: str
     options: { yes: YES_OPTION, dryRun: flagOption("Only say what would happen") },
     args: {
       node: requiredArgument(NODE_TYPE, "The node that runs the session"),
-      pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl top shows it"),
+      pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl session list shows it"),
     },
     run: async ({ options, args: { node, pid } }, session) => {
       const order = { kind, target: session.verbatim(await findSession(session, node, pid)) };
@@ -157,13 +235,17 @@ function signalCommand(kind: SessionRequest["kind"], summary: string, about: str
   });
 }
 
-export const SIGNAL_COMMANDS: readonly CliCommand[] = [
+export const SESSION_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl session",
     heading: "Administer",
-    summary: "Cancel a client's statement, or end its session",
-    examples: { "pgraft ctl session cancel 2 4711": "Cancel what the PID 4711 runs on node 2" },
+    summary: "List the sessions, cancel a statement, or end a session",
+    examples: {
+      "pgraft ctl session list": "See what runs",
+      "pgraft ctl session cancel 2 4711": "Cancel what the PID 4711 runs on node 2",
+    },
   },
+  LIST_COMMAND,
   signalCommand(
     "cancel",
     "Cancel the statement that a session runs",

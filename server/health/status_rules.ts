@@ -273,7 +273,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       "cpu",
       `${name} is short of processor time`,
       `Its processes wait up to ${cpuWaitMs} ms for a processor. ${remedy}, or find the statements that keep it busy`,
-      `pgraft ctl top ${id}`,
+      `pgraft ctl session list ${id}`,
     );
   },
 }, {
@@ -390,7 +390,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         `It can't be measured, so a full disk or a lock there may not be shown. ${
           failure ?? "No whole measurement has arrived yet"
         }`,
-        `pgraft ctl top ${id}`,
+        `pgraft ctl session list ${id}`,
         [["disk_unknown", id], ["cpu", id], ...fullDiskOf(member), ...id === facts.primary?.id ? WRITES_STOP : []],
       );
     }
@@ -479,7 +479,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         "locks",
         `statements on ${name} are blocked by a lock`,
         `${waits}${database ? ` in the database ${database}` : ""}. ${who}`,
-        holder ? `pgraft ctl session terminate ${id} ${holder}` : `pgraft ctl top ${id}`,
+        holder ? `pgraft ctl session terminate ${id} ${holder}` : `pgraft ctl session list ${id}`,
       ),
       since_ms: nowMs - longestMs,
     };
@@ -503,7 +503,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       code,
       `the standby ${name} lags`,
       `It is ${formatRoundedBytes(bytes)}${time} behind, so reads there give old data. ${cause}`,
-      `pgraft ctl top ${id}`,
+      `pgraft ctl session list ${id}`,
       [
         ...outageOf(member),
         ...code === "lag" && source?.role === "standby" ? [...outageOf(source), ["lag", source.id] as const] : [],

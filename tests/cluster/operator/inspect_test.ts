@@ -18,7 +18,6 @@ import {
 } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
-import { openTerminal } from "../../kits/terminal/mod.ts";
 
 /** The operator sits at `near`, a standby, so all that concerns the primary crosses the peer connection. */
 interface Scene {
@@ -99,14 +98,13 @@ async function resolvesLock(scene: Scene): Promise<void> {
   assertFits(
     await shows(
       scene,
-      "top",
-      `node${primary.id} +primary +running`,
+      "session list",
       `${held.pid} .* idle, blocking +begin`,
       `${pid} .* wait ${held.pid} +select`,
     ),
   );
-  const frames = await shows(scene, "top --view waiting -n 2 --interval 100ms --json", /^\{.*\n\{.*\nexit 0$/);
-  const sessions: SessionJson[] = JSON.parse(frames.split("\n")[1] ?? "").sessions;
+  const waiting = await shows(scene, "session list --view waiting --json", /exit 0$/);
+  const sessions: SessionJson[] = JSON.parse(waiting).sessions;
   assertEquals(sessions.find((one) => one.pid === pid)?.blocked_by, [held.pid]);
   for (const kind of ["cancel", "terminate"]) {
     const stale = await primary.agent.client.fetch(`/v1/nodes/${primary.id}/${kind}`, {
@@ -138,7 +136,7 @@ async function listsOtherEncodings(scene: Scene): Promise<void> {
   await client.query("set client_encoding = 'UTF8'");
   const { pid, outcome } = await start(client, "select 'café' -- é");
   await outcome;
-  await shows(scene, "top --view all", `${pid} .* idle +select 'caf`);
+  await shows(scene, "session list --view all", `${pid} .* idle +select 'caf`);
 }
 
 async function sparesWaitingCommit(scene: Scene): Promise<void> {
@@ -154,7 +152,7 @@ async function sparesWaitingCommit(scene: Scene): Promise<void> {
       }, { what: "replay pauses" });
     }
     const { pid, outcome } = await start(client, "create table waits ()");
-    await shows(scene, "top --view waiting", `${pid} .* wait standbys`);
+    await shows(scene, "session list --view waiting", `${pid} .* wait standbys`);
     const refused = await tryCtl(scene, `cancel ${primary.id} ${pid} --yes`);
     assertMatch(refused.err, /waits for its standbys.*\(conflict\)/);
     const { out } = await tryCtl(scene, `terminate ${primary.id} ${pid} --yes`);
@@ -172,39 +170,11 @@ async function sparesCommittingLoop(scene: Scene): Promise<void> {
   const { primary } = scene;
   using client = await primary.connect();
   const { pid, outcome } = await start(client, "do $$ begin loop perform pg_sleep(0.02); commit; end loop; end $$");
-  await shows(scene, "top --view running", `${pid} .* running`);
+  await shows(scene, "session list --view running", `${pid} .* running`);
   const refusal = (await tryCtl(scene, `cancel ${primary.id} ${pid} --yes`)).err;
   await primary.query(`select pg_terminate_backend(${pid})`);
   await outcome;
   assertMatch(refusal, /may be about to commit/);
-}
-
-async function drivesTop(scene: Scene): Promise<void> {
-  // A standby has no other busy session that the arrow key could select.
-  using client = await scene.far.connect();
-  const { pid, outcome } = await start(client, "begin; select pg_sleep(300)");
-  await using terminal = await openTerminal(
-    `before=$(stty -g); pgraft ctl top ${scene.far.id}; echo "exit $?"; [ "$before" = "$(stty -g)" ] && echo restored`,
-    { directory: scene.cluster.root, env: { PGRAFT_API: socketOf(scene) } },
-  );
-  const press = async (key: string, text: string): Promise<void> => {
-    await terminal.type(key);
-    await terminal.shows(new RegExp(text));
-  };
-  await terminal.shows(new RegExp(`${pid} .* running +begin`));
-  await press("6", "pgraft_\\d +physical");
-  await press("1", "\\[busy 1\\]");
-  await press("Down", `>node\\d +${pid}`);
-  await press("Enter", "database=postgres");
-  await press("t", `Terminate session ${pid}`);
-  await press("n", "Nothing was done");
-  await press("c", `Cancel the statement of session ${pid}`);
-  await press("y", `${pid} .* idle in tx[^]*The statement of session`);
-  assertMatch(await outcome, /canceling statement/);
-  await press("t", "Go on");
-  await press("y", "\\[busy 0\\]");
-  await assertRejects(() => client.query("rollback"));
-  await press("q", "^exit 0\\s+restored");
 }
 
 async function keepsRights(scene: Scene): Promise<void> {
@@ -221,8 +191,8 @@ async function keepsRights(scene: Scene): Promise<void> {
       files: { [ca]: Deno.readTextFileSync(ca) },
     });
   await until(async () => {
-    assertMatch((await asReader("top")).out, new RegExp(`${pid} .*for administrators`));
-    assertEquals((await asReader("top --json")).out.match(/private/), null);
+    assertMatch((await asReader("session list")).out, new RegExp(`${pid} .*for administrators`));
+    assertEquals((await asReader("session list --json")).out.match(/private/), null);
     for (const line of ["logs", "doctor", "report -", `terminate ${primary.id} ${pid} --yes`]) {
       assertMatch((await asReader(line)).err, /forbidden/);
     }
@@ -393,13 +363,13 @@ async function worksWithOneNode(scene: Scene): Promise<void> {
   const { primary, near, far } = scene;
   await far.kill();
   const sentence = `node${far.id} does not answer`;
-  for (const line of [`logs ${far.id}`, "top", "replication slots", "doctor", `cancel ${far.id} 1 --yes`]) {
+  for (const line of [`logs ${far.id}`, "session list", "replication slots", "doctor", `cancel ${far.id} 1 --yes`]) {
     await shows(scene, line, sentence, /exit 1$/);
   }
   await primary.kill();
   await shows(scene, "doctor", /no majority/, /clocks +incomplete/);
   await untilProblems(scene, "no_majority null", "paused null");
-  await shows(scene, "top", /exit 3$/);
+  await shows(scene, "session list", sentence, /exit 1$/);
   const file = join(scene.cluster.root, "alone.json");
   assertMatch((await tryCtl(scene, `report ${file}`)).err, new RegExp(sentence));
   const { parts } = JSON.parse(await Deno.readTextFile(file));
@@ -408,9 +378,9 @@ async function worksWithOneNode(scene: Scene): Promise<void> {
 
 Deno.test("an operator who looks for trouble through one node", (t) =>
   withPgCluster({ flags: PATIENT_FLAGS, hba: ["host all nobody 127.0.0.1/32 trust"] }, async (cluster) => {
-    const step = (name: string, run: (scene: Scene) => Promise<void>, needs = "sh"): Promise<boolean> =>
+    const step = (name: string, run: (scene: Scene) => Promise<void>): Promise<boolean> =>
       t.step({
-        ...needing(name, needs),
+        ...needing(name, "sh"),
         fn: async () => {
           const { primary } = await cluster.settled();
           const [near, far] = cluster.nodes.filter(({ id }) => id !== primary.id);
@@ -437,7 +407,6 @@ Deno.test("an operator who looks for trouble through one node", (t) =>
       "can't cancel a procedure that commits in a loop",
       (scene) => until(() => sparesCommittingLoop(scene), { what: "the cancel is refused" }),
     );
-    await step("cancels and terminates in top", drivesTop, "tmux");
     await step("sees no statement and no log with the right to read", keepsRights);
     await step("learns of an unread slot from a node that has just started", measuresBeforeAnswering);
     await step("gets one finding for a dead primary", blamesDeadPrimary);

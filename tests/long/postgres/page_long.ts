@@ -65,7 +65,7 @@ const TROUBLES: readonly Trouble[] = [{
     mend.defer(async () => void await standby.query("select pg_wal_replay_resume()"));
   },
   headline: /^Writable, but the standby node\d lags\.$/,
-  card: /since [^]* s behind[^]*paused replay[^]*pgraft ctl top node\d/,
+  card: /since [^]* s behind[^]*paused replay[^]*pgraft ctl session list node\d/,
 }, {
   name: "a blocked table",
   async cause({ cluster, tab }, mend): Promise<void> {
