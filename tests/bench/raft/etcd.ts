@@ -1,9 +1,10 @@
 import { startEtcd } from "../../kits/patroni/mod.ts";
+import type { LoadSystem } from "./load.ts";
 
 /** A pgraft or etcd cluster under measurement. */
 export interface BenchCluster extends AsyncDisposable {
   /** The name in the results. */
-  readonly name: string;
+  readonly name: LoadSystem;
   /** The processes whose CPU time and memory count. */
   readonly pids: readonly number[];
   /** The bearer token, or null if none is needed. */

@@ -1,5 +1,6 @@
--- The load of tests/bench/raft/load.ts for wrk: puts or reads of one of KEYS keys, over etcd's JSON routes.
--- Arguments: the kind ("put" or "range"), the order ("random" or "walk"), a seed, a token where one is needed.
+-- The load of tests/bench/raft/load.ts for wrk: puts or reads of one of KEYS keys.
+-- Arguments: the system ("pgraft" or "etcd"), the kind ("put" or "get"), the order ("random" or "walk"), a seed, and a
+-- token where one is needed.
 
 local KEYS = 10000
 local VALUE_BYTES = 256
@@ -29,20 +30,23 @@ local function randomText(length)
   return table.concat(bytes)
 end
 
-local function bodyOf(kind, key)
-  if kind == "range" then return ('{"key":"%s"}'):format(base64(key)) end
-  return ('{"key":"%s","value":"%s"}'):format(base64(key), base64(randomText(VALUE_BYTES)))
+local function requestFor(system, kind, key, headers)
+  if kind == "put" then
+    local body = ('{"key":"%s","value":"%s"}'):format(base64(key), base64(randomText(VALUE_BYTES)))
+    return wrk.format("POST", "/v3/kv/put", headers, body)
+  end
+  if system == "etcd" then return wrk.format("POST", "/v3/kv/range", headers, ('{"key":"%s"}'):format(base64(key))) end
+  return wrk.format("GET", "/v1/kv/" .. key, headers)
 end
 
 function init(args)
-  local kind = args[1]
-  order = args[2]
-  math.randomseed(tonumber(args[3]))
+  local system, kind = args[1], args[2]
+  order = args[3]
+  math.randomseed(tonumber(args[4]))
   local headers = { ["Content-Type"] = "application/json" }
-  if args[4] then headers["Authorization"] = "Bearer " .. args[4] end
+  if args[5] then headers["Authorization"] = "Bearer " .. args[5] end
   for at = 1, KEYS do
-    local body = bodyOf(kind, ("k%07d"):format(at))
-    requests[at] = wrk.format("POST", "/v3/kv/" .. kind, headers, body)
+    requests[at] = requestFor(system, kind, ("k%07d"):format(at), headers)
   end
 end
 

@@ -3,11 +3,12 @@ import { startProcess } from "../../kits/nodes/mod.ts";
 
 /** A closed-loop load: each connection sends its next request after the previous response. */
 export interface HttpLoadOptions {
+  readonly system: LoadSystem;
   /** The target node, as `host:port`. */
   readonly api: string;
   /** The bearer token, or null if none is needed. */
   readonly token: string | null;
-  /** Puts or linearizable reads, through the etcd API. */
+  /** Puts or linearizable reads. */
   readonly kind: LoadKind;
   /** The key order. `walk` is sequential, to populate every key. */
   readonly order: "random" | "walk";
@@ -18,8 +19,11 @@ export interface HttpLoadOptions {
   readonly seed: number;
 }
 
+/** Both take puts at `/v3/kv/put`. pgraft serves reads at `/v1/kv`, and etcd at `/v3/kv/range`. */
+export type LoadSystem = "pgraft" | "etcd";
+
 /** The request type. */
-export type LoadKind = "put" | "range";
+export type LoadKind = "put" | "get";
 
 /** The results of a load. */
 export interface LoadFigures {
@@ -88,14 +92,14 @@ interface Command {
 }
 
 function wrkCommand(options: HttpLoadOptions): Command {
-  const { api, token, kind, order, connections, seconds, seed } = options;
+  const { system, api, token, kind, order, connections, seconds, seed } = options;
   return {
     command: "wrk",
     args: [
       ...["--threads", "1", "--connections", String(connections)],
       ...["--duration", `${seconds}s`, "--timeout", "10s"],
       ...["--script", join(FOLDER, "load.lua"), `http://${api}`],
-      ...["--", kind, order, String(seed), ...(token === null ? [] : [token])],
+      ...["--", system, kind, order, String(seed), ...(token === null ? [] : [token])],
     ],
   };
 }

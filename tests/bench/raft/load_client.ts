@@ -8,7 +8,7 @@ import { invariant, type Random, randomBelow, seededRandom } from "../../../base
 import { printToTerminal } from "../measure/terminal.ts";
 import type { HttpLoadOptions } from "./load.ts";
 
-const KEYS = 10_000;
+export const KEYS = 10_000;
 const VALUE_BYTES = 256;
 const BUCKET_US = 10;
 /** Latencies from 10 s on count as 10 s. */
@@ -31,15 +31,23 @@ function randomText(random: Random, length: number): string {
   return String.fromCharCode(...Array.from({ length }, () => 33 + randomBelow(random, 94)));
 }
 
+function requestFor({ system, kind }: HttpLoadOptions, key: string, random: Random): { line: string; body: string } {
+  if (kind === "put") {
+    const value = randomText(random, VALUE_BYTES);
+    return { line: "POST /v3/kv/put", body: JSON.stringify({ key: btoa(key), value: btoa(value) }) };
+  }
+  if (system === "etcd") return { line: "POST /v3/kv/range", body: JSON.stringify({ key: btoa(key) }) };
+  return { line: `GET /v1/kv/${key}`, body: "" };
+}
+
 function createRequests(options: HttpLoadOptions): NextRequest {
-  const { api, token, kind, order } = options;
+  const { api, token, order } = options;
   const random = seededRandom(options.seed);
   const encoder = new TextEncoder();
   const requests = Array.from({ length: KEYS }, (_, at) => {
-    const key = btoa(`k${String(at + 1).padStart(7, "0")}`);
-    const body = JSON.stringify(kind === "range" ? { key } : { key, value: btoa(randomText(random, VALUE_BYTES)) });
+    const { line, body } = requestFor(options, `k${String(at + 1).padStart(7, "0")}`, random);
     return encoder.encode([
-      `POST /v3/kv/${kind} HTTP/1.1`,
+      `${line} HTTP/1.1`,
       `Host: ${api}`,
       ...(token === null ? [] : [`Authorization: Bearer ${token}`]),
       "Content-Type: application/json",

@@ -1,6 +1,6 @@
 /**
  * Measures replicated puts and linearizable reads over HTTP, on the leader and on a follower of three node processes
- * with fsync. If etcd is on PATH, it gets the same requests for comparison.
+ * with fsync. If etcd is on PATH, it gets the same load for comparison.
  *
  * If wrk is on PATH, it generates the load. It corrects the latencies of both systems for coordinated omission.
  *
@@ -13,6 +13,7 @@ import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { readUsage, sumCpuSeconds, type Usage } from "../measure/usage.ts";
 import { type BenchCluster, startBenchEtcd } from "./etcd.ts";
 import { isOnPath, type LoadFigures, type LoadKind, type LoadProgram, runLoad } from "./load.ts";
+import { KEYS } from "./load_client.ts";
 
 const USAGE = `Usage: deno task bench raft [options]
 
@@ -20,7 +21,7 @@ const USAGE = `Usage: deno task bench raft [options]
   --seconds N        how long each load lasts (4)
   --warm N           requests of each load before what is measured of it (50000)
   --connections LIST how many at a time (1,16,64,256)
-  --loads LIST       of put:leader, put:follower, range:leader, range:follower (all)
+  --loads LIST       of put:leader, put:follower, get:leader, get:follower (all)
   --dir DIR          where the nodes' stores are made (the working directory)
   --command WORDS    the program under test, up to "serve" (from source)
   --only NAME        pgraft or etcd alone
@@ -43,8 +44,9 @@ interface Measured {
   readonly cpuPer1000: number[];
 }
 
-const ALL_LOADS = ["put:leader", "put:follower", "range:leader", "range:follower"];
+const ALL_LOADS = ["put:leader", "put:follower", "get:leader", "get:follower"];
 const FILLING_CONNECTIONS = 64;
+const MAX_FILLING_SECONDS = 60;
 const COLUMNS: readonly FigureColumn[] = [
   { title: "load", width: 14, isText: true },
   { title: "conns", width: 5 },
@@ -120,15 +122,21 @@ async function startSubjects(options: Options, dir: string, stack: AsyncDisposab
   return subjects;
 }
 
-/** Fills the stores, so that reads find their keys. */
+/** Puts every key, because a read of a missing one gets 404 from pgraft, which counts as an error. */
 async function fill(subjects: readonly BenchCluster[], program: LoadProgram, options: Options): Promise<void> {
   const load = { connections: FILLING_CONNECTIONS, seconds: options.seconds, seed: 0 };
   for (const subject of subjects) {
     for (const role of ["leader", "follower"] as const) {
       const api = await subject.api(role);
-      const to = { ...load, api, token: subject.token, order: "walk" } as const;
-      await runLoad(program, { ...to, kind: "put" });
-      await runLoad(program, { ...to, kind: "range" });
+      const to = { ...load, system: subject.name, api, token: subject.token, order: "walk" } as const;
+      for (let seconds = options.seconds;; seconds *= 2) {
+        const { requests } = await runLoad(program, { ...to, kind: "put", seconds });
+        if (requests >= KEYS + FILLING_CONNECTIONS) break;
+        if (seconds >= MAX_FILLING_SECONDS) {
+          throw new Error(`${subject.name} took only ${requests} puts in ${seconds} s`);
+        }
+      }
+      await runLoad(program, { ...to, kind: "get" });
     }
   }
 }
@@ -147,9 +155,9 @@ async function measureLoad(
   const [kind, role] = parseLoad(load);
   const run = async (subject: BenchCluster, seconds: number, seed: number): Promise<LoadFigures> => {
     const api = await subject.api(role);
-    const { token } = subject;
+    const { name: system, token } = subject;
     const order = "random";
-    return await runLoad(program, { ...{ api, token, kind, order, connections, seconds, seed } });
+    return await runLoad(program, { system, api, token, kind, order, connections, seconds, seed });
   };
   for (const subject of subjects) {
     for (let left = options.warmRequests; left > 0;) {
@@ -175,7 +183,7 @@ async function measureLoad(
 
 function parseLoad(load: string): [LoadKind, "leader" | "follower"] {
   const [kind, role] = load.split(":");
-  if ((kind === "put" || kind === "range") && (role === "leader" || role === "follower")) {
+  if ((kind === "put" || kind === "get") && (role === "leader" || role === "follower")) {
     return [kind, role];
   }
   throw new Error(`No load ${load}; loads are ${ALL_LOADS.join(", ")}`);
