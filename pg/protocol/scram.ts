@@ -4,7 +4,7 @@
  * @module
  */
 import { createHash, createHmac, pbkdf2Sync, randomBytes, timingSafeEqual } from "node:crypto";
-import { bytesOfRawText, encodeRawText, type RawText } from "./messages.ts";
+import { bytesOfRawText, type RawText } from "./messages.ts";
 
 /** The mechanism without channel binding, and the one with it (RFC 5929). */
 export const SCRAM = { plain: "SCRAM-SHA-256", plus: "SCRAM-SHA-256-PLUS" };
@@ -14,7 +14,6 @@ const ITERATIONS = 4096;
 const SALT_BYTES = 16;
 const KEY_BYTES = 32;
 const NONCE_BYTES = 18;
-const DECOY_SECRET = randomBytes(KEY_BYTES);
 
 /** What a server stores of a password (RFC 5802 §3). It can check a proof, but can't make one. */
 export interface ScramKeys {
@@ -53,24 +52,12 @@ function decodeKey(base64 = ""): Uint8Array {
 }
 
 /** Derives a password's keys, by default with a new salt. */
-export function scramKeys(password: string, salt: Uint8Array = randomBytes(SALT_BYTES)): ScramKeys {
+function scramKeys(password: string, salt: Uint8Array = randomBytes(SALT_BYTES)): ScramKeys {
   const salted = pbkdf2Sync(password.normalize("NFKC"), salt, ITERATIONS, KEY_BYTES, "sha256");
   return {
     salt: salt.toBase64(),
     storedKey: sha256(hmac(salted, "Client Key")),
     serverKey: hmac(salted, "Server Key"),
-  };
-}
-
-/**
- * Makes mock keys for an unknown user. The salt is stable, like a real user's, and no password matches. PBKDF2 is
- * skipped, because any client can send any name.
- */
-export function decoyKeys(user: string): ScramKeys {
-  return {
-    salt: hmac(DECOY_SECRET, encodeRawText(user)).subarray(0, SALT_BYTES).toBase64(),
-    storedKey: randomBytes(KEY_BYTES),
-    serverKey: randomBytes(KEY_BYTES),
   };
 }
 
@@ -141,25 +128,4 @@ export function recoverClientKey({ authMessage, proof }: ScramProof, { storedKey
 /** The message by which a server shows that it has the keys. */
 export function serverFinalOf({ authMessage }: ScramProof, { serverKey }: ScramKeys): RawText {
   return `v=${hmac(serverKey, authMessage).toBase64()}`;
-}
-
-/**
- * Begins an exchange as a server that offers no channel binding; null if the client's message is malformed. `finish`
- * returns the server-final-message, or null if the proof is wrong.
- */
-export function beginScram(
-  keys: ScramKeys,
-  clientFirst: RawText,
-): { readonly serverFirst: RawText; finish(clientFinal: RawText): RawText | null } | null {
-  const [, header, bare] = /^([ny],(?:a=[^,]*)?,)(n=[^,]*,r=[\x21-\x2b\x2d-\x7e]+)$/.exec(clientFirst) ?? [];
-  if (!header || !bare) return null;
-  const serverFirst = serverFirstOf(bare, keys.salt);
-  return {
-    serverFirst,
-    finish: (clientFinal) => {
-      const proof = scramProofOf(bare, serverFirst, clientFinal);
-      const fits = /^c=[^,]*,r=[^,]*,p=[^,]*$/.test(clientFinal) && !scramMismatch(serverFirst, clientFinal, header);
-      return fits && recoverClientKey(proof, keys) ? serverFinalOf(proof, keys) : null;
-    },
-  };
 }

@@ -1,7 +1,15 @@
-import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { createHash, createHmac, pbkdf2Sync } from "node:crypto";
-import { beginScram, decoyKeys, scramKeys } from "./scram.ts";
+import {
+  createScramVerifier,
+  parseScramVerifier,
+  recoverClientKey,
+  scramMismatch,
+  scramProofOf,
+  serverFinalOf,
+  serverFirstOf,
+} from "./scram.ts";
 
 const BARE = "n=,r=rOprNGfwEbeRWgbNEkqO";
 
@@ -21,38 +29,20 @@ function clientFinal(password: string, serverFirst: string, nonce?: string): str
   return `${without},p=${Buffer.from(proof).toString("base64")}`;
 }
 
+const KEYS = parseScramVerifier(createScramVerifier("correct horse"));
+const SERVER_FIRST = serverFirstOf(BARE, KEYS.salt);
+
 Deno.test("SCRAM admits a client that knows the password, and authenticates the server", () => {
-  const keys = scramKeys("correct horse");
-  const exchange = beginScram(keys, `n,,${BARE}`);
-  assert(exchange);
-  const said = exchange.finish(clientFinal("correct horse", exchange.serverFirst));
-  assertMatch(said ?? "", /^v=[A-Za-z0-9+/]{43}=$/);
+  const last = clientFinal("correct horse", SERVER_FIRST);
+  assertEquals(scramMismatch(SERVER_FIRST, last, "n,,"), null);
+  const proof = scramProofOf(BARE, SERVER_FIRST, last);
+  assert(recoverClientKey(proof, KEYS));
+  assertMatch(serverFinalOf(proof, KEYS), /^v=[A-Za-z0-9+/]{43}=$/);
 });
 
-Deno.test("SCRAM refuses a wrong password, another nonce, no proof, and an unknown user", () => {
-  const keys = scramKeys("correct horse");
-  const tried = (known: typeof keys, last: (first: string) => string) => {
-    const exchange = beginScram(known, `n,,${BARE}`);
-    assert(exchange);
-    return exchange.finish(last(exchange.serverFirst));
-  };
-  assertEquals(tried(keys, (first) => clientFinal("wrong", first)), null);
-  assertEquals(tried(keys, (first) => clientFinal("correct horse", first, "other")), null);
-  assertEquals(tried(keys, () => "c=biws,r=x"), null);
-  assertEquals(tried(keys, () => ""), null);
-  assertEquals(tried(decoyKeys("nobody"), (first) => clientFinal("correct horse", first)), null);
-});
-
-Deno.test("decoyKeys() has a salt for each name, as users have", () => {
-  const saltOf = (user: string): string | undefined =>
-    beginScram(decoyKeys(user), `n,,${BARE}`)?.serverFirst.split(",")[1];
-  assertMatch(saltOf("nobody") ?? "", /^s=[A-Za-z0-9+/]{22}==$/);
-  assertEquals(saltOf("nobody"), saltOf("nobody"));
-  assertNotEquals(saltOf("nobody"), saltOf("somebody"));
-});
-
-Deno.test("beginScram() refuses channel binding and nonsense", () => {
-  for (const first of ["p=tls-server-end-point,,n=,r=abc", "", "n,,n=", "x"]) {
-    assertEquals(beginScram(scramKeys("x"), first), null);
+Deno.test("SCRAM refuses a wrong password, no proof, and another nonce", () => {
+  for (const last of [clientFinal("wrong", SERVER_FIRST), "c=biws,r=x", ""]) {
+    assertEquals(recoverClientKey(scramProofOf(BARE, SERVER_FIRST, last), KEYS), null);
   }
+  assertMatch(scramMismatch(SERVER_FIRST, clientFinal("correct horse", SERVER_FIRST, "other"), "n,,") ?? "", /nonce/);
 });

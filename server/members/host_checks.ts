@@ -108,14 +108,13 @@ function problemOf({ sources }: ValidConfig, name: string, message: string): Con
 }
 
 /** Returns the names of the settings that use a privileged port. */
-function privilegedPortSettings({ raft, api, router, bridge }: NodeConfig): string[] {
+function privilegedPortSettings({ raft, api, router }: NodeConfig): string[] {
   const first = Number(Deno.readTextFileSync(FIRST_FREE_PORT));
   const ports = {
     "raft.listen": raft.listen,
     "api.listen": api.listen,
     "router.read_write": router.readWrite,
     "router.read_only": router.readOnly,
-    "bridge.listen": bridge.listen,
   };
   return Object.entries(ports).flatMap(([name, address]) => address !== null && address.port < first ? [name] : []);
 }
@@ -176,14 +175,13 @@ async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
  * @throws {Error} When a port is taken, or an address is not this machine's.
  */
 export function checkPortsAvailable(
-  { raft, api, bridge, router, postgresql }: NodeConfig,
+  { raft, api, router, postgresql }: NodeConfig,
   command: "serve" | "init" = "serve",
 ): void {
   const isInit = command === "init";
   const addresses: [section: string, key: string, address: HostPort | null][] = [
     ["raft", "listen", raft.listen],
     ["api", "listen", api.listen],
-    ["bridge", "listen", bridge.listen],
     ["router", "read_write", router.readWrite],
     ["router", "read_only", router.readOnly],
     ["postgresql", "listen", postgresql.managed ? postgresql.listen : null],

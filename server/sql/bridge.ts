@@ -1,9 +1,8 @@
 import { join } from "node:path";
-import { formatHostPort, type HostPort, messageOf, pause, systemClock, withTimeout } from "../../base/mod.ts";
+import { messageOf, pause, systemClock, withTimeout } from "../../base/mod.ts";
 import { errorResponse } from "../../pg/protocol/mod.ts";
 import { bridgePort, NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
-import type { BridgeUser } from "./authentication.ts";
 import { ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import { MAX_CONNECTIONS } from "./context.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
@@ -14,13 +13,6 @@ const DRAIN_TIMEOUT_MS = 500;
 const REFUSE_TIMEOUT_MS = 100;
 const ACCEPT_RETRY_MS = 100;
 
-export interface BridgeOptions extends Omit<SessionOptions, "guard" | "from"> {
-  /** The socket; null without a PostgreSQL. */
-  readonly socket: BridgeSocket | null;
-  /** TCP; null for none. */
-  readonly tcp: { readonly listen: HostPort; readonly users: ReadonlyMap<string, BridgeUser> } | null;
-}
-
 /** A socket in a directory that only PostgreSQL's OS user can enter. */
 interface BridgeSocket {
   readonly directory: string;
@@ -28,40 +20,20 @@ interface BridgeSocket {
   readonly port: number;
 }
 
-/** Starts the bridge: the listeners that serve pgraft's SQL functions over PostgreSQL's protocol. */
-export async function startBridge({ socket, tcp, ...shared }: BridgeOptions): Promise<BridgeListener> {
-  const listeners: BridgeListener[] = [];
-  if (socket) {
-    const listener = await listenAt(socket);
-    const guard = { kind: "trusted" } as const;
-    listeners.push(acceptClients(listener, { ...shared, guard }));
-  }
-  if (tcp) {
-    const { host: hostname, port } = tcp.listen;
-    const listener = Deno.listen({ hostname, port });
-    const guard = { kind: "scram", users: tcp.users } as const;
-    listeners.push(acceptClients(listener, { ...shared, guard }));
-    LOG.info("The bridge listens", { address: formatHostPort(tcp.listen) });
-  }
-  return {
-    async stop(): Promise<void> {
-      await Promise.all(listeners.map((one) => one.stop()));
-      if (socket) await Deno.remove(pathOf(socket)).catch(() => {});
-    },
-  };
-}
-
-function pathOf({ directory, port }: BridgeSocket): string {
-  return join(directory, `.s.PGSQL.${bridgePort(port)}`);
-}
-
-async function listenAt(socket: BridgeSocket): Promise<Deno.Listener<Deno.UnixConn>> {
-  const path = pathOf(socket);
+/** Starts the bridge: the socket that serves the extension's calls over PostgreSQL's protocol. */
+export async function startBridge({ directory, port }: BridgeSocket, options: SessionOptions): Promise<BridgeListener> {
+  const path = join(directory, `.s.PGSQL.${bridgePort(port)}`);
   // Remove a stale socket of a previous agent. The directory is private.
   await Deno.remove(path).catch(() => {});
   const listener = Deno.listen({ transport: "unix", path });
   await Deno.chmod(path, 0o600);
-  return listener;
+  const clients = acceptClients(listener, options);
+  return {
+    async stop(): Promise<void> {
+      await clients.stop();
+      await Deno.remove(path).catch(() => {});
+    },
+  };
 }
 
 export interface BridgeListener {
@@ -70,15 +42,15 @@ export interface BridgeListener {
 }
 
 /** Accepts and serves the clients of a listener. */
-function acceptClients(listener: Deno.Listener<Deno.Conn>, options: Omit<SessionOptions, "from">): BridgeListener {
+function acceptClients(listener: Deno.Listener<Deno.Conn>, options: SessionOptions): BridgeListener {
   const clients = new Map<ClientConnection, Promise<void>>();
   let isStopping = false;
 
-  async function serve(connection: ClientConnection, from: string): Promise<void> {
+  async function serve(connection: ClientConnection): Promise<void> {
     const { counts } = options.context;
     counts.connections += 1;
     try {
-      await serveSession(connection, { ...options, from });
+      await serveSession(connection, options);
     } catch (error) {
       // Disconnects are normal. Log only protocol errors and timeouts.
       if (error instanceof ClientProtocolError) {
@@ -97,10 +69,9 @@ function acceptClients(listener: Deno.Listener<Deno.Conn>, options: Omit<Session
         if (!isStopping) await pause(systemClock(), ACCEPT_RETRY_MS);
         continue;
       }
-      if ("setNoDelay" in conn) (conn as Deno.TcpConn).setNoDelay(true);
       const connection = new ClientConnection(conn);
       const isFull = options.context.counts.connections >= MAX_CONNECTIONS;
-      const served = isFull ? refuse(connection) : serve(connection, addressOf(conn));
+      const served = isFull ? refuse(connection) : serve(connection);
       clients.set(
         connection,
         served.finally(() => {
@@ -125,11 +96,6 @@ function acceptClients(listener: Deno.Listener<Deno.Conn>, options: Omit<Session
       await Promise.all(left);
     },
   };
-}
-
-/** The client's address. All clients of a Unix socket share one label. */
-function addressOf({ remoteAddr }: Deno.Conn): string {
-  return "hostname" in remoteAddr ? remoteAddr.hostname : "unix socket";
 }
 
 function refuse(connection: ClientConnection): Promise<void> {

@@ -1,101 +1,28 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { scramKeys } from "../../pg/protocol/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
-import { freePort } from "../../tests/kits/base/ports.ts";
-import { needing } from "../../tests/kits/programs.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import { type AuditedCall, AuditTrail } from "../platform/observe/audit.ts";
+import { type AuditedCall, type AuditLog, AuditTrail } from "../platform/observe/audit.ts";
 import { proposerOf } from "../platform/state/propose.ts";
-import type { BridgeUser } from "./authentication.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
 
 /** So many clients are served at most until the bridge has heard that another has gone. */
 const MAX_ROUNDS = 100;
 
-interface Said {
-  readonly ok: boolean;
-  readonly out: string;
-  readonly error: string;
-}
-
-async function psql(port: number, user: string, password: string, sql: string, options = ""): Promise<Said> {
-  const { success, stdout, stderr } = await new Deno.Command("psql", {
-    args: [
-      "-X",
-      "-A",
-      "-t",
-      "-v",
-      "VERBOSITY=verbose",
-      "-c",
-      sql,
-      `host=127.0.0.1 port=${port} user=${user} dbname=pgraft connect_timeout=5`,
-    ],
-    env: { PGPASSWORD: password, PGOPTIONS: options },
-  }).output();
-  const decoder = new TextDecoder();
-  return { ok: success, out: decoder.decode(stdout).trim(), error: decoder.decode(stderr) };
-}
-
-Deno.test({
-  ...needing("psql calls the bridge over TCP, by a password, and no further than its role", "psql"),
-  fn: async () => {
-    const port = freePort();
-    const users = new Map<string, BridgeUser>([
-      ["pgraft_admin", { keys: scramKeys("all"), principal: "admin" }],
-      ["pgraft_monitor", { keys: scramKeys("some"), principal: "monitor" }],
-    ]);
-    const audited: AuditedCall[] = [];
-    const bridge = await startBridge({
-      context: await contextBeforeBootstrap(),
-      audit: { isEnabled: () => true, record: (one) => audited.push(one) },
-      traces: () => false,
-      socket: null,
-      tcp: { listen: { host: "127.0.0.1", port }, users },
-    });
-    try {
-      const ask = (user: string, password: string, sql: string) => psql(port, user, password, sql);
-      const leads = "select pgraft_is_leader()";
-      assertEquals((await ask("pgraft_admin", "all", leads)).out, "f");
-      assertEquals(
-        (await ask("pgraft_monitor", "some", "SELECT * FROM pgraft.pgraft_worker_status;")).out,
-        "INITIALIZING|f",
-      );
-      for (const [user, password] of [["pgraft_admin", "some"], ["x", "all"]]) {
-        const said = await ask(user ?? "", password ?? "", leads);
-        assertMatch(said.error, /password authentication failed/);
-      }
-      const refused: readonly (readonly [string, RegExp])[] = [
-        ["select pgraft_stop()", /42501/],
-        ["select pgraft_kv_put('a', 'b')", /42501/],
-        ["select nothing()", /42883/],
-        ["select * from pg_class", /42P01/],
-        ["select 1", /22023/],
-        ["select pgraft_get_leader(1)", /42883/],
-        [`CALL ${new TextEncoder().encode("{}").toHex()}`, /22023/],
-      ];
-      for (const [sql, code] of refused) {
-        assertMatch((await ask("pgraft_monitor", "some", sql)).error, code);
-      }
-      const call = new TextEncoder().encode(JSON.stringify({ operation: "pgraft_stop", arguments: [] })).toHex();
-      assertMatch((await ask("pgraft_admin", "all", `CALL ${call}`)).error, /42501/);
-      // Only the extension brings calls along.
-      const brought = await psql(port, "pgraft_admin", "all", "ANSWER", call);
-      assertMatch(brought.error, /55000/);
-      assertEquals(
-        audited.map((
-          { caller, from, call, kind, request, outcome },
-        ) => [`${caller} at ${from}: ${call} (${kind}) ${outcome}`, request]),
-        [
-          ["sql monitor at 127.0.0.1: pgraft_stop (control) 42501", {}],
-          ["sql monitor at 127.0.0.1: pgraft_kv_put (data) 42501", { key: "a", value: "b" }],
-          ["sql admin at 127.0.0.1: pgraft_stop (control) 42501", {}],
-        ],
-      );
-    } finally {
-      await bridge.stop();
+Deno.test("the bridge records the calls that change something, with the names of their arguments", async () => {
+  const audited: AuditedCall[] = [];
+  const audit: AuditLog = { isEnabled: () => true, record: (one) => audited.push(one) };
+  await withSocket(await contextBeforeBootstrap(), async (path) => {
+    for (const [operation, ...values] of [["pgraft_get_leader"], ["pgraft_kv_put", "a", "b"]] as const) {
+      using conn = (await bring(path, operation, values)).conn;
+      await conn.write(packet("Q", "ANSWER\0"));
+      await untilReady(conn);
     }
-  },
+  }, audit);
+  assertEquals(
+    audited.map(({ caller, from, call, kind, request, outcome }) => [caller, from, call, kind, request, outcome]),
+    [["sql function", "unix socket", "pgraft_kv_put", "data", { key: "a", value: "b" }, "RF002"]],
+  );
 });
 
 Deno.test("the bridge disconnects a client that does not speak its protocol, and serves others", async () =>
@@ -111,9 +38,13 @@ Deno.test("the bridge disconnects a client that does not speak its protocol, and
   }));
 
 /** A client on the socket that brings a call along, and what it is told until it is let in. */
-async function bring(path: string, operation: string): Promise<{ readonly conn: Deno.Conn; readonly told: string }> {
+async function bring(
+  path: string,
+  operation: string,
+  values: readonly string[] = [],
+): Promise<{ readonly conn: Deno.Conn; readonly told: string }> {
   const conn = await Deno.connect({ transport: "unix", path });
-  const call = new TextEncoder().encode(JSON.stringify({ operation, arguments: [] })).toHex();
+  const call = new TextEncoder().encode(JSON.stringify({ operation, arguments: values })).toHex();
   await conn.write(packet("", `\0\x03\0\0user\0pgraft\0options\0${call}\0\0`));
   return { conn, told: await untilReady(conn) };
 }
@@ -136,15 +67,13 @@ async function untilReady(conn: Deno.Conn): Promise<string> {
   return told;
 }
 
-async function withSocket(context: BridgeContext, run: (path: string) => Promise<void>): Promise<void> {
+async function withSocket(
+  context: BridgeContext,
+  run: (path: string) => Promise<void>,
+  audit: AuditLog = new AuditTrail("off"),
+): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-bridge-" });
-  const bridge = await startBridge({
-    context,
-    audit: new AuditTrail("off"),
-    traces: () => false,
-    socket: { directory, port: 5432 },
-    tcp: null,
-  });
+  const bridge = await startBridge({ directory, port: 5432 }, { context, audit, traces: () => false });
   try {
     await run(`${directory}/.s.PGSQL.7434`);
   } finally {

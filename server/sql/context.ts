@@ -61,5 +61,5 @@ export function requireLeader(context: BridgeContext): void {
   });
 }
 
-/** How many clients are served at once, on the socket and over TCP together. */
+/** How many clients are served at once. */
 export const MAX_CONNECTIONS: number = shareFiles(openFileLimit()).bridge;

@@ -1,14 +1,10 @@
-import { formatHostPort } from "../../base/mod.ts";
-import { scramKeys } from "../../pg/protocol/mod.ts";
 import { changeConfig, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { Health } from "../health/health.ts";
 import type { WatchHub } from "../kv/watch.ts";
-import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import type { BridgeUser } from "./authentication.ts";
-import { type BridgeListener, type BridgeOptions, startBridge } from "./bridge.ts";
+import { type BridgeListener, startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
 import { SqlExecutor } from "./executor.ts";
 import { ExtensionInstaller } from "./extension.ts";
@@ -68,13 +64,11 @@ export class SqlServices {
     const { node, local } = this.#ha;
     const { context, settings } = this;
     context.health.start(() => settings.live.healthPeriodMs);
-    this.#listener = await startBridge({
-      context,
-      audit: node.audit,
-      traces: () => settings.live.traceEnabled,
-      socket: local && { directory: local.instance.data.socketDir, port: node.config.postgresql.listen.port },
-      tcp: tcpOf(node),
-    });
+    if (!local) return;
+    this.#listener = await startBridge(
+      { directory: local.instance.data.socketDir, port: node.config.postgresql.listen.port },
+      { context, audit: node.audit, traces: () => settings.live.traceEnabled },
+    );
   }
 
   /** Call it after every Raft change. That is each batch of puts, so only services whose state changed are told. */
@@ -103,23 +97,4 @@ export class SqlServices {
     await this.#installer?.stop();
     await this.settings.stop();
   }
-}
-
-function tcpOf({ config, credentials }: LocalNode): BridgeOptions["tcp"] {
-  const { listen } = config.bridge;
-  if (!listen) return null;
-  const { tokens } = credentials;
-  const users = new Map<string, BridgeUser>();
-  const take = (): void => {
-    const { admin, read } = tokens.current();
-    users.clear();
-    if (admin) users.set("pgraft_admin", { keys: scramKeys(admin), principal: "admin" });
-    if (read) users.set("pgraft_monitor", { keys: scramKeys(read), principal: "monitor" });
-  };
-  take();
-  tokens.onChange(take);
-  if (users.size > 0) return { listen, users };
-  throw new Error(
-    `bridge.listen is ${formatHostPort(listen)}, and there is no api.token_file to authenticate its clients`,
-  );
 }

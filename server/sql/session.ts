@@ -3,7 +3,6 @@ import {
   bytesOfRawText,
   commandComplete,
   dataRow,
-  encodeRawMessage,
   encodeRawText,
   type ErrorFields,
   errorResponse,
@@ -14,15 +13,15 @@ import {
   rowDescription,
 } from "../../pg/protocol/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
-import { type AuditCaller, type CallDeadline, createCallDeadline, problemOfCall } from "../platform/http/problem.ts";
+import { type CallDeadline, createCallDeadline, problemOfCall } from "../platform/http/problem.ts";
 import { problemOf } from "../platform/http/request_handler.ts";
 import type { AuditLog } from "../platform/observe/audit.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { authenticate, type AuthMethod, sendReady } from "./authentication.ts";
 import { type ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import type { BridgeContext } from "./context.ts";
-import { executeStatement, isMutatingStatement, type Principal } from "./execute_statement.ts";
-import { type BridgeStatement, parseStatement, SqlProblem, toSqlError } from "./statement.ts";
+import { executeCall, isMutatingCall } from "./execute_statement.ts";
+import { readStartup, sendReady } from "./startup.ts";
+import { type BridgeCall, type BridgeStatement, parseStatement, SqlProblem, toSqlError } from "./statement.ts";
 
 /** How long a session may be idle. */
 const IDLE_TIMEOUT_MS = 600_000;
@@ -44,20 +43,17 @@ const EXECUTE_ARGUMENTS = ["sql", "kind", "database", "role"] as const;
 
 export interface SessionOptions {
   readonly context: BridgeContext;
-  readonly guard: AuthMethod;
   readonly audit: AuditLog;
-  /** The client's address. */
-  readonly from: string;
   /** Whether each call is logged. */
   readonly traces: () => boolean;
 }
 
 /** Serves one client until it disconnects or violates the protocol. */
 export async function serveSession(connection: ClientConnection, options: SessionOptions): Promise<void> {
-  const client = await authenticate(connection, options.guard);
-  if (client === null) return;
+  const startup = await readStartup(connection);
+  if (startup === null) return;
   const { node } = options.context;
-  const { principal, call } = client;
+  const { call } = startup;
   const maxBytes = CALL_OVERHEAD_BYTES + CALL_RATIO * node.config.raft.maxEntrySizeBytes;
   const gone = new AbortController();
   // Reading one message ahead detects a disconnect while a call is running.
@@ -67,7 +63,7 @@ export async function serveSession(connection: ClientConnection, options: Sessio
     return message;
   };
   const run = (body: RawText, startupCall: Promise<Outcome> | null): Promise<Outcome> =>
-    runQuery({ ...options, principal, signal: gone.signal }, body, startupCall);
+    runQuery({ ...options, signal: gone.signal }, body, startupCall);
   let ahead = readAhead();
   const startupCall = call === null ? null : run(encodeRawText(`CALL ${call}`), null);
   await sendReady(connection, node.version, startupCall && await earlyResult(startupCall));
@@ -88,7 +84,6 @@ export async function serveSession(connection: ClientConnection, options: Sessio
 }
 
 interface QueryContext extends SessionOptions {
-  readonly principal: Principal;
   /** Aborted when the client has gone. */
   readonly signal: AbortSignal;
 }
@@ -117,43 +112,41 @@ async function runQuery(query: QueryContext, body: RawText, startupCall: Promise
   const startedAtMs = clock.nowMs();
   const { signal } = query;
   const deadline = createCallDeadline({ nowMs: () => clock.nowMs(), endMs: Infinity, signal, id: null });
-  let statement: BridgeStatement | null = null;
+  let call: BridgeCall | null = null;
   try {
-    statement = parseStatement(textOfQuery(body));
+    const statement = parseStatement(textOfQuery(body));
+    if (statement.kind === "call") call = statement;
     if (statement.kind === "answer" && startupCall) return await startupCall;
     const outcome = await outcomeOf(query, statement, deadline);
     activity.ended(true);
-    auditStatement(query, statement, "done", startedAtMs);
+    if (call) auditCall(query, call, "done", startedAtMs);
     return outcome;
   } catch (error) {
     activity.ended(false);
-    const changes = statement !== null && isMutatingStatement(statement);
+    const changes = call !== null && isMutatingCall(call);
     const problem = problemOfCall(problemOf(error, changes), deadline);
     const fields = toSqlError(problem, changes);
-    if (statement) auditStatement(query, statement, fields.sqlState, startedAtMs);
+    if (call) auditCall(query, call, fields.sqlState, startedAtMs);
     if (fields.sqlState === "XX000") LOG.error("A call failed", { reason: messageOf(error) });
     return { kind: "failed", fields };
   }
 }
 
-/** Records a statement that changes something. */
-function auditStatement(
-  { audit, principal, from, context: { node } }: QueryContext,
-  statement: BridgeStatement,
+/** Records a call that changes something. */
+function auditCall(
+  { audit, context: { node } }: QueryContext,
+  call: BridgeCall,
   outcome: string,
   startedAtMs: number,
 ): void {
-  if (statement.kind !== "call" && statement.kind !== "select" || !isMutatingStatement(statement)) return;
-  const call = statement.kind === "call" ? statement.operation : statement.name;
-  const row = SQL_FUNCTIONS.find((one) => one.name === call);
-  const kind = row?.audit ?? "control";
+  if (!isMutatingCall(call)) return;
+  const { operation, arguments: values } = call;
+  const kind = SQL_FUNCTIONS.find((one) => one.name === operation)?.audit ?? "control";
   if (kind === "none") return;
-  const operation = row?.implementation.kind === "call" ? row.implementation.operation : call;
-  const values = statement.arguments ?? [];
-  const names = argumentsOf(call, operation, values.length);
+  const names = argumentsOf(operation, values.length);
   const request = Object.fromEntries(values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]));
   const tookMs = node.clock.nowMs() - startedAtMs;
-  audit.record({ kind, caller: CALLERS[principal], call, request, from, outcome, tookMs });
+  audit.record({ kind, caller: "sql function", call: operation, request, from: "unix socket", outcome, tookMs });
 }
 
 function textOfQuery(body: RawText): string {
@@ -165,35 +158,27 @@ function textOfQuery(body: RawText): string {
 }
 
 async function outcomeOf(
-  { context, principal, traces }: QueryContext,
+  { context, traces }: QueryContext,
   statement: BridgeStatement,
   deadline: CallDeadline,
 ): Promise<Outcome> {
   const kind = "done";
   switch (statement.kind) {
-    case "empty":
-      return { kind, messages: encodeRawMessage("I"), json: null, encoding: null };
     case "answer":
       throw new SqlProblem("55000", "The startup message contained no call");
     case "set_encoding": {
       const encoding = statement.encoding.toUpperCase();
-      if (principal !== "extension" && encoding !== "UTF8") {
-        throw new SqlProblem("22023", "The bridge speaks UTF8 only");
-      }
       const messages = parameterStatus("client_encoding", encoding) + commandComplete("SET");
       return { kind, messages, json: null, encoding };
     }
-    default: {
+    case "call": {
       const startedAtMs = context.node.clock.nowMs();
-      const caller = { principal, deadline };
-      const { columns, rows } = await executeStatement(context, statement, caller);
+      const json = await executeCall(context, statement, deadline);
       if (traces()) {
-        const name = statement.kind === "call" ? statement.operation : statement.name;
         const ms = Number((context.node.clock.nowMs() - startedAtMs).toFixed(3));
-        LOG.info("Answered a call", { operation: name, ms });
+        LOG.info("Answered a call", { operation: statement.operation, ms });
       }
-      const messages = rowDescription(columns) + rows.map(dataRow).join("") + commandComplete(`SELECT ${rows.length}`);
-      const json = statement.kind === "call" ? rows[0]?.[0] ?? null : null;
+      const messages = rowDescription(["answer"]) + dataRow([json]) + commandComplete("SELECT 1");
       return { kind, messages, json, encoding: null };
     }
   }
@@ -209,14 +194,8 @@ function inAscii(fields: ErrorFields): ErrorFields {
   };
 }
 
-const CALLERS: Readonly<Record<Principal, AuditCaller>> = {
-  extension: "sql function",
-  monitor: "sql monitor",
-  admin: "sql admin",
-};
-
-function argumentsOf(name: string, operation: string, count: number): readonly string[] {
-  if (name === "pgraft_execute") return EXECUTE_ARGUMENTS;
+function argumentsOf(operation: string, count: number): readonly string[] {
+  if (operation === "pgraft_execute") return EXECUTE_ARGUMENTS;
   const row = SQL_FUNCTIONS.find((one) =>
     one.implementation.kind === "call" && one.implementation.operation === operation && one.arguments.length === count
   );

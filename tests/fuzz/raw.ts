@@ -34,6 +34,11 @@ export function cutsOf(bytes: Uint8Array): readonly Uint8Array[] {
 export async function sendToPort(port: number, bytes: Bytes, maxBytes: number): Promise<Bytes> {
   const conn = await Deno.connect({ hostname: "127.0.0.1", port });
   conn.setNoDelay(true);
+  return await sendAndClose(conn, bytes, maxBytes);
+}
+
+/** Like {@linkcode sendToPort}, on a connection that is open. */
+export async function sendAndClose(conn: Deno.Conn, bytes: Bytes, maxBytes: number): Promise<Bytes> {
   try {
     const speaking = speak(conn, bytes);
     const heard = await inTime("the end of a connection", listen(conn, maxResponseBytesFor(maxBytes, bytes)));
@@ -45,7 +50,7 @@ export async function sendToPort(port: number, bytes: Bytes, maxBytes: number): 
 }
 
 /** Ignores write errors: the server may close the connection before the input ends. */
-async function speak(conn: Deno.TcpConn, bytes: Bytes): Promise<void> {
+async function speak(conn: Deno.Conn, bytes: Bytes): Promise<void> {
   try {
     for (const part of cutsOf(bytes)) {
       for (let at = 0; at < part.length;) {
@@ -61,7 +66,7 @@ async function speak(conn: Deno.TcpConn, bytes: Bytes): Promise<void> {
   }
 }
 
-async function listen(conn: Deno.TcpConn, maxBytes: number): Promise<Bytes> {
+async function listen(conn: Deno.Conn, maxBytes: number): Promise<Bytes> {
   const parts: Uint8Array[] = [];
   let size = 0;
   const chunk = new Uint8Array(CHUNK_BYTES);

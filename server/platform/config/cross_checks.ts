@@ -10,7 +10,7 @@ import {
 import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
 import { ROUTER_SETTINGS } from "../../router/settings.ts";
 import { settingName } from "./setting_names.ts";
-import { API_SETTINGS, BRIDGE_SETTINGS, CLUSTER_SETTINGS, NODE_SETTINGS, RAFT_SETTINGS } from "./settings.ts";
+import { API_SETTINGS, CLUSTER_SETTINGS, NODE_SETTINGS, RAFT_SETTINGS } from "./settings.ts";
 import type { SettingDefinition } from "./value_types.ts";
 import type { SettingValues } from "./values.ts";
 
@@ -138,7 +138,6 @@ function checkPorts(values: SettingValues): void {
     POSTGRESQL_SETTINGS.listen,
     ROUTER_SETTINGS.readWrite,
     ROUTER_SETTINGS.readOnly,
-    BRIDGE_SETTINGS.listen,
   ];
   for (const [at, later] of rows.entries()) {
     const earlier = rows.slice(0, at).find((row) => collide(values.get(row), values.get(later)));
@@ -156,9 +155,9 @@ function checkPorts(values: SettingValues): void {
 function checkApi(values: SettingValues): void {
   const { listen, trustLoopback, tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, readTokenFile, routeTokenFile } =
     API_SETTINGS;
-  const isExposed = (address?: HostPort | null): boolean => !!address && !isLoopback(address.host);
+  const address = values.get(listen);
   // Loopback trust needs a loopback listener: forwarded remote clients could otherwise appear to be local.
-  if (values.get(trustLoopback) && isExposed(values.get(listen))) {
+  if (values.get(trustLoopback) && address && !isLoopback(address.host)) {
     refusePair(
       values,
       trustLoopback,
@@ -169,21 +168,12 @@ function checkApi(values: SettingValues): void {
   const isHalf = refuseAlone(values, tlsCert, tlsKey, "; set both or none") ||
     refuseAlone(values, tlsKey, tlsCert, "; set both or none");
   if (!isHalf) [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));
-  refuseAlone(values, BRIDGE_SETTINGS.listen, tokenFile, ", whose token is the password there; set it too");
   refuseAlone(values, readTokenFile, tokenFile, "; set it too");
   for (const weaker of [readTokenFile, routeTokenFile]) {
     if (!values.get(tokenFile) || values.get(tokenFile) !== values.get(weaker)) continue;
     values.refuseValue(
       weaker,
       ", the same as api.token_file; allowed: a file of its own, or its token would allow changes too",
-    );
-  }
-  // The SQL listener has no TLS, so an administrator's traffic must stay on loopback.
-  if (isExposed(values.get(BRIDGE_SETTINGS.listen))) {
-    values.refuseValue(
-      BRIDGE_SETTINGS.listen,
-      ", which other machines reach, and there is no TLS; allowed: an address " +
-        "of loopback, which others reach through a tunnel such as that of ssh",
     );
   }
 }

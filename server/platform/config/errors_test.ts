@@ -111,10 +111,6 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   [["--postgresql-listen=127.0.0.1:6000", "--router-read-only="], []],
   [["--api-listen=127.0.0.2:7400"], []],
   [["--router-read-only=", "--router-read-write=127.0.0.1:7433"], []],
-  [["--bridge-listen=0.0.0.0:7434", "--api-token-file=/t"], [
-    "--bridge-listen: bridge.listen is 0.0.0.0:7434 (--bridge-listen), which other machines reach, and there is no TLS; allowed: an address of loopback, which others reach through a tunnel such as that of ssh",
-  ]],
-  [["--bridge-listen=[::1]:7434", "--api-token-file=/t"], []],
   [["--api-tls-key=/k"], [
     "--api-tls-key: api.tls_key is /k (--api-tls-key), but api.tls_cert is not set; set both or none",
   ]],

@@ -21,7 +21,7 @@ interface FreeValues {
   readonly hba: readonly NamedHbaRule[];
 }
 
-/** The configuration of a node. The router's and the bridge's ports are null if PostgreSQL is not managed. */
+/** The configuration of a node. The router's ports are null if PostgreSQL is not managed. */
 export interface NodeConfig extends TableValues {
   readonly postgresql: TableValues["postgresql"] & FreeValues;
 }
@@ -36,7 +36,7 @@ export function buildConfig(values: SettingValues): NodeConfig {
     ]),
   );
   const config = sections as TableValues;
-  const { postgresql, bridge, router } = config;
+  const { postgresql, router } = config;
   return {
     ...config,
     postgresql: {
@@ -45,7 +45,7 @@ export function buildConfig(values: SettingValues): NodeConfig {
       hba: [...values.free["postgresql.hba"]].map(([name, { text }]) => ({ name, rule: text })),
     },
     ...!postgresql.managed &&
-      { bridge: { ...bridge, listen: null }, router: { ...router, readWrite: null, readOnly: null } },
+      { router: { ...router, readWrite: null, readOnly: null } },
   };
 }
 

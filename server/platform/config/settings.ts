@@ -402,19 +402,13 @@ export const API_SETTINGS = {
   }),
 };
 
-/** `[bridge]`: SQL functions and how they reach this node. */
+/** `[bridge]`: the extension that holds the SQL functions. */
 export const BRIDGE_SETTINGS = {
   createExtension: defineSetting({
     key: "create_extension",
     type: BOOLEAN_TYPE,
     default: "true",
     help: "Whether the extension pgraft is created and upgraded automatically in the database postgres",
-  }),
-  listen: defineSetting({
-    key: "listen",
-    type: optionalType(ADDRESS_TYPE, "off"),
-    default: "",
-    help: "Where psql may call the functions of this node over TCP, with a token of the HTTP interface as password",
   }),
 };
 

@@ -81,10 +81,6 @@ export type AuditCaller =
   | "loopback"
   /** A function of the extension, which has checked its caller's rights in PostgreSQL. */
   | "sql function"
-  /** The role `pgraft_admin` of the bridge's own listener. */
-  | "sql admin"
-  /** The role `pgraft_monitor` of the same listener. */
-  | "sql monitor"
   /** Access was denied. */
   | "nobody";
 

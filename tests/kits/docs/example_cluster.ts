@@ -28,8 +28,6 @@ members = 1@10.0.0.1:7400, 2@10.0.0.2:7400, 3@10.0.0.3:7400
 [postgresql.hba]
 network = host all postgres 10.0.0.0/8 trust
 loopback = host all postgres 127.0.0.1/32 trust
-[bridge]
-listen = 127.0.0.1:7434
 [api]
 listen = 0.0.0.0:8008
 token_file = /etc/pgraft/token

@@ -10,7 +10,7 @@ import {
 } from "../../../pg/protocol/mod.ts";
 
 /** The key with which a client proves a password. pgraft itself only recovers such keys. */
-export function clientKeyOf(password: string, salt: string, iterations = 4096): Uint8Array {
+function clientKeyOf(password: string, salt: string, iterations = 4096): Uint8Array {
   const salted = pbkdf2Sync(password, Uint8Array.fromBase64(salt), iterations, 32, "sha256");
   return createHmac("sha256", salted).update("Client Key").digest();
 }

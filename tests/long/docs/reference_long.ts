@@ -14,8 +14,6 @@ async function connect({ run, retry }: DocMachine): Promise<void> {
   await retry(routedSql("create database app"));
   await run(docBlock("docs/node.md#psql"));
   await run(docBlock("docs/sql.md#files"));
-  const password = "export PGPASSWORD=$(cat /etc/pgraft/read_token)\n";
-  assertMatch(await run(password + docBlock("docs/sql.md#bridge")), /3 rows/);
   await run(`${docBlock("docs/reference/api.md#variables")}
     curl -f -H "$AUTH" "$API/v1/status"`);
 }
