@@ -4,7 +4,7 @@ import type { Ha } from "./ha/ha.ts";
 import { runScheduledJobs } from "./ha/jobs.ts";
 import { Placement } from "./ha/placement.ts";
 import { exportKeys } from "./kv/export.ts";
-import { KV, runLeaseClock } from "./kv/state.ts";
+import { KV } from "./kv/state.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import type { Routing } from "./router/service.ts";
 import type { SqlServices } from "./sql/services.ts";
@@ -32,7 +32,7 @@ export class Member {
     ha.reports.start();
     this.#policy = ha.policy.run(this.#stopPolicy.signal);
     const backups = this.#backups = local && new BackupService(ha, local, () => exportKeys(node.state(KV)));
-    this.#loops = Promise.all([runScheduledJobs(ha), new Placement(ha).run(), runLeaseClock(node)]);
+    this.#loops = Promise.all([runScheduledJobs(ha), new Placement(ha).run()]);
     this.started = backups === null ? Promise.resolve() : ha.agent.start({
       ...backups.ports,
       checkRemoval: () => backups.checkRemoval(),

@@ -28,8 +28,6 @@ import { clusterRoutes } from "./health/status.ts";
 import { webhookRoutes } from "./health/webhook.ts";
 import { WEBHOOK } from "./health/webhook_state.ts";
 import { etcdRoutes } from "./kv/etcd.ts";
-import { etcdLeaseRoutes } from "./kv/etcd_leases.ts";
-import { etcdWatchRoutes } from "./kv/etcd_watch.ts";
 import { kvRoutes } from "./kv/routes.ts";
 import { defineKvMetrics, keyUsageOf, KV, REPLICATED_LOG } from "./kv/state.ts";
 import { WatchHub, watchRoutes } from "./kv/watch.ts";
@@ -154,8 +152,6 @@ export class Node {
       ...kvRoutes(node),
       ...watchRoutes(node, hub),
       ...etcdRoutes(node),
-      ...etcdLeaseRoutes(node),
-      ...etcdWatchRoutes(node, hub),
       ...sqlRoutes(ha),
       ...patroniStatusRoutes(health),
       ...patroniChangeRoutes(ha),

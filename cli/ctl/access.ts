@@ -243,7 +243,7 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
       "The token alone goes to standard output, this once: the cluster keeps its hash only. It is valid on " +
       "every node, for --token-file here and as Authorization: Bearer elsewhere. Its name appears in the " +
       "audit log and in the history of configuration.",
-      "The right to operate includes that to read, and the right to administer includes both. The right keys is for applications: it allows only keys, leases and watches. The right to route is for pgraft router, and allows nothing else.",
+      "The right to operate includes that to read, and the right to administer includes both. The right keys is for applications: it allows only keys and watches. The right to route is for pgraft router, and allows nothing else.",
     ],
     examples: {
       "(umask 077; pgraft ctl token create deploy --right operate > deploy.token)":

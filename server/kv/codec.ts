@@ -40,7 +40,7 @@ export type ValueOf<C> = C extends Codec<infer T> ? T : never;
 type Fields = Readonly<Record<string, Codec<unknown>>>;
 
 /** A field is optional if its codec accepts `undefined`. */
-export type Struct<F> =
+type Struct<F> =
   & { readonly [K in keyof F]?: ValueOf<F[K]> }
   & { readonly [K in keyof F as undefined extends ValueOf<F[K]> ? never : K]: ValueOf<F[K]> };
 
@@ -57,7 +57,7 @@ export const BYTE_STRING: Codec<ByteString> = { write: writeLengthPrefixed, read
 export const BOOLEAN: Codec<boolean> = oneOf([false, true]);
 
 /** One byte: the value's position in `values`. */
-export function oneOf<const T>(values: readonly T[]): Codec<T> {
+function oneOf<const T>(values: readonly T[]): Codec<T> {
   return {
     write: (writer, value) => writeByte(writer, values.indexOf(value)),
     read(reader): T {

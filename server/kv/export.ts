@@ -15,8 +15,7 @@ async function recordsAt(kv: KvMachine, revision: number): Promise<KvRecord[] | 
   for (let key = "\0";; await setImmediate()) {
     const page = kv.listAt({ key, rangeEnd: "\0" }, revision, { limit: PAGE_KEYS });
     if (page === null) return null;
-    // A lease belongs to a client of this cluster, so its keys would only block others after a restore.
-    records.push(...page.records.filter(({ lease }) => lease === 0));
+    records.push(...page.records);
     if (!page.more) return records;
     key = `${page.records.at(-1)?.key}\0`;
   }

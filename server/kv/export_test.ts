@@ -8,15 +8,13 @@ function apply(kv: KvMachine, data: Uint8Array): void {
   kv.applyOperation({ kind: "custom", data }, kv.getLastAppliedIndex() + 1);
 }
 
-Deno.test("a backup has the keys of one revision, without those of leases, while Raft takes a snapshot", async () => {
+Deno.test("a backup has the keys of one revision, also while Raft takes a snapshot", async () => {
   const kv = createKvMachine();
-  const put = (key: string, lease = 0): void =>
-    apply(kv, encodeKvOperation({ type: "put", key, value: `${kv.revision()}`, lease, returnPrevious: false }));
+  const put = (key: string): void =>
+    apply(kv, encodeKvOperation({ type: "put", key, value: `${kv.revision()}`, returnPrevious: false }));
   for (let at = 0; at < 10_050; at++) put(`key${at}`);
   const all = { key: "\0", rangeEnd: "\0" };
   const { records } = kv.list(all, { limit: Infinity });
-  apply(kv, encodeKvOperation({ type: "lease_grant", id: 1, ttlMs: 1000 }));
-  put("lock", 1);
   kv.createSnapshot(0);
   const exporting = exportKeys(kv);
   for (const key of ["key9999", "later"]) put(key);

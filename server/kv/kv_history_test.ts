@@ -44,23 +44,17 @@ Deno.test("changes() returns every revision once, whole and in order", () => {
   const machine = createKvMachine();
   put(machine, "a", "1");
   put(machine, "a", "2");
-  apply(machine, {
-    type: "transaction",
-    comparisons: [],
-    success: [
-      { type: "put", key: "b", value: "3", returnPrevious: false },
-      { type: "delete", key: "a", rangeEnd: "", returnPrevious: false },
-    ],
-    failure: [],
-  });
+  put(machine, "b", "3");
+  apply(machine, { type: "delete_all" });
   // Nothing there to delete: no revision.
-  apply(machine, { type: "delete", key: "z", rangeEnd: "", returnPrevious: false });
-  apply(machine, { type: "compare_and_set", key: "b", expected: { type: "value", value: "3" }, value: null });
-  const all = [[1, "a=1"], [2, "a=2 was 1"], [3, "b=3", "a=- was 2"], [4, "b=- was 3"]];
+  apply(machine, { type: "delete", key: "z" });
+  put(machine, "b", "4");
+  apply(machine, { type: "compare_and_set", key: "b", expected: { type: "value", value: "4" }, value: null });
+  const all = [[1, "a=1"], [2, "a=2 was 1"], [3, "b=3"], [4, "a=- was 2", "b=- was 3"], [5, "b=4"], [6, "b=- was 4"]];
   assertEquals(shown(follow(machine, 1)), all);
   assertEquals(shown(follow(machine, 3)), all.slice(2));
-  assertEquals(shown(follow(machine, 5)), []);
-  assertEquals(shown(follow(machine, 1, prefixRange("b"))), [[3, "b=3"], [4, "b=- was 3"]]);
+  assertEquals(shown(follow(machine, 7)), []);
+  assertEquals(shown(follow(machine, 1, prefixRange("b"))), [[3, "b=3"], [4, "b=- was 3"], ...all.slice(4)]);
 });
 
 Deno.test("changes() after a revision that has not come yet are none, and it waits for that one", () => {
@@ -83,7 +77,7 @@ Deno.test("a revision that is partly forgotten is wholly forgotten", () => {
   const machine = createKvMachine();
   for (let n = 0; n <= MAX_HISTORY_CHANGES; n++) put(machine, `k${n}`);
   const before = machine.revision();
-  apply(machine, { type: "delete", ...EVERYTHING, returnPrevious: false });
+  apply(machine, { type: "delete_all" });
   assertEquals(machine.oldestRevision(), before + 2);
   put(machine, "a");
   assertEquals(follow(machine, before + 1), null);
@@ -134,11 +128,7 @@ Deno.test("a copy of a store's keys that follows its changes stays the same", ()
     for (let step = 0; step < 3000; step++) {
       const key = `k${randomBelow(random, 30)}`;
       if (randomBelow(random, 4) > 0) put(machine, key, `${step}`);
-      else {
-        const rangeEnd = randomBelow(random, 10) === 0 ? key + "~" : "";
-        const returnPrevious = false;
-        apply(machine, { type: "delete", key, rangeEnd, returnPrevious });
-      }
+      else apply(machine, randomBelow(random, 20) === 0 ? { type: "delete_all" } : { type: "delete", key });
       if (randomBelow(random, 10) > 0) continue;
       const next = machine.changes({ ...EVERYTHING, after });
       assert(next.type === "changes");
@@ -164,11 +154,7 @@ Deno.test("listAt() shows what list() did at that revision", () => {
     for (let step = 0; step < 400; step++) {
       const key = `k${randomBelow(random, 40)}`;
       if (randomBelow(random, 3) > 0) put(machine, key, `${step}`);
-      else {
-        const rangeEnd = randomBelow(random, 5) === 0 ? key + "~" : "";
-        const returnPrevious = false;
-        apply(machine, { type: "delete", key, rangeEnd, returnPrevious });
-      }
+      else apply(machine, randomBelow(random, 20) === 0 ? { type: "delete_all" } : { type: "delete", key });
       past.set(machine.revision(), shown(null, 3));
     }
     for (const [revision, listing] of past) {

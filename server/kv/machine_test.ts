@@ -12,13 +12,11 @@ import { createKvMachine, type KvMachine } from "./machine.ts";
 import {
   decodeKvResult,
   encodeKvOperation,
-  type KvComparison,
   type KvOperation,
   type KvOperationOf,
   type KvRange,
   type KvRecord,
   type KvResult,
-  type KvStep,
   prefixRange,
 } from "./operation.ts";
 
@@ -181,7 +179,7 @@ Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state 
     ["a piece twice", [header, first, first], "out of order"],
     ["swapped pieces", [header, second, first], "out of order"],
     ["a cut piece", [header, first.slice(0, -1)], "damaged"],
-    ["another format", [new Uint8Array([0, 9, 0, 0, 0, 0, 0])], "header"],
+    ["another format", [new Uint8Array([0, 9, 0, 0, 0])], "header"],
   ];
   for (const [name, damaged, message] of cases) {
     const machine = createKvMachine();
@@ -202,11 +200,11 @@ Deno.test("applyOperation() answers nonsense with a refusal and changes nothing"
   const cases: [string, Uint8Array][] = [
     ["no bytes", new Uint8Array()],
     ["an unknown operation", new Uint8Array([99, 0, 1, 97, 0])],
-    ["an invalid boolean", new Uint8Array([1, 1, 97, 0, 128])],
+    ["an invalid boolean", new Uint8Array([0, 1, 97, 0, 128, 0])],
     ["a cut operation", put1.slice(0, -1)],
     ["something behind it", new Uint8Array([...put1, 0])],
     ["a length beyond the end", new Uint8Array([0, 200, 1, 97])],
-    ["an endless number", new Uint8Array([1, 0, ...Array(12).fill(0xff)])],
+    ["an endless number", new Uint8Array([1, ...Array(12).fill(0xff)])],
   ];
   const machine = createKvMachine();
   const digest = machine.digest();
@@ -234,30 +232,16 @@ Deno.test("applyOperation() refuses what would enlarge a full store, and nothing
   const expected = { type: "mod_revision", modRevision: 0 } as const;
   const created = apply(machine, { type: "compare_and_set", key: "c", expected, value: "1" });
   assertEquals(created.type, "refused");
-  apply(machine, { type: "delete", ...EVERYTHING, returnPrevious: false });
+  apply(machine, { type: "delete_all" });
   assertEquals(machine.sizeBytes(), 0);
   assertEquals(put(machine, "c", "1").type, "put");
 });
 
-Deno.test("an operation whose result would be too large is refused, and changes nothing", () => {
+Deno.test("list() ends with the record that reaches maxBytes", () => {
   const machine = createKvMachine();
-  for (let i = 0; i < 30; i++) put(machine, `k${i + 10}`, "x".repeat(100_000));
-  const reads = (key: string) => Array(30).fill({ type: "range", key, rangeEnd: "", limit: 1 });
-  const write = { type: "put", key: "new", value: "x".repeat(100_000), returnPrevious: false } as const;
-  const transaction = { type: "transaction", comparisons: [], failure: [], atMs: 0 } as const;
-  assertEquals(
-    [
-      apply(machine, { type: "delete", ...EVERYTHING, returnPrevious: true }).type,
-      apply(machine, { ...transaction, success: reads("k10") }).type,
-      apply(machine, { ...transaction, success: [write, ...reads("new")] }).type,
-    ],
-    ["refused", "refused", "refused"],
-  );
-  assertEquals(machine.list(EVERYTHING).count, 30);
-  const { records, more } = machine.list(EVERYTHING, { maxBytes: 250_000 });
-  assertEquals([records.length, more], [3, true]);
-  const result = apply(machine, { type: "delete", ...prefixRange("k1"), returnPrevious: true });
-  assertEquals(result.type === "delete" && result.previous.length, 10);
+  for (let i = 0; i < 5; i++) put(machine, `k${i}`, "x".repeat(100_000));
+  const { records, count, more } = machine.list(EVERYTHING, { maxBytes: 250_000 });
+  assertEquals([records.length, count, more], [3, 5, true]);
 });
 
 Deno.test("prefixRange() covers exactly the keys that begin so", () => {
@@ -267,71 +251,39 @@ Deno.test("prefixRange() covers exactly the keys that begin so", () => {
   }
 });
 
-function transaction(
-  machine: KvMachine,
-  success: readonly KvStep[],
-  comparisons: readonly KvComparison[] = [],
-): KvResult {
-  return apply(machine, { type: "transaction", comparisons, success, failure: [] });
-}
-
-const SET = { type: "put", value: "1", returnPrevious: false } as const;
-const DROP = { type: "delete", returnPrevious: false } as const;
-
-const FAULTS: readonly (readonly [string, readonly KvStep[], RegExp])[] = [
-  ["the same key set twice", [{ ...SET, key: "a" }, { ...SET, key: "a" }], /duplicate key/],
-  ["a key set and deleted", [{ ...SET, key: "b" }, { ...DROP, key: "a", rangeEnd: "c" }], /duplicate key/],
-  ["no key", [{ ...SET, key: "" }], /key is not provided/],
-  ["too many steps", Array.from({ length: 129 }, (_, n) => ({ ...SET, key: `k${n}` })), /too many operations/],
-  ["more than fits", [{ ...SET, key: "x", value: "y".repeat(2000) }], /full/],
-];
-
-for (const [what, steps, message] of FAULTS) {
-  Deno.test(`a transaction with ${what} is refused and changes nothing`, () => {
-    const machine = createKvMachine({ maxSizeBytes: 2000 });
-    put(machine, "a", "1");
-    const digest = machine.digest();
-    const result = transaction(machine, steps);
-    assert(result.type === "refused");
-    assert(message.test(result.message), result.message);
-    assertEquals(machine.digest(), digest);
-  });
-}
-
-Deno.test("a transaction compares a bounded number of keys", () => {
+Deno.test("a compaction forgets changes on every member, and is refused as etcd does", () => {
   const machine = createKvMachine();
-  for (let n = 0; n < 5001; n++) put(machine, `k${n}`, "");
-  const all: KvComparison = { ...EVERYTHING, relation: "greater", operand: { type: "version", number: 0 } };
-  assertEquals(transaction(machine, [], [all]).type, "transaction");
-  const twice = transaction(machine, [], [all, all]);
-  assert(twice.type === "refused" && twice.reason === "invalid");
-});
-
-Deno.test("all changes of a transaction have one revision", () => {
-  const machine = createKvMachine();
-  put(machine, "a", "1");
-  transaction(machine, [{ ...DROP, key: "a", rangeEnd: "" }, { ...SET, key: "b" }, { ...SET, key: "c" }]);
-  assertEquals(machine.revision(), 2);
-  assertEquals(everything(machine).map(({ key, modRevision }) => [key, modRevision]), [["b", 2], ["c", 2]]);
+  for (const key of ["a", "b", "c", "d"]) put(machine, key, "");
+  const compact = (on: KvMachine, revision: number): string => {
+    const result = apply(on, { type: "compact", revision });
+    return result.type === "refused" ? result.message : result.type;
+  };
+  assertEquals(compact(machine, 2), "compact");
+  assertEquals(machine.oldestRevision(), 3);
+  const compacted = "etcdserver: mvcc: required revision has been compacted";
+  assertEquals([compact(machine, 2), compact(machine, 0)], [compacted, compacted]);
+  assertEquals(compact(machine, 5), "etcdserver: mvcc: required revision is a future revision");
+  const index = machine.getLastAppliedIndex();
+  assertEquals(compact(restore(machine.createSnapshot(index), index), 2), compacted);
+  assertEquals(compact(machine, 4), "compact");
+  assertEquals(machine.oldestRevision(), 5);
 });
 
 Deno.test("a record says when it was made and when it was last set, whatever set it, and a snapshot keeps that", () => {
   const machine = createKvMachine();
   let atMs = 1_800_000_000_000;
-  const timesAfter = (operation: KvOperationOf<"put" | "compare_and_set" | "transaction">): (number | undefined)[] => {
+  const timesAfter = (operation: KvOperationOf<"put" | "compare_and_set">): (number | undefined)[] => {
     atMs += 1000;
     apply(machine, { ...operation, atMs });
     const record = machine.get("a");
     return [record?.createdAtMs, record?.updatedAtMs];
   };
-  const set = { ...SET, key: "a" };
+  const set = { type: "put", key: "a", value: "1", returnPrevious: false } as const;
   const expected = { type: "mod_revision", modRevision: 2 } as const;
-  const none = { comparisons: [], failure: [] };
   const made = atMs + 1000;
   assertEquals(timesAfter(set), [made, made]);
   assertEquals(timesAfter(set), [made, made + 1000]);
   assertEquals(timesAfter({ type: "compare_and_set", key: "a", expected, value: "2" }), [made, made + 2000]);
-  assertEquals(timesAfter({ type: "transaction", success: [set], ...none }), [made, made + 3000]);
   const copy = createKvMachine();
   const index = machine.getLastAppliedIndex();
   const restore = copy.restoreFromSnapshot(index);
@@ -339,6 +291,6 @@ Deno.test("a record says when it was made and when it was last set, whatever set
   restore.done();
   assertEquals(copy.get("a"), machine.get("a"));
   assertEquals(copy.digest(), machine.digest());
-  apply(machine, { ...DROP, key: "a", rangeEnd: "" });
-  assertEquals(timesAfter(set), [made + 4000, made + 4000]);
+  apply(machine, { type: "delete", key: "a" });
+  assertEquals(timesAfter(set), [made + 3000, made + 3000]);
 });

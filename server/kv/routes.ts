@@ -1,23 +1,26 @@
-import { bytesToByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
+import { bytesToByteString, type ByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
 import { ASSUMED_BYTES } from "../platform/http/caller_load.ts";
 import { type CallerIdentity, Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { etcdProblem, fromBase64, isEtcdError } from "./etcd_body.ts";
+import { fromBase64 } from "./etcd_body.ts";
 import type { LogEntry } from "./log_machine.ts";
 import {
   decodeKvResult,
   encodeKvOperation,
   type KvExpectation,
   type KvOperation,
-  type KvRange,
   type KvRecord,
   type KvResult,
   prefixRange,
 } from "./operation.ts";
-import { MAX_RETURNED_BYTES } from "./machine.ts";
 import { KV_API, type KvRecordJson, type LogEntryJson } from "./schemas.ts";
 import { appendToLog, KV, REPLICATED_LOG } from "./state.ts";
+
+/** The size limit for the records of a list. The last record may exceed it. */
+const MAX_LIST_BYTES = 2 * 1024 * 1024;
+/** The gRPC status with which etcd refuses a revision. */
+const GRPC_OUT_OF_RANGE = 11;
 
 /** The routes of the key-value store. */
 export function kvRoutes(node: LocalNode): Route[] {
@@ -26,12 +29,12 @@ export function kvRoutes(node: LocalNode): Route[] {
     ...bindRoutes(KV_API, {
       "GET /v1/kv": async ({ prefix, limit, stale }, { identity }) => {
         const key = textToByteString(prefix);
-        requireKeys(identity, { key });
+        requireKey(identity, key);
         const kv = node.state(KV);
         const range = prefixRange(key);
         const { listing, revision } = await node.readAt(
           stale,
-          () => ({ listing: kv.list(range, { limit, maxBytes: MAX_RETURNED_BYTES }), revision: kv.revision() }),
+          () => ({ listing: kv.list(range, { limit, maxBytes: MAX_LIST_BYTES }), revision: kv.revision() }),
         );
         const { records, count, more } = listing;
         return { kvs: records.map(kvRecordToJson), count, more, revision };
@@ -40,7 +43,7 @@ export function kvRoutes(node: LocalNode): Route[] {
         const name = exact || inPath;
         const kv = node.state(KV);
         const key = textToByteString(name);
-        requireKeys(identity, { key });
+        requireKey(identity, key);
         const { record, revision } = await node.readAt(stale, () => ({ record: kv.get(key), revision: kv.revision() }));
         if (record) return { ...kvRecordToJson(record), revision };
         const detail = `The key "${name}" does not exist`;
@@ -62,12 +65,7 @@ export function kvRoutes(node: LocalNode): Route[] {
       "DELETE /v1/kv/:key*": async ({ key: name, exact_key: exact, if_revision: modRevision }, call) => {
         const key = textToByteString(exact || name);
         if (modRevision === null) {
-          const result = await commitKvOperation(node, call, {
-            type: "delete",
-            key,
-            rangeEnd: "",
-            returnPrevious: false,
-          });
+          const result = await commitKvOperation(node, call, { type: "delete", key });
           const deleted = result.type === "delete" ? result.deleted : 0;
           return { revision: result.revision, deleted };
         }
@@ -96,7 +94,7 @@ type KvSuccess = Exclude<KvResult, { type: "refused" }>;
 
 /** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
 export async function commitKvOperation(node: LocalNode, call: RouteCall, operation: KvOperation): Promise<KvSuccess> {
-  requireOperation(node, call.identity, operation);
+  if ("key" in operation) requireKey(call.identity, operation.key);
   if (returnsRecords(operation)) await call.open?.reserve(ASSUMED_BYTES.read, call.body.length);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(await node.proposer.proposeOnce(KV, data, call));
@@ -114,14 +112,15 @@ export async function commitKvOperation(node: LocalNode, call: RouteCall, operat
 }
 
 function returnsRecords(operation: KvOperation): boolean {
-  return operation.type === "compare_and_set" || operation.type === "transaction" ||
-    "returnPrevious" in operation && operation.returnPrevious;
+  return operation.type === "compare_and_set" || operation.type === "put" && operation.returnPrevious;
 }
 
-function refusalProblem(refusal: Extract<KvResult, { type: "refused" }>): Problem {
-  if (isEtcdError(refusal.message)) return etcdProblem(refusal.message);
-  const code = refusal.reason === "full" ? "busy" : "bad_request";
-  return new Problem(code, refusal.message);
+function refusalProblem({ reason, message }: Extract<KvResult, { type: "refused" }>): Problem {
+  if (reason === "out_of_range") {
+    // Only etcd's compaction is refused for this reason, so the problem also has the fields of etcd's errors.
+    return new Problem("bad_request", message, { extra: { error: message, message, code: GRPC_OUT_OF_RANGE } });
+  }
+  return new Problem(reason === "full" ? "busy" : "bad_request", message);
 }
 
 export function kvRecordToJson(record: KvRecord): KvRecordJson {
@@ -185,40 +184,14 @@ function entryToJson({ position, data }: LogEntry): LogEntryJson {
   return { index: position, ...bytesToJson("data", bytesToByteString(data)) };
 }
 
-// Keeps a token with the right `keys` within its prefix.
-
-type Keys = { readonly key: string; readonly rangeEnd?: KvRange["rangeEnd"] };
-
-/** @throws {Problem} If a key or range reaches beyond the caller's prefix. */
-export function requireKeys({ prefix, caller }: CallerIdentity, ...wanted: readonly Keys[]): void {
-  if (!prefix) return;
-  const own = prefixRange(textToByteString(prefix));
-  // The end "\0" stands for all later keys. No prefix has it, because UTF-8 has no byte 255.
-  const isWithin = ({ key, rangeEnd = "" }: Keys): boolean =>
-    key.startsWith(own.key) && rangeEnd !== "\0" && rangeEnd <= own.rangeEnd;
-  if (wanted.every(isWithin)) return;
+/**
+ * Keeps a token with the right `keys` within its prefix.
+ *
+ * @throws {Problem} If a key, or a prefix of keys, does not begin with the caller's prefix.
+ */
+export function requireKey({ prefix, caller }: CallerIdentity, key: ByteString): void {
+  if (!prefix || key.startsWith(textToByteString(prefix))) return;
   throw new Problem("forbidden", `The ${caller} may use only keys that begin with ${JSON.stringify(prefix)}`);
-}
-
-/** @throws {Problem} If a lease has keys beyond the caller's prefix. */
-export function requireLease({ machine }: LocalNode, identity: CallerIdentity, id: number): void {
-  if (!identity.prefix) return;
-  for (const key of machine.get(KV).lease(id)?.keys ?? []) requireKeys(identity, { key });
-}
-
-/** @throws {Problem} If an operation reads or changes anything beyond the caller's prefix. */
-function requireOperation(node: LocalNode, identity: CallerIdentity, operation: KvOperation): void {
-  if (!identity.prefix) return;
-  if (operation.type === "lease_revoke" || operation.type === "lease_renew") {
-    return requireLease(node, identity, operation.id);
-  }
-  const parts = operation.type === "transaction"
-    ? [...operation.comparisons, ...operation.success, ...operation.failure]
-    : [operation];
-  for (const part of parts) {
-    if ("key" in part) requireKeys(identity, part);
-    if ("lease" in part && part.lease) requireLease(node, identity, part.lease);
-  }
 }
 
 /** Converts a field given as text or base64 to a byte string; undefined if both are absent. */

@@ -1,15 +1,13 @@
-import { decodeJson, encodeJson, pause } from "../../base/mod.ts";
+import { decodeJson, encodeJson } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type Codec, joinSections, type NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { createLogMachine, decodeLogResult, encodeLogOperation, type LogMachine } from "./log_machine.ts";
-import { createKvMachine, type KvMachine, MAX_TICK_MS } from "./machine.ts";
-import { encodeKvOperation } from "./operation.ts";
+import { createKvMachine, type KvMachine } from "./machine.ts";
 
 /** The `kv_quota` of a cluster that has no configuration yet. */
 const DEFAULT_QUOTA_BYTES = 64 << 20;
-const IDLE_LEASE_CLOCK_MS = 3_600_000;
 const [TERMS_SECTION, ENTRIES_SECTION] = [0, 1];
 
 /** The machines take and give bytes, and their callers encode them. */
@@ -106,30 +104,6 @@ export function defineKvMetrics({ metrics, machine }: LocalNode): void {
   }]);
 }
 
-/**
- * Advances the lease clock whenever this node leads and leases exist, until the node stops. Without leases it has no
- * timer.
- */
-export async function runLeaseClock(node: LocalNode): Promise<void> {
-  const { raft, clock, signal } = node;
-  const kv = node.state(KV);
-  const isNeeded = (): boolean => kv.leaseCount() > 0 && raft.leadership().role === "leader";
-  const beat = createLeaseClock({
-    nowMs: () => clock.nowMs(),
-    clockMs: () => kv.clockMs(),
-    isNeeded,
-    tick: async (fromMs, byMs) => {
-      await node.internal.propose(KV, encodeKvOperation({ type: "tick", fromMs, byMs }), { forward: false });
-    },
-  });
-  while (!signal.aborted) {
-    // The next leader measures again. A lost tick only makes leases last longer.
-    await beat().catch(() => {});
-    if (isNeeded()) await pause(clock, TICK_INTERVAL_MS, signal);
-    else await node.waitFor(isNeeded, IDLE_LEASE_CLOCK_MS);
-  }
-}
-
 /** The first log position that was committed in a term. Spans are kept in order. */
 export interface TermSpan {
   readonly from: number;
@@ -161,49 +135,4 @@ export function noteTerm(spans: TermSpan[], position: number, term: number, firs
 /** Returns the term in which an entry was committed; 0 for an entry from before terms were kept. */
 export function termAtPosition(spans: readonly TermSpan[], position: number): number {
   return spans.findLast(({ from }) => from <= position)?.term ?? 0;
-}
-
-/** The interval between ticks. It is well below the maximum of one tick, so that little time goes uncounted. */
-const TICK_INTERVAL_MS = 500;
-
-/** The dependencies of the lease clock. */
-export interface LeaseClockOptions {
-  /** This node's monotonic time. */
-  readonly nowMs: () => number;
-  /** Whether this node is the leader and leases exist. */
-  readonly isNeeded: () => boolean;
-  /** The replicated clock, as applied here. */
-  readonly clockMs: () => number;
-  /** Commits a tick. Fails if this node is not the leader. */
-  readonly tick: (fromMs: number, byMs: number) => Promise<void>;
-}
-
-/**
- * Advances the replicated lease clock while this node is the leader. The leader measures the time since it read the
- * clock, then commits a compare-and-set. A tick from a stale value does nothing, so two leaders never count the same
- * interval twice.
- *
- * @returns To be called every {@linkcode TICK_INTERVAL_MS}; one call at a time.
- */
-export function createLeaseClock(parts: LeaseClockOptions): () => Promise<void> {
-  let begun: { readonly fromMs: number; readonly atMs: number } | null = null;
-
-  // Read the replicated clock first: the measured interval must not start before that read.
-  const begin = (): void => {
-    const fromMs = parts.clockMs();
-    begun = { fromMs, atMs: parts.nowMs() };
-  };
-
-  return async () => {
-    if (!parts.isNeeded()) {
-      begun = null;
-      return;
-    }
-    if (begun && begun.fromMs === parts.clockMs()) {
-      const passedMs = Math.floor(parts.nowMs() - begun.atMs);
-      const byMs = Math.min(passedMs, MAX_TICK_MS);
-      if (byMs > 0) await parts.tick(begun.fromMs, byMs);
-    }
-    begin();
-  };
 }

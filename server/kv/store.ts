@@ -1,7 +1,7 @@
 import { invariant, present, SequenceMap } from "../../base/mod.ts";
 import type { SnapshotRestore } from "../../raft/mod.ts";
 import { badSnapshotError, type ByteString, PIECE_BYTES } from "../../raft/node/mod.ts";
-import { decode, encode, listOf, NUMBER, struct, union } from "./codec.ts";
+import { decode, encode, listOf, NUMBER, union } from "./codec.ts";
 import { KV_RECORD, type KvRecord } from "./operation.ts";
 import { bisect, type KeySpan, mergeSorted, SortedKeys } from "./sorted_keys.ts";
 
@@ -18,25 +18,9 @@ const SAMPLED_CHARACTERS = 32;
 const SNAPSHOT_FORMAT = 1;
 /** A snapshot is a header and then the records in key order. */
 const PIECE = union({
-  header: {
-    format: NUMBER,
-    revision: NUMBER,
-    count: NUMBER,
-    compacted: NUMBER,
-    clockMs: NUMBER,
-    leases: listOf(struct({ id: NUMBER, ttlMs: NUMBER, deadlineMs: NUMBER })),
-  },
+  header: { format: NUMBER, revision: NUMBER, count: NUMBER, compacted: NUMBER },
   records: { records: listOf(KV_RECORD) },
 });
-
-/** A lease. Its keys are deleted when it expires or is revoked. */
-export interface KvLease {
-  readonly id: number;
-  readonly ttlMs: number;
-  /** When the lease expires unless renewed, by the lease clock. */
-  deadlineMs: number;
-  readonly keys: Set<ByteString>;
-}
 
 /** A change of one key. */
 export interface KvChange {
@@ -53,12 +37,6 @@ export function recordBytes({ key, value }: Pick<KvRecord, "key" | "value">): nu
 export class KvStore {
   readonly keys = new SortedKeys();
   readonly history = new History();
-  readonly leases = new Map<number, KvLease>();
-  /**
-   * The lease clock. Only ticks advance it, and only if it still equals their `fromMs`. So no interval is counted
-   * twice, even across leaders, and the clock never runs ahead of real time.
-   */
-  clockMs = 0;
   /** How many operations have changed something. */
   revision = 0;
   /** The newest revision that was compacted away, on all members. */
@@ -78,8 +56,8 @@ export class KvStore {
     for (const key of this.keys.keys(span)) yield present(this.get(key), "the record of an indexed key");
   }
 
-  /** Sets a key, and returns the record that it replaces. The lease must exist, or be 0. */
-  put(key: ByteString, value: ByteString, revision: number, lease: number, atMs: number): KvRecord | null {
+  /** Sets a key, and returns the record that it replaces. */
+  put(key: ByteString, value: ByteString, revision: number, atMs: number): KvRecord | null {
     const before = this.get(key);
     const after: KvRecord = {
       // Reuse the key string that the index and the map already hold, to save memory.
@@ -88,12 +66,11 @@ export class KvStore {
       createRevision: before?.createRevision ?? revision,
       modRevision: revision,
       version: (before?.version ?? 0) + 1,
-      lease,
       createdAtMs: before?.createdAtMs ?? atMs,
       updatedAtMs: atMs,
     };
     this.#beforeChange?.(key, before, "put");
-    if (before) this.#subtract(before);
+    if (before) this.sizeBytes -= recordBytes(before);
     else this.keys.insert(key);
     this.#add(after);
     this.history.add({ after, before });
@@ -101,33 +78,33 @@ export class KvStore {
     return before;
   }
 
-  /** Deletes a span, and returns its records in key order. The revision advances only if there are any. */
-  delete(span: KeySpan, revision: number): KvRecord[] {
-    return this.keys.removeSpan(span).map((key) => {
+  /** Deletes a span, and returns how many keys it had. The revision advances only if there were any. */
+  delete(span: KeySpan, revision: number): number {
+    const keys = this.keys.removeSpan(span);
+    for (const key of keys) {
       const before = present(this.get(key), "the record of an indexed key");
       this.#beforeChange?.(key, before, "delete");
       this.#records.shardOf(key).delete(key);
-      this.#subtract(before);
+      this.sizeBytes -= recordBytes(before);
       const after = {
         key,
         value: "",
         createRevision: 0,
         modRevision: revision,
         version: 0,
-        lease: 0,
         createdAtMs: 0,
         updatedAtMs: 0,
       };
       this.history.add({ after, before });
       this.revision = revision;
-      return before;
-    });
+    }
+    return keys.length;
   }
 
-  /** Adds records without a lease as they are, unless their keys exist. */
+  /** Adds records as they are, unless their keys exist. */
   load(records: readonly KvRecord[], revision: number): void {
     for (const record of records) {
-      if (record.key === "" || record.lease !== 0 || this.get(record.key)) continue;
+      if (record.key === "" || this.get(record.key)) continue;
       this.#beforeChange?.(record.key, null, "put");
       this.keys.insert(record.key);
       this.#add(record);
@@ -139,12 +116,6 @@ export class KvStore {
   #add(record: KvRecord): void {
     this.#records.shardOf(record.key).set(record.key, record);
     this.sizeBytes += recordBytes(record);
-    this.leases.get(record.lease)?.keys.add(record.key);
-  }
-
-  #subtract(record: KvRecord): void {
-    this.sizeBytes -= recordBytes(record);
-    this.leases.get(record.lease)?.keys.delete(record.key);
   }
 
   /**
@@ -156,17 +127,9 @@ export class KvStore {
    */
   *snapshot(): Generator<Uint8Array, void> {
     invariant(this.#beforeChange === null, "another snapshot is still in progress");
-    const { revision, compacted, clockMs } = this;
-    const leases = [...this.leases.values()];
-    const header = encode(PIECE, {
-      type: "header",
-      format: SNAPSHOT_FORMAT,
-      revision,
-      count: this.keys.size,
-      compacted,
-      clockMs,
-      leases,
-    });
+    const { revision, compacted } = this;
+    const count = this.keys.size;
+    const header = encode(PIECE, { type: "header", format: SNAPSHOT_FORMAT, revision, count, compacted });
     const old = new ShardedMap<KvRecord | null>();
     const deleted = new SortedKeys();
     // No key is empty, so every key comes after this.
@@ -225,16 +188,11 @@ export class KvStore {
           count = piece.count;
           store.revision = piece.revision;
           store.compacted = piece.compacted;
-          store.clockMs = piece.clockMs;
           store.history.forget(piece.revision);
-          for (const lease of piece.leases) store.leases.set(lease.id, { ...lease, keys: new Set() });
           return;
         }
         for (const record of piece.records) {
           if (record.key <= last) throw badSnapshotError("a piece is out of order");
-          if (record.lease !== 0 && !store.leases.has(record.lease)) {
-            throw badSnapshotError("a key has a lease that is not there");
-          }
           last = record.key;
           store.keys.insert(last);
           store.#add(record);

@@ -9,7 +9,7 @@ import { followStream, type StreamListener } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { KvRevision } from "./machine.ts";
 import { type KvRange, prefixRange } from "./operation.ts";
-import { kvRecordToJson, requireKeys } from "./routes.ts";
+import { kvRecordToJson, requireKey } from "./routes.ts";
 import { KV_API, type KvChangeJson } from "./schemas.ts";
 import { KV } from "./state.ts";
 import type { KvChange } from "./store.ts";
@@ -18,7 +18,7 @@ import type { KvChange } from "./store.ts";
 const RETRY_MS = 1000;
 /** How many watchers a node serves at once; more are refused as busy. */
 export const MAX_WATCHERS = 2000;
-/** The interval of progress notifications, for watchers that requested them. */
+/** The interval of progress events. */
 const PROGRESS_INTERVAL_MS = 5000;
 
 const LAST_EVENT_ID = integerParameter("The last revision that the watcher has");
@@ -33,17 +33,15 @@ export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
       const range: KvRange = key === ""
         ? prefixRange(textToByteString(prefix))
         : { key: textToByteString(key), rangeEnd: "" };
-      requireKeys(identity, range);
+      requireKey(identity, range.key);
       const known = request.headers.get("last-event-id");
       const after = known === null
         ? from === null ? null : from - 1
         : readParameter("Last-Event-ID", LAST_EVENT_ID, known);
-      const start = await resolveWatchStart(node, after);
-      if (start.kind === "compacted") throw compactedProblem(start.oldest);
-      const stream = hub.watch<ServerSentEventMessage>({
+      const stream = hub.watch({
         ...range,
-        after: start.after,
-        format: eventFormat(previous),
+        after: await resolveWatchStart(node, after),
+        withPrevious: previous,
         signal: request.signal,
         load: open?.load,
       });
@@ -57,49 +55,29 @@ export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
   });
 }
 
-/** Where a watch begins. */
-type WatchStart = { readonly kind: "after"; readonly after: number } | {
-  readonly kind: "compacted";
-  readonly oldest: number;
-};
-
 /**
- * Finds where a watch begins.
+ * Finds the revision after which a watch begins.
  *
  * @param after The last revision that the watcher has; null for the current one. That is read linearizably, so the
  * watch misses no later change and reports none that was acknowledged before the call.
+ * @throws {Problem} If this node no longer has the next revision.
  */
-export async function resolveWatchStart(node: LocalNode, after: number | null): Promise<WatchStart> {
+async function resolveWatchStart(node: LocalNode, after: number | null): Promise<number> {
   node.requireMember();
   const kv = node.state(KV);
-  if (after === null) {
-    const revision = await node.read(() => kv.revision());
-    return { kind: "after", after: revision };
-  }
+  if (after === null) return await node.read(() => kv.revision());
   const oldest = kv.oldestRevision();
-  return after + 1 < oldest ? { kind: "compacted", oldest } : { kind: "after", after };
-}
-
-function compactedProblem(oldest: number): Problem {
-  return new Problem("compacted", compactedText(oldest), { extra: { oldest_revision: oldest } });
+  if (after + 1 >= oldest) return after;
+  throw new Problem("compacted", compactedText(oldest), { extra: { oldest_revision: oldest } });
 }
 
 function compactedText(oldest: number): string {
   return `Changes before revision ${oldest} are compacted on this node; read the keys, and watch from the revision of that response`;
 }
 
-function eventFormat(withPrevious: boolean): WatchFormat<ServerSentEventMessage> {
-  const progress = (through: number): ServerSentEventMessage => ({
-    event: "progress",
-    id: through,
-    data: JSON.stringify({ revision: through }),
-  });
-  return {
-    started: (through) => ({ ...progress(through), retry: RETRY_MS }),
-    progress,
-    revision: (one) => revisionEvent(one, withPrevious),
-    ended: endEvent,
-  };
+/** Says that all revisions up to `through` were sent. */
+function progressEvent(through: number): ServerSentEventMessage {
+  return { event: "progress", id: through, data: JSON.stringify({ revision: through }) };
 }
 
 function revisionEvent({ revision, changes }: KvRevision, withPrevious: boolean): ServerSentEventMessage {
@@ -118,40 +96,23 @@ function changeToJson({ after, before }: KvChange, withPrevious: boolean): KvCha
   return { ...change, previous: before ? kvRecordToJson(before) : null };
 }
 
-/** The event has no ID, so a reconnecting client sends the last revision that it received. */
-function endEvent(end: WatchEnd): ServerSentEventMessage {
-  if (end.kind === "stopping") {
-    const detail = "The node is stopping; watch another one";
-    const data = JSON.stringify({ code: "stopping", detail });
-    return { event: "end", data };
-  }
-  const { oldest } = end;
+/** An event that ends a stream has no ID, so a reconnecting client sends the last revision that it received. */
+function stoppingEvent(): ServerSentEventMessage {
+  const data = JSON.stringify({ code: "stopping", detail: "The node is stopping; watch another one" });
+  return { event: "end", data };
+}
+
+/** Ends the stream of a watcher that fell behind. `oldest` is the first revision that this node retains. */
+function compactedEvent(oldest: number): ServerSentEventMessage {
   const data = JSON.stringify({ code: "compacted", detail: compactedText(oldest), oldest_revision: oldest });
   return { event: "compacted", data };
 }
 
-/** Why the server ended a watch. */
-export type WatchEnd =
-  /** The watcher fell behind. `oldest` is the first revision that this node retains. */
-  | { readonly kind: "compacted"; readonly oldest: number }
-  /** The node is stopping or was removed. */
-  | { readonly kind: "stopping" };
-
-/** Formats the messages of a watch stream. */
-export interface WatchFormat<T> {
-  /** The watch is established. The watcher has all revisions up to `through`. */
-  started(through: number): T;
-  /** A revision; null if all its changes are filtered out. */
-  revision(revision: KvRevision): T | null;
-  /** All revisions up to `through` were sent; null if the watcher wants no progress notifications. */
-  progress(through: number): T | null;
-  ended(end: WatchEnd): T;
-}
-
-interface KeyWatchOptions<T> extends KvRange {
+interface KeyWatchOptions extends KvRange {
   /** The last revision that the watcher knows. */
   readonly after: number;
-  readonly format: WatchFormat<T>;
+  /** Whether each change includes the record that it replaced. */
+  readonly withPrevious: boolean;
   /** Aborted when the watcher disconnects. */
   readonly signal: AbortSignal;
   readonly load?: CallerLoad | undefined;
@@ -187,7 +148,7 @@ export class WatchHub {
     return [...this.#watchers].map(({ at }) => ({ ...at }));
   }
 
-  watch<T>({ key, rangeEnd, after, format, signal, load }: KeyWatchOptions<T>): ReadableStream<T> {
+  watch({ key, rangeEnd, after, withPrevious, signal, load }: KeyWatchOptions): ReadableStream<ServerSentEventMessage> {
     if (this.#watchers.size >= MAX_WATCHERS) {
       throw new Problem("busy", `${MAX_WATCHERS} watchers are served; end some, or watch another node`, {
         headers: { "retry-after": "1" },
@@ -196,25 +157,25 @@ export class WatchHub {
     const node = this.#node;
     const kv = node.state(KV);
     const at = { id: this.#nextId++, told: 0, through: after };
-    return followStream({
+    return followStream<ServerSentEventMessage>({
       signal,
       load,
-      first: format.started(after),
-      keepAlive: () => format.progress(at.through),
+      first: { ...progressEvent(after), retry: RETRY_MS },
+      keepAlive: () => progressEvent(at.through),
       mustEnd: () => {
-        if (node.signal.aborted || node.stage === "removed") return format.ended({ kind: "stopping" });
+        if (node.signal.aborted || node.stage === "removed") return stoppingEvent();
         const oldest = kv.oldestRevision();
-        return at.through + 1 < oldest ? format.ended({ kind: "compacted", oldest }) : null;
+        return at.through + 1 < oldest ? compactedEvent(oldest) : null;
       },
-      // Skips filtered revisions until there is a message or the history ends.
+      // Skips the revisions of other keys until there is a message or the history ends.
       next: (end) => {
         while (true) {
           const next = kv.changes({ key, rangeEnd, after: at.through });
           if (next.type === "compacted") {
-            end(format.ended({ kind: "compacted", oldest: next.oldest }));
+            end(compactedEvent(next.oldest));
             return [];
           }
-          const messages = next.revisions.flatMap((one) => format.revision(one) ?? []);
+          const messages = next.revisions.map((one) => revisionEvent(one, withPrevious));
           at.through = next.through;
           at.told += messages.length;
           if (messages.length > 0 || at.through >= kv.revision()) return messages;

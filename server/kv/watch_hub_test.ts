@@ -1,17 +1,20 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
+import type { ServerSentEventMessage } from "@std/http";
+import * as v from "valibot";
 import { Problem } from "../platform/http/problem.ts";
 import type { NodeStage } from "../platform/local_node.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
-import { MAX_WATCHERS, type WatchFormat, WatchHub } from "./watch.ts";
+import { KV_CHANGE_EVENT } from "./schemas.ts";
+import { MAX_WATCHERS, WatchHub } from "./watch.ts";
 
 /** What a watcher was told, in short. */
-const FORMAT: WatchFormat<string> = {
-  started: (through) => `started ${through}`,
-  revision: ({ revision, changes }) => `${revision}: ${changes.map(({ after }) => after.key).join(" ")}`,
-  progress: (through) => `progress ${through}`,
-  ended: (end) => end.kind === "compacted" ? `oldest ${end.oldest}` : end.kind,
-};
+function inShort({ event, id, data = "" }: ServerSentEventMessage): string {
+  const told = JSON.parse(data);
+  if (event === "change") return `${id}: ${v.parse(KV_CHANGE_EVENT, told).changes.map(({ key }) => key).join(" ")}`;
+  if (event === "progress") return `progress ${id}`;
+  return event === "compacted" ? `oldest ${told.oldest_revision}` : told.code;
+}
 
 interface Bench {
   readonly kv: KvMachine;
@@ -61,16 +64,16 @@ function watch(
   { hub }: Bench,
   after: number,
   { key = "", rangeEnd = "\0", signal = new AbortController().signal } = {},
-): ReadableStreamDefaultReader<string> {
-  return hub.watch({ key, rangeEnd, after, format: FORMAT, signal }).getReader();
+): ReadableStreamDefaultReader<ServerSentEventMessage> {
+  return hub.watch({ key, rangeEnd, after, withPrevious: false, signal }).getReader();
 }
 
-async function read(reader: ReadableStreamDefaultReader<string>, count: number): Promise<string[]> {
+async function read(reader: ReadableStreamDefaultReader<ServerSentEventMessage>, count: number): Promise<string[]> {
   const chunks: string[] = [];
   while (chunks.length < count) {
     const { done, value } = await reader.read();
     if (done) return [...chunks, "end"];
-    chunks.push(value);
+    chunks.push(inShort(value));
   }
   return chunks;
 }
@@ -80,7 +83,7 @@ Deno.test("a watcher gets earlier and later changes, once and in order", async (
   one.put("a");
   one.put("b");
   const reader = watch(one, 0);
-  assertEquals(await read(reader, 3), ["started 0", "1: a", "2: b"]);
+  assertEquals(await read(reader, 3), ["progress 0", "1: a", "2: b"]);
   const next = read(reader, 2);
   one.put("c");
   one.put("d");
@@ -92,7 +95,7 @@ Deno.test("a watcher gets earlier and later changes, once and in order", async (
 Deno.test("a watcher of a range gets only its changes, and others do not make it fall behind", async () => {
   const one = bench();
   const reader = watch(one, 0, { key: "x", rangeEnd: "" });
-  assertEquals(await read(reader, 1), ["started 0"]);
+  assertEquals(await read(reader, 1), ["progress 0"]);
   const next = read(reader, 1);
   for (let n = 0; n < 20_000; n++) {
     one.put(`k${n % 10}`);
@@ -108,14 +111,14 @@ Deno.test("a watcher that does not read is told that it fell behind, and ended",
   const reader = watch(one, 0);
   for (let n = 0; n < 20_000; n++) one.put("k");
   assertEquals([one.hub.list().length, one.listeners()], [0, 0]);
-  assertEquals(await read(reader, 9), ["started 0", "oldest 2", "end"]);
+  assertEquals(await read(reader, 9), ["progress 0", "oldest 2", "end"]);
 });
 
 Deno.test("a watcher of a compacted revision is told so at once", async () => {
   const one = bench();
   for (let n = 0; n < 20_000; n++) one.put("k");
   const reader = watch(one, 5);
-  assertEquals(await read(reader, 9), ["started 5", "oldest 3617", "end"]);
+  assertEquals(await read(reader, 9), ["progress 5", "oldest 3617", "end"]);
   assertEquals(one.hub.list().length, 0);
 });
 
@@ -124,7 +127,7 @@ Deno.test("a watcher from a later revision gets that one first", async () => {
   const reader = watch(one, 2);
   const next = read(reader, 2);
   for (const key of ["a", "b", "c"]) one.put(key);
-  assertEquals(await next, ["started 2", "3: c"]);
+  assertEquals(await next, ["progress 2", "3: c"]);
   await reader.cancel();
 });
 
@@ -132,12 +135,12 @@ Deno.test("watchers are ended when the node stops, and when it is removed", asyn
   const stopped = bench();
   const first = watch(stopped, 0);
   stopped.stop.abort();
-  assertEquals(await read(first, 9), ["started 0", "stopping", "end"]);
+  assertEquals(await read(first, 9), ["progress 0", "stopping", "end"]);
 
   const removed = bench();
   const second = watch(removed, 0);
   removed.become("removed");
-  assertEquals(await read(second, 9), ["started 0", "stopping", "end"]);
+  assertEquals(await read(second, 9), ["progress 0", "stopping", "end"]);
   assertEquals([stopped.listeners(), removed.listeners()], [0, 0]);
 });
 
@@ -148,9 +151,9 @@ Deno.test("a watcher that disconnects is forgotten", async () => {
   assertEquals([one.hub.list().length, one.listeners()], [1, 1]);
   gone.abort();
   assertEquals([one.hub.list().length, one.listeners()], [0, 0]);
-  assertEquals(await read(reader, 9), ["started 0", "end"]);
+  assertEquals(await read(reader, 9), ["progress 0", "end"]);
   const late = watch(one, 0, { signal: gone.signal });
-  assertEquals(await read(late, 9), ["started 0", "end"]);
+  assertEquals(await read(late, 9), ["progress 0", "end"]);
 });
 
 Deno.test("more watchers than allowed are refused as busy, and later ones served", async () => {

@@ -11,25 +11,23 @@ interface Event {
 /** A stream of a node's, read part by part; ended at the end of its scope. */
 interface Stream extends AsyncDisposable {
   readonly response: Response;
-  /** The next parts, as they were sent. */
-  parts(count: number): Promise<string[]>;
   events(count: number): Promise<Event[]>;
 }
 
-async function open(node: ApiTestNode, path: string, separator: string, init: RequestInit = {}): Promise<Stream> {
-  const response = await node.fetch(path, init);
+async function watch(node: ApiTestNode, query: string, headers: Record<string, string> = {}): Promise<Stream> {
+  const response = await node.fetch(`/v1/watch${query}`, { headers });
   assertEquals(response.status, 200);
   assert(response.body);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "";
   const next = async (): Promise<string | null> => {
-    while (!text.includes(separator)) {
+    while (!text.includes("\n\n")) {
       const { done, value } = await reader.read();
       if (done) return null;
       text += value;
     }
-    const [part = "", ...rest] = text.split(separator);
-    text = rest.join(separator);
+    const [part = "", ...rest] = text.split("\n\n");
+    text = rest.join("\n\n");
     return part;
   };
   const parts = async (count: number): Promise<string[]> => {
@@ -43,7 +41,6 @@ async function open(node: ApiTestNode, path: string, separator: string, init: Re
   };
   return {
     response,
-    parts,
     events: async (count) => (await parts(count)).map(eventOf),
     [Symbol.asyncDispose]: () => reader.cancel(),
   };
@@ -61,10 +58,6 @@ function eventOf(text: string): Event {
     id: fields.get("id") ?? null,
     data: JSON.parse(fields.get("data") ?? "{}"),
   };
-}
-
-function watch(node: ApiTestNode, query: string, headers: Record<string, string> = {}): Promise<Stream> {
-  return open(node, `/v1/watch${query}`, "\n\n", { headers });
 }
 
 Deno.test("a watch reports changes from now on, by revision", () =>
@@ -143,15 +136,6 @@ Deno.test("a watch from a forgotten revision is refused, with the oldest there i
     await using stream = await watch(node, `?from=${oldest}&key=none`);
     const [first] = await stream.events(1);
     assertEquals(first?.id, String(oldest - 1));
-    const etcd = await etcdWatch(node, { key: "YQ==", start_revision: "1" });
-    await using lines = etcd;
-    const [, canceled] = (await lines.parts(9)).map((line) => JSON.parse(line));
-    const { header: _header, ...result } = canceled.result;
-    assertEquals(result, {
-      canceled: true,
-      compact_revision: String(oldest),
-      cancel_reason: "etcdserver: mvcc: required revision has been compacted",
-    });
   }));
 
 Deno.test("watchers are ended when the node stops", async () => {
@@ -189,40 +173,4 @@ Deno.test("malformed watches are refused, and name their field", () =>
       assertEquals([status, body.code], [400, "bad_request"]);
       assertMatch(String(body.detail), detail);
     }
-  }));
-
-function etcdWatch(node: ApiTestNode, create: TestJson): Promise<Stream> {
-  const body = JSON.stringify({ create_request: create });
-  return open(node, "/v3/watch", "\n", { method: "POST", body });
-}
-
-Deno.test("an etcd watch is answered line by line as etcd does", () =>
-  withNode(async (node) => {
-    await node.ask("POST", "/v3/kv/put", { key: "YQ==", value: "MQ==" });
-    await using stream = await etcdWatch(node, {
-      key: "YQ==",
-      rangeEnd: "Yg==",
-      start_revision: "1",
-      prev_kv: true,
-      watch_id: "7",
-    });
-    await node.ask("POST", "/v3/kv/deleterange", { key: "YQ==" });
-    const lines = (await stream.parts(3)).map((line) => JSON.parse(line).result);
-    const record = { key: "YQ==", create_revision: "1", mod_revision: "1", version: "1", value: "MQ==" };
-    assertEquals(lines.map(({ header, ...rest }) => [header.revision, rest]), [
-      ["1", { watch_id: "7", created: true }],
-      ["1", { watch_id: "7", events: [{ kv: record }] }],
-      ["2", { watch_id: "7", events: [{ type: "DELETE", kv: { key: "YQ==", mod_revision: "2" }, prev_kv: record }] }],
-    ]);
-  }));
-
-Deno.test("an etcd watch leaves out what its filters name", () =>
-  withNode(async (node) => {
-    await using stream = await etcdWatch(node, { key: "YQ==", filters: ["NOPUT"] });
-    await node.ask("POST", "/v3/kv/put", { key: "YQ==" });
-    await node.ask("POST", "/v3/kv/deleterange", { key: "YQ==" });
-    const [, deleted] = (await stream.parts(2)).map((line) => JSON.parse(line));
-    assertEquals(deleted.result.events, [{ type: "DELETE", kv: { key: "YQ==", mod_revision: "2" } }]);
-    const { body } = await node.ask("POST", "/v3/watch", {});
-    assertEquals(body.detail, "create_request: send what to watch");
   }));

@@ -107,7 +107,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_kv_delete: async (context, args, end) => {
     const key = keyOf(args);
     if (key === null) return false;
-    const result = await change(context, { type: "delete", key, rangeEnd: "", returnPrevious: false }, end);
+    const result = await change(context, { type: "delete", key }, end);
     context.counts.deletes += 1;
     return result.type === "delete" && result.deleted > 0;
   },
@@ -134,7 +134,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return true;
   },
   pgraft_kv_reset: async (context, _args, end) => {
-    await change(context, { type: "delete", ...EVERYTHING, returnPrevious: false }, end);
+    await change(context, { type: "delete_all" }, end);
     return true;
   },
   kv_status: listHere,

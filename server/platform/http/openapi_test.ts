@@ -21,7 +21,6 @@ interface Sample {
   readonly endless?: boolean;
 }
 
-const A = { key: "YQ==" };
 /** `askSample` starts this node, and gives its address instead. */
 const LEARNER = { id: 2, raft_address: "127.0.0.1:8", role: "learner" };
 
@@ -66,29 +65,13 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/kv/:key*", { path: "/v1/kv/a", status: 200 }],
   ["GET /v1/kv", { path: "/v1/kv?prefix=a&limit=1", status: 200 }],
   ["DELETE /v1/kv/:key*", { path: "/v1/kv/a?if_revision=1", status: 200 }],
-  ["POST /v3/kv/put", { body: { ...A, value: "MQ==" }, status: 200 }],
-  ["POST /v3/kv/range", { body: A, status: 200 }],
-  ["POST /v3/kv/deleterange", { body: { ...A, prev_kv: true }, status: 200 }],
+  ["POST /v3/kv/put", { body: { key: "YQ==", value: "MQ==" }, status: 200 }],
   ["GET /v1/watch", { path: "/v1/watch?from=1", status: 200, endless: true }],
   ["GET /v1/events", { path: "/v1/events?last=5", status: 200, endless: true }],
   ["GET /v1/log-level", { status: 200 }],
   ["PUT /v1/log-level", { body: { level: null }, status: 200 }],
   ["POST /v1/metrics/reset", { body: {}, status: 200 }],
-  ["POST /v3/watch", { body: { create_request: { ...A, start_revision: "1" } }, status: 200, endless: true }],
-  ["POST /v3/kv/txn", {
-    body: {
-      compare: [{ ...A, target: "VERSION", version: "0" }],
-      success: [{ requestPut: A }, { request_range: A }],
-      failure: [{ request_delete_range: A }],
-    },
-    status: 200,
-  }],
   ["POST /v3/kv/compaction", { body: { revision: "1" }, status: 200 }],
-  ["POST /v3/lease/grant", { body: { ID: "7", TTL: "60" }, status: 200 }],
-  ["POST /v3/lease/keepalive", { body: { ID: "7" }, status: 200 }],
-  ["POST /v3/lease/timetolive", { body: { ID: 7, keys: true }, status: 200 }],
-  ["POST /v3/lease/leases", { body: {}, status: 200 }],
-  ["POST /v3/lease/revoke", { body: { ID: "7" }, status: 200 }],
   ["POST /v3/cluster/member/list", { body: {}, status: 200 }],
   ["POST /v3/maintenance/status", { body: {}, status: 200 }],
   ["GET /v1/explain", { status: 200 }],

@@ -84,16 +84,12 @@ Deno.test("a token for keys reaches nothing beyond its prefix", () =>
   withNode(async (node) => {
     const headers = { authorization: `Bearer ${await create(node, "app", "keys", { prefix: "app/" })}` };
     const [own, other] = [{ key: btoa("app/a") }, { key: btoa("bpp/a") }];
-    await node.ask("POST", "/v3/lease/grant", { ID: 7, TTL: 600 });
-    await node.ask("POST", "/v3/kv/put", { ...other, lease: 7 });
     const cases: [line: string, body: object | undefined, status: number][] = [
       ["PUT /v1/kv/app/a", { value: "1" }, 200],
       ["GET /v1/kv/app/a", undefined, 200],
       ["GET /v1/kv?prefix=app/", undefined, 200],
-      ["POST /v3/kv/range", { key: btoa("app/"), range_end: btoa("app0") }, 200],
-      ["POST /v3/lease/grant", { ID: 8, TTL: 600 }, 200],
-      ["POST /v3/kv/txn", { compare: [own], success: [{ request_put: { ...own, lease: 8 } }] }, 200],
-      ["POST /v3/lease/revoke", { ID: 8 }, 200],
+      ["POST /v3/kv/put", own, 200],
+      ["DELETE /v1/kv/app/a", undefined, 200],
       ...[
         ...[
           "GET /v1/kv/bpp/a",
@@ -101,18 +97,15 @@ Deno.test("a token for keys reaches nothing beyond its prefix", () =>
           "GET /v1/kv",
           "GET /v1/kv?prefix=app",
           "GET /v1/watch",
+          "GET /v1/watch?prefix=app",
+          "GET /v1/watch?key=bpp/a",
           "GET /v1/status",
           "GET /v1/log",
         ].map((line) => [line]),
         ["PUT /v1/kv/app", { value: "1" }],
-        ["POST /v3/kv/range", { ...own, range_end: btoa("\0") }],
-        ["POST /v3/kv/deleterange", { ...own, range_end: btoa("app1") }],
-        ["POST /v3/kv/put", { ...own, lease: 7 }],
-        ["POST /v3/kv/txn", { compare: [other] }],
-        ["POST /v3/kv/txn", { failure: [{ request_range: other }] }],
-        ["POST /v3/watch", { create_request: other }],
-        ...["revoke", "keepalive", "timetolive"].map((what) => [`POST /v3/lease/${what}`, { ID: 7 }]),
-        ...["/v3/lease/leases", "/v3/kv/compaction", "/v1/log", "/v1/pause"].map((path) => [`POST ${path}`, {}]),
+        ["PUT /v1/kv/app", { value: "1", if_revision: 0 }],
+        ["POST /v3/kv/put", other],
+        ...["/v3/kv/compaction", "/v1/log", "/v1/pause"].map((path) => [`POST ${path}`, {}]),
       ].map(([line, body]) => [line, body, 403] as typeof cases[number]),
     ];
     for (const [line, body, status] of cases) {

@@ -1,5 +1,5 @@
 /**
- * A soak test of three nodes without PostgreSQL under constant load, with watchers, leases and repeated restarts of
+ * A soak test of three nodes without PostgreSQL under constant load, with watchers and repeated restarts of
  * one node. Exits with 1 unless memory, open files, log size and latency stay flat after the warm-up.
  *
  * @module
@@ -8,7 +8,6 @@ import { parseArgs } from "@std/cli";
 import { startCluster } from "../../kits/nodes/mod.ts";
 import { type FigureColumn, formatFigure, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
-import { type SoakLeases, type SoakLeaseStats, startLeases } from "./leases.ts";
 import { prefillStore, type SoakLoad, soakPause, startLoad } from "./load.ts";
 import { readNodes, restartRepeatedly } from "./nodes.ts";
 import { assessSoak, type SoakComparison, type SoakSample, windowsOf } from "./verdict.ts";
@@ -19,7 +18,6 @@ const USAGE = `Usage: deno task bench soak [options]
   --minutes N        how long (60)
   --rate N           calls a second: puts, reads and deletions (250)
   --watchers N       how many watch (60)
-  --leases N         how many leases are held (100)
   --restart-every N  seconds from one restart of a node to the next (120)
   --dir DIR          where the nodes' stores are made (the working directory)
   --json             prints JSON
@@ -40,7 +38,6 @@ interface Options {
   readonly minutes: number;
   readonly rate: number;
   readonly watchers: number;
-  readonly leases: number;
   readonly restartSeconds: number;
   readonly dir: string;
   readonly json: boolean;
@@ -49,16 +46,15 @@ interface Options {
 function readOptions(args: string[]): Options | null {
   const given = parseArgs(args, {
     boolean: ["help", "json"],
-    string: ["minutes", "rate", "watchers", "leases", "restart-every", "dir"],
+    string: ["minutes", "rate", "watchers", "restart-every", "dir"],
     alias: { help: "h" },
-    default: { minutes: "60", rate: "250", watchers: "60", leases: "100", "restart-every": "120", dir: "." },
+    default: { minutes: "60", rate: "250", watchers: "60", "restart-every": "120", dir: "." },
   });
   if (given.help) return null;
   return {
     minutes: Number(given.minutes),
     rate: Number(given.rate),
     watchers: Number(given.watchers),
-    leases: Number(given.leases),
     restartSeconds: Number(given["restart-every"]),
     dir: given.dir,
     json: given.json,
@@ -72,13 +68,11 @@ interface Result {
   readonly failed: number;
   readonly restarts: number;
   readonly watching: SoakWatchStats;
-  readonly leasing: SoakLeaseStats;
 }
 
 interface Parts {
   readonly load: SoakLoad;
   readonly watchers: SoakWatchers;
-  readonly leases: SoakLeases;
 }
 
 async function soak(options: Options, interrupted: Promise<never>): Promise<Result> {
@@ -91,7 +85,6 @@ async function soak(options: Options, interrupted: Promise<never>): Promise<Resu
   const parts: Parts = {
     load: startLoad(cluster, options.rate),
     watchers: startWatchers(cluster.nodes, options.watchers),
-    leases: startLeases(cluster, options.leases),
   };
   let isOver = false;
   const restarting = restartRepeatedly(cluster, options.restartSeconds * 1000, async (ms) => {
@@ -126,11 +119,10 @@ async function soak(options: Options, interrupted: Promise<never>): Promise<Resu
       failed: parts.load.failed(),
       restarts,
       watching: parts.watchers.seen(),
-      leasing: parts.leases.seen(),
     };
   } finally {
     isOver = true;
-    await Promise.all([parts.load.stop(), parts.watchers.stop(), parts.leases.stop(), restarting.catch(() => {})]);
+    await Promise.all([parts.load.stop(), parts.watchers.stop(), restarting.catch(() => {})]);
   }
 }
 
@@ -163,7 +155,7 @@ function shown(value: number | null, unit: SoakComparison["unit"]): string {
 
 async function printTable(
   rows: readonly SoakComparison[],
-  { calls, failed, restarts, watching, leasing }: Result,
+  { calls, failed, restarts, watching }: Result,
 ): Promise<void> {
   await printToTerminal(tableHead(COLUMNS));
   for (const { what, node, unit, start, end, limit, isFlat } of rows) {
@@ -178,10 +170,9 @@ async function printTable(
   }
   await printToTerminal(
     `${calls} calls, ${failed} failed; ${watching.events} events, ` +
-      `${watching.reconnects} times watched anew; ${leasing.keptAlive} times ` +
-      `kept alive, ${leasing.granted} leases; ${restarts} restarts\n`,
+      `${watching.reconnects} times watched anew; ${restarts} restarts\n`,
   );
-  for (const fault of [...watching.faults, ...leasing.faults].slice(0, 20)) {
+  for (const fault of watching.faults.slice(0, 20)) {
     await printToTerminal(`FAULT ${fault}\n`);
   }
 }
@@ -197,9 +188,9 @@ async function main(interrupted: Promise<never>): Promise<void> {
     const body = { ...options, ...windows, rows, ...counts };
     await printToTerminal(`${JSON.stringify(body, null, 2)}\n`);
   } else await printTable(rows, result);
-  const { failed, watching, leasing } = result;
+  const { failed, watching } = result;
   const isGood = rows.length > 0 && rows.every(({ isFlat }) => isFlat) && failed === 0 &&
-    watching.faults.length === 0 && leasing.faults.length === 0;
+    watching.faults.length === 0;
   if (!isGood) Deno.exitCode = 1;
 }
 

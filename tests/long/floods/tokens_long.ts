@@ -25,12 +25,6 @@ const FLOODS: readonly Flood[] = [
   ["lists that are not read", "keys", "GET /v1/kv?prefix=large"],
   ["watches that are not read", "keys", "GET /v1/watch?prefix=large", "", LARGE],
   ["conflicts that return a large value", "keys", "PUT /v1/kv/large0", '{"value":"","if_revision":1000000}'],
-  [
-    "transactions that read a large value 128 times",
-    "keys",
-    "POST /v3/kv/txn",
-    JSON.stringify({ success: Array(128).fill({ request_range: { key: btoa("large0") } }) }),
-  ],
   ["unread files of the page", "keys", "GET /page/page.js"],
   ["refused bodies", "read", "PUT /v1/kv/large0", JSON.stringify({ value: LARGE })],
   ["large bodies", "keys", "PUT /v1/kv/large0", JSON.stringify({ value: LARGE, if_revision: 1000000 })],

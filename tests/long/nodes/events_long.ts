@@ -40,7 +40,7 @@ Deno.test("every node reports a lost leader and the next one, and a node that co
     }, { what: "the node that came back tells who leads" });
     assertEquals(told.filter((one) => one.startsWith("paused")), []);
     // What is committed before it has caught up is nothing new to it: a read of its own comes after that.
-    okValue(await first.client.request("POST", "/v3/kv/range", { key: btoa("k") }));
+    okValue(await first.client.request("GET", "/v1/kv?limit=0"));
     okValue(await next.client.request("POST", "/v1/resume", {}));
     await until(async () => (await remembered(first)).includes("paused Automatic failover is resumed") || null, {
       what: "it tells of what is new",

@@ -1,5 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import { type ClusterNode, type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
+import { type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
+import { okValue } from "../../kits/nodes/node_kit.ts";
 
 /** One revision, as a watcher was told of it. */
 interface Told {
@@ -151,23 +152,7 @@ Deno.test("a node that installed a snapshot tells watchers of the revisions that
     assert(told.oldest_revision > 6 && told.oldest_revision <= newest + 1);
   }));
 
-const TRANSACTION_PUTS = 128;
-const VALUE = btoa("x".repeat(2048));
-
-/** Changes 128 keys in one revision, 256 KB of values. */
-async function changeMany({ client }: ClusterNode, round: number): Promise<void> {
-  const success = Array.from(
-    { length: TRANSACTION_PUTS },
-    (_, at) => ({ request_put: { key: btoa(`many${at}`), value: VALUE } }),
-  );
-  const response = await client.fetch("/v3/kv/txn", {
-    method: "POST",
-    headers: { "content-type": "application/json" },
-    body: JSON.stringify({ success }),
-  });
-  assertEquals(response.status, 200, `round ${round}`);
-  await response.body?.cancel();
-}
+const LARGE_VALUE = "x".repeat(256 * 1024);
 
 Deno.test("a watcher that does not read costs its node nothing, and is told that it fell behind", () =>
   withCluster({ size: 1 }, async (cluster) => {
@@ -177,7 +162,7 @@ Deno.test("a watcher that does not read costs its node nothing, and is told that
     const reader = response.body.getReader();
     await reader.read();
     // More than sockets hold and the node remembers: 32 MiB.
-    for (let round = 0; round < 160; round++) await changeMany(leader, round);
+    for (let round = 0; round < 160; round++) okValue(await leader.client.put("large", LARGE_VALUE));
     const decoder = new TextDecoder();
     let end = "";
     let revisions: number[] = [];

@@ -11,7 +11,6 @@ import { recordForeignRoutes } from "./record_foreign.ts";
 import { UPGRADE_EXAMPLES } from "./upgrade_examples.ts";
 
 const verifier = createScramVerifier(crypto.randomUUID());
-const key = "YQ==";
 /** Stands for the body that adds node 4, which is known only when that node runs. */
 const NEW_MEMBER = {};
 const REQUEST_TIMEOUT_MS = 75_000;
@@ -138,16 +137,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v1/nodes/2/key", {}],
   ["GET", "/v1/secret"],
   ["POST", "/v1/secret", {}],
-  ["POST", "/v3/lease/grant", { ID: "7", TTL: "60" }],
-  ["POST", "/v3/kv/put", { key, value: "MQ==", lease: "7" }],
-  ["POST", "/v3/kv/range", { key }],
-  ["POST", "/v3/watch", { create_request: { key } }],
-  ["POST", "/v3/kv/txn", { compare: [{ key, target: "VALUE", value: "MQ==" }], success: [{ request_range: { key } }] }],
-  ["POST", "/v3/lease/keepalive", { ID: "7" }],
-  ["POST", "/v3/lease/timetolive", { ID: "7", keys: true }],
-  ["POST", "/v3/lease/leases", {}],
-  ["POST", "/v3/kv/deleterange", { key }],
-  ["POST", "/v3/lease/revoke", { ID: "7" }],
+  ["POST", "/v3/kv/put", { key: "YQ==", value: "MQ==" }],
   ["POST", "/v3/kv/compaction", { revision: "1" }],
   ["POST", "/v3/cluster/member/list", {}],
   ["POST", "/v3/maintenance/status", {}],
