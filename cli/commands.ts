@@ -37,10 +37,10 @@ import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
 import { TUNE_COMMAND } from "./ctl/tune.ts";
 import { UPGRADE_COMMANDS } from "./ctl/upgrade.ts";
 import { WEBHOOK_COMMANDS } from "./ctl/webhook.ts";
+import { DEMO_COMMAND } from "./demo/command.ts";
 import { EJECT_COMMAND } from "./eject.ts";
 import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
-import { DEMO_COMMAND, STAND_COMMAND } from "./lab/command.ts";
 import { IMPORT_COMMAND, LOCAL_COMMANDS, RECOVER_COMMAND } from "./local_commands.ts";
 import { PREVIEW_COMMANDS } from "./rescue.ts";
 import { RESTORE_COMMAND } from "./restore.ts";
@@ -69,7 +69,6 @@ const COMMANDS: readonly CliCommand[] = [
   RESTORE_COMMAND,
   ...ARCHIVE_COMMANDS,
   DEMO_COMMAND,
-  STAND_COMMAND,
   {
     path: "ctl",
     summary: "See and change a running cluster, from any of its nodes",

@@ -1,15 +1,7 @@
 /** Launches a cluster on this machine, for the demo, the stand and the tests. */
 import { join } from "node:path";
 import * as v from "valibot";
-import {
-  findAccount,
-  type OsAccount,
-  ownCommand,
-  readCommandLine,
-  sendSignal,
-  systemClock,
-  withTimeout,
-} from "../../base/mod.ts";
+import { findAccount, type OsAccount, ownCommand, sendSignal, systemClock, withTimeout } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
 import { formatConfigFile, type SettingTexts } from "../../server/platform/config/report.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
@@ -153,12 +145,8 @@ export class LocalNode<Ports = NodePorts> {
     if (this.pid) sendSignal(this.pid, signal);
   }
 
-  /** Signals PostgreSQL's processes: all, or those with a word in their title. */
-  signalPostgres(signal: Deno.Signal, word = ""): void {
-    signalAll(
-      () => postgresProcessesIn(this.directory).filter((pid) => readCommandLine(pid)[0]?.includes(word)),
-      signal,
-    );
+  signalPostgres(signal: Deno.Signal): void {
+    signalAll(() => postgresProcessesIn(this.directory), signal);
   }
 
   /** Kills the agent, the guard and PostgreSQL at once, as a power failure does. */

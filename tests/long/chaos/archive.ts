@@ -1,8 +1,8 @@
 import * as v from "valibot";
 import { present } from "../../../base/mod.ts";
-import { runStandLine } from "../../../cli/stand/run.ts";
-import type { Stand } from "../../../cli/stand/stand.ts";
 import { BACKUPS_RESPONSE } from "../../../server/backup/schemas.ts";
+import { runStandLine } from "../../stand/run.ts";
+import type { Stand } from "../../stand/stand.ts";
 
 /** Throws unless the archive has no gap, and the present can be restored from it. */
 export async function checkChaosArchive(stand: Stand): Promise<void> {

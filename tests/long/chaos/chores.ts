@@ -3,8 +3,8 @@
  *
  * @module
  */
-import { STAND_PORTS } from "../../../cli/stand/system.ts";
 import type { WireConnection } from "../../kits/postgres/mod.ts";
+import { STAND_PORTS } from "../../stand/system.ts";
 
 /** A statement that runs now and then. */
 export interface Chore {

@@ -7,11 +7,11 @@
 import { parseArgs } from "@std/cli";
 import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import { StopListener } from "../../../cli/lab/processes.ts";
-import { isolateStand, printStandEvidence, runStandLine } from "../../../cli/stand/run.ts";
-import { Stand } from "../../../cli/stand/stand.ts";
-import { parseStandLayout, STAND_SPREADS, StandRefusal } from "../../../cli/stand/system.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";
+import { Stand } from "../../stand/stand.ts";
+import { parseStandLayout, STAND_SPREADS, StandRefusal } from "../../stand/system.ts";
 import { awaitFirstBackup, checkChaosArchive } from "./archive.ts";
 import { type ChaosRecorder, createChaosRecorder, formatChaosTable } from "./report.ts";
 import { type ChaosRound, chaosSchedule } from "./schedule.ts";

@@ -1,8 +1,8 @@
 import { pause, present, randomBelow, systemClock, systemRandom } from "../../../base/mod.ts";
-import type { StandMachine } from "../../../cli/stand/machine.ts";
-import type { Stand } from "../../../cli/stand/stand.ts";
-import { STAND_PORTS } from "../../../cli/stand/system.ts";
 import { connectPostgres, type WireConnection, WireError } from "../../kits/postgres/mod.ts";
+import type { StandMachine } from "../../stand/machine.ts";
+import type { Stand } from "../../stand/stand.ts";
+import { STAND_PORTS } from "../../stand/system.ts";
 import { type Chore, CHORE_TIMEOUT_MS, dailyChores, fillDatabase } from "./chores.ts";
 import { findListAnomalies, type ListTransaction } from "./list_anomalies.ts";
 

@@ -1,6 +1,5 @@
 import { assertEquals, assertMatch, assertNotEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { parseLsn, sendSignal } from "../../../base/mod.ts";
-import { damageWal } from "../../../cli/stand/machine.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {
@@ -15,6 +14,7 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
+import { damageWal } from "../../stand/machine.ts";
 
 /** Returns a position, after which so many more rows are acknowledged. */
 async function positionBeforeRows({ ledger, reign: { primary } }: FaultUnderLoad): Promise<number> {

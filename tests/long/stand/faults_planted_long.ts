@@ -1,6 +1,7 @@
 import { assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
+import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
 import { tryFaultScript } from "../../kits/nodes/stand_kit.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { copyTree, patchedFiles, STAND_BUGS } from "../../sim/planted/mod.ts";
@@ -26,7 +27,7 @@ for (const bug of STAND_BUGS) {
     const script = await bundleProgram(join(copy, "bundle"), copy);
     let failure = null;
     for (let runs = 0; failure === null && runs < MAX_RUNS; runs++) {
-      failure = await tryFaultScript(bug.script, ["run", "-A", script]);
+      failure = await tryFaultScript(bug.script, { [BUNDLE_VARIABLE]: script });
     }
     const [reason = ""] = (failure ?? "not caught").split("\n");
     // Line 2 comes before any fault.

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
 import { runTool } from "../../kits/containers/mod.ts";
-import { canMakeNetworks, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
+import { canMakeNetworks, until } from "../../kits/nodes/mod.ts";
 import { startStandProcess, tryFaultScript } from "../../kits/nodes/stand_kit.ts";
 import { processesNaming } from "../../kits/postgres/mod.ts";
 import { openTerminal, TMUX_PROGRAM } from "../../kits/terminal/mod.ts";
@@ -26,7 +26,7 @@ for (
 async function killStandWithHungDisk(directory: string): Promise<void> {
   const script = join(directory, "hang.stand");
   await Deno.writeTextFile(script, "disk hang\nwait 600s\n");
-  await using stand = startStandProcess(["--nodes", "1", script], RUN_PGRAFT, { TMPDIR: directory });
+  await using stand = startStandProcess(["--nodes", "1", script], { TMPDIR: directory });
   await until(() => stand.output().includes("wait 600s") || null, {
     what: "the disk hangs",
     timeoutMs: WAIT_MS,
@@ -45,7 +45,8 @@ Deno.test(`the stand draws a cut above its prompt, and clears away a killed one 
   );
   await Deno.chmod(directory, 0o711);
   await killStandWithHungDisk(directory);
-  const terminal = stack.use(await openTerminal("pgraft stand; echo ended $?", { directory, env: {} }));
+  const script = `'${Deno.execPath()}' task stand; echo ended $?`;
+  const terminal = stack.use(await openTerminal(script, { directory, env: {} }));
   // The prompt must end the stand before its directory goes, also after a failure.
   stack.defer(async () => {
     await terminal.type("C-c");

@@ -1,8 +1,8 @@
 import { assert } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
-import { readStandScript, standHelp } from "../../../cli/stand/run.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { readStandScript, standHelp } from "../../stand/run.ts";
 
 Deno.test("docs/faults.md has every command and every script", async () => {
   const page = await Deno.readTextFile(join(REPOSITORY_ROOT, "docs/faults.md"));

@@ -1,12 +1,21 @@
 import { statfs } from "node:fs/promises";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { listNames, messageOf, pause, present, removeIfThere, syncPath, systemClock } from "../../base/mod.ts";
+import {
+  listNames,
+  messageOf,
+  pause,
+  present,
+  readCommandLine,
+  removeIfThere,
+  syncPath,
+  systemClock,
+} from "../../base/mod.ts";
+import { quoteShell } from "../../cli/io.ts";
+import type { LocalNode } from "../../cli/lab/cluster.ts";
+import { LabSession, type Rows } from "../../cli/lab/ledger.ts";
+import { killProcesses, postgresProcessesIn, removeLabDirectory, signalAll } from "../../cli/lab/processes.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
-import { quoteShell } from "../io.ts";
-import type { LocalNode } from "../lab/cluster.ts";
-import { LabSession, type Rows } from "../lab/ledger.ts";
-import { killProcesses, removeLabDirectory } from "../lab/processes.ts";
 import { openDeviceFile, runSystemProgram, STAND_PORTS, StandRefusal } from "./system.ts";
 
 /** In a user namespace, an agent can't read /proc of processes that have inherited the stand's capabilities. */
@@ -80,7 +89,11 @@ export class StandMachine implements AsyncDisposable {
 
   signalPart(part: MachinePart, signal: "SIGKILL" | "SIGSTOP"): void {
     if (part === "agent") this.node.signalAgent(signal);
-    else this.node.signalPostgres(signal, part === "postgres" ? "" : part);
+    else if (part === "postgres") this.node.signalPostgres(signal);
+    else {
+      const hasTitle = (pid: number): boolean => readCommandLine(pid)[0]?.includes(part) ?? false;
+      signalAll(() => postgresProcessesIn(this.node.directory).filter(hasTitle), signal);
+    }
     if (signal === "SIGSTOP") this.frozen.add(part);
     else this.frozen.delete(part);
   }

@@ -9,7 +9,7 @@ const OUTER_NETWORK = "PGRAFT_STAND_OUTER_NETWORK";
 /** Node 1 has the address .10, as the first node of pg_leader's stand. The bridge has .1. */
 export const HOST_OFFSET = 9;
 const DEFAULT_NODES = 3;
-const MAX_NODES = 9;
+export const MAX_NODES = 9;
 const READ_KEYS = ["N_NODES", "NETWORK", "IPv4_CLUSTER", "ENABLE_LOG"];
 
 const SYMBOLS = {

@@ -1,17 +1,9 @@
-import {
-  choiceType,
-  type CliCommand,
-  defineCommand,
-  FILE_TYPE,
-  flagOption,
-  restArguments,
-  valueOption,
-  wholeNumberType,
-} from "../command.ts";
+import type { ValueType } from "../../base/mod.ts";
+import { type CliCommand, defineCommand, flagOption, valueOption, wholeNumberType } from "../command.ts";
 import { EXIT } from "../io.ts";
 
 /** The supported major versions of PostgreSQL. */
-const MAJOR_TYPE = wholeNumberType("MAJOR", 14, 19);
+export const MAJOR_TYPE: ValueType<number> = wholeNumberType("MAJOR", 14, 19);
 
 export const DEMO_COMMAND: CliCommand = defineCommand({
   path: "demo",
@@ -44,36 +36,7 @@ export const DEMO_COMMAND: CliCommand = defineCommand({
       await io.err("pgraft: --json goes with --check\n");
       return EXIT.usage;
     }
-    const { runDemo } = await import("../demo/run.ts");
+    const { runDemo } = await import("./run.ts");
     return await runDemo({ check, json, major: postgres }, io);
-  },
-});
-
-export const STAND_COMMAND: CliCommand = defineCommand({
-  path: "stand",
-  summary: "Cut, slow and break a cluster on this machine, and see what clients get",
-  about: [
-    "Each node gets its own network namespace, disk and clock. A prompt takes the faults; help lists them. " +
-    "This machine's network is not touched. It needs iproute2 and nftables, for disk faults root, and for clock faults libfaketime.",
-    "At the end everything is removed. If the stand is killed, its next start does that.",
-  ],
-  examples: {
-    "pgraft stand --nodes 5": "Get a prompt below a live picture of five nodes",
-    "pgraft stand docs/examples/faults/split-brain.stand": "Run a script, and exit with 1 if it fails",
-  },
-  options: {
-    nodes: valueOption(wholeNumberType("N", 1, 9), "The number of nodes; by default 3"),
-    layout: valueOption(
-      choiceType("LAYOUT", ["zones", "sites"]),
-      "Two zones of two and a witness, or two sites of three",
-    ),
-    config: valueOption(FILE_TYPE, "A pg_leader.config with N_NODES, NETWORK and IPv4_CLUSTER"),
-    postgres: valueOption(MAJOR_TYPE, "The version of PostgreSQL; by default the newest installed"),
-  },
-  args: { scripts: restArguments("SCRIPT", "Files of commands to run instead of the prompt") },
-  run: async ({ options, args }, { io }) => {
-    // Imported lazily, so that other commands start faster.
-    const { runStand } = await import("../stand/run.ts");
-    return await runStand({ ...options, ...args }, io);
   },
 });

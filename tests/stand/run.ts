@@ -1,7 +1,8 @@
 import { findNearestWord, messageOf, ownCommand, pause, systemClock } from "../../base/mod.ts";
-import { createPaint, EXIT, formatLines, type Io, readNamedText, untilInterrupted } from "../io.ts";
-import { findLabPostgres, formatStopwatch, type LabOptions } from "../lab/cluster.ts";
-import { createLabDirectory, removeLabDirectory, StopListener } from "../lab/processes.ts";
+import { createPaint, EXIT, formatLines, type Io, readNamedText, untilInterrupted } from "../../cli/io.ts";
+import { findLabPostgres, formatStopwatch, type LabOptions } from "../../cli/lab/cluster.ts";
+import { createLabDirectory, removeLabDirectory, StopListener } from "../../cli/lab/processes.ts";
+import { RUN_PGRAFT } from "../kits/nodes/program.ts";
 import { FAULT_COMMANDS, type StandCommand } from "./commands.ts";
 import { MACHINE_PARTS } from "./machine.ts";
 import { Stand } from "./stand.ts";
@@ -13,8 +14,8 @@ const REDRAW_MS = 400;
 const EXTRA_LINES = 3;
 const USAGE_WIDTH = 37;
 
-/** The command line of `pgraft stand`. */
-interface StandRequest {
+/** The command line of `deno task stand`. */
+export interface StandRequest {
   readonly nodes: number | null;
   readonly layout: keyof typeof STAND_SPREADS | null;
   readonly config: string | null;
@@ -59,7 +60,7 @@ async function runUnattended(stand: Stand, scripts: readonly string[], io: Io): 
   }
 }
 
-/** Runs `pgraft stand`, and returns the exit code. */
+/** Runs the stand, and returns the exit code. */
 export async function runStand(request: StandRequest, io: Io): Promise<number> {
   const { nodes, config, postgres: major, scripts } = request;
   // The stand must still clean up after its terminal was closed.
@@ -71,7 +72,13 @@ export async function runStand(request: StandRequest, io: Io): Promise<number> {
   if (layout.ignored.length > 0) await say(`Without meaning here: ${layout.ignored.join(", ")}`);
   using stop = new StopListener();
   try {
-    await using stand = new Stand({ layout, major, program: ownCommand(), say, signal: stop.signal });
+    await using stand = new Stand({
+      layout,
+      major,
+      program: [Deno.execPath(), ...RUN_PGRAFT],
+      say,
+      signal: stop.signal,
+    });
     await stand.start();
     await (scripts.length === 0 && io.inIsTerminal ? runStandPrompt(stand, io) : runUnattended(stand, scripts, io));
     return EXIT.ok;

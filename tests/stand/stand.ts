@@ -1,12 +1,12 @@
 import { join } from "node:path";
 import { messageOf, pause, pollUntil, present, systemClock } from "../../base/mod.ts";
+import { formatCell, type TableCell, tableLines } from "../../cli/ctl/output.ts";
+import { compact, type Paint } from "../../cli/io.ts";
+import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster, LocalNode } from "../../cli/lab/cluster.ts";
+import { type LabSession, LedgerWriter, verifyRows } from "../../cli/lab/ledger.ts";
+import { createLabDirectory, removeStaleDirectories } from "../../cli/lab/processes.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
-import { formatCell, type TableCell, tableLines } from "../ctl/output.ts";
-import { compact, type Paint } from "../io.ts";
-import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster, LocalNode } from "../lab/cluster.ts";
-import { type LabSession, LedgerWriter, verifyRows } from "../lab/ledger.ts";
-import { createLabDirectory, removeStaleDirectories } from "../lab/processes.ts";
 import { removeStandDirectory, StandClock, StandDisk, StandMachine } from "./machine.ts";
 import { type LinkFilter, StandNetwork, WHOLE_LINK } from "./network.ts";
 import { runSystemProgram, STAND_PORTS, type StandLayout, StandRefusal } from "./system.ts";
