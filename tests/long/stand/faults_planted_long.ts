@@ -6,7 +6,7 @@ import { tryFaultScript } from "../../kits/nodes/stand_kit.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { copyTree, patchedFiles, STAND_BUGS } from "../../sim/planted/mod.ts";
 
-const PROGRAM = ["deno.json", "deno.lock", "main.ts", "base", "cli", "pg", "raft", "server", "tests/std"];
+const PROGRAM = ["deno.json", "deno.lock", "main.ts", "base", "cli", "pg", "raft", "server", "std_stand_ins"];
 /** Whether a bug shows may depend on timing. */
 const MAX_RUNS = 5;
 

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { visitImports } from "./lint.ts";
 
-const SOURCES = ["main.ts", "{base,cli,deploy,docs,pg,raft,server,tests}/**/*.{js,ts}"];
+const SOURCES = ["main.ts", "{base,cli,deploy,docs,pg,raft,server,std_stand_ins,tests}/**/*.{js,ts}"];
 
 function importsOf(path: string, text: string): string[] {
   const targets: string[] = [];

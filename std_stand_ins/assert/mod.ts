@@ -1,6 +1,6 @@
 /**
  * A stand-in for the assertions of `@std/assert`: the names that pgraft's tests use, with the same
- * signatures, thin over `node:assert`. See `tests/std/README.md`.
+ * signatures, thin over `node:assert`. See `std_stand_ins/README.md`.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 /**
  * A stand-in for `@std/http`: server-sent events, with the same names and types.
- * See `tests/std/README.md`.
+ * See `std_stand_ins/README.md`.
  *
  * @module
  */

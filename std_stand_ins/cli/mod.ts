@@ -1,6 +1,6 @@
 /**
  * A stand-in for `@std/cli`: the command line parser, with the same options and result types.
- * See `tests/std/README.md`.
+ * See `std_stand_ins/README.md`.
  *
  * @module
  */
