@@ -1,0 +1,50 @@
+/**
+ * `deno task test:jsr [PATH…] [FLAG…]` checks the types and runs the quick tests with the published `@std` packages
+ * instead of their stand-ins. It needs to reach JSR.
+ *
+ * It works in a temporary copy of the checkout whose `deno.json` has no `links`. A `--config` flag would not be enough:
+ * the tests start nodes and the bundler, which find `deno.json` by themselves.
+ *
+ * @module
+ */
+import { cp } from "node:fs/promises";
+import { join, relative } from "node:path";
+import manifest from "../../../deno.json" with { type: "json" };
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+
+const NOT_COPIED = [".git", ".env", "coverage", "dist", "node_modules"];
+const STEPS = [["check"], ["task", "test", ...Deno.args, "--quick"]];
+
+async function copyWithoutLinks(copy: string): Promise<void> {
+  await cp(REPOSITORY_ROOT, copy, {
+    recursive: true,
+    filter: (path) => !NOT_COPIED.includes(relative(REPOSITORY_ROOT, path)),
+  });
+  // Under root, the nodes run as another user.
+  await Deno.chmod(copy, 0o755);
+  // The copy's lock file keeps the versions of npm's packages, and gains those of JSR.
+  const { links: _links, ...unlinked } = { ...manifest, lock: { frozen: false } };
+  await Deno.writeTextFile(join(copy, "deno.json"), JSON.stringify(unlinked, null, 2));
+}
+
+/** Runs the steps up to the first failure, and returns its exit code. */
+async function runSteps(cwd: string): Promise<number> {
+  for (const args of STEPS) {
+    const step = new Deno.Command(Deno.execPath(), { args, cwd }).spawn();
+    // The step ends at Ctrl-C. This process stays, to remove the copy.
+    const interrupt = (): void => step.kill("SIGINT");
+    Deno.addSignalListener("SIGINT", interrupt);
+    const { code } = await step.status;
+    Deno.removeSignalListener("SIGINT", interrupt);
+    if (code !== 0) return code;
+  }
+  return 0;
+}
+
+const copy = await Deno.makeTempDir({ prefix: "pgraft-jsr-" });
+try {
+  await copyWithoutLinks(copy);
+  Deno.exitCode = await runSteps(copy);
+} finally {
+  await Deno.remove(copy, { recursive: true });
+}
