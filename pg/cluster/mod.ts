@@ -10,5 +10,6 @@ export * from "./lineage.ts";
 export * from "./places.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";
+export * from "./stall_timeouts.ts";
 export * from "./types.ts";
 export * from "./upgrade.ts";
