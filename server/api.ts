@@ -4,6 +4,7 @@
  * @module
  */
 import { BACKUP_API, BACKUP_SETUP_API } from "./backup/schemas.ts";
+import { CATALOG_API } from "./catalog/schemas.ts";
 import { HA_API } from "./ha/schemas.ts";
 import { UPGRADE_API } from "./ha/upgrade_schemas.ts";
 import { HEALTH_API } from "./health/schemas.ts";
@@ -24,6 +25,7 @@ export const API = {
   ...BACKUP_SETUP_API,
   ...ROUTER_API,
   ...HEALTH_API,
+  ...CATALOG_API,
   ...PAGE_API,
   ...KV_API,
   ...SQL_API,

@@ -6,6 +6,7 @@ import { ARCHIVE } from "./backup/member.ts";
 import { BACKUP_METRICS, backupRoutes, backupsToJson, defineReachQuestion } from "./backup/routes.ts";
 import { backupSetupRoutes } from "./backup/setup.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
+import { catalogRoutes } from "./catalog/routes.ts";
 import { patroniChangeRoutes } from "./compat/patroni_changes.ts";
 import { patroniStatusRoutes } from "./compat/patroni_status.ts";
 import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
@@ -144,6 +145,7 @@ export class Node {
       ...backupSetupRoutes(ha),
       ...routerRoutes(routing),
       ...healthRoutes(health),
+      ...catalogRoutes(ha),
       ...clusterRoutes(ha, () => health.checked()),
       ...overviewRoutes(health),
       ...webhookRoutes(ha),

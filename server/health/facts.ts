@@ -1,11 +1,11 @@
 import { present } from "../../base/mod.ts";
 import type { ProbeTotals } from "../../pg/agent/mod.ts";
 import { copyOfName } from "../../pg/cluster/mod.ts";
+import type { LackingExtension } from "../catalog/extensions.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
 import { ALTERED_SETTINGS } from "../ha/member_settings.ts";
 import type { Machine } from "../ha/tuning.ts";
 import type { RouterJson } from "../router/schemas.ts";
-import type { LackingExtension } from "./extensions.ts";
 import type { SlotJson } from "./schemas.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";
 

@@ -15,6 +15,7 @@ import {
   withTimeout,
 } from "../../base/mod.ts";
 import { tlsPaths } from "../../pg/instance/mod.ts";
+import { ExtensionWatch } from "../catalog/extensions.ts";
 import type { Ha } from "../ha/ha.ts";
 import { jsonQueryOf } from "../ha/inspect.ts";
 import { measureMachine } from "../ha/machine.ts";
@@ -26,7 +27,6 @@ import { parseCertificates } from "../platform/http/tls.ts";
 import type { CollectedMetric } from "../platform/observe/metrics.ts";
 import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
 import type { Routing } from "../router/service.ts";
-import { ExtensionWatch } from "./extensions.ts";
 import {
   type CommitCounters,
   commitRateBetween,

@@ -10,7 +10,6 @@ import { HEALTH_RESPONSE, LIVE_RESPONSE, READY_RESPONSE } from "../platform/http
 import type { LocalNode } from "../platform/local_node.ts";
 import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
 import { backendKeysOf } from "../router/loop/messages.ts";
-import { catalogRoutes } from "./catalog_routes.ts";
 import { querySlots } from "./facts.ts";
 import type { Health } from "./health.ts";
 import {
@@ -63,7 +62,6 @@ export function healthRoutes(health: Health): Route[] {
     ...doctorRoutes(health),
     ...tuningRoutes(health.ha),
     ...inspectRoutes(health),
-    ...catalogRoutes(health.ha),
   ];
 }
 

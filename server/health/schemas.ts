@@ -183,29 +183,6 @@ const OVERVIEW_RESPONSE = responseSchema("All that the page's first screen shows
 /** The page's first screen. */
 export type OverviewJson = JsonOf<typeof OVERVIEW_RESPONSE>;
 
-const USERS_RESPONSE = responseSchema("The roles that may log in, without those of pgraft", {
-  users: v.array(v.object({
-    name: v.string(),
-    superuser: v.boolean(),
-    createdb: v.boolean(),
-    has_password: v.boolean(),
-    salt: described(v.nullable(v.string()), "The salt of its SCRAM verifier, which every client is told"),
-    member_of: v.array(v.string()),
-  })),
-});
-/** The users of PostgreSQL. */
-export type UsersJson = JsonOf<typeof USERS_RESPONSE>["users"];
-
-const ALTER = described(v.optional(v.boolean(), false), "Change the one that exists, instead of creating it");
-
-const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
-  databases: v.array(
-    v.object({ name: v.string(), owner: v.string(), encoding: v.string(), collation: v.string(), sessions: UINT }),
-  ),
-});
-/** The databases of PostgreSQL. */
-export type DatabasesJson = JsonOf<typeof DATABASES_RESPONSE>["databases"];
-
 const WEBHOOK_RESPONSE = responseSchema("The webhook, without its URL", {
   enabled: v.boolean(),
   host: described(v.nullable(v.string()), "Only for administrators"),
@@ -248,8 +225,6 @@ const DEFAULT_LINES = 50;
 const MAX_PID = 2 ** 31 - 1;
 const MAX_START_CHARS = 32;
 const NODE = optionalIntegerParameter(null, "Only this member", { min: 1 });
-const NAME = v.pipe(v.string(), v.nonEmpty());
-const PASSWORD_BODY = v.strictObject({ name: NAME, verifier: v.string() });
 const TARGET = v.strictObject({
   pid: v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_PID)),
   start: v.pipe(v.string(), v.maxLength(MAX_START_CHARS)),
@@ -261,21 +236,6 @@ const SIGNAL = {
   body: TARGET,
   response: SIGNAL_RESPONSE,
   isLocal: true,
-} as const;
-
-const DATABASE = v.optional(NAME, "postgres");
-const CHECKED_CHANGE = {
-  access: "administer",
-  params: { dry_run: booleanParameter("Only check, and say what would happen") },
-  isDryRun: (_body: string, query: URLSearchParams) => query.has("dry_run") && query.get("dry_run") !== "false",
-  isLong: true,
-} as const;
-
-const CATALOG_CHANGE = {
-  access: "administer",
-  response: responseSchema("The change is committed under the sync rule", {
-    name: v.string(),
-  }),
 } as const;
 
 export const HEALTH_API = {
@@ -405,65 +365,4 @@ export const HEALTH_API = {
     summary: "Cancel the statement with this PID and statement_start, unless it waits for standbys",
   },
   "POST /v1/nodes/:id/terminate": { ...SIGNAL, summary: "End the session with this PID and session_start" },
-  "GET /v1/users": { access: "administer", summary: "List PostgreSQL's users", response: USERS_RESPONSE },
-  "GET /v1/databases": { access: "administer", summary: "List the databases", response: DATABASES_RESPONSE },
-  "POST /v1/users": {
-    ...CATALOG_CHANGE,
-    summary: "Create a user, given a SCRAM verifier",
-    body: v.strictObject({
-      ...PASSWORD_BODY.entries,
-      superuser: v.optional(v.boolean(), false),
-      createdb: v.optional(v.boolean(), false),
-      alter: ALTER,
-    }),
-  },
-  "POST /v1/users/password": {
-    ...CATALOG_CHANGE,
-    summary: "Set a user's password, given a SCRAM verifier",
-    body: PASSWORD_BODY,
-  },
-  "POST /v1/databases": {
-    ...CATALOG_CHANGE,
-    summary: "Create a database",
-    body: v.strictObject({ name: NAME, owner: v.optional(NAME), alter: ALTER }),
-  },
-  "GET /v1/extensions": {
-    access: "administer",
-    summary: "List PostgreSQL's extensions",
-    params: { database: stringParameter("Where to look for installed ones; postgres if omitted") },
-    response: responseSchema("The extensions that the primary has the files of", {
-      extensions: v.array(v.object({
-        name: v.string(),
-        version: v.string(),
-        installed: described(v.nullable(v.string()), "The version in the database"),
-        comment: v.nullable(v.string()),
-        lacking: described(v.array(UINT), "The members without the files of that version"),
-      })),
-      missing: MISSING,
-    }),
-    isLong: true,
-  },
-  "POST /v1/extensions": {
-    ...CHECKED_CHANGE,
-    summary: "Create an extension, if every member has its files and has loaded what it needs",
-    body: v.strictObject({ name: NAME, database: DATABASE, preload: v.optional(v.boolean(), false) }),
-    response: responseSchema("What was done, or is to do", {
-      name: v.string(),
-      created: described(v.array(v.string()), "It and those that it requires, unless the database had them"),
-      preload: described(v.array(v.string()), "The libraries that it needs in shared_preload_libraries"),
-      libraries: described(v.string(), "That parameter on the primary"),
-      restart: described(v.array(UINT), "The members that have not loaded them"),
-    }),
-  },
-  "POST /v1/drop": {
-    ...CHECKED_CHANGE,
-    summary: "Drop a user, a database, or an extension from a database",
-    body: v.strictObject({
-      kind: v.picklist(["user", "database", "extension"]),
-      name: NAME,
-      database: DATABASE,
-      end_sessions: v.optional(v.boolean(), false),
-    }),
-    response: responseSchema("What went, or would go", { name: v.string(), effects: v.array(v.string()) }),
-  },
 } satisfies Contracts;

@@ -24,7 +24,19 @@ const ARROWS: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** The folders of `server/`. Each imports only those before it. The files directly in `server/` are the wiring. */
-const SERVER_FOLDERS = ["platform", "ha", "members", "backup", "router", "health", "kv", "sql", "compat", "page"];
+const SERVER_FOLDERS = [
+  "platform",
+  "ha",
+  "members",
+  "backup",
+  "router",
+  "catalog",
+  "health",
+  "kv",
+  "sql",
+  "compat",
+  "page",
+];
 
 const SHIPPED = /^(?:main\.ts$|(?:base|cli|pg|raft|server)\/)/;
 /** The folders that shipped code enters through their `mod.ts`. */

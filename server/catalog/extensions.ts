@@ -5,7 +5,7 @@ import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { inKnownDatabase, unknownName } from "./catalog.ts";
-import type { HEALTH_API } from "./schemas.ts";
+import type { CATALOG_API } from "./schemas.ts";
 
 /** Extensions that work only if their library, of the same name, is loaded at the server's start. */
 const PRELOADED: ReadonlySet<string> = new Set(
@@ -149,7 +149,7 @@ export function nodeList(ids: readonly number[]): string {
 export function planExtension(
   survey: ExtensionSurvey,
   { name, preload: isPreloaded }: { readonly name: string; readonly preload: boolean },
-): ResponseOf<typeof HEALTH_API["POST /v1/extensions"]> {
+): ResponseOf<typeof CATALOG_API["POST /v1/extensions"]> {
   const { primary: { offered, libraries }, members, missing: [silent] } = survey;
   const names = new Set([name]);
   const created: string[] = [];

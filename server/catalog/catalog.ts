@@ -3,7 +3,7 @@ import { type Instance, InstanceError } from "../../pg/instance/mod.ts";
 import { type InspectQuery, jsonQueryOf } from "../ha/inspect.ts";
 import type { InputOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { DatabasesJson, HEALTH_API, UsersJson } from "./schemas.ts";
+import type { CATALOG_API, DatabasesJson, UsersJson } from "./schemas.ts";
 
 const MAX_ROWS = 5000;
 const CONNECT_TIMEOUT_MS = 3000;
@@ -14,7 +14,7 @@ export const MAX_CATALOG_CHANGE_MS = STATEMENT_TIMEOUT_MS + 2 * WAIT_TIMEOUT_MS;
 /** How many dependent objects a refusal names. */
 const MAX_NAMED = 10;
 
-export type Drop = InputOf<typeof HEALTH_API["POST /v1/drop"]>["body"];
+export type Drop = InputOf<typeof CATALOG_API["POST /v1/drop"]>["body"];
 
 export type CatalogChange =
   | {

@@ -14,7 +14,7 @@ import {
   queryUsers,
 } from "./catalog.ts";
 import { type ExtensionSurvey, membersWithout, nodeList, planExtension, queryExtensions } from "./extensions.ts";
-import { HEALTH_API } from "./schemas.ts";
+import { CATALOG_API } from "./schemas.ts";
 
 const LOOK_TIMEOUT_MS = 15_000;
 /** PostgreSQL would cut a longer name, which could then be another's. */
@@ -70,7 +70,7 @@ export function catalogRoutes(ha: Ha): Route[] {
     return name === superuser || name.startsWith("pgraft_");
   }
 
-  return bindRoutes(HEALTH_API, {
+  return bindRoutes(CATALOG_API, {
     "GET /v1/users": async (_input, call) => ({ users: await users.ask(await requirePrimaryId(ha, call), null) }),
     "GET /v1/databases": async (_input, call) => ({
       databases: await databases.ask(await requirePrimaryId(ha, call), null),
