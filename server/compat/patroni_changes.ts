@@ -21,7 +21,8 @@ import {
 import { requireMajority, scheduleJob } from "../ha/routes.ts";
 import { PARAMETER_VALUES } from "../ha/schemas.ts";
 import { EMPTY_BODY, type JsonOf } from "../platform/http/contract.ts";
-import { hasRight, Problem } from "../platform/http/problem.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { hasRight } from "../platform/http/rights.ts";
 import { defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
 import { reloadConfigFile } from "../platform/observe/routes.ts";
 import {

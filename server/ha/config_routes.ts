@@ -3,7 +3,8 @@ import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { ownedReason } from "../../pg/instance/mod.ts";
 import { SHARED_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { type CallerIdentity, hasRight, Problem } from "../platform/http/problem.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { type CallerIdentity, hasRight } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import {
   changeConfig,

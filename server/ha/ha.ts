@@ -4,7 +4,8 @@ import type { ClusterCommand, ClusterState, CommandResult } from "../../pg/clust
 import type { Instance } from "../../pg/instance/mod.ts";
 import { RaftError, type Term } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
+import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
+import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { createInspectConnection, type InspectQuery } from "./inspect.ts";

@@ -1,7 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import type { RaftServer } from "../../raft/mod.ts";
 import { applyTo, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
-import { createCallDeadline } from "../platform/http/problem.ts";
+import { createCallDeadline } from "../platform/http/call_deadline.ts";
 import { setTags } from "./operator_requests.ts";
 import { CLUSTER } from "./state.ts";
 

@@ -1,6 +1,7 @@
 import { bytesToByteString, type ByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
 import { ASSUMED_BYTES } from "../platform/http/caller_load.ts";
-import { type CallerIdentity, Problem } from "../platform/http/problem.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { CallerIdentity } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { fromBase64 } from "./etcd_body.ts";

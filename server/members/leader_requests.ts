@@ -1,7 +1,8 @@
 import type { Place } from "../../pg/cluster/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
-import { type CallDeadline, Problem, requireTimeLeft } from "../platform/http/problem.ts";
+import { type CallDeadline, requireTimeLeft } from "../platform/http/call_deadline.ts";
+import { Problem } from "../platform/http/problem.ts";
 import type { Founder } from "./bootstrap.ts";
 import { addressObjection } from "./join_token.ts";
 

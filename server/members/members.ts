@@ -11,10 +11,9 @@ import {
   type CallDeadline,
   createCallDeadline,
   NO_CALL_DEADLINE,
-  Problem,
-  type ProblemCode,
   requireTimeLeft,
-} from "../platform/http/problem.ts";
+} from "../platform/http/call_deadline.ts";
+import { Problem, type ProblemCode } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { MemberList } from "../platform/peers/member_keys.ts";

@@ -13,7 +13,7 @@ import type { NodeId } from "../../raft/mod.ts";
 import { HandshakeRefusedError, WIRE_VERSION } from "../../raft/transport/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { Environment } from "../platform/config/sources.ts";
-import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
+import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";

@@ -3,7 +3,8 @@ import { decodeJson, encodeJson, pause, present, systemClock } from "../../base/
 import { createMemoryLogStore, type RaftLogStore } from "../../raft/mod.ts";
 import { groupLeader, groupNode, withGroup } from "../../tests/kits/raft/server/group_kit.ts";
 import { callPeersBy, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
-import { NO_CALL_DEADLINE, Problem } from "../platform/http/problem.ts";
+import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
+import { Problem } from "../platform/http/problem.ts";
 import { executeMembershipRequest, type MembershipRequest } from "./leader_requests.ts";
 
 const SYNC_MS = 20;

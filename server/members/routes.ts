@@ -3,8 +3,9 @@ import { didYouMean, findNearestWord, parseHostPort, present } from "../../base/
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { findMisfit } from "../ha/tuning.ts";
+import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
+import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Leadership } from "../../raft/mod.ts";
 import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
-import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
+import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import { membershipRoutes } from "./routes.ts";
 
 /** So many turns after its call at the latest a handler listens. */

@@ -1,7 +1,8 @@
 import { byteStringToBytes } from "../../raft/node/mod.ts";
 import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "../kv/operation.ts";
 import { appendToLog, KV, REPLICATED_LOG, termAtPosition } from "../kv/state.ts";
-import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
+import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
+import { Problem } from "../platform/http/problem.ts";
 import { type BridgeContext, type BridgeOperation, proposeOptions } from "./context.ts";
 import { targetTableOf } from "./executor.ts";
 import {

@@ -1,5 +1,5 @@
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
-import type { CallDeadline } from "../platform/http/problem.ts";
+import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster_functions.ts";
 import type { BridgeContext, BridgeOperation, PendingSqlCall } from "./context.ts";
 import { EXECUTE_OPERATIONS, KV_OPERATIONS, LOG_OPERATIONS } from "./data_functions.ts";

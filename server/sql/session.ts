@@ -13,7 +13,7 @@ import {
   rowDescription,
 } from "../../pg/protocol/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
-import { type CallDeadline, createCallDeadline, problemOfCall } from "../platform/http/problem.ts";
+import { type CallDeadline, createCallDeadline, problemOfCall } from "../platform/http/call_deadline.ts";
 import { problemOf } from "../platform/http/request_handler.ts";
 import type { AuditLog } from "../platform/observe/audit.ts";
 import { logger } from "../platform/observe/logger.ts";

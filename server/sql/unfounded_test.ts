@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlType } from "../../pg/sql/mod.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
+import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import { BRIDGE_OPERATIONS } from "./execute_statement.ts";
 import { type BridgeArgument, toSqlError } from "./statement.ts";
 

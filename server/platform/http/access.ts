@@ -1,5 +1,6 @@
 import { isLoopback } from "../../../base/mod.ts";
-import { type CallerIdentity, Problem, requireRight } from "./problem.ts";
+import { Problem } from "./problem.ts";
+import { type CallerIdentity, requireRight } from "./rights.ts";
 import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
 
 /** The identity of a client on the Unix socket. */

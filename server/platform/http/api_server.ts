@@ -23,8 +23,9 @@ import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { type FileTokens, logTlsFailures } from "./credentials.ts";
 import { listenHttp1 } from "./listener.ts";
 import { openapiOf } from "./openapi.ts";
-import { type CallerIdentity, Problem } from "./problem.ts";
+import { Problem } from "./problem.ts";
 import { RequestHandler } from "./request_handler.ts";
+import type { CallerIdentity } from "./rights.ts";
 import { jsonResponse, type Route, type RouteRequest, type RouteResponse } from "./route.ts";
 import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts";
 

@@ -4,9 +4,9 @@ import {
   clientTimeoutOf,
   createCallDeadline,
   NO_CALL_DEADLINE,
-  Problem,
   requireTimeLeft,
-} from "./problem.ts";
+} from "./call_deadline.ts";
+import { Problem } from "./problem.ts";
 
 interface Bench {
   nowMs: number;

@@ -2,21 +2,17 @@ import { Deadlines, messageOf, systemClock, withNodeNames } from "../../../base/
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import type { AuditLog } from "../observe/audit.ts";
 import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
-import { ASSUMED_BYTES, CallerLoad, COPIES, type OpenRequest } from "./caller_load.ts";
-import { NAMES_HEADER } from "./contract.ts";
 import {
-  type CallerIdentity,
   clientTimeoutOf,
   createCallDeadline,
-  hasRight,
   NO_CALL_DEADLINE,
-  Problem,
-  PROBLEM_STATUS,
-  type ProblemCode,
   problemOfCall,
   requireTimeLeft,
-  revokedProblem,
-} from "./problem.ts";
+} from "./call_deadline.ts";
+import { ASSUMED_BYTES, CallerLoad, COPIES, type OpenRequest } from "./caller_load.ts";
+import { NAMES_HEADER } from "./contract.ts";
+import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
+import { type CallerIdentity, hasRight, revokedProblem } from "./rights.ts";
 import {
   isMutatingRoute,
   jsonResponse,

@@ -1,6 +1,7 @@
 import { Buffer } from "node:buffer";
 import * as v from "valibot";
 import { isObject, present } from "../../../base/mod.ts";
+import type { CallDeadline } from "./call_deadline.ts";
 import type { OpenRequest } from "./caller_load.ts";
 import {
   type Contract,
@@ -13,7 +14,8 @@ import {
   type ResponseOf,
   type RouteBody,
 } from "./contract.ts";
-import { type CallDeadline, type CallerIdentity, Problem } from "./problem.ts";
+import { Problem } from "./problem.ts";
+import type { CallerIdentity } from "./rights.ts";
 
 const NO_PARAMS: Readonly<Record<string, string>> = {};
 

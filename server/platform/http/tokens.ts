@@ -2,15 +2,11 @@ import type { Buffer } from "node:buffer";
 import { createHash, randomBytes } from "node:crypto";
 import type { LocalNode } from "../local_node.ts";
 import { MAP_CODEC, valuePart } from "../state/machine.ts";
+import { type CallDeadline, proposeLimitsFor } from "./call_deadline.ts";
 import type { Right } from "./contract.ts";
-import {
-  type CallDeadline,
-  type CallerIdentity,
-  Problem,
-  proposeLimitsFor,
-  revokedProblem,
-  shortDigestOf,
-} from "./problem.ts";
+import { shortDigestOf } from "./digest.ts";
+import { Problem } from "./problem.ts";
+import { type CallerIdentity, revokedProblem } from "./rights.ts";
 import { bindRoutes, type Route } from "./route.ts";
 import { type ChangeJson, PLATFORM_API, type TokenJson } from "./schemas.ts";
 

@@ -1,5 +1,5 @@
 import { invariant, shortLivedBytes } from "../../../base/mod.ts";
-import { DIGEST_BYTES } from "../http/problem.ts";
+import { DIGEST_BYTES } from "../http/digest.ts";
 import type { IdempotencyKey } from "./idempotency.ts";
 
 export interface PartOperation {

@@ -1,6 +1,8 @@
 import { present } from "../../../base/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../../raft/mod.ts";
-import { type CallDeadline, Problem, proposeLimitsFor, shortDigestOf } from "../http/problem.ts";
+import { type CallDeadline, proposeLimitsFor } from "../http/call_deadline.ts";
+import { shortDigestOf } from "../http/digest.ts";
+import { Problem } from "../http/problem.ts";
 import type { RouteCall } from "../http/route.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import { BEGUN_FINGERPRINT, CANCELLED_FINGERPRINT, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
