@@ -27,8 +27,8 @@ import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } f
 import { revokeFence, writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
+import { temporarySiteOf } from "./scratch_directories.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
-import { temporarySiteOf } from "./sites.ts";
 import { TargetCheck } from "./target_check.ts";
 
 const LOG = logger("backup");

@@ -44,8 +44,8 @@ import { logger } from "../platform/observe/logger.ts";
 import { Question } from "../platform/peers/question.ts";
 import type { BackupMember } from "./member.ts";
 import { type KeySnapshot, saveKeySnapshot } from "./saved_keys.ts";
+import { requireScratchDirectory, temporarySiteOf } from "./scratch_directories.ts";
 import { REPLACED_KEY } from "./seal.ts";
-import { requireScratchDirectory, temporarySiteOf } from "./sites.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 

@@ -23,7 +23,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan, type FoundPlan, type RestoreChoice } from "./find_plan.ts";
 import { readLocalKeys } from "./member.ts";
 import { describeState } from "./restore.ts";
-import { requireScratchDirectory, temporarySiteOf } from "./sites.ts";
+import { requireScratchDirectory, temporarySiteOf } from "./scratch_directories.ts";
 import { accessTarget } from "./target.ts";
 
 /** Each commit that only seemed to drop the table costs a whole restore. */

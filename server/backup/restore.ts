@@ -32,7 +32,7 @@ import { findRestorePlan, type RestoreChoice } from "./find_plan.ts";
 import { keepKeys, readLocalKeys } from "./member.ts";
 import { restoredClusterOf } from "./restored_cluster.ts";
 import { readKeySnapshot } from "./saved_keys.ts";
-import { temporarySiteOf } from "./sites.ts";
+import { temporarySiteOf } from "./scratch_directories.ts";
 import { accessTarget } from "./target.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
