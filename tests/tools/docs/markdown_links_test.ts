@@ -9,6 +9,8 @@ const SOURCE_CODE = /^(?:\.github|base|cli|pg|raft|server|std_stand_ins|tests)\/
 const CODE_BLOCK = /^ *```[^]*?^ *```/gm;
 /** The target of an inline link or of a link definition. */
 const TARGET = /(?<=\]\(|^\[[^\]\n]+\]: )[^\s)]+/gm;
+/** A link whose text is a file's name, perhaps with folders before it or as code. */
+const FILE_LINK = /\[`?([\w./-]+\.[a-z]+)`?\]\(([^\s)#]*)[^\s)]*\)/g;
 
 function* readPages(folder: string): Generator<[string, string]> {
   for (const { name, isDirectory } of Deno.readDirSync(join(REPOSITORY_ROOT, folder))) {
@@ -52,6 +54,27 @@ Deno.test("every relative link and anchor in the Markdown files resolves", () =>
 
   assertGreater(pages.size, 10);
   assertEquals(brokenLinks(pages), []);
+});
+
+/** Finds the links that show the name of one file, and lead to another. */
+function misnamedLinks(path: string, page: string): string[] {
+  return [...page.replace(CODE_BLOCK, "").matchAll(FILE_LINK)].filter(([, name = "", target = ""]) => {
+    const file = target === "" ? path : join(dirname(path), target);
+    return !URL.canParse(target) && name !== target && !`/${file}`.endsWith(`/${name}`);
+  }).map(([link]) => `${path}: ${link}`);
+}
+
+Deno.test("a link that shows another file's name is found", () => {
+  const right = ["[a.ts](../pg/a.ts)", "[`pg/a.ts`](../pg/a.ts#L1)", "[b.md](b.md)", "[the code](../pg/a.ts)"];
+  const wrong = ["[b.ts](../pg/a.ts)", "[`a.ts`](../pg/data.ts)", "[raft/a.ts](../pg/a.ts)", "[a.yaml](b.md#c)"];
+  assertEquals(
+    misnamedLinks("docs/a.md", [...right, ...wrong].join(" ")),
+    wrong.map((link) => `docs/a.md: ${link}`),
+  );
+});
+
+Deno.test("a link whose text is a file's name leads to that file", () => {
+  assertEquals([...readPages(".")].flatMap(([path, page]) => misnamedLinks(path, page)), []);
 });
 
 function linkedFiles(path: string): string[] {
