@@ -17,6 +17,8 @@ import { joinCommands, splitCommands } from "../members/restored.ts";
 
 /** A part ends with the command that passes this size. */
 const PART_BYTES = 8 * 1024 ** 2;
+/** Changes with the encoding of the store's commands. */
+const FORMAT = 2;
 
 /** The key-value store at one revision. That feature is above this one, so the wiring passes it in. */
 export interface KeySnapshot {
@@ -27,6 +29,7 @@ export interface KeySnapshot {
 }
 
 interface KeyIndex {
+  readonly format?: number;
   readonly revision: number;
   readonly count: number;
   readonly parts: number;
@@ -60,14 +63,17 @@ export async function saveKeySnapshot(
     bytes = 0;
   }
   if (waiting.length > 0) await flush();
-  await createJsonObject(store, indexKey(backup), { revision, count, parts } satisfies KeyIndex);
+  await createJsonObject(store, indexKey(backup), { format: FORMAT, revision, count, parts } satisfies KeyIndex);
   return [indexKey(backup), ...numbersBetween(0, parts).map((part) => partKey(backup, revision, part))];
 }
 
 /** Returns the error if an object is lost or damaged, which must not keep the database from being restored. */
 export async function readKeySnapshot(store: ObjectStore, backup: string): Promise<KeySnapshot | ArchiveDamage> {
   try {
-    const { revision, count, parts } = await readJsonObject<KeyIndex>(store, indexKey(backup));
+    const { format, revision, count, parts } = await readJsonObject<KeyIndex>(store, indexKey(backup));
+    if (format !== FORMAT) {
+      return new ArchiveDamage("Another version of pgraft has saved them: restore with that one to get them");
+    }
     const commands: Uint8Array[] = [];
     for (let part = 0; part < parts; part++) {
       commands.push(...splitCommands(await readObject(store, partKey(backup, revision, part))));
