@@ -7,10 +7,12 @@ import {
   headOfHistory,
   Heartbeats,
   NO_ARCHIVE,
+  type ObjectStore,
   openArchivedWal,
   plansOf,
   timelineOfSegment,
   trustedBackup,
+  type WalArchive,
   type WalHistory,
 } from "../../pg/archive/mod.ts";
 import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
@@ -51,7 +53,7 @@ function createHeartbeats(member: BackupMember, targets: TargetCheck): Heartbeat
     randomId,
     archive: () => member.state().archive,
     propose: (command) => member.propose(command),
-    async withStore(archive, run) {
+    async withStore<T>(archive: WalArchive, run: (store: ObjectStore) => Promise<T>): Promise<T> {
       const target = await targets.require(archive);
       const result = await run(target.archive(archive.id));
       await target.confirm();

@@ -85,8 +85,7 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
     await step("the rehearsal tells the pause", async () => {
       // PostgreSQL refuses this role such a library, so the upgrade must not try to load it.
       await primary.query("create role sly; alter role sly set local_preload_libraries = '/tmp/planted'");
-      const said = await run(upgradeBlock("rehearse"));
-      assertMatch(said, /expect clients to wait/);
+      assertMatch(await run(upgradeBlock("rehearse")), /expect clients to wait/);
     });
     await step("no client sees an error, and the tables keep their files", async () => {
       using same = await connectPostgres({ place: writersOf(primary) });
