@@ -91,13 +91,9 @@ export class Upgrading {
         // After a restart of this agent, the first pg_upgrade has written WAL that no standby has.
         if (end !== null) throw new Error("It was interrupted during pg_upgrade");
         const data = await pg.data.inspect();
+        this.#refuseBlocked();
         if (data.kind !== "present" || data.controlState !== "shut down") {
-          const [blocker] = this.#server.blockers;
-          throw new Error(
-            `It has not shut down cleanly${
-              blocker ? `, because this process did not end: ${blocker}. End what that waits for, and try again` : ""
-            }`,
-          );
+          throw new Error("It has not shut down cleanly");
         }
         const own = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
         await this.#propose(upgrade, { step: "stopped", end: own });
@@ -105,6 +101,7 @@ export class Upgrading {
         return await pg.upgrade.run(upgrade, signal);
       }
       case "link": {
+        this.#refuseBlocked();
         const bytes = (): AsyncIterable<Uint8Array> => ports.openUpgrade(primary.id, signal);
         return await pg.upgrade.link(
           present(end, "the primary's end"),
@@ -123,6 +120,14 @@ export class Upgrading {
       case "drop_former":
         return await pg.upgrade.dropFormer();
     }
+  }
+
+  #refuseBlocked(): void {
+    const [blocker] = this.#server.blockers;
+    if (blocker === undefined) return;
+    throw new Error(
+      `It has not shut down cleanly, because this process did not end: ${blocker}. End what that waits for, and try again`,
+    );
   }
 
   async #propose({ number }: Upgrade, outcome: Outcome): Promise<void> {

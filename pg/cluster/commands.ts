@@ -85,6 +85,7 @@ export type UpgradeCommand =
       readonly id: MemberId;
       readonly major: number;
       readonly rehearsalMs: number | null;
+      readonly hasChecksums?: boolean;
       readonly notes: readonly string[];
     }
     | { readonly step: "stopped"; readonly end: CleanEnd }

@@ -434,6 +434,8 @@ export interface Upgrade extends UpgradeRequest {
   readonly prepared: readonly MemberId[];
   /** How long the rehearsal's pg_upgrade took. */
   readonly rehearsalMs: number | null;
+  /** Whether the data of the members that are prepared has checksums. */
+  readonly hasChecksums?: boolean;
   /** What the operator should know or do. */
   readonly notes: readonly string[];
   /** Where the old version's WAL ends. */

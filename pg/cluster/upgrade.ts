@@ -107,11 +107,14 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
       return upgrade.kept ? release(state, upgrade, atMs) : "No member is kept on the old version";
     case "analyzed":
       if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
-      return record("The planner's statistics are complete", { isAnalyzed: true, notes: command.notes });
+      return record("The planner's statistics are complete", {
+        isAnalyzed: true,
+        notes: [...upgrade.notes, ...command.notes],
+      });
     case "analysis_failed": {
       if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
       const failedAnalyses = upgrade.failedAnalyses + 1;
-      const notes = failedAnalyses < MAX_ANALYSES ? [] : [ANALYSIS_ADVICE];
+      const notes = failedAnalyses < MAX_ANALYSES ? upgrade.notes : [...upgrade.notes, ANALYSIS_ADVICE];
       return record(`Try ${failedAnalyses} of ${MAX_ANALYSES} at the planner's statistics has failed: ${command.why}`, {
         failedAnalyses,
         notes,
@@ -209,7 +212,7 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
 function recordPrepared(
   state: ClusterState,
   upgrade: Upgrade,
-  { id, major, rehearsalMs, notes, atMs }: Step<"prepared">,
+  { id, major, rehearsalMs, hasChecksums = false, notes, atMs }: Step<"prepared">,
 ): Transition {
   if (upgrade.prepared.includes(id)) return "That member is prepared already";
   if ((upgrade.to.major ?? major) !== major) {
@@ -220,12 +223,19 @@ function recordPrepared(
       atMs,
     );
   }
+  if ((upgrade.hasChecksums ?? hasChecksums) !== hasChecksums) {
+    const why = `Data checksums are ${
+      hasChecksums ? "on" : "off"
+    } on node ${id}, and not on another member: make them equal with pg_checksums or a clone`;
+    return fail(state, upgrade, why, atMs);
+  }
   const next: Upgrade = {
     ...upgrade,
+    hasChecksums,
     to: { ...upgrade.to, major },
     prepared: [...upgrade.prepared, id],
     rehearsalMs: rehearsalMs ?? upgrade.rehearsalMs,
-    notes: [...upgrade.notes, ...notes],
+    notes: [...new Set([...upgrade.notes, ...notes])],
   };
   if (!state.members.keys().every((one) => next.prepared.includes(one))) return { ...state, upgrade: next };
   const pauseMs = expectedPauseMs(next) ?? 0;
@@ -314,7 +324,7 @@ function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition
     upgrade,
     `The upgrade is committed${kept ? `; node ${kept.id} stays on PostgreSQL ${upgrade.formerMajor} for now` : ""}`,
     atMs,
-    { stage: "committed", kept, former: kept && former, notes: [] },
+    { stage: "committed", kept, former: kept && former },
   );
 }
 

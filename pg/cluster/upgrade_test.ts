@@ -60,6 +60,13 @@ Deno.test("a step that is out of turn changes nothing (R44)", () => {
   for (const [state, command, why] of table) assertMatch(applyRefused(state, command), why);
 });
 
+Deno.test("members whose data checksums differ end an upgrade before its pause (R44)", () => {
+  const prepared = (id: number, hasChecksums: boolean): ClusterCommand =>
+    upgradeStep({ step: "prepared", id, major: 18, rehearsalMs: null, hasChecksums, notes: [] });
+  const state = applyAccepted(applyAccepted(preparingState(), prepared(1, true)), prepared(2, false));
+  assertEquals(state.upgrade?.stage, "failed");
+});
+
 Deno.test("before the commit, a failure brings the old version back (R44)", () => {
   const cancel = upgradeStep({ step: "fail", why: "Cancelled" });
   const restart = { kind: "sealing", epoch: 3, attempt: { kind: "restart", target: 1 }, catchUp: null } as const;

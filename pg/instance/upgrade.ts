@@ -19,6 +19,7 @@ import {
 import { type Programs, SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
 import { backupFrames, writeBackup } from "./backup_stream.ts";
 import { type Binaries, findBinaries, findRememberedBinaries, rememberBinaries, syncRaceFixedIn } from "./binaries.ts";
+import { checkHbaRules } from "./checks.ts";
 import type { Connections } from "./connection.ts";
 import type { ShutdownCheckpoint } from "./control_file.ts";
 import { CONTROL_FILE, listBackup, totalBytesOf } from "./copying.ts";
@@ -56,8 +57,13 @@ const CONFIRM_WAIT = { timeoutMs: 15_000, everyMs: 100 };
 const SLOT_WAIT_MS = 1000;
 const MAX_SHOWN_LINES = 12;
 const MAX_JOBS = 8;
+/** What follows a check of pg_upgrade that ends with a warning. */
+const WARNING = / warning\n([^]*?)(?=^Checking|^Creating|^If pg_upgrade)/gm;
 /** What pg_upgrade does not carry over: configuration, certificates and the copy's mark. */
 const CARRIED_OVER = /\.(conf|crt|crl|key|pem)$|^conf\.d$|^pgraft_copy$/;
+/** What PostgreSQL and pgraft keep in a data directory. */
+const OWN_FILES =
+  /^(pg_|pgraft_|pgsql_tmp|postmaster\.|backup_|tablespace_map|current_logfiles)|^(base|global|PG_VERSION|promote)$|\.(signal|tmp|before-pgraft)$/;
 /**
  * No standby confirms commits, no subscription or other worker may write, and 17.0 to 17.5 refuse a limit on slots. Little
  * memory starts sooner, and a rehearsal must not take that of the server beside it.
@@ -143,6 +149,7 @@ export interface Preparation {
   readonly major: number;
   /** How long pg_upgrade took in the rehearsal; null on a standby. */
   readonly rehearsalMs: number | null;
+  readonly hasChecksums?: boolean;
   readonly notes: readonly string[];
 }
 
@@ -245,7 +252,10 @@ export class MajorUpgrade {
     await this.#refuseInnerPlaces();
     await this.#makeEmptyDatabase(binaries, request, signal);
     const settings = await this.#tryLibraries(binaries, contents, signal);
+    await this.#tryHbaRules(binaries);
+    const { hasChecksums } = present(await this.#data.control(), "the pg_control of a running server");
     const lost = [
+      ...await this.#noteOtherFiles(),
       ...await this.#noteLoss("physical slots", PHYSICAL_SLOTS),
       ...isPrimary
         ? await this.#noteLoss("replication origins", ORIGINS)
@@ -253,20 +263,46 @@ export class MajorUpgrade {
     ];
     if (!isPrimary) {
       await this.discard();
-      return { major: binaries.major, rehearsalMs: null, notes: lost };
+      return { major: binaries.major, rehearsalMs: null, hasChecksums, notes: lost };
     }
     const notes = [...lost, ...await this.#slotNotes(), ...await this.#settingNotes(settings)];
-    const rehearsalMs = await this.#rehearse(binaries, contents, signal);
+    const { rehearsalMs, warnings } = await this.#rehearse(binaries, contents, signal);
     await this.#makeEmptyDatabase(binaries, request, signal);
     // Otherwise the pause would wait for what the rehearsal has written.
     await syncFileSystems(this.#newDir);
     await this.#requireConfirmingConsumers(signal);
-    return { major: binaries.major, rehearsalMs, notes };
+    return { major: binaries.major, rehearsalMs, hasChecksums, notes: [...notes, ...warnings] };
   }
 
   async #noteLoss(what: string, query: string): Promise<string[]> {
     const names = await this.#listNames(query);
-    return names.length > 0 ? [`These ${what} will be gone: ${names.join(", ")}`] : [];
+    return names.length > 0 ? [`These ${what} do not come along: ${names.join(", ")}`] : [];
+  }
+
+  async #noteOtherFiles(): Promise<string[]> {
+    const { path } = this.#data;
+    const others = (await Array.fromAsync(Deno.readDir(path))).filter(({ name, isSymlink }) =>
+      CARRIED_OVER.test(name) ? isSymlink : !OWN_FILES.test(name)
+    );
+    if (others.length === 0) return [];
+    const names = others.map(({ name }) => name).sort().slice(0, MAX_SHOWN_LINES).join(", ");
+    return [
+      `Of "${path}", these do not come along, or only as a copy in place of a link: ${names}. Take them from "${this.#formerDir}" before you finish the upgrade`,
+    ];
+  }
+
+  /** The new build may lack a method, as PAM or LDAP, and would then admit nobody. */
+  async #tryHbaRules(binaries: Binaries): Promise<void> {
+    const { path, runDir } = this.#data;
+    const lines = (await Deno.readTextFile(this.#data.file("pgraft_hba.conf"))).split("\n");
+    const rules = lines.map((rule, at) => ({ name: `line ${at + 1}`, rule })).filter(({ rule }) => /^\s*\w/.test(rule));
+    const [fault] = await checkHbaRules({ binaries, runDir, model: this.#newDir }, rules, path);
+    if (!fault) return;
+    throw new Error(
+      `PostgreSQL ${binaries.major} refuses ${
+        fault.name ?? "a line"
+      } of pgraft_hba.conf (${fault.why}): change that rule with pgraft ctl config edit, or install a build that has the method`,
+    );
   }
 
   async #checkRequest({ keepsOld, settings = {} }: UpgradeRequest): Promise<void> {
@@ -485,7 +521,7 @@ export class MajorUpgrade {
     if (slots.length === 0) return [];
     if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) {
       return [
-        `These logical slots will be gone, and their consumers must begin anew: ${
+        `These logical slots do not come along, and their consumers must begin anew: ${
           slots.map(({ name }) => name).join(", ")
         }`,
       ];
@@ -505,14 +541,20 @@ export class MajorUpgrade {
     const changed = own.filter(({ name, value }) => (defaults.get(name) ?? value) !== value).map(({ name, value }) =>
       `${name} (${value || "empty"} to ${defaults.get(name) || "empty"})`
     );
+    const timestamps = await this.#listNames(`${SETTINGS} where name = 'track_commit_timestamp' and setting = 'on'`);
     return [
+      ...timestamps.map(() => "The times of commits before the upgrade do not come along (track_commit_timestamp)"),
       ...gone.length > 0 ? [`These settings are gone, so no client may set them: ${gone.join(", ")}`] : [],
       ...changed.length > 0 ? [`These settings get another default: ${changed.join(", ")}`] : [],
     ];
   }
 
-  /** Upgrades a copy that has the catalogs, and holes in place of the rows. Returns how long pg_upgrade took. */
-  async #rehearse(binaries: Binaries, { relation }: Contents, signal: AbortSignal): Promise<number> {
+  /** Upgrades a copy that has the catalogs, and holes in place of the rows. */
+  async #rehearse(
+    binaries: Binaries,
+    { relation }: Contents,
+    signal: AbortSignal,
+  ): Promise<{ rehearsalMs: number; warnings: string[] }> {
     const data = this.#data;
     const copyDir = this.#copyDir;
     await makePrivate(copyDir);
@@ -527,11 +569,18 @@ export class MajorUpgrade {
     const args = ["--single", "-D", copyDir, ...flags, "postgres"];
     await this.#run(data.options.binaries, "postgres", signal, args, await this.#slotStatements());
     const startMs = CLOCK.nowMs();
-    await this.#runPgUpgrade(binaries, copyDir, AS_COPY, signal);
-    const tookMs = Math.round(CLOCK.nowMs() - startMs);
+    const said = await this.#runPgUpgrade(binaries, copyDir, AS_COPY, signal);
+    const rehearsalMs = Math.round(CLOCK.nowMs() - startMs);
+    const warnings = await Promise.all(
+      [...said.matchAll(WARNING)].map(([, text = ""]) =>
+        withReport(`pg_upgrade warns, so check or REINDEX these afterwards: ${text.trim()}`, binaries).then((report) =>
+          report.replace(/\n[^\n]* file:\s+\S+\nThat file says:/, "").replaceAll(/\s+/g, " ")
+        )
+      ),
+    );
     await this.#removeVersion(this.#newDir);
     await data.removeCopy(copyDir);
-    return tookMs;
+    return { rehearsalMs, warnings };
   }
 
   /** A backup has no slots, and pg_upgrade must check them in the rehearsal too. */
@@ -718,15 +767,17 @@ export class MajorUpgrade {
     oldDir: string,
     oldSettings: readonly string[],
     signal: AbortSignal,
-  ): Promise<void> {
+  ): Promise<string> {
     const { options, socketDir } = this.#data;
     // Its servers have only a socket, whose name must differ from that of the node's server.
     const port = options.listen.port === 1 ? 2 : 1;
     const flagsFor = ({ major }: Binaries, settings: readonly string[]): string =>
       asFlags([...settings, ...major < LOGIN_TRIGGER_MAJOR ? [] : ["event_triggers=off"]]).join(" ");
     const { checkpointLsn } = present(await this.#data.control(oldDir), "the old pg_control");
-    await this.#run(binaries, "pg_upgrade", signal, [
+    const said = await this.#run(binaries, "pg_upgrade", signal, [
       "--link",
+      // The files that its warnings name.
+      ...oldDir === this.#copyDir ? ["--retain"] : [],
       "--no-sync",
       `--old-bindir=${options.binaries.dir}`,
       `--new-bindir=${binaries.dir}`,
@@ -743,7 +794,7 @@ export class MajorUpgrade {
       throw new Error(await withReport(messageOf(cause), binaries), { cause });
     });
     const path = await findChangedRelation(oldDir, this.#newDir, checkpointLsn);
-    if (path === null) return;
+    if (path === null) return said;
     throw new Error(
       `${
         this.#names.get(path) ?? `The relation in ${path}`
@@ -752,7 +803,13 @@ export class MajorUpgrade {
     );
   }
 
-  async #run({ dir }: Binaries, name: string, signal: AbortSignal, args: readonly string[], stdin = ""): Promise<void> {
+  async #run(
+    { dir }: Binaries,
+    name: string,
+    signal: AbortSignal,
+    args: readonly string[],
+    stdin = "",
+  ): Promise<string> {
     const directory = await pathExists(this.#staging) && name !== "vacuumdb" ? this.#staging : "/";
     const { code, stdout, stderr } = await runCommand(join(dir, name), args, {
       signal,
@@ -762,7 +819,7 @@ export class MajorUpgrade {
       env: clientEnvironment(this.#data.options.binaries.major, "superuser"),
       timeoutMs: STEP_TIMEOUT_MS,
     });
-    if (code === 0) return;
+    if (code === 0) return stdout;
     const lines = `${stdin ? "" : stdout}\n${stderr}`.split("\n").map((line) => line.trim()).filter((line) =>
       /\w/.test(line) && !line.endsWith(" ok")
     );

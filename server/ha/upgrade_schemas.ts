@@ -30,7 +30,7 @@ const UPGRADE = v.object({
   kept: described(v.nullable(UINT), "The member that is still on the old version"),
   analyzed: v.boolean(),
   analyzing: described(v.boolean(), "Whether the primary still gathers the planner's statistics"),
-  notes: described(v.array(v.string()), "Before the commit, what does not come along; afterwards, what to do"),
+  notes: described(v.array(v.string()), "What does not come along, and what is left to do"),
   steps: v.array(v.object({ stage: STAGE, text: v.string(), at_ms: UINT })),
 });
 export type UpgradeJson = JsonOf<typeof UPGRADE>;

@@ -198,7 +198,7 @@ Deno.test(
 );
 
 Deno.test(
-  `a standby with other data checksums is cloned instead of linked${LACKS_NEW}`,
+  `a standby with other data checksums is an obstacle before the pause${LACKS_NEW}`,
   { ignore },
   () =>
     withPgCluster({ ...OPTIONS, flags: { ...OPTIONS.flags, "postgresql-on-stop": "stop" } }, async (cluster) => {
@@ -213,10 +213,10 @@ Deno.test(
       await primary.query("update plain set note = note");
       await cluster.settled();
       assertMatch(
-        await runBesideNode(primary.agent, `pgraft ctl health --wait\n${upgradeBlock("major")}`),
-        /will be cloned: Its data checksums/,
+        await runBesideNode(primary.agent, `pgraft ctl health --wait\n${upgradeBlock("major")}`, 1),
+        /Data checksums are (on|off) on node/,
       );
-      await assertWhole(cluster, NEW.major, sums);
+      await assertWhole(cluster, OLD.major, sums);
     }),
 );
 

@@ -319,10 +319,53 @@ test(
       await untilTrue(primary, "select active from pg_replication_slots where slot_name = 'changes'");
       await assertRefusedBeforePause(cluster, "", /output_plugin_libraries/);
       const allow = "--set 'output_plugin_libraries=\"$libdir/test_decoding\"'";
-      assertMatch(await upgrade(cluster, `${allow} --dry-run`), /replication origins will be gone: own/);
+      assertMatch(await upgrade(cluster, `${allow} --dry-run`), /replication origins do not come along: own/);
       await upgrade(cluster, allow);
       for (const node of cluster.nodes) {
         await untilTrue(node, "select current_setting('output_plugin_libraries', true) ~ 'libdir'");
       }
     }),
 );
+
+test(
+  "what does not come along is said, also with --yes",
+  true,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1, parameters: { track_commit_timestamp: "on" } }, async (cluster) => {
+      const { primary } = await cluster.settled();
+      await Deno.writeTextFile(join(primary.dataDir, "tuning.inc"), "");
+      await onPrimary(
+        cluster,
+        "create table words (word text collate pg_c_utf8)",
+        "create unique index folded on words (lower(word))",
+      );
+      assertMatch(
+        await upgrade(cluster),
+        /copy in place of a link: tuning.inc\. [^]*track_commit_timestamp[^]*REINDEX[^]*Unicode[^]*folded/,
+      );
+    }),
+);
+
+test(
+  "a standby's session that does not end is named",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 2, witness: true }, async (cluster) => {
+      using stuck = await present((await cluster.standbys())[0], "a standby").connect();
+      sendSignal(Number((await stuck.query("select pg_backend_pid()")).rows[0]?.[0]), "SIGSTOP");
+      assertMatch(await upgrade(cluster, "", 1), /this process did not end: postgres: .* 127.0.0.1/);
+    }),
+);
+
+// Debian's builds have PAM, and those of conda-forge do not.
+if (OLD.major < SLOT_SYNC_MAJOR) {
+  test(
+    "a pg_hba rule that the new build refuses is an obstacle",
+    false,
+    () =>
+      withPgCluster(
+        { ...OPTIONS, size: 1, hba: ["host all staff 10.0.0.0/8 pam", "host all all 127.0.0.1/32 scram-sha-256"] },
+        (cluster) => assertRefusedBeforePause(cluster, "", /refuses line \d+ of pgraft_hba.conf .*pam/),
+      ),
+  );
+}
