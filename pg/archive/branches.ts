@@ -131,6 +131,7 @@ export function branchAfterRecovery(own: Branch, id: string, atMs: number, found
     beganAtMs: atMs,
     supersedes: superseding({ ...own.supersedes, [own.id]: own.heartbeat.number, ...supersedes }, [heartbeat]),
     waiting: { activity },
+    ...own.isCopy && { isCopy: true },
   });
 }
 
@@ -156,7 +157,10 @@ export function withHeartbeat(archive: WalArchive, change: BranchChange): Branch
     .filter((one, at, all) => all.findLastIndex(({ branch }) => branch === one.branch) === at)
     .filter((one) => one.branch !== own.id && !isSuperseded({ supersedes }, one));
   const heartbeat = { branch: own.id, number: own.heartbeat.number + 1, nonce, atMs };
-  if (isChosen) return { ...own, heartbeat, supersedes: superseding(supersedes, rivals), rivals: [], waiting: null };
+  // The operator has not seen a new rival.
+  if (isChosen && !hasNewRival(former, found)) {
+    return { ...own, heartbeat, supersedes: superseding(supersedes, rivals), rivals: [], waiting: null };
+  }
   const isOver = own.waiting === null || change.isStill && !isCopy;
   return { ...own, heartbeat, supersedes, rivals, waiting: isOver ? null : { activity: activity ?? before } };
 }
@@ -257,12 +261,15 @@ interface BranchSurvey {
   readonly timeline: number;
   /** The highest of all branches. */
   readonly highestTimeline: number;
+  /** Names the other branches that count; absent for none. */
+  readonly warning?: string;
 }
 
 /**
- * Finds the branch that counts, or among rivals the one that a survivor's state belongs to.
+ * Finds the branch that a survivor's state belongs to, or the only one that counts in an archive that it does not know.
+ * A branch that has superseded the survivor's may be a rehearsal, so its WAL is never replayed.
  *
- * @throws {Error} If there are rivals, and none is the survivor's; or if only other branches have WAL.
+ * @throws {Error} If no branch can be the survivor's, or if only others have WAL.
  */
 export async function surveyBranch(store: ObjectStore, archive: string, own: Branch | null): Promise<BranchSurvey> {
   // First, so that whatever is written during this survey counts as later.
@@ -274,11 +281,10 @@ export async function surveyBranch(store: ObjectStore, archive: string, own: Bra
   const all = [...histories.values()];
   const branches = await readBranches(store, archive, all);
   const heads = headsOf(branches);
-  const [followed] = heads.length > 1
-    ? [own?.id, own?.parent].flatMap((id) => heads.filter((one) => one.id === id))
-    : heads;
-  if (!followed && heads.length > 1) {
-    throw new Error(`several clusters have used it: ${heads.map(describeBranch).join("; ")}`);
+  const line = own && [own.id, own.parent, ...Object.keys(own.supersedes).reverse()];
+  const [followed] = line?.flatMap((id) => branches.filter((one) => one.id === id)) ?? (heads.length > 1 ? [] : heads);
+  if (!followed && heads.length > 0) {
+    throw new Error(`other clusters have used it: ${heads.map(describeBranch).join("; ")}`);
   }
   const history = followed && historyOfBranch(archive, branches, all, followed) || [];
   if (followed && history.length === 0 && objects.some(({ timeline }) => histories.has(timeline))) {
@@ -290,7 +296,10 @@ export async function surveyBranch(store: ObjectStore, archive: string, own: Bra
   // This says what is wrong with it.
   if (newest && unplaced.includes(newest)) await readArchivedHistory(store, newest);
   const timeline = Math.max(history.at(-1)?.timeline ?? 0, ...unplaced);
+  const others = heads.filter((one) => one !== followed).map(describeBranch);
   return {
+    ...others.length > 0 &&
+      { warning: `Another cluster has used the archive, and its commits are not replayed: ${others.join("; ")}` },
     branch: followed ? { heartbeat: followed.heartbeat, supersedes: followed.supersedes, activity } : null,
     history,
     timeline,
@@ -307,7 +316,11 @@ export function archivesAfter(known: WalArchive | null, later: readonly StoredId
   /** By archive, the cluster's branch there; null in a copy's. */
   const branches = new Map<string, string | null>(known ? [[known.id, known.branch.id]] : []);
   return later.filter(({ id, origin }) => {
-    const isOwn = !origin || !branches.has(origin.archive) || branches.get(origin.archive) === origin.branch;
+    // The cluster has left an archive before the known one for another than this.
+    const isOwn = !origin ||
+      (branches.has(origin.archive)
+        ? branches.get(origin.archive) === origin.branch
+        : origin.archive > (known?.id ?? ""));
     branches.set(id, isOwn ? firstBranchId(id) : null);
     return isOwn;
   });

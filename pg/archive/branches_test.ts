@@ -8,6 +8,7 @@ function beat(branch: string, number: number, nonce = "n"): Heartbeat {
 }
 
 const FIRST = newBranch("a", { heartbeat: beat("a", 5) });
+const CHOSEN: Branch = { ...FIRST, isChosen: true };
 const RECOVERED = branchAfterRecovery(FIRST, "b", 9, { heartbeat: beat("a", 7), supersedes: {}, activity: "then" });
 
 Deno.test("what a primary finds in the archive decides who it is, who its rivals are, and whether it waits (R50)", () => {
@@ -17,7 +18,8 @@ Deno.test("what a primary finds in the archive decides who it is, who its rivals
     ["a later one of its branch", FIRST, [beat("a", 6)], null, false, "new [a] waits"],
     ["another of its number", FIRST, [beat("a", 5, "x")], null, false, "new [a] waits"],
     ["another branch", FIRST, [beat("b", 0)], null, false, "a [b] writes"],
-    ["that after a choice", { ...FIRST, isChosen: true }, [beat("b", 3)], null, false, "a [] writes"],
+    ["that after a choice", { ...CHOSEN, rivals: [beat("b", 0)] }, [beat("b", 3)], null, false, "a [] writes"],
+    ["one that has come since a choice", CHOSEN, [beat("b", 3)], null, false, "a [b] writes"],
     ["a chosen one's rival goes on", { ...FIRST, supersedes: { b: 3 } }, [beat("b", 4)], null, false, "a [b] writes"],
     ["a parent as it was", RECOVERED, [beat("a", 7)], "then", false, "b [] waits"],
     ["a parent that has been still", RECOVERED, [beat("a", 7)], "then", true, "b [] writes"],
@@ -36,4 +38,5 @@ Deno.test("a recovery follows its cluster into later archives, but not a copy (R
     sampleArchive({ id, origin: { archive, branch } });
   const later = [begun("b", "a", "copy"), begun("c", "a", "a"), begun("d", "c", "c"), begun("e", "b", "b")];
   assertEquals(archivesAfter(sampleArchive(), later).map(({ id }) => id), ["c", "d"]);
+  assertEquals(archivesAfter(sampleArchive({ id: "m" }), [begun("n", "a", "copy")]), []);
 });

@@ -161,3 +161,15 @@ Deno.test("a target that is slow, or refuses removals, still gets WAL", async ()
     assertEquals(restarted.archive.position.lsn, archive.position.lsn + 5000);
   }
 });
+
+Deno.test("a survivor does not continue a rehearsal that has superseded its branch (R50)", async () => {
+  const real = await Primary.begin();
+  await (await real.recover("bbbbbbbb")).run(8);
+  const { history, warning = "" } = await archives.surveyBranch(real.target, ID, real.archive.branch);
+  assertEquals([history, warning.includes("bbbbbbbb")], [real.archive.history, true]);
+});
+
+Deno.test("a copy still needs an archive of its own after a recovery (R50)", () => {
+  const copy = archives.newBranch("bbbbbbbb", { isCopy: true });
+  assertEquals(archives.branchAfterRecovery(copy, "cccccccc", 0, null).isCopy, true);
+});

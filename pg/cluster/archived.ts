@@ -28,6 +28,8 @@ export interface ArchiveReach {
   readonly timeline: Timeline;
   /** The highest of all branches, if that is higher. */
   readonly highestTimeline?: Timeline;
+  /** What else the operator must know of the archive. */
+  readonly warning?: string;
 }
 
 /** A copy that can be reached. */
@@ -166,13 +168,15 @@ export function findInArchive(
   survivors: readonly Survivor[],
   { target, skipArchive }: ForcedRequest,
 ): ArchiveFinding | string {
-  const { isRefused, ...found } = typeof reach !== "string" ? compare(state, reach, survivors, target) : {
+  const { isRefused, ...compared } = typeof reach !== "string" ? compare(state, reach, survivors, target) : {
     text: `The archive may have commits that are missing here, but it can't be read (${reach})`,
     timeline: 0,
     isAhead: false,
     replay: null,
     isRefused: true,
   };
+  const warning = typeof reach === "string" ? undefined : reach.warning;
+  const found = warning ? { ...compared, text: `${warning}. ${compared.text}` } : compared;
   if (!isRefused && !found.replay) return found;
   if (skipArchive) return { ...found, text: `${found.text}. With --skip-archive, none is replayed`, replay: null };
   if (!isRefused) return { ...found, text: `${found.text}. That WAL is replayed first` };
