@@ -72,7 +72,7 @@ function memberLines(config: ConfigJson): string[] {
     return compact([
       has !== config.version && `Node ${id} has version ${has} so far`,
       names.length !== 0 && `Node ${id} waits for a restart: ${names.join(", ")}`,
-      lowers.length !== 0 && `Node ${id} gets less once the primary has: ${lowers.join(", ")}`,
+      lowers.length !== 0 && `Node ${id} can lower these only after the primary has lowered them: ${lowers.join(", ")}`,
       fault !== null && `Node ${id}: ${fault}`,
     ]).map(escapeLine);
   });

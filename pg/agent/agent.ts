@@ -606,12 +606,12 @@ export class Agent {
       config: this.#parameters.view(this.#rules.fault),
       loginsRefused: this.#observer.probe.whyUnreachable() ?? this.#rules.whyLoginsFail(),
       cascade: cascadeOf(ctx),
-      lonelyMs: nowMs - this.#leaderSeenAtMs,
+      sinceLeaderContactMs: nowMs - this.#leaderSeenAtMs,
       unacknowledgedMs: nowMs - this.#observer.probe.acknowledgedAtMs,
       electionTimeoutMs: options.electionTimeoutMs,
       phaseMs: since.phase.unchangedMs(phaseName, nowMs),
       ruleMs: since.rule.unchangedMs(state.lastRule, nowMs),
-      stillMs: since.progress.unchangedMs(
+      noProgressMs: since.progress.unchangedMs(
         `${phaseName} ${server.kind} ${"replayLsn" in server ? server.replayLsn : 0}`,
         nowMs,
       ),

@@ -1,5 +1,5 @@
 import { type Clock, messageOf, pause, Tasks, Waker } from "../../base/mod.ts";
-import { type ClusterState, patienceMs, roleName, starvedMs } from "../cluster/mod.ts";
+import { type ClusterState, effectiveStallTimeoutMs, roleName, starvedMs } from "../cluster/mod.ts";
 import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
 import type { AgentReport, DurableState, Job, LocalView, ServerView } from "../policy/mod.ts";
 import type { AgentOptions, AgentPorts, Machine, Postgres } from "./ports.ts";
@@ -249,7 +249,9 @@ export class Reports {
     const { nowMs, state, ports } = this.#ctx;
     const last = this.#last;
     if (last === null || nowMs - last.sentAtMs < overdueMs) return;
-    if (nowMs - last.madeAtMs > patienceMs(state, ports.wallMs()) + starvedMs(state, this.cpuWait.worstMs)) return;
+    if (
+      nowMs - last.madeAtMs > effectiveStallTimeoutMs(state, ports.wallMs()) + starvedMs(state, this.cpuWait.worstMs)
+    ) return;
     this.send(last.report, last.madeAtMs);
   }
 

@@ -2,12 +2,12 @@ import { delayToNextTick, type Lsn, messageOf } from "../../base/mod.ts";
 import {
   copyOfName,
   currentPrimary,
+  effectiveStallTimeoutMs,
   isSameCopy,
   isSlotName,
   type MemberId,
   newestGrant,
   newestRule,
-  patienceMs,
   stallTimeoutMs,
   starvedMs,
 } from "../cluster/mod.ts";
@@ -510,7 +510,7 @@ class WriteProbe {
     this.silentMs = 0;
     this.#cannotFork = false;
     const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
-    const deadlineMs = (): number => patienceMs(ports.state(), ports.wallMs()) + this.extraMs;
+    const deadlineMs = (): number => effectiveStallTimeoutMs(ports.state(), ports.wallMs()) + this.extraMs;
     const timeoutMs = deadlineMs();
     const stops = this.#stops;
     const result = await pg.status.probe({ timeoutMs });

@@ -28,7 +28,7 @@ export function stallTimeoutMs(state: ClusterState): number {
  * The current stall timeout of a primary that is slow but alive. If such failovers repeat, the cause is not in one
  * node, and each of them only ends all sessions. So from the second on, each doubles the timeout (R39).
  */
-export function patienceMs(state: ClusterState, wallMs: number): number {
+export function effectiveStallTimeoutMs(state: ClusterState, wallMs: number): number {
   const recent = state.history.filter(({ reason, detectedAtMs }) =>
     isStall(reason) && Math.abs(wallMs - detectedAtMs) < REMEMBERED_MS
   );
@@ -46,7 +46,7 @@ export function starvedMs(state: ClusterState, cpuWaitMs = 0): number {
 
 /** Reports that the stall timeout is currently raised above its setting; null if it is not. */
 export function describePatience(state: ClusterState, wallMs: number): string | null {
-  const [nowMs, setMs] = [patienceMs(state, wallMs), stallTimeoutMs(state)];
+  const [nowMs, setMs] = [effectiveStallTimeoutMs(state, wallMs), stallTimeoutMs(state)];
   return nowMs === setMs
     ? null
     : `The primary was replaced again and again although no machine had died. For now a slow primary gets ${

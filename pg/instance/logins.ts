@@ -149,14 +149,14 @@ export class MemberLogins {
           group,
         );
         // Sessions that reconnect with the new password are spared.
-        const strangers = sessions.filter(({ pid, name }) =>
+        const unwanted = sessions.filter(({ pid, name }) =>
           !wanted.has(name) || ended.has(pid) || (ended.size === 0 && changed.includes(name))
         );
-        for (const { pid } of strangers) {
+        for (const { pid } of unwanted) {
           ended.add(pid);
           sendSignal(pid, "SIGTERM");
         }
-        return strangers.length === 0;
+        return unwanted.length === 0;
       });
       if (!areGone) throw didNotEnd("Sessions of members that left", timeoutMs);
       for (const name of changed) {

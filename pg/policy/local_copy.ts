@@ -250,10 +250,15 @@ export function wantsCheckpoint(state: ClusterState, view: LocalView, isAwaited:
  *
  * @param isDoubted Whether the source is a standby that no longer streams, or an operator has asked for a new clone.
  */
-export function isJobStale({ phase }: ClusterState, { kind, epoch }: Job, stillMs: number, isDoubted = false): boolean {
+export function isJobStale(
+  { phase }: ClusterState,
+  { kind, epoch }: Job,
+  noProgressMs: number,
+  isDoubted = false,
+): boolean {
   const isCopy = kind === "clone" || kind === "rewind";
   const hasPrimary = phase.kind === "granted" || phase.kind === "open";
-  return isCopy && hasPrimary && (epoch < phase.epoch || isDoubted) && stillMs >= STALE_JOB_PATIENCE_MS;
+  return isCopy && hasPrimary && (epoch < phase.epoch || isDoubted) && noProgressMs >= STALE_JOB_PATIENCE_MS;
 }
 
 /**

@@ -17,8 +17,8 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   if (phase.kind === "founding") return planFounding(phase, view);
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
   if (view.job) return underWay(view.job.kind);
-  const stranger = planUpgrade(state, view) ?? planForeignData(state, view);
-  if (stranger) return stranger;
+  const overriding = planUpgrade(state, view) ?? planForeignData(state, view);
+  if (overriding) return overriding;
   // A grant may have come after the operator's stop. A server that runs as a primary has its own rules (R33).
   const isPrimary = newestGrant(state)?.winner.id === view.id || view.server.kind === "primary";
   if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(view);

@@ -117,7 +117,7 @@ function planStarting(
   view: LocalView,
   { end, replayLsn }: Extract<ServerView, { kind: "starting" }>,
 ): AgentStep {
-  const { saved, rendered, stillMs } = view;
+  const { saved, rendered, noProgressMs } = view;
   const { phase: { epoch }, grant: { winner } } = active;
   if (saved.rewound === 0) return end?.isShort ? planClone(state, active, view) : idle("PostgreSQL starts");
   if (saved.rewound !== epoch) return planClone(state, active, view);
@@ -126,7 +126,7 @@ function planStarting(
   }
   const gap = end?.isShort ? planGap(state, active, view, end.lsn, replayLsn ?? 0) : null;
   if (gap) return gap;
-  return end?.isShort && replayLsn !== undefined && stillMs >= REWOUND_STILL_MS
+  return end?.isShort && replayLsn !== undefined && noProgressMs >= REWOUND_STILL_MS
     ? planClone(state, active, view)
     : idle("Recovering after the rewind");
 }

@@ -307,7 +307,7 @@ Deno.test("missing WAL comes from the archive, a window at a time, before anythi
   assertEquals(at(rewound).kind, "fetch_wal");
   assertEquals(at({ ...rewound, mayFetchWal: false }).kind, "clone");
   assertEquals(at({ ...rewound, upstreamOldestLsn: 0 }).kind, "idle");
-  assertEquals(at({ ...rewound, upstreamOldestLsn: 0, stillMs: 60_000 }).kind, "clone");
+  assertEquals(at({ ...rewound, upstreamOldestLsn: 0, noProgressMs: 60_000 }).kind, "clone");
   // A bad sector before the consistent point: it would start for ever.
   assertEquals(at({ ...rewound, saved: { ...FOLLOWING, upstream: null } }).kind, "clone");
 });

@@ -165,10 +165,10 @@ function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule
  * one election timeout after its last contact (R30).
  */
 export function isFenced(state: ClusterState, view: LocalView): boolean {
-  const { lonelyMs, unacknowledgedMs, electionTimeoutMs } = view;
-  if (state.mode === "off") return lonelyMs >= electionTimeoutMs;
+  const { sinceLeaderContactMs, unacknowledgedMs, electionTimeoutMs } = view;
+  if (state.mode === "off") return sinceLeaderContactMs >= electionTimeoutMs;
   const rule = newestRule(state);
   if (rule?.required === 0) return false;
   const limitMs = LONELY_TIMEOUTS * electionTimeoutMs;
-  return lonelyMs >= limitMs && unacknowledgedMs >= limitMs;
+  return sinceLeaderContactMs >= limitMs && unacknowledgedMs >= limitMs;
 }

@@ -169,7 +169,7 @@ export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryF
   const active = localEpoch(state, view);
   if (!active) return null;
   const { phase: { kind, epoch }, grant } = active;
-  const { server, stillMs } = view;
+  const { server, noProgressMs } = view;
   const failure = grant.promoted ? serverFailureOf(state, epoch, view) : null;
   if (failure || kind === "open") return failure;
   if (!grant.promoted && server.kind === "standby" && isPastTakeover(state, active, view, server)) {
@@ -180,8 +180,8 @@ export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryF
   if (count >= MAX_TAKEOVER_FAILURES && sinceMs >= patienceMs) {
     return { epoch, reason: "open_failed", cause, detail: `Node ${view.id} can't open: ${message}` };
   }
-  if (grant.promoted || stillMs < Math.max(TAKEOVER_STILL_MS, stallTimeoutMs(state))) return null;
-  const detail = `The takeover of node ${view.id} has stood still for ${Math.round(stillMs)} ms: ${server.kind}`;
+  if (grant.promoted || noProgressMs < Math.max(TAKEOVER_STILL_MS, stallTimeoutMs(state))) return null;
+  const detail = `The takeover of node ${view.id} has stood still for ${Math.round(noProgressMs)} ms: ${server.kind}`;
   return { epoch, reason: "open_failed", cause: "standstill", detail };
 }
 

@@ -201,8 +201,8 @@ Deno.test("a takeover is lost when it fails often, or ended right after the prom
   assertEquals(reason({ server: { kind: "stopped" } }), null);
   assertEquals(reason({ openFailure: failed(2, 0) }), null);
   assertEquals(reason({ openFailure: failed(3, 0) }), "open_failed");
-  assertEquals(reason({ stillMs: 14_999 }), null);
-  assertEquals(reason({ stillMs: 15_000 }), "open_failed");
+  assertEquals(reason({ noProgressMs: 14_999 }), null);
+  assertEquals(reason({ noProgressMs: 15_000 }), "open_failed");
   const promoted = cutStandby({ timeline: 3 });
   assertEquals(reason({ server: promoted }), "takeover_failed");
   const told = testView(2, { server: { kind: "stopped" }, saved: { pledge: 2, epoch: 2, upstream: null } });
@@ -259,8 +259,8 @@ Deno.test("a winner takes over only with the very WAL that was granted (R13, R38
 });
 
 Deno.test("a primary closes itself when it is cut off, and mere elections cost nothing (R28, R30)", () => {
-  const fenced = (lonelyMs: number, unacknowledgedMs: number, state = openState()): boolean => {
-    const view: LocalView = primaryTestView({ lonelyMs, unacknowledgedMs });
+  const fenced = (sinceLeaderContactMs: number, unacknowledgedMs: number, state = openState()): boolean => {
+    const view: LocalView = primaryTestView({ sinceLeaderContactMs, unacknowledgedMs });
     return isFenced(state, view);
   };
   assertEquals(fenced(3000, 3000), true);

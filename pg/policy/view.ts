@@ -313,14 +313,14 @@ export interface LocalView {
   /** The operator has also allowed to delete the old copy first. */
   readonly mayDiscard?: boolean;
   /** The time since this node's last contact with a leader that has a quorum. */
-  readonly lonelyMs: number;
+  readonly sinceLeaderContactMs: number;
   /** The time since this primary last saw enough standbys confirm a commit. */
   readonly unacknowledgedMs: number;
   readonly electionTimeoutMs: number;
   /** How long this node has seen the current phase. */
   readonly phaseMs: number;
   /** How long the phase, the server's state and the replay position have been unchanged. */
-  readonly stillMs: number;
+  readonly noProgressMs: number;
   /** How long this node has seen the newest rule. */
   readonly ruleMs: number;
   /** How long ago the primary's failure was first observed. */

@@ -194,7 +194,7 @@ export const DEFAULT_LIMITS = {
   /** How many requests of one address are served at once, established streams not counted. */
   maxServedRequests: 256,
   /** How many nodes outside the peer list may have a stream. */
-  maxStrangers: 32,
+  maxUnlistedPeers: 32,
   /** How many used challenges are stored; beyond that, requests are refused. */
   maxUsedChallenges: 4096,
   /** How long a challenge can be answered. */

@@ -234,13 +234,13 @@ export class HttpTransport implements RaftTransport {
     }
   }
 
-  /** Creates the peer if it is new. Returns null for an unlisted node beyond `maxStrangers`. */
+  /** Creates the peer if it is new. Returns null for an unlisted node beyond `maxUnlistedPeers`. */
   #peerOf(id: NodeId): Peer | null {
     const known = this.#peers.get(id);
     if (known) return known;
     const isUnlisted = (id: NodeId): boolean => !this.#addresses.has(id);
-    const strangers = [...this.#peers.keys()].filter(isUnlisted).length;
-    if (isUnlisted(id) && strangers >= this.#context.limits.maxStrangers) return null;
+    const unlisted = [...this.#peers.keys()].filter(isUnlisted).length;
+    if (isUnlisted(id) && unlisted >= this.#context.limits.maxUnlistedPeers) return null;
     const peer = new Peer(id, this.#context, this.#client, {
       ...this.#options,
       message: (message) => this.#events?.message(message),

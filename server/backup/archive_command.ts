@@ -174,7 +174,7 @@ export class CommandHandover {
   /** The former primary may have archived a file just before it went, and some commands refuse one that they have. */
   async #withdraw(copy: ServingCopy, file: OwedFile, { archived }: ArchiverStats): Promise<void> {
     const { clock } = this.#member.node;
-    // Without its mark only the backlog keeps a segment, and that may give an old one up before its next try.
+    // An old segment keeps its .ready file. Else a checkpoint may recycle it, and the backlog drop its copy before the retry.
     const safeLsn = await this.#member.walEnd(copy) - this.#member.settings.maxBacklogBytes / 2;
     if ((file.segment ?? Infinity) * copy.segmentBytes < safeLsn) return;
     await this.#markDone(file.name);

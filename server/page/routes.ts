@@ -46,7 +46,7 @@ function signInRoutes(members: Members): Route[] {
         if (link) return link;
         throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
       };
-      // A stranger must not be able to make the node ask its leader.
+      // An unauthenticated caller must not be able to make the node ask its leader.
       if (node.hasConfirmed) requireLink();
       const { name, right, by } = await node.vouch(requireLink);
       const used = new Problem("unauthorized", "This link has been used already");

@@ -18,7 +18,7 @@ export type RequestSource =
     readonly host: string;
     /** Called when the request has presented a valid token. */
     readonly trust?: (caller: string) => void;
-    /** Who has presented a token on this connection, if anybody has. It then lacks a stranger's limits. */
+    /** Who has presented a token on this connection, if anybody has. The connection then counts as authenticated. */
     readonly trusted?: () => string | null;
     /** Calls a function once the response is sent, or its connection is lost. */
     readonly onSent?: (run: () => void) => void;

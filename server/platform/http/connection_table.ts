@@ -1,11 +1,11 @@
-/** The limits of an HTTP listener. A stranger is a connection that has not shown a valid credential yet. */
+/** The limits of an HTTP listener. A connection is unauthenticated until it has shown a valid credential. */
 export interface HttpListenerLimits {
   /** Connections of all kinds. */
   readonly maxConnections: number;
-  /** The memory of all strangers, with their unread responses. They get at most half of the connections. */
-  readonly strangerBytes: number;
-  /** How long a connection may stay a stranger. */
-  readonly strangerMs: number;
+  /** The memory of all unauthenticated connections, with their unread responses. They get at most half of the connections. */
+  readonly unauthenticatedBytes: number;
+  /** How long a connection may stay unauthenticated. */
+  readonly unauthenticatedMs: number;
   /** The time limit for the first complete header, including the TLS handshake. */
   readonly firstRequestMs: number;
   /** How long a connection may go without a request, even if bytes arrive. */
@@ -18,8 +18,8 @@ export interface HttpListenerLimits {
 
 export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
   maxConnections: 4096,
-  strangerBytes: 32 << 20,
-  strangerMs: Infinity,
+  unauthenticatedBytes: 32 << 20,
+  unauthenticatedMs: Infinity,
   firstRequestMs: 10_000,
   idleMs: 60_000,
   stallMs: 30_000,
@@ -30,14 +30,14 @@ export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
 export const CONNECTION_BYTES = 80 << 10;
 /** A few more than the requests that one caller may have open, so that it can be told of that limit. */
 const MAX_CALLER_CONNECTIONS = 280;
-/** One address may have this share of the strangers' memory. */
+/** One address may have this share of the memory for unauthenticated connections. */
 const ADDRESS_SHARE = 0.75;
 
 /**
  * The memory of a closed TLS connection or inner server returns only with a full garbage collection. So there is a rate
  * limit on those that never show a credential: a burst and a rate for one address, and for all.
  */
-const COSTLY_STRANGERS = { burst: 200, perSecond: 40, allFactor: 2 };
+const UNAUTHENTICATED_TLS_RATE = { burst: 200, perSecond: 40, allFactor: 2 };
 const ALL_HOSTS = "";
 
 /** Why the server closed a connection. */
@@ -129,33 +129,33 @@ class Pool {
  */
 export class ConnectionTable {
   readonly #limits: HttpListenerLimits;
-  readonly #strangers = new Pool();
+  readonly #unauthenticated = new Pool();
   readonly #trusted = new Pool();
   /** The trusted connections again. */
   readonly #callers = new Pool(({ caller }) => caller);
   readonly #cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
-  /** A leaky bucket for each address, which counts the costly strangers that have disconnected. */
+  /** A leaky bucket for each address, which counts the costly connections that have ended unauthenticated. */
   readonly #departed = new Map<string, number>();
   #sweptAtMs = 0;
-  readonly #maxStrangerBytes: number;
+  readonly #maxUnauthenticatedBytes: number;
   readonly #maxTrusted: number;
 
   constructor(limits: HttpListenerLimits) {
     this.#limits = limits;
-    const places = Math.floor(Math.min(limits.maxConnections / 2, limits.strangerBytes / CONNECTION_BYTES));
-    this.#maxStrangerBytes = places * CONNECTION_BYTES;
+    const places = Math.floor(Math.min(limits.maxConnections / 2, limits.unauthenticatedBytes / CONNECTION_BYTES));
+    this.#maxUnauthenticatedBytes = places * CONNECTION_BYTES;
     this.#maxTrusted = limits.maxConnections - places;
   }
 
   all(): HttpConnection[] {
-    return [...this.#strangers.weights.keys(), ...this.#trusted.weights.keys()];
+    return [...this.#unauthenticated.weights.keys(), ...this.#trusted.weights.keys()];
   }
 
   stats(): HttpListenerStats {
-    return { connections: this.#strangers.weights.size + this.#trusted.total, cuts: this.#cuts };
+    return { connections: this.#unauthenticated.weights.size + this.#trusted.total, cuts: this.#cuts };
   }
 
-  /** Adds a stranger, and makes room for it. */
+  /** Adds an unauthenticated connection, and makes room for it. */
   add(host: string, nowMs: number, close: () => void): HttpConnection {
     const connection = {
       host,
@@ -167,21 +167,21 @@ export class ConnectionTable {
       idleSinceMs: null,
       stalledSinceMs: null,
     };
-    this.#strangers.add(connection, CONNECTION_BYTES);
-    this.#displaceStrangers(host);
+    this.#unauthenticated.add(connection, CONNECTION_BYTES);
+    this.#evictUnauthenticated(host);
     return connection;
   }
 
-  /** Counts the bytes that are buffered for a stranger. A negative number releases them. */
+  /** Counts the bytes that are buffered for an unauthenticated connection. A negative number releases them. */
   hold(connection: HttpConnection, bytes: number): void {
-    if (!this.#strangers.weights.has(connection)) return;
-    this.#strangers.add(connection, bytes);
-    this.#displaceStrangers(connection.host);
+    if (!this.#unauthenticated.weights.has(connection)) return;
+    this.#unauthenticated.add(connection, bytes);
+    this.#evictUnauthenticated(connection.host);
   }
 
   /** Records that a connection has shown a valid credential. Without room, the caller with the most loses one. */
   trust(connection: HttpConnection, caller = connection.host): void {
-    if (!this.#strangers.delete(connection)) return;
+    if (!this.#unauthenticated.delete(connection)) return;
     connection.caller = caller;
     this.#trusted.add(connection, 1);
     this.#callers.add(connection, 1);
@@ -190,9 +190,9 @@ export class ConnectionTable {
   }
 
   delete(connection: HttpConnection): void {
-    const heldBytes = this.#strangers.weights.get(connection) ?? 0;
+    const heldBytes = this.#unauthenticated.weights.get(connection) ?? 0;
     this.#callers.delete(connection);
-    if (!this.#strangers.delete(connection)) this.#trusted.delete(connection);
+    if (!this.#unauthenticated.delete(connection)) this.#trusted.delete(connection);
     else if (connection.isCostly) {
       // A connection with unread responses leaves more garbage, and counts as several.
       const count = heldBytes / CONNECTION_BYTES;
@@ -208,7 +208,7 @@ export class ConnectionTable {
    */
   admitCostly(connection: HttpConnection): boolean {
     if (connection.isCostly) return true;
-    const { burst, allFactor } = COSTLY_STRANGERS;
+    const { burst, allFactor } = UNAUTHENTICATED_TLS_RATE;
     const [own = 0, all = 0] = [connection.host, ALL_HOSTS].map((host) => this.#departed.get(host));
     const isAdmitted = own === 0 || own < burst && all < allFactor * burst;
     if (!isAdmitted) this.#cut(connection, "too_often");
@@ -217,8 +217,8 @@ export class ConnectionTable {
 
   /** Closes the connections that have exceeded a time limit. */
   closeExpired(nowMs: number): void {
-    const { firstRequestMs, idleMs, stallMs, strangerMs } = this.#limits;
-    const { perSecond, allFactor } = COSTLY_STRANGERS;
+    const { firstRequestMs, idleMs, stallMs, unauthenticatedMs } = this.#limits;
+    const { perSecond, allFactor } = UNAUTHENTICATED_TLS_RATE;
     for (const [host, count] of this.#departed) {
       const left = count - (host === ALL_HOSTS ? allFactor : 1) * perSecond * (nowMs - this.#sweptAtMs) / 1000;
       if (left > 0) this.#departed.set(host, left);
@@ -230,7 +230,7 @@ export class ConnectionTable {
       const isNew = active === 0 && idleSinceMs === null;
       const limitMs = Math.min(
         isNew ? firstRequestMs : Infinity,
-        this.#strangers.weights.has(connection) ? strangerMs : Infinity,
+        this.#unauthenticated.weights.has(connection) ? unauthenticatedMs : Infinity,
       );
       if (nowMs - (stalledSinceMs ?? nowMs) > stallMs) this.#cut(connection, "stalled");
       else if (nowMs - sinceMs > limitMs) this.#cut(connection, "no_request");
@@ -242,15 +242,15 @@ export class ConnectionTable {
    * An address that also has trusted connections is evicted last, so that a flood from many addresses can't keep a
    * member out.
    */
-  #displaceStrangers(grown: string): void {
-    const [strangers, max] = [this.#strangers, this.#maxStrangerBytes];
-    while (strangers.weightOf(grown) > ADDRESS_SHARE * max) {
-      this.#cut(strangers.victim((host) => +(host === grown)), "displaced");
+  #evictUnauthenticated(grown: string): void {
+    const [pool, max] = [this.#unauthenticated, this.#maxUnauthenticatedBytes];
+    while (pool.weightOf(grown) > ADDRESS_SHARE * max) {
+      this.#cut(pool.victim((host) => +(host === grown)), "displaced");
     }
-    while (strangers.total > max) {
+    while (pool.total > max) {
       const rank = (host: string, bytes: number): number =>
         this.#trusted.weightOf(host) > 0 && bytes < max / 4 ? bytes - max : bytes;
-      this.#cut(strangers.victim(rank), "displaced");
+      this.#cut(pool.victim(rank), "displaced");
     }
   }
 

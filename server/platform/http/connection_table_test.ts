@@ -8,7 +8,7 @@ function createTable(): { table: ConnectionTable; gone: string[]; enter(name: st
     maxConnections: 16,
     firstRequestMs: 10,
     stallMs: 30,
-    strangerMs: 50,
+    unauthenticatedMs: 50,
     idleMs: 60,
   });
   const gone: string[] = [];

@@ -38,7 +38,7 @@ const MAX_DISCARDING = 4;
 /** What a handler knows of its connection. */
 export interface HttpClient {
   readonly host: string;
-  /** Call it once the request has shown a valid credential. Until then the connection has a stranger's limits. */
+  /** Call it once the request has shown a valid credential. Until then the connection counts as unauthenticated. */
   trust(caller: string): void;
   /** The caller of the first such request; null before it. */
   trusted(): string | null;

@@ -8,9 +8,9 @@ import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
 import { describeTlsError, type TlsStore } from "../http/tls.ts";
 
 /** The limits before authentication. A member authenticates with its second request. */
-const STRANGER_LIMITS = { strangerMs: 5000, strangerBytes: 8 << 20 };
+const UNAUTHENTICATED_LIMITS = { unauthenticatedMs: 5000, unauthenticatedBytes: 8 << 20 };
 /**
- * What each request of a stranger counts as, besides its bytes. HTTP/2 can compress 16 KB of headers to a few bytes.
+ * What each unauthenticated request counts as, besides its bytes. HTTP/2 can compress 16 KB of headers to a few bytes.
  */
 const REQUEST_BYTES = 32 << 10;
 /** The TCP socket, the inner server's listener, and the two ends of the connection to it. */
@@ -86,7 +86,7 @@ async function listen(
       tls: tls && { source: tls, isOptional, onFailure: onTlsFailure },
       limits: {
         ...HTTP_LISTENER_LIMITS,
-        ...STRANGER_LIMITS,
+        ...UNAUTHENTICATED_LIMITS,
         maxConnections: Math.max(MIN_CONNECTIONS, files / FILES_PER_CONNECTION),
       },
     },

@@ -127,7 +127,7 @@ function relayBytes(session: Session, bytes: Uint8Array, got: number, isServer: 
     if (session.stage === "open") send(session, client, server, bytes, size, isGated);
     return;
   }
-  if (readable?.untold || readable?.backend.suspects?.length) {
+  if (readable?.pendingParameterStatus || readable?.backend.suspects?.length) {
     sendAmended(session, readable, server, rawTextOf(bytes, 0, size));
   } else send(session, server, client, bytes, size);
   if (size < got && session.stage === "open") session.terminate("cancelled_wait");
@@ -214,9 +214,9 @@ function trackLogin(session: Session, isServer: boolean, size: number): void {
  */
 function sendAmended(session: Session, readable: ReadableSession, server: Socket, answer: RawText): void {
   const { staleErrors, backend } = readable;
-  let [text, copied] = [readable.untold, 0];
+  let [text, copied] = [readable.pendingParameterStatus, 0];
   let loss: ClientRefusal | null = null;
-  readable.untold = "";
+  readable.pendingParameterStatus = "";
   for (const start of backend.suspects?.splice(0) ?? []) {
     const message = answer.slice(start, start + 1 + rawIntegerAt(answer, start + 1));
     const [isStale, id] = STALE_STATEMENT.exec(message) ?? [];

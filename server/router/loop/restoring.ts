@@ -162,7 +162,7 @@ function* moveSession(
   for (const [name, value] of parameters) {
     if (backend.parameters.get(name) === value) continue;
     backend.parameters.set(name, value);
-    readable.untold += encodeRawMessage("S", `${name}\0${value}\0`);
+    readable.pendingParameterStatus += encodeRawMessage("S", `${name}\0${value}\0`);
   }
   readable.movedKey = cancelKeyOf(keyData);
   readable.mayMissSequence = snapshot.facts.sequenceReader !== null;

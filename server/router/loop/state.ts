@@ -307,7 +307,7 @@ export class ReadableSession {
    * The parameters that a move has changed. They are sent with the next response, because an idle client expects no
    * message.
    */
-  untold: RawText = "";
+  pendingParameterStatus: RawText = "";
   /** The IDs of the stale statements whose error the client has got. */
   readonly staleErrors: RawText[] = [];
   /** Set from the hold until the session goes on or ends. */

@@ -266,8 +266,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R28",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old: "  return lonelyMs >= limitMs && unacknowledgedMs >= limitMs;",
-      new: "  return lonelyMs < 0 && unacknowledgedMs >= limitMs;",
+      old: "  return sinceLeaderContactMs >= limitMs && unacknowledgedMs >= limitMs;",
+      new: "  return sinceLeaderContactMs < 0 && unacknowledgedMs >= limitMs;",
     }],
     seeds: 20,
   },
@@ -277,8 +277,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R28",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old: "  return lonelyMs >= limitMs && unacknowledgedMs >= limitMs;",
-      new: "  return lonelyMs >= limitMs && unacknowledgedMs >= 0;",
+      old: "  return sinceLeaderContactMs >= limitMs && unacknowledgedMs >= limitMs;",
+      new: "  return sinceLeaderContactMs >= limitMs && unacknowledgedMs >= 0;",
     }],
     says: "R28",
     seeds: 1,

@@ -28,7 +28,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "pg/agent/agent.ts",
     "hasLeader()) this.#leaderSeenAtMs = nowMs",
     "hasLeader()) this.#leaderSeenAtMs = Date.now()",
-  ], ["pg/agent/agent.ts", "lonelyMs: nowMs -", "lonelyMs: Date.now() -"]),
+  ], ["pg/agent/agent.ts", "sinceLeaderContactMs: nowMs -", "sinceLeaderContactMs: Date.now() -"]),
   bug("router_keeps_old_sessions", "frozen-node", [
     "server/router/loop/connecting.ts",
     ": target.epoch === epoch;",
