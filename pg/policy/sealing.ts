@@ -57,7 +57,22 @@ const SUCCESSOR_WAIT_MS = 8000;
 /** How long a requested restart may take before a standby takes over instead. */
 const RESTART_WAIT_MS = 60_000;
 
-/** Grants the epoch once every sync rule in force is covered (R2), or explains what is missing. */
+/**
+ * Grants the epoch once every sync rule in force is covered (R2), or explains what is missing.
+ *
+ * A sealed member takes no more WAL, so its position is final. A rule is covered if so many of its copies are sealed that
+ * one of them has each commit that was acknowledged under it.
+ *
+ * 1. `all` are the members that are sealed for this epoch, and know their position.
+ * 2. `sound` are those without a former primary that has lost WAL (R38). `usable` may win: the sound ones, or in a forced
+ *    failover without any, all.
+ * 3. `covering` count towards the rules: the sound ones, and `others`, which can't win but hide no commit.
+ * 4. Wait for a replay of the archive, and for a recovery's target (R43, R48).
+ * 5. Wait until no rule is uncovered, and a usable copy reaches what standbys had flushed. Only an operator, or the time
+ *    in mode `off`, overrules that.
+ * 6. Wait for the positions that would show whether the old primary has lost WAL.
+ * 7. Choose among the most advanced. If none of them may win, one that may first catches up.
+ */
 export function decideSealing(state: ClusterState, phase: SealingPhase, input: PolicyInput): Decision {
   const abandoned = abandonCatchUp(phase, input);
   if (abandoned) return abandoned;
@@ -439,7 +454,7 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
   const { sealed, others, coverage, uncovered, damage, input } = choice;
   const { copy, position } = winner;
   const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
-  // The lost site may go on unseen. Half a step keeps the timelines of the two apart (R48).
+  // The lost site may still promote in steps of 4. This one adds 2 to the timeline ID, so that none collide (R48).
   const isSiteRecovery = winner.member.isRemote && coverage === "forced";
   const why = whyChosen(state, phase, winner, sealed) + (archive ? `. ${archive.text}` : "");
   return {

@@ -88,7 +88,17 @@ function progressOf(copy: ServingCopy, names: readonly string[], flushedLsn: Lsn
   });
 }
 
-/** Hands files on to the primary's `archive_command`, and records how far that has come. */
+/**
+ * Hands files on to the primary's `archive_command`, and records how far that has come.
+ *
+ * At the start of an epoch, the files between the recorded progress and the new timeline are owed. Each round then:
+ *
+ * 1. Marks as done the `.ready` files of former timelines that are not owed.
+ * 2. Settles the offers. A file that is `.done` is owed no more. One that the command has refused is withdrawn for a
+ *    while, because the archiver would retry it forever and take no other.
+ * 3. Offers the next files: it fetches each from the backlog if pg_wal lacks it, and writes its `.ready` file.
+ * 4. Commits the oldest file that is still ready or owed as the progress, for the next primary.
+ */
 export class CommandHandover {
   readonly #member: BackupMember;
   readonly #backlog: Pick<WalBacklog, "read">;

@@ -109,6 +109,13 @@ interface ArchiveUse {
 /**
  * Examines a survivor. A running one is suspended until the result is disposed of.
  *
+ * 1. Open its Raft log as the only voter, without keeping that, and apply all entries.
+ * 2. Survey its copy, its site and the archive. With two sites, survey again after a wait: an archive that grows shows
+ *    that the other site still has a primary.
+ * 3. The operator reads the result. `commit` then surveys once more, and with `fence` waits until the other site has closed.
+ * 4. It proposes what the state has missed of the archive, and the forced failover with a new secret. Only then is the
+ *    new membership kept, and the lost members are told through the target.
+ *
  * @throws {Error} When the node must not continue without the others.
  */
 export async function openQuorumRecovery(

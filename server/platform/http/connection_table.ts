@@ -124,8 +124,17 @@ class Pool {
 }
 
 /**
- * The connections of an HTTP listener. Strangers evict only strangers, so a flood never disconnects an authenticated
- * client.
+ * The connections of an HTTP listener, in two pools with a limit each. A pool evicts only its own connections, so a flood
+ * never disconnects an authenticated client.
+ *
+ * 1. A new connection is unauthenticated, and weighs its memory: a fixed amount plus its buffered bytes.
+ * 2. While its address or that pool is over its limit, the heaviest address loses its oldest connection, if possible
+ *    an idle one.
+ * 3. TLS is costly even after the close. So an address that has often left without a credential gets no handshake until
+ *    its leaky bucket has drained.
+ * 4. A valid credential moves the connection to the trusted pool, which counts connections. While that or one caller is
+ *    over its limit, the caller with the most loses one.
+ * 5. A periodic sweep closes those that send no request, are idle, or read nothing for too long.
  */
 export class ConnectionTable {
   readonly #limits: HttpListenerLimits;
