@@ -1,6 +1,6 @@
 import { messageOf, Waker } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
-import type { ClusterPhase, DataMember, MemberId } from "../../pg/cluster/mod.ts";
+import type { ClusterCommand, ClusterPhase, DataMember, MemberId } from "../../pg/cluster/mod.ts";
 import { decide, type Decision, isStopPrepared, type Observation, type PolicyInput } from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -161,20 +161,34 @@ export class PolicyLoop {
   async #decide(): Promise<void> {
     const { command, findings } = this.evaluate().decision;
     if (!command) return;
-    const grave = command.type === "attempt"
-      ? "to change the primary"
-      : command.type === "grant" && "on the next primary";
-    const isAskedFor = command.type === "attempt" && ["switchover", "upgrade"].includes(command.reason);
-    const why = isAskedFor ? command.detail : findings.map(({ text }) => text).join("; ");
-    const text = `Deciding ${grave || `on ${command.type}`}: ${why}`;
-    if (text !== this.#lastLogged) LOG[grave ? "warning" : "info"](text);
-    this.#lastLogged = text;
+    const why = findings.map(({ text }) => text).join("; ");
+    const key = `${command.type} ${"epoch" in command ? command.epoch : ""} ${why}`;
+    if (key !== this.#lastLogged) logDecision(command, why);
+    this.#lastLogged = key;
     const result = await this.#node.internal.propose(CLUSTER, command, {
       timeoutMs: PROPOSE_TIMEOUT_MS,
       forward: false,
     });
     if (result.kind === "refused") LOG.info(`The state machine refused a policy decision: ${result.why}`);
     this.#waker.wake();
+  }
+}
+
+/** Only a change of primary that nobody has asked for is a warning. */
+function logDecision(command: ClusterCommand, why: string): void {
+  switch (command.type) {
+    case "attempt":
+      return ["switchover", "upgrade"].includes(command.reason)
+        ? LOG.info(`Changing the primary: ${command.detail}`)
+        : LOG.warning(`Changing the primary: ${why}`);
+    case "grant":
+      return LOG.info(`Choosing the next primary: ${why}`);
+    case "catch_up":
+      return LOG.info(`Preparing the next primary: ${why}`);
+    case "drop_handover":
+      return LOG.info("Giving up the switchover: its target is gone, or was not ready in time");
+    default:
+      return LOG.debug(`Proposing ${command.type}: ${why}`);
   }
 }
 

@@ -11,7 +11,7 @@ export interface TracedStep {
 /** The flags with which nodes log their steps. */
 export const TRACE_FLAGS = { "log-level": "debug" };
 
-const STEP = /^(\S+) .*?(?:Did (\w+).* ms=(\d+)|Deciding ([^:]+))/;
+const STEP = /^(\S+) .*?(?:Did (\w+).* ms=(\d+)|((?:Changing|Choosing|Preparing) the [^:]+|Proposing \w+))/;
 const PICTURE_COLUMNS = 70;
 
 /** Reads the steps between a fault and the next acknowledged write from the nodes' logs. Times are since 1970. */
@@ -20,7 +20,7 @@ export function readTrace({ nodes }: PgCluster, faultAtMs: number, gapMs: number
     agent.output().split("\n").flatMap((line) => {
       const [, time = "", step, tookMs = "0", decision] = STEP.exec(line) ?? [];
       const toMs = Date.parse(time) - faultAtMs;
-      const what = step ?? `decides ${decision}`;
+      const what = step ?? decision ?? "";
       return toMs >= 0 ? [{ node, what, fromMs: toMs - Number(tookMs), toMs }] : [];
     })
   );

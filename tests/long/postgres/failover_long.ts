@@ -106,8 +106,8 @@ const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
 
 /** Scenarios that kill the agent that decides the failover or follows the winner. */
 const OTHERS: readonly PgTestScenario[] = [
-  /Deciding to change the primary/,
-  /Deciding on the next primary/,
+  /Changing the primary/,
+  /Choosing the next primary/,
   /Following node/,
 ].map((state) => [
   `an agent dies once it has written ${state}`,
