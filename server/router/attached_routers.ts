@@ -9,7 +9,7 @@ import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { HbaCheckSettings } from "./loop/hba_check.ts";
-import { mergeSessionAnswers, type SessionQuery } from "./loop/messages.ts";
+import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionQuery } from "./loop/messages.ts";
 import type { RoutingTable } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 import type { RouterPoll, SessionAnswer } from "./schemas.ts";
@@ -55,6 +55,7 @@ const ABSENT_MS = 2 * POLL_MS;
 /** After this time no planned stop waits for it. The other routers must still have time to hold their sessions then. */
 const FORGOTTEN_MS = 5 * POLL_MS;
 const QUERY_TIMEOUT_MS = 3500;
+const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 500;
 const MAX_ROUTERS = 256;
 const MAX_QUERIES = 1000;
 
@@ -140,7 +141,8 @@ export class AttachedRouters {
     this.#answers.set(id, { router, resolve });
     router.queries.push({ id, query });
     router.wake?.();
-    const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs: QUERY_TIMEOUT_MS });
+    const timeoutMs = query.kind === "survey" ? SURVEY_TIMEOUT_MS : QUERY_TIMEOUT_MS;
+    const answer = await withTimeout(promise, { clock: this.node.clock, timeoutMs });
     this.#answers.delete(id);
     if (answer) return answer.value;
     throw new Problem("conflict", "A router that runs alone does not answer");

@@ -22,6 +22,7 @@ import {
   type ListeningPorts,
   type LoopRequest,
   type LoopSettings,
+  MAX_SURVEY_MS,
   mergeProgress,
   mergeSessionAnswers,
   type RouterSettings,
@@ -38,8 +39,8 @@ import { mergeStats, ThreadPool } from "./thread_pool.ts";
 const REFRESHES_PER_TIMEOUT = 4;
 /** Lease renewals per election timeout, while sessions need the lease. */
 const CONFIRMATIONS_PER_TIMEOUT = 3;
-/** A survey takes three seconds at most. */
 const ANSWER_TIMEOUT_MS = 3300;
+const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 300;
 /** What the loops may take beyond their own time limits before a stop. */
 const STOP_SLACK_MS = 1000;
 /** The maximum number of threads if none is configured. */
@@ -337,7 +338,7 @@ export class Router {
     this.#pool.send({ kind: "request", id, request });
     await withTimeout(promise, {
       clock: this.options.clock,
-      timeoutMs: ANSWER_TIMEOUT_MS,
+      timeoutMs: request.kind === "survey" ? SURVEY_TIMEOUT_MS : ANSWER_TIMEOUT_MS,
       signal: this.#stopping.signal,
     });
     this.#requests.delete(id);

@@ -14,6 +14,7 @@ import { DatabaseSearch } from "./database_search.ts";
 import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import {
   type CancelLookupResult,
+  MAX_SURVEY_MS,
   mergeProgress,
   mergeSessionAnswers,
   NO_SESSIONS,
@@ -34,6 +35,7 @@ import type { SessionAnswer } from "./schemas.ts";
 const QUESTION_TIMEOUT_MS = 2000;
 /** A search may wait for its turn. */
 const SEARCH_TIMEOUT_MS = 10_000;
+const SURVEY_TIMEOUT_MS = MAX_SURVEY_MS + 1000;
 const SYNC_WAITERS_TIMEOUT_MS = 1000;
 /** How long the CA file of PostgreSQL is cached. */
 const CA_CACHE_MS = 5000;
@@ -51,6 +53,7 @@ export class Routing {
   /** Null if none is configured, and until the node starts it. */
   router: Router | null = null;
   readonly #sessions: Question<SessionQuery, SessionAnswer>;
+  readonly #survey: Question<SessionQuery, SessionAnswer>;
   readonly #risks: Question<string, MoveRisks>;
   readonly #readAuthority: () => Promise<string | null>;
   #authority: string | null = null;
@@ -59,14 +62,12 @@ export class Routing {
   constructor(readonly ha: Ha) {
     const { node, reports } = ha;
     const { id, config, raft, clock, signal } = node;
-    this.#sessions = new Question(
-      node,
-      "routers",
-      async (query: SessionQuery) =>
-        mergeSessionAnswers(
-          await Promise.all([this.router, this.attached].map((one) => one?.query(query) ?? NO_SESSIONS)),
-        ),
-    );
+    const answer = async (query: SessionQuery): Promise<SessionAnswer> =>
+      mergeSessionAnswers(
+        await Promise.all([this.router, this.attached].map((one) => one?.query(query) ?? NO_SESSIONS)),
+      );
+    this.#sessions = new Question(node, "routers", answer);
+    this.#survey = new Question(node, "survey", answer, { timeoutMs: SURVEY_TIMEOUT_MS });
     const search = new DatabaseSearch(() => ha.requireQueryable(), clock);
     this.#risks = new Question(
       node,
@@ -132,7 +133,8 @@ export class Routing {
   async askRouters(query: SessionQuery): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
     const { node, reports } = this.ha;
     const members = node.members().filter(({ kind }) => kind === "data");
-    const { answers, missing } = await this.#sessions.askEach(members, query, (id) => reports.isLost(id));
+    const question = query.kind === "survey" ? this.#survey : this.#sessions;
+    const { answers, missing } = await question.askEach(members, query, (id) => reports.isLost(id));
     return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), missing };
   }
 

@@ -7,7 +7,7 @@ import { present } from "../../../base/mod.ts";
 import { filledFilesOf, unloggedObstacle } from "../scripts/database_facts.ts";
 import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
 import { inspectIdleSession, knownObstacle, searchFor, snapshotOfSession } from "./inspecting.ts";
-import { type StopProgress, sumCounts } from "./messages.ts";
+import { MAX_SURVEY_MS, type StopProgress, sumCounts } from "./messages.ts";
 import { resumeRelay } from "./relay.ts";
 import { POLL_EVENT } from "./sockets.ts";
 import type { InspectionRound, Loop, LoopStop, ReadableSession, Search, Session } from "./state.ts";
@@ -20,8 +20,6 @@ const LOGIN_WAIT_MS = 500;
 const MAX_HELD_MS = 10_000;
 /** How many sessions a loop inspects at a time while clients work. */
 const MAX_INSPECTING = 4;
-/** A survey waits for a session's transaction as long as a hold would, and ends before its caller gives up. */
-const MAX_SURVEY_MS = 3000;
 
 /** How often sessions are checked while clients are held, and so wait for it. */
 const HOLDING_POLL_MS = 2;

@@ -9,6 +9,9 @@ import type { HbaCheckSettings } from "./hba_check.ts";
 import type { RouterCertificates } from "./openssl.ts";
 import type { PortKind, SharedMemory } from "./shared_state.ts";
 
+/** A survey waits for a search of each database, and ends before `ctl` gives up. */
+export const MAX_SURVEY_MS = 8000;
+
 /** `[router]`, without the settings that only decide the routing table. */
 export type RouterSettings = Omit<
   NodeConfig["router"],
