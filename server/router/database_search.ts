@@ -20,7 +20,8 @@ const LOCK_WAIT = { timeoutMs: 3000, everyMs: 100 };
 /** Each takes one of PostgreSQL's connections, which may be a reserved one. */
 const MAX_RUNNING = 2;
 const MAX_WAITING = 200;
-const TURN_WAIT = { timeoutMs: 5000, everyMs: 10 };
+/** A refusal ends the sessions of that database, so a search waits for its turn as long as its caller does. */
+const TURN_WAIT = { timeoutMs: 10_000, everyMs: 10 };
 const MAX_OBSTACLES = 200;
 const MAX_UNLOGGED = 2000;
 /** A new database has 145 views of its own. */

@@ -12,6 +12,8 @@ const OPTIONS = {
     "router-session-settings": "app.tenant",
     // A busy machine may take long over a short transaction.
     "router-hold-timeout": "2500",
+    // The sessions of many databases must not end for lack of time to search those.
+    "router-quiet-timeout": "10s",
     "router-wait-timeout": "60s",
   },
 };
