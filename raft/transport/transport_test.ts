@@ -87,7 +87,9 @@ Deno.test("send() keeps the order of appends, large and small", async () => {
 });
 
 Deno.test("send() carries large snapshot pieces in order", async () => {
-  await withNodes([{}, {}], async (a, b) => {
+  // A stream that is given up drops its messages, and here nobody sends them again.
+  const options = { limits: { silenceMs: 60_000, stallMs: 60_000 } };
+  await withNodes([options, options], async (a, b) => {
     introduce([a, b]);
     await untilConnected([a, b]);
     const template = sample("snapshot_chunk", 1, 2);
