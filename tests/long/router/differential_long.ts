@@ -1,6 +1,7 @@
 // Random conversations get the same answers through the router as from a PostgreSQL that never stops. ROUNDS is the
 // number of switchovers. SEED chooses what is said, but not how far each conversation is when a switchover meets it.
 import { assert, assertEquals } from "@std/assert";
+import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { messageOf, present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 import {
   bytesOfRawText,
@@ -379,8 +380,7 @@ Deno.test(`the router answers as PostgreSQL does, through ${ROUNDS} switchovers 
     (reference) =>
       withSessionCluster({ flags: { "router-quiet-timeout": "1s" } }, async (subject) => {
         const { counts, endings, differences } = await fuzz(subject, reference);
-        // deno-lint-ignore no-console
-        console.log(counts, endings);
+        await printToTerminal(`${Deno.inspect(counts)} ${Deno.inspect(endings)}\n`);
         assert(differences.length === 0, `${differences.length} conversations differ\n\n${differences.join("\n\n")}`);
         assert(counts.moved >= counts.met / 4, "too few sessions have moved and lived");
       }),
