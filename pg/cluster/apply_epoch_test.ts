@@ -144,8 +144,8 @@ Deno.test("an unregistered copy wins only if rules are abandoned, and is registe
   assertEquals(given.rules.at(-1)?.primary, copy(2, 21));
   const forced = applyAccepted(sealingState(), force);
   assertMatch(applyRefused(forced, grantCommand(unknown)), /another data directory/);
-  const stranger = grantCommand({ winner: copy(9), coverage: "forced" });
-  assertMatch(applyRefused(forced, stranger), /no member/);
+  const toNonMember = grantCommand({ winner: copy(9), coverage: "forced" });
+  assertMatch(applyRefused(forced, toNonMember), /no member/);
 });
 
 Deno.test("a grant to the former primary is recorded as a restart (R16)", () => {

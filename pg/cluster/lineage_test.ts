@@ -41,7 +41,7 @@ Deno.test("epochs tell whether a copy is a prefix, diverged or unknown (R29)", (
     { at: [2, 200, 3], is: { kind: "prefix" } },
     { at: [2, 201, 3], is: { kind: "diverged", sinceLsn: 200, from: 2 } },
     { at: [3, 999, 3], is: { kind: "prefix" } },
-    // A reign of its own that the history does not go through.
+    // An epoch of its own that the history does not go through.
     { at: [3, 250, 4], is: { kind: "diverged", sinceLsn: 150, from: 2 } },
     { at: [4, 160, 3], is: { kind: "diverged", sinceLsn: 150, from: 2 } },
     { at: [2, 150, 4], is: { kind: "prefix" } },

@@ -96,10 +96,10 @@ Deno.test("while rules change, the smallest k of all copies that they name may h
   const coming = openState({ rules: [rule([2, 3], 1), rule([2, 3, 4], 2, { number: 2 })] });
   assertEquals(left(coming, 2, 3), [1]);
   assertEquals(left(coming, 2, 3, 4), []);
-  // One that lets everything go is covered by its primary alone, and of other reigns no walsender is left.
+  // One that lets everything go is covered by its primary alone, and of other epochs no walsender is left.
   assertEquals(transitionalRules([rule([2, 3], 1), rule([], 0, { number: 2 })]), []);
   assertEquals(transitionalRules([rule([2, 3], 1), rule([2, 3], 1, { number: 2, epoch: 2 })]), []);
-  // A reign that began meanwhile and has not opened leaves those of the one before in force.
+  // An epoch that began meanwhile and has not opened leaves those of the one before in force.
   const next = rule([4], 1, { number: 3, epoch: 2, primary: copy(3) });
   const before = [rule([2, 3, 4], 2), rule([3, 4], 1, { number: 2 })];
   assertEquals(transitionalRules([...before, next]).map(({ epoch, required }) => [epoch, required]), [[1, 1]]);

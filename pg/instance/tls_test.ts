@@ -86,8 +86,8 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     // Without pg_basebackup a clone goes through the agents.
     if (PROGRAMS.hasBaseBackup) {
       const clone = { source, ...LOGIN, systemId: null, keepOld: false };
-      const stranger = await kit.make("c", { tls: other });
-      const refused = await assertRejects(() => stranger.instance.rejoin.clone(clone), InstanceError);
+      const untrusted = await kit.make("c", { tls: other });
+      const refused = await assertRejects(() => untrusted.instance.rejoin.clone(clone), InstanceError);
       assertMatch(refused.message, /certificate verify failed/);
     }
 

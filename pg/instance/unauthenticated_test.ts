@@ -24,10 +24,10 @@ Deno.test("the agent can log in while unauthenticated clients hold all connectio
   await withKit(async (kit) => {
     const made = await kit.primary("full");
     const { instance } = made;
-    const strangers: Deno.TcpConn[] = [];
-    kit.defer(() => strangers.forEach((conn) => conn.close()));
+    const unauthenticated: Deno.TcpConn[] = [];
+    kit.defer(() => unauthenticated.forEach((conn) => conn.close()));
     for (let left = LOGINS; left > 0; left--) {
-      strangers.push(await beginLogin(made));
+      unauthenticated.push(await beginLogin(made));
     }
     const waiting = (): number => pidsIn(made.dataDir).filter((pid) => titleOf(pid).endsWith("authentication")).length;
     // All but those that the agent keeps.

@@ -141,7 +141,7 @@ Deno.test("PeerHandler refuses streams, and says why", async (t) => {
     ["no cluster", { clusterId: "" }, 400, "malformed"],
     ["no nonce", { nonce: "x" }, 400, "malformed"],
     ["an incarnation that is no number", { incarnation: -1 }, 400, "malformed"],
-    ["a stranger too many", { from: 999 }, 503, "unavailable"],
+    ["an unknown peer too many", { from: 999 }, 503, "unavailable"],
     ["a newer protocol", { version: WIRE_VERSION + 1 }, 400, "other_protocol"],
     ["an earlier commit", { version: 2 }, 400, "other_protocol"],
   ];
@@ -289,10 +289,10 @@ Deno.test("a caller that only claims to be a former member learns nothing of the
 
 Deno.test("PeerHandler serves a member while another address holds all the requests it may", async () => {
   const node = fixture();
-  const stranger = { host: "10.9.9.9" };
+  const remote = { host: "10.9.9.9" };
   const held = Array.from({ length: LIMITS.maxServedRequests }, () => {
     const init = { method: "POST", body: new ReadableStream() };
-    return node.handler(new Request("http://node2/", init), stranger);
+    return node.handler(new Request("http://node2/", init), remote);
   });
   const signedRequest = await claimBy(node);
   const answer = await ask(node, signedRequest, node.authenticator.signRequest(signedRequest));

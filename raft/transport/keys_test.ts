@@ -21,18 +21,18 @@ interface End {
   readonly secret?: string;
 }
 
-/** One end of a conversation, and how often it met a stranger. */
+/** One end of a conversation, and how often it met an unknown peer. */
 function endOf(
   { members, pairs = [], index = 10, isCommitted = true, secret = "s" }: End,
-): { readonly auth: Authenticator; readonly strangers: () => number } {
-  let strangers = 0;
+): { readonly auth: Authenticator; readonly unknownPeers: () => number } {
+  let unknownPeers = 0;
   const keys: MemberKeys = {
     memberOf: (id) => members[id] ?? null,
     index: () => index,
     ownIndex: () => index,
     isCommitted: () => isCommitted,
     sign: (data) => signWith(pairs, data),
-    onUnknownPeer: () => strangers += 1,
+    onUnknownPeer: () => unknownPeers += 1,
   };
   const auth = new Authenticator({
     secret: () => new TextEncoder().encode(secret),
@@ -41,7 +41,7 @@ function endOf(
     challengeMs: 60_000,
     maxUsedChallenges: 10,
   });
-  return { auth, strangers: () => strangers };
+  return { auth, unknownPeers: () => unknownPeers };
 }
 
 const BOTH = { 1: listed(11, ONE), 2: listed(22, TWO) };
@@ -85,7 +85,7 @@ const CASES: readonly [
     { incarnation: 12, configurationIndex: 0 },
     "newcomer",
   ],
-  ["a stranger", { secret: "x" }, { members: {} }, { configurationIndex: 0 }, "wrong_secret"],
+  ["an unknown peer", { secret: "x" }, { members: {} }, { configurationIndex: 0 }, "wrong_secret"],
 ];
 
 for (const [what, caller, server, changes, want] of CASES) {
@@ -94,7 +94,7 @@ for (const [what, caller, server, changes, want] of CASES) {
     const two = endOf({ members: BOTH, pairs: [TWO], ...server });
     const signedRequest = claimFor(two.auth, changes);
     assertEquals(two.auth.verifyRequest(signedRequest, one.auth.signRequest(signedRequest)), want);
-    assertEquals(two.strangers(), want === "unknown_member" ? 1 : 0);
+    assertEquals(two.unknownPeers(), want === "unknown_member" ? 1 : 0);
   });
 }
 
@@ -142,7 +142,7 @@ Deno.test("verifyResponse() accepts a member's key, even if it has a newer one, 
     const proof = auth.signResponse(signedRequest, responder);
     assertEquals(one.auth.verifyResponse(signedRequest, responder, proof), want);
   }
-  assertEquals(one.strangers(), 3);
+  assertEquals(one.unknownPeers(), 3);
 
   // Who knows nobody yet has the secret only.
   const newcomer = endOf({ members: {}, pairs: [ONE] });

@@ -21,7 +21,7 @@ for (
     ["less often when that lasts", POLICY_SLOW_POLL_MS, paceMs(OPEN, 60_000, 3000)],
     ["less often at whom nobody heard", POLICY_SLOW_POLL_MS, paceMs(OPEN, 9000, null)],
     ["rarely at who is away", POLICY_IDLE_POLL_MS, paceMs(OPEN, 60_000, 900, true)],
-    ["often while a reign begins", POLICY_FAST_POLL_MS, paceMs(SEALING, 0, 10)],
+    ["often while an epoch begins", POLICY_FAST_POLL_MS, paceMs(SEALING, 0, 10)],
     ["less often when none begins", POLICY_SLOW_POLL_MS, paceMs(SEALING, 3000, 10)],
     ["often at a switchover", POLICY_FAST_POLL_MS, paceMs(HANDOVER, 0, 10)],
   ] as const

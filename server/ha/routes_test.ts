@@ -109,6 +109,6 @@ Deno.test("the only node may not be restarted, and an unknown one is not found",
     const alone = await ask("GET", "/v1/restart");
     assertEquals([alone.status, alone.body.code], [409, "conflict"]);
     assertMatch(String(alone.body.detail), /0 of 1 voting nodes/);
-    const stranger = await ask("GET", "/v1/restart?node=7");
-    assertEquals([stranger.status, stranger.body.code], [404, "not_found"]);
+    const unknown = await ask("GET", "/v1/restart?node=7");
+    assertEquals([unknown.status, unknown.body.code], [404, "not_found"]);
   }));

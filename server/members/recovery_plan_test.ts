@@ -16,7 +16,7 @@ import {
 } from "./recovery.ts";
 import type { SiteSurvey, Standing } from "./site_recovery.ts";
 
-/** Three data members; node 1 reigns in epoch 1, and needs one of the others. */
+/** Three data members; node 1 is the primary in epoch 1, and needs one of the others. */
 function stateIn(phase: ClusterPhase): ClusterState {
   const copies = [1, 2, 3].map((id) => ({ id, incarnation: id * 11 }));
   const [one = { id: 1, incarnation: 11 }, ...standbys] = copies;
@@ -94,7 +94,7 @@ Deno.test("the possible loss is described before anything is done", () => {
 });
 
 const STATES: [string, ClusterState][] = [
-  ["a reign that stands", OPEN],
+  ["an epoch that stands", OPEN],
   ["an attempt of the others", {
     ...OPEN,
     phase: { kind: "sealing", epoch: 2, attempt: { kind: "automatic" }, catchUp: null },

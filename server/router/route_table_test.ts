@@ -25,7 +25,7 @@ const ALL_WELL = reportsByMember([1, routedPrimaryReport(1, 4)], [2, routedStand
   routedStandbyReport(3, 4),
 ]);
 
-/** A table in few words: the reign that lives, who is written to, who is read, by whom else, whose readers stay. */
+/** A table in few words: the epoch that lives, who is written to, who is read, by whom else, whose readers stay. */
 function brief({ epoch, primary, standbys, fallback, readers }: RoutingTable): unknown[] {
   return [epoch, primary?.member ?? 0, standbys.map(({ member }) => member), fallback?.member ?? 0, readers];
 }

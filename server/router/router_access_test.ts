@@ -47,9 +47,9 @@ function openBehindBalancer(hba: string): Promise<RouterFixture> {
 
 Deno.test("a rule for local clients admits no remote client through a router", async () => {
   await using scene = await openBehindBalancer("host all all 127.0.0.1/32 trust");
-  const stranger = await dialFrom(scene, FOREIGN);
-  await stranger.send(startupPacket());
-  const said = await stranger.rest();
+  const outsider = await dialFrom(scene, FOREIGN);
+  await outsider.send(startupPacket());
+  const said = await outsider.rest();
   assertStringIncludes(said, "C28000");
   assertStringIncludes(said, 'no pg_hba.conf entry for host "10.9.9.9", user "u", database "u", no encryption');
   // The server has seen no startup packet.
@@ -77,14 +77,14 @@ Deno.test("with TLS passthrough every login must get the same rule from both add
   await using scene = await openBehindBalancer(
     "hostssl all monitor 127.0.0.0/8 trust\nhostssl all all all scram-sha-256",
   );
-  const stranger = await dialFrom(scene, FOREIGN);
-  await stranger.send(TLS_REQUEST_PACKET);
+  const outsider = await dialFrom(scene, FOREIGN);
+  await outsider.send(TLS_REQUEST_PACKET);
   const server = await fakeServerOf(scene, 1).next();
   await server.take(TLS_REQUEST_PACKET.length);
   await server.send("S");
-  assertEquals(await stranger.take(1), Uint8Array.of(78));
-  await stranger.send(startupPacket());
-  const said = await stranger.rest();
+  assertEquals(await outsider.take(1), Uint8Array.of(78));
+  await outsider.send(startupPacket());
+  const said = await outsider.rest();
   assertStringIncludes(
     said,
     'pg_hba.conf asks for scram-sha-256 for host "10.9.9.9", SSL encryption, ' +

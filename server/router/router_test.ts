@@ -17,7 +17,7 @@ import {
   sealingPhase,
 } from "../../tests/kits/server/router/routes_kit.ts";
 
-const NEXT_REIGN = {
+const NEXT_EPOCH = {
   phase: openPhase(2),
   grant: { winner: 2, epoch: 2 },
   seen: reportsByMember([2, routedPrimaryReport(2, 2)], [3, routedStandbyReport(3, 2)]),
@@ -36,7 +36,7 @@ Deno.test("a router lets writers wait for a primary, and connects them when it o
   await using scene = await openRouterFixture({}, { phase: sealingPhase(2) });
   const clients = [await scene.login(), await scene.login()];
   await scene.until(({ waiting }) => waiting === 2);
-  scene.know(NEXT_REIGN);
+  scene.know(NEXT_EPOCH);
   for (const client of clients) {
     await fakeServerOf(scene, 2).session();
     await client.take(GREETING_BYTES);
@@ -68,7 +68,7 @@ Deno.test("a router turns clients away beyond its limits", async () => {
   await scene.login();
   await scene.until(({ waiting }) => waiting === 1);
   assertStringIncludes(await (await scene.login()).rest(), "53300");
-  scene.know(NEXT_REIGN);
+  scene.know(NEXT_EPOCH);
   await fakeServerOf(scene, 2).session();
   const second = await scene.login();
   await fakeServerOf(scene, 2).session();
@@ -106,7 +106,7 @@ Deno.test("a router ends readers of the standby that takes over", async () => {
     await establishSession(scene, 2, "read_only"),
     await establishSession(scene, 3, "read_only"),
   ];
-  scene.know({ ...NEXT_REIGN, phase: { kind: "granted", epoch: 2 } });
+  scene.know({ ...NEXT_EPOCH, phase: { kind: "granted", epoch: 2 } });
   assertStringIncludes(await second.client.rest(), "08006");
   await echo(third.client, third.server, "still here");
 });

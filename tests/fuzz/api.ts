@@ -20,9 +20,13 @@ const MAX_ANSWER_BYTES = 5_000_000;
 const PATIENCE_MS = 20;
 
 /** The kinds of caller, by access right. */
-type Caller = "admin" | "reader" | "stranger";
+type Caller = "admin" | "reader" | "unauthenticated";
 
-const TOKENS: Readonly<Record<Caller, string>> = { admin: "may-do-all", reader: "may-read", stranger: "has-guessed" };
+const TOKENS: Readonly<Record<Caller, string>> = {
+  admin: "may-do-all",
+  reader: "may-read",
+  unauthenticated: "has-guessed",
+};
 
 /** Returns the authentication rules. */
 function rulesOf(): RequestHandlerOptions["rules"] {
@@ -153,7 +157,7 @@ function checkAnswer(
   }
   must(route !== null, `${method} ${path} is answered, and there is none`);
   const isKnown = [TOKENS.admin, TOKENS.reader].some((token) => headers.get("authorization")?.includes(token));
-  must(isKnown || route.access === "open", `${path} is answered to a stranger`);
+  must(isKnown || route.access === "open", `${path} is answered to an unauthenticated client`);
   const schema = route.answers?.[status]?.schema;
   if (!schema || isBodiless || !type.includes("json")) return;
   const wrong = schemaViolations(jsonSchemaOf(schema), JSON.parse(text.split("\n")[0] ?? ""));
@@ -218,9 +222,9 @@ export async function openApi(): Promise<FuzzTarget> {
     ways: [
       fuzzVector("requests of an administrator", 40, { make: by("admin"), take: inProcess, mayChange: true }),
       fuzzVector("requests of a reader", 20, { make: by("reader"), take: inProcess }),
-      fuzzVector("requests of a stranger", 20, { make: by("stranger"), take: inProcess }),
-      fuzzVector("strangers' connections", 3, {
-        make: by("stranger"),
+      fuzzVector("requests of an unauthenticated client", 20, { make: by("unauthenticated"), take: inProcess }),
+      fuzzVector("unauthenticated connections", 3, {
+        make: by("unauthenticated"),
         take: (input) => sendFuzzRequest(port, input, MAX_ANSWER_BYTES),
       }),
     ],

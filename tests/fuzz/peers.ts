@@ -290,7 +290,7 @@ export async function openPeers(): Promise<FuzzTarget> {
       fuzzVector("frames", 35, { make: frames, take: takeFrames }),
       fuzzVector("requests without a proof", 15, { make: strange, take: byRequest }),
       fuzzVector("requests with a proof", 15, { make: proved, take: byRequest, mayChange: true }),
-      fuzzVector("strangers' connections", 2, {
+      fuzzVector("unauthenticated connections", 2, {
         make: head,
         take: (input) => sendFuzzRequest(port, input, MAX_ANSWER_BYTES),
       }),
@@ -303,7 +303,7 @@ export async function openPeers(): Promise<FuzzTarget> {
         return heard.friend > before;
       });
       // The well-behaved peer may keep two connections: its stream and one for requests.
-      await untilTarget("strangers have gone", () => victim.connections() <= 2);
+      await untilTarget("unauthenticated clients have gone", () => victim.connections() <= 2);
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };

@@ -166,7 +166,7 @@ async function examine({ target, way, first, count, before, files, rss, watch }:
   try {
     const now = target.state();
     const isKept = way.mayChange || now === before;
-    must(isKept, `Strangers have changed the state:\n${before}\n${now}`);
+    must(isKept, `Unauthenticated clients have changed the state:\n${before}\n${now}`);
     await target.examine();
     // Uncaught errors are reported in the next turn of the event loop.
     await new Promise((resolve) => setTimeout(resolve));

@@ -42,7 +42,7 @@ Deno.test("loadConfiguration() reads each kind of value, and knows its line", as
   assertEquals(result.sources.get("api.advertise"), { kind: "default", from: "api.listen" });
 });
 
-Deno.test("loadConfiguration() is synchronous and trusts no stranger unless told otherwise", async () => {
+Deno.test("loadConfiguration() is synchronous and trusts no other host unless told otherwise", async () => {
   const { cluster, raft, api } = await configFrom({ args: MINIMAL_ARGS });
   assertEquals(cluster.synchronousMode, "quorum");
   assertEquals(api.listen.host, "127.0.0.1");

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { CONNECTION_BYTES, ConnectionTable, HTTP_LISTENER_LIMITS, type HttpConnection } from "./connection_table.ts";
 
-/** A table with eight places for strangers and eight for others. A name's letter is its address. */
+/** A table with eight places for unauthenticated clients and eight for others. A name's letter is its address. */
 function createTable(): { table: ConnectionTable; gone: string[]; enter(name: string): HttpConnection } {
   const table = new ConnectionTable({
     ...HTTP_LISTENER_LIMITS,
@@ -17,8 +17,8 @@ function createTable(): { table: ConnectionTable; gone: string[]; enter(name: st
 
 for (
   const [what, names, expected] of [
-    ["one address gets three quarters of the strangers' places", "a1 a2 a3 a4 a5 a6 a7", "a1"],
-    ["the address with the most strangers loses its oldest", "b1 a1 a2 a3 c1 d1 e1 f1 g1", "a1"],
+    ["one address gets three quarters of the unauthenticated places", "a1 a2 a3 a4 a5 a6 a7", "a1"],
+    ["the address with the most unauthenticated clients loses its oldest", "b1 a1 a2 a3 c1 d1 e1 f1 g1", "a1"],
     ["a flood displaces no client with a token", "A1 A2 a1 a2 a3 a4 a5 a6 a7", "a1"],
     ["many small addresses do not displace a member's new connection", "A1 a2 b1 c1 d1 e1 f1 g1 h1 i1", "b1"],
     ["the address with the most tokens' connections loses one to another", "B1 A1 A2 A3 A4 A5 A6 A7 C1", "a1"],
@@ -35,7 +35,7 @@ for (
   });
 }
 
-Deno.test("unread responses count against the strangers' memory until they are released", () => {
+Deno.test("unread responses count against the memory of unauthenticated clients until they are released", () => {
   const { table, gone, enter } = createTable();
   const [first, second] = [enter("a1"), enter("b1")];
   table.hold(first, 4 * CONNECTION_BYTES);
@@ -49,7 +49,7 @@ Deno.test("unread responses count against the strangers' memory until they are r
 Deno.test("each time limit ends only its kind of connection", () => {
   const { table, gone, enter } = createTable();
   enter("silent");
-  enter("stranger").active = 1;
+  enter("unauthenticated").active = 1;
   for (
     const [name, state] of Object.entries({
       stalled: { active: 1, stalledSinceMs: 0 },
@@ -60,7 +60,14 @@ Deno.test("each time limit ends only its kind of connection", () => {
     table.trust(Object.assign(enter(name), state));
   }
   const goneAt = (nowMs: number): string[] => (table.closeExpired(nowMs), gone.splice(0));
-  assertEquals([10, 11, 31, 51, 61, 1000].map(goneAt), [[], ["silent"], ["stalled"], ["stranger"], ["idle"], []]);
+  assertEquals([10, 11, 31, 51, 61, 1000].map(goneAt), [
+    [],
+    ["silent"],
+    ["stalled"],
+    ["unauthenticated"],
+    ["idle"],
+    [],
+  ]);
 });
 
 Deno.test("an address that begins TLS again and again without a credential must wait, and others need not", () => {

@@ -34,7 +34,7 @@ Deno.test("HTTP/2 is not served, because its streams would each hold a response"
     await assertRejects(() => receivedText(url, client));
   }));
 
-Deno.test("strangers that do not read lose their responses, and a client with a token keeps its own", () => {
+Deno.test("unauthenticated clients that do not read lose their responses, and a client with a token keeps its own", () => {
   const large = "x".repeat(8 << 20);
   return withHttpListener({}, ({ url }, { trust }) => {
     if (url.endsWith("/token")) trust("token a");
@@ -48,7 +48,7 @@ Deno.test("strangers that do not read lose their responses, and a client with a 
     };
     const trusted = await ask("/token");
     for (let n = 0; n < 6; n++) await ask("/");
-    await untilListener("strangers are displaced", () => httpListener.stats().cuts.displaced >= 5);
+    await untilListener("unauthenticated clients are displaced", () => httpListener.stats().cuts.displaced >= 5);
     assert((await readAll(trusted)).endsWith(large));
   });
 });

@@ -2,7 +2,7 @@ import { assertEquals, assertThrows } from "@std/assert";
 import { Problem } from "../http/problem.ts";
 import { MetricsPage } from "./routes.ts";
 
-const STRANGER = { from: "10.0.0.9", identity: { caller: "nobody", right: null } } as const;
+const UNAUTHENTICATED = { from: "10.0.0.9", identity: { caller: "nobody", right: null } } as const;
 
 Deno.test("metrics are rendered once a second however many ask, and few clients get them at once", async () => {
   let written = 0;
@@ -12,7 +12,7 @@ Deno.test("metrics are rendered once a second however many ask, and few clients 
     let refused = 0;
     for (let n = 0; n < 500; n++) {
       try {
-        assertEquals(await page.read(STRANGER), `text ${written}`);
+        assertEquals(await page.read(UNAUTHENTICATED), `text ${written}`);
       } catch (error) {
         if (!(error instanceof Problem)) throw error;
         assertEquals([error.code, error.status], ["busy", 429]);
@@ -23,11 +23,11 @@ Deno.test("metrics are rendered once a second however many ask, and few clients 
   };
   assertEquals([await askMany(), written], [450, 1]);
   nowMs = 999;
-  assertThrows(() => page.read(STRANGER), Problem);
-  await page.read({ ...STRANGER, from: "10.0.0.1" });
-  await page.read({ ...STRANGER, identity: { caller: "token a", right: "read" } });
+  assertThrows(() => page.read(UNAUTHENTICATED), Problem);
+  await page.read({ ...UNAUTHENTICATED, from: "10.0.0.1" });
+  await page.read({ ...UNAUTHENTICATED, identity: { caller: "token a", right: "read" } });
   nowMs = 1000;
   assertEquals([await askMany(), written], [450, 2]);
   page.invalidate();
-  assertEquals(await page.read(STRANGER), "text 3");
+  assertEquals(await page.read(UNAUTHENTICATED), "text 3");
 });

@@ -19,7 +19,7 @@ export interface FailureClass {
    */
   readonly fromFault: boolean;
   /** Whether the failure starts a new epoch. */
-  readonly changesReign: boolean;
+  readonly changesEpoch: boolean;
   /** Injects the fault and resolves with its start time. */
   strike(round: FailureRound): Promise<number>;
   /** Repairs what does not recover automatically. */
@@ -29,14 +29,14 @@ export interface FailureClass {
 /** The healthy cluster and its primary at the start of a round. */
 export interface FailureRound {
   readonly cluster: PgCluster;
-  readonly reign: PrimaryEpoch;
+  readonly before: PrimaryEpoch;
 }
 
 const nothing = (): Promise<void> => Promise.resolve();
 
-async function otherNode({ cluster, reign }: FailureRound): Promise<PgNode> {
+async function otherNode({ cluster, before }: FailureRound): Promise<PgNode> {
   const others = await cluster.standbys();
-  return present(others.find((one) => one !== reign.primary), "a standby");
+  return present(others.find((one) => one !== before.primary), "a standby");
 }
 
 function restart({ agent }: PgNode): void {
@@ -52,8 +52,8 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
     goalMs: 200,
     size: 3,
     fromFault: true,
-    changesReign: true,
-    strike: ({ reign }) => Promise.resolve(reign.primary.killPostmaster()),
+    changesEpoch: true,
+    strike: ({ before }) => Promise.resolve(before.primary.killPostmaster()),
     heal: nothing,
   },
   {
@@ -63,10 +63,10 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
     goalMs: 250,
     size: 3,
     fromFault: true,
-    changesReign: true,
-    strike: ({ reign }) => reign.primary.kill(),
-    heal: ({ reign }) => {
-      restart(reign.primary);
+    changesEpoch: true,
+    strike: ({ before }) => before.primary.kill(),
+    heal: ({ before }) => {
+      restart(before.primary);
       return nothing();
     },
   },
@@ -77,10 +77,10 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
     goalMs: 1300,
     size: 3,
     fromFault: true,
-    changesReign: true,
-    strike: ({ reign }) => Promise.resolve(reign.primary.freeze()),
-    heal: ({ reign }) => {
-      reign.primary.thaw();
+    changesEpoch: true,
+    strike: ({ before }) => Promise.resolve(before.primary.freeze()),
+    heal: ({ before }) => {
+      before.primary.thaw();
       return nothing();
     },
   },
@@ -91,10 +91,10 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
     goalMs: 2000,
     size: 3,
     fromFault: true,
-    changesReign: true,
-    strike: ({ reign }) => Promise.resolve(reign.primary.freezePostgres()),
-    heal: ({ reign }) => {
-      reign.primary.thaw();
+    changesEpoch: true,
+    strike: ({ before }) => Promise.resolve(before.primary.freezePostgres()),
+    heal: ({ before }) => {
+      before.primary.thaw();
       return nothing();
     },
   },
@@ -105,10 +105,10 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
     goalMs: 120,
     size: 3,
     fromFault: false,
-    changesReign: true,
-    strike: async ({ reign }) => {
+    changesEpoch: true,
+    strike: async ({ before }) => {
       const startMs = performance.now();
-      const { client } = reign.primary.agent;
+      const { client } = before.primary.agent;
       const options = { timeoutMs: 60_000 };
       const answer = await client.request("POST", "/v1/switchover", {}, options);
       if (answer.kind !== "ok") throw new Error(answer.detail);
@@ -123,12 +123,12 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
     goalMs: 0,
     size: 3,
     fromFault: false,
-    changesReign: false,
-    strike: async ({ reign }) => {
+    changesEpoch: false,
+    strike: async ({ before }) => {
       const startMs = performance.now();
-      await reign.primary.killAgent();
-      restart(reign.primary);
-      await reign.primary.agent.ready();
+      await before.primary.killAgent();
+      restart(before.primary);
+      await before.primary.agent.ready();
       return startMs;
     },
     heal: nothing,
@@ -140,15 +140,15 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
     goalMs: 1500,
     size: 2,
     fromFault: true,
-    changesReign: false,
+    changesEpoch: false,
     strike: async (round) => await (await otherNode(round)).kill(),
     heal: async (round) => restart(await otherNode(round)),
   },
 ];
 
 /** Returns the node that should be the Raft leader for a placement, or null for any node. */
-export function wantedLeader({ cluster, reign }: FailureRound, placement: string): ClusterNode | null {
-  const { agent } = reign.primary;
+export function wantedLeader({ cluster, before }: FailureRound, placement: string): ClusterNode | null {
+  const { agent } = before.primary;
   if (placement === "same") return agent;
   if (placement !== "apart") return null;
   const others = cluster.cluster.nodes.filter(({ id }) => id !== agent.id);

@@ -82,7 +82,7 @@ const ROWS_AFTER = 200;
 /** Keeps the failures per window below the crash-loop threshold, at which pgraft delays the next attempt. */
 const MAX_LOSSES = 16;
 const LOSSES_WINDOW_MS = 60_000;
-const REIGN_TIMEOUT_MS = 120_000;
+const EPOCH_TIMEOUT_MS = 120_000;
 const CALM_TIMEOUT_MS = 2 * LOSSES_WINDOW_MS;
 const COLUMNS: readonly FigureColumn[] = [
   { title: "class", width: 11, isText: true },
@@ -112,10 +112,10 @@ async function beginRound(cluster: PgCluster, ledger: Ledger, placement: string)
     what: "the losses of the rounds before are long enough ago",
     timeoutMs: CALM_TIMEOUT_MS,
   });
-  const reign = await cluster.settled();
-  const leader = wantedLeader({ cluster, reign }, placement);
+  const before = await cluster.settled();
+  const leader = wantedLeader({ cluster, before }, placement);
   if (leader) await cluster.lead(leader);
-  const round = { cluster, reign: await cluster.settled() };
+  const round = { cluster, before: await cluster.settled() };
   await ledger.untilAcknowledged(FIRST_ROWS);
   return round;
 }
@@ -124,7 +124,7 @@ async function measureRound(failure: FailureClass, ledger: Ledger, round: Failur
   const first = ledger.rows().length;
   const startMs = await failure.strike(round);
   const endMs = performance.now();
-  const record = failure.changesReign ? await newReign(round) : null;
+  const record = failure.changesEpoch ? await newEpoch(round) : null;
   await ledger.untilAcknowledged(ROWS_AFTER);
   const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged").map(({ sentMs, endMs }) => ({
     sentMs,
@@ -141,11 +141,11 @@ async function measureRound(failure: FailureClass, ledger: Ledger, round: Failur
   return { gapMs, broken, way: record?.kind ?? null, phases, trace };
 }
 
-function newReign({ cluster, reign }: FailureRound): Promise<RecordView> {
+function newEpoch({ cluster, before }: FailureRound): Promise<RecordView> {
   return until(async () => {
     const [newest] = await cluster.history();
-    return newest && newest.epoch > reign.epoch && newest.opened_at_ms !== null ? newest : null;
-  }, { what: "the history has the new reign", timeoutMs: REIGN_TIMEOUT_MS });
+    return newest && newest.epoch > before.epoch && newest.opened_at_ms !== null ? newest : null;
+  }, { what: "the history has the new epoch", timeoutMs: EPOCH_TIMEOUT_MS });
 }
 
 function phasesOf(record: RecordView, startMs: number, ackMs: number): Phases {

@@ -38,17 +38,17 @@ const COLUMNS: readonly FigureColumn[] = [
 interface Happening {
   readonly name: string;
   /** Whether the fault starts a new epoch. */
-  readonly changesReign: boolean;
+  readonly changesEpoch: boolean;
   /** Injects the fault and resolves with its start time. */
-  strike(reign: PrimaryEpoch): Promise<number>;
-  heal(reign: PrimaryEpoch): void;
+  strike(before: PrimaryEpoch): Promise<number>;
+  heal(before: PrimaryEpoch): void;
 }
 
 const HAPPENINGS: readonly Happening[] = [
   {
     // The baseline: the cost of reconnecting all clients without a failover.
     name: "all sessions end",
-    changesReign: false,
+    changesEpoch: false,
     strike: async ({ primary }) => {
       const beganMs = performance.now();
       await primary.queryLocally(
@@ -61,13 +61,13 @@ const HAPPENINGS: readonly Happening[] = [
   },
   {
     name: "the postmaster dies",
-    changesReign: true,
+    changesEpoch: true,
     strike: ({ primary }) => Promise.resolve(primary.killPostmaster()),
     heal: () => {},
   },
   {
     name: "the node dies",
-    changesReign: true,
+    changesEpoch: true,
     strike: ({ primary }) => primary.kill(),
     heal: ({ primary }) => primary.restart(),
   },
@@ -105,7 +105,7 @@ export async function measureFailover(cluster: PgCluster, options: FailoverOptio
       formatFigure(median(all.map((took) => quantile(took, 0.5)))),
       formatFigure(median(lastMs)),
       formatFigure(Math.max(...lastMs)),
-      happening.changesReign ? verdict : "",
+      happening.changesEpoch ? verdict : "",
     ]));
   }
   await ledger.stop();
@@ -123,11 +123,11 @@ async function measureOnce(
   { strike, heal }: Happening,
   writers: number,
 ): Promise<number[]> {
-  const reign = await cluster.settled();
+  const before = await cluster.settled();
   await untilAllWrite(ledger, writers, performance.now());
-  const beganMs = await strike(reign);
+  const beganMs = await strike(before);
   const again = await untilAllWrite(ledger, writers, beganMs);
-  heal(reign);
+  heal(before);
   return again.map((endMs) => endMs - beganMs);
 }
 

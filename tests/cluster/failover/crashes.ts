@@ -6,15 +6,15 @@ import { type PgTestScenario, ROWS, untilFailedOver } from "../../kits/postgres/
 
 /** Processes that die or freeze. */
 export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
-  ["the primary's postmaster is killed", async (blow) => {
-    blow.reign.primary.killPostmaster();
-    await untilFailedOver(blow);
-    assertEquals(typeof (await blow.cluster.history())[0]?.gap_ms, "number");
+  ["the primary's postmaster is killed", async (scenario) => {
+    scenario.before.primary.killPostmaster();
+    await untilFailedOver(scenario);
+    assertEquals(typeof (await scenario.cluster.history())[0]?.gap_ms, "number");
   }],
-  ["the primary's node is killed with all processes", async (blow) => {
-    const { primary } = blow.reign;
+  ["the primary's node is killed with all processes", async (scenario) => {
+    const { primary } = scenario.before;
     await primary.kill();
-    const next = await untilFailedOver(blow);
+    const next = await untilFailedOver(scenario);
     assert(next.primary !== primary);
     assertEquals(await eventsOf(next), [
       "phase sealing",
@@ -28,56 +28,56 @@ export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
   }],
   [
     "the primary's agent is killed and comes back: nobody takes over",
-    async (blow) => {
-      const { primary, epoch } = blow.reign;
+    async (scenario) => {
+      const { primary, epoch } = scenario.before;
       await primary.killAgent();
       primary.restart();
       await primary.agent.ready();
-      await blow.ledger.untilAcknowledged(ROWS);
-      const after = await blow.cluster.settled();
+      await scenario.ledger.untilAcknowledged(ROWS);
+      const after = await scenario.cluster.settled();
       assertEquals([after.primary.id, after.epoch], [primary.id, epoch]);
-      const failed = blow.ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
+      const failed = scenario.ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
       assertEquals(failed, []);
     },
   ],
   [
     "somebody has paused the standbys' replay, and the primary's node is killed (T37)",
-    async (blow) => {
-      const { cluster, ledger, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, ledger, before: { primary } } = scenario;
       for (const standby of await cluster.standbys()) {
         await standby.query("select pg_wal_replay_pause()");
       }
       await ledger.untilAcknowledged(ROWS);
       await primary.kill();
-      const next = await untilFailedOver(blow);
+      const next = await untilFailedOver(scenario);
       assert(next.primary !== primary);
       primary.restart();
     },
     ONLY_LONG,
   ],
-  ["the primary's node is frozen and thaws", async (blow) => {
-    const { primary } = blow.reign;
+  ["the primary's node is frozen and thaws", async (scenario) => {
+    const { primary } = scenario.before;
     primary.freeze();
     try {
-      const next = await untilFailedOver(blow);
+      const next = await untilFailedOver(scenario);
       assert(next.primary !== primary);
     } finally {
       primary.thaw();
     }
   }],
-  ["the primary's server is frozen while its agent lives", async (blow) => {
-    blow.reign.primary.freezePostgres();
-    await untilFailedOver(blow);
+  ["the primary's server is frozen while its agent lives", async (scenario) => {
+    scenario.before.primary.freezePostgres();
+    await untilFailedOver(scenario);
   }],
-  ["all processes of all nodes are killed at once", async (blow) => {
-    const { nodes } = blow.cluster;
+  ["all processes of all nodes are killed at once", async (scenario) => {
+    const { nodes } = scenario.cluster;
     await Promise.all(nodes.map((node) => node.kill()));
     for (const node of nodes) node.restart();
-    await untilFailedOver(blow);
+    await untilFailedOver(scenario);
   }],
 ];
 
-/** What the new primary's node tells of how it came to its reign. */
+/** What the new primary's node tells of how it came to its before. */
 async function eventsOf({ primary, epoch }: PrimaryEpoch): Promise<string[]> {
   const response = await primary.agent.client.fetch("/v1/events?last=1024&once=true&kinds=phase,primary,failover");
   assert(response.body);

@@ -2,7 +2,7 @@ import { EVENTS, STATES, testCells } from "../../kits/matrix/mod.ts";
 import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { CRASH_SCENARIOS, seeLoss } from "./crashes.ts";
 import { REJOIN_SCENARIOS } from "./rejoin.ts";
-import { POSER, STRANGER_SCENARIOS } from "./strangers.ts";
+import { IMPOSTOR_SCENARIOS, POSER } from "./impostors.ts";
 
 testCells("a client can do what it could on a plain PostgreSQL, after", 1, [
   [STATES.subtransactions, EVENTS.backendKilled],
@@ -12,6 +12,6 @@ testCells("a client can do what it could on a plain PostgreSQL, after", 1, [
 
 testOnCluster("no acknowledged row is lost when", { hba: [`host replication ${POSER} 127.0.0.1/32 trust`] }, [
   ...stepsUnderLoad(CRASH_SCENARIOS, "heavy"),
-  ...stepsUnderLoad([...REJOIN_SCENARIOS, ...STRANGER_SCENARIOS]),
+  ...stepsUnderLoad([...REJOIN_SCENARIOS, ...IMPOSTOR_SCENARIOS]),
   ["(a ledger would see it)", seeLoss],
 ]);

@@ -13,10 +13,10 @@ const TAIL = 20;
 export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
   [
     "an old primary with a tail of its own is rewound or cloned, and the tail is told of",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
-      await killWithUnreplicatedWal(blow, TAIL);
-      const next = await untilFailedOver(blow);
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
+      await killWithUnreplicatedWal(scenario, TAIL);
+      const next = await untilFailedOver(scenario);
       assert(next.primary !== primary);
       primary.restart();
       await cluster.settled();
@@ -35,33 +35,33 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "who must be rewound is all that is left to hold the barrier (T17)",
-    async (blow) => {
-      const { reign: { primary } } = blow;
-      await killWithUnreplicatedWal(blow, TAIL);
-      const next = await untilFailedOver(blow);
+    async (scenario) => {
+      const { before: { primary } } = scenario;
+      await killWithUnreplicatedWal(scenario, TAIL);
+      const next = await untilFailedOver(scenario);
       await next.primary.kill();
       primary.restart();
-      await untilFailedOver({ ...blow, reign: next });
+      await untilFailedOver({ ...scenario, before: next });
       next.primary.restart();
     },
     ONLY_LONG,
   ],
   [
     "an operator promotes a standby: it is ended at once and comes back",
-    async (blow) => {
-      const { cluster, reign } = blow;
+    async (scenario) => {
+      const { cluster, before } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       await runAsOwner(standby, "pg_ctl", ["promote", "--no-wait"]);
       await untilLogged(standby, /Stopping PostgreSQL .*is the primary/);
       const after = await cluster.settled();
-      assertEquals([after.primary.id, after.epoch], [reign.primary.id, reign.epoch]);
+      assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);
     },
   ],
   [
     "a superuser empties the list of standbys: it is undone and told",
-    async (blow) => {
-      const { cluster, ledger, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, ledger, before: { primary } } = scenario;
       const show = async (): Promise<string | null> => {
         const { rows } = await primary.queryLocally("show synchronous_standby_names");
         return rows[0]?.[0] ?? null;
@@ -77,10 +77,10 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "an operator starts the dead primary's server: it is a closed standby",
-    async (blow) => {
-      const { reign: { primary } } = blow;
+    async (scenario) => {
+      const { before: { primary } } = scenario;
       await primary.kill();
-      await untilFailedOver(blow);
+      await untilFailedOver(scenario);
       const socketDir = await startByHand(primary);
       const refusal = await until(async () => {
         try {

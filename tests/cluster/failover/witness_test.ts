@@ -15,8 +15,8 @@ async function untilDegraded(cluster: PgCluster): Promise<void> {
 const SCENARIOS: readonly PgTestScenario[] = [
   [
     "the standby dies: the primary goes on alone, until the other is back",
-    async (blow) => {
-      const { cluster, ledger, reign } = blow;
+    async (scenario) => {
+      const { cluster, ledger, before } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       await standby.kill();
@@ -24,21 +24,21 @@ const SCENARIOS: readonly PgTestScenario[] = [
       await ledger.untilAcknowledged(ROWS);
       standby.restart();
       const after = await cluster.settled();
-      assertEquals([after.primary.id, after.epoch], [reign.primary.id, reign.epoch]);
+      assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);
       assertEquals((await cluster.view()).sync?.degraded, false);
     },
     ONLY_LONG,
   ],
   [
     "the primary dies: the standby takes over and goes on alone",
-    async (blow) => {
-      const { cluster, ledger, reign } = blow;
-      await reign.primary.kill();
-      const next = await cluster.opened(reign.epoch);
-      assert(next.primary !== reign.primary);
+    async (scenario) => {
+      const { cluster, ledger, before } = scenario;
+      await before.primary.kill();
+      const next = await cluster.opened(before.epoch);
+      assert(next.primary !== before.primary);
       await ledger.untilAcknowledged(ROWS);
       const said = next.primary.agent.process().output().length;
-      reign.primary.restart();
+      before.primary.restart();
       await cluster.settled();
       // R20: its list was empty, so the names go in only where a commit was seen to wait.
       assertMatch(next.primary.agent.process().output().slice(said), /Checked that commits wait/);
@@ -46,8 +46,8 @@ const SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "the lone primary dies: nobody takes over, and it may come back",
-    async (blow) => {
-      const { cluster, ledger, reign: { primary, epoch } } = blow;
+    async (scenario) => {
+      const { cluster, ledger, before: { primary, epoch } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       await standby.kill();

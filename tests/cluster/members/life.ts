@@ -45,7 +45,7 @@ function niceOf(pid: number): number {
 export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
   [
     "a node runs before others where it may, and nothing that it starts does",
-    ({ reign: { primary } }) => {
+    ({ before: { primary } }) => {
       const { agent, dataDir } = primary;
       const nice = niceOf(agent.process().pid);
       const isTold = /may not raise its scheduling priority/.test(agent.output());
@@ -59,8 +59,8 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "agents are stopped in order: PostgreSQL goes on, no write fails, and they take it over as it is",
-    async (blow) => {
-      const { cluster, ledger, reign: { primary, epoch } } = blow;
+    async (scenario) => {
+      const { cluster, ledger, before: { primary, epoch } } = scenario;
       const before = cluster.nodes.map((node) => node.postmaster());
       assertEquals(await primary.agent.terminate(), 0);
       await ledger.untilAcknowledged(ROWS);
@@ -75,24 +75,24 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       await ledger.untilAcknowledged(ROWS);
       assertEquals([after.primary.id, after.epoch], [primary.id, epoch]);
       assertEquals(cluster.nodes.map((node) => node.postmaster()), before);
-      assertEquals(failedRows(blow), []);
+      assertEquals(failedRows(scenario), []);
     },
     ONLY_LONG,
   ],
-  ["PostgreSQL's files are read again, and no write fails", async (blow) => {
-    const { cluster, ledger } = blow;
+  ["PostgreSQL's files are read again, and no write fails", async (scenario) => {
+    const { cluster, ledger } = scenario;
     for (const node of cluster.nodes) {
       const answer = await post(node, `/v1/nodes/${node.id}/reload`, {});
       assert(answer.kind === "ok", JSON.stringify(answer));
       await until(() => /asks for a reload/.test(node.agent.output()) || null, { what: `node ${node.id} is reloaded` });
     }
     await ledger.untilAcknowledged(ROWS);
-    assertEquals(failedRows(blow), []);
+    assertEquals(failedRows(scenario), []);
   }],
   [
-    "a node in maintenance hands its reign over and gets none, and holds commits as before",
-    async (blow) => {
-      const { cluster, ledger, reign: { primary, epoch } } = blow;
+    "a node in maintenance hands its before over and gets none, and holds commits as before",
+    async (scenario) => {
+      const { cluster, ledger, before: { primary, epoch } } = scenario;
       const work = `/v1/nodes/${primary.id}/maintenance`;
       await put(primary, work, { maintenance: true });
       const next = await cluster.opened(epoch);
@@ -113,8 +113,8 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "who has nosync is in no rule and leaves it in two steps; among equals failover_priority wins",
-    async (blow) => {
-      const { cluster, ledger, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, ledger, before: { primary } } = scenario;
       const [first, second] = await cluster.standbys();
       assert(first && second);
       await tag(primary, first, { nosync: true });
@@ -128,7 +128,7 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       // In a switchover both standbys get all of the log.
       const answer = await post(primary, "/v1/switchover", {});
       assert(answer.kind === "ok", JSON.stringify(answer));
-      const next = await untilFailedOver(blow);
+      const next = await untilFailedOver(scenario);
       assertEquals(next.primary.id, first.id);
     },
     ONLY_LONG,

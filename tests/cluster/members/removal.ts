@@ -54,7 +54,7 @@ async function rejoin(node: PgNode, secret: string): Promise<void> {
 
 const REMOVED: PgTestScenario = [
   "a removed machine gets no row more, its password opens nothing, and it comes back as a new member",
-  async ({ cluster, reign: { primary } }) => {
+  async ({ cluster, before: { primary } }) => {
     const [standby] = await cluster.standbys();
     assert(standby);
     const stolen = await passwordOf(standby);
@@ -89,7 +89,7 @@ const REMOVED: PgTestScenario = [
 
 const REMOVED_WHILE_DOWN: PgTestScenario = [
   "a member is removed that is down: it learns of it when it is back, and serves nobody",
-  async ({ cluster, reign: { primary } }) => {
+  async ({ cluster, before: { primary } }) => {
     const [standby] = await cluster.standbys();
     assert(standby);
     const run = await localCommandOf(standby.agent);
@@ -118,13 +118,13 @@ const REMOVED_WHILE_DOWN: PgTestScenario = [
 
 const STOPPED: PgTestScenario = [
   "pgraft stop --postgres stops the primary, which switches over first",
-  async (blow) => {
-    const { cluster, reign: { primary } } = blow;
+  async (scenario) => {
+    const { cluster, before: { primary } } = scenario;
     const run = await localCommandOf(primary.agent);
     assertMatch((await run("stop --postgres")).text, /has stopped/);
     assertEquals(primary.processes(), []);
     assertEquals((await primary.agent.process().ended).code, 0);
-    await untilFailedOver(blow);
+    await untilFailedOver(scenario);
     assert((await cluster.history()).some(({ kind }) => kind === "switchover"));
     primary.restart();
     await cluster.settled();
@@ -149,13 +149,13 @@ const PASSWORDS: readonly PgTestScenario[] = [
   ],
   [
     "the primary dies while a member is given another password",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       await post(primary, `/v1/nodes/${standby.id}/password`, {});
       await primary.kill();
-      await untilFailedOver(blow);
+      await untilFailedOver(scenario);
       primary.restart();
       await cluster.settled();
     },

@@ -22,8 +22,8 @@ async function switchTo(cluster: PgCluster, through: PgNode, body: { target?: nu
 
 /** Planned changes of the primary. */
 export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
-  ["a standby is switched over to, and back", async (blow) => {
-    const { cluster, ledger, reign: { primary } } = blow;
+  ["a standby is switched over to, and back", async (scenario) => {
+    const { cluster, ledger, before: { primary } } = scenario;
     const [target] = await cluster.standbys();
     assert(target);
     assertEquals(await switchTo(cluster, target, { target: target.id }), target.id);
@@ -41,8 +41,8 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
   }],
   [
     "the best is switched over to, though somebody has paused all replay (T37)",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       for (const standby of await cluster.standbys()) {
         await standby.query("select pg_wal_replay_pause()");
       }
@@ -52,8 +52,8 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "a switchover that could lose something is refused before anything is changed",
-    async (blow) => {
-      const { cluster, reign: { primary, epoch } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary, epoch } } = scenario;
       const [standby, other] = await cluster.standbys();
       assert(standby && other);
       const to = (target: number): Promise<string> => refusal(primary, "/v1/switchover", { target });
@@ -80,8 +80,8 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals([after.primary.id, after.epoch], [primary.id, epoch]);
     },
   ],
-  ["the target dies in the middle of a switchover", async (blow) => {
-    const { cluster, reign: { primary, epoch } } = blow;
+  ["the target dies in the middle of a switchover", async (scenario) => {
+    const { cluster, before: { primary, epoch } } = scenario;
     const [target] = await cluster.standbys();
     assert(target);
     const answering = post(primary, "/v1/switchover", { target: target.id });
@@ -91,23 +91,23 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     }, { what: "the switchover has begun", longestPauseMs: 5 });
     await target.kill();
     await answering;
-    await untilFailedOver(blow);
+    await untilFailedOver(scenario);
     target.restart();
   }, ONLY_LONG],
   [
     "a primary that crashes during a pause restarts where it is (R23, R39)",
-    async (blow) => {
-      const { cluster, reign } = blow;
+    async (scenario) => {
+      const { cluster, before } = scenario;
       const [through] = await cluster.standbys();
       assert(through);
       assertEquals((await post(through, "/v1/pause", {})).kind, "ok");
-      const { primary } = reign;
+      const { primary } = before;
       const postmaster = primary.postmaster();
       for (const pid of primary.processes()) {
         if (pid !== postmaster) sendSignal(pid, "SIGSTOP");
       }
       primary.killPostmaster();
-      assertEquals((await cluster.opened(reign.epoch)).primary, primary);
+      assertEquals((await cluster.opened(before.epoch)).primary, primary);
       assertEquals((await cluster.history())[0]?.kind, "restart");
       assertEquals((await post(through, "/v1/resume", {})).kind, "ok");
     },

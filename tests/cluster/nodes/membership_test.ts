@@ -115,13 +115,13 @@ longTest(
         ["name", { "cluster-name": "another" }, /Requesting to join through \S+: .*it belongs to another cluster/],
       ];
       for (const [at, [what, flags, pattern]] of cases.entries()) {
-        const stranger = cluster.add(10 + at, { "cluster-join": peers, ...flags });
-        await untilWritten(stranger, pattern);
-        const { state, waiting_for } = await getStatus(stranger);
+        const joiner = cluster.add(10 + at, { "cluster-join": peers, ...flags });
+        await untilWritten(joiner, pattern);
+        const { state, waiting_for } = await getStatus(joiner);
         assertEquals(state, "joining", what);
         assertMatch(waiting_for ?? "", pattern);
-        assertMatch(await unreadyReason(stranger), pattern);
-        assertEquals(await stranger.terminate(), 0);
+        assertMatch(await unreadyReason(joiner), pattern);
+        assertEquals(await joiner.terminate(), 0);
       }
 
       // A founding member hears the same.

@@ -240,7 +240,7 @@ Deno.test("the peer port serves HTTP/2, and checks the name that was asked for",
   }
 });
 
-Deno.test("a stranger loses its connection for many HTTP/2 requests, and members keep theirs", async () => {
+Deno.test("an unauthenticated client loses its connection for many HTTP/2 requests, and members keep theirs", async () => {
   await using stack = new AsyncDisposableStack();
   const [low, high] = await startPair(stack);
   using client = Deno.createHttpClient({ http1: false, http2: true });
@@ -254,7 +254,7 @@ Deno.test("a stranger loses its connection for many HTTP/2 requests, and members
   assertEquals([low.evidence, high.evidence], [["present 2"], ["present 1"]]);
 });
 
-Deno.test("a stranger loses its connection for many bytes", async () => {
+Deno.test("an unauthenticated client loses its connection for many bytes", async () => {
   await using stack = new AsyncDisposableStack();
   const node = await start(stack, 1);
   using conn = await Deno.connect(portOf(node));

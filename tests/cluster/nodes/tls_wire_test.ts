@@ -141,7 +141,7 @@ for (const [what, one, two] of WAYS) {
     }));
 }
 
-const STRANGERS: [what: string, two: (theirs: Authority) => PeerOptions][] = [[
+const UNTRUSTED_PEERS: [what: string, two: (theirs: Authority) => PeerOptions][] = [[
   "another authority",
   (theirs) => ({ authority: theirs }),
 ], ["no TLS", () => ({ authority: null })]];
@@ -161,7 +161,7 @@ Deno.test("a peer without TLS is told that the other's port expects it", () =>
     });
   }));
 
-for (const [what, two] of STRANGERS) {
+for (const [what, two] of UNTRUSTED_PEERS) {
   Deno.test(`a peer with ${what} is reported as untrusted once, and never talked to`, () =>
     withCertificates(async (directory) => {
       const ours = await makeAuthority(directory, "ours");

@@ -119,7 +119,7 @@ async function askOften(cluster: PgCluster, path: string, times: number): Promis
 
 async function servesMetrics(cluster: PgCluster): Promise<void> {
   const { primary } = await healthyPair(cluster);
-  const { headers } = await primary.agent.client.fetchAsStranger("/metrics", { method: "HEAD" });
+  const { headers } = await primary.agent.client.fetchUnauthenticated("/metrics", { method: "HEAD" });
   assertMatch(headers.get("content-type") ?? "", /^text\/plain/);
   await untilMetricLines(primary, [
     "ramd_cluster_nodes_total 3$",

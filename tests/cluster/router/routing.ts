@@ -24,7 +24,7 @@ import { assertSound, type ClusterStep, ROWS } from "../../kits/postgres/scenari
 const CROWD = 6;
 
 /** Changes the primary under clients that come through all routers. */
-async function underRouters(cluster: PgCluster, change: (reign: PrimaryEpoch) => Promise<void>): Promise<void> {
+async function underRouters(cluster: PgCluster, change: (before: PrimaryEpoch) => Promise<void>): Promise<void> {
   const before = await cluster.settled();
   await before.primary.query("truncate ledger");
   await using ledger = startLedger({ hosts: cluster.routers(), writers: 3, everyMs: 20 });
@@ -40,14 +40,14 @@ async function underRouters(cluster: PgCluster, change: (reign: PrimaryEpoch) =>
 }
 
 /** Every router has sessions of the epoch that is open only. */
-async function noneAtOthers(cluster: PgCluster, reign: PrimaryEpoch): Promise<void> {
+async function noneAtOthers(cluster: PgCluster, current: PrimaryEpoch): Promise<void> {
   for (const { agent, id } of cluster.nodes) {
     if (!agent.isUp()) continue;
     const node = cluster.node(id);
-    await untilRouter(node, `router ${id} knows the epoch`, ({ epoch }) => epoch >= reign.epoch);
+    await untilRouter(node, `router ${id} knows the epoch`, ({ epoch }) => epoch >= current.epoch);
     const { sessions } = await routerOf(node);
     for (const { epoch, node: at } of sessions) {
-      assertEquals([epoch, at], [reign.epoch, reign.primary.id]);
+      assertEquals([epoch, at], [current.epoch, current.primary.id]);
     }
   }
 }
@@ -235,7 +235,7 @@ async function denyPrimary(cluster: PgCluster): Promise<void> {
   const others = await cluster.standbys();
   const untilStatus = (status: number): Promise<boolean> =>
     until(async () => {
-      const response = await primary.agent.client.fetchAsStranger("/primary");
+      const response = await primary.agent.client.fetchUnauthenticated("/primary");
       await response.body?.cancel();
       return response.status === status || null;
     }, { what: `/primary answers ${status}` });

@@ -65,7 +65,7 @@ export async function failsOverBehindHaproxy(cluster: PgCluster): Promise<void> 
 async function untilStatuses(node: PgNode, expected: Readonly<Record<string, number>>): Promise<void> {
   await until(async () => {
     for (const [path, status] of Object.entries(expected)) {
-      const response = await node.agent.client.fetchAsStranger(path);
+      const response = await node.agent.client.fetchUnauthenticated(path);
       await response.text();
       assertEquals(response.status, status, path);
     }

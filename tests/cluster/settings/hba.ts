@@ -40,7 +40,7 @@ async function change(node: PgNode, body: unknown): Promise<number> {
 export const HBA_SCENARIOS: readonly PgTestScenario[] = [
   [
     "a pg_hba rule is in force on all nodes without a restart, and a rollback takes it back",
-    async ({ cluster, reign: { primary } }) => {
+    async ({ cluster, before: { primary } }) => {
       const postmasters = cluster.nodes.map((node) => node.postmaster());
       const hba = { barred: "host template1 all all reject" };
       const refused = await post(primary, "/v1/config", { hba: { ...hba, office: WRONG } });
@@ -57,7 +57,7 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "the last rule can't be removed, and logins that fail otherwise are reported without a failover",
-    async ({ cluster, reign: { primary, epoch } }) => {
+    async ({ cluster, before: { primary, epoch } }) => {
       const last = await post(primary, "/v1/config", { hba: { clients1: null } });
       assertMatch(JSON.stringify(last), /No client could log in/);
       const typo = await post(primary, "/v1/config", { hba: { clients1: "hostssl postgrse all all scram-sha-256" } });
@@ -72,7 +72,7 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "a rule for pg_hba that PostgreSQL refuses locks no client out at a change of primary",
-    async ({ cluster, ledger, reign: { primary, epoch } }) => {
+    async ({ cluster, ledger, before: { primary, epoch } }) => {
       const [standby] = await cluster.standbys();
       assert(standby);
       // The file that the rule names is wrong on the standby alone.

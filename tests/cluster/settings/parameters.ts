@@ -89,7 +89,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       for (
         const [tags, status] of [[{ nosync: true }, 403], [{ cascade_from: 2 }, 403], [{ nosync: false }, 200]] as const
       ) {
-        const answer = await cluster.node(1).agent.client.fetchAsStranger("/v1/nodes/3/tags", {
+        const answer = await cluster.node(1).agent.client.fetchUnauthenticated("/v1/nodes/3/tags", {
           method: "PUT",
           headers: { authorization: `Bearer ${token}` },
           body: JSON.stringify(tags),
@@ -114,8 +114,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "what is pgraft's, or PostgreSQL does not take, is refused with the reason",
-    async (blow) => {
-      const { reign: { primary } } = blow;
+    async (scenario) => {
+      const { before: { primary } } = scenario;
       const before = await config(primary);
       for (
         const [parameters, why] of [
@@ -150,8 +150,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "the cluster's settings have versions as parameters have, and go back with them",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       const { version: before, cluster: former } = await config(primary);
       assertEquals(former, {
         synchronous_mode: "quorum",
@@ -183,7 +183,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         cluster: { maximum_lag_on_failover: 4096 },
       });
       assert(both.kind === "ok", JSON.stringify(both));
-      await blow.ledger.untilAcknowledged(ROWS);
+      await scenario.ledger.untilAcknowledged(ROWS);
       const now = await config(primary);
       assertEquals(now.cluster, {
         ...settled,
@@ -217,7 +217,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       using _held = await connectPostgres({ place, timeoutMs: 15_000 });
       await runCtl(cluster, "config set api.metrics_aliases=patroni router.max_connections=1 app.tenant=7");
       for (const node of cluster.nodes) {
-        assertMatch(await (await node.agent.client.fetchAsStranger("/metrics", {})).text(), /^patroni_/m);
+        assertMatch(await (await node.agent.client.fetchUnauthenticated("/metrics", {})).text(), /^patroni_/m);
         assertEquals(await settingOf(node, "app.tenant"), "7");
       }
       await assertRejects(() => routedTo(place), Error, "1 sessions already");
@@ -228,7 +228,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "what ALTER SYSTEM has set is noticed, and is taken over for all or replaced by config set",
-    async ({ cluster, reign: { primary } }) => {
+    async ({ cluster, before: { primary } }) => {
       const standby = present((await cluster.standbys())[0], "a standby");
       await primary.query("alter system set temp_buffers = '9MB'");
       await standby.query("alter system set temp_buffers = '10MB'");
@@ -244,8 +244,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "a standby with less than a new primary restarts by itself, and streams (T30)",
-    async (blow) => {
-      const { cluster, ledger, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, ledger, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       const version = await set(primary, { max_connections: "130" });
@@ -270,8 +270,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "what standbys must match goes down with a change of primary, then on the others (T30)",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       const names = ["max_connections"];
       await set(primary, { max_connections: null });
       await whenPending(
@@ -298,8 +298,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "a node that can't start with a value keeps the ones before, and says so",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       const { version: good } = await config(primary);
@@ -319,8 +319,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
     },
     ONLY_LONG,
   ],
-  ["a primary that is restarted hands its reign over first", async (blow) => {
-    const { cluster, reign: { primary, epoch } } = blow;
+  ["a primary that is restarted hands its before over first", async (scenario) => {
+    const { cluster, before: { primary, epoch } } = scenario;
     await completeMemberTask(cluster, primary, "restart");
     const next = await cluster.settled();
     assert(next.epoch > epoch && next.primary.id !== primary.id);
@@ -331,8 +331,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   }, ONLY_LONG],
   [
     "a standby takes a new copy of the data when asked to, the primary never",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       const refused = await post(primary, `/v1/nodes/${primary.id}/reinit`, {});
@@ -344,8 +344,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   CLONE_FROM_STANDBY,
   [
     "a standby streams from another that is named for it, and from the primary when that one dies",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       const [standby, source] = await cluster.standbys();
       assert(standby && source);
       const cascade = async (from: number | null): Promise<void> => {

@@ -82,7 +82,7 @@ async function isAsPromised({ nodes }: PgCluster): Promise<void> {
   }
 }
 
-async function keepsStrangersOut(cluster: PgCluster): Promise<void> {
+async function checksPrivileges(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await rowsOf(
     primary,
@@ -315,7 +315,7 @@ const STEPS: readonly ClusterStep[] = [
     "S3, S4, S5, S8: every function and view answers on primary and standbys, and for its own node",
     inKeptSessions(answersEverywhere),
   ],
-  ["PUBLIC may nothing, a monitor read, an admin all", inKeptSessions(keepsStrangersOut)],
+  ["PUBLIC may nothing, a monitor read, an admin all", inKeptSessions(checksPrivileges)],
   ["no search_path and no SET leads a function elsewhere", resistsAttacks],
   [
     "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",

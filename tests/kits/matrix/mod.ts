@@ -28,7 +28,7 @@ export interface MatrixEvent {
   readonly name: string;
   /** The nearest event of a plain server; null if it happens to a standby. `pid` is the state's own session. */
   readonly plain: ((server: PlainServer, pid: number) => Promise<void>) | null;
-  readonly cluster: (blow: FaultUnderLoad, pid: number) => Promise<unknown>;
+  readonly cluster: (scenario: FaultUnderLoad, pid: number) => Promise<unknown>;
   readonly needsStandbys?: true;
 }
 
@@ -74,7 +74,7 @@ export const EVENTS = {
   primaryKilled: {
     name: "the primary is killed",
     plain: (server) => server.restart("immediate"),
-    async cluster({ cluster, reign: { primary, epoch } }): Promise<void> {
+    async cluster({ cluster, before: { primary, epoch } }): Promise<void> {
       await primary.kill();
       if (cluster.nodes.length > 1) await cluster.opened(epoch);
       primary.restart();
@@ -89,12 +89,12 @@ export const EVENTS = {
   cleanRestart: {
     name: "a clean restart",
     plain: (server) => server.restart(),
-    cluster: ({ reign: { primary } }) => request(primary, `/v1/nodes/${primary.id}/restart`, { in_place: true }),
+    cluster: ({ before: { primary } }) => request(primary, `/v1/nodes/${primary.id}/restart`, { in_place: true }),
   },
   switchover: {
     name: "a switchover",
     plain: (server) => server.restart(),
-    cluster: ({ reign: { primary } }) => request(primary, "/v1/switchover"),
+    cluster: ({ before: { primary } }) => request(primary, "/v1/switchover"),
     needsStandbys: true,
   },
   standbyRestarted: {
@@ -146,8 +146,8 @@ async function askOracle(server: PlainServer, [state, event]: Cell): Promise<str
   return able;
 }
 
-async function runOnCluster(blow: FaultUnderLoad, [state, event]: Cell, able: readonly string[]): Promise<void> {
-  const { cluster, reign: { primary, epoch } } = blow;
+async function runOnCluster(scenario: FaultUnderLoad, [state, event]: Cell, able: readonly string[]): Promise<void> {
+  const { cluster, before: { primary, epoch } } = scenario;
   using sessions = new DisposableStack();
   const pid = await enter(
     state,
@@ -155,7 +155,7 @@ async function runOnCluster(blow: FaultUnderLoad, [state, event]: Cell, able: re
     sessions,
   );
   const sinceMs = performance.now();
-  const happening = event.cluster(blow, pid);
+  const happening = event.cluster(scenario, pid);
   if (event.plain) await Promise.all([happening, cluster.opened(epoch)]);
   else await happening;
   const tookMs = Math.round(performance.now() - sinceMs);
@@ -190,7 +190,7 @@ export function testCells(name: string, size: 1 | 3, cells: readonly Cell[]): vo
       for (const cell of fitting) {
         const isOk = await t.step(cell.map((one) => one.name).join("; "), async () => {
           const able = await askOracle(plain, cell);
-          await underLoad(cluster, (blow) => runOnCluster(blow, cell, able), "light");
+          await underLoad(cluster, (scenario) => runOnCluster(scenario, cell, able), "light");
         });
         assert(isOk, "The cells after a failed one were not tried");
       }

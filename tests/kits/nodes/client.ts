@@ -63,7 +63,7 @@ export interface NodeClient extends Disposable {
   /** Calls `fetch` with the token added. Use it for streams. */
   fetch(path: string, init?: RequestInit): Promise<Response>;
   /** Calls `fetch` without the token. */
-  fetchAsStranger(path: string, init?: RequestInit): Promise<Response>;
+  fetchUnauthenticated(path: string, init?: RequestInit): Promise<Response>;
   /** Sends a request. The result's value is the parsed JSON body, or else the text. */
   request(method: string, path: string, body?: unknown, options?: WriteOptions): Promise<NodeClientResult<unknown>>;
   /** Reads a key, linearizable; null when it is absent. */
@@ -114,7 +114,8 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
   const trust = ca === undefined ? {} : { caCerts: [ca] };
   // A pool of their own: `mayBeOpen` must know of every connection in the other.
   const streams = Deno.createHttpClient(trust);
-  const fetchAsStranger: NodeClient["fetch"] = (path, init) => fetch(`${url}${path}`, { ...init, client: streams });
+  const fetchUnauthenticated: NodeClient["fetch"] = (path, init) =>
+    fetch(`${url}${path}`, { ...init, client: streams });
   const line: Line = {
     http: Deno.createHttpClient(trust),
     headers: token === undefined ? {} : { authorization: `Bearer ${token}` },
@@ -132,13 +133,13 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
 
   return {
     url,
-    fetchAsStranger,
+    fetchUnauthenticated,
     fetch: (path, init = {}) => {
       const headers = new Headers(init.headers);
       for (const [name, value] of Object.entries(line.headers)) {
         headers.set(name, value);
       }
-      return fetchAsStranger(path, { ...init, headers });
+      return fetchUnauthenticated(path, { ...init, headers });
     },
     request,
     get: (key, options) => read(pathOf(key), options),

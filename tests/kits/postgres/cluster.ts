@@ -382,7 +382,7 @@ function createPgCluster(
       return nodes.filter((one) => one !== primary);
     },
     settled: (timeoutMs = SETTLE_TIMEOUT_MS) =>
-      until(() => settledReign(cluster, nodes), { what: "all members stream", timeoutMs }),
+      until(() => settledPrimary(cluster, nodes), { what: "all members stream", timeoutMs }),
     lead: (to) => moveLeadership(cluster, to),
     add: async (id) => {
       const node = await join(id);
@@ -426,7 +426,7 @@ async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
 /**
  * Returns the primary if all standbys stream and only the default sync rule is in force. Otherwise throws the reason.
  */
-async function settledReign(cluster: NodeCluster, nodes: readonly PgNode[]): Promise<PrimaryEpoch> {
+async function settledPrimary(cluster: NodeCluster, nodes: readonly PgNode[]): Promise<PrimaryEpoch> {
   const at = await leaderOf(cluster);
   const { primary, members, sync, layout } = await readCluster(at);
   const isRemote = (id: number): boolean =>

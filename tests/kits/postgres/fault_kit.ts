@@ -9,7 +9,7 @@ import type { FaultUnderLoad } from "./scenario_kit.ts";
  * standbys would still find the WAL in their socket buffers. The rows belong to writer 0, which no ledger uses.
  */
 export async function killWithUnreplicatedWal(
-  { cluster, reign: { primary } }: FaultUnderLoad,
+  { cluster, before: { primary } }: FaultUnderLoad,
   count: number,
   sql = "insert into ledger values (0, 0)",
 ): Promise<void> {

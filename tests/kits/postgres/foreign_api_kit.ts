@@ -14,7 +14,7 @@ export async function curlNode(
   token: string | null = agent.token,
 ): Promise<string> {
   const [method = "", path = ""] = line.split(" ");
-  const response = await agent.client.fetchAsStranger(path, {
+  const response = await agent.client.fetchUnauthenticated(path, {
     method,
     headers: token === null ? {} : { authorization: `Basic ${btoa(`admin:${token}`)}` },
     body: body ? JSON.stringify(body) : null,

@@ -107,7 +107,7 @@ export class PortProxies implements AsyncDisposable {
 export function testUnderLoad(
   name: string,
   options: PgClusterOptions,
-  run: (blow: FaultUnderLoad) => Promise<void>,
+  run: (scenario: FaultUnderLoad) => Promise<void>,
 ): void {
   Deno.test(name, () => withPgCluster(options, (cluster) => underLoad(cluster, run, "light")));
 }

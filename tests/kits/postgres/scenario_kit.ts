@@ -12,7 +12,7 @@ export interface FaultUnderLoad {
   readonly cluster: PgCluster;
   readonly ledger: Ledger;
   /** The primary and its epoch before the fault. */
-  readonly reign: PrimaryEpoch;
+  readonly before: PrimaryEpoch;
 }
 
 /** The API responds to a switchover or failover request only when the change has finished. */
@@ -34,14 +34,14 @@ export type WriteLoad = keyof typeof EVERY_MS;
 /** Injects faults under write load, then asserts that no acknowledged row is lost. */
 export async function underLoad(
   cluster: PgCluster,
-  run: (blow: FaultUnderLoad) => Promise<void>,
+  run: (scenario: FaultUnderLoad) => Promise<void>,
   load: WriteLoad = "heavy",
 ): Promise<void> {
   const { primary } = await cluster.settled();
   await primary.query("truncate ledger");
   await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: EVERY_MS[load] });
   await ledger.untilAcknowledged(ROWS);
-  await run({ cluster, ledger, reign: await cluster.settled() });
+  await run({ cluster, ledger, before: await cluster.settled() });
   await ledger.untilAcknowledged(ROWS);
   assertSound(await checkLedger(cluster, ledger));
 }
@@ -53,14 +53,18 @@ export function assertSound({ primaries, ...faults }: LedgerVerdict): void {
 }
 
 /** Waits until the primary of a later epoch is open and acknowledges rows. */
-export async function untilFailedOver({ cluster, ledger, reign }: FaultUnderLoad): Promise<PrimaryEpoch> {
-  const next = await cluster.opened(reign.epoch);
+export async function untilFailedOver({ cluster, ledger, before }: FaultUnderLoad): Promise<PrimaryEpoch> {
+  const next = await cluster.opened(before.epoch);
   await ledger.untilAcknowledged(ROWS);
   return next;
 }
 
 /** A scenario: the guarantee under test, and a function that injects the faults. */
-export type PgTestScenario = readonly [name: string, run: (blow: FaultUnderLoad) => Promise<void>, ...needs: string[]];
+export type PgTestScenario = readonly [
+  name: string,
+  run: (scenario: FaultUnderLoad) => Promise<void>,
+  ...needs: string[],
+];
 
 /** A promise, a function that checks it on a running cluster, and what the function needs: programs, or `ONLY_LONG`. */
 export type ClusterStep = readonly [name: string, run: (cluster: PgCluster) => Promise<unknown>, ...needs: string[]];
@@ -120,8 +124,8 @@ export async function completeMemberTask(cluster: PgCluster, node: PgNode, kind:
 /** A member clones from a standby instead of the primary. */
 export const CLONE_FROM_STANDBY: PgTestScenario = [
   "a copy is taken from a standby that is tagged for it",
-  async (blow) => {
-    const { cluster, reign: { primary } } = blow;
+  async (scenario) => {
+    const { cluster, before: { primary } } = scenario;
     const [standby, source] = await cluster.standbys();
     assert(standby && source);
     const tag = (clonefrom: boolean): Promise<NodeClientResult<unknown>> =>

@@ -28,7 +28,7 @@ export interface Flood {
 export type Connect = (place: Deno.ConnectTlsOptions) => Promise<Deno.Conn>;
 
 /** The role that requires a password. */
-export const STRANGER = "stranger";
+export const UNAUTHENTICATED = "unauthenticated";
 /** The role that reads slowly. */
 export const READER = "reader";
 
@@ -83,7 +83,7 @@ export const FLOODS: readonly Flood[] = [
     perSecond: 500,
     play: async ({ router }, connect) => {
       const conn = await connect(router);
-      await conn.write(startup(STRANGER, "postgres"));
+      await conn.write(startup(UNAUTHENTICATED, "postgres"));
       while (await conn.read(HELD) !== null) { /* It never answers. */ }
     },
   },

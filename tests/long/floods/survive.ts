@@ -10,15 +10,15 @@ import {
   startLedger,
 } from "../../kits/postgres/mod.ts";
 import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
-import { type Flood, FLOODS, type FloodSize, READER, STRANGER } from "./floods.ts";
+import { type Flood, FLOODS, type FloodSize, READER, UNAUTHENTICATED } from "./floods.ts";
 import type { FloodArguments } from "./main.ts";
 
 const HOST = "127.0.0.1";
 const MAX_GROWTH_BYTES = 100 << 20;
 
-/** Options for a cluster that lets the floods in without TLS, and asks only {@linkcode STRANGER} for a password. */
+/** Options for a cluster that lets the floods in without TLS, and asks only {@linkcode UNAUTHENTICATED} for a password. */
 export const FLOODED: PgClusterOptions = {
-  hba: [`host all ${STRANGER} ${HOST}/32 scram-sha-256`, `host all ${READER} ${HOST}/32 trust`],
+  hba: [`host all ${UNAUTHENTICATED} ${HOST}/32 scram-sha-256`, `host all ${READER} ${HOST}/32 trust`],
 };
 
 /** Runs each flood in turn and asserts that the cluster survives it. */

@@ -114,7 +114,7 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
     const standbys = await bothStandbys(cluster);
     await using _first = await moveToSmallDisk(standbys[0]);
     await using _second = await moveToSmallDisk(standbys[1]);
-    await underLoad(cluster, async ({ ledger, reign: { primary, epoch } }) => {
+    await underLoad(cluster, async ({ ledger, before: { primary, epoch } }) => {
       await primary.query(
         `begin; create table big as select repeat('x', 1000) from generate_series(1, ${DISK_MB * 700}); rollback`,
         LONG_STATEMENT_MS,
@@ -150,7 +150,7 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
 testUnderLoad(
   "R29: with a bad page on the primary, a member is cloned from a standby",
   { flags: PATIENT_FLAGS },
-  async ({ cluster, reign: { primary } }) => {
+  async ({ cluster, before: { primary } }) => {
     const [cloned, source] = await bothStandbys(cluster);
     await primary.query("create table cold with (autovacuum_enabled = off) as select generate_series(1, 1000)");
     await primary.query("checkpoint");

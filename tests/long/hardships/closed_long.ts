@@ -32,7 +32,7 @@ const CAUSES = [
 
 for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[1]]] as const) {
   testUnderLoad(`R49: after "${cause}" on ${size}, health fails, and a winner stays until the cure`, { size }, async (
-    { cluster, reign: { primary, epoch } },
+    { cluster, before: { primary, epoch } },
   ) => {
     using session = await primary.connect("template1");
     await session.query("create role admin superuser login");

@@ -17,7 +17,7 @@ import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 import { damageWal } from "../../stand/machine.ts";
 
 /** Returns a position, after which so many more rows are acknowledged. */
-async function positionBeforeRows({ ledger, reign: { primary } }: FaultUnderLoad): Promise<number> {
+async function positionBeforeRows({ ledger, before: { primary } }: FaultUnderLoad): Promise<number> {
   await primary.query("checkpoint");
   await ledger.untilAcknowledged(5);
   const lsn = await walEndOf(primary);
@@ -35,10 +35,10 @@ async function untilFlushedBeyond(cluster: PgCluster, lsn: number): Promise<void
 testUnderLoad(
   "R38: a bad sector in the primary's WAL loses nothing, although the standbys are slow to start",
   {},
-  async (blow) => {
-    const { cluster, reign: { primary, epoch } } = blow;
+  async (scenario) => {
+    const { cluster, before: { primary, epoch } } = scenario;
     const standbys = await cluster.standbys();
-    const lsn = await positionBeforeRows(blow);
+    const lsn = await positionBeforeRows(scenario);
     // The kills come one after the other, and two survivors would fail over meanwhile.
     for (const { agent } of cluster.nodes) sendSignal(agent.process().pid, "SIGSTOP");
     await Promise.all(cluster.nodes.map((node) => node.kill()));
@@ -65,11 +65,11 @@ testUnderLoad(
 testUnderLoad(
   "R38: if the only copy with all commits is down, the others wait for it and say what they have",
   {},
-  async (blow) => {
-    const { cluster, reign: { primary, epoch } } = blow;
+  async (scenario) => {
+    const { cluster, before: { primary, epoch } } = scenario;
     const [behind, good] = await bothStandbys(cluster);
     await behind.kill();
-    const lsn = await positionBeforeRows(blow);
+    const lsn = await positionBeforeRows(scenario);
     await untilFlushedBeyond(cluster, lsn + 1024);
     await Promise.all([primary.kill(), good.kill()]);
     await damageWal(primary.dataDir, lsn);
@@ -125,15 +125,15 @@ for (const who of ["primary", "standby"]) {
   testUnderLoad(
     `R38: a ${who} whose disk is set back to an old snapshot costs no commit`,
     {},
-    async ({ cluster, ledger, reign }) => {
-      const node = who === "primary" ? reign.primary : (await bothStandbys(cluster))[0];
+    async ({ cluster, ledger, before }) => {
+      const node = who === "primary" ? before.primary : (await bothStandbys(cluster))[0];
       const { directory } = node.agent;
       await node.kill();
       await new Deno.Command("cp", { args: ["-a", directory, `${directory}.snapshot`] }).output();
       node.restart();
       await cluster.settled();
-      if ((await cluster.opened()).primary !== reign.primary) {
-        await runCtl(cluster, `switchover ${reign.primary.id} --yes`);
+      if ((await cluster.opened()).primary !== before.primary) {
+        await runCtl(cluster, `switchover ${before.primary.id} --yes`);
       }
       await cluster.settled();
       await ledger.untilAcknowledged(50);
@@ -147,9 +147,9 @@ for (const who of ["primary", "standby"]) {
   );
 }
 
-testUnderLoad("R38: WAL that a failover discards is no loss, and no warning", {}, async (blow) => {
-  const { cluster, reign: { primary, epoch } } = blow;
-  await killWithUnreplicatedWal(blow, 3);
+testUnderLoad("R38: WAL that a failover discards is no loss, and no warning", {}, async (scenario) => {
+  const { cluster, before: { primary, epoch } } = scenario;
+  await killWithUnreplicatedWal(scenario, 3);
   await cluster.opened(epoch);
   primary.restart();
   await cluster.settled();

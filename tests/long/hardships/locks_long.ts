@@ -47,32 +47,32 @@ async function holdLock(primary: PgNode, statement: string, database = "postgres
   return session;
 }
 
-testUnderLoad("R37: a catalog that is locked for 30 s causes no failover", {}, async ({ cluster, reign }) => {
-  using session = await holdLock(reign.primary, "reindex table pg_authid");
-  await untilTrouble(cluster, reign.primary, /lock on a system catalog/);
-  const before = reign.primary.processes().length;
+testUnderLoad("R37: a catalog that is locked for 30 s causes no failover", {}, async ({ cluster, before }) => {
+  using session = await holdLock(before.primary, "reindex table pg_authid");
+  await untilTrouble(cluster, before.primary, /lock on a system catalog/);
+  const processCount = before.primary.processes().length;
   await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
   // Logins that wait for the lock must not use up the connection slots.
-  assert(reign.primary.processes().length < before + 10);
+  assert(before.primary.processes().length < processCount + 10);
   await session.query("commit");
-  assertEquals(await cluster.settled(), reign);
+  assertEquals(await cluster.settled(), before);
   assertEquals((await cluster.history()).length, 1);
 });
 
 testUnderLoad("R37: no lock on any catalog that a login reads deposes the primary", {
   flags: { "cluster-stall-timeout": "1s" },
-}, async ({ cluster, reign }) => {
-  for (const catalog of await catalogsOf(reign.primary)) {
-    using session = await holdLock(reign.primary, `lock table ${catalog}`);
+}, async ({ cluster, before }) => {
+  for (const catalog of await catalogsOf(before.primary)) {
+    using session = await holdLock(before.primary, `lock table ${catalog}`);
     await session.query("select pg_sleep(2.5); commit");
-    assertEquals(await cluster.settled(), reign, catalog);
+    assertEquals(await cluster.settled(), before, catalog);
   }
 });
 
-testUnderLoad("R37: a primary that dies with a catalog locked is replaced", {}, async ({ cluster, ledger, reign }) => {
-  await reign.primary.query("create database other");
+testUnderLoad("R37: a primary that dies with a catalog locked is replaced", {}, async ({ cluster, ledger, before }) => {
+  await before.primary.query("create database other");
   const cases = [
-    ...(await catalogsOf(reign.primary)).map((name) => [`lock table ${name}`, "postgres"]),
+    ...(await catalogsOf(before.primary)).map((name) => [`lock table ${name}`, "postgres"]),
     ["reindex table pg_authid", "postgres"],
     ["lock table pg_authid", "other"],
     ["lock table pg_class, pg_attribute", "other"],
@@ -91,9 +91,9 @@ testUnderLoad("R37: a primary that dies with a catalog locked is replaced", {}, 
 testUnderLoad(
   "R16, R37: the winner catches up from a standby whose catalog is locked",
   {},
-  async ({ cluster, reign }) => {
+  async ({ cluster, before }) => {
     const [source, target] = await bothStandbys(cluster);
-    const { primary, epoch } = reign;
+    const { primary, epoch } = before;
     assertEquals(
       (await primary.agent.client.request("PUT", `/v1/nodes/${source.id}/tags`, { nofailover: true })).kind,
       "ok",
@@ -113,7 +113,7 @@ for (const size of [1, 3]) {
   testUnderLoad(
     `R37: ${size} of ${size} nodes lose power with a catalog locked, and come back`,
     { size },
-    async ({ cluster, reign: { primary, epoch } }) => {
+    async ({ cluster, before: { primary, epoch } }) => {
       using session = await primary.connect();
       await session.query("begin; lock table pg_authid, pg_attribute; select pg_switch_wal()");
       await Promise.all(cluster.nodes.map((node) => node.kill()));
@@ -126,12 +126,12 @@ for (const size of [1, 3]) {
 testUnderLoad("R6, R37: a commit that holds a catalog's lock does not wait for ever for the only standby", {
   size: 2,
   witness: true,
-}, async ({ cluster, reign }) => {
+}, async ({ cluster, before }) => {
   const standby = present((await cluster.standbys())[0], "a standby");
-  using session = await holdLock(reign.primary, "reindex table pg_authid");
-  await untilTrouble(cluster, reign.primary, /lock on a system catalog/);
+  using session = await holdLock(before.primary, "reindex table pg_authid");
+  await untilTrouble(cluster, before.primary, /lock on a system catalog/);
   await standby.kill();
   await session.query("commit");
   standby.restart();
-  assertEquals(await cluster.settled(), reign);
+  assertEquals(await cluster.settled(), before);
 });

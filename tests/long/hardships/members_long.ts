@@ -36,10 +36,10 @@ async function degradeToSecond({ cluster, ledger }: FaultUnderLoad): Promise<num
 const STUTTER_MS = 300;
 const PAIR = { size: 2, witness: true };
 
-testUnderLoad("R34: the only current copy boots without its volume, and then with it", PAIR, async (blow) => {
-  const { cluster } = blow;
+testUnderLoad("R34: the only current copy boots without its volume, and then with it", PAIR, async (scenario) => {
+  const { cluster } = scenario;
   const [behind, current] = [cluster.node(1), cluster.node(2)];
-  const epoch = await degradeToSecond(blow);
+  const epoch = await degradeToSecond(scenario);
   const mount = await bootWithout(current, current.agent.directory);
   behind.restart();
   await untilLogged(current, /Join accepted|mount it/);
@@ -49,18 +49,22 @@ testUnderLoad("R34: the only current copy boots without its volume, and then wit
   await cluster.settled();
 });
 
-testUnderLoad("R34: the only current copy boots with pgraft's files, and without PostgreSQL's", PAIR, async (blow) => {
-  const { cluster } = blow;
-  const [behind, current] = [cluster.node(1), cluster.node(2)];
-  const epoch = await degradeToSecond(blow);
-  const mount = await bootWithout(current, current.dataDir);
-  behind.restart();
-  await untilTrouble(cluster, current, /No valid data|has stopped/);
-  await untilLogged(behind, /Starting PostgreSQL/);
-  await mount();
-  assertEquals((await cluster.opened(epoch)).primary, current);
-  await cluster.settled();
-});
+testUnderLoad(
+  "R34: the only current copy boots with pgraft's files, and without PostgreSQL's",
+  PAIR,
+  async (scenario) => {
+    const { cluster } = scenario;
+    const [behind, current] = [cluster.node(1), cluster.node(2)];
+    const epoch = await degradeToSecond(scenario);
+    const mount = await bootWithout(current, current.dataDir);
+    behind.restart();
+    await untilTrouble(cluster, current, /No valid data|has stopped/);
+    await untilLogged(behind, /Starting PostgreSQL/);
+    await mount();
+    assertEquals((await cluster.opened(epoch)).primary, current);
+    await cluster.settled();
+  },
+);
 
 for (const mode of ["quorum", "strict"]) {
   testUnderLoad(
@@ -114,11 +118,11 @@ testUnderLoad("Mode strict is refused while it would stop writes", PAIR, async (
   await runCtl(cluster, "config set synchronous_mode=strict");
 });
 
-testUnderLoad("A refused removal changes nothing", { flags: PATIENT_FLAGS }, async ({ cluster, ledger, reign }) => {
+testUnderLoad("A refused removal changes nothing", { flags: PATIENT_FLAGS }, async ({ cluster, ledger, before }) => {
   const [healthy, dead] = await bothStandbys(cluster);
-  await cluster.lead(reign.primary.agent);
-  const look = async (): Promise<unknown> => [await secretOf(reign.primary.agent), (await cluster.explain()).rules];
-  const before = await look();
+  await cluster.lead(before.primary.agent);
+  const look = async (): Promise<unknown> => [await secretOf(before.primary.agent), (await cluster.explain()).rules];
+  const original = await look();
   await dead.kill();
   await until(async () => (await tryCtl(cluster, `nodes remove ${healthy.id} --dry-run`)).code === 1 || null, {
     what: "the leader misses it",
@@ -126,7 +130,7 @@ testUnderLoad("A refused removal changes nothing", { flags: PATIENT_FLAGS }, asy
   for (const flag of ["--yes", "--dry-run"]) {
     assertEquals((await tryCtl(cluster, `nodes remove ${healthy.id} ${flag}`)).code, 1);
     assertEquals((await tryCtl(cluster, `nodes remove 9 ${flag}`)).code, 1);
-    assertEquals(await look(), before);
+    assertEquals(await look(), original);
   }
   await ledger.untilAcknowledged(ROWS);
   dead.restart();
@@ -136,7 +140,7 @@ testUnderLoad("A refused removal changes nothing", { flags: PATIENT_FLAGS }, asy
 testUnderLoad(
   "Commands that would stop writes are refused, unless the operator allows that",
   { flags: { ...PATIENT_FLAGS, "cluster-synchronous-mode": "strict" } },
-  async ({ cluster, reign: { primary } }) => {
+  async ({ cluster, before: { primary } }) => {
     const [live, dead] = await bothStandbys(cluster);
     await cluster.lead(primary.agent);
     await dead.kill();
@@ -152,8 +156,8 @@ testUnderLoad(
   },
 );
 
-testUnderLoad("A removal that a later step refuses is taken back", { flags: PATIENT_FLAGS }, async (blow) => {
-  const { cluster, reign: { primary } } = blow;
+testUnderLoad("A removal that a later step refuses is taken back", { flags: PATIENT_FLAGS }, async (scenario) => {
+  const { cluster, before: { primary } } = scenario;
   const [removed, other] = await bothStandbys(cluster);
   await cluster.lead(primary.agent);
   const secret = await secretOf(primary.agent);

@@ -19,19 +19,19 @@ async function valueOf(node: PgNode, sql: string): Promise<unknown> {
   return (await node.query(sql)).rows[0]?.[0];
 }
 
-testUnderLoad("SIGTERM ends a standby's server, and a primary's", {}, async ({ cluster, reign }) => {
+testUnderLoad("SIGTERM ends a standby's server, and a primary's", {}, async ({ cluster, before }) => {
   const [standby] = await bothStandbys(cluster);
   const pid = present(standby.postmaster(), "a postmaster");
   Deno.kill(pid, "SIGTERM");
   await until(() => (standby.postmaster() ?? pid) !== pid || null, { what: "the standby starts again" });
   await cluster.settled();
-  Deno.kill(present(reign.primary.postmaster(), "a postmaster"), "SIGTERM");
-  await cluster.opened(reign.epoch);
+  Deno.kill(present(before.primary.postmaster(), "a postmaster"), "SIGTERM");
+  await cluster.opened(before.epoch);
   await cluster.settled();
 });
 
-testUnderLoad("R13: a recovery target in the server's files ends no recovery", { size: 1 }, async (blow) => {
-  const { cluster, reign: { primary, epoch } } = blow;
+testUnderLoad("R13: a recovery target in the server's files ends no recovery", { size: 1 }, async (scenario) => {
+  const { cluster, before: { primary, epoch } } = scenario;
   await primary.query("alter system set recovery_target_time = '2001-01-01'");
   await primary.query("create table later ()");
   primary.killPostmaster();

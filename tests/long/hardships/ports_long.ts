@@ -14,22 +14,22 @@ import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 
-function testWithProxies(name: string, run: (blow: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
+function testWithProxies(name: string, run: (scenario: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
   Deno.test(name, async () => {
     await using proxies = new PortProxies();
     await withPgCluster(
       { advertise: proxies.advertise },
-      (cluster) => underLoad(cluster, (blow) => run(blow, proxies), "light"),
+      (cluster) => underLoad(cluster, (scenario) => run(scenario, proxies), "light"),
     );
   });
 }
 
 testWithProxies(
   "R40: a primary that its standbys can't reach is replaced",
-  async ({ cluster, ledger, reign }, proxies) => {
+  async ({ cluster, ledger, before }, proxies) => {
     const sinceMs = performance.now();
-    proxies.cut(reign.primary);
-    assertNotEquals((await cluster.opened(reign.epoch)).primary, reign.primary);
+    proxies.cut(before.primary);
+    assertNotEquals((await cluster.opened(before.epoch)).primary, before.primary);
     await reportGap(ledger, sinceMs, "the primary's port cut");
     assertEquals((await cluster.history())[0]?.reason, "unreachable");
     await cluster.settled();
@@ -38,19 +38,19 @@ testWithProxies(
 
 testWithProxies(
   "R32: the target of a failover wins, although the old primary has more WAL",
-  async ({ cluster, reign }, proxies) => {
+  async ({ cluster, before }, proxies) => {
     await runCtl(cluster, "pause");
     const [, target] = await bothStandbys(cluster);
-    proxies.cut(reign.primary);
+    proxies.cut(before.primary);
     await untilTrouble(cluster, target, /does not reach PostgreSQL on node/);
     assertMatch(await runCtl(cluster, "explain"), /does not reach PostgreSQL on node/);
     await runCtl(cluster, `failover ${target.id} --yes`);
-    assertEquals((await cluster.opened(reign.epoch)).primary, target);
+    assertEquals((await cluster.opened(before.epoch)).primary, target);
     await runCtl(cluster, "resume");
   },
 );
 
-testUnderLoad("R32: a target that can't win is refused before anything stops", {}, async ({ cluster, reign }) => {
+testUnderLoad("R32: a target that can't win is refused before anything stops", {}, async ({ cluster, before }) => {
   const [target] = await bothStandbys(cluster);
   await runCtl(cluster, `maintenance ${target.id} on`);
   for (const flags of ["", "--allow-data-loss"]) {
@@ -58,19 +58,19 @@ testUnderLoad("R32: a target that can't win is refused before anything stops", {
     assertNotEquals(code, 0);
     assertMatch(err, /is in maintenance/);
   }
-  assertEquals(await cluster.settled(), reign);
+  assertEquals(await cluster.settled(), before);
 });
 
 testUnderLoad(
   "R32: a target that lags first takes what it lacks from another standby",
   {},
-  async ({ cluster, ledger, reign }) => {
+  async ({ cluster, ledger, before }) => {
     const [, target] = await bothStandbys(cluster);
     await runCtl(cluster, "pause");
-    await freezeTitled(reign.primary, new RegExp(`walsender ${roleName(target.id)} `));
+    await freezeTitled(before.primary, new RegExp(`walsender ${roleName(target.id)} `));
     await ledger.untilAcknowledged(20);
     await runCtl(cluster, `failover ${target.id} --yes`);
-    assertEquals((await cluster.opened(reign.epoch)).primary, target);
+    assertEquals((await cluster.opened(before.epoch)).primary, target);
     await runCtl(cluster, "resume");
   },
 );

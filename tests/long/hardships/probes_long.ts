@@ -33,11 +33,11 @@ async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }>
   };
 }
 
-async function failsOverWhileFrozen({ cluster, reign }: FaultUnderLoad, disk: string): Promise<void> {
+async function failsOverWhileFrozen({ cluster, before }: FaultUnderLoad, disk: string): Promise<void> {
   await run("fsfreeze", "--freeze", disk);
   const sinceMs = performance.now();
   try {
-    await cluster.opened(reign.epoch);
+    await cluster.opened(before.epoch);
     await Deno.stdout.write(new TextEncoder().encode(`open after ${Math.round(performance.now() - sinceMs)} ms\n`));
   } finally {
     await run("fsfreeze", "--unfreeze", disk);
@@ -51,9 +51,9 @@ asRoot("R9: a primary whose data disk hangs is replaced, with its WAL and pgraft
   await withPgCluster(
     { flagsOf: (id) => id === 1 ? flags : {} },
     (cluster) =>
-      underLoad(cluster, async (blow) => {
-        assertEquals(blow.reign.primary.id, 1);
-        await failsOverWhileFrozen(blow, disk.path);
+      underLoad(cluster, async (scenario) => {
+        assertEquals(scenario.before.primary.id, 1);
+        await failsOverWhileFrozen(scenario, disk.path);
       }, "light"),
   );
 });
@@ -61,11 +61,11 @@ asRoot("R9: a primary whose data disk hangs is replaced, with its WAL and pgraft
 asRoot("R9: a primary whose tablespace hangs is replaced", async () => {
   await using disk = await mountExt4();
   await withPgCluster({}, (cluster) =>
-    underLoad(cluster, async (blow) => {
+    underLoad(cluster, async (scenario) => {
       // The servers share a machine, so only the primary gets the link.
-      const link = join(blow.reign.primary.dataDir, "pg_tblspc/99999");
+      const link = join(scenario.before.primary.dataDir, "pg_tblspc/99999");
       await Deno.symlink(disk.path, link);
-      await failsOverWhileFrozen(blow, disk.path);
+      await failsOverWhileFrozen(scenario, disk.path);
       await Deno.remove(link);
     }, "light"));
 });
@@ -81,21 +81,21 @@ function limitProcesses(node: PgNode, soft: string): Promise<void> {
 testUnderLoad(
   "R9: a postmaster that can't fork does not count as answering",
   {},
-  async ({ cluster, ledger, reign }) => {
+  async ({ cluster, ledger, before }) => {
     const [standby] = await bothStandbys(cluster);
     await limitProcesses(standby, "1");
     await untilTrouble(cluster, standby, /can't fork/);
     await limitProcesses(standby, "4000");
     const sinceMs = performance.now();
-    await limitProcesses(reign.primary, "1");
-    await cluster.opened(reign.epoch);
+    await limitProcesses(before.primary, "1");
+    await cluster.opened(before.epoch);
     await reportGap(ledger, sinceMs, "a primary that can't fork");
     assertMatch(JSON.stringify(await cluster.history()), /could not fork/);
   },
 );
 
-testUnderLoad("R41: a standby that has received invalid WAL streams again", {}, async ({ cluster, ledger, reign }) => {
-  const { primary, epoch } = reign;
+testUnderLoad("R41: a standby that has received invalid WAL streams again", {}, async ({ cluster, ledger, before }) => {
+  const { primary, epoch } = before;
   // The walsenders read zeros from a new file, while the server goes on writing to the one that it has open.
   const [standby] = await bothStandbys(cluster);
   standby.freezePostgres();

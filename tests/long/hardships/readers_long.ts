@@ -57,13 +57,13 @@ testUnderLoad(
 testUnderLoad(
   "R40: readers stay until commits wait for their standby, and idle sessions stay even then",
   PATIENT_READERS,
-  async ({ cluster, ledger, reign }) => {
+  async ({ cluster, ledger, before }) => {
     const standbys = await bothStandbys(cluster);
     const [first] = standbys;
     using idle = await first.connect();
-    using _readers = await blockReplay(reign.primary, standbys, CONFLICTS.lock);
+    using _readers = await blockReplay(before.primary, standbys, CONFLICTS.lock);
     const readers = "select count(*) from pg_stat_activity where state = 'idle in transaction'";
-    await reign.primary.query(
+    await before.primary.query(
       `select pg_terminate_backend(pid) from pg_stat_replication where usename = '${roleName(first.id)}'`,
     );
     await untilTrouble(cluster, first, /Queries on this standby block its replay/);
@@ -72,10 +72,10 @@ testUnderLoad(
       assertEquals(await valueOn(standby, readers), "1");
     }
     const sinceMs = performance.now();
-    await reign.primary.query("select pg_terminate_backend(pid) from pg_stat_replication");
+    await before.primary.query("select pg_terminate_backend(pid) from pg_stat_replication");
     await reportGap(ledger, sinceMs, "both streams broken, both replays blocked");
     await idle.query("select 1");
-    assertEquals((await cluster.opened()).epoch, reign.epoch);
+    assertEquals((await cluster.opened()).epoch, before.epoch);
   },
 );
 

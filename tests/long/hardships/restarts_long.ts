@@ -39,9 +39,9 @@ Deno.test("R15: PostgreSQL starts closed without waiting for a leader", () =>
 testUnderLoad(
   "a requested restart stays on its node, and the history calls it a restart",
   {},
-  async ({ cluster, reign }) => {
-    await runCtl(cluster, `restart ${reign.primary.id} --in-place --yes`);
-    assertEquals((await cluster.opened(reign.epoch)).primary, reign.primary);
+  async ({ cluster, before }) => {
+    await runCtl(cluster, `restart ${before.primary.id} --in-place --yes`);
+    assertEquals((await cluster.opened(before.epoch)).primary, before.primary);
     const [{ kind, reason } = {}] = await cluster.history();
     assertEquals([kind, reason], ["restart", "restart"]);
   },

@@ -28,15 +28,15 @@ function killBackend(node: PgNode): Promise<void> {
 testUnderLoad(
   "R39: a stall of 2.5 s costs no session, and a longer one a failover",
   {},
-  async ({ cluster, ledger, reign }) => {
-    using session = await reign.primary.connect();
-    reign.primary.freezePostgres();
+  async ({ cluster, ledger, before }) => {
+    using session = await before.primary.connect();
+    before.primary.freezePostgres();
     await stall(2500);
-    reign.primary.thaw();
+    before.primary.thaw();
     await session.query("select 1");
-    assertEquals(await cluster.settled(), reign);
-    const sinceMs = reign.primary.freezePostgres();
-    await cluster.opened(reign.epoch);
+    assertEquals(await cluster.settled(), before);
+    const sinceMs = before.primary.freezePostgres();
+    await cluster.opened(before.epoch);
     await reportGap(ledger, sinceMs, "PostgreSQL frozen");
     assertEquals((await cluster.history())[0]?.reason, "postmaster_hung");
   },
@@ -48,26 +48,26 @@ for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as co
   testUnderLoad(
     `R39: the slow primary of ${what} is not stopped`,
     { size, flags: IMPATIENT_FLAGS },
-    async ({ cluster, reign }) => {
+    async ({ cluster, before }) => {
       if (size > 1) await runCtl(cluster, "pause");
-      using session = await reign.primary.connect();
-      reign.primary.freezePostgres();
+      using session = await before.primary.connect();
+      before.primary.freezePostgres();
       await untilFinding(cluster, size > 1 ? /^paused$/ : /^watch$/);
       await stall(3000);
-      reign.primary.thaw();
+      before.primary.thaw();
       await session.query("select 1");
-      assertEquals(await cluster.settled(), reign);
+      assertEquals(await cluster.settled(), before);
     },
   );
 
   testUnderLoad(
     `R33: the crashed primary of ${what} restarts where it is`,
     { size },
-    async ({ cluster, ledger, reign }) => {
+    async ({ cluster, ledger, before }) => {
       await runCtl(cluster, "pause");
       const sinceMs = performance.now();
-      await killBackend(reign.primary);
-      assertEquals((await cluster.opened(reign.epoch)).primary, reign.primary);
+      await killBackend(before.primary);
+      assertEquals((await cluster.opened(before.epoch)).primary, before.primary);
       await reportGap(ledger, sinceMs, `crash in ${what}`);
       assertEquals((await cluster.history())[0]?.kind, "restart");
       assert((await cluster.view()).paused);
@@ -75,39 +75,39 @@ for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as co
   );
 }
 
-testUnderLoad("R33: a primary that is shut down by hand during a pause stays down", {}, async ({ cluster, reign }) => {
+testUnderLoad("R33: a primary that is shut down by hand during a pause stays down", {}, async ({ cluster, before }) => {
   await runCtl(cluster, "pause");
-  sendSignal(present(reign.primary.postmaster(), "its postmaster"), "SIGINT");
-  await reign.primary.stopped();
+  sendSignal(present(before.primary.postmaster(), "its postmaster"), "SIGINT");
+  await before.primary.stopped();
   await untilFinding(cluster, /^shut_down$/);
   await stall(1500);
-  assertEquals(reign.primary.postmaster(), null);
+  assertEquals(before.primary.postmaster(), null);
   await runCtl(cluster, "resume");
-  await cluster.opened(reign.epoch);
+  await cluster.opened(before.epoch);
 });
 
 testUnderLoad(
   "R8, R39: a single node's PostgreSQL outlives its agent",
   { size: 1 },
-  async ({ cluster, ledger, reign }) => {
-    using session = await reign.primary.connect();
-    await reign.primary.killAgent();
+  async ({ cluster, ledger, before }) => {
+    using session = await before.primary.connect();
+    await before.primary.killAgent();
     await stall(5000);
     await ledger.untilAcknowledged(3);
-    reign.primary.restart();
-    assertEquals(await cluster.settled(), reign);
+    before.primary.restart();
+    assertEquals(await cluster.settled(), before);
     await session.query("select 1");
   },
 );
 
 Deno.test("R7: an idle primary is not deposed while its agent restarts", () =>
   withPgCluster({}, async (cluster) => {
-    const reign = await cluster.settled();
+    const before = await cluster.settled();
     await cluster.lead((await bothStandbys(cluster))[0].agent);
-    reign.primary.agent.freeze();
+    before.primary.agent.freeze();
     await stall(2000);
-    reign.primary.agent.thaw();
-    assertEquals(await cluster.settled(), reign);
+    before.primary.agent.thaw();
+    assertEquals(await cluster.settled(), before);
   }));
 
 testUnderLoad(
@@ -128,17 +128,17 @@ testUnderLoad(
 testUnderLoad(
   "R6: of two data members, the primary goes on without a silent standby",
   { size: 2, witness: true },
-  async ({ cluster, ledger, reign }) => {
+  async ({ cluster, ledger, before }) => {
     const standby = present((await cluster.standbys())[0], "a standby");
-    await cluster.lead(reign.primary.agent);
+    await cluster.lead(before.primary.agent);
     const senders = "select count(*) from pg_stat_replication";
     const sinceMs = standby.freeze();
     await reportGap(ledger, sinceMs, "two data members, the standby frozen");
     // It has not waited for the walsender's timeout.
-    assertEquals(await valueOn(reign.primary, senders), "1");
+    assertEquals(await valueOn(before.primary, senders), "1");
     assert((await cluster.view()).sync?.degraded);
     standby.thaw();
-    assertEquals(await cluster.settled(), reign);
+    assertEquals(await cluster.settled(), before);
   },
 );
 
@@ -180,17 +180,17 @@ async function untilReplaced(cluster: PgCluster, node: PgNode, pid: number): Pro
 
 Deno.test("R9: a standby with a frozen postmaster gets no readers, and is restarted", () =>
   withPgCluster({}, async (cluster) => {
-    const reign = await cluster.settled();
+    const before = await cluster.settled();
     const [frozen, other] = await bothStandbys(cluster);
     const pid = freezePostmaster(frozen);
     await untilTrouble(cluster, frozen, /answered no new connection/);
-    const response = await frozen.agent.client.fetchAsStranger("/replica");
+    const response = await frozen.agent.client.fetchUnauthenticated("/replica");
     await response.body?.cancel();
     assertEquals(response.status, 503);
     assertMatch((await tryCtl(cluster, "health")).out, /answered no new connection/);
     for (const _ of [1, 2]) assertEquals((await routedTo(readersOf(frozen))).port, other.port);
     await untilReplaced(cluster, frozen, pid);
-    assertEquals(await cluster.settled(), reign);
+    assertEquals(await cluster.settled(), before);
   }));
 
 Deno.test("R9, R37: a standby with a frozen postmaster reports during a switchover, and is restarted", () =>

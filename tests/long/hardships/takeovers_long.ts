@@ -9,7 +9,7 @@ import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts
 testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
   size: 1,
   parameters: { archive_mode: "on", archive_command: "true" },
-}, async ({ cluster, reign: { primary, epoch } }) => {
+}, async ({ cluster, before: { primary, epoch } }) => {
   // A promotion creates this file right after the history of its timeline. A pipe blocks that until it is read.
   const timeline = present((await cluster.view()).primary, "a primary").timeline + 4;
   const pipe = join(primary.dataDir, "pg_wal/archive_status", `${historyFileName(timeline)}.ready`);
@@ -23,7 +23,7 @@ testUnderLoad("R19: a promotion that outlasts its timeout is not aborted", {
 testUnderLoad(
   "a failover does not depend on how the superuser likes values to be printed",
   {},
-  async ({ cluster, reign: { primary, epoch } }) => {
+  async ({ cluster, before: { primary, epoch } }) => {
     for (
       const setting of [
         "datestyle = 'German'",
@@ -59,7 +59,7 @@ testUnderLoad("R41: a standby that no longer starts is cloned once, and streams 
 testUnderLoad(
   "R37: a standby without a free connection is promoted, and all members open again",
   {},
-  async ({ cluster, reign: { primary, epoch } }) => {
+  async ({ cluster, before: { primary, epoch } }) => {
     const standbys = await bothStandbys(cluster);
     using sessions = new DisposableStack();
     for (const standby of standbys) {

@@ -52,13 +52,13 @@ test("WAL stays on its own disk through a failover, a rewind, clones and the los
   await withPgCluster(
     { flagsOf: (id) => ({ "postgresql-wal-dir": diskOf({ id }) }) },
     (cluster) =>
-      underLoad(cluster, async (blow) => {
-        const old = blow.reign.primary;
+      underLoad(cluster, async (scenario) => {
+        const old = scenario.before.primary;
         const disk = diskOf(old);
         for (const node of cluster.nodes) await untilOnlyWal(node, diskOf(node));
         const rewound = await walOf(old);
-        await killWithUnreplicatedWal(blow, 1);
-        await cluster.opened(blow.reign.epoch);
+        await killWithUnreplicatedWal(scenario, 1);
+        await cluster.opened(scenario.before.epoch);
         old.restart();
         await cluster.settled();
         assertMatch(old.agent.process().output(), /Rewound to/);

@@ -29,16 +29,16 @@ function countClones({ agent }: PgNode): number {
 }
 
 /** Kills the primary with a commit of its own, and brings it back after the next one has written much WAL. */
-async function returnLate(blow: FaultUnderLoad, megabytes: number, before?: () => Promise<unknown>): Promise<void> {
-  const { cluster, reign: { primary: old, epoch } } = blow;
-  await killWithUnreplicatedWal(blow, 1);
+async function returnLate(scenario: FaultUnderLoad, megabytes: number, before?: () => Promise<unknown>): Promise<void> {
+  const { cluster, before: { primary: old, epoch } } = scenario;
+  await killWithUnreplicatedWal(scenario, 1);
   await writeWal((await cluster.opened(epoch)).primary, megabytes);
   await before?.();
   old.restart();
   await cluster.settled(SETTLE_MS);
 }
 
-async function withArchive(run: (blow: FaultUnderLoad) => Promise<void>): Promise<void> {
+async function withArchive(run: (scenario: FaultUnderLoad) => Promise<void>): Promise<void> {
   await using target = await makeTestTarget();
   await withPgCluster({ flags: target.flags, parameters: LITTLE_WAL }, async (cluster) => {
     await untilRestorable(cluster);
@@ -55,21 +55,21 @@ async function moveWalToArchive(cluster: PgCluster, absent: PgNode): Promise<voi
   await writeWal(primary, 64);
 }
 
-testUnderLoad("R41: an old primary that returns after 3 GB of WAL is rewound, not cloned", {}, async (blow) => {
-  await returnLate(blow, 3072);
-  assertMatch(blow.reign.primary.agent.process().output(), /Rewound to/);
-  assertEquals(countClones(blow.reign.primary), 0);
+testUnderLoad("R41: an old primary that returns after 3 GB of WAL is rewound, not cloned", {}, async (scenario) => {
+  await returnLate(scenario, 3072);
+  assertMatch(scenario.before.primary.agent.process().output(), /Rewound to/);
+  assertEquals(countClones(scenario.before.primary), 0);
 });
 
 Deno.test("R41: without room on disk, the old primary gets those 3 GB from the archive", () =>
-  withArchive(async (blow) => {
-    await returnLate(blow, 3072, () => moveWalToArchive(blow.cluster, blow.reign.primary));
-    assertMatch(blow.reign.primary.agent.process().output(), /Rewound to[^]*taking it from the archive/);
-    assertEquals(countClones(blow.reign.primary), 0);
+  withArchive(async (scenario) => {
+    await returnLate(scenario, 3072, () => moveWalToArchive(scenario.cluster, scenario.before.primary));
+    assertMatch(scenario.before.primary.agent.process().output(), /Rewound to[^]*taking it from the archive/);
+    assertEquals(countClones(scenario.before.primary), 0);
   }));
 
 Deno.test("R41: a standby that has missed a failover and much WAL catches up from the archive", () =>
-  withArchive(async ({ cluster, reign: { primary } }) => {
+  withArchive(async ({ cluster, before: { primary } }) => {
     const [absent, next] = await bothStandbys(cluster);
     await absent.kill();
     await writeWal(primary, 64);
@@ -104,7 +104,7 @@ Deno.test("R41: a second site that was away for long catches up from the archive
 });
 
 Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
-  withArchive(async ({ cluster, reign: { primary: old, epoch } }) => {
+  withArchive(async ({ cluster, before: { primary: old, epoch } }) => {
     const standbys = await cluster.standbys();
     await old.query("checkpoint");
     await finishSegments(cluster, 3);
@@ -122,14 +122,14 @@ Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
     assertEquals(countClones(old), 0);
   }));
 
-testUnderLoad("R41: an old primary whose WAL is nowhere is cloned", { parameters: LITTLE_ROOM }, async (blow) => {
-  await returnLate(blow, 256);
-  assertEquals(countClones(blow.reign.primary), 1);
+testUnderLoad("R41: an old primary whose WAL is nowhere is cloned", { parameters: LITTLE_ROOM }, async (scenario) => {
+  await returnLate(scenario, 256);
+  assertEquals(countClones(scenario.before.primary), 1);
 });
 
 testUnderLoad("R41: the first clone holds, however much WAL is written before it streams", {
   parameters: { max_wal_size: "128MB" },
-}, async ({ cluster, reign: { primary } }) => {
+}, async ({ cluster, before: { primary } }) => {
   const [standby] = await bothStandbys(cluster);
   await standby.kill();
   await Deno.remove(standby.dataDir, { recursive: true });
@@ -144,26 +144,26 @@ testUnderLoad("R41: the first clone holds, however much WAL is written before it
 testUnderLoad("R41: a bulk load costs no standby that receives slowly", {
   parameters: { max_wal_size: "128MB" },
   flags: { "cluster-stall-timeout": "2min" },
-}, async ({ cluster, reign }) => {
+}, async ({ cluster, before }) => {
   const standbys = await cluster.standbys();
-  const before = standbys.map(countClones);
+  const clones = standbys.map(countClones);
   for (const standby of standbys) await freezeTitled(standby, /: walreceiver/);
   await valueOn(
-    reign.primary,
+    before.primary,
     "set synchronous_commit = local; select count(pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))) from generate_series(1, 1800)",
   );
-  await valueOn(reign.primary, "checkpoint");
+  await valueOn(before.primary, "checkpoint");
   for (const standby of standbys) standby.thaw();
-  assertEquals(await cluster.settled(SETTLE_MS), reign);
-  assertEquals(standbys.map(countClones), before);
+  assertEquals(await cluster.settled(SETTLE_MS), before);
+  assertEquals(standbys.map(countClones), clones);
 });
 
 testUnderLoad(
   "R41: standbys release the WAL that every member has",
   { parameters: { wal_keep_size: "0" } },
-  async ({ cluster, reign }) => {
-    const lsn = await walEndOf(reign.primary);
-    await writeWal(reign.primary, 64);
+  async ({ cluster, before }) => {
+    const lsn = await walEndOf(before.primary);
+    await writeWal(before.primary, 64);
     for (const standby of await cluster.standbys()) {
       const oldest = "checkpoint; select min(restart_lsn) - '0/0' from pg_replication_slots";
       await until(async () => Number(await valueOn(standby, oldest)) > lsn + (60 << 20) || null, {

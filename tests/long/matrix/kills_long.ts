@@ -14,9 +14,9 @@ import type { KillOrder, Victim } from "../../kits/postgres/step_killer.ts";
 const VICTIMS: readonly Victim[] = ["the server", "the agent", "both"];
 
 /** Begins some work. It calls `arm` with the node whose steps are counted, just before they begin. */
-type Work = (blow: FaultUnderLoad, arm: (node: PgNode) => void) => Promise<void>;
+type Work = (scenario: FaultUnderLoad, arm: (node: PgNode) => void) => Promise<void>;
 
-const takeover: Work = async ({ cluster, reign: { primary } }, arm) => {
+const takeover: Work = async ({ cluster, before: { primary } }, arm) => {
   // Among equal positions the lowest ID wins.
   const [first = primary] = await cluster.standbys();
   arm(first);
@@ -24,10 +24,10 @@ const takeover: Work = async ({ cluster, reign: { primary } }, arm) => {
   else await primary.kill();
 };
 
-const rewind: Work = async (blow, arm) => {
-  const { cluster, reign: { primary, epoch } } = blow;
+const rewind: Work = async (scenario, arm) => {
+  const { cluster, before: { primary, epoch } } = scenario;
   await killWithUnreplicatedWal(
-    blow,
+    scenario,
     1,
     "create table if not exists diverged (a int); insert into diverged values (1)",
   );
@@ -52,26 +52,26 @@ function reviveAll({ nodes }: PgCluster): void {
 
 /** Does the work once, and kills after a step. Returns that step; null if the work has fewer. */
 async function killAfter(
-  blow: FaultUnderLoad,
+  scenario: FaultUnderLoad,
   work: Work,
   file: string,
   step: number,
   victim: Victim,
 ): Promise<string | null> {
-  const { cluster, reign } = blow;
+  const { cluster, before } = scenario;
   const killedAfter = (): string | null => {
     // The file is empty for a moment while the node writes it.
     const order: KillOrder | null = JSON.parse(Deno.readTextFileSync(file) || "null");
     return order && "killedAfter" in order ? order.killedAfter : null;
   };
   await work(
-    blow,
+    scenario,
     ({ id, dataDir }) => Deno.writeTextFileSync(file, JSON.stringify({ name: `node${id}`, dataDir, step, victim })),
   );
   await until(async () => {
     const { primary, members } = await cluster.view();
     const isDone = work === takeover
-      ? (primary?.epoch ?? 0) > reign.epoch
+      ? (primary?.epoch ?? 0) > before.epoch
       : members.every(({ open, state }) => open || state === "streaming");
     return isDone || null;
   }, { what: "the work is done", vain: () => killedAfter() === null ? null : new Error("killed") }).catch((error) => {
@@ -103,8 +103,8 @@ for (const [name, size, work] of WORKS) {
       const steps: string[] = [];
       await withPgCluster({ size, command, flags: { "log-level": "debug" } }, async (cluster) => {
         for (let isOver = false; !isOver;) {
-          await underLoad(cluster, async (blow) => {
-            const what = await killAfter(blow, work, file, steps.length + 1, victim);
+          await underLoad(cluster, async (scenario) => {
+            const what = await killAfter(scenario, work, file, steps.length + 1, victim);
             if (what === null) isOver = true;
             else steps.push(what);
           }, "light");
@@ -122,14 +122,14 @@ for (const size of [1, 3]) {
     size,
     parameters,
   }, async (
-    { cluster, ledger, reign },
+    { cluster, ledger, before },
   ) => {
     // A promotion creates this file right after its history. A pipe holds it there.
     const history = historyFileName(present((await cluster.view()).primary, "a primary").timeline + 4);
     const pipeOf = ({ dataDir }: PgNode): string => join(dataDir, "pg_wal/archive_status", `${history}.ready`);
     const args = ["-m", "666", ...cluster.nodes.map(pipeOf)];
     assert((await new Deno.Command("mkfifo", { args }).output()).success);
-    reign.primary.killPostmaster();
+    before.primary.killPostmaster();
     const winner = await until(
       () => cluster.nodes.find(({ dataDir }) => existsSync(join(dataDir, "pg_wal", history))) ?? null,
       {
@@ -139,7 +139,7 @@ for (const size of [1, 3]) {
     const sinceMs = await winner.kill();
     for (const node of cluster.nodes) await Deno.remove(pipeOf(node));
     winner.restart();
-    await cluster.opened(reign.epoch);
+    await cluster.opened(before.epoch);
     await reportGap(ledger, sinceMs, `a kill during a promotion, on ${size}`);
     await cluster.settled();
     assert(!winner.agent.process().output().includes("Cloning from"));

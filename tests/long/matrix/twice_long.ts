@@ -6,10 +6,10 @@ for (const size of [1, 3]) {
     `a primary crashes among 100 open subtransactions, and then its successor, on ${size}`,
     { size },
     async (
-      { cluster, ledger, reign },
+      { cluster, ledger, before },
     ) => {
-      await reign.primary.query("create table scratch (a int)");
-      let { primary, epoch } = reign;
+      await before.primary.query("create table scratch (a int)");
+      let { primary, epoch } = before;
       for (const crash of ["first", "second"]) {
         using batch = await primary.connect();
         for (const statement of STATES.subtransactions.enter) await batch.query(statement);

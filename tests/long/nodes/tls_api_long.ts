@@ -221,10 +221,10 @@ Deno.test("an API that verifies its callers serves members of its authority only
       const bare = await ctl(words);
       assertEquals(bare.code, 1);
       assertMatch(bare.err, /\(unauthorized\)/);
-      const stranger = await ctl([...place, "--timeout", "1", "status"]);
-      assertEquals(stranger.code, 1);
+      const untrusting = await ctl([...place, "--timeout", "1", "status"]);
+      assertEquals(untrusting.code, 1);
       // An alert, an end or a reset, whichever is there first.
-      assertMatch(stranger.err, /No node could be reached/);
+      assertMatch(untrusting.err, /No node could be reached/);
       const half = await ctl([...place, ...shown.slice(0, 2), "status"]);
       assertEquals(half.code, 2);
       assertMatch(half.err, /belong together/);

@@ -60,8 +60,8 @@ Deno.test("peers speak TLS to members of their authority and to nobody else", ()
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const [own] = await issueAll(authority);
-    const stranger = await makeAuthority(directory, "stranger");
-    const foreign = await stranger.issue("foreign");
+    const untrusted = await makeAuthority(directory, "untrusted");
+    const foreign = await untrusted.issue("foreign");
     await withCluster(peersOverTls(directory), async (cluster) => {
       okValue(await cluster.node(2).client.put("a", "1"));
       assertEquals(okValue(await cluster.node(3).client.get("a"))?.value, "1");

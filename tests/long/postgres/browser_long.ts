@@ -59,7 +59,7 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   const untilStatus = (wanted: number): Promise<true> =>
     until(async () => {
       const headers = { authorization: `Bearer ${token}` };
-      const { status } = await client.fetchAsStranger("/v1/status", { method: "HEAD", headers });
+      const { status } = await client.fetchUnauthenticated("/v1/status", { method: "HEAD", headers });
       return status === wanted || null;
     }, { what: `node 2 answers the token with ${wanted}` });
   await untilStatus(200);

@@ -4,51 +4,51 @@ import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/
 import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 const SCENARIOS: readonly PgTestScenario[] = [
-  ["the primary's agent is killed and stays away", async (blow) => {
-    const { primary } = blow.reign;
+  ["the primary's agent is killed and stays away", async (scenario) => {
+    const { primary } = scenario.before;
     await primary.killAgent();
-    const next = await untilFailedOver(blow);
+    const next = await untilFailedOver(scenario);
     assert(next.primary !== primary);
     // The guard stops PostgreSQL (R8).
     await primary.stopped();
     primary.restart();
   }],
-  ["the primary's agent is frozen and thaws", async (blow) => {
-    const { primary } = blow.reign;
+  ["the primary's agent is frozen and thaws", async (scenario) => {
+    const { primary } = scenario.before;
     primary.agent.freeze();
     try {
-      const next = await untilFailedOver(blow);
+      const next = await untilFailedOver(scenario);
       assert(next.primary !== primary);
     } finally {
       primary.thaw();
     }
   }],
-  ["two primaries die one after the other", async (blow) => {
-    const { cluster, reign } = blow;
-    await reign.primary.kill();
-    const second = await untilFailedOver(blow);
-    reign.primary.restart();
+  ["two primaries die one after the other", async (scenario) => {
+    const { cluster, before } = scenario;
+    await before.primary.kill();
+    const second = await untilFailedOver(scenario);
+    before.primary.restart();
     await cluster.settled();
     await second.primary.kill();
-    await untilFailedOver({ ...blow, reign: second });
+    await untilFailedOver({ ...scenario, before: second });
     second.primary.restart();
   }],
-  ["a new primary dies before the old one is back", async (blow) => {
-    const { cluster, reign } = blow;
-    await reign.primary.kill();
-    const second = await cluster.opened(reign.epoch);
+  ["a new primary dies before the old one is back", async (scenario) => {
+    const { cluster, before } = scenario;
+    await before.primary.kill();
+    const second = await cluster.opened(before.epoch);
     second.primary.killPostmaster();
-    await untilFailedOver({ ...blow, reign: second });
-    reign.primary.restart();
+    await untilFailedOver({ ...scenario, before: second });
+    before.primary.restart();
   }],
-  ["both standbys are frozen for a while", async (blow) => {
-    const { cluster, reign } = blow;
+  ["both standbys are frozen for a while", async (scenario) => {
+    const { cluster, before } = scenario;
     const standbys = await cluster.standbys();
     const [first] = standbys;
     assert(first);
     for (const standby of standbys) standby.freeze();
     try {
-      await untilClosed(reign.primary);
+      await untilClosed(before.primary);
     } finally {
       for (const standby of standbys) standby.thaw();
     }
@@ -88,19 +88,19 @@ const STATES = [
 
 const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
   `the winner's agent dies once it has written ${state}`,
-  async (blow) => {
-    const { cluster, reign } = blow;
+  async (scenario) => {
+    const { cluster, before } = scenario;
     const marks = new Map(cluster.nodes.map((node) => [node, node.agent.process().output().length]));
-    await reign.primary.kill();
-    const winner = await granted(cluster, reign.epoch);
+    await before.primary.kill();
+    const winner = await granted(cluster, before.epoch);
     await until(() => {
       const said = winner.agent.process().output();
       return state.test(said.slice(marks.get(winner))) || null;
     }, { what: `node ${winner.id} writes ${state}` });
     await winner.killAgent();
-    reign.primary.restart();
+    before.primary.restart();
     winner.restart();
-    await untilFailedOver(blow);
+    await untilFailedOver(scenario);
   },
 ]);
 
@@ -111,19 +111,19 @@ const OTHERS: readonly PgTestScenario[] = [
   /Following node/,
 ].map((state) => [
   `an agent dies once it has written ${state}`,
-  async (blow) => {
-    const { cluster, reign } = blow;
-    const others = cluster.nodes.filter((node) => node !== reign.primary);
+  async (scenario) => {
+    const { cluster, before } = scenario;
+    const others = cluster.nodes.filter((node) => node !== before.primary);
     const marks = new Map(others.map((node) => [node, node.agent.process().output().length]));
-    await reign.primary.kill();
+    await before.primary.kill();
     const victim = await until(
       () => others.find((node) => state.test(node.agent.process().output().slice(marks.get(node)))) ?? null,
       { what: `a node writes ${state}` },
     );
     await victim.killAgent();
     victim.restart();
-    reign.primary.restart();
-    await untilFailedOver(blow);
+    before.primary.restart();
+    await untilFailedOver(scenario);
   },
 ]);
 

@@ -13,7 +13,7 @@ import {
 const FOUNDED_WITH = 150;
 
 /** Lowers `max_connections`, which standbys must match, and starts the switchover that applies it. */
-async function lower({ reign: { primary } }: FaultUnderLoad, connections: number): Promise<() => Promise<unknown>> {
+async function lower({ before: { primary } }: FaultUnderLoad, connections: number): Promise<() => Promise<unknown>> {
   const parameters = { max_connections: connections };
   const answer = await post(primary, "/v1/config", { parameters });
   assert(answer.kind === "ok", JSON.stringify(answer));
@@ -49,10 +49,10 @@ const DEATHS = ["its agent", "all of it"] as const;
 const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(([moment, holds], at) =>
   DEATHS.map((death, nth): PgTestScenario => [
     `the winner ${moment}, and ${death} dies`,
-    async (blow) => {
-      const standbys = await blow.cluster.standbys();
+    async (scenario) => {
+      const standbys = await scenario.cluster.standbys();
       const marks = new Map(standbys.map((node) => [node, outputOf(node).length]));
-      const changed = await lower(blow, FOUNDED_WITH - 10 * (at * DEATHS.length + nth + 1));
+      const changed = await lower(scenario, FOUNDED_WITH - 10 * (at * DEATHS.length + nth + 1));
       const winner = await until(
         () => standbys.find((node) => holds(node, outputOf(node).slice(marks.get(node)))) ?? null,
         { what: `a winner ${moment}` },
@@ -60,17 +60,17 @@ const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(([moment, holds], a
       await (death === "its agent" ? winner.killAgent() : winner.kill());
       winner.restart();
       await changed();
-      await untilFailedOver(blow);
+      await untilFailedOver(scenario);
     },
   ])
 );
 
 const LAST: PgTestScenario = [
   "in the end everybody has less",
-  async (blow) => {
+  async (scenario) => {
     const wanted = FOUNDED_WITH - 50 - 10 * SCENARIOS.length;
-    await (await lower(blow, wanted))();
-    const { cluster } = blow;
+    await (await lower(scenario, wanted))();
+    const { cluster } = scenario;
     const { primary } = await cluster.settled();
     assertEquals(await connectionsOf(primary), wanted);
   },

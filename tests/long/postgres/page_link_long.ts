@@ -20,8 +20,8 @@ function balance(cluster: PgCluster, seen: string[]): Deno.HttpServer<Deno.NetAd
     const body = await request.text() || null;
     for (const _ of cluster.nodes) {
       const { client } = cluster.node(turn++ % cluster.nodes.length + 1).agent;
-      const response = await client.fetchAsStranger(pathname.slice(3) + search, { method, headers, body }).catch(() =>
-        null
+      const response = await client.fetchUnauthenticated(pathname.slice(3) + search, { method, headers, body }).catch(
+        () => null,
       );
       if (response) return response;
     }
@@ -66,7 +66,7 @@ Deno.test({
         await t.step("is refused a second time by every node", async () => {
           const headers = { authorization: `Bearer ${link.split("#link=")[1]}` };
           for (const { agent } of cluster.nodes) {
-            const response = await agent.client.fetchAsStranger("/v1/page/session", { method: "POST", headers });
+            const response = await agent.client.fetchUnauthenticated("/v1/page/session", { method: "POST", headers });
             assertMatch((await response.json()).detail, /used already/);
           }
         });

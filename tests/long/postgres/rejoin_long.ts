@@ -18,11 +18,11 @@ function rewindOf({ dataDir }: PgNode): number | null {
 }
 
 const SCENARIOS: readonly PgTestScenario[] = [
-  ["a rewind is killed in the middle: the copy is cloned", async (blow) => {
-    const { reign: { primary } } = blow;
+  ["a rewind is killed in the middle: the copy is cloned", async (scenario) => {
+    const { before: { primary } } = scenario;
     await primary.query(MUCH, 60_000);
-    await killWithUnreplicatedWal(blow, 1, CHANGE_MUCH);
-    await untilFailedOver(blow);
+    await killWithUnreplicatedWal(scenario, 1, CHANGE_MUCH);
+    await untilFailedOver(scenario);
     primary.restart();
     const pid = await until(() => rewindOf(primary), { what: "a rewind is under way", timeoutMs: 60_000 });
     await primary.killAgent();
@@ -39,11 +39,11 @@ const SCENARIOS: readonly PgTestScenario[] = [
     standby.restart();
     await untilLogged(standby, /Cloned from node/);
   }],
-  ["a dead primary comes back without its data directory", async (blow) => {
-    const { reign: { primary } } = blow;
+  ["a dead primary comes back without its data directory", async (scenario) => {
+    const { before: { primary } } = scenario;
     await primary.kill();
     await Deno.remove(primary.dataDir, { recursive: true });
-    await untilFailedOver(blow);
+    await untilFailedOver(scenario);
     primary.restart();
     await untilLogged(primary, /Cloned from node/);
   }],
@@ -53,8 +53,8 @@ const SCENARIOS: readonly PgTestScenario[] = [
 const FROZEN_SOURCE: readonly PgTestScenario[] = [
   [
     "the source of a clone freezes: another reigns and is cloned (R29)",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       await primary.query(MUCH, 60_000);
@@ -67,7 +67,7 @@ const FROZEN_SOURCE: readonly PgTestScenario[] = [
       primary.freeze();
       try {
         await untilLogged(standby, /Ending a clone that has stalled/);
-        await untilFailedOver(blow);
+        await untilFailedOver(scenario);
       } finally {
         primary.thaw();
       }
@@ -83,8 +83,8 @@ Deno.test("no acknowledged row is lost, in the long run, when", (t) =>
 const AWAY: readonly PgTestScenario[] = [
   [
     "a standby was away for longer than its log is kept: it is cloned",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
       await standby.kill();

@@ -52,8 +52,8 @@ async function freezeWaitingReplay(standby: PgNode): Promise<void> {
 
 Deno.test("a standby whose replay gets no processor time does not seal below what it has flushed (R13)", () =>
   withPgCluster({}, (cluster) =>
-    underLoad(cluster, async (blow) => {
-      const { ledger, reign: { primary } } = blow;
+    underLoad(cluster, async (scenario) => {
+      const { ledger, before: { primary } } = scenario;
       const [ahead, behind] = await cluster.standbys();
       assert(ahead && behind);
       await freezeWaitingReplay(ahead);
@@ -66,6 +66,6 @@ Deno.test("a standby whose replay gets no processor time does not seal below wha
       await primary.kill();
       await untilLogged(ahead, /Timed out .* the walreceiver has ended/);
       ahead.thaw();
-      await untilFailedOver(blow);
+      await untilFailedOver(scenario);
       primary.restart();
     })));

@@ -30,20 +30,20 @@ async function assertEncrypted(cluster: PgCluster): Promise<void> {
 const SCENARIOS: readonly PgTestScenario[] = [
   [
     "the primary's node is killed with a tail of its own, and comes back",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
       await assertEncrypted(cluster);
-      await killWithUnreplicatedWal(blow, 3);
-      const next = await untilFailedOver(blow);
+      await killWithUnreplicatedWal(scenario, 3);
+      const next = await untilFailedOver(scenario);
       assert(next.primary !== primary);
       primary.restart();
       await assertEncrypted(cluster);
     },
   ],
-  ["the postmaster is killed", async (blow) => {
-    blow.reign.primary.killPostmaster();
-    await untilFailedOver(blow);
-    await assertEncrypted(blow.cluster);
+  ["the postmaster is killed", async (scenario) => {
+    scenario.before.primary.killPostmaster();
+    await untilFailedOver(scenario);
+    await assertEncrypted(scenario.cluster);
   }],
 ];
 

@@ -19,10 +19,10 @@ const FETCH_TIMEOUT_MS = 240_000;
 const SCENARIOS: readonly PgTestScenario[] = [
   [
     "the primary is killed with a tail of its own, and is cloned through the new one's agent",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
-      await killWithUnreplicatedWal(blow, TAIL);
-      const next = await untilFailedOver(blow);
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
+      await killWithUnreplicatedWal(scenario, TAIL);
+      const next = await untilFailedOver(scenario);
       assert(next.primary !== primary);
       primary.restart();
       await cluster.settled();

@@ -39,12 +39,12 @@ testOnCluster("two zones of two and a witness", {
     });
     await ledger.untilAcknowledged(ROWS);
     for (const node of lost) node.thaw();
-  }], ["no row is lost with the primary's zone, which gets the primary back if it is preferred", async (blow) => {
-    const { cluster } = blow;
+  }], ["no row is lost with the primary's zone, which gets the primary back if it is preferred", async (scenario) => {
+    const { cluster } = scenario;
     await runBesideNode(cluster.node(1).agent, docBlock("docs/layouts.md#prefer"));
     const lost = [1, 2].map(cluster.node);
     await Promise.all(lost.map((node) => node.kill()));
-    const { epoch } = await untilFailedOver(blow);
+    const { epoch } = await untilFailedOver(scenario);
     for (const node of lost) node.restart();
     assertEquals(zoneOf((await cluster.opened(epoch)).primary.id), "a");
     assertEquals((await cluster.history())[0]?.kind, "switchover");

@@ -292,8 +292,10 @@ Deno.test({
           assertEquals(await statusForNobody(address), "403");
         }
         // Half a request must not keep the demo from ending.
-        const stranger = held.use(await Deno.connect({ hostname: "127.0.0.1", port: Number(new URL(address).port) }));
-        await stranger.write(new TextEncoder().encode("GET / HTTP/1.1\r\n"));
+        const unauthenticated = held.use(
+          await Deno.connect({ hostname: "127.0.0.1", port: Number(new URL(address).port) }),
+        );
+        await unauthenticated.write(new TextEncoder().encode("GET / HTTP/1.1\r\n"));
         const tab = await browser.openTab();
         await tab.goTo(address);
         await tab.click("button", "Kill the primary");

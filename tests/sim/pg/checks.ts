@@ -272,8 +272,8 @@ function checkCovered(sim: PgSim, rule: SyncRule, epoch: number, winner: SimPgNo
   const node = sim.nodes.get(primary.id);
   // The rule is covered if the primary's copy was replaced, or it pledged to a later epoch and was demoted.
   if (!node || node.saved.incarnation !== primary.incarnation) return;
-  const reigns = node.proc?.mode === "primary" && node.proc.epoch === rule.epoch;
-  if (node.saved.pledge > rule.epoch && !reigns) return;
+  const isItsPrimary = node.proc?.mode === "primary" && node.proc.epoch === rule.epoch;
+  if (node.saved.pledge > rule.epoch && !isItsPrimary) return;
   const able = standbys.filter((copy) => {
     const one = sim.nodes.get(copy.id);
     if (!one || one.saved.incarnation !== copy.incarnation) return false;

@@ -43,7 +43,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name: "R3, R15: a standby streams a reign that it was not told of",
+    name: "R3, R15: a standby streams an epoch that it was not told of",
     shape: THREE,
     play: async (cluster) => {
       const first = cluster.primary();
@@ -94,7 +94,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name: "R3, R14: who streams a reign unseen covers it, when its disk is lost",
+    name: "R3, R14: who streams an epoch unseen covers it, when its disk is lost",
     shape: THREE,
     play: async (cluster) => {
       const old = cluster.primary();
@@ -108,9 +108,9 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       killServer(cluster.sim, old);
       cluster.healLinks();
       const isUnseen = (): boolean => timelineOf(b.disk.wal) > before;
-      await cluster.until("it streams the next reign", isUnseen, 3000);
-      await cluster.until("that reign opens", () => cluster.openEpoch() === 2);
-      cluster.expect(b.saved.epoch === 1, "It was told of that reign");
+      await cluster.until("it streams the next epoch", isUnseen, 3000);
+      await cluster.until("that epoch opens", () => cluster.openEpoch() === 2);
+      cluster.expect(b.saved.epoch === 1, "It was told of that epoch");
       const epoch = newestEpoch(committedState(cluster.sim));
       loseDirectory(cluster.sim, old);
       cluster.isolate(old);
@@ -163,7 +163,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       const before = cluster.acknowledged();
       cluster.revive(primary);
       await cluster.wait(2500);
-      cluster.expect(cluster.openEpoch() === 1, "Its restart cost the reign");
+      cluster.expect(cluster.openEpoch() === 1, "Its restart cost the epoch");
       cluster.expect(cluster.acknowledged() > before, "Its restart cost writes");
     },
   },
@@ -210,7 +210,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name: "R14, R16: it streams a reign first that it never saw",
+    name: "R14, R16: it streams an epoch first that it never saw",
     shape: THREE,
     play: async (cluster) => {
       const [a, b] = cluster.standbys();

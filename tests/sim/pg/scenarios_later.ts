@@ -395,7 +395,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       cluster.revive(other);
       await cluster.wait(2000);
       cluster.expect(cluster.openEpoch() <= 1, "Rows were given up unasked");
-      cluster.expect(!isKnown(), "It entered without a reign");
+      cluster.expect(!isKnown(), "It entered without an epoch");
     },
   },
   {
@@ -443,7 +443,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       await cluster.wait(2 * SLOW_LOOK_MS + 50);
       cluster.expect(a.proc?.mode !== "primary", "It was left running");
       await cluster.wait(3000);
-      cluster.expect(cluster.openEpoch() === 1, "It cost the reign");
+      cluster.expect(cluster.openEpoch() === 1, "It cost the epoch");
     },
   },
   {

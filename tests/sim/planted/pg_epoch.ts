@@ -109,7 +109,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     seeds: 300,
   },
   {
-    name: "pg_reigns_again_without_grant",
+    name: "pg_primary_again_without_grant",
     wrong: "A primary that was restarted goes on with its old grant.",
     standsFor: "R24, T5",
     edits: [{
@@ -306,8 +306,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     seeds: 100,
   },
   {
-    name: "pg_unopened_reign_binds",
-    wrong: "The rules of a reign that never opened bind who takes over, whose copies may be gone.",
+    name: "pg_unopened_epoch_binds",
+    wrong: "The rules of an epoch that never opened bind who takes over, whose copies may be gone.",
     standsFor: "R1, R21",
     edits: [{
       file: "pg/cluster/rules.ts",
@@ -320,7 +320,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_half_rewound_seals_nothing",
-    wrong: "A copy that is being rewound is waited for, though it never followed the reign that is lost.",
+    wrong: "A copy that is being rewound is waited for, though it never followed the epoch that is lost.",
     standsFor: "R2, R12, R29",
     edits: [{
       file: "pg/policy/plan_sealing.ts",

@@ -156,7 +156,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_living_rule",
-    wrong: "A reign's k follows from who is alive.",
+    wrong: "An epoch's k follows from who is alive.",
     standsFor: "R6",
     edits: [{
       file: "pg/policy/sealing.ts",

@@ -273,7 +273,7 @@ async function recordSignIn(node: PgNode): Promise<ApiExample[]> {
   const link = await recordCall(node, "/v1/page/links", { name: "ann", right: "read" });
   const call = async (method: string, secret: string): Promise<ApiExample> => {
     const [path, headers] = ["/v1/page/session", { authorization: `Bearer ${secret}` }];
-    const response = await node.agent.client.fetchAsStranger(path, { method, headers });
+    const response = await node.agent.client.fetchUnauthenticated(path, { method, headers });
     return { method, path, body: null, response: (await response.text()).trim() };
   };
   const begun = await call("POST", JSON.parse(link.response).url.split("#link=")[1]);

@@ -4,7 +4,7 @@ import { WIRE_VERSION } from "../../../raft/transport/mod.ts";
 import { type ClusterNode, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers, okValue } from "../../kits/nodes/node_kit.ts";
 
-/** What a stranger on the same machine says about itself: all but a proof. */
+/** What an unauthenticated client on the same machine says about itself: all but a proof. */
 const CLAIM: Readonly<Record<string, string>> = {
   "raft-cluster": "pgraft_cluster",
   "raft-from": "9",
@@ -16,7 +16,7 @@ const CLAIM: Readonly<Record<string, string>> = {
 };
 
 /** Asks a node's port for peers as a program would that is none; returns the head of the answer. */
-async function askAsStranger(
+async function askUnauthenticated(
   { raft }: ClusterNode,
   first: string,
   headers: Readonly<Record<string, string>>,
@@ -39,7 +39,7 @@ Deno.test("a node that founds alone makes a secret, and is open to nobody on its
     assertMatch(node.output(), /Made the cluster's secret/);
     assertEquals(((await Deno.stat(secret)).mode ?? 0) & 0o777, 0o600);
 
-    const challenge = await askAsStranger(node, "GET /raft/v1/challenge", {});
+    const challenge = await askUnauthenticated(node, "GET /raft/v1/challenge", {});
     const claim = { ...CLAIM, "raft-challenge": /raft-challenge: (\S+)/i.exec(challenge)?.[1] ?? "" };
     for (
       const what of [
@@ -50,16 +50,16 @@ Deno.test("a node that founds alone makes a secret, and is open to nobody on its
         "GET /raft/v1/stream",
       ]
     ) {
-      const answer = await askAsStranger(node, what, claim);
+      const answer = await askUnauthenticated(node, what, claim);
       assertMatch(answer, /^HTTP\/1\.1 401 /, what);
     }
 
     // A page whose name leads here for a moment, and one that knows the address.
-    const name = await askAsStranger(node, "GET /raft/v1/challenge", {
+    const name = await askUnauthenticated(node, "GET /raft/v1/challenge", {
       host: `evil.example:${node.raft.split(":")[1]}`,
     });
     assertMatch(name, /^HTTP\/1\.1 421 /);
-    const page = await askAsStranger(node, "GET /raft/v1/challenge", { origin: `http://${node.raft}` });
+    const page = await askUnauthenticated(node, "GET /raft/v1/challenge", { origin: `http://${node.raft}` });
     assertMatch(page, /^HTTP\/1\.1 400 /);
 
     const second = cluster.add(2, { "cluster-join": node.raft, "cluster-secret-file": secret });

@@ -27,9 +27,9 @@ async function copyOf({ dataDir }: PgNode): Promise<string> {
 }
 
 /** Clients that pose as members, or mislead one. */
-export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
+export const IMPOSTOR_SCENARIOS: readonly PgTestScenario[] = [
   [
-    "a stranger has a standby's server say that its log is gone, while its stream is away",
+    "an unauthenticated client has a standby's server say that its log is gone, while its stream is away",
     async ({ cluster }) => {
       const [standby] = await cluster.standbys();
       assert(standby);
@@ -58,7 +58,7 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "somebody drops the slot of a standby that is down: it is there again when it comes back",
-    async ({ cluster, reign: { primary } }) => {
+    async ({ cluster, before: { primary } }) => {
       const [standby] = await cluster.standbys();
       assert(standby);
       await standby.kill();
@@ -74,7 +74,7 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "a role with REPLICATION confirms commits under the name of a standby: it may not stream any more",
-    async ({ cluster, reign: { primary } }) => {
+    async ({ cluster, before: { primary } }) => {
       const { rows: [row] } = await primary.query(
         "select application_name from pg_stat_replication order by 1 limit 1",
       );
