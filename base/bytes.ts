@@ -163,11 +163,20 @@ export function decodeJson<T>(bytes: Uint8Array): T {
   return JSON.parse(new TextDecoder().decode(bytes));
 }
 
+/** Ends a stream that is no longer read. A pending `read()` finds its end. */
+export async function cancelReader(reader: ReadableStreamDefaultReader): Promise<void> {
+  // deno-lint-ignore house/owned-work -- It only repeats the stream's error, which read() has thrown if it matters.
+  await reader.cancel().catch(() => {});
+}
+
 /** Reads a body until its end or an abort. The body is cancelled when the consumer stops iterating. */
-export async function* chunksOf({ body }: Body, signal: AbortSignal): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+export async function* chunksOf(
+  { body }: Pick<Body, "body">,
+  signal: AbortSignal,
+): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   if (body === null) return;
   const reader = body.getReader();
-  const cancel = (): Promise<void> => reader.cancel().catch(() => {});
+  const cancel = (): Promise<void> => cancelReader(reader);
   // The signal of `fetch` is not enough: Deno forgets it once the response object is garbage-collected.
   signal.addEventListener("abort", cancel);
   try {
@@ -178,6 +187,7 @@ export async function* chunksOf({ body }: Body, signal: AbortSignal): AsyncGener
     }
     signal.throwIfAborted();
   } finally {
+    signal.removeEventListener("abort", cancel);
     await cancel();
   }
 }

@@ -3,6 +3,26 @@ export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
 
+/** Returns a rejection handler that turns the given kinds of error into null, and throws all others. */
+export function nullIf(...kinds: readonly (new (...args: never[]) => Error)[]): (error: unknown) => null {
+  return (error) => {
+    if (kinds.some((kind) => error instanceof kind)) return null;
+    throw error;
+  };
+}
+
+/** Handles a pipe or a socket that either side has closed. A web stream reports that as a `TypeError`. */
+export function nullIfClosed(error: unknown): null {
+  const { BadResource, BrokenPipe, ConnectionReset, Interrupted, NotConnected } = Deno.errors;
+  return nullIf(BadResource, BrokenPipe, ConnectionReset, Interrupted, NotConnected, TypeError)(error);
+}
+
+/** Handles a system call that has failed, with a code such as `EACCES` or `EIO`. */
+export function nullIfSystemError(error: unknown): null {
+  if (error instanceof Error && "code" in error) return null;
+  throw error;
+}
+
 /** Thrown when the program itself is wrong, never for bad input. */
 export class InvariantError extends Error {
   override readonly name = "InvariantError";

@@ -1,3 +1,5 @@
+import { cancelReader } from "./bytes.ts";
+
 /** The maximum size of an event. */
 const MAX_EVENT_CHARACTERS = 64 * 1024 * 1024;
 /**
@@ -39,7 +41,7 @@ export async function* readEvents(
   { signal }: { readonly signal?: AbortSignal } = {},
 ): AsyncGenerator<StreamEvent> {
   const reader = body.getReader();
-  const leave = (): Promise<void> => reader.cancel().catch(() => {});
+  const leave = (): Promise<void> => cancelReader(reader);
   signal?.addEventListener("abort", leave);
   try {
     if (signal?.aborted) return;

@@ -1,5 +1,7 @@
 import { dirname } from "node:path";
+import { nullIf } from "./errors.ts";
 import { currentUserAndGroup } from "./processes.ts";
+import { endOf } from "./scope.ts";
 
 /** File descriptors reserved for Raft's log, the agent, backups and outgoing connections. */
 const RESERVED_FILES = 512;
@@ -9,19 +11,11 @@ const MAX_BRIDGE_FILES = 512;
 
 /** Awaits a file operation. Returns null if its path does not exist. */
 export async function nullIfMissing<T>(operation: Promise<T>): Promise<T | null> {
-  try {
-    return await operation;
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound) return null;
-    throw error;
-  }
+  return await operation.catch(nullIf(Deno.errors.NotFound));
 }
 
 /** A path below a regular file does not exist either. */
-function nullIfBelowFile(error: unknown): null {
-  if (error instanceof Deno.errors.NotADirectory) return null;
-  throw error;
-}
+const nullIfBelowFile = nullIf(Deno.errors.NotADirectory);
 
 /** Returns whether there is something at the path. A broken link counts. */
 export async function pathExists(path: string): Promise<boolean> {
@@ -80,7 +74,7 @@ export async function writePrivateFile(
   content: string | Uint8Array,
   draft = `${path}.new`,
 ): Promise<void> {
-  const write = Promise.allSettled([LAST_WRITES.get(path)]).then(() => replaceFile(path, content, draft));
+  const write = endOf(LAST_WRITES.get(path)).then(() => replaceFile(path, content, draft));
   LAST_WRITES.set(path, write);
   try {
     await write;
@@ -91,7 +85,7 @@ export async function writePrivateFile(
 
 async function replaceFile(path: string, content: string | Uint8Array, draft: string): Promise<void> {
   // A temporary file left by an earlier attempt could have another mode.
-  await Deno.remove(draft).catch(() => {});
+  await nullIfMissing(Deno.remove(draft));
   {
     using file = await Deno.open(draft, { write: true, createNew: true, mode: 0o600 });
     await writeAll(file, content);

@@ -1,5 +1,5 @@
 /**
- * Basic utilities: assertions, clocks, deadlines, waiting, random numbers, units, addresses, ports, LSNs, spelling
+ * Basic utilities: assertions, clocks, deadlines, waiting, scopes, random numbers, units, addresses, ports, LSNs, spelling
  * suggestions, small buffers, files, server-sent events, OS users and permissions, thread priority and process
  * statistics. This module imports no other module of pgraft.
  *
@@ -18,6 +18,7 @@ export * from "./ports.ts";
 export * from "./processes.ts";
 export * from "./program.ts";
 export * from "./random.ts";
+export * from "./scope.ts";
 export * from "./sequence_map.ts";
 export * from "./text.ts";
 export * from "./units.ts";

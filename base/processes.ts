@@ -1,7 +1,8 @@
 import { existsSync } from "node:fs";
 import { getPriority, setPriority } from "node:os";
+import { cancelReader } from "./bytes.ts";
 import { readCpuGroup } from "./cgroup.ts";
-import { messageOf } from "./errors.ts";
+import { messageOf, nullIfClosed } from "./errors.ts";
 import { type WaitLimits, withTimeout } from "./wait.ts";
 
 /** The default nice value. */
@@ -281,10 +282,10 @@ export function followText(
       if (done) return;
       text = keep(text + decoder.decode(value, { stream: true }));
     }
-  })().catch(() => {});
+  })().catch(nullIfClosed);
   return {
     text: (limits) => withTimeout(reading, limits).then(() => text.trim()),
-    [Symbol.asyncDispose]: () => reader.cancel().catch(() => {}),
+    [Symbol.asyncDispose]: () => cancelReader(reader),
   };
 }
 

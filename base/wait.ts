@@ -185,26 +185,6 @@ export function every(clock: Clock, periodMs: number, run: () => void): Timer {
   return { cancel: () => timer.cancel() };
 }
 
-/** A set of background promises that their owner awaits at shutdown. */
-export class Tasks {
-  readonly #running = new Set<Promise<void>>();
-
-  /** Tracks a promise. A rejection is a bug, so it stays unhandled. */
-  own(task: Promise<void>): void {
-    const owned = task.finally(() => this.#running.delete(owned));
-    this.#running.add(owned);
-  }
-
-  count(): number {
-    return this.#running.size;
-  }
-
-  /** Resolves when all have ended. */
-  async settled(): Promise<void> {
-    while (this.#running.size > 0) await Promise.all(this.#running);
-  }
-}
-
 /**
  * Caches the result of a costly function for `forMs`, and lets concurrent callers share one run. A failure is cached
  * too, so that callers can't hammer what fails.

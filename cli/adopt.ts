@@ -1,4 +1,4 @@
-import { messageOf } from "../base/mod.ts";
+import { messageOf, nullIfSystemError } from "../base/mod.ts";
 import type { SettingTexts } from "../server/platform/config/report.ts";
 import {
   type CliCommand,
@@ -48,8 +48,9 @@ async function adopt(
   signal: AbortSignal,
 ): Promise<string> {
   const { createTakeover } = await import("../server/compat/adopt/takeover.ts");
-  const say = (line: string): Promise<void> =>
-    io.err(`${io.now().toTimeString().slice(0, 8)} ${escapeLine(line)}\n`).catch(() => {});
+  const say = async (line: string): Promise<void> => {
+    await io.err(`${io.now().toTimeString().slice(0, 8)} ${escapeLine(line)}\n`).catch(nullIfSystemError);
+  };
   const takeover = createTakeover({ ssh: options.ssh ?? "ssh", version: VERSION, say, signal });
   if (options.undo) {
     await takeover.undo();

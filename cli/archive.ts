@@ -25,6 +25,7 @@ import {
   formatLines,
   listenForInterrupt,
   type Paint,
+  ProgressPrinter,
   TERMINAL_SIGNALS,
   usageFailure,
 } from "./io.ts";
@@ -186,12 +187,7 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
       const { exportFromTarget } = await import("../server/mod.ts");
       using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
       const source = await loadSource(context, args.settings, options.target, signal);
-      let [printed, printing] = ["", Promise.resolve()];
-      const onProgress = (text: string): void => {
-        const step = text.replace(/\d %$/, "");
-        if (step !== printed) printing = printing.then(() => io.err(formatLines(text))).catch(() => {});
-        printed = step;
-      };
+      const progress = new ProgressPrinter(io);
       try {
         const lines = await exportFromTarget(source, {
           ...options,
@@ -199,8 +195,8 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
           directory: args.directory,
           tablespaces: new Map(options.tablespaceMapping),
           isDryRun: options.dryRun,
-          onProgress,
-        }).finally(() => printing);
+          onProgress: progress.print,
+        }).finally(() => progress.printed);
         await io.out(formatLines(...lines));
         return EXIT.ok;
       } catch (error) {

@@ -1,6 +1,6 @@
 import { Buffer, isUtf8 } from "node:buffer";
 import { styleText } from "node:util";
-import { messageOf, writeAll } from "../base/mod.ts";
+import { messageOf, nullIfSystemError, writeAll } from "../base/mod.ts";
 import type { Environment } from "../server/platform/config/sources.ts";
 
 /** The maximum input from a file or standard input. It equals the largest configurable entry size. */
@@ -251,6 +251,22 @@ const PROGRESS_END = /, (\d+) %(, [^,]+ left)?$/;
 /** What tells a progress text from the one before it: a line is printed for each 10 %. */
 export function progressStep(text: string): string {
   return text.replace(/\d %(, [^,]+ left)?$/, "");
+}
+
+/** Prints the progress of long work on standard error, in order. The work goes on if the terminal has closed. */
+export class ProgressPrinter {
+  /** Resolves when all lines so far are printed. */
+  printed: Promise<unknown> = Promise.resolve();
+  #step = "";
+
+  constructor(private readonly io: Io, private readonly format = (text: string) => text) {}
+
+  readonly print = (text: string): void => {
+    const step = progressStep(text);
+    if (step === this.#step) return;
+    this.#step = step;
+    this.printed = this.printed.then(() => this.io.err(formatLines(this.format(text)))).catch(nullIfSystemError);
+  };
 }
 
 /** Draws a bar into a text such as `Copying, 42 %, 3 min left`. */

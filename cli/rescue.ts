@@ -16,7 +16,7 @@ import {
 } from "./command.ts";
 import { CtlClient } from "./ctl/client.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
-import { EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
+import { EXIT, formatLines, listenForInterrupt, ProgressPrinter, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
 import { loadLocalConfig } from "./node_flags.ts";
 import { previewText, SHARED_OPTIONS, WANTED_STATE_TYPE } from "./restore.ts";
 
@@ -90,13 +90,8 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
   resetPriority();
   const server = await import("../server/mod.ts");
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
-  let [printed, printing] = ["", Promise.resolve()];
-  const onProgress = (text: string): void => {
-    const step = text.replace(/\d %$/, "");
-    if (step !== printed) printing = printing.then(() => io.err(formatLines(text))).catch(() => {});
-    printed = step;
-  };
-  const print = (text: string): Promise<void> => printing.then(() => io.out(formatLines(text)));
+  const progress = new ProgressPrinter(io);
+  const print = (text: string): Promise<void> => progress.printed.then(() => io.out(formatLines(text)));
   try {
     using client = new CtlClient({
       addresses: [{ socket: config.api.socket }],
@@ -106,7 +101,7 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
       timeoutMs: timeout,
       shortTimeoutMs: timeout,
       signal,
-      onRetry: (why) => Promise.resolve(onProgress(`${why}; retrying`)),
+      onRetry: (why) => Promise.resolve(progress.print(`${why}; retrying`)),
     });
     const options = {
       ...request,
@@ -115,15 +110,15 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
       dir: directory,
       isDryRun: request.dryRun,
       signal,
-      onProgress,
+      onProgress: progress.print,
     };
     await server.previewRestore(config, options, (open) => print(previewText(open)));
     return EXIT.ok;
   } catch (error) {
-    onProgress(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
+    progress.print(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
     return signal.aborted ? EXIT.interrupted : EXIT.failure;
   } finally {
-    await printing;
+    await progress.printed;
   }
 }
 

@@ -23,7 +23,7 @@ import {
   EXIT,
   formatLines,
   listenForInterrupt,
-  progressStep,
+  ProgressPrinter,
   TERMINAL_SIGNALS,
   withProgressBar,
 } from "./io.ts";
@@ -79,13 +79,8 @@ async function restore(
   const { io } = context;
   const server = await import("../server/mod.ts");
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
-  let [printed, printing] = ["", Promise.resolve()];
-  const onProgress = (text: string): void => {
-    const step = progressStep(text);
-    if (step !== printed) printing = printing.then(() => io.err(formatLines(withProgressBar(text)))).catch(() => {});
-    printed = step;
-  };
-  const print = (text: string): Promise<void> => printing.then(() => io.out(formatLines(text)));
+  const progress = new ProgressPrinter(io, withProgressBar);
+  const print = (text: string): Promise<void> => progress.printed.then(() => io.out(formatLines(text)));
   const options = {
     to: to(io.now()),
     archive,
@@ -98,7 +93,7 @@ async function restore(
     isHere: here,
     isDryRun: dryRun,
     signal,
-    onProgress,
+    onProgress: progress.print,
   };
   try {
     const { settings, paths } = resolveSecretFlags(node.settings);
@@ -117,10 +112,10 @@ async function restore(
     return EXIT.ok;
   } catch (error) {
     if (error instanceof CommandFailure) throw error;
-    onProgress(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
+    progress.print(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
     return signal.aborted ? EXIT.interrupted : EXIT.failure;
   } finally {
-    await printing;
+    await progress.printed;
   }
 }
 

@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { endOf, Scope } from "../base/mod.ts";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
@@ -32,7 +33,7 @@ import { etcdRoutes } from "./kv/etcd.ts";
 import { kvRoutes } from "./kv/routes.ts";
 import { defineKvMetrics, keyUsageOf, KV, REPLICATED_LOG } from "./kv/state.ts";
 import { WatchHub, watchRoutes } from "./kv/watch.ts";
-import { Member } from "./member.ts";
+import { startMember } from "./member.ts";
 import { refuseSecondBootstrap } from "./members/bootstrap.ts";
 import { checkPortsAvailable } from "./members/host_checks.ts";
 import { USED_JOIN_TOKENS } from "./members/join_token.ts";
@@ -43,14 +44,14 @@ import { commitRestored, configAfterRestore, forgetRestoreOnceFounded } from "./
 import { membershipRoutes } from "./members/routes.ts";
 import { pageRoutes } from "./page/routes.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
-import { type ApiServer, openapiRoute, serveApi, withClusterCheck } from "./platform/http/api_server.ts";
+import { openapiRoute, serveApi, withClusterCheck } from "./platform/http/api_server.ts";
 import { openCredentials } from "./platform/http/credentials.ts";
 import { Problem } from "./platform/http/problem.ts";
 import type { Route } from "./platform/http/route.ts";
 import { tokenRoutes, TOKENS } from "./platform/http/tokens.ts";
 import { LocalNode, type LocalNodeOptions, NO_HOST } from "./platform/local_node.ts";
 import { AUDIT_FILE } from "./platform/observe/audit.ts";
-import { logger } from "./platform/observe/logger.ts";
+import { logAtDebug, logger } from "./platform/observe/logger.ts";
 import { processRoutes } from "./platform/observe/routes.ts";
 import { createConfiguredDirectory, markDirectory, refuseOtherFormat } from "./platform/os/data_directory.ts";
 import type { StatePart } from "./platform/state/machine.ts";
@@ -95,21 +96,14 @@ export class Node {
   readonly #routing: Routing;
   readonly #health: Health;
   readonly #forkNotice: ForkNotice;
-  readonly #ended = Promise.withResolvers<Error | null>();
-  /** Resolves when the node has ended, with the error that ended it, or null. */
-  readonly ended = this.#ended.promise;
-  /** The loops and listeners that were started, for the stop. */
-  readonly #running: {
-    api?: ApiServer;
-    member?: Member | null;
-    loops?: Promise<unknown>;
-    sql?: Promise<void>;
-    raft?: Promise<void>;
-    joined?: Promise<void>;
-    confirmed?: Promise<void>;
-  } = {};
+  /** The first reason to end: an error, or null for a stop. */
+  readonly #reason = Promise.withResolvers<Error | null>();
+  /** Resolves with that reason when the node has ended. */
+  readonly ended = this.#reason.promise.then(async (error) => {
+    await this.local.scope.close();
+    return error;
+  });
   #onStop: NodeConfig["postgresql"]["onStop"];
-  #ending: Promise<void> | null = null;
 
   /** Wires the features together. Nothing is read or opened yet. */
   constructor(options: LocalNodeOptions, postgres: LocalPostgres | null) {
@@ -120,7 +114,7 @@ export class Node {
     const routing = this.#routing = new Routing(ha);
     const health = this.#health = new Health(members, routing, () => keyUsageOf(node));
     const hub = new WatchHub(node);
-    const { settings } = this.sql = new SqlServices(health, hub, () => void this.#end(null));
+    const { settings } = this.sql = new SqlServices(health, hub, () => this.#end(null));
     this.membership = new OwnMembership(members);
     this.#forkNotice = new ForkNotice(ha);
     this.#onStop = node.config.postgresql.onStop;
@@ -174,15 +168,14 @@ export class Node {
     await refuseForeignStore(join(dataDir, "raft"), { clusterId: config.cluster.name, nodeId: config.node.id });
     const unrenewed = await tryToRenewCertificate(config);
     if (unrenewed !== null) LOG.warning(unrenewed);
-    const credentials = await openCredentials(config);
-    const postgres = await findPostgres(config, () => makeDirectory(dataDir)).catch(async (error) => {
-      await credentials.close();
-      throw error;
-    });
+    await using opened = new AsyncDisposableStack();
+    const credentials = opened.use(await openCredentials(config));
+    const postgres = await findPostgres(config, () => makeDirectory(dataDir));
     const store = createFileLogStore(join(dataDir, "raft"), { warn: (message) => LOG.warning(message) });
     const node = new Node({ config, version, credentials, host, store }, postgres);
+    node.local.scope.use(opened.move());
     await node.#serve().catch(async (error) => {
-      await node.#end(null).catch(() => {});
+      await node.stop().catch(logAtDebug("The stop after a failed start has failed too"));
       throw error;
     });
     return node;
@@ -196,46 +189,53 @@ export class Node {
   /** Transfers leadership, closes all streams and releases all resources. */
   async stop(onStop = this.#onStop): Promise<void> {
     this.#onStop = onStop;
-    this.local.stopping.abort();
-    // Do not interrupt a bootstrap halfway. All later steps end when the Raft server stops.
-    await this.#running.raft?.catch(() => {});
-    await this.#end(null);
-    await this.#running.joined?.catch(() => {});
+    this.#end(null);
+    await this.ended;
   }
 
+  /**
+   * Starts each part on those that it needs, so the scope stops them in the reverse order: first the API and the SQL
+   * services, then the router, the member, Raft, and last the tasks that were waiting for Raft.
+   */
   async #serve(): Promise<void> {
-    const [node, running, health] = [this.local, this.#running, this.#health];
+    const [node, health] = [this.local, this.#health];
+    const { scope, background } = node;
+    node.metrics.start();
+    scope.defer(() => node.metrics.stop());
+    scope.defer(() => node.audit.saved());
+    scope.use(background);
+    // If Raft never starts, it does not stop the transport. Stopping it also aborts calls to a frozen member.
+    scope.defer(() => node.peers.transport.stop());
+    scope.defer(() => node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS }));
     await this.membership.open();
     await node.audit.keepChangesIn(join(node.config.node.dataDir, AUDIT_FILE));
+    const member = scope.use(new Scope());
     // Report a port conflict before other members rely on this node.
     await this.#routing.start();
-    const { host, port } = running.api = await serveApi(node, this.routes);
+    const { host, port } = await serveApi(node, this.routes);
     LOG.info("Serving the API", { address: `${host}:${port}` });
-    node.metrics.start();
-    running.loops = Promise.all([
-      this.membership.runUpkeep(),
-      health.run(),
-      health.webhook.run(),
-      this.#forkNotice.run(),
-    ]);
-    running.sql = this.sql.listen();
-    running.raft = running.sql.then(() => this.membership.startRaft()).then(() => this.#watchRaft());
-    running.joined = running.raft.then(() => this.#join());
-    running.joined.catch((error) => node.signal.aborted ? undefined : this.#end(error));
-    void node.raft.stopped.then((error) => {
+    background.spawn(() => this.membership.runUpkeep());
+    background.spawn(() => health.run());
+    background.spawn(() => health.webhook.run());
+    background.spawn(() => this.#forkNotice.run());
+    const started = this.sql.listen().then(() => this.membership.startRaft()).then(() => this.#watchRaft());
+    // A stop must not interrupt a bootstrap halfway.
+    scope.spawn(() => endOf(started));
+    background.spawn(() => started.then(() => this.#join(member)).catch((error) => this.#end(error)));
+    node.raft.stopped.then((error) => {
       node.raftRuns = false;
-      return this.#end(error);
+      this.#end(error);
     });
   }
 
-  async #join(): Promise<void> {
-    await commitRestored(this.local, KV);
+  async #join(member: Scope): Promise<void> {
+    const node = this.local;
+    await commitRestored(node, KV);
     if (!await this.membership.join()) return;
-    this.#running.confirmed = this.local.confirmOnce();
-    const member = this.#running.member = await Member.start({ ha: this.#ha, routing: this.#routing, sql: this.sql });
-    await member?.started;
+    node.background.spawn(() => node.confirmOnce());
+    await startMember({ ha: this.#ha, routing: this.#routing, sql: this.sql, onStop: () => this.#onStop }, member);
     await this.membership.register();
-    await forgetRestoreOnceFounded(this.local);
+    await forgetRestoreOnceFounded(node);
   }
 
   /** Logs and counts what changes in the group, and passes it on. */
@@ -264,23 +264,9 @@ export class Node {
     });
   }
 
-  #end(error: Error | null): Promise<void> {
-    return this.#ending ??= this.#stopAll().then(() => this.#ended.resolve(error));
-  }
-
-  async #stopAll(): Promise<void> {
-    const [node, running] = [this.local, this.#running];
-    node.stopping.abort();
-    await running.sql?.catch(() => {});
-    await Promise.all([running.api?.stop(), this.sql.stop()]);
-    await this.#routing.router?.stop();
-    await running.member?.stop(this.#onStop);
-    await node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS });
-    // If Raft never started, it does not stop the transport. Stopping it also aborts calls to a frozen member.
-    await node.peers.transport.stop();
-    await Promise.all([running.loops, running.confirmed, running.member?.ended()]);
-    await Promise.all([node.credentials.close(), node.audit.saved()]);
-    node.metrics.stop();
+  #end(reason: Error | null): void {
+    this.local.scope.abort();
+    this.#reason.resolve(reason);
   }
 }
 

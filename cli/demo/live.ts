@@ -1,9 +1,9 @@
 import * as v from "valibot";
-import { messageOf, pause, systemClock, withTimeout } from "../../base/mod.ts";
+import { messageOf, nullIf, nullIfSystemError, pause, systemClock, withTimeout } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
 import { readProblem } from "../ctl/client.ts";
-import { createPaint, escapeLine, type Io, untilInterrupted } from "../io.ts";
+import { CommandFailure, createPaint, escapeLine, type Io, untilInterrupted } from "../io.ts";
 import type { LocalNode, NodeCondition } from "../lab/cluster.ts";
 import type { Demo } from "./demo.ts";
 import {
@@ -70,8 +70,10 @@ export class LiveDemo {
       await Promise.race([
         Promise.all([
           this.#repeat(FRAME_MS, () => this.#refresh()),
-          // If the primary fails during a check, the previous result stays.
-          this.#repeat(VERIFY_EVERY_MS, () => this.#verify().catch(() => {})),
+          this.#repeat(VERIFY_EVERY_MS, async () => {
+            // If the primary fails during a check, the previous result stays.
+            this.#lost = await this.#countLost().catch(() => this.#lost);
+          }),
           this.#servePage(),
           openInBrowser(this.#demo.pageUrl, io, this.#signal).then((isOpen) => this.#isPageOpen = isOpen),
         ]),
@@ -135,10 +137,10 @@ export class LiveDemo {
   }
 
   /** Verifies that the primary has every row that was acknowledged before the session began. */
-  async #verify(): Promise<void> {
+  async #countLost(): Promise<number> {
     const { last, doubtful, acknowledged } = this.#demo.writer;
     using session = await this.#demo.connectToPrimary(CONNECT_TIMEOUT_MS);
-    this.#lost = (await this.#demo.verify(session, { last, doubtful, acknowledged })).lost;
+    return (await this.#demo.verify(session, { last, doubtful, acknowledged })).lost;
   }
 
   /** Carries out what the page's buttons ask for, and tells the page what the client sees. */
@@ -167,7 +169,7 @@ export class LiveDemo {
       if (!this.#io.inIsTerminal) await this.#acting;
     }
     // The input has ended, so wait for a signal.
-    await untilInterrupted(this.#signal).catch(() => {});
+    await untilInterrupted(this.#signal).catch(nullIf(CommandFailure));
   }
 
   #perform(action: Exclude<DemoAction, "quit">): void {
@@ -182,7 +184,7 @@ export class LiveDemo {
       this.#events.push(this.#measured);
     }, async (error) => {
       this.#note = escapeLine(messageOf(error));
-      if (!this.#io.outIsTerminal) await this.#io.out(`${this.#note}\n`).catch(() => {});
+      if (!this.#io.outIsTerminal) await this.#io.out(`${this.#note}\n`).catch(nullIfSystemError);
     }).finally(() => this.#acting = null);
   }
 }

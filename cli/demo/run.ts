@@ -1,5 +1,5 @@
 import { tmpdir } from "node:os";
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, nullIfSystemError } from "../../base/mod.ts";
 import { formatData, tableLines } from "../ctl/output.ts";
 import { compact, createPaint, EXIT, formatLines, type Io, type Paint } from "../io.ts";
 import { findLabPostgres, formatStopwatch, type LabOptions, type LocalNode } from "../lab/cluster.ts";
@@ -53,9 +53,9 @@ async function verifyServers(demo: Demo, killed: LocalNode): Promise<[primary: R
   using session = await demo.connectToPrimary(CONNECT_TIMEOUT_MS);
   using standby = demo.connect(killed);
   const primary = await demo.verify(session);
-  let returned: RowCheck | undefined;
+  let returned = null as RowCheck | null;
   await demo.poll(async () => {
-    returned = await demo.verify(standby).catch(() => undefined);
+    returned = await demo.verify(standby).catch(() => null);
     return returned && returned.lost <= primary.lost || null;
   });
   if (returned) return [primary, returned];
@@ -180,8 +180,9 @@ export async function runDemo(
   using stop = new StopListener();
   // Progress goes to standard error, the report to standard output. Write errors are ignored, so that the demo still
   // cleans up after its terminal was closed.
-  const say = (line: string): Promise<void> =>
-    io.err(formatLines(`${formatStopwatch(startedMs)}  ${line}`)).catch(() => {});
+  const say = async (line: string): Promise<void> => {
+    await io.err(formatLines(`${formatStopwatch(startedMs)}  ${line}`)).catch(nullIfSystemError);
+  };
   try {
     const report = await withDemo(
       { major, say },

@@ -1,6 +1,6 @@
 /** The ledger of acknowledged rows, which the demo, the stand and the tests keep. */
 import postgres from "postgres";
-import { messageOf, pause, systemClock, withTimeout } from "../../base/mod.ts";
+import { messageOf, nullIfClosed, pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 
 /** A writer stops after this many inserts with an unknown outcome. */
 const MAX_DOUBTFUL = 100_000;
@@ -37,21 +37,19 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
   /** The last result, in words. */
   outcome = "connects";
   readonly #plan: WriterPlan<Session>;
-  readonly #stopping = new AbortController();
-  readonly #running: Promise<void>;
+  readonly #scope = new Scope();
   #session: Session | null = null;
 
   constructor(plan: WriterPlan<Session>) {
     this.#plan = plan;
-    this.#running = this.#run();
+    this.#scope.spawn((signal) => this.#run(signal));
   }
 
   get acknowledged(): number {
     return this.last - this.doubtful.length;
   }
 
-  async #run(): Promise<void> {
-    const { signal } = this.#stopping;
+  async #run(signal: AbortSignal): Promise<void> {
     while (!signal.aborted && this.doubtful.length < MAX_DOUBTFUL) {
       this.waitingSinceMs = performance.now();
       this.outcome = await this.#write().catch((error) => {
@@ -89,8 +87,7 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
 
   /** Stops after the insert in progress. */
   stop(): Promise<void> {
-    this.#stopping.abort();
-    return this.#running;
+    return this.#scope.close();
   }
 }
 
@@ -162,6 +159,7 @@ export class LabSession implements Disposable {
 
   /** Also ends a statement in progress. Without a timeout, `end()` may never return. */
   [Symbol.dispose](): void {
-    this.#sql.end({ timeout: 0 }).catch(() => {});
+    // deno-lint-ignore house/owned-work -- It closes the socket at once.
+    this.#sql.end({ timeout: 0 }).catch(nullIfClosed);
   }
 }

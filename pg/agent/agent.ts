@@ -1,4 +1,4 @@
-import { backoffMs, delayToNextTick, every, messageOf, pause, withTimeout } from "../../base/mod.ts";
+import { backoffMs, delayToNextTick, every, messageOf, Mutex, pause, Scope, withTimeout } from "../../base/mod.ts";
 import { countsForQuorum, currentPrimary, type MemberId, newestRule } from "../cluster/mod.ts";
 import {
   type AgentStep,
@@ -108,10 +108,8 @@ export class Agent {
   readonly #upgrading: Upgrading;
   readonly #slots: Slots;
   readonly #duties: MemberDuties;
-  readonly #unsubscribe: () => void;
-  readonly #loops: Promise<unknown>;
   /** Resolves when the running observation is done. */
-  #observing: Promise<unknown> = Promise.resolve();
+  readonly #observing = new Mutex();
   /** Whether a read-index has succeeded since the process started (R15). */
   #isConfirmed = false;
   #leaderSeenAtMs: number;
@@ -142,15 +140,15 @@ export class Agent {
     this.#duties = new MemberDuties(parts, server, this.#jobs);
     this.#leaderSeenAtMs = ctx.nowMs;
     ctx.pg.onConnectionLost(() => this.wake());
-    this.#unsubscribe = ctx.ports.onChange(() => this.wake());
-    this.#loops = Promise.all([
-      observer.probe.probeUntilStopped(),
-      observer.probe.measureUntilStopped(),
-      this.#reachability.checkUntilStopped(),
-      this.#beat(),
-      this.#run(),
-      this.#keepRegistered(),
-    ]);
+    const { scope } = ctx;
+    scope.onAbort(ctx.ports.onChange(() => this.wake()));
+    scope.onAbort(ctx.waker.wake);
+    scope.spawn(() => observer.probe.probeUntilStopped());
+    scope.spawn(() => observer.probe.measureUntilStopped());
+    scope.spawn(() => this.#reachability.checkUntilStopped());
+    scope.spawn(() => this.#beat());
+    scope.spawn(() => this.#run());
+    scope.spawn(() => this.#keepRegistered());
   }
 
   /** Says that somebody else has changed and reloaded PostgreSQL's settings. */
@@ -177,13 +175,10 @@ export class Agent {
 
   /** Stops the agent gracefully. `onStop` says whether PostgreSQL keeps running. */
   async stop(onStop: "keep" | "stop"): Promise<void> {
-    const { clock, stopping, tasks, pg, options } = this.#ctx;
+    const { clock, scope, pg, options } = this.#ctx;
     this.#reports.agentStops();
     await this.#duties.leave(onStop);
-    this.#unsubscribe();
-    stopping.abort();
-    this.wake();
-    const limits = { clock, timeoutMs: STOP_TIMEOUT_MS };
+    scope.abort();
     // In mode `off`, the guard would take a slow shutdown for a hang (R30).
     const beats = every(clock, heartbeatIntervalMs(options), () => this.#server.beatGuard());
     try {
@@ -191,8 +186,7 @@ export class Agent {
       if (onStop === "stop" && this.#ctx.state.mode === "off" && this.#ctx.server?.kind === "primary") {
         await pg.stop("fast");
       }
-      await withTimeout(this.#loops, limits);
-      await withTimeout(tasks.settled(), limits);
+      await withTimeout(scope.close(), { clock, timeoutMs: STOP_TIMEOUT_MS });
       if (onStop === "stop" && await pg.processes.postmaster()) {
         await this.#server.awaitHeldReaders();
         await pg.stop("fast");
@@ -207,11 +201,11 @@ export class Agent {
   async #run(): Promise<void> {
     const ctx = this.#ctx;
     await Promise.all([this.#confirm(), this.#startUnconfirmed()]);
-    while (!ctx.stopping.signal.aborted) {
+    while (!ctx.scope.signal.aborted) {
       try {
         await this.#reconcile();
       } catch (error) {
-        if (ctx.stopping.signal.aborted) return;
+        if (ctx.scope.signal.aborted) return;
         ctx.expireView();
         ctx.failures.record(messageOf(error));
         this.#primary.recordFailure(error);
@@ -237,9 +231,9 @@ export class Agent {
 
   /** Waits for a read-index. The state applied at startup may be outdated, so the agent must not act on it (R15). */
   async #confirm(): Promise<void> {
-    const { ports, log, clock, stopping, waker, warn } = this.#ctx;
+    const { ports, log, clock, scope, waker, warn } = this.#ctx;
     let loggedAtMs = -Infinity;
-    while (!stopping.signal.aborted && !this.#isConfirmed && !ports.isRemoved()) {
+    while (!scope.signal.aborted && !this.#isConfirmed && !ports.isRemoved()) {
       try {
         await ports.confirm();
         this.#isConfirmed = true;
@@ -311,7 +305,7 @@ export class Agent {
     }
     await this.#whileReporting(() => this.#execute(step)).catch(async (error) => {
       // A step may fail for as long as the configuration that cures it is not in force.
-      if (ctx.failures.count > 0 && ctx.state.phase.kind === "open") await this.#maintain().catch(() => {});
+      if (ctx.failures.count > 0 && ctx.state.phase.kind === "open") await this.#maintain().catch(ctx.debug);
       throw error;
     });
     ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
@@ -338,26 +332,21 @@ export class Agent {
 
   /** Goes on observing during work that may wait for PostgreSQL, or this node would look dead (R37). */
   async #whileReporting(work: () => Promise<void>): Promise<void> {
-    const ended = new AbortController();
-    const reporting = (async () => {
-      while (!ended.signal.aborted) {
-        await pause(this.#ctx.clock, STEP_REPORT_MS, ended.signal);
-        if (ended.signal.aborted) return;
-        await this.#observe().catch(() => {});
+    await using reporting = new Scope();
+    reporting.spawn(async (signal) => {
+      while (!signal.aborted) {
+        await pause(this.#ctx.clock, STEP_REPORT_MS, signal);
+        if (signal.aborted) return;
+        await this.#observe().catch(this.#ctx.debug);
         this.#primary.keepCheckpointed();
       }
-    })();
-    try {
-      await work();
-    } finally {
-      ended.abort();
-      await reporting;
-    }
+    });
+    await work();
   }
 
   /** An exception means that the step failed: the agent observes again, then retries or plans another step. */
   async #execute(step: AgentStep): Promise<void> {
-    const { store, ports, pg, tasks } = this.#ctx;
+    const { store, ports, pg, scope } = this.#ctx;
     const server = this.#server;
     const primary = this.#primary;
     const jobs = this.#jobs;
@@ -444,7 +433,7 @@ export class Agent {
           rule: step.rule.number,
         });
       case "checkpoint":
-        return tasks.own(primary.checkpointFor(step.handover));
+        return scope.spawn(() => primary.checkpointFor(step.handover));
       default:
         return step satisfies never;
     }
@@ -484,7 +473,8 @@ export class Agent {
 
   /** Runs the agent's timer. It waits neither for PostgreSQL nor for the disk. */
   async #beat(): Promise<void> {
-    const { options, stopping: { signal }, tasks } = this.#ctx;
+    const { options, scope } = this.#ctx;
+    const { signal } = scope;
     let isPinging = false;
     while (!signal.aborted) {
       const intervalMs = delayToNextTick(this.#ctx.nowMs, heartbeatIntervalMs(options));
@@ -496,13 +486,13 @@ export class Agent {
       this.#server.beatGuard();
       if (isPinging) continue;
       isPinging = true;
-      tasks.own(this.#observer.standby.pingUnattended(overdueMs).finally(() => isPinging = false));
+      scope.spawn(() => this.#observer.standby.pingUnattended(overdueMs).finally(() => isPinging = false));
     }
   }
 
   async #keepRegistered(): Promise<void> {
     const ctx = this.#ctx;
-    while (!ctx.stopping.signal.aborted) {
+    while (!ctx.scope.signal.aborted) {
       if (this.#isConfirmed) {
         await this.#duties.register().catch((error) => ctx.log("info", `Could not register yet: ${messageOf(error)}`));
       }
@@ -512,9 +502,7 @@ export class Agent {
 
   /** Observes the local PostgreSQL and reports to all members. Calls are serialized, so that reports stay in order. */
   #observe(): Promise<LocalView> {
-    const result = this.#observing.then(() => this.#observeOnce());
-    this.#observing = result.catch(() => {});
-    return result;
+    return this.#observing.run(() => this.#observeOnce());
   }
 
   async #observeOnce(): Promise<LocalView> {
@@ -624,13 +612,13 @@ export class Agent {
 
   /** Confirms contact with the quorum, dated at the start of the request. */
   #askLeader(nowMs: number): void {
-    const { ports, tasks } = this.#ctx;
+    const { ports, scope } = this.#ctx;
     if (this.#isAskingLeader) return;
     this.#isAskingLeader = true;
-    tasks.own(
+    scope.spawn(() =>
       ports.confirm().then(() => {
         this.#leaderSeenAtMs = nowMs;
-      }, () => {}).finally(() => this.#isAskingLeader = false),
+      }, this.#ctx.debug).finally(() => this.#isAskingLeader = false)
     );
   }
 }

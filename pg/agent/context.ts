@@ -1,4 +1,4 @@
-import { type Clock, messageOf, pause, Tasks, Waker } from "../../base/mod.ts";
+import { type Clock, messageOf, pause, Scope, Waker } from "../../base/mod.ts";
 import { type ClusterState, effectiveStallTimeoutMs, roleName, starvedMs } from "../cluster/mod.ts";
 import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
 import type { AgentReport, DurableState, Job, LocalView, ServerView } from "../policy/mod.ts";
@@ -32,9 +32,8 @@ export class Context {
   readonly machine: Machine;
   readonly store: Store;
   readonly waker: Waker;
-  /** Background work that a stop waits for. */
-  readonly tasks: Tasks = new Tasks();
-  readonly stopping: AbortController = new AbortController();
+  /** Owns the loops and all other background work. */
+  readonly scope: Scope = new Scope();
   readonly failures: Failures;
   /** The latest observation of this node. */
   view: LocalView | null = null;
@@ -108,9 +107,12 @@ export class Context {
   /** Logs an error that does not fail a step. */
   readonly warn = (error: unknown): void => this.log("warning", messageOf(error));
 
+  /** Logs an error that a later step meets again if it matters. */
+  readonly debug = (error: unknown): void => this.log("debug", messageOf(error));
+
   /** Waits for a time, or until the agent stops. */
   pause(delayMs: number): Promise<void> {
-    return pause(this.clock, delayMs, this.stopping.signal);
+    return pause(this.clock, delayMs, this.scope.signal);
   }
 }
 

@@ -5,6 +5,7 @@ import {
   type Lsn,
   messageOf,
   randomIdentity,
+  Scope,
   withTimeout,
 } from "../../base/mod.ts";
 import {
@@ -146,8 +147,8 @@ export class Jobs {
     const job = ctx.job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
     this.#abort = new AbortController();
     this.#progressAtMs = ctx.nowMs;
-    const signal = AbortSignal.any([ctx.stopping.signal, this.#abort.signal]);
-    ctx.tasks.own(
+    const signal = AbortSignal.any([ctx.scope.signal, this.#abort.signal]);
+    ctx.scope.spawn(() =>
       this.#run(step, signal).then(() => {
         ctx.failures.jobSucceeded();
         this.#lastFailed = NONE_FAILED;
@@ -157,7 +158,7 @@ export class Jobs {
         ctx.job = this.progress = this.#sourceStandby = null;
         ctx.expireView();
         ctx.waker.wake();
-      }),
+      })
     );
   }
 
@@ -328,12 +329,11 @@ export class Jobs {
 
   /** Removes the replaced data in the background once the clone streams (R29). */
   dropOldData(): void {
-    const { job, server, pg, warn, tasks } = this.#ctx;
+    const { job, server, pg, warn, scope } = this.#ctx;
     // When a clone begins, the copy that it will set aside may still stream.
     if (job || !this.#mayHaveOldData || server?.kind !== "standby" || !server.streaming) return;
     this.#mayHaveOldData = false;
-    this.#oldDataDropped = pg.data.dropOld().catch(warn);
-    tasks.own(this.#oldDataDropped);
+    scope.spawn(() => this.#oldDataDropped = pg.data.dropOld().catch(warn));
   }
 
   /** Rewinds diverged WAL. The incarnation stays (R29). */
@@ -447,18 +447,14 @@ export class Jobs {
 
   /** A new attempt, or the end of a catch-up, ends the wait: sealing must not wait for the archive or a lost member. */
   async #awaitWal<T>(epoch: Epoch, fromLsn: Lsn, reading: Promise<T>): Promise<T> {
-    const { ports, clock, stopping } = this.#ctx;
-    const over = new AbortController();
+    const { ports, clock, scope } = this.#ctx;
+    await using waiting = new Scope(scope.signal);
     const catchUpOf = ({ phase }: ClusterState): CatchUp | null => phase.kind === "sealing" ? phase.catchUp : null;
     const catchUp = catchUpOf(ports.state());
-    const forget = ports.onChange(() => {
-      if (newestEpoch(ports.state()) !== epoch || catchUpOf(ports.state()) !== catchUp) over.abort();
-    });
-    const read = await withTimeout(reading, {
-      clock,
-      timeoutMs: FETCH_TIMEOUT_MS,
-      signal: AbortSignal.any([over.signal, stopping.signal]),
-    }).finally(forget);
+    waiting.defer(ports.onChange(() => {
+      if (newestEpoch(ports.state()) !== epoch || catchUpOf(ports.state()) !== catchUp) waiting.abort();
+    }));
+    const read = await withTimeout(reading, { clock, timeoutMs: FETCH_TIMEOUT_MS, signal: waiting.signal });
     if (read) return read.value;
     throw new Error(`The WAL at ${formatLsn(fromLsn)} did not arrive in time`);
   }

@@ -50,7 +50,7 @@ export class MemberDuties {
 
   /** Keeps the member, its address and its password registered, and reports that its agent is back (R8). */
   async register(): Promise<void> {
-    const { ports, state, store, waker, stopping, options: { id, address: { host, port }, version, mode, place } } =
+    const { ports, state, store, waker, scope, options: { id, address: { host, port }, version, mode, place } } =
       this.#ctx;
     const known = state.members.get(id);
     const { verifier } = store.password;
@@ -62,7 +62,7 @@ export class MemberDuties {
       this.#mustRotate = false;
       waker.wake();
     } else if (!isKnown) await ports.propose({ ...command, verifier });
-    else if (known.away && !stopping.signal.aborted) {
+    else if (known.away && !scope.signal.aborted) {
       await ports.propose({ type: "away", id, away: false });
     }
   }

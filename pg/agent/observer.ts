@@ -311,11 +311,11 @@ export class Observer {
     const { pg, waker } = this.#ctx;
     if (this.#watchedPid === pid) return;
     this.#watchedPid = pid;
-    // Not awaited: the postmaster may outlive this agent.
-    void pg.processes.waitForExit(pid).then(async (hasExited) => {
+    // deno-lint-ignore house/owned-work -- The postmaster may outlive this agent.
+    pg.processes.waitForExit(pid).then(async (hasExited) => {
       if (!hasExited) return;
       // During a step, the processes may be ones that the agent has just started. The loop will hit and log any error.
-      if (waker.isSleeping()) await this.endOrphans().catch(() => {});
+      if (waker.isSleeping()) await this.endOrphans().catch(this.#ctx.debug);
       waker.wake();
     });
   }
@@ -457,7 +457,7 @@ class WriteProbe {
 
   async probeUntilStopped(): Promise<void> {
     const ctx = this.#ctx;
-    while (!ctx.stopping.signal.aborted) {
+    while (!ctx.scope.signal.aborted) {
       if (ctx.server?.kind === "primary") await this.#probe();
       else if (ctx.nowMs >= this.#pingAtMs) await this.#ping();
       await ctx.pause(delayToNextTick(ctx.nowMs, PROBE_INTERVAL_MS));
@@ -467,7 +467,7 @@ class WriteProbe {
   /** A loop of its own, so that a hung disk does not delay the write probe. */
   async measureUntilStopped(): Promise<void> {
     const ctx = this.#ctx;
-    while (!ctx.stopping.signal.aborted) {
+    while (!ctx.scope.signal.aborted) {
       const freeBytes = await ctx.pg.data.diskFreeBytes().catch(() => null);
       this.hasRoom = (freeBytes ?? 0) >= DISK_ROOM_BYTES;
       this.#recentFreeBytes = [...this.#recentFreeBytes, freeBytes ?? Infinity].slice(-DISK_SAMPLES);

@@ -5,6 +5,7 @@ import {
   connectTo,
   type HostPort,
   type Lsn,
+  nullIfClosed,
   type PortState,
   probePort,
   type Random,
@@ -210,7 +211,7 @@ export function localMachine(directory: string): Machine {
     // The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing.
     async ping(address, signal): Promise<void> {
       const connection = await connectTo(address, signal);
-      await connection.closeWrite().catch(() => {});
+      await connection.closeWrite().catch(nullIfClosed);
       await connection.readable.pipeTo(new WritableStream(), { signal });
     },
   };

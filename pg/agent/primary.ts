@@ -184,7 +184,7 @@ export class Primary {
     const isInForce = rule !== null && rendered.rule === rule.number && !mayHaveBeenEmpty &&
       rule.standbys.length >= rule.required;
     // If it fails, a later step retries.
-    const barrier = isInForce && this.commitBarrier(rule, false, promoted).catch(() => {});
+    const barrier = isInForce && this.commitBarrier(rule, false, promoted).catch(this.#ctx.debug);
     try {
       await promoted;
       await Promise.all([this.announcePromotion(this.#ctx.saved.epoch, timeline), observe()]);
@@ -268,7 +268,7 @@ export class Primary {
    * takes the commit's place, and the checkpointer shows that the list is in force.
    */
   async commitBarrier(rule: SyncRule, seeWaiting: boolean, after?: Promise<void>): Promise<void> {
-    const { pg, log, clock, stopping: { signal } } = this.#ctx;
+    const { pg, log, clock, scope: { signal } } = this.#ctx;
     if (seeWaiting) await this.#proveList(rule);
     const timeoutMs = BARRIER_TIMEOUT_MS;
     const { lsn } = await pg.barrier({ timeoutMs, after }).catch((error) => {
@@ -376,11 +376,11 @@ export class Primary {
 
   /** Makes the checkpoint that others need before they are rewound to this primary, beside all steps (T17). */
   keepCheckpointed(): void {
-    const { options: { id }, ports, state, saved, view, tasks } = this.#ctx;
+    const { options: { id }, ports, state, saved, view, scope } = this.#ctx;
     if (this.#isCheckpointing || !view) return;
     const isAwaited = state.members.keys().some((other) => other !== id && ports.awaitsCheckpoint(other));
     if (!wantsCheckpoint(state, view, isAwaited)) return;
-    tasks.own(this.#checkpointIn(saved.epoch, state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0));
+    scope.spawn(() => this.#checkpointIn(saved.epoch, state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0));
   }
 
   async #checkpointIn(epoch: Epoch, delayMs: number): Promise<void> {

@@ -30,7 +30,7 @@ export class Reachability {
     const ctx = this.#ctx;
     while (true) {
       await ctx.pause(delayToNextTick(ctx.nowMs, INTERVAL_MS));
-      if (ctx.stopping.signal.aborted) return;
+      if (ctx.scope.signal.aborted) return;
       const own = ctx.state.members.get(ctx.options.id);
       // No standby streams during a failover, which is when the finding is needed.
       const { unreachable = [] } = this.report();
@@ -43,9 +43,9 @@ export class Reachability {
   }
 
   async #check(member: DataMember): Promise<[MemberId, number]> {
-    const { clock, stopping, machine } = this.#ctx;
+    const { clock, scope, machine } = this.#ctx;
     try {
-      await withDeadline(clock, TIMEOUT_MS, stopping.signal, (signal) => machine.ping(member, signal));
+      await withDeadline(clock, TIMEOUT_MS, scope.signal, (signal) => machine.ping(member, signal));
       return [member.id, 0];
     } catch {
       return [member.id, (this.#failures.get(member.id) ?? 0) + 1];

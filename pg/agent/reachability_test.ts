@@ -1,19 +1,19 @@
 import { assertEquals } from "@std/assert";
-import { systemClock } from "../../base/mod.ts";
+import { Scope, systemClock } from "../../base/mod.ts";
 import type { Context } from "./context.ts";
 import { Reachability } from "./reachability.ts";
 
 /** Whether node 1 reports node 2 after some checks. Each is node 2's state, and whether its port answers. */
 async function isReportedAfter(...checks: (readonly [string, boolean])[]): Promise<boolean> {
-  const stopping = new AbortController();
+  const scope = new Scope();
   let at = -1;
   const reachability = new Reachability({
-    stopping,
+    scope,
     clock: systemClock(),
     nowMs: 0,
     options: { id: 1 },
     state: { members: new Map([1, 2].map((id) => [id, { id }])) },
-    pause: () => ++at === checks.length && stopping.abort(),
+    pause: () => ++at === checks.length && scope.abort(),
     ports: { reportOf: () => ({ state: checks[at]?.[0] }) },
     machine: { ping: () => checks[at]?.[1] ? Promise.resolve() : Promise.reject(new Error("Refused")) },
   } as unknown as Context);

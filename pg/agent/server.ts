@@ -379,10 +379,10 @@ export class ServerControl {
     if (ctx.nowMs - this.#logCheckedAtMs < LOG_INTERVAL_MS) return;
     // In the background, because the disk may be slow.
     this.#logCheckedAtMs = Infinity;
-    ctx.tasks.own(
+    ctx.scope.spawn(() =>
       pg.serverLog.rotate().catch(ctx.warn).then(() => {
         this.#logCheckedAtMs = ctx.nowMs;
-      }),
+      })
     );
   }
 

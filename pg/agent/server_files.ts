@@ -409,7 +409,7 @@ class LoginChecker {
     const { server, pg: { logins, status } } = this.#ctx;
     if (server?.kind !== "primary") return { kind: "ok" };
     // A refusal is reported by itself, and says nothing about clients.
-    await status.tryLogin(BRIEFLY).catch(() => {});
+    await status.tryLogin(BRIEFLY).catch(this.#ctx.debug);
     const first = this.#password === null ? null : await logins.checkLogin(this.#password);
     if (first && first.kind !== "refused") return first;
     // The role may have been dropped or changed, which says nothing about clients.
@@ -466,7 +466,7 @@ export class ClientRules {
     const isLoginDue = this.#isOpen() && ctx.isAnswering && nowMs >= this.#files.loginCheck.dueAtMs;
     if (!areRulesDue && !isLoginDue) return;
     this.#isChecking = true;
-    ctx.tasks.own(this.#check(areRulesDue ? wanted : null));
+    ctx.scope.spawn(() => this.#check(areRulesDue ? wanted : null));
   }
 
   #isOpen(): boolean {

@@ -210,7 +210,7 @@ export class Standby {
       await withDeadline(
         ctx.clock,
         ctx.options.electionTimeoutMs,
-        ctx.stopping.signal,
+        ctx.scope.signal,
         (signal) => ctx.machine.ping(member, signal),
       );
     } catch {

@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { randomIdentity, syncPath, systemRandom } from "../../base/mod.ts";
+import { Mutex, randomIdentity, syncPath, systemRandom } from "../../base/mod.ts";
 import type { Epoch } from "../cluster/mod.ts";
 import type { Instance, ShutdownCheckpoint } from "../instance/mod.ts";
 import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "../policy/mod.ts";
@@ -26,7 +26,7 @@ export class Store {
   readonly #machine: Machine;
   #saved: DurableState;
   #password: MemberPassword;
-  #saving = Promise.resolve();
+  readonly #saving = new Mutex();
 
   constructor(machine: Machine, saved: DurableState, password: MemberPassword) {
     this.#machine = machine;
@@ -54,13 +54,11 @@ export class Store {
   /** Resolves once the change is synced to disk. Call it before acting on the change (R12, R15). */
   async update(patch: Partial<DurableState>): Promise<void> {
     // One after the other: a job and the loop both save, and neither may undo the other's change.
-    const saving = this.#saving.then(async () => {
+    await this.#saving.run(async () => {
       const saved = patchDurableState(this.#saved, patch);
       await this.#machine.save(STATE_FILE, saved);
       this.#saved = saved;
     });
-    this.#saving = saving.catch(() => {});
-    await saving;
   }
 
   /** Saves the data's epoch, and a pledge to it, before any WAL of that epoch is written or received. */

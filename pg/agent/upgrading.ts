@@ -57,11 +57,11 @@ export class Upgrading {
     const ctx = this.#ctx;
     const abort = new AbortController();
     const upgrade = present(ctx.state.upgrade ?? null, "an upgrade");
-    const signal = AbortSignal.any([ctx.stopping.signal, abort.signal]);
+    const signal = AbortSignal.any([ctx.scope.signal, abort.signal]);
     const ownsData = stageOfWork(work) === "paused";
     this.#running = { work, number: upgrade.number, abort };
     if (ownsData) ctx.job = { kind: "upgrade", epoch: 0 };
-    ctx.tasks.own(
+    ctx.scope.spawn(() =>
       this.#run(work, upgrade, signal).catch(async (error) => {
         if (signal.aborted) return;
         ctx.log("warning", `A step of the major upgrade has failed: ${messageOf(error)}`, { step: work });
@@ -75,7 +75,7 @@ export class Upgrading {
         if (ownsData) ctx.job = null;
         ctx.expireView();
         ctx.waker.wake();
-      }),
+      })
     );
   }
 

@@ -137,6 +137,7 @@ export class Heartbeats {
     const again = await ports.withStore(archive, async (store) => {
       await writeHeartbeat(store, branch, headOfHistory(history).timeline);
       // Old heartbeats do no harm, so a refused removal must not stop the archive.
+      // deno-lint-ignore house/owned-work -- A target may refuse every removal, in words of its own.
       await Promise.allSettled(old.slice(0, MAX_REMOVALS).map((one) => store.remove(heartbeatKey(one))));
       const nowMs = ports.nowMs();
       const isNeeded = this.#written.claim !== claim || nowMs - atMs > HEARTBEAT_INTERVAL_MS / 2;

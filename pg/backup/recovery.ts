@@ -1,15 +1,18 @@
 import { join } from "node:path";
 import {
+  endOf,
   formatLsn,
   listNames,
   type Lsn,
   messageOf,
+  nullIfSystemError,
   numbersBetween,
   pathExists,
   present,
   readMemoryLimit,
   readTextFileIfExists,
   removeIfThere,
+  Scope,
 } from "../../base/mod.ts";
 import {
   ArchiveDamage,
@@ -250,6 +253,7 @@ function nameInHistory({ wal: { history, segmentBytes } }: RestorePlan, segment:
 class WalFeed {
   readonly #plan: RestorePlan;
   readonly #site: RestoreSite;
+  readonly #scope = new Scope();
   readonly #downloads = new Map<number, Promise<SegmentRead>>();
   readonly #scanner = createWalScanner();
   readonly #flips: BitFlip[] = [];
@@ -265,7 +269,7 @@ class WalFeed {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await Promise.allSettled(this.#downloads.values());
+    await this.#scope.close();
   }
 
   /** Returns a file of the archive; null if there is none. */
@@ -306,13 +310,13 @@ class WalFeed {
     ];
     for (const [number, download] of started) {
       if (wanted.includes(number)) continue;
-      await download.catch(() => {});
+      await endOf(download);
       started.delete(number);
     }
     for (const number of wanted.filter((one) => !started.has(one))) {
       const download = wal.readUpToDamage(number, endLsn);
       // It fails the recovery only if that comes so far.
-      download.catch(() => {});
+      this.#scope.spawn(() => endOf(download));
       started.set(number, download);
     }
     return await present(started.get(segment), "a download");
@@ -330,7 +334,7 @@ class WalFeed {
     if ((await locationsOf(this.#site.dataDir)).includes(location)) return true;
     if ((await listNames(location)).length > 0) return false;
     // If this fails, PostgreSQL names the directory, and only if recovery comes so far.
-    await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(() => {});
+    await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(nullIfSystemError);
     return true;
   }
 

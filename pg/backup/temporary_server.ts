@@ -1,5 +1,13 @@
 import { join } from "node:path";
-import { pathExists, pause, readTextFileIfExists, removeIfThere, sendSignal, withTimeout } from "../../base/mod.ts";
+import {
+  nullIfClosed,
+  pathExists,
+  pause,
+  readTextFileIfExists,
+  removeIfThere,
+  sendSignal,
+  withTimeout,
+} from "../../base/mod.ts";
 import {
   CLOCK,
   Connections,
@@ -85,10 +93,10 @@ async function answerRequests(child: Deno.ChildProcess, dataDir: string, provide
       const bytes = await provide(name);
       const path = join(dataDir, "pg_wal", name.endsWith(".history") ? "RECOVERYHISTORY" : "RECOVERYXLOG");
       if (bytes) await Deno.writeFile(path, bytes, { mode: 0o600 });
-      await writer.write(new TextEncoder().encode(bytes ? "0\n" : "1\n")).catch(() => {});
+      await writer.write(new TextEncoder().encode(bytes ? "0\n" : "1\n")).catch(nullIfClosed);
     }
   } finally {
-    await writer.close().catch(() => {});
+    await writer.close().catch(nullIfClosed);
   }
 }
 

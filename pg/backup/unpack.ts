@@ -1,5 +1,5 @@
 import { basename, dirname, isAbsolute, join } from "node:path";
-import { forEachInParallel, nullIfMissing, numbersBetween } from "../../base/mod.ts";
+import { forEachInParallel, nullIfMissing, nullIfSystemError, numbersBetween } from "../../base/mod.ts";
 import { ArchiveDamage, backupKeys, type RestorePlan, TargetAway } from "../archive/mod.ts";
 import {
   type Binaries,
@@ -123,7 +123,7 @@ export async function unpackBackup(plan: RestorePlan, manifest: BackupManifest, 
   } catch (error) {
     // Any other error may be the disk's, and then what was written since the last save is in doubt.
     const isDiskSound = signal.aborted || [TargetAway, ArchiveDamage, NoRoom].some((kind) => error instanceof kind);
-    if (isDiskSound) await journal?.save().catch(() => {});
+    if (isDiskSound) await journal?.save().catch(nullIfSystemError);
     throw error;
   }
   await journal?.remove();

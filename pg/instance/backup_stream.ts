@@ -165,7 +165,8 @@ export function streamBackup(data: DataDir, connections: Connections): ReadableS
         );
         // The receiver detects the missing end frame.
         controller.close();
-        end().catch(() => {});
+        // deno-lint-ignore house/owned-work -- The reader owned this stream, and is gone.
+        end().catch((error) => data.options.log("debug", messageOf(error)));
       });
     },
     cancel: end,
@@ -195,8 +196,7 @@ export async function* backupFrames(
 
 /** Sends keepalives until `work` settles, and returns its result. */
 async function* keepAlive<T>(work: Promise<T>): AsyncGenerator<Uint8Array<ArrayBuffer>, T> {
-  const ended = work.catch(() => {});
-  while (!await settleWithin(TELL_EVERY_MS, ended)) yield encodeBackup({ type: "wait" });
+  while (!await settleWithin(TELL_EVERY_MS, work)) yield encodeBackup({ type: "wait" });
   return await work;
 }
 

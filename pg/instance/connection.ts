@@ -1,6 +1,6 @@
 import { createConnection } from "node:net";
 import postgres from "postgres";
-import { type HostPort, messageOf, pause, quoteIdentifier, sendSignal } from "../../base/mod.ts";
+import { endOf, type HostPort, messageOf, nullIfClosed, pause, quoteIdentifier, sendSignal } from "../../base/mod.ts";
 import type { InstanceLog } from "./data_dir.ts";
 import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
 import { CLOCK, isLoginLocked, pidsIn, settleWithin, type Timeout, titleOf } from "./processes.ts";
@@ -264,7 +264,7 @@ export class Connections {
     if (this.#lockedLogins.get(link.database)?.link === link) return;
     this.#links.delete(link);
     // Without a timeout it may never resolve. It fails only if the connection is already closed.
-    await link.sql.end({ timeout: 0 }).catch(() => {});
+    await link.sql.end({ timeout: 0 }).catch(nullIfClosed);
   }
 
   /**
@@ -286,7 +286,7 @@ export class Connections {
     while (!await settleWithin(Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()), login)) {
       if (isLoginLocked(this.#target.dataDir, user, database)) {
         if (locked.has(database)) throw lockedError(null);
-        const ended = login.catch(() => {}).then(async () => {
+        const ended = endOf(login).then(async () => {
           if (locked.get(database)?.link !== link) return;
           locked.delete(database);
           await this.#end(link);

@@ -5,6 +5,7 @@ import {
   currentUserAndGroup,
   type HostPort,
   listNames,
+  messageOf,
   nullIfMissing,
   pathExists,
   readTextFileIfExists,
@@ -228,17 +229,18 @@ export class DataDir {
 
   /** Whether a write to the data directory, to its WAL and to each tablespace returns in time, even with an error. */
   async syncsInTime(timeoutMs: number): Promise<boolean> {
+    const log = (error: unknown): void => this.options.log("debug", `A probe of the disks failed: ${messageOf(error)}`);
     // A hung write blocks a thread, so only one may be in flight.
-    this.#probing ??= this.#syncEachDisk().catch(() => {}).finally(() => this.#probing = null);
+    this.#probing ??= this.#syncEachDisk(log).catch(log).finally(() => this.#probing = null);
     return await settleWithin(timeoutMs, this.#probing) !== null;
   }
 
-  async #syncEachDisk(): Promise<void> {
-    for (const file of [PROBE_FILE, `pg_wal/${PROBE_FILE}`]) await writeAndSync(this.file(file)).catch(() => {});
+  async #syncEachDisk(onError: (error: unknown) => void): Promise<void> {
+    for (const file of [PROBE_FILE, `pg_wal/${PROBE_FILE}`]) await writeAndSync(this.file(file)).catch(onError);
     for (const name of await listNames(this.file("pg_tblspc"))) {
       // A file of ours would keep a tablespace from being dropped.
       const location = this.file(`pg_tblspc/${name}`);
-      await Deno.utime(location, new Date(), new Date()).then(() => syncPath(location)).catch(() => {});
+      await Deno.utime(location, new Date(), new Date()).then(() => syncPath(location)).catch(onError);
     }
   }
 

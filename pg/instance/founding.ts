@@ -2,14 +2,17 @@ import { join } from "node:path";
 import { Writable } from "node:stream";
 import postgres from "postgres";
 import {
+  endOf,
   formatLsn,
   messageOf,
+  nullIfClosed,
   pathExists,
   pause,
   quoteIdentifier,
   quoteLiteral,
   readTextFileIfExists,
   removeIfThere,
+  Scope,
   sendSignal,
   syncPath,
 } from "../../base/mod.ts";
@@ -366,7 +369,7 @@ async function createBootstrapContent(
     signal: killing.signal,
   });
   let isOver = false;
-  const settled = ended.catch(() => {}).then(() => isOver = true);
+  const settled = endOf(ended).then(() => isOver = true);
   const make = (what: string, statement: string): Promise<void> =>
     runIn(data, "postgres", statement, STATEMENT_TIMEOUT_MS, (why) => `${what} failed: ${why}; ${NOTHING_LEFT}`);
   const shutDown = async (): Promise<void> => {
@@ -374,8 +377,8 @@ async function createBootstrapContent(
     if (!isOver && pid > 0) sendSignal(pid, signal.aborted ? "SIGQUIT" : "SIGINT");
     else killing.abort();
   };
-  const abort = (): void => void shutDown().catch(() => killing.abort());
-  signal.addEventListener("abort", abort);
+  const running = new Scope(signal);
+  running.onAbort(() => shutDown().catch(() => killing.abort()));
   try {
     for (const deadlineMs = CLOCK.nowMs() + START_TIMEOUT_MS;; await pause(CLOCK, START_POLL_MS)) {
       signal.throwIfAborted();
@@ -413,8 +416,7 @@ async function createBootstrapContent(
     if (program !== null) await runProgram(data, program, database, signal);
     signal.throwIfAborted();
   } finally {
-    signal.removeEventListener("abort", abort);
-    await shutDown();
+    await running.close();
     if (!await settleWithin(STOP_TIMEOUT_MS, settled)) killing.abort();
     await removeIfThere(hbaFile);
   }
@@ -476,7 +478,7 @@ async function runIn(
   } catch (error) {
     throw new InstanceError("query_failed", failed(`${messageOf(error)}${placeOf(error, text)}`));
   } finally {
-    await sql.end({ timeout: 0 }).catch(() => {});
+    await sql.end({ timeout: 0 }).catch(nullIfClosed);
   }
 }
 

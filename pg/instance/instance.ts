@@ -1,5 +1,6 @@
 import { basename, join } from "node:path";
 import {
+  endOf,
   formatHostPort,
   type Lsn,
   messageOf,
@@ -602,7 +603,7 @@ export class Instance {
     const connection = await this.open({ timeoutMs, settings: SYNC_SETTINGS });
     let isOver = false;
     const commit = connection.run(SYNC_COMMIT, [], timeoutMs);
-    const ended = commit.catch(() => {}).finally(() => isOver = true);
+    const ended = endOf(commit).finally(() => isOver = true);
     try {
       return await pollFor(timeoutMs, async () => {
         const [row] = await this.#connections.run<{ waits: boolean }>(

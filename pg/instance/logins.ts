@@ -161,7 +161,11 @@ export class MemberLogins {
       if (!areGone) throw didNotEnd("Sessions of members that left", timeoutMs);
       for (const name of changed) {
         // A role that owns objects cannot be dropped and stays disabled.
-        if (name !== group && !wanted.has(name)) await run(`DROP ROLE ${quoteIdentifier(name)}`).catch(() => {});
+        if (name !== group && !wanted.has(name)) {
+          await run(`DROP ROLE ${quoteIdentifier(name)}`).catch((error) =>
+            this.#options.log("debug", messageOf(error))
+          );
+        }
       }
       return posing;
     });

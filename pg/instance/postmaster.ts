@@ -2,6 +2,8 @@ import { join } from "node:path";
 import {
   cwdOf,
   messageOf,
+  Mutex,
+  nullIfClosed,
   nullIfMissing,
   pathExists,
   readCpuWaitMs,
@@ -214,7 +216,7 @@ export class Processes {
       else opened.use(connection);
       const answer = new Uint8Array(1);
       // A postmaster that can't fork sends its error and closes, without reading the request.
-      await connection.write(encodeSslRequest()).catch(() => {});
+      await connection.write(encodeSslRequest()).catch(nullIfClosed);
       if (await connection.read(answer).catch(() => null) !== 1) return "refused";
       return /[SN]/.test(String.fromCharCode(...answer)) ? "answered" : "cannot_fork";
     }, (error) =>
@@ -343,7 +345,8 @@ export class Processes {
     await writeDurably(takeover, `${token}\n`);
     const writer = child.stdin.getWriter();
     return {
-      beat: () => void writer.write(new TextEncoder().encode("beat\n")).catch(() => {}),
+      // deno-lint-ignore house/owned-work -- The timer must not wait, and release() follows it in the pipe.
+      beat: () => void writer.write(new TextEncoder().encode("beat\n")).catch(nullIfClosed),
       release: async () => {
         await feed(writer, "release\n");
         await child.status;
@@ -387,7 +390,7 @@ function isForReading(pid: number, name: string): boolean {
 export class ServerLog {
   readonly path: string;
   readonly #options: InstanceOptions;
-  #rotating: Promise<unknown> = Promise.resolve();
+  readonly #rotating = new Mutex();
 
   constructor({ runDir, options }: DataDir) {
     this.path = join(runDir, "server.log");
@@ -399,12 +402,10 @@ export class ServerLog {
    * truncated. Lines written between the two steps are lost.
    */
   rotate(): Promise<boolean> {
-    const result = this.#rotating.then(async () => {
+    return this.#rotating.run(async () => {
       for (const format of ["json", "csv"]) await this.#rotateOnce(this.path.replace(/log$/, format));
       return await this.#rotateOnce(this.path);
     });
-    this.#rotating = result.catch(() => {});
-    return result;
   }
 
   async #rotateOnce(path: string): Promise<boolean> {

@@ -3,6 +3,7 @@ import {
   cwdOf,
   listPids,
   messageOf,
+  nullIfClosed,
   pollUntil,
   readCommandLine,
   readProcessStat,
@@ -122,7 +123,7 @@ export async function collectOutput(
 
 /** Writes a text and closes the pipe. If the child has exited without reading it, its exit code tells why. */
 export async function feed(writer: WritableStreamDefaultWriter<Uint8Array>, text: string): Promise<void> {
-  await writer.write(new TextEncoder().encode(text)).then(() => writer.close()).catch(() => {});
+  await writer.write(new TextEncoder().encode(text)).then(() => writer.close()).catch(nullIfClosed);
 }
 
 /**

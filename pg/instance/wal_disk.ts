@@ -1,5 +1,13 @@
 import { basename, dirname, join, resolve } from "node:path";
-import { canChange, currentUserAndGroup, listNames, pathExists, removeIfThere, syncPath } from "../../base/mod.ts";
+import {
+  canChange,
+  currentUserAndGroup,
+  listNames,
+  nullIfSystemError,
+  pathExists,
+  removeIfThere,
+  syncPath,
+} from "../../base/mod.ts";
 import { makePrivate, parseMountPoints, renameDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 
@@ -36,7 +44,7 @@ export class WalDisk {
     if (!isMounted || isWithin(root, this.#dataDir)) {
       return `No disk of its own is mounted for wal_dir "${root}": mount it, or take wal_dir out of [postgresql]`;
     }
-    await Deno.mkdir(root, { recursive: true }).catch(() => {});
+    await Deno.mkdir(root, { recursive: true }).catch(nullIfSystemError);
     const { user } = currentUserAndGroup();
     return canChange(root) ? null : `${user} can't write to wal_dir "${root}": make it, and chown ${user} it`;
   }

@@ -172,8 +172,7 @@ async function orAbort<T>(writing: SnapshotWriteState, work: Promise<T>): Promis
   try {
     return await work;
   } catch (error) {
-    // If the file cannot be deleted now, the next start deletes it.
-    await abortSnapshot(writing).catch(() => {});
+    await abortSnapshot(writing);
     throw error;
   }
 }
@@ -181,8 +180,14 @@ async function orAbort<T>(writing: SnapshotWriteState, work: Promise<T>): Promis
 async function abortSnapshot(writing: SnapshotWriteState): Promise<void> {
   if (!writing.open) return;
   writing.open = false;
-  writing.file.close();
-  await writing.snapshots.files.remove(writing.temporary);
+  const { file, snapshots, temporary: name } = writing;
+  try {
+    file.close();
+    await snapshots.files.remove(name);
+  } catch (error) {
+    // The next start deletes it.
+    snapshots.warn(`Snapshot "${name}" cannot be removed: ${messageOf(error)}`);
+  }
 }
 
 async function writeContent(writing: SnapshotWriteState, data: Uint8Array): Promise<void> {

@@ -1,4 +1,4 @@
-import { invariant, listNames, present } from "../../base/mod.ts";
+import { endOf, invariant, listNames, present } from "../../base/mod.ts";
 import type { Entry, Index } from "../core/mod.ts";
 import type { LogIdentity, RaftLogStore, SnapshotWriter, StoredLog } from "../ports.ts";
 import { denoFileSystem, type FileLock, type FileSystem, readStoreFile } from "./file_system.ts";
@@ -458,10 +458,9 @@ class PendingWork {
 
   /** Waits for the operations in flight, and aborts the remaining writers. */
   async end(): Promise<void> {
-    while (this.#running.size > 0) await Promise.allSettled(this.#running);
+    while (this.#running.size > 0) await Promise.all(this.#running.values().map(endOf));
     const left = [...this.#writers];
     this.#writers.clear();
-    // If a file cannot be deleted now, the next start deletes it.
-    await Promise.allSettled(left.map((writer) => writer.abort()));
+    await Promise.all(left.map((writer) => writer.abort()));
   }
 }

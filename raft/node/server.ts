@@ -1,8 +1,10 @@
 import {
   type Clock,
+  endOf,
   invariant,
   messageOf,
   MIN_HEARTBEATS,
+  nullIf,
   pause,
   pollUntil,
   type Random,
@@ -244,7 +246,7 @@ class Server implements RaftServer {
   async stop({ handOver = true, timeoutMs = this.#coreOptions.electionTimeoutMs }: StopOptions = {}): Promise<void> {
     if (handOver && this.#phase.kind === "running" && this.#phase.driver.core.role === "leader") {
       // Stop even if the transfer fails.
-      await this.transferLeadership(0, { timeoutMs }).catch(() => {});
+      await this.transferLeadership(0, { timeoutMs }).catch(nullIf(RaftError));
     }
     await this.#shutDown(null);
   }
@@ -263,7 +265,7 @@ class Server implements RaftServer {
     try {
       await running?.transport.stop();
     } finally {
-      if (phase.kind === "opening") await Promise.allSettled([phase.stored]);
+      if (phase.kind === "opening") await endOf(phase.stored);
       // Release the store's lock even if the transport fails to stop.
       if (phase.kind !== "new") await this.#options.store.close();
       this.#listeners.clear();

@@ -1,4 +1,4 @@
-import { chunksOf, createByteWriter, every, finishWriter, messageOf, writeBytes } from "../../base/mod.ts";
+import { chunksOf, createByteWriter, endOf, every, finishWriter, messageOf, writeBytes } from "../../base/mod.ts";
 import type { Incarnation, NodeId } from "../core/mod.ts";
 import { removedContent, type SignedRequest } from "./auth.ts";
 import { checkAddressed, decodeFrame, type Frame } from "./codec.ts";
@@ -224,7 +224,8 @@ export class PeerHandler {
       },
     });
     // The reader gets any error.
-    source.pipeTo(writable).catch(() => {}).finally(() => timer.cancel());
+    const piping = source.pipeTo(writable);
+    endOf(piping).then(timer.cancel);
     return readable;
   }
 }

@@ -1,4 +1,4 @@
-import { backoffMs, messageOf, pause, probePort, type Random, Tasks, Waker, withDeadline } from "../../base/mod.ts";
+import { backoffMs, messageOf, pause, probePort, type Random, Scope, Waker, withDeadline } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { TransportEvents } from "../ports.ts";
 import type { PeerClient } from "./client.ts";
@@ -82,8 +82,7 @@ export class Peer {
   readonly #context: PeerContext;
   readonly #client: PeerClient;
   readonly #events: TransportEvents & PeerCallbacks;
-  readonly #tasks = new Tasks();
-  readonly #stopping = new AbortController();
+  readonly #scope = new Scope();
   /** The refusals reported since a stream was last established. */
   readonly #reported = new Set<HandshakeRefusal>();
   #address: string | null = null;
@@ -130,7 +129,7 @@ export class Peer {
   }
 
   get isUnused(): boolean {
-    return this.#address === null && !this.outbox.isOpen && this.#tasks.count() === 0;
+    return this.#address === null && !this.outbox.isOpen && this.#scope.isIdle;
   }
 
   stats(): PeerStats {
@@ -158,7 +157,7 @@ export class Peer {
     if (address === null) return;
     this.#dialing = new AbortController();
     this.#retry = new Waker(this.#context.clock);
-    this.#tasks.own(this.#keepReceiving(address, this.#dialing.signal));
+    this.#scope.spawn(() => this.#keepReceiving(address, this.#dialing.signal));
   }
 
   /**
@@ -180,10 +179,11 @@ export class Peer {
 
   send(message: Message): void {
     const { maxRequestsInFlight, maxFrameBytes } = this.#context.limits;
+    const address = this.#address;
     if (
-      !this.outbox.isOpen && this.#address !== null && BY_REQUEST.has(message.kind) &&
+      !this.outbox.isOpen && address !== null && BY_REQUEST.has(message.kind) &&
       this.#requestsInFlight < maxRequestsInFlight
-    ) return this.#tasks.own(this.#post(this.#address, message));
+    ) return this.#scope.spawn(() => this.#post(address, message));
     if (this.outbox.send(message)) return;
     const why = `Dropped one ${message.kind} over ${maxFrameBytes} bytes`;
     this.#events.onProblem?.(this.#id, why);
@@ -197,16 +197,16 @@ export class Peer {
 
   /** Finds out whether the peer's process is gone, and emits `gone` or `present`. */
   probe(): void {
-    if (this.#address === null) return this.#events.present(this.#id);
+    const address = this.#address;
+    if (address === null) return this.#events.present(this.#id);
     if (this.#isProbing) return;
     this.#isProbing = true;
     const { probeTimeoutMs } = this.#context.limits;
-    const { signal } = this.#stopping;
-    this.#tasks.own(
-      this.#probePort(this.#address, probeTimeoutMs, signal).then((port) => {
+    this.#scope.spawn((signal) =>
+      this.#probePort(address, probeTimeoutMs, signal).then((port) => {
         this.#isProbing = false;
         this.#events[port === "refused" ? "gone" : "present"](this.#id);
-      }),
+      })
     );
   }
 
@@ -225,18 +225,18 @@ export class Peer {
     if (stream.silentMs > limits.silenceMs * SLOW.factor) return abort();
     if (wasSilent || stream.silentMs <= limits.silenceMs) return;
     // If the port answers, the network is not to blame, and the stream is kept for longer.
-    this.#tasks.own(
-      this.#probePort(address, limits.pingIntervalMs, this.#stopping.signal).then((port) => {
+    this.#scope.spawn((signal) =>
+      this.#probePort(address, limits.pingIntervalMs, signal).then((port) => {
         if (port !== "listening" && !this.#isLate && stream.silentMs > limits.silenceMs) abort();
-      }),
+      })
     );
   }
 
   async stop(): Promise<void> {
-    this.#stopping.abort();
+    this.#scope.abort();
     this.setAddress(null);
     this.outbox.close();
-    await this.#tasks.settled();
+    await this.#scope.close();
   }
 
   async #post(address: string, message: Message): Promise<void> {
@@ -245,7 +245,7 @@ export class Peer {
     try {
       await this.#client.post({ id: this.#id, address }, MESSAGE_PATH, body, {
         timeoutMs: this.#context.limits.requestTimeoutMs * this.#slowFactor,
-        signal: this.#stopping.signal,
+        signal: this.#scope.signal,
       });
     } catch (error) {
       // No retry here: the core repeats the election.

@@ -2,9 +2,11 @@ import { type FileHandle, open } from "node:fs/promises";
 import { constants } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import {
+  chunksOf,
   commandWord,
   createByteWriter,
   currentUserAndGroup,
+  endOf,
   listNames,
   messageOf,
   nullIfMissing,
@@ -17,6 +19,7 @@ import {
   writeBytes,
 } from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
 import { isOldDraft, MAX_NAMES, MAX_TRANSFER_BYTES, maxBytesOf, oversizedObject } from "./object_names.ts";
 
 const TIMEOUT_MS = 60_000;
@@ -165,7 +168,7 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
         const result = await withTimeout(work, { clock: systemClock(), timeoutMs: TIMEOUT_MS, signal });
         if (result) return result.value;
         overdue += 1;
-        work.catch(() => {}).finally(() => overdue -= 1);
+        endOf(work).then(() => overdue -= 1);
       }
       throw new Error("it does not answer");
     } catch (error) {
@@ -182,7 +185,7 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
   return {
     create: (key, bytes) =>
       call(async () => {
-        await (cleaning ??= removeOldDrafts(root).catch(() => {}));
+        await (cleaning ??= removeOldDrafts(root).catch(logAtDebug("Old drafts were not removed from the target")));
         return await createFile(root, key, bytes, neighbors);
       }),
     read: (key) => call(() => nullIfMissing(readFile(root, key))),
@@ -201,27 +204,16 @@ export function slowestTransferMs(sizeBytes: number): number {
 
 /** Reads a stream to its end, or returns null if it is too long. Rejects when the signal aborts. */
 export async function readTransfer(
-  stream: ReadableStream<Uint8Array>,
+  stream: ReadableStream<Bytes>,
   signal: AbortSignal,
   maxBytes = MAX_TRANSFER_BYTES,
   onProgress: () => void = () => {},
 ): Promise<Bytes | null> {
   const writer = createByteWriter(new Uint8Array());
-  const reader = stream.getReader();
-  const cancel = (): Promise<void> => reader.cancel().catch(() => {});
-  signal.addEventListener("abort", cancel);
-  try {
-    signal.throwIfAborted();
-    for (;;) {
-      const { done, value } = await reader.read();
-      signal.throwIfAborted();
-      if (done) return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
-      if (writer.at + value.length > maxBytes) return null;
-      writeBytes(writer, value);
-      onProgress();
-    }
-  } finally {
-    signal.removeEventListener("abort", cancel);
-    await cancel();
+  for await (const chunk of chunksOf({ body: stream }, signal)) {
+    if (writer.at + chunk.length > maxBytes) return null;
+    writeBytes(writer, chunk);
+    onProgress();
   }
+  return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
 }

@@ -1,4 +1,4 @@
-import { formatLsn, messageOf, pollUntil, present, withTimeout } from "../../base/mod.ts";
+import { endOf, formatLsn, messageOf, pollUntil, present, withTimeout } from "../../base/mod.ts";
 import {
   activeBackupJob,
   ArchiveDamage,
@@ -40,7 +40,7 @@ import {
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
 import { grantOf, newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { Question } from "../platform/peers/question.ts";
 import type { BackupMember } from "./member.ts";
 import { type KeySnapshot, saveKeySnapshot } from "./saved_keys.ts";
@@ -108,7 +108,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
   const { id } = job;
   const session = await member.local.instance.open({ timeoutMs: CONNECT_TIMEOUT_MS });
   // This also ends the wait for a long checkpoint.
-  signal.addEventListener("abort", () => void session.end().catch(() => {}));
+  signal.addEventListener("abort", () => member.node.background.spawn(() => session.end()));
   let badPage = "";
   const onBadPage = (text: string): void => {
     if (!job.isLastTry) throw new JobFailure(text, { kind: "bad_page" });
@@ -282,11 +282,15 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
   };
   const work: Work = { ...given, ...patience, target: given.target.patient(patience) };
   const running = task.kind === "test" ? testRestore(work, task) : makeBackup(work, task);
-  const settled = Promise.allSettled([running]);
+  const settled = endOf(running);
   while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {
     const why = whyAborted(member, given.job);
     if (why !== null) abort.abort(new Error(why));
-    else if (text !== reported) await member.propose({ type: "progress", id, text: reported = text }).catch(() => {});
+    else if (text !== reported) {
+      await member.propose({ type: "progress", id, text: reported = text }).catch(
+        logAtDebug("The progress of a job was not recorded"),
+      );
+    }
   }
   abort.signal.throwIfAborted();
   abort.abort();
@@ -338,7 +342,7 @@ export async function runOwnJob(
     if (member.node.signal.aborted) return;
     const why = messageOf(error);
     LOG.warning("A backup job has failed", { job: id, why });
-    await fail(why, error).catch(() => {});
+    await fail(why, error).catch(logAtDebug("The failure of a job was not recorded"));
     // The primary may have removed its objects before the last ones came.
     const hasFailed = member.state().archive?.jobs.some((one) => one.id === id && one.state === "failed");
     if (hasFailed) await removeBackupObjects((await targets.require(archive)).archive(archive.id), id);

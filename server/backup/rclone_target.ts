@@ -8,6 +8,7 @@ import { basename, join } from "node:path";
 import * as v from "valibot";
 import {
   type Clock,
+  endOf,
   followText,
   messageOf,
   removeIfThere,
@@ -242,7 +243,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
 
   // Fields, because the layers above a store take its functions without the object.
   readonly create = async (key: string, bytes: Bytes): Promise<"created" | "exists"> => {
-    while (this.#creating.has(key)) await this.#creating.get(key)?.catch(() => {});
+    while (this.#creating.has(key)) await endOf(this.#creating.get(key));
     const creating = this.#call(
       "store",
       bytes.length,

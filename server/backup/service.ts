@@ -1,4 +1,4 @@
-import { delayToNextTick, messageOf, pollUntil, Waker, withTimeout } from "../../base/mod.ts";
+import { delayToNextTick, messageOf, pollUntil, Scope, Waker, withTimeout } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import type { ArchiveState } from "../../pg/archive/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -34,8 +34,7 @@ export class BackupService {
   readonly #backlog: WalBacklog;
   readonly #exportKeys: () => Promise<KeySnapshot>;
   readonly #wakers = new Map<string, Waker>();
-  readonly #loops: Promise<void>[] = [];
-  readonly #unsubscribe: () => void;
+  readonly #scope: Scope;
   #archiving: Promise<Archiving> | null = null;
 
   constructor(ha: Ha, local: LocalPostgres, exportKeys: () => Promise<KeySnapshot>) {
@@ -43,6 +42,8 @@ export class BackupService {
     const backlog = this.#backlog = new WalBacklog(member);
     const handover = new CommandHandover(member, backlog);
     this.#exportKeys = exportKeys;
+    const scope = this.#scope = new Scope(ha.node.signal);
+    scope.defer(async () => (await this.#archiving)?.close());
     ha.node.peers.downloads.push(async (name) => {
       const segment = await backlog.serve(name);
       return segment && ReadableStream.from([segment]);
@@ -54,7 +55,7 @@ export class BackupService {
         if (this.#hasHadTarget()) await this.#load();
       },
     });
-    this.#unsubscribe = this.#wakeOnChange();
+    scope.onAbort(this.#wakeOnChange());
   }
 
   /** What the agent takes from the archive. */
@@ -83,11 +84,8 @@ export class BackupService {
     );
   }
 
-  /** Waits for the steps to end, once the node's signal is aborted. */
-  async stopped(): Promise<void> {
-    this.#unsubscribe();
-    const ended = Promise.all(this.#loops).then(async () => (await this.#archiving)?.close());
-    await withTimeout(ended, { clock: this.#member.node.clock, timeoutMs: STOP_WAIT_MS });
+  async [Symbol.asyncDispose](): Promise<void> {
+    await withTimeout(this.#scope.close(), { clock: this.#member.node.clock, timeoutMs: STOP_WAIT_MS });
   }
 
   #hasHadTarget(): boolean {
@@ -105,16 +103,16 @@ export class BackupService {
   }
 
   #start(steps: Readonly<Record<string, Step>>): void {
-    this.#loops.push(...Object.entries(steps).map(([task, step]) => this.#repeat(task, step)));
+    for (const [task, step] of Object.entries(steps)) this.#scope.spawn((signal) => this.#repeat(task, step, signal));
   }
 
   #isOn({ archive, command }: ArchiveState): boolean {
     return this.#member.settings.target !== null || archive !== null || command !== null;
   }
 
-  async #repeat(task: string, step: Step): Promise<void> {
+  async #repeat(task: string, step: Step, signal: AbortSignal): Promise<void> {
     const { node } = this.#member;
-    const { clock, signal } = node;
+    const { clock } = node;
     const waker = new Waker(clock);
     this.#wakers.set(task, waker);
     signal.addEventListener("abort", waker.wake);

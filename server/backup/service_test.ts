@@ -43,8 +43,7 @@ Deno.test("the backup service has timers only while there is something to archiv
     await timersAfter(null, 0);
     await timersAfter({ systemId: "7", timeline: 1, lsn: 0 }, LOOPS);
   } finally {
-    node.stopping.abort();
-    await service.stopped();
+    await service[Symbol.asyncDispose]();
     Object.assign(BackupMember.prototype, { servingCopy });
     await Deno.remove(root, { recursive: true });
   }

@@ -12,7 +12,7 @@ import { configValue } from "../platform/config/node_config.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { Question } from "../platform/peers/question.ts";
 import { ARCHIVE, archivingMembers } from "./member.ts";
 import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "./schemas.ts";
@@ -120,7 +120,7 @@ export function backupSetupRoutes(ha: Ha): Route[] {
       await ask(up, "find");
     } finally {
       // A probe that stays is one byte, and must not hide the result.
-      await ask(first, "remove").catch(() => {});
+      await ask(first, "remove").catch(logAtDebug("The probe was not removed from the target"));
     }
     return all.filter((id) => !up.includes(id));
   }

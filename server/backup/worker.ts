@@ -1,4 +1,4 @@
-import { messageOf, systemClock, Tasks, withTimeout } from "../../base/mod.ts";
+import { messageOf, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 import { type Bytes, storeOfArchive } from "../../pg/archive/mod.ts";
 import { withPatience } from "../../pg/backup/mod.ts";
 import { Sealer, withEncoding } from "./seal.ts";
@@ -23,17 +23,16 @@ export async function runBackupWorker(): Promise<void> {
   const frames = readFrames<WorkerRequest>(Deno.stdin.readable);
   const first = await frames.next();
   if (first.done || first.value.message.type !== "open") return;
-  const closing = new AbortController();
+  const scope = new Scope();
   const { name, settings } = first.value.message;
-  using access = await accessTarget(name, settings, closing.signal);
+  using access = await accessTarget(name, settings, scope.signal);
   sendFrame(writer, { type: "ready", version: WORKER_VERSION });
-  const running = new Map<number, AbortController>();
-  const tasks = new Tasks();
+  const running = new Map<number, Scope>();
 
   async function run({ id, archive, protection, isPatient, task }: TaskRequest, bytes: Bytes): Promise<void> {
-    const abort = new AbortController();
-    const { signal } = abort;
-    running.set(id, abort);
+    await using own = new Scope(scope.signal);
+    const { signal } = own;
+    running.set(id, own);
     const onProgress = (text: string): void => sendFrame(writer, { type: "progress", id, text });
     const raw = isPatient ? withPatience(access.raw, { signal, onProgress }) : access.raw;
     const encoding = { compress: settings.compress, sealer: new Sealer(() => protection) };
@@ -56,10 +55,8 @@ export async function runBackupWorker(): Promise<void> {
   }
 
   for await (const { message, bytes } of frames) {
-    if (message.type === "run") tasks.own(run(message, bytes));
+    if (message.type === "run") scope.spawn(() => run(message, bytes));
     else if (message.type === "cancel") running.get(message.id)?.abort();
   }
-  closing.abort();
-  for (const abort of running.values()) abort.abort();
-  await withTimeout(tasks.settled(), { clock: systemClock(), timeoutMs: EXIT_TIMEOUT_MS });
+  await withTimeout(scope.close(), { clock: systemClock(), timeoutMs: EXIT_TIMEOUT_MS });
 }

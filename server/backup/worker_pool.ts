@@ -4,6 +4,7 @@ import {
   followText,
   messageOf,
   normalNice,
+  nullIfClosed,
   systemClock,
   type Timer,
   withTimeout,
@@ -126,7 +127,8 @@ class WorkerProcess {
   close(): void {
     this.#isOpen = false;
     this.#idle?.cancel();
-    this.#writer.close().catch(() => {});
+    // deno-lint-ignore house/owned-work -- The pool waits for the exit that follows.
+    this.#writer.close().catch(nullIfClosed);
   }
 
   kill(): void {

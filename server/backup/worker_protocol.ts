@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { decodeJson, encodeJson, present } from "../../base/mod.ts";
+import { decodeJson, encodeJson, nullIfClosed, present } from "../../base/mod.ts";
 import manifest from "../../deno.json" with { type: "json" };
 import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
 import { type DataTask, runDataTask } from "../../pg/backup/mod.ts";
@@ -52,7 +52,8 @@ export function sendFrame(
   const json = encodeJson(message);
   const prefix = new Uint8Array(Uint32Array.of(json.length, bytes?.length ?? 0).buffer);
   for (const chunk of [prefix, json, bytes]) {
-    if (chunk?.length) writer.write(chunk).catch(() => {});
+    // deno-lint-ignore house/owned-work -- The stream keeps the order, and the other side answers or exits.
+    if (chunk?.length) writer.write(chunk).catch(nullIfClosed);
   }
 }
 

@@ -1,4 +1,4 @@
-import type { Clock } from "../../base/mod.ts";
+import { type Clock, Mutex } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 
@@ -18,19 +18,17 @@ export function createInspectConnection(
   instance: () => Pick<Instance, "open">,
   clock: Clock,
 ): <T>(use: (query: InspectQuery) => Promise<T>) => Promise<T> {
-  let last: Promise<unknown> = Promise.resolve();
+  const turns = new Mutex();
   let waiting = 0;
   return async (use) => {
     if (waiting >= MAX_WAITING) throw busy();
     waiting += 1;
     const askedMs = clock.nowMs();
-    const mine = last.then(() => {
+    return await turns.run(() => {
       waiting -= 1;
       if (clock.nowMs() - askedMs > MAX_TURN_WAIT_MS) throw busy();
       return lend(instance(), use);
     });
-    last = mine.catch(() => {});
-    return await mine;
   };
 }
 

@@ -87,10 +87,12 @@ export class EventRecorder {
     if (this.#replay !== "behind" || !raft?.leaderId) return;
     this.#replay = "asking";
     // A linearizable read proves that all entries committed before it are applied.
-    node.raft.read(() => {
-      this.seen = { ...this.seen, ...this.#replicated() };
-      this.#replay = "caught up";
-    }).catch(() => this.#replay = "behind");
+    node.background.spawn(() =>
+      node.raft.read(() => {
+        this.seen = { ...this.seen, ...this.#replicated() };
+        this.#replay = "caught up";
+      }).catch(() => this.#replay = "behind")
+    );
   }
 
   /** Also checks the agents' reports. */

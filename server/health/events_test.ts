@@ -1,4 +1,5 @@
 import { assertEquals } from "@std/assert";
+import { Scope } from "../../base/mod.ts";
 import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { Leadership } from "../../raft/mod.ts";
@@ -36,6 +37,7 @@ function observed(): { world: World; journal: EventJournal; recorder: EventRecor
     waitingFor: null,
     isDiskFull: false,
     raftRuns: true,
+    background: new Scope(),
     state: (part: unknown) => part === CLUSTER ? world.cluster : settings,
     raft: {
       leadership: () => world.leadership,

@@ -10,7 +10,7 @@ import { jobToJson } from "../ha/routes.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
 import type { Members } from "../members/members.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import type { MetricRegistry } from "../platform/observe/metrics.ts";
 import { type GatheredAnswers, PeriodicQuestion, Question } from "../platform/peers/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
@@ -114,7 +114,7 @@ export class Health {
   async measure(): Promise<MetricRegistry> {
     // While the router restarts, its last statistics are used.
     await Promise.all([
-      this.routing.router?.stats().catch(() => {}),
+      this.routing.router?.stats().catch(logAtDebug("The router gave no statistics")),
       this.meter.refresh(),
       this.node.stage === "running" && this.checked(MEASURE_TIMEOUT_MS),
     ]);

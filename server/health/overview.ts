@@ -6,6 +6,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, jsonResponse, type Route, type RouteResponse } from "../platform/http/route.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { formatConnection } from "../router/dsn.ts";
 import { routersToJson } from "../router/routes.ts";
@@ -28,7 +29,7 @@ export function overviewRoutes(health: Health): Route[] {
   const streams = new OverviewStreams(health.node, () => {
     const overview = overviewToJson(health);
     // A line can't wait, so this measures what is missing for the next one.
-    void health.checked().catch(() => {});
+    health.node.background.spawn(() => health.checked().catch(logAtDebug("The cluster was not measured")));
     return overview;
   });
   return bindRoutes(HEALTH_API, {

@@ -171,7 +171,7 @@ function doctorRoutes(health: Health): Route[] {
     "GET /v1/doctor": async () =>
       health.diagnose(
         await examination.askEach(node.members(), null),
-        await health.routing.askMoveRisks().catch(() => undefined),
+        await health.routing.askMoveRisks().catch(() => null) ?? undefined,
       ),
     "GET /v1/report": ({ lines }) => gatherReport(lines),
     "GET /v1/nodes/:id/logs": ({ id, postgresql, lines, after }) =>

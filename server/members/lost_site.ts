@@ -22,6 +22,7 @@ import { type DurableState, UNGRANTED } from "../../pg/policy/mod.ts";
 import type { Member } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import { REACH_TIMEOUT_MS, readWalEnd } from "./site_recovery.ts";
@@ -125,7 +126,13 @@ export class ForkNotice {
       const fork = forkBefore(this.#ha.state(), node.state(LOST_SITE)?.epoch ?? 0);
       const limits = { timeoutMs: REACH_TIMEOUT_MS, signal };
       // Every call fails, because the answer of a former member proves nothing.
-      if (fork) await Promise.allSettled(this.#away().map((one) => this.#tell(one, fork, limits)));
+      if (fork) {
+        await Promise.all(
+          this.#away().map((one) =>
+            this.#tell(one, fork, limits).catch(logAtDebug("A former member was told of the fork"))
+          ),
+        );
+      }
       await pause(node.clock, NOTICE.everyMs, signal);
     }
   }

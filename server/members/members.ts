@@ -190,7 +190,9 @@ export class Members {
       await this.node.internal.proposeStep(CLUSTER_SECRET, { block }, deadline);
     } catch (error) {
       // The block may still be committed. Lift it in the background.
-      if (error instanceof RaftError && error.code === "outcome_unknown") void this.#unblockJoins(block);
+      if (error instanceof RaftError && error.code === "outcome_unknown") {
+        this.node.background.spawn(() => this.#unblockJoins(block));
+      }
       throw error;
     }
     try {

@@ -209,8 +209,13 @@ export class OwnMembership {
     const { stage, incarnation, config } = this.#node;
     if (stage === "removed") return;
     this.#enterRemoved();
-    writePrivateFile(join(config.node.dataDir, REMOVAL_FILE), `${JSON.stringify({ incarnation } satisfies Removal)}\n`)
-      .catch((error) => LOG.warning("Could not save this node's removal to disk", { reason: messageOf(error) }));
+    this.#node.background.spawn(() =>
+      writePrivateFile(
+        join(config.node.dataDir, REMOVAL_FILE),
+        `${JSON.stringify({ incarnation } satisfies Removal)}\n`,
+      )
+        .catch((error) => LOG.warning("Could not save this node's removal to disk", { reason: messageOf(error) }))
+    );
   }
 
   #enterRemoved(): void {

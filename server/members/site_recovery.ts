@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { pollUntil, probePort, systemClock } from "../../base/mod.ts";
+import { pollUntil, probePort, Scope, systemClock } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import { type ClusterState, copyOf, type Position, positionOf, siteOf, type Survivor } from "../../pg/cluster/mod.ts";
 import { readControl, WalReader } from "../../pg/instance/mod.ts";
@@ -96,9 +96,9 @@ export async function openSiteSurvey(
   { name, lost }: SiteRequest,
   held: AsyncDisposableStack,
 ): Promise<() => Promise<SiteSurvey>> {
-  const credentials = held.adopt(await openCredentials(config), (opened) => opened.close());
+  const credentials = held.use(await openCredentials(config));
   // With nothing committed, it tells nobody that they were removed.
-  const peers = new Peers(config, AbortSignal.abort(), () => 0);
+  const peers = new Peers(config, new Scope(AbortSignal.abort()), () => 0);
   const own = async (): Promise<Standing> => ({
     ...formerEnd,
     isLeader: false,

@@ -4,6 +4,7 @@ import {
   messageOf,
   type NameOf,
   pause,
+  Scope,
   systemClock,
   waitForChange,
   withNodeNamesIn,
@@ -95,9 +96,12 @@ export class LocalNode {
   readonly schemes: Readonly<Record<"peers" | "api", "http" | "https">>;
   readonly clock = systemClock();
   readonly startedAtMs = this.clock.nowMs();
-  readonly stopping = new AbortController();
+  /** Owns all that the node runs. Its tasks must end with the signal, because the stop begins by waiting for them. */
+  readonly scope = new Scope();
   /** Aborted when the node begins to stop. */
-  readonly signal = this.stopping.signal;
+  readonly signal = this.scope.signal;
+  /** Owns the tasks that may wait for Raft or a peer. The stop waits for them once it has ended such waits. */
+  readonly background = new Scope(this.signal);
   readonly machine: NodeMachine;
   readonly peers: Peers;
   readonly raft: RaftServer;
@@ -145,7 +149,7 @@ export class LocalNode {
     this.schemes = { peers: raft.tlsCert === null ? "http" : "https", api: api.tlsCert === null ? "http" : "https" };
     this.electionTimeoutMs = raft.electionTimeoutMs;
     this.machine = new NodeMachine(parts);
-    this.peers = new Peers(config, this.signal, () => this.raftRuns ? this.raft.status().commitIndex : 0);
+    this.peers = new Peers(config, this.background, () => this.raftRuns ? this.raft.status().commitIndex : 0);
     this.audit = new AuditTrail(log.audit);
     this.logLevel = new LogLevelControl(log.level, host.setLevel);
     this.metrics = new NodeMetrics({

@@ -1,22 +1,18 @@
-import { type Clock, pause } from "../../base/mod.ts";
+import { type Clock, Mutex, pause } from "../../base/mod.ts";
 
 /** Clients can send any number of cancel requests, so the queries for waiting backends are this far apart. */
 export const WAITERS_INTERVAL_MS = 20;
 
 /** Lets callers share a call that starts after they have asked. One runs at a time, at most one in each interval. */
 export function shareFreshCalls<T>(call: () => Promise<T>, clock: Clock, intervalMs = 0): () => Promise<T> {
-  let running: Promise<unknown> = Promise.resolve();
+  const calls = new Mutex();
   let next: Promise<T> | null = null;
   let dueMs = -Infinity;
-  return () => {
-    if (next) return next;
-    next = running.then(async () => {
+  return () =>
+    next ??= calls.run(async () => {
       if (dueMs > clock.nowMs()) await pause(clock, dueMs - clock.nowMs());
       next = null;
       dueMs = clock.nowMs() + intervalMs;
       return call();
     });
-    running = next.catch(() => {});
-    return next;
-  };
 }

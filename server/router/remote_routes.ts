@@ -1,6 +1,6 @@
-import { type Clock, messageOf, pause, present, Tasks, withDeadline } from "../../base/mod.ts";
+import { type Clock, messageOf, pause, present, Scope, withDeadline } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { POLL_MS, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
 import type { SessionQuery } from "./loop/messages.ts";
 import { EMPTY_ROUTING_TABLE, type Routes } from "./route_table.ts";
@@ -35,7 +35,7 @@ const LOG = logger("router");
 
 interface NodeLink {
   readonly url: string;
-  readonly stopping: AbortController;
+  readonly scope: Scope;
   /** Dropped after a failure: it would keep its connection to an address that the node no longer has. */
   client: Deno.HttpClient | null;
   /** The newest answer; null while the node does not answer. */
@@ -53,13 +53,12 @@ function dropClient(link: NodeLink): void {
 export class RemoteRoutes implements RouteSource {
   readonly #id = crypto.randomUUID();
   readonly #links = new Map<string, NodeLink>();
-  readonly #tasks = new Tasks();
+  readonly #scope = new Scope();
   #followed: NodeLink | null = null;
   #routes: SentRoutes | null = null;
   #followedAtMs = 0;
   #nextWaitLineMs = -Infinity;
   #sequence = 0;
-  #isStopped = false;
 
   constructor(private readonly options: RemoteRoutesOptions) {
     for (const url of options.apis) this.#link(url);
@@ -98,21 +97,26 @@ export class RemoteRoutes implements RouteSource {
     }
   }
 
-  async stop(): Promise<void> {
-    this.#isStopped = true;
-    for (const { stopping } of this.#links.values()) stopping.abort();
-    await this.#tasks.settled();
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#scope.close();
   }
 
   #link(url: string): void {
-    if (this.#links.has(url) || this.#isStopped) return;
-    const link = { url, stopping: new AbortController(), client: null, update: null, isRefusing: false, lastError: "" };
+    if (this.#links.has(url) || this.#scope.signal.aborted) return;
+    const link = {
+      url,
+      scope: new Scope(this.#scope.signal),
+      client: null,
+      update: null,
+      isRefusing: false,
+      lastError: "",
+    };
     this.#links.set(url, link);
-    this.#tasks.own(this.#follow(link));
+    this.#scope.spawn(() => this.#follow(link));
   }
 
   async #follow(link: NodeLink): Promise<void> {
-    const { signal } = link.stopping;
+    const { signal } = link.scope;
     while (!signal.aborted) {
       try {
         await this.#exchange(link, { version: link.update?.version ?? "" });
@@ -148,7 +152,7 @@ export class RemoteRoutes implements RouteSource {
 
   /** A lost report is repeated by the next request, and a lost answer ends in the node's timeout. */
   #send(link: NodeLink, part: Partial<RouterPoll>): void {
-    this.#tasks.own(this.#exchange(link, part).catch(() => {}));
+    this.#scope.spawn(() => this.#exchange(link, part).catch(logAtDebug("A report did not reach a node")));
   }
 
   async #exchange(link: NodeLink, part: Partial<RouterPoll>): Promise<void> {
@@ -166,8 +170,10 @@ export class RemoteRoutes implements RouteSource {
     const isOld = link.update?.boot === update.boot && link.update.sequence > update.sequence;
     if (!isOld) link.update = update;
     for (const { id, query } of update.queries) {
-      this.#tasks.own(
-        this.options.query(query).then((answer) => this.#send(link, { answers: [{ id, answer }] }), () => {}),
+      this.#scope.spawn(() =>
+        this.options.query(query).then((answer) => this.#send(link, { answers: [{ id, answer }] })).catch(
+          logAtDebug("A node's query got no answer"),
+        )
       );
     }
     this.#choose();
@@ -175,9 +181,9 @@ export class RemoteRoutes implements RouteSource {
 
   async #post<T>(link: NodeLink, path: string, body: unknown, timeoutMs: number): Promise<T> {
     const { clock, authorities, token } = this.options;
-    link.stopping.signal.throwIfAborted();
+    link.scope.signal.throwIfAborted();
     const client = link.client ??= Deno.createHttpClient({ caCerts: authorities() });
-    return await withDeadline(clock, timeoutMs, link.stopping.signal, async (signal) => {
+    return await withDeadline(clock, timeoutMs, link.scope.signal, async (signal) => {
       const response = await fetch(`${link.url}/v1/routers/${path}`, {
         method: "POST",
         headers: { authorization: `Bearer ${token()}`, "content-type": "application/json" },
@@ -221,7 +227,7 @@ export class RemoteRoutes implements RouteSource {
     for (const url of urls) this.#link(url);
     for (const link of this.#links.values()) {
       if (urls.includes(link.url) || link === this.#followed) continue;
-      link.stopping.abort();
+      link.scope.abort();
       this.#links.delete(link.url);
     }
   }

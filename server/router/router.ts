@@ -7,12 +7,12 @@ import {
   type HostPort,
   messageOf,
   pause,
-  Tasks,
+  Scope,
   withTimeout,
 } from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
 import type { HbaCheckSettings } from "./loop/hba_check.ts";
 import {
@@ -91,9 +91,7 @@ export class Router {
   #sentSettings: RouterSettings | null = null;
   readonly #addresses = new Map<string, { address: string | null; dueMs: number; isAsking: boolean }>();
   readonly #findWaiters: () => Promise<string | null>;
-  readonly #stopping = new AbortController();
-  /** The answers that are in progress, and the watch of the certificates. */
-  readonly #tasks = new Tasks();
+  readonly #scope = new Scope();
   readonly #requests = new Map<number, (reply: unknown) => void>();
   /** How far each loop has come before a planned stop. */
   readonly #progress = new Map<number, StopProgress>();
@@ -137,7 +135,10 @@ export class Router {
     // The certificates must be loaded before the first clients arrive, or their TLS would be passed through.
     router.#hasCertificates = certificates !== null && await readTls(certificates).then(() => true, () => false);
     await router.#startThreads();
-    if (certificates) router.#tasks.own(router.#watchCertificates(certificates));
+    const scope = router.#scope;
+    scope.onAbort(() => router.#pool?.stop());
+    scope.spawn((signal) => router.#keepRunning(signal));
+    if (certificates) scope.spawn((signal) => router.#watchCertificates(certificates, signal));
     // An agent's silence causes no event, so poll.
     let wasHung = false;
     const timer = every(clock, electionTimeoutMs / REFRESHES_PER_TIMEOUT, () => {
@@ -145,9 +146,9 @@ export class Router {
       if (isHung && !wasHung) LOG.error(HUNG);
       wasHung = isHung;
       router.refreshRoutes();
-      if (router.#isLeaseWanted) void router.#confirm();
+      if (router.#isLeaseWanted) scope.spawn(() => router.#confirm());
     });
-    router.#stopping.signal.addEventListener("abort", timer.cancel);
+    scope.onAbort(timer.cancel);
     return router;
   }
 
@@ -191,7 +192,7 @@ export class Router {
   report(): RouterReport | null {
     const { quietTimeoutMs, holdTimeoutMs } = this.options.settings();
     const patienceMs = quietTimeoutMs + holdTimeoutMs + STOP_SLACK_MS;
-    if (this.#stopping.signal.aborted) return null;
+    if (this.#scope.signal.aborted) return null;
     const parts = [...this.#progress.values()];
     return { ...parts.length > 0 ? mergeProgress(parts) : { stop: null, stage: "held" }, patienceMs };
   }
@@ -209,7 +210,7 @@ export class Router {
     const { clock } = this.options;
     const deadlineMs = clock.nowMs() + timeoutMs;
     const endingMs = deadlineMs - Math.min(MAX_ENDING_MS, timeoutMs / 2);
-    await this.setDrained(true).catch(() => {});
+    await this.setDrained(true).catch(logAtDebug("The drained router gave no statistics"));
     while (this.#pool && !signal.aborted && clock.nowMs() < deadlineMs) {
       if (clock.nowMs() >= endingMs) this.#pool.send({ kind: "end_idle" });
       const stats = await this.#collectStats().catch(() => null);
@@ -219,11 +220,8 @@ export class Router {
   }
 
   /** Stops the router and ends all its sessions. */
-  async stop(): Promise<void> {
-    this.#stopping.abort();
-    await this.#pool?.stop();
-    await this.#confirming;
-    await this.#tasks.settled();
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#scope.close();
   }
 
   async #startThreads(): Promise<void> {
@@ -236,23 +234,22 @@ export class Router {
     pool.sendTo(0, { kind: "drain", isDrained: this.#isDrained });
     this.#sendCertificates();
     this.refreshRoutes();
-    void pool.ended.then((why) => {
-      this.#pool = null;
-      this.#progress.clear();
-      if (this.#stopping.signal.aborted) return;
-      LOG.error("The router stopped unexpectedly and is restarting", { reason: why });
-      this.#scheduleRestart();
-    });
+    if (this.#scope.signal.aborted) await pool.stop();
   }
 
-  #scheduleRestart(): void {
-    this.options.clock.after(RESTART_MS, () => {
-      if (this.#stopping.signal.aborted) return;
-      this.#startThreads().catch((error) => {
-        LOG.error(messageOf(error));
-        this.#scheduleRestart();
-      });
-    });
+  /** Starts the threads again whenever they have ended. */
+  async #keepRunning(signal: AbortSignal): Promise<void> {
+    for (;;) {
+      const why = await this.#pool?.ended;
+      if (this.#pool && !signal.aborted) {
+        LOG.error("The router stopped unexpectedly and is restarting", { reason: why });
+      }
+      this.#pool = null;
+      this.#progress.clear();
+      await pause(this.options.clock, RESTART_MS, signal);
+      if (signal.aborted) return;
+      await this.#startThreads().catch((error) => LOG.error(messageOf(error)));
+    }
   }
 
   #sendCertificates(): void {
@@ -291,13 +288,13 @@ export class Router {
         return this.#requests.get(event.id)?.(event.reply);
       case "renew_lease":
         this.#isLeaseWanted = true;
-        return void this.#confirm();
+        return this.#scope.spawn(() => this.#confirm());
       case "progress":
         this.#progress.set(loop, event.progress);
         return this.options.onReport();
       case "question":
-        return this.#tasks.own(
-          this.#answer(event.question).then((answer) => pool.sendTo(loop, { kind: "answer", id: event.id, answer })),
+        return this.#scope.spawn(() =>
+          this.#answer(event.question).then((answer) => pool.sendTo(loop, { kind: "answer", id: event.id, answer }))
         );
       case "log":
         return LOG[event.level](event.message, event.fields);
@@ -307,7 +304,7 @@ export class Router {
   async #answer(question: LoopQuestion | HeldCancel): Promise<string | null> {
     const { source } = this.options;
     if (question.kind === "held_cancel") {
-      const isEpochOpen = (): boolean => !this.#stopping.signal.aborted && this.#table.epoch === question.epoch;
+      const isEpochOpen = (): boolean => !this.#scope.signal.aborted && this.#table.epoch === question.epoch;
       return await holdCancel(question.pid, isEpochOpen, this.#findWaiters);
     }
     if (question.kind !== "cancel") return await source.answer(question);
@@ -339,7 +336,7 @@ export class Router {
     await withTimeout(promise, {
       clock: this.options.clock,
       timeoutMs: request.kind === "survey" ? SURVEY_TIMEOUT_MS : ANSWER_TIMEOUT_MS,
-      signal: this.#stopping.signal,
+      signal: this.#scope.signal,
     });
     this.#requests.delete(id);
     if (replies.length < expected) throw new Error("The router does not answer");
@@ -347,8 +344,7 @@ export class Router {
   }
 
   /** Unusable files are ignored: the agent reports them, and PostgreSQL keeps the former ones too. */
-  async #watchCertificates(files: RouterCertificates): Promise<void> {
-    const { signal } = this.#stopping;
+  async #watchCertificates(files: RouterCertificates, signal: AbortSignal): Promise<void> {
     const { clock } = this.options;
     const nextCheck = (): Promise<void> => pause(clock, delayToNextTick(clock.nowMs(), CERTIFICATE_CHECK_MS), signal);
     for (let known = ""; !signal.aborted; await nextCheck()) {
@@ -370,6 +366,7 @@ export class Router {
     known.isAsking = true;
     known.dueMs = nowMs + ADDRESS_TTL_MS;
     // After a failure the last known address stays.
+    // deno-lint-ignore house/owned-work -- A lookup can't be aborted, and a stop must not wait for it.
     lookup(host).then(({ address }) => {
       if (address === known.address) return;
       known.address = address;

@@ -49,7 +49,7 @@ for (
       try {
         await assertRejects(() => openTestSession(router.ports.read_write ?? 0, OVER_TLS), Error, refusal);
       } finally {
-        await router.stop();
+        await router[Symbol.asyncDispose]();
       }
     }));
 }

@@ -93,14 +93,14 @@ export class Routing {
     });
     this.attached = ha.local &&
       new AttachedRouters(source, { describe: () => this.#describe(), clock, onReport: () => ha.agent.report() });
-    signal.addEventListener("abort", () => this.attached?.stop());
+    node.scope.onAbort(() => this.attached?.stop());
     reports.listeners.push(() => this.refresh());
     defineRouterMetrics(node.metrics.collectors, () => this.router?.lastStats ?? null);
   }
 
-  /** Starts the node's own router, if one is configured. */
+  /** Starts the node's own router, if one is configured. It runs until the node's scope releases it. */
   async start(): Promise<void> {
-    const { node: { config, clock }, agent } = this.ha;
+    const { node: { config, clock, scope }, agent } = this.ha;
     if (!this.attached) return;
     await this.#readAuthority();
     if (config.router.readWrite === null && config.router.readOnly === null) return;
@@ -114,6 +114,7 @@ export class Routing {
       source: this.attached.source,
       onReport: () => agent.report(),
     });
+    scope.use(this.router);
   }
 
   /** Passes the routes on to all routers. Call it when the state or a report may have changed. */
@@ -153,7 +154,7 @@ export class Routing {
   #describe(): ClusterDescription {
     const { node, reports } = this.ha;
     // This method is synchronous, so it refreshes the cached CA for the next call.
-    void this.#readAuthority();
+    node.background.spawn(() => this.#readAuthority());
     const state = this.ha.state();
     return {
       apis: [...node.state(MEMBER_TABLE).values()].filter(({ id }) => state.members.has(id)).map(({ api }) => api),

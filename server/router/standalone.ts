@@ -97,16 +97,17 @@ export async function runStandaloneRouter(
   let token = await readSecretFile(tokenFile);
   const readAuthorities = async (): Promise<string[]> => caFile ? [await Deno.readTextFile(caFile)] : [];
   let authorities = await readAuthorities();
-  const source = new RemoteRoutes({
-    apis,
-    clock,
-    authorities: () => authorities,
-    token: () => token,
-    report: () => router?.report() ?? null,
-    query: (query) => present(router, "a router that reports").query(query),
-    onChange: () => router ? router.refreshRoutes() : waker.wake(),
-  });
-  stack.defer(() => source.stop());
+  const source = stack.use(
+    new RemoteRoutes({
+      apis,
+      clock,
+      authorities: () => authorities,
+      token: () => token,
+      report: () => router?.report() ?? null,
+      query: (query) => present(router, "a router that reports").query(query),
+      onChange: () => router ? router.refreshRoutes() : waker.wake(),
+    }),
+  );
   const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
   const files = { ...tls ?? await writeRouterCertificate(directory), ca: join(directory, "ca.crt") };
@@ -131,16 +132,17 @@ export async function runStandaloneRouter(
     const { authority, access, electionTimeoutMs } = source.sent;
     if (authority !== null && authority !== written) await Deno.writeTextFile(files.ca, written = authority);
     if (router) continue;
-    const started = router = await Router.start({
-      settings: () => settings,
-      certificates: authority === null ? null : files,
-      access,
-      electionTimeoutMs,
-      clock,
-      source,
-      onReport: () => source.sendReport(),
-    });
-    stack.defer(() => started.stop());
+    router = stack.use(
+      await Router.start({
+        settings: () => settings,
+        certificates: authority === null ? null : files,
+        access,
+        electionTimeoutMs,
+        clock,
+        source,
+        onReport: () => source.sendReport(),
+      }),
+    );
     releaseFreedMemory();
     source.sendReport();
   }

@@ -153,7 +153,7 @@ export class ThreadPool {
     this.#threads.push({ send, ended: ended.promise });
     this.#lastCommands.forEach(send);
     this.#shared.addLoop(handFd);
-    void ended.promise.then((why) => this.stop(why));
+    ended.promise.then((why) => this.stop(why));
     return ports;
   }
 }

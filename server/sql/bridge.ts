@@ -1,8 +1,8 @@
 import { join } from "node:path";
-import { messageOf, pause, systemClock, withTimeout } from "../../base/mod.ts";
+import { messageOf, nullIfMissing, pause, systemClock, withTimeout } from "../../base/mod.ts";
 import { errorResponse } from "../../pg/protocol/mod.ts";
 import { bridgePort, NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import { MAX_CONNECTIONS } from "./context.ts";
 import { serveSession, type SessionOptions } from "./session.ts";
@@ -24,14 +24,14 @@ interface BridgeSocket {
 export async function startBridge({ directory, port }: BridgeSocket, options: SessionOptions): Promise<BridgeListener> {
   const path = join(directory, `.s.PGSQL.${bridgePort(port)}`);
   // Remove a stale socket of a previous agent. The directory is private.
-  await Deno.remove(path).catch(() => {});
+  await nullIfMissing(Deno.remove(path));
   const listener = Deno.listen({ transport: "unix", path });
   await Deno.chmod(path, 0o600);
   const clients = acceptClients(listener, options);
   return {
     async stop(): Promise<void> {
       await clients.stop();
-      await Deno.remove(path).catch(() => {});
+      await Deno.remove(path).catch(logAtDebug("The bridge's socket was not removed"));
     },
   };
 }
@@ -107,5 +107,5 @@ function refuse(connection: ClientConnection): Promise<void> {
       hint: `${NOT_ADMITTED_HINT}.`,
     }),
     REFUSE_TIMEOUT_MS,
-  ).catch(() => {});
+  ).catch(logAtDebug("A client of the bridge did not learn why it was refused"));
 }

@@ -52,7 +52,6 @@ export class SqlExecutor {
   readonly #instance: Instance;
   readonly #waker: Waker;
   readonly #open = new Set<DedicatedConnection>();
-  readonly #running: Promise<void>;
   /** The current operation, and the errors that interrupted its attempts here while the server stayed up. */
   #current = { index: 0, breaks: [] as unknown[] };
 
@@ -60,19 +59,15 @@ export class SqlExecutor {
     this.#ha = ha;
     this.#instance = instance;
     this.#waker = new Waker(ha.node.clock);
-    this.#running = this.#run();
+    const { scope } = ha.node;
+    scope.spawn(() => this.#run());
+    scope.onAbort(this.#waker.wake);
+    scope.onAbort(() => Promise.all([...this.#open].map((one) => one.end())));
   }
 
   /** Called when the queue or the primary may have changed. */
   groupChanged(): void {
     this.#waker.wake();
-  }
-
-  /** Call it after the node's signal has aborted. */
-  async stop(): Promise<void> {
-    this.#waker.wake();
-    await Promise.all([...this.#open].map((one) => one.end()));
-    await this.#running;
   }
 
   async #run(): Promise<void> {

@@ -5,7 +5,7 @@ import { EXTENSION_VERSION, extensionFiles, plainSql } from "../../pg/sql/mod.ts
 import { ownOpenEpoch } from "../ha/state.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { CONTROL_DATABASE } from "./schemas.ts";
 
 /** How long a statement about the extension may take. */
@@ -79,7 +79,7 @@ async function replace(path: string, text: string): Promise<void> {
     await Deno.chmod(draft, 0o644);
     await Deno.rename(draft, path);
   } catch (error) {
-    await Deno.remove(draft).catch(() => {});
+    await Deno.remove(draft).catch(logAtDebug("A draft of the extension was not removed"));
     throw error;
   }
 }
@@ -202,6 +202,7 @@ export class ExtensionInstaller {
     this.#node = node;
     this.#instance = instance;
     this.#tasks = new TaskQueue(node.clock);
+    node.scope.onAbort(() => this.#tasks.stop());
   }
 
   /** Called when the primary may have changed. */
@@ -212,10 +213,6 @@ export class ExtensionInstaller {
   /** Called when the server responds, so that the extension's files can be installed. */
   serverSeen(): void {
     if (!this.#hasFiles) this.#tasks.after(0, this.#installFiles);
-  }
-
-  stop(): Promise<void> {
-    return this.#tasks.stop();
   }
 
   readonly #create = async (): Promise<void> => {

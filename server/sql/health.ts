@@ -1,4 +1,4 @@
-import { delayToNextTick, type Timer } from "../../base/mod.ts";
+import { delayToNextTick, pause } from "../../base/mod.ts";
 import type { ClusterJson, FindingJson } from "../ha/schemas.ts";
 import { stopsWrites, symptomsOf } from "../health/findings.ts";
 import type { Health } from "../health/health.ts";
@@ -40,7 +40,6 @@ export class HealthMonitor {
   /** `failed_checks` counts those that found a problem. */
   readonly #past = { failed_checks: 0, last_check: isoTime(null), last_healthy: isoTime(null) };
   #status = "";
-  #timer: Timer | null = null;
 
   /** `onCheck` learns whether the status has changed. */
   constructor(
@@ -67,16 +66,13 @@ export class HealthMonitor {
     return { ...health, ...past };
   }
 
-  /** The period is read again before each wait. */
-  start(periodMs: () => number): void {
+  /** Checks until the node stops. The period is read again before each wait. */
+  async run(periodMs: () => number): Promise<void> {
     const { node } = this.health;
-    this.#timer = node.clock.after(delayToNextTick(node.clock.nowMs(), periodMs()), () => {
-      if (node.stage === "running") void this.check();
-      this.start(periodMs);
-    });
-  }
-
-  stop(): void {
-    this.#timer?.cancel();
+    const { clock, signal } = node;
+    while (!signal.aborted) {
+      await pause(clock, delayToNextTick(clock.nowMs(), periodMs()), signal);
+      if (node.stage === "running" && !signal.aborted) await this.check();
+    }
   }
 }

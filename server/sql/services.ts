@@ -4,7 +4,7 @@ import { CLUSTER } from "../ha/state.ts";
 import type { Health } from "../health/health.ts";
 import type { WatchHub } from "../kv/watch.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { type BridgeListener, startBridge } from "./bridge.ts";
+import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
 import { SqlExecutor } from "./executor.ts";
 import { ExtensionInstaller } from "./extension.ts";
@@ -25,7 +25,6 @@ export class SqlServices {
   /** Null if there is no PostgreSQL, or no extension is wanted. */
   readonly #installer: ExtensionInstaller | null;
   readonly #executor: SqlExecutor | null;
-  #listener: BridgeListener | null = null;
   /** The replicated state at the last notification. */
   #seen: readonly unknown[] = [];
 
@@ -36,6 +35,7 @@ export class SqlServices {
       ha,
       (cluster) => changeConfig(ha, { ...NO_CHANGE, cluster, author: "ALTER SYSTEM" }),
     );
+    node.scope.onAbort(() => settings.stop());
     this.#installer = local && node.config.bridge.createExtension ? new ExtensionInstaller(node, local.instance) : null;
     this.#executor = local && new SqlExecutor(ha, local.instance);
     this.context = {
@@ -63,12 +63,13 @@ export class SqlServices {
   async listen(): Promise<void> {
     const { node, local } = this.#ha;
     const { context, settings } = this;
-    context.health.start(() => settings.live.healthPeriodMs);
+    node.background.spawn(() => context.health.run(() => settings.live.healthPeriodMs));
     if (!local) return;
-    this.#listener = await startBridge(
+    const bridge = await startBridge(
       { directory: local.instance.data.socketDir, port: node.config.postgresql.listen.port },
       { context, audit: node.audit, traces: () => settings.live.traceEnabled },
     );
+    node.scope.onAbort(() => bridge.stop());
   }
 
   /** Call it after every Raft change. That is each batch of puts, so only services whose state changed are told. */
@@ -88,13 +89,5 @@ export class SqlServices {
   configurationLoaded(): void {
     this.settings.configurationLoaded();
     this.#installer?.serverSeen();
-  }
-
-  async stop(): Promise<void> {
-    this.context.health.stop();
-    await this.#listener?.stop();
-    await this.#executor?.stop();
-    await this.#installer?.stop();
-    await this.settings.stop();
   }
 }

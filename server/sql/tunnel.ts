@@ -1,3 +1,4 @@
+// deno-lint-ignore-file house/owned-work
 /**
  * Carries the local operator's sessions to the PostgreSQL of another member, whose superuser may log in only over its
  * own socket.

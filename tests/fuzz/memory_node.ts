@@ -47,8 +47,7 @@ export async function openMemoryNode(): Promise<MemoryNode> {
         level: node.logLevel.current(),
       }),
     [Symbol.asyncDispose]: async () => {
-      node.stopping.abort();
-      await sql.stop();
+      await node.scope.close();
       await raft.stop({ handOver: false });
     },
   };

@@ -219,7 +219,7 @@ export async function openRouter(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const upstream = stack.use(openUpstream());
   const router = await startBefore(upstream, false);
-  stack.defer(() => router.stop());
+  stack.use(router);
   const balanced = await startBefore(upstream, true);
   stack.defer(() => balanced.stop());
   const { read_write: port, read_only: other } = router.ports;

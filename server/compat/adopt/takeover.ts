@@ -1,4 +1,4 @@
-import { formatHostPort, formatLsn, isUnspecified, messageOf, parseHostPort } from "../../../base/mod.ts";
+import { endOf, formatHostPort, formatLsn, isUnspecified, messageOf, parseHostPort } from "../../../base/mod.ts";
 import type { ShutdownCheckpoint } from "../../../pg/instance/mod.ts";
 import { INIT_FILES } from "../../members/init.ts";
 import { generateClusterSecret } from "../../members/secret.ts";
@@ -287,7 +287,7 @@ export class Takeover {
     const restored = standbys.map((one) => this.#ask(one, "restore", { id }));
     const resume = async (): Promise<void> => {
       await this.#ask(primary, "restore", { id });
-      await Promise.allSettled(restored);
+      await Promise.all(restored.map(endOf));
       await this.#ask(primary, "resume", { id });
       await this.#say("Patroni has a leader and is not paused");
     };

@@ -177,7 +177,8 @@ async function copyCommand({ currentTarget }) {
   getSelection()?.selectAllChildren(code);
   // The clipboard API exists only with HTTPS and on loopback.
   if (!isSecureContext) document.execCommand("copy");
-  else await navigator.clipboard.writeText(code.textContent ?? "").catch(() => {});
+  // deno-lint-ignore no-console
+  else await navigator.clipboard.writeText(code.textContent ?? "").catch(console.debug);
 }
 
 /** @param {string} line */

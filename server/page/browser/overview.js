@@ -160,7 +160,8 @@ function demoPanel({ cluster }) {
       type: "button",
       disabled: !isOn,
       // The node that takes the request may be killed before it answers.
-      onclick: () => call("PUT /v1/kv/:key*", { key: "demo/request", body: { value } }).catch(() => {}),
+      // deno-lint-ignore no-console
+      onclick: () => call("PUT /v1/kv/:key*", { key: "demo/request", body: { value } }).catch(console.debug),
     }, label);
   return h(
     "section.panel.demo",

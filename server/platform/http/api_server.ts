@@ -15,7 +15,7 @@ import {
 } from "../../../base/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import type { LocalNode } from "../local_node.ts";
-import { logger } from "../observe/logger.ts";
+import { logAtDebug, logger } from "../observe/logger.ts";
 import { OTHER_LABEL } from "../observe/metrics.ts";
 import { MEMBER_TABLE } from "../state/parts.ts";
 import { type AccessRules, isMemberOrigin, type RequestSource } from "./access.ts";
@@ -42,11 +42,6 @@ const IDENTIFY_TIMEOUT_MS = 1000;
 const OWNER_ONLY_MASK = 0o177;
 
 const RELISTEN_MS = 200;
-
-export interface ApiServer extends HostPort {
-  /** Stops accepting requests, and aborts those in flight after a short wait. */
-  stop(): Promise<void>;
-}
 
 /** How long a browser may cache a CORS preflight. */
 const PREFLIGHT_SECONDS = 600;
@@ -114,8 +109,8 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
   });
 }
 
-/** Serves a node's API on its TCP port and its Unix socket. */
-export async function serveApi(node: LocalNode, routes: readonly Route[]): Promise<ApiServer> {
+/** Serves a node's API on its TCP port and its Unix socket. A stop gives the requests in flight a short wait. */
+export async function serveApi(node: LocalNode, routes: readonly Route[]): Promise<HostPort> {
   const { config, credentials, clock } = node;
   const { listen: { host, port }, trustLoopback } = config.api;
   if (trustLoopback) {
@@ -150,18 +145,16 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
     server.close();
     throw error;
   });
-  return {
-    ...server.address,
-    async stop(): Promise<void> {
-      const [both, limits] = [[server, socket], { clock, timeoutMs: DRAIN_TIMEOUT_MS }];
-      // shutdown() waits until every response is sent, but also for requests that never complete.
-      if (await withTimeout(handler.drain(), limits)) {
-        await withTimeout(Promise.all(both.map((one) => one.shutdown())), limits);
-      }
-      await Promise.all(both.map((one) => one.close()));
-      handler.close();
-    },
-  };
+  node.scope.onAbort(async () => {
+    const [both, limits] = [[server, socket], { clock, timeoutMs: DRAIN_TIMEOUT_MS }];
+    // shutdown() waits until every response is sent, but also for requests that never complete.
+    if (await withTimeout(handler.drain(), limits)) {
+      await withTimeout(Promise.all(both.map((one) => one.shutdown())), limits);
+    }
+    await Promise.all(both.map((one) => one.close()));
+    handler.close();
+  });
+  return server.address;
 }
 
 /** An HTTP server on a Unix socket. */
@@ -192,6 +185,7 @@ export async function serveSocket(
     }
     return opened;
   };
+  const remove = (): Promise<void> => Deno.remove(path).catch(logAtDebug("The API's socket was not removed"));
   let server = await open();
   LOG.info("Serving the API to local operators", { socket: path });
   let isShut = false;
@@ -200,14 +194,14 @@ export async function serveSocket(
   const serving = (async () => {
     while (await server.finished.then(() => false, () => !isShut && !abort.signal.aborted)) {
       await pause(systemClock(), RELISTEN_MS, abort.signal);
-      await Deno.remove(path).catch(() => {});
+      await remove();
       if (!isShut && !abort.signal.aborted) server = await open().catch(() => server);
     }
   })();
   return {
     async shutdown(): Promise<void> {
       isShut = true;
-      await server.shutdown().catch(() => {});
+      await server.shutdown().catch(logAtDebug("The API's socket had already failed"));
     },
     async close(): Promise<void> {
       // Deno throws if a server is aborted after shutdown().
@@ -215,7 +209,7 @@ export async function serveSocket(
         abort.abort();
         await serving;
       }
-      await Deno.remove(path).catch(() => {});
+      await remove();
     },
   };
 }

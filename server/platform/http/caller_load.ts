@@ -108,7 +108,7 @@ export class OpenRequest {
       const taking = load.take(bytes);
       const taken = await withTimeout(taking, { clock: systemClock(), timeoutMs: WAIT_MS });
       if (taken) return void (this.#release = taken.value);
-      void taking.then((release) => release());
+      taking.then((release) => release());
     }
     throw busyProblem(
       `The requests and unread responses of ${load.caller} take ${MAX_CALLER_BYTES >> 20} MB; read those, or send less`,

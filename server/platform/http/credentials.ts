@@ -101,12 +101,10 @@ async function readTokens({ tokenFile, readTokenFile, routeTokenFile }: NodeConf
 }
 
 /** A node's TLS certificates and API tokens. Both are reloaded when their files change. */
-export interface Credentials {
+export interface Credentials extends AsyncDisposable {
   /** Null if the node has none. */
   readonly certificates: Readonly<Record<"peers" | "api", TlsStore | null>>;
   readonly tokens: FileWatcher<FileTokens>;
-  /** Stops watching the files. */
-  close(): Promise<void>;
 }
 
 /**
@@ -131,5 +129,5 @@ export async function openCredentials(config: NodeConfig): Promise<Credentials> 
   if (config.api.tokenFile ?? config.api.routeTokenFile) tokens.start();
   opened.defer(() => tokens.stop());
   const held = opened.move();
-  return { certificates, tokens, close: () => held.disposeAsync() };
+  return { certificates, tokens, [Symbol.asyncDispose]: () => held.disposeAsync() };
 }

@@ -243,6 +243,7 @@ export async function listenHttp1(options: Http1Options): Promise<HttpListener> 
       const { socket } = message;
       const connection = connections.get(socket);
       if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) return void socket.destroy();
+      // deno-lint-ignore house/owned-work -- A request ends with its connection, which the listener owns.
       respond(options, listener, connection, message, out).catch(() => socket.destroy());
     },
   );

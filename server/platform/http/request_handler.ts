@@ -284,6 +284,7 @@ export function readBodyText(request: RouteRequest, maxBytes: number, deadlines:
         ),
       )
     );
+    // deno-lint-ignore house/owned-work -- The caller waits for it, up to the deadline.
     readUpTo(request, maxBytes).then(resolve, reject).then(deadline.met);
   });
 }

@@ -1,4 +1,5 @@
 import { getLogger, type Logger } from "@logtape/logtape";
+import { messageOf } from "../../../base/mod.ts";
 
 /** The parent of all pgraft categories. */
 export const ROOT_CATEGORY = "pgraft";
@@ -14,6 +15,11 @@ export type LogLevel = "debug" | "info" | "warning" | "error" | "fatal";
  */
 export function logger(category: string | readonly string[]): Logger {
   return getLogger([ROOT_CATEGORY, category].flat());
+}
+
+/** Returns a rejection handler for a failure that needs no operator: it is repeated, or costs nothing. */
+export function logAtDebug(message: string): (error: unknown) => void {
+  return (error) => logger("node").debug(message, { reason: messageOf(error) });
 }
 
 /** The log level of a process: the configured one, unless it is temporarily overridden. */

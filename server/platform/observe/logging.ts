@@ -1,5 +1,13 @@
 import { configureSync, getConfig, type LogRecord, resetSync } from "@logtape/logtape";
-import { type Clock, messageOf, type NameOf, systemClock, withNodeNames, withTimeout } from "../../../base/mod.ts";
+import {
+  type Clock,
+  endOf,
+  messageOf,
+  type NameOf,
+  systemClock,
+  withNodeNames,
+  withTimeout,
+} from "../../../base/mod.ts";
 import { type LogLevel, ROOT_CATEGORY } from "./logger.ts";
 import { type LogValue, sanitizeLogFields, sanitizeLogText } from "./redact.ts";
 
@@ -286,7 +294,7 @@ export async function openLogFile(path: string): Promise<LogDestination & Dispos
       const next = await openToAppend(path);
       using _previous = file;
       file = next;
-      await writing?.catch(() => {});
+      await endOf(writing);
     },
     [Symbol.dispose]: () => file.close(),
   };

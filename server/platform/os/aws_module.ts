@@ -1,4 +1,5 @@
 import { IS_SOURCE, messageOf, readTextFileIfExists, sideModuleUrl } from "../../../base/mod.ts";
+import { logAtDebug } from "../observe/logger.ts";
 
 let loaded: unknown = null;
 
@@ -25,5 +26,7 @@ export async function keepAwsModuleLoadable(): Promise<void> {
     /^AWS_(WEB|CONTAINER|EC2_METADATA_SERVICE)_/.test(name)
   );
   const hardware = await readTextFileIfExists("/sys/class/dmi/id/modalias").catch(() => null);
-  if (hasVariable || /amazon/i.test(hardware ?? "")) await importAwsModule().catch(() => {});
+  if (hasVariable || /amazon/i.test(hardware ?? "")) {
+    await importAwsModule().catch(logAtDebug("The module for AWS's roles was not loaded ahead"));
+  }
 }

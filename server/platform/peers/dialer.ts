@@ -1,7 +1,15 @@
 import { once } from "node:events";
 import net from "node:net";
 import { dirname, join } from "node:path";
-import { type Clock, type HostPort, openFileLimit, shareFiles, Tasks, withTimeout } from "../../../base/mod.ts";
+import {
+  type Clock,
+  type HostPort,
+  nullIfMissing,
+  openFileLimit,
+  Scope,
+  shareFiles,
+  withTimeout,
+} from "../../../base/mod.ts";
 import type { PeerDialer, PeerListener, ServePeer } from "../../../raft/transport/mod.ts";
 import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "../http/connection_table.ts";
 import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
@@ -77,7 +85,7 @@ async function listen(
 ): Promise<PeerListener> {
   const trial = await Deno.makeTempDir({ dir: SOCKET_PARENT }).catch(() => Deno.makeTempDir());
   await Deno.remove(trial);
-  const servers = new Tasks();
+  const servers = new Scope();
   const files = shareFiles(openFileLimit()).peers;
   const front = await HttpListener.open(
     {
@@ -115,11 +123,11 @@ async function listen(
           () => connection.stalledSinceMs = null,
         ).on("error", connection.close);
         socket.once("close", () => inner.destroy());
-        servers.own(
+        servers.spawn(() =>
           serveOne(inner, dirname(trial), handler, () => {
             inner.write(first);
             socket.pipe(inner).pipe(socket);
-          }).catch(connection.close),
+          }).catch(connection.close)
         );
         socket.pause();
       });
@@ -131,7 +139,7 @@ async function listen(
     async close(): Promise<void> {
       await withTimeout(front.shutdown(), { clock, timeoutMs: DRAIN_TIMEOUT_MS });
       front.close();
-      await servers.settled();
+      await servers.close();
     },
   };
 }
@@ -165,7 +173,7 @@ async function serveOne(
     onConnected();
   } finally {
     // Not recursively, because that needs a free file descriptor.
-    await Deno.remove(path).catch(() => {});
+    await nullIfMissing(Deno.remove(path));
     await Deno.remove(directory);
     await finished;
   }

@@ -1,4 +1,4 @@
-import { decodeJson, encodeJson, messageOf, pause, present, systemClock } from "../../../base/mod.ts";
+import { decodeJson, encodeJson, messageOf, pause, present, type Scope, systemClock } from "../../../base/mod.ts";
 import {
   type Index,
   type Message,
@@ -78,7 +78,7 @@ export class Peers {
   readonly downloads: Download[] = [];
   listenerStats: () => HttpListenerStats | null = () => null;
   readonly #config: NodeConfig;
-  readonly #signal: AbortSignal;
+  readonly #scope: Scope;
   readonly #calls = new Map<string, (body: Uint8Array, caller: CallingNode) => unknown>();
   readonly #notes = new Map<string, (value: never, from: NodeId) => void>();
   /** The members that were found at another address than the member list has. */
@@ -91,14 +91,14 @@ export class Peers {
   #isSilent = false;
   #isSearching = false;
 
-  constructor(config: NodeConfig, signal: AbortSignal, commitIndex: () => Index) {
+  constructor(config: NodeConfig, scope: Scope, commitIndex: () => Index) {
     this.#config = config;
-    this.#signal = signal;
+    this.#scope = scope;
     this.membership = new KnownMembers({
       id: config.node.id,
       pairs: () => this.#keys?.pairs() ?? [],
       commitIndex,
-      onUnknownPeer: () => void this.#searchMembers(),
+      onUnknownPeer: () => this.#scope.spawn((signal) => this.#searchMembers(signal)),
     });
   }
 
@@ -311,10 +311,9 @@ export class Peers {
   }
 
   /** An unknown node has connected, so this one may have missed a change of the members, and not know the leader. */
-  async #searchMembers(): Promise<void> {
+  async #searchMembers(signal: AbortSignal): Promise<void> {
     if (this.#isSearching) return;
     this.#isSearching = true;
-    const signal = this.#signal;
     const { index } = this.membership.roster();
     for (const member of this.#others()) {
       if (signal.aborted) return;

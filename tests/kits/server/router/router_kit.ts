@@ -264,7 +264,7 @@ export async function openRouterFixture(
       throw new Error(`Never so: ${JSON.stringify(await router.stats())}`);
     },
     [Symbol.asyncDispose]: async () => {
-      await router.stop();
+      await router[Symbol.asyncDispose]();
       for (const wire of wires) wire[Symbol.dispose]();
       await ending.disposeAsync();
     },
