@@ -83,6 +83,11 @@ const NOT_AS_ROOT: Readonly<Record<string, readonly string[]>> = {
 const FILE_CALLS =
   /^(?:Deno\.(?:Command|(?:open|create|read|write|copyFile|mkdir|rename|chmod|truncate|symlink|link)\w*|remove(?:Sync)?)|readTextFileIfExists|writeFileDurably)$/;
 
+/** A page has no scopes. */
+const MAY_DETACH = /^server\/page\/browser\//;
+/** Handlers that only turn an error into a value. */
+const CONVERTERS = /^(?:messageOf|String|Boolean|Function\.prototype)$/;
+
 /** Lines inside tables and switches do not count. Tests and their kits are exempt. */
 const MAX_FILE_LINES = 1000;
 const MAX_FUNCTION_LINES = 120;
@@ -298,6 +303,146 @@ function sqlSchemas(path: string, report: Report): Deno.lint.LintVisitor {
   };
 }
 
+/** Deno wraps each link of `a?.b().c()` in a node of its own. */
+function unwrap(node: Node): Node {
+  return node.type === "ChainExpression" ? node.expression : node;
+}
+
+function parentOf({ parent }: Deno.lint.Expression): Node {
+  return parent.type === "ChainExpression" ? parentOf(parent) : parent;
+}
+
+/** The `a.b` of a call `a.b()`; else null. */
+function memberOf(node: Node): Deno.lint.MemberExpression | null {
+  const call = unwrap(node);
+  const callee = call.type === "CallExpression" ? unwrap(call.callee) : null;
+  return callee?.type === "MemberExpression" ? callee : null;
+}
+
+/** The name of the method that a node calls; else empty. */
+function methodOf(node: Node): string {
+  const member = memberOf(node);
+  return member ? nameOf(member.property) : "";
+}
+
+function isChain(node: Node): boolean {
+  return /^(?:then|catch|finally)$/.test(methodOf(node));
+}
+
+/** Whether a call, or the first link of a chain, starts something. `ended.then(…)` only listens to what runs. */
+function startsWork(node: Node): boolean {
+  const [call, member] = [unwrap(node), memberOf(node)];
+  if (member && isChain(node)) return startsWork(member.object);
+  return call.type === "CallExpression" && nameOf(call.callee) !== "endOf";
+}
+
+/** Whether evaluating it has no effect. */
+function isInert(node: Node | null): boolean {
+  switch (node?.type) {
+    case undefined:
+    case "Literal":
+    case "Identifier":
+      return true;
+    case "ArrayExpression":
+      return node.elements.length === 0;
+    case "ObjectExpression":
+      return node.properties.length === 0;
+    case "UnaryExpression":
+    case "ReturnStatement":
+      return isInert(node.argument);
+    case "ExpressionStatement":
+    case "TSAsExpression":
+      return isInert(node.expression);
+    case "BlockStatement":
+      return node.body.every(isInert);
+    case "CallExpression":
+      return (nameOf(node.callee) === "Promise.resolve" || CONVERTERS.test(nameOf(node.callee))) &&
+        node.arguments.every(isInert);
+    default:
+      return false;
+  }
+}
+
+/** Whether the body of a function gives its caller nothing to tell a failure by. */
+function yieldsNothing(body: Node | null): boolean {
+  if (body?.type === "BlockStatement") return body.body.every(yieldsNothing);
+  if (body?.type === "ReturnStatement") return yieldsNothing(body.argument);
+  if (body?.type === "CallExpression") return nameOf(body.callee) === "Promise.resolve" && !body.arguments[0];
+  if (body?.type === "UnaryExpression") return body.operator === "void";
+  return body === null || body.type.endsWith("Statement") || nameOf(body) === "undefined";
+}
+
+/** Whether nobody reads the value of an expression. */
+function isDiscarded(node: Deno.lint.Expression): boolean {
+  const parent = parentOf(node);
+  if (parent.type === "AwaitExpression") return isDiscarded(parent);
+  if (parent.type === "MemberExpression") {
+    const call = parentOf(parent);
+    return call.type === "CallExpression" && methodOf(call) === "finally" && isDiscarded(call);
+  }
+  if (parent.type === "ArrowFunctionExpression") return /^(?:spawn|defer|onAbort)$/.test(methodOf(parent.parent));
+  return parent.type === "ExpressionStatement" || parent.type === "UnaryExpression" && parent.operator === "void";
+}
+
+/**
+ * Background work belongs to a `Scope`, and no error vanishes unseen. A handler may replace an error by a value that
+ * is then read, as in `const size = await measure().catch(() => null)`.
+ */
+function ownedWork(path: string, report: Report): Deno.lint.LintVisitor {
+  if (!isProduct(path)) return {};
+  const swallows = (node: Node): void => report(node, "This hides every error: handle the expected one, or log it");
+  const detaches = (node: Node): void => {
+    if (!MAY_DETACH.test(path)) report(node, "Nobody waits for this: await it, or spawn it in a Scope");
+  };
+  /** The bodies of the file's named functions. */
+  const bodies = new Map<string, Node | null>();
+  const handlers: { readonly call: Deno.lint.CallExpression; readonly handler: Node }[] = [];
+  const bodyOf = (node: Node | null): Node | undefined =>
+    node?.type === "ArrowFunctionExpression" || node?.type === "FunctionExpression" ? node.body : undefined;
+  const remember = (id: Node | null, body: Node | null | undefined): void => {
+    if (id && body) bodies.set(nameOf(id), body);
+  };
+  return {
+    FunctionDeclaration: ({ id, body }) => remember(id, body),
+    VariableDeclarator: ({ id, init }) => remember(id, bodyOf(init)),
+    CallExpression(call): void {
+      const handler = call.arguments[["catch", "then"].indexOf(methodOf(call))];
+      if (handler) handlers.push({ call, handler });
+      const [first] = call.arguments;
+      if (nameOf(call.callee) === "Promise.allSettled" && isDiscarded(call)) swallows(call);
+      // Only a promise that has a name can give its error to somebody else.
+      if (nameOf(call.callee) === "endOf" && first?.type === "CallExpression" && methodOf(first) !== "get") {
+        swallows(call);
+      }
+    },
+    TryStatement({ block, handler }): void {
+      const awaits = block.body.some((one) =>
+        one.type === "ExpressionStatement" && one.expression.type === "AwaitExpression"
+      );
+      if (awaits && handler?.body.body.length === 0) swallows(handler);
+    },
+    ExpressionStatement({ expression }): void {
+      if (isChain(expression) && startsWork(expression)) detaches(expression);
+    },
+    UnaryExpression(node): void {
+      const { operator, argument, parent } = node;
+      if (operator !== "void" || !startsWork(argument)) return;
+      // `() => void list.push(one)` only drops a value.
+      const isPrivate = memberOf(argument)?.property.type === "PrivateIdentifier";
+      if (parent.type === "ExpressionStatement" || isChain(argument) || isPrivate) detaches(node);
+    },
+    "Program:exit"(): void {
+      for (const { call, handler } of handlers) {
+        const body = bodyOf(handler) ?? bodies.get(nameOf(handler));
+        const isHidden = body
+          ? isInert(body) && (yieldsNothing(body) || isDiscarded(call))
+          : CONVERTERS.test(nameOf(handler)) && isDiscarded(call);
+        if (isHidden) swallows(handler);
+      }
+    },
+  };
+}
+
 function lengths(path: string, report: Report, text: string): Deno.lint.LintVisitor {
   if (path.endsWith("_test.ts") || path.startsWith("tests/kits/")) return {};
   const functions: Node[] = [];
@@ -351,6 +496,7 @@ const plugin: Deno.lint.Plugin = {
     "privileged-calls": rule(privilegedCalls),
     "files-as-root": rule(filesAsRoot),
     "sql-schemas": rule(sqlSchemas),
+    "owned-work": rule(ownedWork),
     lengths: rule(lengths),
   },
 };

@@ -5,6 +5,8 @@ import plugin from "./lint.ts";
 
 const calls = (count: number): string => "a(),\n".repeat(count) + "a()";
 const ONLY = "Only server/platform/os/user.ts and server/platform/os/root_files.ts may use";
+const HIDES = "This hides every error: handle the expected one, or log it";
+const DETACHED = "Nobody waits for this: await it, or spawn it in a Scope";
 
 /** By rule: a file, its text, and the violations in it. */
 const CASES: Readonly<Record<string, readonly (readonly [string, string, ...string[]])[]>> = {
@@ -77,6 +79,36 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ],
     ["pg/a.ts", `"select pg_catalog.now(), 'a()'";`],
     ["pg/sql/a.ts", `"select now()";`],
+  ],
+  "owned-work": [
+    ...[
+      "await a().catch(() => {});",
+      "const b = await a().catch(() => undefined);",
+      "const b = await a().catch((_error) => void 0);",
+      "const b = await a().catch(function () { /* It does not matter. */ return; });",
+      "const b = await a().catch(() => Promise.resolve());",
+      "await a().catch(() => null);",
+      "await a()?.catch((error) => error).finally(b);",
+      "await a().catch(messageOf);",
+      "await a().then(b, () => {});",
+      "await a().catch(ignore); function ignore() {}",
+      "const ignore = () => {}; await a().catch(ignore);",
+      "scope.spawn(() => a().catch(() => false));",
+      "await Promise.allSettled([a()]);",
+      "await endOf(a());",
+      "try { await a(); } catch { /* It does not matter. */ }",
+    ].map((text) => ["pg/a.ts", text, HIDES] as const),
+    ...[
+      "void store.append(batch);",
+      "store.append(batch).catch(warn);",
+      "store.append(batch).then(b).finally(c);",
+      "after(1, () => void store.append(batch).catch(warn));",
+      "[class { #a() { after(1, () => void this.#a()); } }];",
+    ].map((text) => ["raft/a.ts", text, DETACHED] as const),
+    ["server/a.ts", "store.append(batch).catch(() => {});", DETACHED, HIDES],
+    ["pg/a.ts", "const size = await a().catch(() => null); await a().catch(warn); await endOf(work);"],
+    ["pg/a.ts", "scope.spawn(() => a().catch(warn)); ended.then(b); a(() => void list.push(b));"],
+    ["pg/a_test.ts", "a().catch(() => {});"],
   ],
   lengths: [
     ["pg/a.ts", calls(1000), "1001 lines, more than 1000"],
