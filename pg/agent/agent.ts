@@ -1,5 +1,5 @@
 import { backoffMs, delayToNextTick, every, messageOf, Mutex, pause, Scope, withTimeout } from "../../base/mod.ts";
-import { countsForQuorum, currentPrimary, type MemberId, newestRule } from "../cluster/mod.ts";
+import { countsForQuorum, currentPrimary, type MemberId, newestGrant, newestRule } from "../cluster/mod.ts";
 import {
   type AgentStep,
   type DataView,
@@ -508,6 +508,7 @@ export class Agent {
   async #observeOnce(): Promise<LocalView> {
     const ctx = this.#ctx;
     const { job, saved } = ctx;
+    const wasPromoted = newestGrant(ctx.state)?.promoted;
     // The servers that pg_upgrade starts are its own.
     const server: ServerView = job?.kind === "upgrade" ? { kind: "stopped" } : await this.#observer.observeServer();
     const data = await this.#observer.observeData(server);
@@ -516,6 +517,11 @@ export class Agent {
     // Never combine an older observation with newer durable state: more WAL may have arrived before the upstream was
     // cleared (R12).
     if (isOld || ctx.saved !== saved) return await this.#observeOnce();
+    // A winner that was seen as a standby just before its promotion would pass for a primary that has failed (R19).
+    const isWinner = currentPrimary(ctx.state)?.id === ctx.options.id;
+    if (isWinner && server.kind === "standby" && newestGrant(ctx.state)?.promoted !== wasPromoted) {
+      return await this.#observeOnce();
+    }
     const view = this.#viewOf(data, server);
     ctx.recordObservation(view);
     if (!this.#isConfirmed) return view;

@@ -112,6 +112,9 @@ export class Standby {
       streaming ? null : this.readWalEnd(postmaster, this.#replayLsn),
       streaming || !saved.upstream ? "listening" as const : this.#probePort(saved.upstream.id),
     ]);
+    // A promotion that began during the search may have put its timeline into the result.
+    const meanwhile = this.viewDuringPromotion(postmaster);
+    if (meanwhile) return meanwhile;
     const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
     const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
     if (!streaming && !replayDone) upstream.recordReplaying(nowMs);

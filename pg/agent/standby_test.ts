@@ -1,0 +1,33 @@
+import { assertEquals } from "@std/assert";
+import type { OutsideView } from "../instance/mod.ts";
+import { grantedState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { cutStandby } from "../../tests/kits/pg/policy/policy_kit.ts";
+import type { Context } from "./context.ts";
+import { Standby } from "./standby.ts";
+
+const POSTMASTER = 77;
+const PROMOTED_TIMELINE = 6;
+const OUTSIDE: OutsideView = {
+  state: "standby",
+  isInStandbyMode: true,
+  receiver: null,
+  replaying: null,
+  isReplayBlocked: false,
+  timeline: 1,
+};
+
+Deno.test("R19: an observation that a promotion overtakes does not show the new timeline on a standby", async () => {
+  const before = cutStandby();
+  const findWalEnd = async (): Promise<unknown> => {
+    await standby.beginPromotion();
+    return { lsn: 200, timeline: PROMOTED_TIMELINE, isShort: false };
+  };
+  const pg = {
+    processes: { postmaster: () => Promise.resolve({ pid: POSTMASTER }) },
+    wal: { findWalEnd, timelineAt: () => Promise.resolve(1) },
+  };
+  const context = { nowMs: 0, state: grantedState(), saved: { epoch: 2, upstream: null }, server: before, pg };
+  const standby: Standby = new Standby(context as unknown as Context);
+
+  assertEquals(await standby.observeFromOutside(POSTMASTER, OUTSIDE, false, "no answer"), before);
+});
