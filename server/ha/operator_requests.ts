@@ -64,7 +64,21 @@ export async function switchOver(ha: Ha, target: MemberId | null, from?: MemberI
   await ha.confirm();
   const epoch = checkSwitchover(ha, target, from);
   await proposeRequest(ha, { type: "handover", epoch, target });
-  return await waitForNewPrimary(ha, epoch, target);
+  const result = await waitForNewPrimary(ha, epoch, target);
+  refuseSamePrimary(ha.state(), epoch, result);
+  return result;
+}
+
+/** A switchover has failed if the old primary has won again. Its caller may be about to stop that node. */
+export function refuseSamePrimary(
+  state: ClusterState,
+  since: Epoch,
+  { primary }: Pick<PrimaryChangeResult, "primary">,
+): void {
+  const [first, ...later] = state.history.filter(({ epoch }) => epoch > since);
+  if (first?.from !== primary) return;
+  const why = later.map(({ detail }) => detail).join(". ") || first.why;
+  throw new Problem("conflict", `No standby took over, and node ${primary} is the primary again: ${why}`);
 }
 
 /** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
