@@ -3,13 +3,10 @@ import { countsForQuorum, currentPrimary, type MemberId, newestGrant, newestRule
 import {
   type AgentStep,
   type DataView,
-  isFenced,
-  isPledging,
   isSealed,
+  isStuck,
   isWaiting,
-  KEEPS_VIEW,
   type LocalView,
-  mayStartUnconfirmed,
   plan,
   plannedStopOf,
   primaryFailureOf,
@@ -36,19 +33,15 @@ const STEP_REPORT_MS = 200;
 const RETRY = { firstMs: 50, maxMs: 2000 };
 /** How long a stop waits for running work. */
 const STOP_TIMEOUT_MS = 2000;
-/** The interval between repeated log lines about waiting for a leader. */
-const LOG_INTERVAL_MS = 60_000;
 /** A report is overdue after this part of an election timeout. One tick later it is still in time. */
 const OVERDUE = 0.55;
-/** The interval between checks that a removed node's PostgreSQL is still stopped. */
-const REMOVED_POLL_MS = 1000;
 /** The interval between checks that the registration is current. */
 const REGISTER_INTERVAL_MS = 500;
 /** The idle poll interval. Events wake the agent earlier. */
 const AGENT_POLL_MS = 500;
 /** The interval in mode off, where a primary must notice its isolation in time (R30). */
 const OFF_POLL_MS = 200;
-/** The interval while the primary's agent is stopped on purpose. */
+/** The interval while the primary's agent is stopped on purpose, or this one has no confirmed state. */
 const AWAY_POLL_MS = 250;
 /** The interval while the primary may have failed, or an epoch begins. */
 const ALARM_POLL_MS = 10;
@@ -60,19 +53,12 @@ const POLL_SCALE = { members: 3, maxFactor: 4 };
 /** By this time after an opening, every held session has moved or ended. */
 const UNLOGGED_REPORT_MS = 60_000;
 
-/** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
-const REUSES_VIEW: ReadonlySet<AgentStep["kind"]> = new Set([
-  ...KEEPS_VIEW,
-  // These steps refresh the observation themselves.
-  "promote",
-  "announce_promotion",
-  "barrier",
-  "announce_opening",
-  "propose",
-]);
-
-/** Steps after which the last observation is of other data. A pledge would reuse it even if it has expired. */
-const CHANGES_DATA: ReadonlySet<AgentStep["kind"]> = new Set(["swap", "use_programs"]);
+/** The least time between two runs of a periodic chore. */
+const CHORE_INTERVALS_MS: Partial<Record<AgentStep["kind"], number>> = {
+  retain_wal: 2000,
+  rotate_log: 2000,
+  keep_closed: 5000,
+};
 /** Steps that only start a background job. */
 const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set(["initialize", "adopt", "clone", "rewind"]);
 
@@ -110,16 +96,18 @@ export class Agent {
   readonly #duties: MemberDuties;
   /** Resolves when the running observation is done. */
   readonly #observing = new Mutex();
-  /** Whether a read-index has succeeded since the process started (R15). */
-  #isConfirmed = false;
+  #standing: LocalView["standing"] = "unconfirmed";
   #leaderSeenAtMs: number;
-  #isAskingLeader = false;
+  #restartedEpoch = 0;
+  /** When each periodic chore is due again. */
+  readonly #dueAtMs = new Map<AgentStep["kind"], number>();
   /** The conditions whose duration matters. */
   readonly #since = {
     phase: new Stopwatch(),
     rule: new Stopwatch(),
     progress: new Stopwatch(),
     lost: new Stopwatch(),
+    stuck: new Stopwatch(),
     alarm: new Stopwatch(),
   };
 
@@ -162,15 +150,9 @@ export class Agent {
     return this.#observer.probe.totals;
   }
 
-  /** Triggers an observation at once. */
+  /** Triggers an observation and a report at once. */
   wake(): void {
     this.#ctx.waker.wake();
-  }
-
-  /** Sends a report as soon as it can, also if the last observation is recent. */
-  report(): void {
-    this.#ctx.expireView();
-    this.wake();
   }
 
   /** Stops the agent gracefully. `onStop` says whether PostgreSQL keeps running. */
@@ -200,134 +182,72 @@ export class Agent {
 
   async #run(): Promise<void> {
     const ctx = this.#ctx;
-    await Promise.all([this.#confirm(), this.#startUnconfirmed()]);
+    this.#askLeader();
     while (!ctx.scope.signal.aborted) {
       try {
         await this.#reconcile();
       } catch (error) {
         if (ctx.scope.signal.aborted) return;
-        ctx.expireView();
         ctx.failures.record(messageOf(error));
         this.#primary.recordFailure(error);
-        // A server that fails at each start never comes to wait, and needs the operator's task most.
-        await this.#duties.runTask().catch(ctx.warn);
         await ctx.waker.sleep(backoffMs(ctx.failures.count, RETRY));
       }
     }
   }
 
-  /** After a restart of all nodes, recovery need not wait for the election. */
-  async #startUnconfirmed(): Promise<void> {
-    const ctx = this.#ctx;
-    try {
-      const view = await this.#observe();
-      if (this.#isConfirmed || ctx.ports.isRemoved() || !mayStartUnconfirmed(ctx.state, view)) return;
-      await this.#whileReporting(() => this.#execute({ kind: "start" }));
-    } catch (error) {
-      ctx.warn(error);
-    }
-    ctx.expireView();
-  }
-
-  /** Waits for a read-index. The state applied at startup may be outdated, so the agent must not act on it (R15). */
-  async #confirm(): Promise<void> {
-    const { ports, log, clock, scope, waker, warn } = this.#ctx;
-    let loggedAtMs = -Infinity;
-    while (!scope.signal.aborted && !this.#isConfirmed && !ports.isRemoved()) {
-      try {
-        await ports.confirm();
-        this.#isConfirmed = true;
-      } catch (error) {
-        if (clock.nowMs() - loggedAtMs >= LOG_INTERVAL_MS) {
-          loggedAtMs = clock.nowMs();
-          log("info", `Waiting for a leader: ${messageOf(error)}`);
-        }
-        await this.#superviseWithoutQuorum().catch(warn);
-        await waker.sleep(AGENT_POLL_MS);
-      }
-    }
-  }
-
   /**
-   * Without a quorum the state cannot be trusted, but a primary that was left running is still supervised. It gets a
-   * guard, and is fenced when no standby confirms commits (R8, R28).
+   * Observes, plans, and executes the plan. Nothing is decided here, and each plan has an observation of its own.
+   *
+   * 1. The first chores and the steps run in order, until one fails.
+   * 2. If one has failed, or there is only waiting to do, the spare chores run. A server that fails at each start never
+   *    comes to wait, and needs the operator's task most.
+   * 3. A new phase ends the plan, since it was made for the old one.
    */
-  async #superviseWithoutQuorum(): Promise<void> {
-    const view = await this.#observe();
-    await this.#server.reconcileGuard();
-    const isOpen = view.server.kind === "primary" && this.#files.rendered.hba !== "closed";
-    if (!isOpen || !isFenced(this.#ctx.state, view)) return;
-    this.#ctx.log("warning", "Closing PostgreSQL to clients: no standby confirms commits and there is no Raft leader");
-    await this.#server.close();
-  }
-
-  /** Observes, plans, and executes one step or waits. */
   async #reconcile(): Promise<void> {
     const ctx = this.#ctx;
-    const server = this.#server;
-    const jobs = this.#jobs;
-    if (ctx.ports.isRemoved()) {
-      // Clients would read stale data here. The data is kept.
-      if (ctx.pg.processes.isOccupied()) await server.stop("fast", "This node was removed from the cluster");
-      return await ctx.waker.sleep(REMOVED_POLL_MS);
-    }
-    const before = ctx.server?.kind;
-    const view = this.#recentView() ?? await this.#observe();
-    ctx.isViewReusable = false;
-    const isKeptStopped = ctx.state.members.get(view.id)?.stopped;
-    if (view.server.kind === "leftovers" && before !== "leftovers" && !isKeptStopped) await this.#observer.endOrphans();
+    const view = await this.#observe();
+    const { phase } = ctx.state;
+    const { first, steps, spare } = plan(ctx.state, view);
+    const isCurrent = (): boolean => ctx.state.phase === phase;
+    const pauseMs = IS_JOB.has(steps[0].kind) ? this.#jobs.retryAtMs - ctx.nowMs : 0;
+    const waits = isWaiting(steps[0]) || pauseMs > 0;
+    const errors: unknown[] = [];
     await this.#whileReporting(async () => {
-      await server.noteStarted(view.server);
-      await this.#files.undoDrift();
-      await this.#slots.reconcileLogical(view);
-      await server.restartWithPrimaryLimits();
-      await server.restartIfStuck();
+      try {
+        for (const chore of first) await this.#execute(chore, view);
+        for (const step of steps) if (isCurrent() && pauseMs <= 0) await this.#take(step, view);
+        if (!waits) return;
+      } catch (error) {
+        errors.push(error);
+      }
+      for (const chore of spare) {
+        if (isCurrent() && this.#takeTurn(chore)) await this.#execute(chore, view).catch((error) => errors.push(error));
+      }
     });
-    this.#primary.keepCheckpointed();
-    jobs.endStale();
-    this.#upgrading.keepUp(view);
-    const step = plan(ctx.state, view);
-    ctx.options.onStep?.(step);
-    if (isWaiting(step)) {
-      if (!ctx.job && !jobs.isFoundingFailed && !view.openFailure) ctx.failures.stepSucceeded();
-      this.#observer.standby.hurry(view);
-      if (step.kind === "keep") ctx.failures.alarm(step.why);
-      await this.#maintain();
-      // Run tasks last: they may stop the server, which the calls above assume is running.
-      await this.#duties.runTask();
-      return await ctx.waker.sleep(this.#pollIntervalMs());
-    }
-    const startedAtMs = ctx.nowMs;
-    if (IS_JOB.has(step.kind) && startedAtMs < jobs.retryAtMs) {
-      await this.#duties.runTask();
-      // Sleep at most one poll interval, so that reports continue.
-      return await ctx.waker.sleep(Math.min(jobs.retryAtMs - startedAtMs, this.#pollIntervalMs()));
-    }
-    await this.#whileReporting(() => this.#execute(step)).catch(async (error) => {
-      // A step may fail for as long as the configuration that cures it is not in force.
-      if (ctx.failures.count > 0 && ctx.state.phase.kind === "open") await this.#maintain().catch(ctx.debug);
-      throw error;
-    });
-    ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
-    // A job's outcome is known only when it ends.
-    if (!IS_JOB.has(step.kind)) ctx.failures.stepSucceeded();
-    if (REUSES_VIEW.has(step.kind)) ctx.isViewReusable = true;
-    else if (CHANGES_DATA.has(step.kind)) await this.#observe();
-    else ctx.expireView();
+    if (errors.length > 0) throw errors[0];
+    if (waits) await ctx.waker.sleep(Math.min(this.#pollIntervalMs(), pauseMs > 0 ? pauseMs : Infinity));
   }
 
-  /** The work that no plan asks for. */
-  #maintain(): Promise<void> {
-    return this.#whileReporting(async () => {
-      await this.#server.reconcileGuard();
-      await this.#slots.retainWal();
-      await this.#files.reconcileLogin();
-      await this.#parameters.reconcile();
-      await this.#rules.reconcile();
-      this.#jobs.dropOldData();
-      await this.#server.maintain();
-      await this.#duties.restartAtNewHost();
-    });
+  /** Executes a step, and ends the count of failures if it shows progress. */
+  async #take(step: AgentStep, view: LocalView): Promise<void> {
+    const ctx = this.#ctx;
+    const startedAtMs = ctx.nowMs;
+    ctx.options.onStep?.(step);
+    await this.#execute(step, view);
+    if (!isWaiting(step)) ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
+    else if (ctx.job || this.#jobs.isFoundingFailed || view.openFailure) return;
+    // A job's outcome is known only when it ends.
+    if (!IS_JOB.has(step.kind)) ctx.failures.stepSucceeded();
+  }
+
+  /** Whether a chore is due. If so, its next interval begins. */
+  #takeTurn({ kind }: AgentStep): boolean {
+    const { nowMs } = this.#ctx;
+    const intervalMs = CHORE_INTERVALS_MS[kind] ?? 0;
+    // The first turn comes one interval after the chore was first planned, which keeps it out of a start.
+    const dueAtMs = this.#dueAtMs.get(kind) ?? nowMs + intervalMs;
+    this.#dueAtMs.set(kind, nowMs < dueAtMs ? dueAtMs : nowMs + intervalMs);
+    return nowMs >= dueAtMs;
   }
 
   /** Goes on observing during work that may wait for PostgreSQL, or this node would look dead (R37). */
@@ -337,16 +257,19 @@ export class Agent {
       while (!signal.aborted) {
         await pause(this.#ctx.clock, STEP_REPORT_MS, signal);
         if (signal.aborted) return;
-        await this.#observe().catch(this.#ctx.debug);
-        this.#primary.keepCheckpointed();
+        const view = await this.#observe().catch(this.#ctx.debug);
+        // A barrier may wait for a member that waits for this checkpoint (T17).
+        const chore = view && plan(this.#ctx.state, view).first.find(({ kind }) => kind === "checkpoint_timeline");
+        if (view && chore) await this.#execute(chore, view);
       }
     });
     await work();
   }
 
   /** An exception means that the step failed: the agent observes again, then retries or plans another step. */
-  async #execute(step: AgentStep): Promise<void> {
-    const { store, ports, pg, scope } = this.#ctx;
+  async #execute(step: AgentStep, view: LocalView): Promise<void> {
+    const ctx = this.#ctx;
+    const { store, ports, pg, scope } = ctx;
     const server = this.#server;
     const primary = this.#primary;
     const jobs = this.#jobs;
@@ -354,8 +277,9 @@ export class Agent {
       case "idle":
       case "await_leave":
       case "await_checkpoint":
-      case "keep":
         return;
+      case "keep":
+        return ctx.failures.alarm(step.why);
       case "pledge":
         if (step.epoch > store.saved.pledge) await store.update({ pledge: step.epoch });
         return;
@@ -364,7 +288,7 @@ export class Agent {
       case "propose": {
         // A plan has no clock.
         const result = await ports.propose(
-          step.command.type === "upgrade" ? { ...step.command, atMs: ports.wallMs() } : step.command,
+          "atMs" in step.command ? { ...step.command, atMs: ports.wallMs() } : step.command,
         );
         if (result.kind !== "refused") return;
         throw new Error(`The cluster refused "${step.command.type}": ${result.why}`);
@@ -405,20 +329,20 @@ export class Agent {
       case "unblock_replay":
         return await server.unblockReplay();
       case "close":
+        if (step.why) ctx.log("warning", `Closing PostgreSQL to clients: ${step.why}`);
         return await server.close();
       case "admit_repair":
         return await this.#files.admitRepair();
       case "open":
         return await server.open();
       case "set_slots":
-        await pg.sessions.setSlots(step.wanted);
-        return this.#observer.recordSlots(step.wanted);
+        return await pg.sessions.setSlots(step.wanted);
       case "set_rule":
         return await primary.applyRule(step.rule);
       case "set_logins":
         return await primary.setLogins(step.members);
       case "promote":
-        return await primary.promoteAndAnnounce(step.timeline, () => this.#observe());
+        return await primary.promoteAndAnnounce(step.timeline);
       case "announce_promotion":
         return await primary.announcePromotion(step.epoch, step.timeline);
       case "barrier":
@@ -434,6 +358,52 @@ export class Agent {
         });
       case "checkpoint":
         return scope.spawn(() => primary.checkpointFor(step.handover));
+      case "checkpoint_timeline":
+        return ctx.startOnce(step.kind, () => primary.checkpointTimeline());
+      case "stop_stuck":
+        this.#restartedEpoch = step.epoch;
+        return await server.stop("fast", `It does not follow timeline ${newestGrant(ctx.state)?.timeline}`);
+      case "abort_job":
+        return jobs.abort();
+      case "abort_upgrade_work":
+        return this.#upgrading.abort();
+      case "end_orphans":
+        return await pg.processes.endOrphans();
+      case "note_started":
+        return await server.noteStarted(step.server);
+      case "undo_drift":
+        return await this.#files.undoDrift();
+      case "tend_logical_slots":
+        return await this.#slots.reconcileLogical(view);
+      case "resume_replay":
+        return await this.#observer.standby.resumeReplay();
+      case "hurry_stream":
+        return this.#observer.standby.hurry();
+      case "hold_guard":
+        return await server.holdGuard();
+      case "release_guard":
+        return await server.releaseGuard();
+      case "drop_old_data":
+        return jobs.dropOldData();
+      case "retain_wal":
+        return await this.#slots.retainWal(step.epoch);
+      case "renew_login":
+        return await this.#files.reconcileLogin();
+      case "apply_parameters":
+        return await this.#parameters.reconcile();
+      case "apply_hba":
+        return await this.#rules.reconcile();
+      case "keep_closed":
+        return await pg.keepClosed();
+      case "reload_if_asked":
+        if (!ports.takeReloadRequest()) return;
+        await pg.keepClosed();
+        return void await pg.reload({ settle: false });
+      case "rotate_log":
+        // In the background, because the disk may be slow.
+        return ctx.startOnce(step.kind, () => pg.serverLog.rotate());
+      case "run_task":
+        return await this.#duties.runTask(step.task);
       default:
         return step satisfies never;
     }
@@ -442,17 +412,18 @@ export class Agent {
   /** The delay until the next observation. */
   #pollIntervalMs(): number {
     const { options, ports, state, saved: { upstream }, view, server, nowMs } = this.#ctx;
+    if (view?.standing !== "confirmed") return AWAY_POLL_MS;
     if (this.#observer.standby.isReading) return 0;
     // pg_upgrade needs the processor, and its end wakes all members.
     if (state.upgrade?.stage === "paused") return server?.kind === "stopped" ? AWAY_POLL_MS : LATE_POLL_MS;
     if (state.phase.kind === "sealing" || state.phase.kind === "granted") {
       // The grant wakes a sealed member. Until then its observations would only take the processor from the others.
-      const isDone = view && view.server.kind !== "starting" && isSealed(state, view);
+      const isDone = view.server.kind !== "starting" && isSealed(state, view);
       // A remote site waits for the opening. That wakes the agent, and so does the end of a clone or rewind.
       if (state.phase.kind === "granted" && state.members.get(options.id)?.isRemote) return AWAY_POLL_MS;
       // Each observation is reported to all members, so their number grows with the square of the cluster's size.
       const factor = Math.min(Math.max(1, state.members.size / POLL_SCALE.members) ** 2, POLL_SCALE.maxFactor);
-      return factor * (isDone || view?.job ? LATE_POLL_MS : ALARM_POLL_MS);
+      return factor * (isDone || view.job ? LATE_POLL_MS : ALARM_POLL_MS);
     }
     if (plannedStopOf(state)?.members.includes(options.id)) return LATE_POLL_MS;
     const isCatchingUp = server?.kind === "standby"
@@ -473,9 +444,7 @@ export class Agent {
 
   /** Runs the agent's timer. It waits neither for PostgreSQL nor for the disk. */
   async #beat(): Promise<void> {
-    const { options, scope } = this.#ctx;
-    const { signal } = scope;
-    let isPinging = false;
+    const { options, scope: { signal } } = this.#ctx;
     while (!signal.aborted) {
       const intervalMs = delayToNextTick(this.#ctx.nowMs, heartbeatIntervalMs(options));
       await this.#ctx.pause(intervalMs);
@@ -484,16 +453,14 @@ export class Agent {
       this.#reports.tick(intervalMs);
       this.#reports.repeat(overdueMs);
       this.#server.beatGuard();
-      if (isPinging) continue;
-      isPinging = true;
-      scope.spawn(() => this.#observer.standby.pingUnattended(overdueMs).finally(() => isPinging = false));
+      this.#ctx.startOnce("ping", () => this.#observer.standby.pingUnattended(overdueMs));
     }
   }
 
   async #keepRegistered(): Promise<void> {
     const ctx = this.#ctx;
     while (!ctx.scope.signal.aborted) {
-      if (this.#isConfirmed) {
+      if (this.#standing === "confirmed") {
         await this.#duties.register().catch((error) => ctx.log("info", `Could not register yet: ${messageOf(error)}`));
       }
       await ctx.pause(delayToNextTick(ctx.nowMs, REGISTER_INTERVAL_MS));
@@ -507,24 +474,21 @@ export class Agent {
 
   async #observeOnce(): Promise<LocalView> {
     const ctx = this.#ctx;
-    const { job, saved } = ctx;
+    const { job, saved, dataChanges } = ctx;
     const wasPromoted = newestGrant(ctx.state)?.promoted;
     // The servers that pg_upgrade starts are its own.
     const server: ServerView = job?.kind === "upgrade" ? { kind: "stopped" } : await this.#observer.observeServer();
     const data = await this.#observer.observeData(server);
-    // A job ended meanwhile. The observation may miss its result, which would repeat the job.
-    const isOld = job !== null && ctx.job !== job;
-    // Never combine an older observation with newer durable state: more WAL may have arrived before the upstream was
-    // cleared (R12).
-    if (isOld || ctx.saved !== saved) return await this.#observeOnce();
+    // An observation that has missed the end of a job would repeat the job. And it must not be combined with newer durable
+    // state: more WAL may have arrived before the upstream was cleared (R12).
+    if (ctx.dataChanges !== dataChanges || ctx.saved !== saved) return await this.#observeOnce();
     // A winner that was seen as a standby just before its promotion would pass for a primary that has failed (R19).
     const isWinner = currentPrimary(ctx.state)?.id === ctx.options.id;
     if (isWinner && server.kind === "standby" && newestGrant(ctx.state)?.promoted !== wasPromoted) {
       return await this.#observeOnce();
     }
-    const view = this.#viewOf(data, server);
-    ctx.recordObservation(view);
-    if (!this.#isConfirmed) return view;
+    const view = ctx.view = this.#viewOf(data, server);
+    if (view.standing !== "confirmed") return view;
     const copy = this.#jobs.progress;
     const { unlogged } = this.#server;
     this.#reports.send({
@@ -538,34 +502,16 @@ export class Agent {
     return view;
   }
 
-  /**
-   * Updates the last view with the agent's own changes, without querying PostgreSQL. Returns it if it can be reused:
-   * right after a step that keeps it valid, while it is very recent, or for a pledge, which needs none.
-   *
-   * Measured over 7 failovers on two overloaded cores: an observation took 2.3 ms at least and 7.1 ms in the median.
-   * The winner skips three observations after steps (21 ms at the median) and usually one before its pledge (7 ms).
-   */
-  #recentView(): LocalView | null {
-    const ctx = this.#ctx;
-    const { isViewYoung } = ctx;
-    if (!ctx.view) return null;
-    const { data, server } = ctx.view;
-    // Closing has terminated all other sessions.
-    const isClosed = this.#files.rendered.hba === "closed" && "sessions" in server;
-    const view = ctx.view = this.#viewOf(data, isClosed ? { ...server, sessions: 0 } : server);
-    if (ctx.job) return null;
-    return ctx.isViewReusable || isViewYoung || isPledging(plan(ctx.state, view)) ? view : null;
-  }
-
   #viewOf(data: DataView, server: ServerView): LocalView {
     const ctx = this.#ctx;
     const { options, ports, state, saved, store, failures, job, nowMs } = ctx;
     this.#files.forgetMovedUpstream();
-    const { rendered, mayHaveBeenEmpty } = this.#files;
+    const { rendered, mayHaveBeenEmpty, hasDrift } = this.#files;
     // Only a round trip proves contact in mode off, where others act on this node's silence (R30), and on a closed
     // server, which may not have applied the end of its epoch yet (R28).
-    if (state.mode === "off" || rendered.hba === "closed" || rendered.hba === "closing") this.#askLeader(nowMs);
-    else if (ports.hasLeader()) this.#leaderSeenAtMs = nowMs;
+    const needsRoundTrip = state.mode === "off" || rendered.hba === "closed" || rendered.hba === "closing";
+    if (needsRoundTrip || this.#standing !== "confirmed") this.#askLeader();
+    if (!needsRoundTrip && ports.hasLeader()) this.#leaderSeenAtMs = nowMs;
     const since = this.#since;
     const { loginRefusal } = ctx.pg.status;
     const { phase } = state;
@@ -577,6 +523,12 @@ export class Agent {
       ...this.#jobs.view(),
       upgrade: this.#upgrading.view(),
       id: options.id,
+      standing: ports.isRemoved() ? "removed" : this.#standing,
+      isFirst: ctx.view === null,
+      hasDrift,
+      startedTask: this.#duties.startedTask,
+      restartedEpoch: this.#restartedEpoch,
+      isCheckpointAwaited: state.members.keys().some((id) => ports.reportOf(id)?.awaitsCheckpoint),
       saved,
       data,
       server,
@@ -610,22 +562,32 @@ export class Agent {
         nowMs,
       ),
       lostMs: 0,
+      stuckMs: 0,
     };
-    const isLost = primaryFailureOf(state, view) !== null;
-    const lostMs = since.lost.unchangedMs(isLost, nowMs);
-    return isLost ? { ...view, lostMs } : view;
+    return {
+      ...view,
+      lostMs: since.lost.trueMs(primaryFailureOf(state, view) !== null, nowMs),
+      stuckMs: since.stuck.trueMs(isStuck(state, view), nowMs),
+    };
   }
 
-  /** Confirms contact with the quorum, dated at the start of the request. */
-  #askLeader(nowMs: number): void {
-    const { ports, scope } = this.#ctx;
-    if (this.#isAskingLeader) return;
-    this.#isAskingLeader = true;
-    scope.spawn(() =>
-      ports.confirm().then(() => {
+  /** Asks for a read-index. It confirms the state (R15), and the contact with a quorum at the start of the request. */
+  #askLeader(): void {
+    const ctx = this.#ctx;
+    const { ports, nowMs } = ctx;
+    if (ports.isRemoved()) return;
+    ctx.startOnce("confirm", async () => {
+      try {
+        await ports.confirm();
         this.#leaderSeenAtMs = nowMs;
-      }, this.#ctx.debug).finally(() => this.#isAskingLeader = false)
-    );
+        if (this.#standing !== "confirmed") this.wake();
+        this.#standing = "confirmed";
+      } catch (error) {
+        if (this.#standing !== "unconfirmed") return;
+        this.#standing = "leaderless";
+        ctx.log("info", `Waiting for a leader: ${messageOf(error)}`);
+      }
+    });
   }
 }
 

@@ -12,11 +12,6 @@ const MIN_START_WEIGHT = 1 / 1024;
 export const OBSERVE_TIMEOUT_MS = 1000;
 /** The options of such a query. */
 export const BRIEFLY = { timeoutMs: OBSERVE_TIMEOUT_MS };
-/**
- * How long an observation counts as current. It keeps a waiting agent's observations apart: without it, each wake-up
- * would query PostgreSQL again.
- */
-const YOUNG_MS = 5;
 /** How long a late report is remembered. */
 const REMEMBERED_MS = 10_000;
 /** Lateness of at least this much is logged. */
@@ -37,13 +32,13 @@ export class Context {
   readonly failures: Failures;
   /** The latest observation of this node. */
   view: LocalView | null = null;
-  /** Whether the last step has left `view` valid, except for the agent's own changes. */
-  isViewReusable = false;
+  /** Counts the changes of the data directory that an observation may overlap. */
+  dataChanges = 0;
   /** The background job on the data directory. */
   job: Job | null = null;
   /** When this member was last open or streamed in an open epoch. */
   servedAtMs = -Infinity;
-  #observedAtMs = -Infinity;
+  readonly #running = new Set<string>();
 
   constructor(options: AgentOptions, machine: Machine, store: Store) {
     this.options = options;
@@ -85,23 +80,22 @@ export class Context {
     return server !== undefined && "unanswered" in server && server.unanswered === null;
   }
 
-  get isViewYoung(): boolean {
-    return this.nowMs - this.#observedAtMs < YOUNG_MS;
-  }
-
   /** The login for streaming, cloning and rewinding. */
   get login(): ReplicationLogin {
     return { replicationUser: roleName(this.options.id), replicationPassword: this.store.password.password };
   }
 
-  recordObservation(view: LocalView): void {
-    this.view = view;
-    this.#observedAtMs = this.nowMs;
+  /** Has a running observation repeated, and a new one made. */
+  dataChanged(): void {
+    this.dataChanges += 1;
+    this.waker.wake();
   }
 
-  expireView(): void {
-    this.isViewReusable = false;
-    this.#observedAtMs = -Infinity;
+  /** Starts background work, unless work of that name still runs. A failure is logged. */
+  startOnce(name: string, work: () => Promise<unknown>): void {
+    if (this.#running.has(name)) return;
+    this.#running.add(name);
+    this.scope.spawn(() => work().catch(this.warn).then(() => void this.#running.delete(name)));
   }
 
   /** Logs an error that does not fail a step. */
@@ -176,6 +170,12 @@ export class Stopwatch {
     if (value !== this.#value) this.#sinceMs = nowMs;
     this.#value = value;
     return nowMs - this.#sinceMs;
+  }
+
+  /** How long a condition has held; 0 if it does not. */
+  trueMs(holds: boolean, nowMs: number): number {
+    const ms = this.unchangedMs(holds, nowMs);
+    return holds ? ms : 0;
   }
 }
 

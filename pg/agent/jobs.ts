@@ -24,7 +24,6 @@ import {
   type CopyProgress,
   type DivergedWal,
   type DurableState,
-  isJobStale,
   isOpenPrimary,
   type Job,
   type LocalView,
@@ -97,10 +96,20 @@ export class Jobs {
 
   view(): Pick<
     LocalView,
-    "mustClone" | "mayDiscard" | "rewindFailed" | "mayFetchWal" | "replayedArchiveLsn" | "caughtUpLsn"
+    | "stall"
+    | "mayHaveOldData"
+    | "mustClone"
+    | "mayDiscard"
+    | "rewindFailed"
+    | "mayFetchWal"
+    | "replayedArchiveLsn"
+    | "caughtUpLsn"
   > {
-    const { ports, saved, state } = this.#ctx;
+    const { ports, saved, state, job, nowMs } = this.#ctx;
+    const isSourceLost = this.#sourceStandby !== null && !ports.isStreaming(this.#sourceStandby, job?.epoch ?? 0);
     return {
+      ...!this.#abort.signal.aborted && { stall: { ms: nowMs - this.#progressAtMs, isSourceLost } },
+      mayHaveOldData: this.#mayHaveOldData,
       replayedArchiveLsn: this.#replayed.epoch === newestEpoch(state) ? this.#replayed.lsn : 0,
       ...state.phase.kind === "sealing" && this.#caughtUp?.catchUp === state.phase.catchUp &&
         { caughtUpLsn: this.#caughtUp.lsn },
@@ -156,8 +165,7 @@ export class Jobs {
         this.#recordFailure(job, messageOf(error));
       }).finally(() => {
         ctx.job = this.progress = this.#sourceStandby = null;
-        ctx.expireView();
-        ctx.waker.wake();
+        ctx.dataChanged();
       })
     );
   }
@@ -188,15 +196,9 @@ export class Jobs {
     }
   }
 
-  /** Aborts a stalled clone or rewind (R29). `isOverruled` says that an operator has asked for a new clone. */
-  endStale(isOverruled = false): void {
-    const { job, ports, state, nowMs, log } = this.#ctx;
-    if (!job || this.#abort.signal.aborted) return;
-    const standby = this.#sourceStandby;
-    const isDoubted = isOverruled ||
-      standby !== null && (ports.isAgentLost(standby) || !ports.isStreaming(standby, job.epoch));
-    if (!isJobStale(state, job, nowMs - this.#progressAtMs, isDoubted)) return;
-    log("warning", `Ending a ${job.kind} that has stalled`);
+  /** Aborts a stalled clone or rewind (R29). */
+  abort(): void {
+    this.#ctx.log("warning", `Ending a ${this.#ctx.job?.kind} that has stalled`);
     this.#abort.abort();
   }
 
@@ -329,9 +331,7 @@ export class Jobs {
 
   /** Removes the replaced data in the background once the clone streams (R29). */
   dropOldData(): void {
-    const { job, server, pg, warn, scope } = this.#ctx;
-    // When a clone begins, the copy that it will set aside may still stream.
-    if (job || !this.#mayHaveOldData || server?.kind !== "standby" || !server.streaming) return;
+    const { pg, warn, scope } = this.#ctx;
     this.#mayHaveOldData = false;
     scope.spawn(() => this.#oldDataDropped = pg.data.dropOld().catch(warn));
   }
@@ -423,8 +423,8 @@ export class Jobs {
       await pg.wal.putWalFile(history);
     }
     for (const segment of segments) await pg.wal.putWalFile(segment);
-    // A save makes the agent repeat an observation that began before the last file was there (R12).
-    await store.update({});
+    // An observation that began before the last file was there must not pass for the seal (R12).
+    this.#ctx.dataChanged();
   }
 
   /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */

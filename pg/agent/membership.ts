@@ -36,7 +36,7 @@ export class MemberDuties {
   readonly #server: ServerControl;
   readonly #jobs: Jobs;
   /** The number of the last started task; 0 for none. */
-  #started = 0;
+  startedTask = 0;
   readonly #pending = new Stopwatch();
   /** Whether an operator has requested a new password. */
   #mustRotate = false;
@@ -67,30 +67,13 @@ export class MemberDuties {
     }
   }
 
-  /** The agent itself uses the socket, so only the other members would notice that PostgreSQL has an old address. */
-  async restartAtNewHost(): Promise<void> {
-    const { pg, ports, log, server, isAnswering, job, options: { id }, state: { phase, members } } = this.#ctx;
-    if (!isAnswering || job || phase.kind !== "open" && phase.kind !== "granted") return;
-    if (!(await pg.processes.postmaster())?.hasOldHost) return;
-    const why = "It was started with another host than listen in [postgresql] has";
-    if (server?.kind !== "primary" || phase.kind !== "open") return await this.#server.stop("fast", why);
-    if (members.get(id)?.order?.outcome === null) return;
-    // As a task, the restart of a primary is not taken for a failure.
-    const result = await ports.propose({ type: "order", id, kind: "restart", inPlace: true, atMs: ports.wallMs() });
-    if (result.kind === "refused") throw new Error(`PostgreSQL can't restart at its new address: ${result.why}`);
-    log("info", `Restarting PostgreSQL: ${why}`);
-  }
-
-  /** Runs the member's pending task. The agent must be between two steps. */
-  async runTask(): Promise<void> {
-    const { ports, job, options: { id }, state: { phase, members } } = this.#ctx;
-    const task = members.get(id)?.order;
-    if (!task || task.outcome !== null) return;
-    if (job) return this.#jobs.endStale(task.kind === "reinit" && task.number !== this.#started);
-    // Do not disturb a member during a change of primary.
-    if (phase.kind !== "open" || phase.handover) return;
+  /** Begins an operator's task, or reports its outcome. */
+  async runTask(task: MemberTask): Promise<void> {
+    const { ports, state, options: { id } } = this.#ctx;
+    // The step before this one may have taken long.
+    if (state.members.get(id)?.order !== task) return;
     const { number } = task;
-    const outcome = this.#started === number ? this.#isDone(task) && DONE : await this.#begin(task);
+    const outcome = this.startedTask === number ? this.#isDone(task) && DONE : await this.#begin(task);
     if (outcome) await ports.propose({ type: "fulfil", id, number, outcome });
   }
 
@@ -109,7 +92,7 @@ export class MemberDuties {
       if (!isHeld) return { done: false, why: MAY_HAVE_OWN_WAL };
     }
     log("info", `An operator asks for a ${kind}`);
-    this.#started = number;
+    this.startedTask = number;
     switch (kind) {
       case "reload":
         await pg.reload();

@@ -25,7 +25,6 @@ import {
   DISK_ROOM_BYTES,
   hasData,
   type LocalView,
-  type Logins,
   type PrimaryServer,
   type ServerView,
   type StandbyView,
@@ -73,8 +72,6 @@ export class Observer {
   readonly standby: Standby;
   readonly probe: WriteProbe;
   logical: Omit<SlotObservation, "slots" | "idleSlots"> = NO_LOGICAL_SLOTS;
-  /** The replication roles that may log in, and those that are connected. */
-  logins: Logins = { roles: new Map(), users: [] };
   /** Whether a promotion without hot standby runs, which restarts the server. */
   isRestarting = false;
   /** Whether the server is a standby with `hot_standby` off. */
@@ -84,7 +81,6 @@ export class Observer {
   /** The last answer, which may be of an earlier run of the server. */
   #seen: ServerObservation | null = null;
   #slots: readonly string[] = [];
-  #idleSlots: readonly string[] = [];
   #hungSinceMs: number | null = null;
   /** How long each member has not streamed from this primary, or has not moved although it is behind. */
   readonly #waits = new Map<MemberId, Stopwatch>();
@@ -94,6 +90,7 @@ export class Observer {
   #oldestLsn: Lsn | null = null;
   #oldestCheckedAtMs = -Infinity;
   #watchedPid = 0;
+  #hasOldHost = false;
 
   constructor(ctx: Context, files: ServerFiles, reports: Reports) {
     this.#ctx = ctx;
@@ -102,12 +99,13 @@ export class Observer {
     this.probe = new WriteProbe(ctx, reports);
   }
 
-  view(): Pick<LocalView, "slots" | "idleSlots" | "logins" | "isShutDownByHand"> {
+  view(): Pick<LocalView, "slots" | "idleSlots" | "logins" | "isShutDownByHand" | "hasOldHost"> {
     return {
       slots: this.#slots,
-      idleSlots: this.#idleSlots,
-      logins: this.logins,
+      idleSlots: this.#seen?.idleSlots ?? [],
+      logins: { roles: this.#seen?.replicationRoles ?? new Map(), users: this.#seen?.replicationUsers ?? [] },
       isShutDownByHand: this.#isShutDownByHand,
+      hasOldHost: this.#hasOldHost,
     };
   }
 
@@ -142,6 +140,7 @@ export class Observer {
       return { kind: "stopped", ...await this.#endOfIdleServer(0) };
     }
     const { pid } = postmaster;
+    this.#hasOldHost = postmaster.hasOldHost === true;
     // A refused connection would only fill the log of a server that is in recovery.
     if (!ctx.isAnswering && !postmaster.isForeign) {
       const outside = await status.viewFromOutside(pid);
@@ -160,8 +159,6 @@ export class Observer {
     if (seen.loadedAt !== this.#seen?.loadedAt) ctx.ports.configurationLoaded();
     this.#seen = this.logical = seen;
     this.#slots = seen.slots.filter(isSlotName).toSorted();
-    this.#idleSlots = seen.idleSlots;
-    this.logins = { roles: seen.replicationRoles, users: seen.replicationUsers };
     const lsn = seen.flushLsn ?? seen.replayLsn ?? 0;
     this.#files.recordDrift(seen.drift, lsn);
     const { nowMs } = ctx;
@@ -314,18 +311,13 @@ export class Observer {
     // deno-lint-ignore house/owned-work -- The postmaster may outlive this agent.
     pg.processes.waitForExit(pid).then(async (hasExited) => {
       if (!hasExited) return;
-      // During a step, the processes may be ones that the agent has just started. The loop will hit and log any error.
-      if (waker.isSleeping()) await this.endOrphans().catch(this.#ctx.debug);
+      const { job, view, state } = this.#ctx;
+      // During a step, the processes may be ones that the agent has just started.
+      if (waker.isSleeping() && !job && view && hasData(state, view)) {
+        await pg.processes.endOrphans().catch(this.#ctx.warn);
+      }
       waker.wake();
     });
-  }
-
-  /**
-   * Kills the children of a dead postmaster (R23), in any phase and even during a pause, if the data is this cluster's.
-   */
-  async endOrphans(): Promise<void> {
-    const { job, view, state, pg } = this.#ctx;
-    if (!job && view && hasData(state, view)) await pg.processes.endOrphans();
   }
 
   async observeData({ kind }: ServerView): Promise<DataView> {
@@ -361,12 +353,6 @@ export class Observer {
     } catch (error) {
       return { kind: "unusable", why: messageOf(error) };
     }
-  }
-
-  /** Records the slots that a step has set. */
-  recordSlots(slots: readonly string[]): void {
-    this.#slots = slots;
-    this.#idleSlots = this.#idleSlots.filter((one) => slots.includes(one));
   }
 
   /** Forgets the observations of a stopped server. */

@@ -167,7 +167,6 @@ type PeerAgentPorts = Pick<
   | "silentMsOf"
   | "reportOf"
   | "isStreaming"
-  | "awaitsCheckpoint"
   | "sourceOf"
   | "hasRoom"
   | "oldestLogOf"
@@ -187,7 +186,6 @@ export function peerAgentPorts(reports: AgentReports, state: () => ClusterState)
       const following = report(id)?.following;
       return following?.epoch === epoch && following.streaming;
     },
-    awaitsCheckpoint: (id) => report(id)?.awaitsCheckpoint === true,
     sourceOf(id, epoch): SourceView {
       const primary = report(id)?.primary;
       if (primary?.epoch !== epoch) return "unheard";

@@ -69,8 +69,6 @@ export interface AgentPorts {
   reportOf(id: MemberId): AgentReport | null;
   /** Whether a member reports that it streams from the primary of an epoch. */
   isStreaming(id: MemberId, epoch: Epoch): boolean;
-  /** Whether a member reports that its rewind waits for the primary's checkpoint (T17). */
-  awaitsCheckpoint(id: MemberId): boolean;
   /** The reported state of an epoch's primary. */
   sourceOf(id: MemberId, epoch: Epoch): SourceView;
   /** Whether the primary reports that it accepts this verifier's password. */

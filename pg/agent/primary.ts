@@ -22,7 +22,7 @@ import {
   sqlStateOf,
   TOO_MANY_CONNECTIONS,
 } from "../instance/mod.ts";
-import { awaitsStandbys, localEpoch, type LocalView, UNGRANTED, wantsCheckpoint } from "../policy/mod.ts";
+import { awaitsStandbys, localEpoch, type LocalView, UNGRANTED } from "../policy/mod.ts";
 import { BRIEFLY, type Context } from "./context.ts";
 import type { Observer } from "./observer.ts";
 import type { ServerControl, ServerParts } from "./server.ts";
@@ -64,7 +64,6 @@ export class Primary {
   #loweringFailed = 0;
   /** The epoch on whose timeline this primary has made a checkpoint. */
   #checkpointEpoch = 0;
-  #isCheckpointing = false;
   /** The last switchover whose checkpoint has finished, and the one whose checkpoint runs; 0 for none. */
   #checkpointed = 0;
   #checkpointingFor = 0;
@@ -170,14 +169,10 @@ export class Primary {
         `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/security.md`,
       );
     }
-    this.#observer.logins = {
-      roles: this.#ctx.server?.kind === "primary" ? members : this.#observer.logins.roles,
-      users: [],
-    };
   }
 
-  /** Promotes. The announcement, the next observation and a first try of the barrier then run concurrently. */
-  async promoteAndAnnounce(timeline: Timeline, observe: () => Promise<unknown>): Promise<void> {
+  /** Promotes. The announcement and a first try of the barrier then run concurrently. */
+  async promoteAndAnnounce(timeline: Timeline): Promise<void> {
     const promoted = this.#promote(timeline);
     const { rendered, mayHaveBeenEmpty } = this.#files;
     const rule = newestRule(this.#ctx.state);
@@ -187,7 +182,7 @@ export class Primary {
     const barrier = isInForce && this.commitBarrier(rule, false, promoted).catch(this.#ctx.debug);
     try {
       await promoted;
-      await Promise.all([this.announcePromotion(this.#ctx.saved.epoch, timeline), observe()]);
+      await this.announcePromotion(this.#ctx.saved.epoch, timeline);
     } finally {
       await barrier;
     }
@@ -375,26 +370,17 @@ export class Primary {
   }
 
   /** Makes the checkpoint that others need before they are rewound to this primary, beside all steps (T17). */
-  keepCheckpointed(): void {
-    const { options: { id }, ports, state, saved, view, scope } = this.#ctx;
-    if (this.#isCheckpointing || !view) return;
-    const isAwaited = state.members.keys().some((other) => other !== id && ports.awaitsCheckpoint(other));
-    if (!wantsCheckpoint(state, view, isAwaited)) return;
-    scope.spawn(() => this.#checkpointIn(saved.epoch, state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0));
-  }
-
-  async #checkpointIn(epoch: Epoch, delayMs: number): Promise<void> {
+  async checkpointTimeline(): Promise<void> {
     const ctx = this.#ctx;
-    this.#isCheckpointing = true;
+    const { epoch } = ctx.saved;
     try {
-      await ctx.pause(delayMs);
+      await ctx.pause(ctx.state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0);
       await ctx.pg.ensureCheckpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS });
       this.#checkpointEpoch = epoch;
       ctx.waker.wake();
     } catch (error) {
       ctx.log("info", `The checkpoint after the promotion failed and will be retried: ${messageOf(error)}`);
     }
-    this.#isCheckpointing = false;
   }
 }
 

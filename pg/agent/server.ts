@@ -1,8 +1,6 @@
 import { backoffMs, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   applicationName,
-  grantOf,
-  newestEpoch,
   PLACEHOLDER_LIST,
   SLOT_SYNC_MAJOR,
   slotName,
@@ -11,8 +9,8 @@ import {
   UNCOUNTED,
 } from "../cluster/mod.ts";
 import { admitsNoQuery, type Guard, type GuardOptions, hasCode } from "../instance/mod.ts";
-import type { ServerView, UnloggedReport, UpstreamMember } from "../policy/mod.ts";
-import { BRIEFLY, type Context, type Reports, Stopwatch } from "./context.ts";
+import type { PrimaryServer, StandbyServer, UnloggedReport, UpstreamMember } from "../policy/mod.ts";
+import { BRIEFLY, type Context, type Reports } from "./context.ts";
 import type { Observer } from "./observer.ts";
 import type { AgentOptions } from "./ports.ts";
 import type { ClusterParameters, ServerFiles } from "./server_files.ts";
@@ -39,15 +37,6 @@ const HOLD_TIMEOUT_MS = 6000;
 const HOLD_POLL_MS = 5;
 /** The report carries the progress of this node's own router. */
 const HOLD_REPORT_MS = 50;
-/** The interval between checks of the server log's size. */
-const LOG_INTERVAL_MS = 2000;
-/** The interval between checks that an outside start would yield a closed standby. */
-const CLOSED_INTERVAL_MS = 5000;
-/** The timeout of the check for settings below those of the primary. */
-const SHORTAGE_TIMEOUT_MS = 2000;
-
-/** How long a standby that has reached its new primary may take to stream. */
-const STUCK_MS = 3000;
 /** With more unlogged files, the report lists none, and routers must assume the worst. */
 const MAX_UNLOGGED_FILES = 1000;
 
@@ -86,13 +75,6 @@ export class ServerControl {
   /** The options of the last guard, as JSON. */
   #guardWanted: string | null = null;
   #guardExpectsBeats = false;
-  /** Infinite during a check. */
-  #logCheckedAtMs: number;
-  #closedCheckedAtMs: number;
-  /** Measures the epoch whose timeline the standby knows and does not follow. */
-  readonly #stuck = new Stopwatch();
-  /** The last epoch in which it was restarted for that. */
-  #restartedEpoch = 0;
   /** The starts with and without hot standby, since the server last answered at the end of its WAL. */
   #hotStarts = 0;
   #warmStarts = 0;
@@ -104,7 +86,6 @@ export class ServerControl {
     this.#parameters = parameters;
     this.#observer = observer;
     this.#reports = reports;
-    this.#logCheckedAtMs = this.#closedCheckedAtMs = ctx.nowMs;
   }
 
   get isHotStandbyDue(): boolean {
@@ -173,9 +154,8 @@ export class ServerControl {
   }
 
   /** Records a successful start. A rewound copy is then consistent. */
-  async noteStarted(server: ServerView): Promise<void> {
+  async noteStarted(server: StandbyServer | PrimaryServer): Promise<void> {
     const { failures, store } = this.#ctx;
-    if (server.kind !== "standby" && server.kind !== "primary") return;
     failures.startSucceeded();
     if (server.kind === "primary" || server.replayDone && !server.unanswered) this.#hotStarts = this.#warmStarts = 0;
     if (this.#parameters.isStartPending) await this.#parameters.prove();
@@ -315,75 +295,16 @@ export class ServerControl {
     this.#files.loaded({ upstream });
   }
 
-  /** Resumes a paused replay, and terminates the sessions that it waits for (R13, R40). */
+  /** Terminates the sessions that replay waits for, and gives it a moment (R13, R40). */
   async unblockReplay(): Promise<void> {
     const { pg, log, server, waker } = this.#ctx;
     if (server?.kind !== "standby") return;
-    if (!server.unanswered) await this.#observer.standby.resumeReplay();
     const sessions = server.isReplayBlocked ? await pg.sessions.endReplayBlockers(BRIEFLY) : 0;
     if (sessions > 0) {
       log("warning", "Terminated the sessions that blocked replay, because this standby is needed", { sessions });
     }
     const isLong = sessions > 0 || server.endLsn - server.replayLsn > 2 ** 20;
     await waker.sleep(isLong ? REPLAY_POLL_MS.long : REPLAY_POLL_MS.short);
-  }
-
-  /**
-   * A standby pauses replay if certain settings are below its primary's. A restart raises them to the values in
-   * pg_control (T30).
-   */
-  async restartWithPrimaryLimits(): Promise<void> {
-    const { server, pg } = this.#ctx;
-    const { standby } = this.#observer;
-    if (server?.kind !== "standby" || server.unanswered || !standby.takePauseCheck()) return;
-    const short = await pg.status.settingsBelowPrimary({ timeoutMs: SHORTAGE_TIMEOUT_MS });
-    if (short.length > 0) return await this.stop("fast", `The primary has higher values of ${short.join(", ")}`);
-    // Respect a manual pause while the standby streams. Without a stream, the pause would prevent reconnecting.
-    if (!server.streaming) await standby.resumeReplay();
-  }
-
-  /**
-   * Restarts a standby that would never stream, once in an epoch. One that has fetched the history of a failed takeover
-   * aims at that timeline, and refuses all that do not descend from it. One that has received invalid WAL reads it
-   * again and again, instead of asking for it. A start forgets both.
-   */
-  async restartIfStuck(): Promise<void> {
-    const { view, server, state, pg } = this.#ctx;
-    const grant = grantOf(state, newestEpoch(state));
-    const isStuck = grant?.promoted && view?.saved.upstream?.epoch === grant.epoch && server?.kind === "standby" &&
-      !server.streaming &&
-      (server.hasInvalidWal && !server.refused && view.source !== "unheard" ||
-        server.timeline < grant.timeline && await pg.wal.history(grant.timeline) !== null);
-    const stuckMs = this.#stuck.unchangedMs(isStuck ? grant.epoch : 0, this.#ctx.nowMs);
-    if (!isStuck || stuckMs < STUCK_MS || this.#restartedEpoch === grant.epoch || !server.replayDone) return;
-    this.#restartedEpoch = grant.epoch;
-    await this.stop("fast", `It does not follow timeline ${grant.timeline}`);
-  }
-
-  /**
-   * The periodic chores. They run between steps, because a reload during one could activate prepared files too early
-   * (R22).
-   */
-  async maintain(): Promise<void> {
-    const ctx = this.#ctx;
-    const { pg } = ctx;
-    // The next start must be that of a closed standby, whoever orders it (R25).
-    if (ctx.isUp && ctx.nowMs - this.#closedCheckedAtMs >= CLOSED_INTERVAL_MS) {
-      this.#closedCheckedAtMs = ctx.nowMs;
-      await pg.keepClosed();
-    }
-    if (ctx.isUp && ctx.ports.takeReloadRequest()) {
-      await pg.keepClosed();
-      await pg.reload({ settle: false });
-    }
-    if (ctx.nowMs - this.#logCheckedAtMs < LOG_INTERVAL_MS) return;
-    // In the background, because the disk may be slow.
-    this.#logCheckedAtMs = Infinity;
-    ctx.scope.spawn(() =>
-      pg.serverLog.rotate().catch(ctx.warn).then(() => {
-        this.#logCheckedAtMs = ctx.nowMs;
-      })
-    );
   }
 
   /**
@@ -414,13 +335,6 @@ export class ServerControl {
     const guard = this.#guard;
     this.#guard = this.#guardWanted = null;
     await guard?.release();
-  }
-
-  /** Starts a guard for a primary that an earlier agent left running. A standby needs none. */
-  async reconcileGuard(): Promise<void> {
-    const { server } = this.#ctx;
-    if (server?.kind === "primary") await this.holdGuard();
-    else if (server?.kind === "standby" && server.streaming) await this.releaseGuard();
   }
 
   beatGuard(): void {

@@ -158,16 +158,16 @@ export class ServerFiles {
   recordDrift(drift: readonly Drift[], lsn: Lsn): void {
     this.#drift = drift;
     this.#driftToLsn = lsn;
+    if (drift.length === 0) this.#driftFromLsn = lsn;
   }
 
-  /** Logs and reverts outside changes to owned settings, before a step overwrites them (R27). */
+  get hasDrift(): boolean {
+    return this.#drift.length > 0 && this.#ctx.nowMs - this.#writtenAtMs >= DRIFT_MS;
+  }
+
+  /** Logs and reverts outside changes to owned settings (R27). */
   async undoDrift(): Promise<void> {
-    const { nowMs, isAnswering, log } = this.#ctx;
-    if (this.#drift.length === 0) {
-      this.#driftFromLsn = this.#driftToLsn;
-      return;
-    }
-    if (nowMs - this.#writtenAtMs < DRIFT_MS || !isAnswering) return;
+    const { log } = this.#ctx;
     for (const { name, expected, actual } of this.#drift) {
       log("warning", `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`, {
         from: formatLsn(this.#driftFromLsn),
@@ -229,9 +229,7 @@ export class ClusterParameters {
   async reconcile(): Promise<void> {
     const ctx = this.#ctx;
     const newest = newestConfig(ctx.state);
-    if (!newest || ctx.job || ctx.view?.data.kind !== "present") return;
-    if (ctx.isUp && !ctx.isAnswering) return;
-    if (newest.version !== this.#version) await this.#apply(newest);
+    if (newest && newest.version !== this.#version) await this.#apply(newest);
     const isDue = (this.#isStale || this.#pendingPrimary.length > 0) &&
       ctx.nowMs - this.#queriedAtMs >= STATUS_INTERVAL_MS;
     if (ctx.isAnswering && isDue) await this.refreshStatus();
@@ -458,7 +456,6 @@ export class ClientRules {
       this.#mustReload = false;
       this.#inForce = ctx.pg.files.acceptedRules;
     }
-    if (ctx.view?.data.kind !== "present" || ctx.job) return;
     const { nowMs } = ctx;
     const wanted = wantedRules(ctx);
     const areRulesDue = (wanted.version !== this.#checkedVersion || nowMs >= this.#recheckAtMs) &&

@@ -1,5 +1,13 @@
 import { type Lsn, messageOf } from "../../base/mod.ts";
-import { type ClusterState, currentPrimary, hasCopy, newestRule, NO_SLOT_SETTINGS, slotName } from "../cluster/mod.ts";
+import {
+  type ClusterState,
+  currentPrimary,
+  type Epoch,
+  hasCopy,
+  newestRule,
+  NO_SLOT_SETTINGS,
+  slotName,
+} from "../cluster/mod.ts";
 import { type LocalView, type SlotFacts, supersededSlots, unsettledSlots, wantedSlotSettings } from "../policy/mod.ts";
 import { BRIEFLY, type Context, Stopwatch } from "./context.ts";
 import type { Observer } from "./observer.ts";
@@ -10,8 +18,6 @@ import type { ServerFiles } from "./server_files.ts";
 const HURRY_MS = 30_000;
 /** The shortest interval between two tries to hurry. */
 const HURRY_INTERVAL_MS = 400;
-/** The interval between two adjustments of the slots and of their limit. */
-const RETENTION_INTERVAL_MS = 2000;
 
 /** Looks after the failover slots (R35), and after the WAL that the members' slots keep (R41). */
 export class Slots {
@@ -23,22 +29,16 @@ export class Slots {
   #hurriedAtMs = -Infinity;
   /** The last logged error. */
   #fault: string | null = null;
-  #retainedAtMs: number;
 
   constructor({ ctx, files, observer }: ServerParts) {
     this.#ctx = ctx;
     this.#files = files;
     this.#observer = observer;
-    this.#retainedAtMs = ctx.nowMs;
   }
 
-  /**
-   * Keeps failover slots ready for a change of primary. It runs before every step, so consumers wait for the standbys
-   * of a new sync rule before its barrier. It never throws, because slots must not block a failover.
-   */
+  /** Keeps failover slots ready for a change of primary. It never throws, because slots must not block a failover. */
   async reconcileLogical(view: LocalView): Promise<void> {
-    const { isAnswering, ports, state, pg, log } = this.#ctx;
-    if (!isAnswering) return;
+    const { ports, state, pg, log } = this.#ctx;
     const { failoverSlots, slotSyncPid } = this.#observer.logical;
     const written = this.#files.written.slots ?? NO_SLOT_SETTINGS;
     const facts: SlotFacts = { local: failoverSlots, written, reportedBy: ports.logicalSlotsOf };
@@ -47,7 +47,6 @@ export class Slots {
       if (!written.syncs && slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGTERM");
       for (const name of supersededSlots(state, view, facts)) {
         await pg.sessions.dropSlot(name);
-        this.#ctx.expireView();
         log("info", `Dropped the logical slot ${name} of the former primary`);
       }
       const slots = wantedSlotSettings(state, view, facts);
@@ -79,15 +78,13 @@ export class Slots {
   }
 
   /** Moves the slots of members that stream elsewhere, and fits the limit of all slots to the disk. */
-  async retainWal(): Promise<void> {
-    const { options: { id }, pg, ports, nowMs, state, isAnswering, log } = this.#ctx;
-    if (nowMs - this.#retainedAtMs < RETENTION_INTERVAL_MS || state.phase.kind !== "open" || !isAnswering) return;
-    this.#retainedAtMs = nowMs;
+  async retainWal(epoch: Epoch): Promise<void> {
+    const { options: { id }, pg, ports, state, log } = this.#ctx;
     const positions = new Map<string, Lsn>();
     for (const other of state.members.keys()) {
       const report = ports.reportOf(other);
       const isOnHistory = other === currentPrimary(state)?.id ||
-        ports.isStreaming(other, state.phase.epoch) && report?.following?.upstream !== id;
+        ports.isStreaming(other, epoch) && report?.following?.upstream !== id;
       if (other !== id && isOnHistory && report?.position) positions.set(slotName(other), report.position.lsn);
     }
     try {

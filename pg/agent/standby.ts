@@ -1,13 +1,9 @@
 import { type Clock, type Lsn, nullIfMissing, type PortState, withDeadline, withTimeout } from "../../base/mod.ts";
-import { type Epoch, type MemberId, newestEpoch } from "../cluster/mod.ts";
+import { type Epoch, grantOf, type MemberId, newestEpoch } from "../cluster/mod.ts";
 import type { OutsideView, ServerObservation } from "../instance/mod.ts";
-import type { LocalView, StandbyServer, WalEnd } from "../policy/mod.ts";
+import type { StandbyServer, WalEnd } from "../policy/mod.ts";
 import { BRIEFLY, type Context } from "./context.ts";
 
-/** How long replay may be paused before the agent checks for insufficient settings. */
-const PAUSED_MS = 1000;
-/** How long after a grant a standby is urged to stream. */
-const HURRY_MS = 1000;
 /** How long to wait for a refusal. A timeout proves nothing. */
 const REFUSAL_TIMEOUT_MS = 50;
 
@@ -15,7 +11,7 @@ const REFUSAL_TIMEOUT_MS = 50;
 interface StandbySigns extends
   Pick<
     StandbyServer,
-    "receiver" | "streaming" | "isReplayBlocked" | "sessions" | "unanswered" | "replayLsn" | "timeline"
+    "receiver" | "streaming" | "isReplayBlocked" | "sessions" | "unanswered" | "replayLsn" | "timeline" | "pausedFor"
   > {
   readonly activity: UpstreamActivity | null;
   readonly receiveLsn: Lsn;
@@ -37,7 +33,6 @@ export class Standby {
   /** Whether the search for the end of WAL has more to read. */
   isReading = false;
   readonly #ctx: Context;
-  #pausedSinceMs: number | null = null;
   /** The startup process, if it waited for WAL. */
   #waitingPid: number | null = null;
   /** The last replay position that a query returned. */
@@ -51,15 +46,17 @@ export class Standby {
   }
 
   /** Builds the view of a standby from its answer. */
-  observe(postmaster: number, seen: ServerObservation): Promise<StandbyServer> {
+  async observe(postmaster: number, seen: ServerObservation): Promise<StandbyServer> {
     const { receiver, isReplayBlocked, sessions } = seen;
     const receiveLsn = seen.receiveLsn ?? 0;
     const replayLsn = seen.replayLsn ?? 0;
     const streaming = receiver?.status === "streaming";
-    this.#pausedSinceMs = seen.replayPaused ? this.#pausedSinceMs ?? this.#ctx.nowMs : null;
+    // If this query fails, the next observation asks again.
+    const pausedFor = seen.replayPaused && await this.#ctx.pg.status.settingsBelowPrimary(BRIEFLY).catch(() => null);
     this.#waitingPid = seen.startupWaits ? seen.startupPid : null;
     this.#replayLsn = seen.replayLsn;
-    return this.#viewOf(postmaster, {
+    return await this.#viewOf(postmaster, {
+      ...pausedFor && { pausedFor },
       // A walreceiver sets the time of its last message when it starts, so each attempt to connect would look like one.
       activity: receiver && receiver.status !== "connecting"
         ? { messageId: `${receiver.lastMessageAt} ${receiveLsn}`, agoMs: receiver.heardAgoMs ?? 0 }
@@ -102,7 +99,7 @@ export class Standby {
   }
 
   async #viewOf(postmaster: number, { activity, receiveLsn, doneLsn, ...signs }: StandbySigns): Promise<StandbyServer> {
-    const { saved, nowMs } = this.#ctx;
+    const { saved, state, pg, nowMs } = this.#ctx;
     const promoting = this.viewDuringPromotion(postmaster);
     if (promoting) return promoting;
     const { upstream } = this;
@@ -119,6 +116,10 @@ export class Standby {
     const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
     if (!streaming && !replayDone) upstream.recordReplaying(nowMs);
     upstream.recordActivity(activity, nowMs);
+    // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
+    const timeline = end?.timeline ?? signs.timeline;
+    const wanted = grantOf(state, saved.upstream?.epoch ?? 0)?.timeline ?? 0;
+    const ignoresHistory = !streaming && timeline < wanted && await pg.wal.history(wanted) !== null;
     return {
       ...signs,
       kind: "standby",
@@ -126,8 +127,8 @@ export class Standby {
       isEndKnown: end !== null,
       ...end && receiveLsn > end.lsn && { hasInvalidWal: true },
       replayDone,
-      // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
-      timeline: end?.timeline ?? signs.timeline,
+      timeline,
+      ...ignoresHistory && { ignoresHistory },
       silentMs: nowMs - upstream.messageAtMs,
       refused: saved.upstream !== null && upstream.recordPort(port),
       unreachedMs: streaming ? 0 : upstream.unreachedMs(nowMs),
@@ -153,7 +154,10 @@ export class Standby {
   viewDuringPromotion(postmaster: number): StandbyServer | null {
     const { server, state } = this.#ctx;
     const isPromoting = this.#promoting?.pid === postmaster && this.#promoting.epoch === newestEpoch(state);
-    return isPromoting && server?.kind === "standby" ? server : null;
+    if (!isPromoting || server?.kind !== "standby") return null;
+    // A promotion ends a pause.
+    const { pausedFor: _, ...resumed } = server;
+    return resumed;
   }
 
   /** From now on the standby counts as it was before, however long its promotion takes, until the epoch ends. */
@@ -166,36 +170,19 @@ export class Standby {
     return this.viewDuringPromotion((await this.#ctx.pg.processes.postmaster())?.pid ?? -1) !== null;
   }
 
-  /**
-   * Resumes a paused replay, which blocks any change of upstream (R12, T37). A pause caused by insufficient settings
-   * needs a restart instead (T30).
-   */
+  /** Resumes a replay that was paused by hand, which blocks any change of upstream (R12, T37). */
   async resumeReplay(): Promise<void> {
     const { pg, log } = this.#ctx;
-    if (this.#pausedSinceMs === null) return;
-    if ((await pg.status.settingsBelowPrimary(BRIEFLY)).length > 0) return;
     log("info", "Resuming the replay that somebody has paused");
     await pg.query("select pg_catalog.pg_wal_replay_resume()", [], BRIEFLY);
-    this.#pausedSinceMs = null;
-  }
-
-  /** Whether a paused replay is due for a check. If so, the wait for the next check begins. */
-  takePauseCheck(): boolean {
-    const { nowMs } = this.#ctx;
-    if (nowMs - (this.#pausedSinceMs ?? nowMs) < PAUSED_MS) return false;
-    this.#pausedSinceMs = nowMs;
-    return true;
   }
 
   /**
    * When the old timeline's stream ends, the startup process sleeps for up to `wal_retrieve_retry_interval` before it
    * asks for the new one, and the barrier waits as long. A signal ends that sleep.
    */
-  hurry({ server, saved, phaseMs }: LocalView): void {
-    const { state: { phase }, pg } = this.#ctx;
-    const isAwaited = phase.kind === "granted" && phaseMs < HURRY_MS && saved.upstream?.epoch === phase.epoch;
-    if (!isAwaited || server.kind !== "standby" || server.streaming) return;
-    if (this.#waitingPid !== null) pg.processes.signal(this.#waitingPid, "SIGHUP");
+  hurry(): void {
+    if (this.#waitingPid !== null) this.#ctx.pg.processes.signal(this.#waitingPid, "SIGHUP");
     this.#waitingPid = null;
   }
 
@@ -221,14 +208,12 @@ export class Standby {
     }
     if (ctx.saved.upstream !== upstream) return;
     this.upstream.messageAtMs = Math.max(this.upstream.messageAtMs, sentAtMs);
-    ctx.expireView();
     ctx.waker.wake();
   }
 
   /** Forgets the replay of a stopped server. */
   forget(): void {
-    this.#pausedSinceMs =
-      this.#waitingPid =
+    this.#waitingPid =
       this.#replayLsn =
       this.#promoting =
         null;

@@ -1,20 +1,11 @@
 import { messageOf, pause, present } from "../../base/mod.ts";
 import type { Epoch, MemberId, Programs, Upgrade, UpgradeCommand } from "../cluster/mod.ts";
-import {
-  type LocalView,
-  planUpgradeChore,
-  redactParameterValues,
-  stageOfWork,
-  type UpgradeView,
-  type UpgradeWork,
-} from "../policy/mod.ts";
+import { MAX_REMOVALS, redactParameterValues, stageOfWork, type UpgradeView, type UpgradeWork } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
 import type { ServerControl } from "./server.ts";
 
 /** The pause after failed work that nobody was told of. */
 const RETRY_MS = 5000;
-/** Then the files stay until the next upgrade, or a restart of the agent. */
-const MAX_REMOVALS = 3;
 
 type Outcome = UpgradeCommand extends infer Each ? Each extends unknown ? Omit<Each, "type" | "number" | "atMs"> : never
   : never;
@@ -23,8 +14,8 @@ type Outcome = UpgradeCommand extends infer Each ? Each extends unknown ? Omit<E
 export class Upgrading {
   readonly #ctx: Context;
   readonly #server: ServerControl;
-  #running: { readonly work: UpgradeWork; readonly number: number; readonly abort: AbortController } | null = null;
-
+  #running: UpgradeView["running"];
+  #abort = new AbortController();
   #failedRemovals = 0;
 
   constructor(ctx: Context, server: ServerControl) {
@@ -33,33 +24,21 @@ export class Upgrading {
   }
 
   view(): UpgradeView {
-    return { ...this.#ctx.pg.upgrade.view(), isBusy: this.#running !== null };
+    return { ...this.#ctx.pg.upgrade.view(), running: this.#running, failedRemovals: this.#failedRemovals };
   }
 
-  /** Ends work that is of no use any more, and begins the next chore. */
-  keepUp(view: LocalView): void {
-    const { state } = this.#ctx;
-    const running = this.#running;
-    if (running) {
-      const stage = stageOfWork(running.work);
-      const isOver = state.upgrade?.number !== running.number || state.upgrade.stage !== stage;
-      // Statistics are of use also after the operator has finished the upgrade.
-      const goesOn = stage === null || stage === "open" && state.upgrade?.stage === "finished";
-      if (isOver && !goesOn) running.abort.abort();
-      return;
-    }
-    const chore = planUpgradeChore(state, { ...view, upgrade: this.view() });
-    if (chore === "prepare") this.#failedRemovals = 0;
-    if (chore && (stageOfWork(chore) !== null || this.#failedRemovals < MAX_REMOVALS)) this.start(chore);
+  abort(): void {
+    this.#abort.abort();
   }
 
   start(work: UpgradeWork): void {
     const ctx = this.#ctx;
-    const abort = new AbortController();
+    const abort = this.#abort = new AbortController();
     const upgrade = present(ctx.state.upgrade ?? null, "an upgrade");
     const signal = AbortSignal.any([ctx.scope.signal, abort.signal]);
     const ownsData = stageOfWork(work) === "paused";
-    this.#running = { work, number: upgrade.number, abort };
+    this.#running = { work, number: upgrade.number };
+    if (work === "prepare") this.#failedRemovals = 0;
     if (ownsData) ctx.job = { kind: "upgrade", epoch: 0 };
     ctx.scope.spawn(() =>
       this.#run(work, upgrade, signal).catch(async (error) => {
@@ -71,10 +50,9 @@ export class Upgrading {
         const isTold = outcome && await this.#propose(upgrade, outcome).then(() => true, () => false);
         if (!isTold || work === "analyze") await pause(ctx.clock, RETRY_MS, signal);
       }).finally(() => {
-        this.#running = null;
+        this.#running = undefined;
         if (ownsData) ctx.job = null;
-        ctx.expireView();
-        ctx.waker.wake();
+        ctx.dataChanged();
       })
     );
   }

@@ -3,7 +3,7 @@ import { copy, grantedState, member, openState, rule } from "../../tests/kits/pg
 import { nextStepKind } from "../../tests/kits/pg/policy/plan_kit.ts";
 import { loginsOf, primaryServer, primaryTestView, testView } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, roleName } from "../cluster/mod.ts";
-import { plan } from "./plan.ts";
+import { nextStep } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
 import type { Logins } from "./view.ts";
 
@@ -43,12 +43,12 @@ Deno.test("roles are created before the barrier, and a failure does not block it
 
 Deno.test("the primary excludes a leaving member, and then reports that (R18)", () => {
   const view = primaryTestView({ logins: loginsOf(ALL) });
-  const step = plan(leaving(), view);
+  const step = nextStep(leaving(), view);
   assertEquals(step.kind === "set_logins" && [...step.members.keys()], [1, 2].map(roleName));
   const out = { ...view, logins: loginsOf([1, 2]) };
-  assertEquals(plan(leaving(), out), { kind: "set_slots", wanted: ["pgraft_2"] });
+  assertEquals(nextStep(leaving(), out), { kind: "set_slots", wanted: ["pgraft_2"] });
   const gone = { ...out, slots: ["pgraft_2"] };
-  assertEquals(plan(leaving(), gone), { kind: "propose", command: { type: "exclude", id: 3 } });
+  assertEquals(nextStep(leaving(), gone), { kind: "propose", command: { type: "exclude", id: 3 } });
   assertEquals(nextStepKind(leaving(true), gone), "idle");
 });
 

@@ -11,6 +11,7 @@ export * from "./local_copy.ts";
 export * from "./logical_slots.ts";
 export * from "./member_changes.ts";
 export * from "./plan.ts";
+export * from "./plan_chores.ts";
 export * from "./plan_primary.ts";
 export * from "./plan_sealing.ts";
 export * from "./planned_stop.ts";

@@ -1,17 +1,83 @@
 import { type ClusterPhase, type ClusterState, type Epoch, grantOf, isSameCopy, newestGrant } from "../cluster/mod.ts";
 import { hasData, idle, localCopy, stopBrokenServer, underWay } from "./local_copy.ts";
+import { planFirst, planRestart, planTask, planUpkeep } from "./plan_chores.ts";
 import { planFollowing } from "./plan_following.ts";
-import { planPrimary } from "./plan_primary.ts";
+import { isFenced, planPrimary } from "./plan_primary.ts";
 import { isShutDown, planSealing } from "./plan_sealing.ts";
 import { planUpgrade } from "./upgrade.ts";
-import type { AgentStep, LocalView } from "./view.ts";
+import { type AgentStep, isWaiting, type LocalView } from "./view.ts";
+
+/** All that an agent does between two observations. */
+export interface Plan {
+  /** The chores that go before every step. */
+  readonly first: readonly AgentStep[];
+  /** The next step, and the one after it if that needs no new observation. */
+  readonly steps: readonly [AgentStep, ...AgentStep[]];
+  /** The chores that are done only if the step waits or fails, so that no change of primary waits for them. */
+  readonly spare: readonly AgentStep[];
+}
 
 /**
- * Finds the next step that reconciles the local PostgreSQL with the replicated state. It keeps no state, so an agent
- * that crashes at any point resumes from what it observes. The caller must have confirmed the state with a read-index
+ * Plans what an agent does to its PostgreSQL, from the replicated state and one observation. It keeps no state, so an
+ * agent that crashes at any point resumes from what it observes.
+ */
+export function plan(state: ClusterState, view: LocalView): Plan {
+  if (view.standing !== "confirmed") {
+    const needsGuard = view.standing === "leaderless" && view.server.kind === "primary";
+    return { first: needsGuard ? [{ kind: "hold_guard" }] : [], steps: [planWithoutState(state, view)], spare: [] };
+  }
+  const step = planRestart(state, view) ?? nextStep(state, view);
+  const then = planAhead(state, view, step);
+  // A step may fail for as long as the configuration that cures it is not in force.
+  const needsUpkeep = isWaiting(step) || view.failures > 0 && state.phase.kind === "open";
+  return {
+    first: [...planFirst(state, view)],
+    steps: then ? [step, then] : [step],
+    // The task comes last: it may stop the server, which the upkeep takes to be running.
+    spare: [...needsUpkeep ? planUpkeep(state, view) : [], ...planTask(state, view)],
+  };
+}
+
+/**
+ * Until a read-index has succeeded, the state may be outdated (R15). A primary that was left running is still fenced
+ * when no standby confirms commits (R28).
+ */
+function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
+  const { standing, server, rendered } = view;
+  if (standing === "removed") {
+    // Clients would read stale data here. The data is kept.
+    const why = "This node was removed from the cluster";
+    return server.kind === "stopped" ? idle(why) : { kind: "stop", mode: "fast", why };
+  }
+  if (view.isFirst && mayStartUnconfirmed(state, view)) return { kind: "start" };
+  const isOpen = server.kind === "primary" && rendered.hba !== "closed";
+  return isOpen && isFenced(state, view)
+    ? { kind: "close", why: "no standby confirms commits and there is no Raft leader" }
+    : idle("Waiting for a leader");
+}
+
+/** Writes are down during a pledge and before a promotion. Their effect is certain, so no observation follows them. */
+function planAhead(state: ClusterState, view: LocalView, step: AgentStep): AgentStep | null {
+  const { saved, server, rendered } = view;
+  if (step.kind === "pledge") {
+    const next = nextStep(state, { ...view, saved: { ...saved, pledge: step.epoch } });
+    return next.kind === "stop" ? next : null;
+  }
+  if (step.kind !== "set_rule" || !step.rule || server.kind !== "standby") return null;
+  const next = nextStep(state, {
+    ...view,
+    saved: { ...saved, epoch: step.rule.epoch },
+    rendered: { ...rendered, hba: "closed", rule: step.rule.number },
+    server: { ...server, sessions: 0 },
+  });
+  return next.kind === "promote" ? next : null;
+}
+
+/**
+ * Finds the next step that brings the local PostgreSQL to its role. The state must have been confirmed with a read-index
  * since the process started (R15).
  */
-export function plan(state: ClusterState, view: LocalView): AgentStep {
+export function nextStep(state: ClusterState, view: LocalView): AgentStep {
   const { phase } = state;
   if (phase.kind === "unformed") return idle("Waiting for a member to make the database");
   if (phase.kind === "founding") return planFounding(phase, view);
@@ -37,7 +103,7 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
  * Whether PostgreSQL may start before the state is confirmed. A closed standby without an upstream confirms nothing,
  * whatever the cluster has decided meanwhile (R15, R25).
  */
-export function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
+function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
   // The old version must not start on files that the new one may have changed (R44).
   if (view.upgrade?.linked) return false;
   // After a clean shutdown there is nothing to recover, and recovery would empty the unlogged relations (R42).
@@ -49,7 +115,7 @@ export function mayStartUnconfirmed(state: ClusterState, view: LocalView): boole
  * A standby that disconnects next saves the pledge with that step, in one fsync. It reports no seal before that (R12).
  */
 function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentStep {
-  const next = plan(state, { ...view, saved: { ...view.saved, pledge: epoch } });
+  const next = nextStep(state, { ...view, saved: { ...view.saved, pledge: epoch } });
   return next.kind === "cut_upstream" && view.failures === 0 ? { ...next, pledge: epoch } : { kind: "pledge", epoch };
 }
 

@@ -3,7 +3,7 @@ import { copy, grantAt, grantedState, openState, rule } from "../../tests/kits/p
 import { EMPTY, nextStepKind, runPlan, STOPPED, UNUSABLE } from "../../tests/kits/pg/policy/plan_kit.ts";
 import { cutStandby, primaryServer, standby, testView, type ViewPatch } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState, GrantProof, SyncRule } from "../cluster/mod.ts";
-import { plan } from "./plan.ts";
+import { nextStep } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
 import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
@@ -27,7 +27,7 @@ function returning(server: StandbyServer, patch: ViewPatch = {}): LocalView {
 
 Deno.test("a prefix follows, and a diverged copy is rewound or cloned, decided by epochs (R29)", () => {
   const at = (lsn: number, patch: ViewPatch = {}): AgentStep =>
-    plan(followed({ rules: [] }), returning(cutStandby({ endLsn: lsn, replayLsn: lsn }), patch));
+    nextStep(followed({ rules: [] }), returning(cutStandby({ endLsn: lsn, replayLsn: lsn }), patch));
   assertEquals(at(100), { kind: "follow", epoch: 2, upstream: 2 });
   // It was the primary, so it can only have less if its disk has lost WAL (R38).
   assertEquals(at(99).kind, "clone");
@@ -59,8 +59,8 @@ Deno.test("a rewind does not wait for the barrier, and only a promoted server is
 Deno.test("a member that must be rewound waits until the primary has made a checkpoint (T17)", () => {
   const view = returning(cutStandby({ endLsn: 101, replayLsn: 101 }), { source: "promoted" });
   const waits = { kind: "await_checkpoint", source: 2 } as const;
-  assertEquals(plan(followed(), view), waits);
-  assertEquals(plan(grantedState(), view), waits);
+  assertEquals(nextStep(followed(), view), waits);
+  assertEquals(nextStep(grantedState(), view), waits);
   const told = reportOf(followed(), view);
   assertEquals([told.awaitsCheckpoint, told.state], [true, "running"]);
   // It is not given up before: it can still be sealed for the next epoch (R2, R12).
@@ -105,13 +105,13 @@ Deno.test("a member that comes back follows, and lets readers in only when it st
   assertEquals(nextStepKind(followed(), { ...waiting, server: standby() }), "open");
   const rendered = { ...waiting.rendered, hba: "open", rule: 7 } as const;
   const old = { ...waiting, rendered };
-  assertEquals(plan(followed(), old), { kind: "set_rule", rule: null });
+  assertEquals(nextStep(followed(), old), { kind: "set_rule", rule: null });
 });
 
 Deno.test("a standby drops the slots that keep WAL for nobody, but not that of a member that cascades from it", () => {
   const view = testView(3, { saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } }, idleSlots: ["pgraft_1"] });
   const state = followed();
-  assertEquals(plan(state, view), { kind: "set_slots", wanted: ["pgraft_2"] });
+  assertEquals(nextStep(state, view), { kind: "set_slots", wanted: ["pgraft_2"] });
   const members = new Map(
     [...state.members].map(([id, one]) => [id, { ...one, tags: { ...one.tags, cascadeFrom: id === 1 ? 3 : null } }]),
   );
@@ -179,7 +179,7 @@ Deno.test("an unresponsive server is stopped with the observed reason", () => {
     server: { kind: "hung", detail },
     saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
   });
-  assertEquals(plan(followed(), view), { kind: "stop", mode: "immediate", why: detail });
+  assertEquals(nextStep(followed(), view), { kind: "stop", mode: "immediate", why: detail });
 });
 
 Deno.test("a requested clone starts only while a primary is open (R21)", () => {
@@ -208,7 +208,7 @@ Deno.test("a copy is deleted before its clone only on request, if the open prima
   ];
   for (const [name, state, patch, expected] of cases) {
     const asked = { server: STOPPED, mustClone: true, mayDiscard: true, ruleMs: 5000 };
-    const step = plan(state, returning(cutStandby(), { ...asked, ...patch }));
+    const step = nextStep(state, returning(cutStandby(), { ...asked, ...patch }));
     assertEquals(step.kind === "clone" && step.discards ? "discard" : step.kind, expected, name);
   }
 });
@@ -259,7 +259,7 @@ Deno.test("a rewound copy streams from its source before it is consistent, and f
 Deno.test("a new copy is registered before it counts, whatever rules name the old one (R3)", () => {
   const view = returning(cutStandby(), { saved: { incarnation: 11 } });
   for (const state of [followed(), followed({ rules: [] }), grantedState()]) {
-    assertEquals(plan(state, view), {
+    assertEquals(nextStep(state, view), {
       kind: "propose",
       command: { type: "enter", id: 1, incarnation: 11, replaces: 10, epoch: 2 },
     });
@@ -293,7 +293,7 @@ const FOLLOWING = { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } };
 Deno.test("missing WAL comes from the archive, a window at a time, before anything is cloned (R41)", () => {
   const state = followed({ rules: [] });
   const lacking = { upstreamOldestLsn: 2 ** 30, mayFetchWal: true };
-  const at = (patch: ViewPatch): AgentStep => plan(state, testView(3, { saved: FOLLOWING, ...lacking, ...patch }));
+  const at = (patch: ViewPatch): AgentStep => nextStep(state, testView(3, { saved: FOLLOWING, ...lacking, ...patch }));
   const server = standby({ streaming: false });
   assertEquals(at({ server }), { kind: "fetch_wal", epoch: 2, fromLsn: 100, toLsn: 2 ** 30 });
   assertEquals(at({ server, mayFetchWal: false }).kind, "clone");
@@ -323,7 +323,7 @@ Deno.test("readers that block replay are ended only if the standby does not stre
 
 Deno.test("what a diverged copy holds follows from the proof of the grant (R38)", () => {
   const at = (proof: GrantProof, patch: ViewPatch = {}): AgentStep =>
-    plan(
+    nextStep(
       followed({ rules: [], grants: [grantAt(1), grantAt(2, { winner: copy(2), proof })] }),
       returning(cutStandby({ endLsn: 101, replayLsn: 101 }), { id: 3, saved: { incarnation: 30 }, ...patch }),
     );

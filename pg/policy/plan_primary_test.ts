@@ -17,7 +17,7 @@ import {
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { plan } from "./plan.ts";
+import { nextStep } from "./plan.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
 Deno.test("a primary that stopped waits for a new grant, paused or not (R24, R33)", () => {
@@ -36,11 +36,11 @@ Deno.test("a promotion without a grant is ended at once, paused or not (R33)", (
     const state = openState({ paused });
     // First it is noted that what it wrote is of no epoch (T27).
     const fresh = testView(2, { server: primaryServer() });
-    assertEquals(plan(state, fresh), { kind: "own", epoch: -1 });
+    assertEquals(nextStep(state, fresh), { kind: "own", epoch: -1 });
     const noted = testView(2, { server: primaryServer(), saved: { epoch: -1 } });
-    const follower = plan(state, noted);
+    const follower = nextStep(state, noted);
     assert(follower.kind === "stop" && follower.mode === "immediate");
-    const old = plan(grantedState({ paused }), testView(2, { server: primaryServer(), saved: { epoch: -1 } }));
+    const old = nextStep(grantedState({ paused }), testView(2, { server: primaryServer(), saved: { epoch: -1 } }));
     assert(old.kind === "stop" && old.mode === "immediate");
   }
 });
@@ -53,8 +53,8 @@ Deno.test("nothing opens before the barrier of the newest rule has passed (R20, 
   });
   const [, second] = grantedState().rules;
   assert(second);
-  assertEquals(plan(grantedState(), view), { kind: "barrier", rule: second, seeWaiting: false });
-  assertEquals(plan(grantedState(), { ...view, barrier: 2 }), { kind: "announce_opening", epoch: 2, rule: 2 });
+  assertEquals(nextStep(grantedState(), view), { kind: "barrier", rule: second, seeWaiting: false });
+  assertEquals(nextStep(grantedState(), { ...view, barrier: 2 }), { kind: "announce_opening", epoch: 2, rule: 2 });
   assertEquals(nextStepKind(grantedState(), { ...view, barrier: 1 }), "barrier");
   const newer = applyAccepted(grantedState(), {
     type: "propose_rule",
@@ -73,7 +73,7 @@ Deno.test("where the list may have been empty a commit is seen waiting before th
     mayHaveBeenEmpty: true,
     saved: { pledge: 2, epoch: 2, upstream: null },
   });
-  const step = plan(grantedState(), view);
+  const step = nextStep(grantedState(), view);
   assert(step.kind === "barrier" && step.seeWaiting);
   const alone = grantedState({ rules: [rule([], 0, { number: 2, epoch: 2, primary: copy(2) })] });
   assertEquals(nextStepKind(alone, view), "set_rule");
@@ -93,7 +93,7 @@ Deno.test("a changed rule is applied and passes a barrier before the others are 
   assertEquals(kinds, ["set_rule", "barrier", "retire_rules"]);
   assertEquals(end.rules, [next]);
   const ready = primaryTestView({ rendered: { hba: "open", rule: 2 }, barrier: 2 });
-  assertEquals(plan(state, ready), { kind: "retire_rules", epoch: 1, rule: next });
+  assertEquals(nextStep(state, ready), { kind: "retire_rules", epoch: 1, rule: next });
 });
 
 Deno.test("an isolated primary closes, and opens again when contact returns (R28)", () => {
@@ -118,7 +118,7 @@ Deno.test("a close that an earlier agent began is completed, and opening needs a
 
 Deno.test("a switchover's checkpoint is made once, while the primary keeps serving (R32)", () => {
   const state = applyAccepted(openState(), { type: "handover", epoch: 1, target: 2 });
-  assertEquals(plan(state, primaryTestView()), { kind: "checkpoint", handover: 1 });
+  assertEquals(nextStep(state, primaryTestView()), { kind: "checkpoint", handover: 1 });
   assertEquals(nextStepKind(state, primaryTestView({ checkpointed: 1 })), "idle");
   // Beside it, a rule is followed and a lonely primary closes itself (R6, R28).
   const during = primaryTestView({ checkpointingFor: 1 });
@@ -130,5 +130,5 @@ Deno.test("a switchover's checkpoint is made once, while the primary keeps servi
 Deno.test("a primary keeps slots for all other members, and none for those that left (T23)", () => {
   const state = openState({ members: membersById(member(1), member(2)) });
   const view = primaryTestView({ logins: loginsOf([1, 2]) });
-  assertEquals(plan(state, view), { kind: "set_slots", wanted: ["pgraft_2"] });
+  assertEquals(nextStep(state, view), { kind: "set_slots", wanted: ["pgraft_2"] });
 });

@@ -10,7 +10,7 @@ import {
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState, SyncRule } from "../cluster/mod.ts";
-import { plan } from "./plan.ts";
+import { nextStep } from "./plan.ts";
 import { isSealed } from "./plan_sealing.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
@@ -20,7 +20,7 @@ function planned(target: number | null = 2): ClusterState {
 
 Deno.test("the pledge comes before everything else in an attempt, also beside a job (R11, R12)", () => {
   // A standby's disconnection and pledge go into one write, unless that has failed.
-  assertEquals(plan(sealingState(), testView(2)), { kind: "cut_upstream", pledge: 2 });
+  assertEquals(nextStep(sealingState(), testView(2)), { kind: "cut_upstream", pledge: 2 });
   const views: readonly LocalView[] = [
     testView(2, { failures: 1 }),
     primaryTestView(),
@@ -29,7 +29,7 @@ Deno.test("the pledge comes before everything else in an attempt, also beside a 
     testView(3, { server: { kind: "hung", detail: "" } }),
   ];
   for (const view of views) {
-    assertEquals(plan(sealingState(), view), { kind: "pledge", epoch: 2 });
+    assertEquals(nextStep(sealingState(), view), { kind: "pledge", epoch: 2 });
   }
   const job = testView(3, { job: { kind: "clone", epoch: 1 }, saved: { pledge: 2 } });
   assertEquals(nextStepKind(sealingState(), job), "idle");
@@ -50,7 +50,7 @@ Deno.test("a standby ends its stream, and only then is there nothing to do (R12,
 
 Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", () => {
   const at = (server: LocalView["server"], state = sealingState()): AgentStep =>
-    plan(state, primaryTestView({ server, saved: { pledge: 2 } }));
+    nextStep(state, primaryTestView({ server, saved: { pledge: 2 } }));
   assertEquals(at(primaryServer()), { kind: "stop", mode: "immediate", why: "Epoch 2 begins" });
   assertEquals(at(STOPPED), { kind: "start" });
   assertEquals(at(cutStandby()).kind, "idle");
@@ -62,7 +62,7 @@ Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", ()
 
 Deno.test("a switchover shuts the primary down cleanly, and standbys wait a while for that (R32, T25)", () => {
   const old = (phaseMs: number, server: LocalView["server"]): AgentStep =>
-    plan(planned(), primaryTestView({ phaseMs, server, saved: { pledge: 2 } }));
+    nextStep(planned(), primaryTestView({ phaseMs, server, saved: { pledge: 2 } }));
   const modeOf = (step: AgentStep): string => step.kind === "stop" ? step.mode : step.kind;
   assertEquals(modeOf(old(4999, primaryServer())), "fast");
   assertEquals(modeOf(old(5000, primaryServer())), "immediate");
@@ -117,9 +117,9 @@ Deno.test("a member takes what it lacks from a sealed one, and seals again (R14,
     nextStepKind(state, at(80, { server: standby(), saved: { upstream: { id: 1, epoch: 1 } } })),
     "cut_upstream",
   );
-  assertEquals(plan(state, at(80)), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 80 });
+  assertEquals(nextStep(state, at(80)), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 80 });
   // A record may be longer than what has arrived.
-  assertEquals(plan(state, at(80, { caughtUpLsn: 120 })), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 120 });
+  assertEquals(nextStep(state, at(80, { caughtUpLsn: 120 })), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 120 });
   const [caughtUp, diverged, other] = [at(150, { saved: { epoch: 2 } }), at(100), at(80, {}, 3)];
   assertEquals([at(80), caughtUp, diverged, other].map((view) => isSealed(state, view)), [false, true, true, true]);
 });

@@ -14,7 +14,7 @@ import {
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { plan } from "./plan.ts";
+import { nextStep } from "./plan.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
 Deno.test("a standby seals, wins, and is closed and has replayed before it promotes (R12, R19, R20)", () => {
@@ -74,7 +74,7 @@ Deno.test("a takeover resumes from wherever the agent died (R15)", () => {
   });
   let state = granted;
   for (let i = 0; i < 30; i += 1) {
-    const step = plan(state, view);
+    const step = nextStep(state, view);
     if (step.kind === "idle") break;
     // The agent is a new one, which has rendered nothing and passed no barrier itself.
     const again = { ...view, rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] };
@@ -100,7 +100,7 @@ Deno.test("a promotion waits for each of its preconditions (R13, R19)", () => {
       saved: { ...ready.saved, ...patch.saved },
       rendered: { ...ready.rendered, ...patch.rendered },
     });
-  assertEquals(plan(granted, ready), { kind: "promote", timeline: 3 });
+  assertEquals(nextStep(granted, ready), { kind: "promote", timeline: 3 });
   assertEquals(at({ saved: { upstream: { id: 1, epoch: 1 } } }), "cut_upstream");
   assertEquals(at({ server: cutStandby({ receiver: true }) }), "cut_upstream");
   assertEquals(at({ slots: [] }), "set_slots");

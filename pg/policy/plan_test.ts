@@ -17,7 +17,7 @@ import {
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterPhase, type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
-import { plan } from "./plan.ts";
+import { nextStep } from "./plan.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
 function founding(founder: number, attempt = 1): ClusterState {
@@ -27,7 +27,7 @@ function founding(founder: number, attempt = 1): ClusterState {
 
 Deno.test("the founder creates and announces the database, and the others wait (R34)", () => {
   const at = (id: number, patch: ViewPatch = {}): AgentStep =>
-    plan(
+    nextStep(
       founding(1, 3),
       testView(id, {
         data: EMPTY,
@@ -58,7 +58,7 @@ Deno.test("a database that is adopted is never moved, wherever its adoption was 
       ...patch,
       saved: { incarnation: null, upstream: null, pledge: 0, ...patch.saved },
     });
-  const at = (id: number, patch: ViewPatch = {}): AgentStep => plan(founding(1, 3), view(id, patch));
+  const at = (id: number, patch: ViewPatch = {}): AgentStep => nextStep(founding(1, 3), view(id, patch));
   assertEquals(at(1), { kind: "adopt", attempt: 3 });
   assertEquals(at(2).kind, "idle");
   assertEquals(at(1, { saved: { adopted: "9" } }).kind, "adopt");
@@ -99,8 +99,8 @@ Deno.test("an empty member takes the programs of the primary's version before it
   const open = openState();
   const state = { ...open, members: new Map([...open.members].map(([id, one]) => [id, { ...one, version: "18.6" }])) };
   const switches = (major: number, patch: ViewPatch): boolean => {
-    const upgrade = { major, linked: null, isStaged: false, hasFormer: false, isBusy: false };
-    return plan(state, { ...testView(2, { server: STOPPED, ...patch }), upgrade }).kind === "use_programs";
+    const upgrade = { major, linked: null, isStaged: false, hasFormer: false };
+    return nextStep(state, { ...testView(2, { server: STOPPED, ...patch }), upgrade }).kind === "use_programs";
   };
   assertEquals([switches(17, { data: EMPTY }), switches(18, { data: EMPTY }), switches(17, {})], [true, false, false]);
 });

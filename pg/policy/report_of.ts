@@ -15,7 +15,7 @@ import {
   lacksRoomForWal,
   localEpoch,
 } from "./local_copy.ts";
-import { plan } from "./plan.ts";
+import { nextStep } from "./plan.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
 import type { AgentReport, FollowReport, InstanceState, PrimaryReport, TroubleCode } from "./report.ts";
@@ -48,7 +48,7 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
   const isOut = phase.kind === "sealing" && !planUpgrade(state, view) &&
     (sealed || (blank && saved.pledge >= phase.epoch));
   const loss = primaryFailureOf(state, view);
-  const step = plan(state, view);
+  const step = nextStep(state, view);
   const trouble = troubleOf(view, step);
   return {
     id,

@@ -31,6 +31,8 @@ const LINK_PATIENCE_MS = 15_000;
 const OPENING_PATIENCE_MS = 15_000;
 /** pg_upgrade keeps the machines busy, and a member that is given up too soon costs a clone or the whole pause. */
 const SILENT_TIMEOUTS = 3;
+/** After so many failed removals, the files stay until the next upgrade, or a restart of the agent. */
+export const MAX_REMOVALS = 3;
 
 /** The leader's next command for an upgrade, if any. */
 export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeCommand | null {
@@ -134,7 +136,7 @@ function planPause(upgrade: Upgrade, own: UpgradeView, view: LocalView): AgentSt
       command: { type: "upgrade", number, atMs: 0, step: "linked", copy, systemId: own.linked },
     };
   }
-  if (copy && hasCopy(linked, copy) || leftOut.includes(id) || own.isBusy) return underWay("upgrade");
+  if (copy && hasCopy(linked, copy) || leftOut.includes(id) || own.running) return underWay("upgrade");
   if (server.kind === "stopped") {
     return isPrimary ? work("upgrade") : systemId === null ? underWay("upgrade") : work("link");
   }
@@ -147,16 +149,25 @@ function planPause(upgrade: Upgrade, own: UpgradeView, view: LocalView): AgentSt
 }
 
 /** Work beside the serving PostgreSQL: the preparation, the statistics, and the removal of what is no longer needed. */
-export function planUpgradeChore(state: ClusterState, view: LocalView): UpgradeWork | null {
+export function planUpgradeChore(state: ClusterState, view: LocalView): AgentStep | null {
   const own = view.upgrade;
   const upgrade = activeUpgrade(state);
-  if (!own || own.isBusy || view.job) return null;
-  if (upgrade?.stage === "preparing") return upgrade.prepared.includes(view.id) ? null : "prepare";
+  if (own?.running) return isOfUse(state, own.running) ? null : { kind: "abort_upgrade_work" };
+  if (!own || view.job) return null;
+  if (upgrade?.stage === "preparing") return upgrade.prepared.includes(view.id) ? null : work("prepare");
   if (upgrade && isUncommitted(upgrade) || planUpgrade(state, view)) return null;
-  if (own.isStaged) return "discard";
-  if (!upgrade) return own.hasFormer ? "drop_former" : null;
+  const mayRemove = (own.failedRemovals ?? 0) < MAX_REMOVALS;
+  if (own.isStaged) return mayRemove ? work("discard") : null;
+  if (!upgrade) return own.hasFormer && mayRemove ? work("drop_former") : null;
   const isOpen = view.server.kind === "primary" && view.rendered.hba === "open";
-  return isOpen && awaitsAnalysis(upgrade) ? "analyze" : null;
+  return isOpen && awaitsAnalysis(upgrade) ? work("analyze") : null;
+}
+
+function isOfUse({ upgrade }: ClusterState, { work, number }: NonNullable<UpgradeView["running"]>): boolean {
+  const stage = stageOfWork(work);
+  // Statistics are of use also after the operator has finished the upgrade.
+  if (stage === null || stage === "open" && upgrade?.stage === "finished") return true;
+  return upgrade?.number === number && upgrade.stage === stage;
 }
 
 /** The stage in which work is of use; null if it always is. */

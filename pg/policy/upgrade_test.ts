@@ -26,7 +26,7 @@ import type { Observation } from "./report.ts";
 import { decideUpgrade, planUpgrade, planUpgradeChore } from "./upgrade.ts";
 import type { UpgradeView } from "./view.ts";
 
-const NOTHING: UpgradeView = { major: 15, isStaged: false, linked: null, hasFormer: false, isBusy: false };
+const NOTHING: UpgradeView = { major: 15, isStaged: false, linked: null, hasFormer: false };
 const LINKED: UpgradeView = { ...NOTHING, isStaged: true, linked: "8000" };
 
 Deno.test("the leader commits with enough standbys, and otherwise waits or gives up (R44)", () => {
@@ -89,7 +89,7 @@ Deno.test("an agent takes the step that its files and the stage call for (R44)",
 
 Deno.test("a new directory is removed only when it can't be needed (R44)", () => {
   const failed = applyAccepted(linkedState(1, 2), upgradeStep({ step: "fail", why: "" }));
-  const table: [ClusterState, id: number, string | null][] = [
+  const table: [ClusterState, id: number, "discard" | null][] = [
     [linkedState(1, 2), 2, null],
     [committedUpgradeState(), 2, null],
     [committedUpgradeState(), 3, null],
@@ -98,7 +98,7 @@ Deno.test("a new directory is removed only when it can't be needed (R44)", () =>
   const chores = table.map(([state, id]) =>
     planUpgradeChore(state, testView(id, { server: STOPPED, upgrade: LINKED }))
   );
-  assertEquals(chores, table.map((row) => row[2]));
+  assertEquals(chores, table.map(([, , work]) => work && { kind: "upgrade_work", work }));
 });
 
 Deno.test("only the kept copy ends a rollback, and the history says that commits were given up (R44)", () => {

@@ -7,12 +7,12 @@ import type {
   Epoch,
   EpochEndReason,
   MemberId,
+  MemberTask,
   Programs,
   SyncRule,
   Timeline,
 } from "../cluster/mod.ts";
-import type { TroubleCode } from "./report.ts";
-import type { ConfigReport, StandbyView } from "./report.ts";
+import type { ConfigReport, StandbyView, TroubleCode } from "./report.ts";
 
 /** The member and epoch that a standby is configured to stream from. */
 export interface UpstreamMember {
@@ -144,6 +144,10 @@ export interface StandbyServer {
   readonly replayLsn: Lsn;
   /** Set if it has received more than its whole records. PostgreSQL never asks for those bytes again. */
   readonly hasInvalidWal?: true;
+  /** Set if it has the history file of its epoch's timeline, and is still on an earlier one without a stream. */
+  readonly ignoresHistory?: true;
+  /** Set while replay is paused: the settings that are below the primary's, or none for a pause by hand. */
+  readonly pausedFor?: readonly string[];
   /** Whether replay has reached `endLsn`. */
   readonly replayDone: boolean;
   /** Whether replay waits for sessions that conflict with it. */
@@ -238,8 +242,10 @@ export interface UpgradeView {
   readonly linked: string | null;
   /** Whether the old version's files are still beside the data. */
   readonly hasFormer: boolean;
-  /** Whether work runs in the background, or has just failed. */
-  readonly isBusy: boolean;
+  /** The work that runs in the background or has just failed, and the number of its upgrade. */
+  readonly running?: { readonly work: UpgradeWork; readonly number: number } | undefined;
+  /** How often the removal of files has failed since the last preparation. */
+  readonly failedRemovals?: number;
 }
 
 /** Work of a major upgrade. It runs in the background, and proposes its result itself. */
@@ -248,13 +254,27 @@ export type UpgradeWork = "prepare" | "upgrade" | "link" | "analyze" | "discard"
 /** The state of the local PostgreSQL: the only input of {@linkcode plan} besides the replicated state. */
 export interface LocalView {
   readonly id: MemberId;
+  /** Whether a read-index has succeeded since the process started (R15). It is `leaderless` once one has failed. */
+  readonly standing: "unconfirmed" | "leaderless" | "confirmed" | "removed";
+  /** Whether this is the agent's first observation. */
+  readonly isFirst: boolean;
   readonly saved: DurableState;
   readonly data: DataView;
   /** Whether the data directory holds an existing database for the cluster to adopt. */
   readonly adopts?: boolean;
   readonly server: ServerView;
   readonly rendered: RenderedState;
+  /** Whether settings that the agent owns have differed from its files for longer than a reload takes (R27). */
+  readonly hasDrift: boolean;
+  /** Whether PostgreSQL was started with another host than the node's file has. */
+  readonly hasOldHost: boolean;
   readonly job: Job | null;
+  /** How long the job has made no progress, and whether its source is a standby that no longer streams. */
+  readonly stall?: { readonly ms: number; readonly isSourceLost: boolean };
+  /** Whether data that a clone has replaced may still exist. */
+  readonly mayHaveOldData: boolean;
+  /** The number of the operator's task that was started last; 0 for none. */
+  readonly startedTask: number;
   readonly upgrade?: UpgradeView;
   /** The sync rule whose barrier has passed since PostgreSQL started; 0 for none. */
   readonly barrier: number;
@@ -267,6 +287,8 @@ export interface LocalView {
   readonly isShutOut: boolean;
   /** The epoch in which a checkpoint was made here since the promotion; 0 for none. */
   readonly checkpointEpoch: Epoch;
+  /** Whether another member waits for that checkpoint. */
+  readonly isCheckpointAwaited: boolean;
   /** The switchover whose checkpoint is done. */
   readonly checkpointed: number;
   /** The switchover whose checkpoint is running; 0 for none. */
@@ -325,6 +347,9 @@ export interface LocalView {
   readonly ruleMs: number;
   /** How long ago the primary's failure was first observed. */
   readonly lostMs: number;
+  /** How long this standby has been stuck, and the last epoch in which it was restarted for that. */
+  readonly stuckMs: number;
+  readonly restartedEpoch: Epoch;
 }
 
 /** The WAL that a copy has beyond the cluster's history. */
@@ -381,7 +406,7 @@ export type AgentStep =
   /** Copies the next WAL that a sealed member has beyond this copy, within the attempt for `epoch` (R16). */
   | { readonly kind: "catch_up"; readonly epoch: Epoch; readonly catchUp: CatchUp; readonly fromLsn: Lsn }
   /** Admits only pgraft and replication connections, and terminates all other sessions (R22). */
-  | { readonly kind: "close" }
+  | { readonly kind: "close"; readonly why?: string }
   /** Lets pgraft's OS user log in as any role, on a primary that can't open (R22). */
   | { readonly kind: "admit_repair" }
   | { readonly kind: "open" }
@@ -394,7 +419,7 @@ export type AgentStep =
     /** Maps each role to its password verifier. */
     readonly members: ReadonlyMap<string, string>;
   }
-  /** Resumes a paused replay, and terminates the sessions that block it (R13, R40). */
+  /** Terminates the sessions that block replay (R13, R40). */
   | { readonly kind: "unblock_replay" }
   /** Copies WAL that the upstream no longer has from the archive into `pg_wal` (R41). */
   | {
@@ -432,15 +457,36 @@ export type AgentStep =
     readonly lost: DivergedWal | null;
     /** Set if the old copy is deleted first. */
     readonly discards?: true;
-  };
+  }
+  /** Stops a standby that would never stream, once in an epoch. */
+  | { readonly kind: "stop_stuck"; readonly epoch: Epoch }
+  /** Records a successful start. A rewound copy is then consistent. */
+  | { readonly kind: "note_started"; readonly server: StandbyServer | PrimaryServer }
+  /** Moves the slots of members that stream elsewhere, and fits the limit of all slots to the disk (R41). */
+  | { readonly kind: "retain_wal"; readonly epoch: Epoch }
+  /** Deletes the data that a clone has replaced, now that the clone streams (R29). */
+  | { readonly kind: "drop_old_data"; readonly upstream: MemberId }
+  | { readonly kind: "run_task"; readonly task: MemberTask }
+  | { readonly kind: Chore };
 
-/** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
-export const KEEPS_VIEW: readonly AgentStep["kind"][] = ["pledge", "own", "set_rule", "set_slots", "close"];
-
-/** Whether the step writes the pledge, which needs no fresh observation. */
-export function isPledging(step: AgentStep): boolean {
-  return step.kind === "pledge" || step.kind === "cut_upstream" && step.pledge !== undefined;
-}
+/** The steps that need no arguments, and do nothing if there is nothing to do. */
+type Chore =
+  | "abort_job"
+  | "abort_upgrade_work"
+  | "checkpoint_timeline"
+  | "end_orphans"
+  | "undo_drift"
+  | "tend_logical_slots"
+  | "resume_replay"
+  | "hurry_stream"
+  | "hold_guard"
+  | "release_guard"
+  | "renew_login"
+  | "apply_parameters"
+  | "apply_hba"
+  | "keep_closed"
+  | "reload_if_asked"
+  | "rotate_log";
 
 /** Whether the step only waits for the next observation. */
 export function isWaiting({ kind }: AgentStep): boolean {

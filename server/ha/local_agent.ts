@@ -161,7 +161,7 @@ export class LocalAgent {
 
   /** Makes the agent report at once. */
   report(): void {
-    this.#running?.agent.report();
+    this.#running?.agent.wake();
   }
 
   settingsChanged(): void {

@@ -1,10 +1,10 @@
 import type { ClusterState } from "../../../../pg/cluster/mod.ts";
-import { type AgentStep, isWaiting, type LocalView, plan } from "../../../../pg/policy/mod.ts";
+import { type AgentStep, isWaiting, type LocalView, nextStep } from "../../../../pg/policy/mod.ts";
 import { applyAccepted, copy } from "../cluster/state_kit.ts";
 import { cutStandby, primaryServer } from "./policy_kit.ts";
 
 export function nextStepKind(state: ClusterState, view: LocalView): AgentStep["kind"] {
-  return plan(state, view).kind;
+  return nextStep(state, view).kind;
 }
 
 /** An empty data directory. */
@@ -114,7 +114,7 @@ export interface PlanRun {
 export function runPlan(state: ClusterState, view: LocalView): PlanRun {
   const kinds: string[] = [];
   for (let i = 0; i < 30; i += 1) {
-    const step = plan(state, view);
+    const step = nextStep(state, view);
     if (isWaiting(step)) {
       return { kinds, view, state };
     }

@@ -1,0 +1,100 @@
+/**
+ * The parts of a plan that do not depend on the member's role.
+ *
+ * @module
+ */
+import { type ClusterState, grantOf, newestEpoch } from "../cluster/mod.ts";
+import { hasData, isJobStale, wantsCheckpoint } from "./local_copy.ts";
+import { planUpgradeChore } from "./upgrade.ts";
+import type { AgentStep, LocalView } from "./view.ts";
+
+/** How long a standby that has reached its new primary may take to stream. */
+const STUCK_MS = 3000;
+/** How long after a grant a standby is urged to stream. */
+const HURRY_MS = 1000;
+
+/** Stops a standby that only a new start brings further. */
+export function planRestart(state: ClusterState, view: LocalView): AgentStep | null {
+  const { server, stuckMs, restartedEpoch } = view;
+  if (server.kind !== "standby") return null;
+  // It has paused its replay. A start raises these settings to the values in pg_control (T30).
+  if (server.pausedFor?.length) {
+    return { kind: "stop", mode: "fast", why: `The primary has higher values of ${server.pausedFor.join(", ")}` };
+  }
+  const epoch = newestEpoch(state);
+  return stuckMs >= STUCK_MS && restartedEpoch !== epoch && server.replayDone ? { kind: "stop_stuck", epoch } : null;
+}
+
+/**
+ * Whether a standby would never stream. One that has fetched the history of a failed takeover aims at that timeline,
+ * and refuses all that do not descend from it. One that has received invalid WAL reads it again and again, instead of
+ * asking for it. A start forgets both.
+ */
+export function isStuck(state: ClusterState, { saved, server, source }: LocalView): boolean {
+  const grant = grantOf(state, newestEpoch(state));
+  if (!grant?.promoted || saved.upstream?.epoch !== grant.epoch) return false;
+  if (server.kind !== "standby" || server.streaming) return false;
+  return server.ignoresHistory === true || server.hasInvalidWal === true && !server.refused && source !== "unheard";
+}
+
+export function* planFirst(state: ClusterState, view: LocalView): Generator<AgentStep> {
+  const { id, server, job, stall } = view;
+  const member = state.members.get(id);
+  const task = member?.order;
+  const isOverruled = task?.kind === "reinit" && task.outcome === null && task.number !== view.startedTask;
+  if (job && stall && isJobStale(state, job, stall.ms, stall.isSourceLost || isOverruled)) yield { kind: "abort_job" };
+  const upgradeChore = planUpgradeChore(state, view);
+  if (upgradeChore) yield upgradeChore;
+  if (wantsCheckpoint(state, view, view.isCheckpointAwaited)) yield { kind: "checkpoint_timeline" };
+  // In any phase, and even during a pause (R23). The processes of a member that is kept stopped may be the operator's.
+  if (server.kind === "leftovers" && !job && hasData(state, view) && !member?.stopped) yield { kind: "end_orphans" };
+  if (server.kind !== "standby" && server.kind !== "primary") return;
+  yield { kind: "note_started", server };
+  if (server.unanswered) return;
+  // Before a step overwrites them (R27).
+  if (view.hasDrift) yield { kind: "undo_drift" };
+  // Consumers wait for the standbys of a new sync rule before its barrier (R35).
+  yield { kind: "tend_logical_slots" };
+  // A pause by hand is respected while the standby streams. Without a stream, it would prevent reconnecting (T37).
+  if (server.kind === "standby" && server.pausedFor?.length === 0 && !server.streaming) yield { kind: "resume_replay" };
+}
+
+/** These run between steps, because a reload during one could activate prepared files too early (R22). */
+export function* planUpkeep(state: ClusterState, view: LocalView): Generator<AgentStep> {
+  const { phase } = state;
+  const { id, server, saved, job } = view;
+  const isUp = server.kind === "standby" || server.kind === "primary";
+  const isAnswering = isUp && !server.unanswered;
+  const isOpen = phase.kind === "open";
+  if (server.kind === "primary") yield { kind: "hold_guard" };
+  if (server.kind === "standby" && server.streaming) {
+    yield { kind: "release_guard" };
+    // When a clone begins, the copy that it will set aside may still stream (R29).
+    if (view.mayHaveOldData && !job && saved.upstream) yield { kind: "drop_old_data", upstream: saved.upstream.id };
+  } else if (server.kind === "standby" && phase.kind === "granted" && saved.upstream?.epoch === phase.epoch) {
+    if (view.phaseMs < HURRY_MS) yield { kind: "hurry_stream" };
+  }
+  if (isAnswering && isOpen) yield { kind: "retain_wal", epoch: phase.epoch };
+  if (isUp) yield { kind: "renew_login" };
+  if (!job && view.data.kind === "present") {
+    if (isAnswering || !isUp) yield { kind: "apply_parameters" };
+    yield { kind: "apply_hba" };
+  }
+  // The next start must be that of a closed standby, whoever orders it (R25).
+  if (isUp) yield* [{ kind: "keep_closed" }, { kind: "reload_if_asked" }] as const;
+  yield { kind: "rotate_log" };
+  // The agent itself uses the socket, so only the other members would notice that PostgreSQL has an old address.
+  if (!view.hasOldHost || !isAnswering || job || !isOpen && phase.kind !== "granted") return;
+  if (server.kind === "standby" || !isOpen) {
+    yield { kind: "stop", mode: "fast", why: "It was started with another host than listen in [postgresql] has" };
+  } else if (state.members.get(id)?.order?.outcome !== null) {
+    // As a task, the restart of a primary is not taken for a failure.
+    yield { kind: "propose", command: { type: "order", id, kind: "restart", inPlace: true, atMs: 0 } };
+  }
+}
+
+/** An operator's task does not disturb a member during a change of primary. */
+export function planTask({ phase, members }: ClusterState, { id, job }: LocalView): AgentStep[] {
+  const task = members.get(id)?.order;
+  return task?.outcome === null && !job && phase.kind === "open" && !phase.handover ? [{ kind: "run_task", task }] : [];
+}
