@@ -9,6 +9,7 @@ export * from "./address.ts";
 export * from "./bytes.ts";
 export * from "./cgroup.ts";
 export * from "./clock.ts";
+export * from "./destroy.ts";
 export * from "./errors.ts";
 export * from "./event_stream.ts";
 export * from "./files.ts";

@@ -384,7 +384,7 @@ export class Agent {
       case "release_guard":
         return await server.releaseGuard();
       case "drop_old_data":
-        return jobs.dropOldData();
+        return jobs.dropOldData(step.upstream);
       case "retain_wal":
         return await this.#slots.retainWal(step.epoch);
       case "renew_login":

@@ -297,7 +297,6 @@ export class Jobs {
       ...this.#ctx.login,
       systemId: state.systemId,
       slotName: slotName(options.id),
-      keepOld: true,
       // The directory is about to be replaced and must lose its incarnation (R3).
       beforeReplacing: () => store.update(NO_COPY),
       signal,
@@ -318,22 +317,22 @@ export class Jobs {
    * is what a crash leaves behind: without it, the copy has no position.
    */
   async #discard(epoch: Epoch, primary: MemberId): Promise<void> {
-    const { pg, ports, state, store, log } = this.#ctx;
+    const { pg, ports, state, store } = this.#ctx;
     // The stop may have taken long.
     if (newestEpoch(state) !== epoch || !isOpenPrimary(state, ports.reportOf(primary))) {
       throw new Error(`Node ${primary} is not open as the primary, so the old copy is kept until one is`);
     }
-    log("info", "Deleting the old copy before the clone, as an operator has asked");
-    await pg.data.vacate(false);
-    await pg.data.dropOld();
+    const reason = { kind: "held_by_primary", primary, epoch } as const;
+    await pg.data.vacate(reason);
+    await pg.data.dropOld(reason);
     await store.update(NO_COPY);
   }
 
   /** Removes the replaced data in the background once the clone streams (R29). */
-  dropOldData(): void {
+  dropOldData(upstream: MemberId): void {
     const { pg, warn, scope } = this.#ctx;
     this.#mayHaveOldData = false;
-    scope.spawn(() => this.#oldDataDropped = pg.data.dropOld().catch(warn));
+    scope.spawn(() => this.#oldDataDropped = pg.data.dropOld({ kind: "clone_streams", upstream }).catch(warn));
   }
 
   /** Rewinds diverged WAL. The incarnation stays (R29). */
@@ -347,6 +346,7 @@ export class Jobs {
     const result = await pg.rejoin.rewind({
       ...this.#ctx.login,
       source: address,
+      reason: { kind: "diverged", epoch, sinceLsn: lost.sinceLsn },
       timeoutMs: REWIND_TIMEOUT_MS,
       latestForkLsn: store.saved.forkLsn,
       restoreWal: (lsn) => this.#restoreSegment(epoch, lsn),

@@ -1,4 +1,4 @@
-import { forEachInParallel } from "../../base/mod.ts";
+import { destroy, forEachInParallel } from "../../base/mod.ts";
 import { isContested } from "./branches.ts";
 import { hasGapWithin, oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
 import { backupKeys, listCatalog, listKeys, listWalObjects, type WalObject, walObjectKey } from "./keys.ts";
@@ -49,13 +49,13 @@ export async function removeNeedlessWal(
       ? [...known.filter((one) => hasWholeSegment(archive, one)), ...repeatedTails(archive, known)]
       : [],
   ]);
-  await forEachInParallel(needless, MAX_REMOVALS, (object) => store.remove(walObjectKey(object)));
+  await forEachInParallel(needless, MAX_REMOVALS, (object) => removeUnwanted(store, walObjectKey(object)));
 }
 
 export async function removeBackupObjects(store: ObjectStore, id: string): Promise<void> {
   const { entries, folder } = backupKeys(id);
-  for (const key of entries) await store.remove(key);
-  await forEachInParallel(await store.list(folder), MAX_REMOVALS, (name) => store.remove(`${folder}/${name}`));
+  for (const key of entries) await removeUnwanted(store, key);
+  await forEachInParallel(await store.list(folder), MAX_REMOVALS, (name) => removeUnwanted(store, `${folder}/${name}`));
 }
 
 /**
@@ -71,7 +71,7 @@ export async function removeLateBackups(store: ObjectStore, archive: WalArchive)
     const { entries, folder, manifest, manifestCopy } = backupKeys(id);
     if ((await listKeys(store, folder)).some((key) => key !== manifest && key !== manifestCopy)) continue;
     // Only the entries: if the listing was wrong, the audit of a primary that knows the backup writes them again.
-    for (const key of entries) await store.remove(key);
+    for (const key of entries) await removeUnwanted(store, key);
   }
 }
 
@@ -81,6 +81,10 @@ export async function removeArchive(store: ObjectStore, { garbage, jobs }: WalAr
     await removeBackupObjects(store, id);
   }
   for (const folder of ["wal", "tail", "history", "cluster", "heartbeats", "index"]) {
-    await forEachInParallel(await listKeys(store, folder), MAX_REMOVALS, (key) => store.remove(key));
+    await forEachInParallel(await listKeys(store, folder), MAX_REMOVALS, (key) => removeUnwanted(store, key));
   }
+}
+
+function removeUnwanted(store: ObjectStore, key: string): Promise<void> {
+  return destroy(`Deleting ${key} from the backup target`, { kind: "unwanted" }, () => store.remove(key));
 }

@@ -2,13 +2,13 @@
 import { createHash } from "node:crypto";
 import { isAbsolute, join } from "node:path";
 import {
+  destroyPath,
   forEachInParallel,
   formatLsn,
   listNames,
   type Lsn,
   readFully,
   readTextFileIfExists,
-  removeIfThere,
   syncPath,
 } from "../../base/mod.ts";
 import {
@@ -239,7 +239,7 @@ export async function exportBackup(
     return await writeExport(plan, manifest, site);
   } catch (error) {
     for (const directory of directoriesOf(manifest, site.dataDir)) {
-      for (const name of await listNames(directory)) await removeIfThere(join(directory, name));
+      for (const name of await listNames(directory)) await destroyPath(join(directory, name), { kind: "scratch" });
     }
     throw error;
   }

@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import {
+  destroyPath,
   nullIfClosed,
   pathExists,
   pause,
@@ -191,5 +192,5 @@ export async function startTemporaryServer(
 export async function removeTemporaryCopy(dataDir: string): Promise<void> {
   if (!await pathExists(dataDir)) return;
   await killProcessesIn(dataDir);
-  await removeIfThere(dataDir);
+  await destroyPath(dataDir, { kind: "scratch" });
 }

@@ -3,6 +3,7 @@ import { Buffer } from "node:buffer";
 import { isAbsolute, join } from "node:path";
 import {
   decodeJson,
+  destroyPath,
   encodeJson,
   forEachInParallel,
   formatLsn,
@@ -420,7 +421,7 @@ export async function writeBackup(
     }
     await writeDurably(join(staging, "backup_label"), label);
   } catch (error) {
-    for (const location of locations) await removeIfThere(location);
+    for (const location of locations) await destroyPath(location, { kind: "scratch" });
     throw asDiskFull(error, staging);
   }
 }

@@ -35,7 +35,7 @@ async function* cutAt(bytes: AsyncIterable<Uint8Array>, limit: number): AsyncGen
 }
 
 function cloneFrom(source: TestInstance, openBackup: () => AsyncIterable<Uint8Array>): CloneOptions {
-  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null, keepOld: true, openBackup };
+  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null, openBackup };
 }
 
 async function streamsFrom(made: TestInstance, source: TestInstance): Promise<void> {
@@ -190,7 +190,7 @@ async function* stuck() {
 }
 await instance.rejoin.clone({
   source: { host: "127.0.0.1", port }, ...login,
-  systemId: null, keepOld: true, openBackup: stuck,
+  systemId: null, openBackup: stuck,
 });
 `;
 

@@ -180,7 +180,7 @@ Deno.test("clone() ends at once when the copy cannot fit, and leaves the former 
     });
     const binaries = { ...PROGRAMS, dir, hasBaseBackup: true };
     const { instance } = await kit.initialized("a", { binaries });
-    const options = { source: { host: "127.0.0.1", port: 9 }, ...LOGIN, systemId: null, keepOld: true };
+    const options = { source: { host: "127.0.0.1", port: 9 }, ...LOGIN, systemId: null };
     await refuses("disk_full", /needs \d+ bytes.*are free/, () => instance.rejoin.clone(options));
     assertEquals((await instance.data.inspect()).kind, "present");
     await untilInstance("its children are gone", () => !allProcessTitles().includes("sleep 1001"));
@@ -197,7 +197,6 @@ Deno.test({
         source: { host: "127.0.0.1", port },
         ...LOGIN,
         systemId,
-        keepOld: true,
       });
       await refuses("not_stopped", /stop it before the clone/, () => a.instance.rejoin.clone(from(a.port)));
       await refuses("command_failed", /Cloning from 127\.0\.0\.1:9 failed.*refused/, () =>

@@ -1,7 +1,7 @@
 /** Validates parameters, pg_hba rules and certificates with PostgreSQL's own binary, without a running server. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { explainReadPermission, messageOf, pathExists, removeIfThere, splitLibraries } from "../../base/mod.ts";
+import { destroyPath, explainReadPermission, messageOf, pathExists, splitLibraries } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
@@ -76,7 +76,7 @@ export async function checkPostgresConfig(
     if (tlsFault !== null) problems.push({ of: "tls_cert", name: null, why: tlsFault });
     return problems;
   } finally {
-    await removeIfThere(runDir);
+    await destroyPath(runDir, { kind: "scratch" });
   }
 }
 
@@ -98,7 +98,7 @@ async function inScratchDir<T>(runDir: string, use: (directory: string) => Promi
     await makePrivate(directory);
     return await use(directory);
   } finally {
-    await removeIfThere(directory);
+    await destroyPath(directory, { kind: "scratch" });
   }
 }
 

@@ -3,6 +3,8 @@ import { basename, dirname, join } from "node:path";
 import {
   canChange,
   currentUserAndGroup,
+  destroy,
+  type Expendable,
   type HostPort,
   listNames,
   messageOf,
@@ -300,50 +302,56 @@ export class DataDir {
   /** Removes the staging directory and kills any server that an earlier agent left in it. */
   async clearStaging(): Promise<void> {
     await killProcessesIn(this.staging);
-    await this.removeCopy(this.staging);
+    await this.removeCopy(this.staging, { kind: "scratch" });
   }
 
   /** Removes the data directory or a copy beside it. A copy leaves the tablespaces that the data directory uses. */
-  async removeCopy(copy: string): Promise<void> {
+  async removeCopy(copy: string, reason: Expendable): Promise<void> {
     if (!await pathExists(copy)) return;
-    await this.walDisk.remove(copy);
+    await this.walDisk.remove(copy, reason);
     const kept = copy === this.path ? [] : await locationsOf(this.path);
-    await removeWithTablespaces(copy, kept, (message) => this.options.log("warning", message));
+    await removeWithTablespaces(copy, reason, kept, (message) => this.options.log("warning", message));
   }
 
   /**
-   * Frees the data directory's name. An existing `.old` predates a clone that never streamed, so it is kept instead of
-   * that clone.
+   * Frees the data directory's name for a clone. An existing `.old` predates a clone that never streamed, so it is kept
+   * instead of that clone.
    */
-  async vacate(keepOld: boolean): Promise<void> {
+  async setAside(reason: Expendable): Promise<void> {
+    const { path } = this;
+    if (await pathExists(`${path}.old`)) await this.vacate(reason);
+    else if (await pathExists(path)) await renameDurably(path, `${path}.old`);
+  }
+
+  /** Deletes the data directory. It is renamed first, so that a crash leaves no half of it in place. */
+  async vacate(reason: Expendable): Promise<void> {
     const { path } = this;
     if (!await pathExists(path)) return;
-    if (keepOld && !await pathExists(`${path}.old`)) return await renameDurably(path, `${path}.old`);
     await this.clearDropped();
-    await renameDurably(path, `${path}.pgraft-dropped`);
+    await destroy(`Deleting "${path}"`, reason, () => renameDurably(path, `${path}.pgraft-dropped`));
     await this.clearDropped();
   }
 
   /** Deletes the copy that `vacate()` has given up, which a crash may have left. */
   async clearDropped(): Promise<void> {
-    await this.removeCopy(`${this.path}.pgraft-dropped`);
+    await this.removeCopy(`${this.path}.pgraft-dropped`, { kind: "given_up" });
   }
 
   /** Removes the old data that a clone set aside. */
-  async dropOld(): Promise<void> {
-    await this.removeCopy(`${this.path}.old`);
+  async dropOld(reason: Expendable): Promise<void> {
+    await this.removeCopy(`${this.path}.old`, reason);
     await this.walDisk.reportStrays();
   }
 
   /** Deletes the data directory, and what clones and rewinds have left beside it. */
-  async removeData(): Promise<void> {
+  async removeData(reason: Expendable): Promise<void> {
     this.requireStopped("directory is deleted");
     await this.clearStaging();
-    await this.dropOld();
+    await this.dropOld(reason);
     for (const suffix of ["upgrade/new", "upgrade/copy", "upgrade", "former"]) {
-      await this.removeCopy(`${this.path}.pgraft-${suffix}`);
+      await this.removeCopy(`${this.path}.pgraft-${suffix}`, reason);
     }
-    await this.removeCopy(this.path);
+    await this.removeCopy(this.path, reason);
     await removeIfThere(rewindMarker(this.path));
   }
 

@@ -3,6 +3,8 @@ import { statfs } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import {
   currentUserAndGroup,
+  destroyPath,
+  type Expendable,
   listNames,
   messageOf,
   pathExists,
@@ -123,7 +125,7 @@ async function makeSpace(path: string): Promise<void> {
 /** Removes only this node's own unfinished copy. */
 async function removeUnfinished(path: string, staging: string): Promise<void> {
   if (await readTextFileIfExists(join(path, UNFINISHED)) !== staging) return;
-  await removeIfThere(path);
+  await destroyPath(path, { kind: "scratch" });
 }
 
 /** Where a directory of data has its tablespaces. */
@@ -143,13 +145,14 @@ export async function locationsOf(dataDir: string): Promise<string[]> {
  */
 export async function removeWithTablespaces(
   copy: string,
+  reason: Expendable,
   kept: readonly string[],
   warn: (message: string) => void,
 ): Promise<void> {
   for (const location of await locationsOf(copy)) {
     if (kept.includes(location) || !await pathExists(location)) continue;
     if (OWN_NAME.test(basename(location))) {
-      await removeIfThere(location).catch((error) =>
+      await destroyPath(location, reason).catch((error) =>
         warn(`"${location}" of a former copy could not be removed: ${messageOf(error)}`)
       );
     } else {
@@ -158,7 +161,7 @@ export async function removeWithTablespaces(
       );
     }
   }
-  await removeIfThere(copy);
+  await destroyPath(copy, reason);
 }
 
 /** Reads the mount points from the text of /proc/self/mountinfo. */

@@ -2,6 +2,7 @@ import { join } from "node:path";
 import { Writable } from "node:stream";
 import postgres from "postgres";
 import {
+  destroyPath,
   endOf,
   formatLsn,
   messageOf,
@@ -326,7 +327,7 @@ async function initdb(
     if (superuserPassword !== null) await writeDurably(pwFile, `${superuserPassword}\n`);
     const locales = wanted === null ? LOCALES : [wanted];
     for (const locale of locales) {
-      await removeIfThere(staging);
+      await destroyPath(staging, { kind: "scratch" });
       await makePrivate(staging);
       const result = await data.run("initdb", [...args, `--locale=${locale}`], {
         timeoutMs: INITDB_TIMEOUT_MS,

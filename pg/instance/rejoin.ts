@@ -1,5 +1,8 @@
 import { join } from "node:path";
 import {
+  destroy,
+  destroyPath,
+  type Expendable,
   type HostPort,
   listNames,
   type Lsn,
@@ -40,9 +43,7 @@ export interface CloneOptions extends ReplicationLogin {
   readonly systemId: string | null;
   /** This member's slot on the source, which then keeps the WAL until the copy streams (R41). */
   readonly slotName?: string;
-  /** Whether to keep the former data as `.old` until `dropOld()`. Otherwise it is deleted first. */
-  readonly keepOld: boolean;
-  /** Awaited before the former data is moved or removed. */
+  /** Awaited before the former data is set aside as `.old`. */
   readonly beforeReplacing?: () => Promise<void>;
   /** Tried first. Resolves with whether it has filled the directory with a base backup. */
   readonly copyFromArchive?: (staging: string) => Promise<boolean>;
@@ -57,6 +58,8 @@ export interface CloneOptions extends ReplicationLogin {
 interface RewindOptions extends ReplicationLogin {
   /** The source server. It must have run a checkpoint since its promotion (T17). */
   readonly source: HostPort;
+  /** Why the WAL after the fork may go. */
+  readonly reason: Expendable;
   /** If pg_rewind finds a later fork, it takes two timelines with one number for the same (T27). */
   readonly latestForkLsn?: Lsn | undefined;
   /** When to give up. */
@@ -90,10 +93,6 @@ export class Rejoin {
     await data.walDisk.requireUsable();
     await data.clearStaging();
     await this.#files.writePassFile(options, options.source);
-    if (!options.keepOld) {
-      await options.beforeReplacing?.();
-      await data.vacate(false);
-    }
     try {
       await makePrivate(staging);
       await this.#copy(options);
@@ -103,14 +102,12 @@ export class Rejoin {
       await writeDurably(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED));
       await this.#files.writeClosedStandby(staging);
       await syncPath(staging);
-      if (options.keepOld) {
-        await options.beforeReplacing?.();
-        await data.vacate(true);
-      }
+      await options.beforeReplacing?.();
+      await data.setAside({ kind: "cloned", source: `${options.source.host}:${options.source.port}` });
       await removeIfThere(rewindMarker(data.path));
       await renameDurably(staging, data.path);
     } finally {
-      await data.removeCopy(staging);
+      await data.removeCopy(staging, { kind: "scratch" });
     }
   }
 
@@ -121,7 +118,7 @@ export class Rejoin {
     if (copyFromArchive) {
       await walDisk.place(staging);
       if (await copyFromArchive(staging)) return;
-      await this.#data.removeCopy(staging);
+      await this.#data.removeCopy(staging, { kind: "scratch" });
       await makePrivate(staging);
     }
     if (binaries.hasBaseBackup) {
@@ -132,7 +129,7 @@ export class Rejoin {
         const isTaken = error instanceof InstanceError && /directory ".*" exists but is not empty/.test(error.message);
         if (!openBackup || !isTaken) throw error;
       }
-      await removeIfThere(staging);
+      await destroyPath(staging, { kind: "scratch" });
       await makePrivate(staging);
     }
     if (!openBackup) {
@@ -244,8 +241,10 @@ export class Rejoin {
         return "pg_rewind finds the fork too late";
       }
       const marker = rewindMarker(path);
-      await writeDurably(marker, await Deno.readFile(data.file("global/pg_control")));
-      const { code, said } = await this.#runRewind(options, "real");
+      const { code, said } = await destroy(`Rewinding "${path}"`, options.reason, async () => {
+        await writeDurably(marker, await Deno.readFile(data.file("global/pg_control")));
+        return await this.#runRewind(options, "real");
+      });
       if (code !== 0) return faultLines(said);
       const isNeeded = !/no rewind required/.test(said);
       if (isNeeded && !await eraseDivergedWal(path, said, segmentBytes)) {
@@ -345,8 +344,10 @@ async function eraseDivergedWal(dataDir: string, said: string, segmentBytes: num
   for (const name of await listWalFiles(dataDir, ofTimeline)) {
     if (name < first) continue;
     const path = join(dataDir, "pg_wal", name);
-    await Deno.truncate(path, name === first ? forkLsn % segmentBytes : 0);
-    await Deno.truncate(path, segmentBytes);
+    await destroy(`Erasing the rewound records in "${path}"`, { kind: "given_up" }, async () => {
+      await Deno.truncate(path, name === first ? forkLsn % segmentBytes : 0);
+      await Deno.truncate(path, segmentBytes);
+    });
     await syncPath(path);
   }
   return true;
@@ -356,7 +357,9 @@ async function eraseDivergedWal(dataDir: string, said: string, segmentBytes: num
 async function removeHigherTimelines(data: DataDir): Promise<void> {
   const sourceTimeline = (await data.control())?.minRecoveryTimeline || Infinity;
   for (const name of await listWalFiles(data.path, /^[0-9A-F]{24}/)) {
-    if (parseInt(name.slice(0, 8), 16) > sourceTimeline) await Deno.remove(data.file(`pg_wal/${name}`));
+    if (parseInt(name.slice(0, 8), 16) > sourceTimeline) {
+      await destroyPath(data.file(`pg_wal/${name}`), { kind: "given_up" });
+    }
   }
   await syncPath(data.file("pg_wal"));
 }

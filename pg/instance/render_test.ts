@@ -150,7 +150,12 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
       await b.instance.stop("fast");
       // With nothing to do, pg_rewind can end between two looks at the process list.
       await untilInstance("pg_rewind is seen", async () => {
-        await b.instance.rejoin.rewind({ ...LOGIN, source: { host: "127.0.0.1", port: a.port }, timeoutMs: LIMIT_MS });
+        await b.instance.rejoin.rewind({
+          reason: { kind: "scratch" },
+          ...LOGIN,
+          source: { host: "127.0.0.1", port: a.port },
+          timeoutMs: LIMIT_MS,
+        });
         return !PROGRAMS.hasRewind || seen.some((text) => text.includes("pg_rewind"));
       });
       const files = ["a/postgresql.conf", "a/postgresql.auto.conf", "b/postgresql.auto.conf", "b/pg_hba.conf"].concat([

@@ -69,7 +69,7 @@ async function assertRewinds(pair: Pair): Promise<void> {
   const { old, next } = pair;
   await next.instance.checkpoint(LIMIT);
   const options = { source: sourceOf(next), ...LOGIN, timeoutMs: LIMIT_MS };
-  assertEquals(await old.instance.rejoin.rewind(options), { kind: "done" });
+  assertEquals(await old.instance.rejoin.rewind({ ...options, reason: { kind: "scratch" } }), { kind: "done" });
   await Deno.stat(`${old.dataDir}/standby.signal`);
   await follow(pair);
   assertEquals(await readRows(old), [1, 2]);
@@ -111,7 +111,10 @@ testRewind(
         await Deno.remove(`${next.dataDir}/pg_wal/${name}`);
       }
       const source = sourceOf(next);
-      assertEquals(await old.instance.rejoin.rewind({ source, ...LOGIN, timeoutMs: LIMIT_MS }), { kind: "done" });
+      assertEquals(
+        await old.instance.rejoin.rewind({ reason: { kind: "scratch" }, source, ...LOGIN, timeoutMs: LIMIT_MS }),
+        { kind: "done" },
+      );
       assertEquals((await old.instance.wal.countDiscardedWal(switchLsn))?.commits ?? 0, 0);
     }),
 );
@@ -134,7 +137,12 @@ testRewind("rewind() that cannot reach its source leaves the directory as it was
   withKit(async (kit) => {
     const { old, next } = await diverge(kit, (old) => writeRow(old, 3));
     await next.instance.stop("fast");
-    const result = await old.instance.rejoin.rewind({ ...LOGIN, source: sourceOf(next), timeoutMs: LIMIT_MS });
+    const result = await old.instance.rejoin.rewind({
+      reason: { kind: "scratch" },
+      ...LOGIN,
+      source: sourceOf(next),
+      timeoutMs: LIMIT_MS,
+    });
     assertEquals(result.kind, "failed");
     assertEquals((await old.instance.data.inspect()).kind, "present");
     await old.instance.start();
@@ -148,6 +156,7 @@ testRewind("a killed rewind leaves a marker, and a clone mends it (R29)", () =>
     await next.instance.checkpoint(LIMIT);
     const abort = new AbortController();
     const running = old.instance.rejoin.rewind({
+      reason: { kind: "scratch" },
       ...LOGIN,
       source: sourceOf(next),
       timeoutMs: LIMIT_MS,
@@ -161,10 +170,10 @@ testRewind("a killed rewind leaves a marker, and a clone mends it (R29)", () =>
     assertEquals((await running).kind, "failed");
     const state = await old.instance.data.inspect();
     assert(state.kind === "unusable" && /did not finish/.test(state.reason));
-    await old.instance.rejoin.clone({ source: sourceOf(next), ...LOGIN, systemId: null, keepOld: true });
+    await old.instance.rejoin.clone({ source: sourceOf(next), ...LOGIN, systemId: null });
     await follow(pair);
     assertEquals(await readRows(old), [1, 2]);
-    await old.instance.data.dropOld();
+    await old.instance.data.dropOld({ kind: "scratch" });
     const names = (await Array.fromAsync(Deno.readDir(kit.root))).map(({ name }) => name);
     assertEquals(names.toSorted(), ["a", "a.run", "b", "b.run"]);
   }));
@@ -176,7 +185,12 @@ testRewind("rewind() does not believe that there is nothing to do (R29)", () =>
     await old.instance.stop("fast");
     await next.instance.promote(LIMIT);
     await next.instance.checkpoint(LIMIT);
-    const result = await old.instance.rejoin.rewind({ ...LOGIN, source: sourceOf(next), timeoutMs: LIMIT_MS });
+    const result = await old.instance.rejoin.rewind({
+      reason: { kind: "scratch" },
+      ...LOGIN,
+      source: sourceOf(next),
+      timeoutMs: LIMIT_MS,
+    });
     assert(result.kind === "failed" && /clone/.test(result.why));
     assertEquals((await old.instance.data.inspect()).kind, "present");
   }));
@@ -193,7 +207,13 @@ testRewind(
       Deno.kill(postmaster.pid, "SIGSTOP");
       try {
         const source = sourceOf(next);
-        const rewinding = old.instance.rejoin.rewind({ ...LOGIN, source, ...LIMIT, signal });
+        const rewinding = old.instance.rejoin.rewind({
+          reason: { kind: "scratch" },
+          ...LOGIN,
+          source,
+          ...LIMIT,
+          signal,
+        });
         await untilInstance("it is seen", () => old.instance.processes.isOccupied());
         aborting.abort();
         assertEquals((await rewinding).kind, "failed");
@@ -229,7 +249,7 @@ testRewind(
       await old.instance.stop("fast");
       await next.instance.checkpoint(LIMIT);
       const options = { source: sourceOf(next), ...LOGIN, timeoutMs: LIMIT_MS, latestForkLsn: switchLsn - 1 };
-      assertEquals(await old.instance.rejoin.rewind(options), {
+      assertEquals(await old.instance.rejoin.rewind({ ...options, reason: { kind: "scratch" } }), {
         kind: "failed",
         why: "pg_rewind finds the fork too late",
       });

@@ -39,7 +39,7 @@ function cloneFrom(
   source: TestInstance,
   openBackup: () => AsyncIterable<Uint8Array> = () => backupSentBy(source),
 ): CloneOptions {
-  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null, keepOld: true, openBackup };
+  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null, openBackup };
 }
 
 async function* half(source: TestInstance): AsyncGenerator<Uint8Array> {
@@ -76,7 +76,7 @@ longTest(
       const [second = ""] = await locationsOf(copy.dataDir);
       assert(second !== first && await pathExists(first));
       await streams(copy, source);
-      await copy.instance.data.dropOld();
+      await copy.instance.data.dropOld({ kind: "scratch" });
       assertEquals(await pathExists(first), false);
       assertEquals(await readRows(copy), [7, 8]);
       await copy.instance.stop("fast");
@@ -103,6 +103,7 @@ Deno.test({
       assertEquals(await readRows(copy), [7]);
       await source.instance.stop("fast");
       const rewound = await source.instance.rejoin.rewind({
+        reason: { kind: "scratch" },
         ...LOGIN,
         source: { host: "127.0.0.1", port: copy.port },
         timeoutMs: 60_000,

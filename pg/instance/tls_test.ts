@@ -85,7 +85,7 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     const source = { host: "127.0.0.1", port: a.port };
     // Without pg_basebackup a clone goes through the agents.
     if (PROGRAMS.hasBaseBackup) {
-      const clone = { source, ...LOGIN, systemId: null, keepOld: false };
+      const clone = { source, ...LOGIN, systemId: null };
       const untrusted = await kit.make("c", { tls: other });
       const refused = await assertRejects(() => untrusted.instance.rejoin.clone(clone), InstanceError);
       assertMatch(refused.message, /certificate verify failed/);
@@ -116,7 +116,12 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     await writeRow(b, 2);
     await b.instance.stop("fast");
     await a.instance.checkpoint({ timeoutMs: LIMIT_MS });
-    const rewound = await b.instance.rejoin.rewind({ source, ...LOGIN, timeoutMs: LIMIT_MS });
+    const rewound = await b.instance.rejoin.rewind({
+      reason: { kind: "scratch" },
+      source,
+      ...LOGIN,
+      timeoutMs: LIMIT_MS,
+    });
     assertEquals(rewound, { kind: "done" });
     await b.instance.files.render(following(a, "b"));
     await b.instance.start();

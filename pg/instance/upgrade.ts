@@ -3,6 +3,9 @@ import { cp, readFile } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import {
   commandWord,
+  destroy,
+  destroyPath,
+  type Expendable,
   formatRoundedBytes,
   listNames,
   messageOf,
@@ -578,8 +581,8 @@ export class MajorUpgrade {
         )
       ),
     );
-    await this.#removeVersion(this.#newDir);
-    await data.removeCopy(copyDir);
+    await this.#removeVersion(this.#newDir, { kind: "scratch" });
+    await data.removeCopy(copyDir, { kind: "scratch" });
     return { rehearsalMs, warnings };
   }
 
@@ -650,7 +653,11 @@ export class MajorUpgrade {
     const control = join(path, CONTROL_FILE);
     if (await pathExists(control)) {
       await this.#checkProof(control);
-      await renameDurably(control, `${control}.old`);
+      await destroy(
+        `Disabling the old version in "${path}"`,
+        { kind: "upgraded" },
+        () => renameDurably(control, `${control}.old`),
+      );
     }
     if (await pathExists(path)) await renameDurably(path, this.#formerDir);
     await renameDurably(this.#newDir, path);
@@ -737,29 +744,29 @@ export class MajorUpgrade {
     await removeIfThere(this.#mark);
     await syncPath(this.#staging);
     await this.#look();
-    await this.#removeVersion(this.#newDir);
-    await this.#data.removeCopy(this.#copyDir);
-    await removeIfThere(this.#staging);
+    await this.#removeVersion(this.#newDir, { kind: "scratch" });
+    await this.#data.removeCopy(this.#copyDir, { kind: "scratch" });
+    await destroyPath(this.#staging, { kind: "scratch" });
     await this.#look();
   }
 
   async dropFormer(): Promise<void> {
-    await this.#removeVersion(this.#formerDir);
+    await this.#removeVersion(this.#formerDir, { kind: "upgraded" });
     await this.#look();
   }
 
   /** Removes a directory whose tablespaces are beside those of the other version. */
-  async #removeVersion(directory: string): Promise<void> {
+  async #removeVersion(directory: string, reason: Expendable): Promise<void> {
     const data = this.#data;
     const major = await dataMajor(directory);
     const used = await dataMajor(data.path) === major ? await locationsOf(data.path) : [];
     for (const location of await locationsOf(directory)) {
       for (const name of used.includes(location) ? [] : await listNames(location)) {
-        if (name.startsWith(`PG_${major}_`)) await removeIfThere(join(location, name));
+        if (name.startsWith(`PG_${major}_`)) await destroyPath(join(location, name), reason);
       }
     }
-    await data.walDisk.remove(directory);
-    await removeIfThere(directory);
+    await data.walDisk.remove(directory, reason);
+    await destroyPath(directory, reason);
   }
 
   async #runPgUpgrade(

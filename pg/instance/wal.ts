@@ -1,5 +1,14 @@
 import { readdir } from "node:fs/promises";
-import { type Lsn, numbersBetween, parseLsn, readTextFileIfExists, removeIfThere, syncPath } from "../../base/mod.ts";
+import {
+  destroy,
+  destroyPath,
+  type Lsn,
+  numbersBetween,
+  parseLsn,
+  readTextFileIfExists,
+  removeIfThere,
+  syncPath,
+} from "../../base/mod.ts";
 import type { DataDir } from "./data_dir.ts";
 import { writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
@@ -118,7 +127,7 @@ export class Wal {
       );
     }
     for (const timeline of files.idle) {
-      if (timeline >= target) await Deno.remove(this.#historyPath(timeline));
+      if (timeline >= target) await destroyPath(this.#historyPath(timeline), { kind: "no_records" });
     }
     const missing = [...numbersBetween(2, target)].filter((timeline) => !files.timelines.has(timeline));
     // Concurrently, because writes are down. A filler truncated by a crash is still a comment.
@@ -134,7 +143,7 @@ export class Wal {
    */
   async removeFillerHistory(): Promise<void> {
     const { idle } = await this.#listHistory();
-    for (const timeline of idle) await Deno.remove(this.#historyPath(timeline));
+    for (const timeline of idle) await destroyPath(this.#historyPath(timeline), { kind: "no_records" });
     if (idle.length > 0) await syncPath(this.#directory);
   }
 
@@ -154,7 +163,7 @@ export class Wal {
     if (!fork && names.includes(history)) return false;
     if (fork && await recordAt(path, control.segmentBytes, fork.switchLsn)) return false;
     // The history file sorts first, so a crash in between leaves no timeline without its segment.
-    for (const name of names) await Deno.remove(`${this.#directory}/${name}`);
+    for (const name of names) await destroyPath(`${this.#directory}/${name}`, { kind: "no_records" });
     await removeIfThere(`${this.#directory}/archive_status/${history}.ready`);
     await syncPath(this.#directory);
     return true;
@@ -273,7 +282,8 @@ export class Wal {
 
   /** Atomically copies a segment from the archive into `pg_wal` (R41). */
   async putWalFile({ name, bytes }: WalFile): Promise<void> {
-    await writeDurably(`${this.#directory}/${name}`, bytes);
+    const path = `${this.#directory}/${name}`;
+    await destroy(`Writing "${path}" over any shorter copy`, { kind: "superseded" }, () => writeDurably(path, bytes));
   }
 }
 

@@ -2,10 +2,11 @@ import { basename, dirname, join, resolve } from "node:path";
 import {
   canChange,
   currentUserAndGroup,
+  destroyPath,
+  type Expendable,
   listNames,
   nullIfSystemError,
   pathExists,
-  removeIfThere,
   syncPath,
 } from "../../base/mod.ts";
 import { makePrivate, parseMountPoints, renameDurably } from "./disk.ts";
@@ -93,7 +94,7 @@ export class WalDisk {
   async #endMove(copy: string): Promise<void> {
     await this.undoBrokenMove(copy);
     if (await pathExists(join(copy, FORMER))) await syncPath(copy);
-    await this.#drop(copy, NEXT, FORMER);
+    await this.#drop(copy, [NEXT, FORMER], { kind: "superseded" });
   }
 
   /** A crash between the two renames of a move leaves no `pg_wal`. */
@@ -105,20 +106,20 @@ export class WalDisk {
   }
 
   /** Removes the WAL of a copy that is being removed. */
-  remove(copy: string): Promise<void> {
-    return this.#drop(copy, NEXT, FORMER, CURRENT);
+  remove(copy: string, reason: Expendable): Promise<void> {
+    return this.#drop(copy, [NEXT, FORMER, CURRENT], reason);
   }
 
-  async #drop(copy: string, ...names: string[]): Promise<void> {
+  async #drop(copy: string, names: readonly string[], reason: Expendable): Promise<void> {
     for (const path of names.map((name) => join(copy, name))) {
       const target = await linkTarget(path);
       const live = join(this.#dataDir, CURRENT);
       // A directory that was copied by hand shares its link with the original.
       if (target !== null && (path === live || target !== await linkTarget(live))) {
-        if (OWN_NAME.test(basename(target))) await removeIfThere(target);
+        if (OWN_NAME.test(basename(target))) await destroyPath(target, reason);
         else this.#log("warning", `The former WAL files stay in "${target}", as pgraft did not make that directory`);
       }
-      await removeIfThere(path);
+      await destroyPath(path, reason);
     }
   }
 

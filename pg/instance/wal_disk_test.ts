@@ -40,7 +40,6 @@ longTest(
           source: { host: "127.0.0.1", port: source.port },
           ...LOGIN,
           systemId: null,
-          keepOld: true,
           openBackup,
         });
       const names = (...paths: string[]): string[] => paths.map((path) => basename(path)).sort();
@@ -63,15 +62,15 @@ longTest(
       await copy.instance.start();
       await untilInstance("it streams", () => isStreaming(copy));
       await copy.instance.stop("fast");
-      await data.dropOld();
+      await data.dropOld({ kind: "scratch" });
       assertEquals(await walOf(await data.moveAside("aside")), second);
       await clone();
-      await data.removeData();
+      await data.removeData({ kind: "scratch" });
       assertEquals(await listNames(walDir), names(second));
-      await data.dropOld();
+      await data.dropOld({ kind: "scratch" });
       assert(!copy.log.join().includes("links to the WAL"));
       await removeIfThere(`${data.path}.aside`);
-      await data.dropOld();
+      await data.dropOld({ kind: "scratch" });
       assertMatch(copy.log.join(), /links to the WAL/);
       assertEquals(await listNames(walDir), names(second));
     }),

@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import {
+  destroyPath,
   formatLsn,
   listNames,
   type Lsn,
@@ -7,7 +8,6 @@ import {
   numbersBetween,
   pathExists,
   readFully,
-  removeIfThere,
   writePrivateFile,
 } from "../../base/mod.ts";
 import {
@@ -210,7 +210,7 @@ export class WalBacklog {
       const isWanted = (wanted.has(segment) || segment >= head) &&
         name === savedNameOf(copy, wholeSegmentOf(copy, segment));
       if (isWanted && (kept.size > 0 || await freeBytesAt(this.#directory) >= FREE_BYTES.toStay)) kept.add(segment);
-      else await removeIfThere(join(this.#directory, name));
+      else await destroyPath(join(this.#directory, name), { kind: isWanted ? "no_room" : "unwanted" });
     }
     return kept;
   }
@@ -239,7 +239,7 @@ export class WalBacklog {
   async #keepNothing(): Promise<void> {
     const { dataDir } = this.#member.node.config.postgresql;
     if (await pathExists(join(dataDir, "pg_replslot", ARCHIVE_SLOT))) await moveSlot(this.#member, null);
-    await removeIfThere(this.#directory);
+    await destroyPath(this.#directory, { kind: "unwanted" });
     this.#mayKeep = false;
   }
 }

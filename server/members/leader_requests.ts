@@ -1,3 +1,4 @@
+import { destroy, type Expendable } from "../../base/mod.ts";
 import type { Place } from "../../pg/cluster/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
@@ -59,7 +60,13 @@ export async function executeMembershipRequest(
       return await raft.transferLeadership(request.target, { timeoutMs: MEMBERSHIP_TIMEOUT_MS });
     case "remove": {
       const { id, force } = request;
-      return await raft.removeMember(id, { force, timeoutMs });
+      // Without force, `Members.remove()` has waited until the member has left the sync rules.
+      const reason: Expendable = force ? { kind: "operator", command: "a forced removal" } : { kind: "left_rules" };
+      return await destroy(
+        `Removing node ${id} from the cluster`,
+        reason,
+        () => raft.removeMember(id, { force, timeoutMs }),
+      );
     }
     case "promote":
       return await raft.promoteMember(request.id, "voter", { timeoutMs });
@@ -120,7 +127,11 @@ async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<v
           `stop it, or give the node at ${request.address} another id`,
       );
     }
-    await raft.removeMember(request.id, { timeoutMs });
+    await destroy(
+      `Removing the former node ${former.id}`,
+      { kind: "replaced" },
+      () => raft.removeMember(former.id, { timeoutMs }),
+    );
   }
   await raft.addMember(member, { timeoutMs });
 }

@@ -1,6 +1,14 @@
 import { join } from "node:path";
 import * as v from "valibot";
-import { messageOf, openSocketPath, pollUntil, removeIfThere, systemClock, writePrivateFile } from "../../base/mod.ts";
+import {
+  destroyPath,
+  logDestructionTo,
+  messageOf,
+  openSocketPath,
+  pollUntil,
+  systemClock,
+  writePrivateFile,
+} from "../../base/mod.ts";
 import { createDurableState } from "../../pg/agent/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
@@ -142,8 +150,10 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   await writePrivateFile(join(dataDir, WIPED_FILE), "");
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, lines);
-  await instance?.data.removeData();
-  for (const file of MEMBER_FILES) await removeIfThere(join(dataDir, file));
+  logDestructionTo((level, message) => level === "info" && lines.push(message));
+  const reason = { kind: "operator", command: "pgraft wipe on a removed node" } as const;
+  await instance?.data.removeData(reason);
+  for (const file of MEMBER_FILES) await destroyPath(join(dataDir, file), reason);
   return [...lines, `The data of ${name} is deleted. Disable its service`];
 }
 

@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import {
+  destroy,
   type Lsn,
   type NameOf,
   parseHostPort,
@@ -197,7 +198,8 @@ export async function openQuorumRecovery(
           members,
         });
       }
-      await group.keep(latest.survey.site?.kept);
+      const reason = { kind: "operator", command: "pgraft recover" } as const;
+      await destroy("Removing the lost nodes from the cluster", reason, () => group.keep(latest.survey.site?.kept));
       if (!hasSites || latest.reach === null) return;
       const why = await latest.announceRemoval(members, null);
       await note(

@@ -2,13 +2,14 @@ import { configureSync, getConfig, type LogRecord, resetSync } from "@logtape/lo
 import {
   type Clock,
   endOf,
+  logDestructionTo,
   messageOf,
   type NameOf,
   systemClock,
   withNodeNames,
   withTimeout,
 } from "../../../base/mod.ts";
-import { type LogLevel, ROOT_CATEGORY } from "./logger.ts";
+import { logger, type LogLevel, ROOT_CATEGORY } from "./logger.ts";
 import { type LogValue, sanitizeLogFields, sanitizeLogText } from "./redact.ts";
 
 /** How many events are remembered. */
@@ -74,6 +75,7 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
       timestamp: Date.now(),
       properties: { count },
     }));
+  logDestructionTo((level, message) => logger("data")[level](message));
   const recent: RecentLogEvent[] = [];
   let sequence = 0;
   let nameOf: NameOf = () => undefined;

@@ -33,6 +33,9 @@ const DOORS: readonly (readonly [what: string, use: RegExp, files: readonly stri
       "server/backup/target.ts",
     ],
   ],
+  ["pg_rewind runs only where destroy() is called for it", /\brun\("pg_(?:rewind|resetwal)"/, [
+    "pg/instance/rejoin.ts",
+  ]],
   ["root becomes another user only for a node or an adoption", /\bbecomeUser\(/, [
     "server/compat/adopt/machine.ts",
     "server/members/host_checks.ts",

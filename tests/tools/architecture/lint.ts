@@ -88,6 +88,37 @@ const MAY_DETACH = /^server\/page\/browser\//;
 /** Handlers that only turn an error into a value. */
 const CONVERTERS = /^(?:messageOf|String|Boolean|Function\.prototype)$/;
 
+/** The code that handles data directories, WAL and members. */
+const HANDLES_DATA = /^(?:pg\/(?!embedded\/)|server\/(?:ha|members|backup)\/)/;
+const DESTROYING_CALLS = /^(?:removeIfThere|Deno\.remove\w*|store\.remove|.*\.(?:truncate\w*|removeMember))$/;
+/** The arguments that name neither data nor WAL: signals, locks, sockets, settings, markers and drafts. */
+const HARMLESS_TARGET = /\.(?:signal|pid|lock|conf|ready|done)["`]|^draft$|[a-z]File$|^socket$|[mM]arker|[A-Z]_FILE\b/;
+/** The other arguments that need no gate, by file. */
+const HARMLESS_IN: Readonly<Record<string, readonly string[]>> = {
+  // Stores that pass a call on, and what the target holds beside backups and WAL.
+  "pg/archive/heartbeats.ts": ["heartbeatKey(one)"],
+  "pg/archive/keys.ts": ["pathOf(key)"],
+  "pg/backup/patience.ts": ["key"],
+  "server/backup/cluster_records.ts": ["key"],
+  "server/backup/directory_target.ts": ["drafts + name", "folder + basename(key)"],
+  "server/backup/object_names.ts": ["own(key)"],
+  "server/backup/rclone_target.ts": ["join(folder, name)"],
+  "server/backup/removal_notice.ts": ["removalKeyOf(member)"],
+  // These extend a new file.
+  "pg/backup/recovery.ts": ["bytes"],
+  "pg/instance/upgrade_stream.ts": ['join(newDir, "pg_wal", name)'],
+  // pgraft's own files and slots, and the server's log.
+  "pg/instance/backup_stream.ts": ["join(location, UNFINISHED)"],
+  "pg/instance/eject.ts": ["data.file(name)", "dropped"],
+  "pg/instance/instance.ts": ["data.file(name)"],
+  "pg/instance/postmaster.ts": ["path", "`${path}.${files - 1}`"],
+  "pg/instance/upgrade.ts": ["running", "link", "this.#mark"],
+  "server/backup/named_secrets.ts": ["folder"],
+  "server/members/membership.ts": ["path"],
+  "server/members/restored.ts": ["path"],
+  "server/members/secret.ts": ["path"],
+};
+
 /** Lines inside tables and switches do not count. Tests and their kits are exempt. */
 const MAX_FILE_LINES = 1000;
 const MAX_FUNCTION_LINES = 120;
@@ -280,6 +311,21 @@ function filesAsRoot(path: string, report: Report): Deno.lint.LintVisitor {
         report(node, `Code that root runs may not use ${name}`);
       }
     }),
+  };
+}
+
+function destroyGate(path: string, report: Report, text: string): Deno.lint.LintVisitor {
+  if (!HANDLES_DATA.test(path) || !isProduct(path)) return {};
+  let gateEnd = 0;
+  return {
+    CallExpression(node): void {
+      const name = nameOf(node.callee);
+      if (name === "destroy") gateEnd = Math.max(gateEnd, node.range[1]);
+      if (!DESTROYING_CALLS.test(name) || node.range[0] < gateEnd) return;
+      const target = node.arguments[0] ? text.slice(...node.arguments[0].range) : "";
+      if (HARMLESS_TARGET.test(target) || HARMLESS_IN[path]?.includes(target)) return;
+      report(node, `${name} may destroy the only good copy: call it in destroy(), or use destroyPath()`);
+    },
   };
 }
 
@@ -495,6 +541,7 @@ const plugin: Deno.lint.Plugin = {
     purity: rule(purity),
     "privileged-calls": rule(privilegedCalls),
     "files-as-root": rule(filesAsRoot),
+    "destroy-gate": rule(destroyGate),
     "sql-schemas": rule(sqlSchemas),
     "owned-work": rule(ownedWork),
     lengths: rule(lengths),

@@ -4,6 +4,7 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import plugin from "./lint.ts";
 
 const calls = (count: number): string => "a(),\n".repeat(count) + "a()";
+const UNGATED = "may destroy the only good copy: call it in destroy(), or use destroyPath()";
 const ONLY = "Only server/platform/os/user.ts and server/platform/os/root_files.ts may use";
 const HIDES = "This hides every error: handle the expected one, or log it";
 const DETACHED = "Nobody waits for this: await it, or spawn it in a Scope";
@@ -40,6 +41,16 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
       "server/platform may not import server/kv",
     ],
     ["server/platform/a.ts", `import "../ha/settings.ts";`, "server/platform may not import server/ha"],
+  ],
+  "destroy-gate": [
+    // A planted mistake: a clone that makes room for itself by deleting the copy that it replaces.
+    ["pg/instance/rejoin.ts", "await removeIfThere(data.path);", `removeIfThere ${UNGATED}`],
+    ["pg/instance/wal.ts", "Deno.truncate(segment, 0);", `Deno.truncate ${UNGATED}`],
+    ["pg/archive/audit.ts", "store.remove(key);", `store.remove ${UNGATED}`],
+    ["server/ha/a.ts", "node.raft.removeMember(id);", `node.raft.removeMember ${UNGATED}`],
+    ["pg/agent/a.ts", "destroy(what, reason, act); Deno.remove(path);", `Deno.remove ${UNGATED}`],
+    ["pg/agent/a.ts", "destroy(what, reason, () => Deno.remove(path));"],
+    ["pg/instance/a.ts", `removeIfThere(data.file("standby.signal")); Deno.remove(draft);`],
   ],
   purity: [
     ["raft/core/a.ts", "Date.now();", "A pure folder may not use Date.now"],

@@ -168,7 +168,6 @@ function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): InstanceK
         source: { host: "127.0.0.1", port: of.port },
         ...LOGIN,
         systemId: null,
-        keepOld: false,
         openBackup: () => backupSentBy(of),
       });
       await made.instance.files.render(following(of, name));
