@@ -317,6 +317,20 @@ export interface DiscardedWalCommand extends DiscardedWal {
   readonly epoch: Epoch;
 }
 
+/** The changes of one registered member. */
+export type MemberCommand =
+  | RegisterCopyCommand
+  | JoinQuorumCommand
+  | LeaveCommand
+  | StayCommand
+  | ForgetCommand
+  | ExcludeCommand
+  | AgentStoppedCommand
+  | TagsCommand
+  | MaintenanceCommand
+  | AssignTaskCommand
+  | TaskDoneCommand;
+
 /** Every change of the replicated state. */
 export type ClusterCommand =
   | RegisterCommand
@@ -332,22 +346,12 @@ export type ClusterCommand =
   | ProposeRuleCommand
   | RetireRulesCommand
   | FlushedCommand
-  | RegisterCopyCommand
-  | JoinQuorumCommand
-  | LeaveCommand
-  | StayCommand
-  | ForgetCommand
-  | ExcludeCommand
-  | AgentStoppedCommand
-  | TagsCommand
+  | MemberCommand
   | ModeCommand
   | PauseCommand
   | PrepareSwitchoverCommand
   | CancelSwitchoverCommand
   | ConfigureCommand
-  | MaintenanceCommand
-  | AssignTaskCommand
-  | TaskDoneCommand
   | DiscardedWalCommand;
 
 /** The result of applying a command. */

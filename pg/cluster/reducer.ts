@@ -11,23 +11,7 @@ import {
   prepareSwitchover,
   recordPromotion,
 } from "./apply_epoch.ts";
-import {
-  applyAssignTask,
-  applyMaintenance,
-  applyMode,
-  applyPause,
-  applyTags,
-  cancelLeaving,
-  completeTask,
-  excludeMember,
-  forgetMember,
-  joinQuorum,
-  markLeaving,
-  recordDiscardedWal,
-  registerCopy,
-  registerMember,
-  setAgentStopped,
-} from "./apply_members.ts";
+import { changeMember, recordDiscardedWal, registerMember } from "./apply_members.ts";
 import type {
   ClusterCommand,
   CommandResult,
@@ -37,7 +21,7 @@ import type {
 } from "./commands.ts";
 import { comparePositions } from "./lineage.ts";
 import { activeSite, withActiveSite } from "./places.ts";
-import { grantOf, isSameCopy, newestRule } from "./rules.ts";
+import { grantOf, isActiveEpoch, isSameCopy, newestRule } from "./rules.ts";
 import { type ClusterState, MAX_RULES, type Transition } from "./types.ts";
 import { applyUpgrade, followPhase } from "./upgrade.ts";
 
@@ -87,64 +71,20 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
       return applyRetireRules(state, command);
     case "flushed":
       return recordFlushed(state, command);
-    default:
-      return changeOfMembers(state, command);
-  }
-}
-
-type MemberCommand = Exclude<ClusterCommand, {
-  type:
-    | "register"
-    | "appoint"
-    | "found"
-    | "upgrade"
-    | "attempt"
-    | "catch_up"
-    | "force"
-    | "grant"
-    | "promoted"
-    | "opened"
-    | "propose_rule"
-    | "retire_rules"
-    | "flushed";
-}>;
-
-function changeOfMembers(state: ClusterState, command: MemberCommand): Transition {
-  switch (command.type) {
-    case "enter":
-      return registerCopy(state, command);
-    case "count":
-      return joinQuorum(state, command);
-    case "leave":
-      return markLeaving(state, command);
-    case "stay":
-      return cancelLeaving(state, command);
-    case "forget":
-      return forgetMember(state, command);
-    case "exclude":
-      return excludeMember(state, command);
-    case "away":
-      return setAgentStopped(state, command);
-    case "tags":
-      return applyTags(state, command);
     case "mode":
-      return applyMode(state, command);
+      return { ...state, mode: command.mode, seeded: true };
     case "pause":
-      return applyPause(state, command);
+      return { ...state, paused: command.paused };
     case "handover":
       return prepareSwitchover(state, command);
     case "drop_handover":
       return cancelSwitchover(state, command);
     case "configure":
       return applyConfigure(state, command);
-    case "maintenance":
-      return applyMaintenance(state, command);
-    case "order":
-      return applyAssignTask(state, command);
-    case "fulfil":
-      return completeTask(state, command);
     case "gave_up":
       return recordDiscardedWal(state, command);
+    default:
+      return changeMember(state, command);
   }
 }
 
@@ -153,10 +93,8 @@ function changeOfMembers(state: ClusterState, command: MemberCommand): Transitio
  * because its standbys are gone, a further rule replaces it, and all of them are in force.
  */
 function proposeRule(state: ClusterState, command: ProposeRuleCommand): Transition {
-  const { phase } = state;
   const { epoch, replaces, standbys, required } = command;
-  const isActive = phase.kind === "granted" || phase.kind === "open";
-  if (!isActive || phase.epoch !== epoch) return "That epoch is over";
+  if (!isActiveEpoch(state, epoch)) return "That epoch is over";
   const old = newestRule(state);
   if (old?.number !== replaces) return "The rule has changed meanwhile";
   const own = state.rules.filter((rule) => rule.epoch === epoch);

@@ -214,6 +214,11 @@ export function newestEpoch({ phase, grants }: ClusterState): Epoch {
   return phase.kind === "sealing" ? Math.max(phase.epoch, granted) : granted;
 }
 
+/** Whether an epoch is granted or open. */
+export function isActiveEpoch({ phase }: ClusterState, epoch: Epoch): boolean {
+  return (phase.kind === "granted" || phase.kind === "open") && phase.epoch === epoch;
+}
+
 /** The newest grant; null before the first. */
 export function newestGrant({ grants }: ClusterState): Grant | null {
   return grants.at(-1) ?? null;
