@@ -2,7 +2,6 @@ import { delayToNextTick, type Lsn, messageOf } from "../../base/mod.ts";
 import {
   copyOfName,
   currentPrimary,
-  effectiveStallTimeoutMs,
   isSameCopy,
   isSlotName,
   type MemberId,
@@ -496,7 +495,7 @@ class WriteProbe {
     this.silentMs = 0;
     this.#cannotFork = false;
     const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
-    const deadlineMs = (): number => effectiveStallTimeoutMs(ports.state(), ports.wallMs()) + this.extraMs;
+    const deadlineMs = (): number => stallTimeoutMs(ports.state()) + this.extraMs;
     const timeoutMs = deadlineMs();
     const stops = this.#stops;
     const result = await pg.status.probe({ timeoutMs });

@@ -3,7 +3,6 @@ import {
   type ClusterState,
   currentPrimary,
   DEFAULT_SITE,
-  describePatience,
   type MemberId,
   newestEpoch,
   siteOf,
@@ -72,8 +71,6 @@ function decideWithPrimary(
     const { command, findings } = decideActiveEpoch(state, phase, input);
     const text = assessment.why;
     const own = { member: null, code: assessment.kind, text };
-    const patience = describePatience(state, input.wallMs);
-    if (patience) findings.push({ member: null, code: "patient", text: patience });
     return { command, findings: [own, ...findings] };
   }
   const { reason, detail, cause, lostMs } = assessment;

@@ -4,7 +4,6 @@ import {
   type Copy,
   copyOf,
   currentPrimary,
-  effectiveStallTimeoutMs,
   type EpochEndReason,
   isSameCopy,
   isStall,
@@ -12,6 +11,7 @@ import {
   newestGrant,
   newestRule,
   type SealedAt,
+  stallTimeoutMs,
   starvedMs,
   uncoveredRules,
 } from "../cluster/mod.ts";
@@ -78,7 +78,7 @@ function assessAlive(
     return { kind: "lost", reason: "takeover_failed", detail, lostMs: input.phaseMs };
   }
   const lostMs = unreachedMs(state, primary, input);
-  if (lostMs < effectiveStallTimeoutMs(state, input.wallMs) + starvedMs(state, report.cpuWaitMs)) {
+  if (lostMs < stallTimeoutMs(state) + starvedMs(state, report.cpuWaitMs)) {
     return { kind: "fine", why: `Node ${primary.id} says that it serves` };
   }
   const since = `on ${nameWithPort(state, primary.id)} for ${Math.round(lostMs)} ms`;
@@ -96,7 +96,7 @@ function assessAlive(
 
 /** Whether a winner waits in vain for the standbys of its site, while the former site could go on (R47). */
 function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): boolean {
-  if (state.phase.kind !== "granted" || input.phaseMs < 2 * effectiveStallTimeoutMs(state, input.wallMs)) return false;
+  if (state.phase.kind !== "granted" || input.phaseMs < 2 * stallTimeoutMs(state)) return false;
   const former = state.members.get(bindingRules(state).at(-1)?.primary.id ?? 0);
   const rule = newestRule(state);
   if (!rule || !former?.isRemote || former.leaving || !newestGrant(state)?.promoted) return false;

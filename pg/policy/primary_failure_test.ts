@@ -8,7 +8,6 @@ import {
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
-  afterFailovers,
   alive,
   commandTypeOf,
   policyInput,
@@ -197,11 +196,12 @@ Deno.test("a slow primary is stopped only if somebody can take over (R39)", () =
   assertEquals(kindWith(openState({ rules: [rule([], 0)] }), alive(report(3))), "watch");
 });
 
-Deno.test("a primary that too few standbys reach is replaced, later if that repeats (R39, R40)", () => {
+Deno.test("a primary that too few standbys reach is replaced, later if it is starved (R39, R40)", () => {
   const cutOff = (id: number, unreachedMs: number): Observation =>
     alive(report(id, { following: { ...FLOWS, streaming: false, unreachedMs } }));
-  const kindAt = (second: number, third: number, state = openState()): string =>
-    assessPrimary(state, policyInput({ 1: alive(primaryReport()), 2: cutOff(2, second), 3: cutOff(3, third) })).kind;
+  const kindAt = (second: number, third: number): string =>
+    assessPrimary(openState(), policyInput({ 1: alive(primaryReport()), 2: cutOff(2, second), 3: cutOff(3, third) }))
+      .kind;
   assertEquals([kindAt(5000, 9000), kindAt(4999, 9000), kindAt(0, 9000)], ["lost", "fine", "fine"]);
   // A primary that waits for a processor gets more time, but not for ever.
   const starvedAt = (ms: number, cpuWaitMs: number): string =>
@@ -210,13 +210,6 @@ Deno.test("a primary that too few standbys reach is replaced, later if that repe
       policyInput({ 1: alive(primaryReport({}, { cpuWaitMs })), 2: cutOff(2, ms), 3: cutOff(3, ms) }),
     ).kind;
   assertEquals([starvedAt(13_999, 300), starvedAt(14_000, 300), starvedAt(85_000, 60_000)], ["fine", "lost", "lost"]);
-  const once = afterFailovers(openState(), "unreachable", 1);
-  const twice = afterFailovers(openState(), "unreachable", 2);
-  assertEquals([kindAt(5000, 9000, once), kindAt(9999, 20_000, twice), kindAt(10_000, 20_000, twice)], [
-    "lost",
-    "fine",
-    "lost",
-  ]);
 });
 
 Deno.test("during a pause a stopped primary restarts only if it still has its data (R33)", () => {

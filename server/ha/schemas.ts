@@ -186,10 +186,6 @@ export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it
   term: UINT,
   has_quorum: v.boolean(),
   paused: described(v.boolean(), "Whether automatic failover is suspended"),
-  patience: described(
-    v.optional(v.string()),
-    "Present while repeated failovers have made the cluster wait longer for a slow primary",
-  ),
   service: SERVICE_SCHEMA,
   primary: described(
     v.nullable(v.object({ id: UINT, epoch: UINT, timeline: UINT, lsn: v.string() })),

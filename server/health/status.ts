@@ -1,4 +1,3 @@
-import { describePatience } from "../../pg/cluster/mod.ts";
 import { whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/routes.ts";
@@ -73,7 +72,6 @@ export type ClusterView = Omit<ClusterJson, "findings">;
 
 export function clusterToJson(ha: Ha): ClusterView {
   const raft = ha.node.status();
-  const patience = describePatience(ha.state(), Date.now());
   const service = serviceStatusOf(ha, raft);
   const layout = layoutToJson(ha, service?.writable === true);
   return {
@@ -83,7 +81,6 @@ export function clusterToJson(ha: Ha): ClusterView {
     // A leader steps down, and a follower forgets its leader, within an election timeout.
     has_quorum: raft.leaderId !== 0,
     paused: ha.state().paused,
-    ...patience && { patience },
     service,
     ...layout && { layout },
     primary: primaryToJson(ha),

@@ -574,7 +574,7 @@ export const STATUS_RULES: readonly Rule[] = [{
   },
 }, {
   check: "changes",
-  *cluster({ history, nowMs, patience, jobs }): Drafts {
+  *cluster({ history, nowMs, jobs }): Drafts {
     const damaged = history.findLast(({ damage, lostAtMs }) => damage !== null && nowMs - lostAtMs < FAILOVER_SHOWN_MS);
     if (damaged) {
       yield {
@@ -586,14 +586,6 @@ export const STATUS_RULES: readonly Rule[] = [{
         ),
         since_ms: damaged.lostAtMs,
       };
-    }
-    if (patience) {
-      yield warning(
-        "patience",
-        "failovers repeat, so the cluster is more patient",
-        `${patience}. Look for what makes all nodes slow, or raise stall_timeout`,
-        HISTORY,
-      );
     }
     for (const { kind, state, at_ms: atMs, what, text, author } of jobs) {
       if (state !== "running" && state !== "waiting") continue;

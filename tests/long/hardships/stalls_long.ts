@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { pause, present, sendSignal, systemClock } from "../../../base/mod.ts";
 import { AGENT_IS_SILENT } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -109,21 +109,6 @@ Deno.test("R7: an idle primary is not deposed while its agent restarts", () =>
     before.primary.agent.thaw();
     assertEquals(await cluster.settled(), before);
   }));
-
-testUnderLoad(
-  "R39: repeated failovers of live primaries make the cluster more patient",
-  { flags: IMPATIENT_FLAGS },
-  async ({ cluster }) => {
-    for (const _ of [1, 2]) {
-      const { primary, epoch } = await cluster.settled();
-      assertNotMatch(await runCtl(cluster, "status"), /again and again/);
-      primary.freezePostgres();
-      await cluster.opened(epoch);
-    }
-    await cluster.settled();
-    assertMatch(await runCtl(cluster, "status"), /a slow primary gets 2 s instead of 1 s/);
-  },
-);
 
 testUnderLoad(
   "R6: of two data members, the primary goes on without a silent standby",
