@@ -554,7 +554,7 @@ export class Agent {
       cascade: cascadeOf(ctx),
       sinceLeaderContactMs: nowMs - this.#leaderSeenAtMs,
       unacknowledgedMs: nowMs - this.#observer.probe.acknowledgedAtMs,
-      electionTimeoutMs: options.electionTimeoutMs,
+      deadlines: this.#ctx.deadlines,
       phaseMs: since.phase.unchangedMs(phaseName, nowMs),
       ruleMs: since.rule.unchangedMs(state.lastRule, nowMs),
       noProgressMs: since.progress.unchangedMs(

@@ -1,5 +1,12 @@
 import { type Clock, messageOf, pause, Scope, Waker } from "../../base/mod.ts";
-import { type ClusterState, roleName, stallTimeoutMs, starvedMs } from "../cluster/mod.ts";
+import {
+  type ClusterState,
+  type FailoverDeadlines,
+  failoverDeadlines,
+  roleName,
+  stallTimeoutMs,
+  starvedMs,
+} from "../cluster/mod.ts";
 import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
 import type { AgentReport, DurableState, Job, LocalView, ServerView } from "../policy/mod.ts";
 import type { AgentOptions, AgentPorts, Machine, Postgres } from "./ports.ts";
@@ -54,6 +61,10 @@ export class Context {
 
   get state(): ClusterState {
     return this.ports.state();
+  }
+
+  get deadlines(): FailoverDeadlines {
+    return failoverDeadlines(this.options.electionTimeoutMs, stallTimeoutMs(this.state));
   }
 
   get saved(): DurableState {
@@ -248,11 +259,11 @@ export class Reports {
    * agent that has not finished an observation for longer than a slow primary gets is as good as dead.
    */
   repeat(overdueMs: number): void {
-    const { nowMs, state } = this.#ctx;
+    const { nowMs, deadlines } = this.#ctx;
     const last = this.#last;
     if (last === null || nowMs - last.sentAtMs < overdueMs) return;
     if (
-      nowMs - last.madeAtMs > stallTimeoutMs(state) + starvedMs(state, this.cpuWait.worstMs)
+      nowMs - last.madeAtMs > deadlines.stallMs + starvedMs(deadlines, this.cpuWait.worstMs)
     ) return;
     this.send(last.report, last.madeAtMs);
   }

@@ -40,7 +40,6 @@ const COSTLY_RETRY = { firstMs: 1000, maxMs: 600_000 };
 const REWIND_TIMEOUT_MS = 3_600_000;
 /** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
 const FOUNDING_FAILED_MS = 30_000;
-const FETCH_TIMEOUT_MS = 60_000;
 
 /** After so many tries that brought a copy no further, it is cloned. */
 const MAX_FETCHES_IN_VAIN = 10;
@@ -447,14 +446,14 @@ export class Jobs {
 
   /** A new attempt, or the end of a catch-up, ends the wait: sealing must not wait for the archive or a lost member. */
   async #awaitWal<T>(epoch: Epoch, fromLsn: Lsn, reading: Promise<T>): Promise<T> {
-    const { ports, clock, scope } = this.#ctx;
+    const { ports, clock, scope, deadlines } = this.#ctx;
     await using waiting = new Scope(scope.signal);
     const catchUpOf = ({ phase }: ClusterState): CatchUp | null => phase.kind === "sealing" ? phase.catchUp : null;
     const catchUp = catchUpOf(ports.state());
     waiting.defer(ports.onChange(() => {
       if (newestEpoch(ports.state()) !== epoch || catchUpOf(ports.state()) !== catchUp) waiting.abort();
     }));
-    const read = await withTimeout(reading, { clock, timeoutMs: FETCH_TIMEOUT_MS, signal: waiting.signal });
+    const read = await withTimeout(reading, { clock, timeoutMs: deadlines.walFetchMs, signal: waiting.signal });
     if (read) return read.value;
     throw new Error(`The WAL at ${formatLsn(fromLsn)} did not arrive in time`);
   }

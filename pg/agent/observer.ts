@@ -7,7 +7,6 @@ import {
   type MemberId,
   newestGrant,
   newestRule,
-  stallTimeoutMs,
   starvedMs,
 } from "../cluster/mod.ts";
 import {
@@ -172,10 +171,10 @@ export class Observer {
     return unanswered ? { ...standby, unanswered } : standby;
   }
 
-  /** How long a standby may be silent. While a primary is open, its crash recovery would cost more than waiting (R9). */
+  /** How long a standby may be silent. */
   #standbyLimitMs(): number {
-    const { state } = this.#ctx;
-    return (state.phase.kind === "open" ? 2 : 1) * stallTimeoutMs(state) + this.probe.extraMs;
+    const { state, deadlines } = this.#ctx;
+    return (state.phase.kind === "open" ? deadlines.standbyStallMs : deadlines.stallMs) + this.probe.extraMs;
   }
 
   async #unanswering({ pid, isForeign }: Postmaster, error: unknown): Promise<ServerView> {
@@ -279,7 +278,7 @@ export class Observer {
       const wait = this.#waits.get(id) ?? new Stopwatch();
       this.#waits.set(id, wait);
       const ms = wait.unchangedMs(own?.flushLsn ?? null, nowMs);
-      if (!own || ms >= options.electionTimeoutMs) absent.push({ id, ms });
+      if (!own || ms >= this.#ctx.deadlines.silenceMs) absent.push({ id, ms });
     }
     const standbys = connected.map((one) =>
       absent.some(({ id }) => id === one.copy.id) ? { ...one, streaming: false } : one
@@ -431,7 +430,7 @@ class WriteProbe {
   /** What a deadline gets on top while processor time is short (R39). */
   get extraMs(): number {
     const { lateness, cpuWait } = this.#reports;
-    return lateness.worstMs + starvedMs(this.#ctx.state, cpuWait.worstMs);
+    return lateness.worstMs + starvedMs(this.#ctx.deadlines, cpuWait.worstMs);
   }
 
   #measureCpuWait(): void {
@@ -465,17 +464,17 @@ class WriteProbe {
   /** Why no client can connect to this standby; null if that is not known. */
   whyUnreachable(): string | null {
     if (this.#cannotFork) return "The postmaster can't fork a process: raise the limit of processes, or free memory";
-    const limitMs = stallTimeoutMs(this.#ctx.state);
+    const limitMs = this.#ctx.deadlines.stallMs;
     return this.silentMs < limitMs ? null : `The postmaster has answered no new connection for ${limitMs} ms or more`;
   }
 
   /** The agent's sessions and the stream go on while the postmaster is frozen. Only a new connection shows that. */
   async #ping(): Promise<void> {
     const ctx = this.#ctx;
-    const { server, state, nowMs: startedAtMs } = ctx;
+    const { server, deadlines, nowMs: startedAtMs } = ctx;
     // A server whose queue of connections is full looks like one that starts.
     if (server?.kind !== "standby" && server?.kind !== "starting" && this.silentMs === 0) return;
-    const timeoutMs = stallTimeoutMs(state) + this.extraMs;
+    const timeoutMs = deadlines.stallMs + this.extraMs;
     const stops = this.#stops;
     const answer = await ctx.pg.processes.ping(timeoutMs);
     this.#measureCpuWait();
@@ -495,7 +494,7 @@ class WriteProbe {
     this.silentMs = 0;
     this.#cannotFork = false;
     const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
-    const deadlineMs = (): number => stallTimeoutMs(ports.state()) + this.extraMs;
+    const deadlineMs = (): number => this.#ctx.deadlines.stallMs + this.extraMs;
     const timeoutMs = deadlineMs();
     const stops = this.#stops;
     const result = await pg.status.probe({ timeoutMs });

@@ -242,8 +242,6 @@ export interface AgentOptions {
   /** The directory of the agent's durable state. */
   readonly directory: string;
   readonly electionTimeoutMs: number;
-  /** How long PostgreSQL may run without an agent (R8). */
-  readonly agentGraceMs: number;
   readonly clock: Clock;
   readonly random: Random;
   readonly log: InstanceLog;

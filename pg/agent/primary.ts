@@ -9,7 +9,6 @@ import {
   mustReconnect,
   newestRule,
   PLACEHOLDER_LIST,
-  stallTimeoutMs,
   synchronousStandbyNames,
   type SyncRule,
   type Timeline,
@@ -30,8 +29,6 @@ import type { ClusterParameters, ServerFiles } from "./server_files.ts";
 
 /** If the winner last served this much earlier than the leader thinks, nobody has seen when writes stopped. */
 const UNSEEN_GAP_MS = 10_000;
-/** How long a promotion may take before it counts as failed. */
-const PROMOTE_TIMEOUT_MS = 10_000;
 /** The pause before a winner tries again to promote or to pass its barrier. */
 const RETRY = { firstMs: 50, maxMs: 5000 };
 /** How long one try of the barrier lasts. */
@@ -190,10 +187,10 @@ export class Primary {
 
   /** Promotes to the timeline of the grant (R17, R19). The guard begins while PostgreSQL is busy with it (R8). */
   async #promote(timeline: Timeline): Promise<void> {
-    const { pg, ports, log } = this.#ctx;
+    const { pg, log } = this.#ctx;
     if (!await this.#tryPromoteWithoutHotStandby(timeline)) {
       if (!await this.#observer.standby.isPromoting()) await pg.wal.createFillerHistory(timeline);
-      const timeoutMs = Math.max(PROMOTE_TIMEOUT_MS, stallTimeoutMs(ports.state()));
+      const timeoutMs = this.#ctx.deadlines.promotionMs;
       await this.#observer.standby.beginPromotion();
       await pg.promote({ timeoutMs, meanwhile: () => this.#server.holdGuard() });
     }

@@ -313,10 +313,10 @@ export class ServerControl {
    */
   async holdGuard(): Promise<void> {
     const { options, pg, state: { mode, members } } = this.#ctx;
-    const { agentGraceMs, electionTimeoutMs } = options;
+    const { agentGraceMs, asyncFenceMs } = this.#ctx.deadlines;
     const isAlone = members.size === 1;
     const how: GuardOptions = mode === "off" && !isAlone
-      ? { graceMs: Math.min(agentGraceMs, electionTimeoutMs), heartbeatMs: heartbeatIntervalMs(options) }
+      ? { graceMs: asyncFenceMs, heartbeatMs: heartbeatIntervalMs(options) }
       : { graceMs: agentGraceMs };
     const wanted = JSON.stringify({ ...how, isAlone });
     if (this.#guardWanted === wanted) return;

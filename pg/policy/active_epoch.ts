@@ -248,7 +248,7 @@ function wantedStandbys(
 function isUnheard(id: MemberId, { observations, settings, phaseMs }: PolicyInput): boolean {
   const seen = observations.get(id);
   const silentMs = seen?.silentMs ?? phaseMs;
-  return seen?.agent === "gone" || silentMs >= settings.electionTimeoutMs;
+  return seen?.agent === "gone" || silentMs >= settings.silenceMs;
 }
 
 function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean {
@@ -256,12 +256,12 @@ function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean
   // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
   if (primary.isBlind) {
     const following = observations.get(copy.id)?.report?.following;
-    return isUnheard(copy.id, input) || !following || following.unreachedMs >= settings.electionTimeoutMs;
+    return isUnheard(copy.id, input) || !following || following.unreachedMs >= settings.silenceMs;
   }
   const absent = primary.absent.find(({ id }) => id === copy.id);
   if (!absent) return false;
   const isGone = observations.get(copy.id)?.agent === "gone";
-  return isGone || absent.ms >= settings.electionTimeoutMs;
+  return isGone || absent.ms >= settings.silenceMs;
 }
 
 /** Removes a member that has left the Raft group, once no sync rule names it. */

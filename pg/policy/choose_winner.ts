@@ -26,8 +26,6 @@ import type { PolicyInput } from "./report.ts";
 
 /** A replay backlog up to this size takes negligible time. */
 const READY_BYTES = 1 << 24;
-/** How long a member whose agent is up may take to seal before the old primary wins without it. */
-const EVIDENCE_WAIT_MS = 60_000;
 
 /** A member that is sealed for the current attempt. */
 export interface SealedMember {
@@ -277,10 +275,10 @@ export function awaitedEvidence(
   );
   const covering = [...trusted.map(toSealedAt), ...blank];
   if (uncoveredRules(state, covering).length === 0) return [];
-  if (phaseMs >= EVIDENCE_WAIT_MS) return [];
+  if (phaseMs >= settings.evidenceMs) return [];
   return [...state.members.values()].filter(({ id, incarnation, stopped }) => {
     const seen = observations.get(id);
-    const isUp = seen?.isStarting || (seen?.absentMs ?? phaseMs) < settings.electionTimeoutMs && seen?.agent !== "gone";
+    const isUp = seen?.isStarting || (seen?.absentMs ?? phaseMs) < settings.silenceMs && seen?.agent !== "gone";
     const report = seen?.agent === "alive" ? seen.report : null;
     const hasNothing = report && (report.sealed === epoch || report.incarnation === null || report.state === "failed");
     return incarnation !== null && !stopped && isUp && !hasNothing && !sealed.some(({ member }) => member.id === id);

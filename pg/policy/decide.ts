@@ -110,7 +110,7 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
     const { founder, attempt } = phase;
     const seen = input.observations.get(founder);
     const isLost = seen?.agent === "gone" || seen?.report?.state === "failed" ||
-      (seen?.silentMs ?? input.phaseMs) >= 2 * input.settings.electionTimeoutMs;
+      (seen?.silentMs ?? input.phaseMs) >= 2 * input.settings.silenceMs;
     if (!isLost) return founding(`Node ${founder} makes the database`);
     const next = able.find((id) => id !== founder);
     if (next === undefined) return founding(`Waiting for node ${founder}`);

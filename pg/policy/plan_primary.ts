@@ -16,9 +16,6 @@ import {
 import { isShutDown } from "./plan_sealing.ts";
 import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
-/** How many election timeouts a primary waits without a leader and without acknowledgements (R28). */
-const LONELY_TIMEOUTS = 3;
-
 /** A winner that has reported for so long that it can't open has not been replaced, and stays. */
 const HELD_MS = 1000;
 
@@ -165,10 +162,9 @@ function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule
  * one election timeout after its last contact (R30).
  */
 export function isFenced(state: ClusterState, view: LocalView): boolean {
-  const { sinceLeaderContactMs, unacknowledgedMs, electionTimeoutMs } = view;
-  if (state.mode === "off") return sinceLeaderContactMs >= electionTimeoutMs;
+  const { sinceLeaderContactMs, unacknowledgedMs, deadlines } = view;
+  if (state.mode === "off") return sinceLeaderContactMs >= deadlines.asyncFenceMs;
   const rule = newestRule(state);
   if (rule?.required === 0) return false;
-  const limitMs = LONELY_TIMEOUTS * electionTimeoutMs;
-  return sinceLeaderContactMs >= limitMs && unacknowledgedMs >= limitMs;
+  return sinceLeaderContactMs >= deadlines.syncFenceMs && unacknowledgedMs >= deadlines.syncFenceMs;
 }

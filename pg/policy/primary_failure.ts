@@ -6,18 +6,19 @@ import {
   currentPrimary,
   type EpochEndReason,
   isSameCopy,
-  isStall,
   type MemberId,
   newestGrant,
   newestRule,
   type SealedAt,
-  stallTimeoutMs,
   starvedMs,
   uncoveredRules,
 } from "../cluster/mod.ts";
 import { failuresSinceOpening, isEligible } from "./choose_winner.ts";
 import type { Observation, PolicyInput } from "./report.ts";
 import { isStreaming, nameWithPort } from "./service.ts";
+
+/** The failures in which the primary's machine and its PostgreSQL are alive. */
+const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "disk_hung", "unreachable", "disk_full"];
 
 /** The health of the current primary. */
 type PrimaryAssessment =
@@ -78,7 +79,7 @@ function assessAlive(
     return { kind: "lost", reason: "takeover_failed", detail, lostMs: input.phaseMs };
   }
   const lostMs = unreachedMs(state, primary, input);
-  if (lostMs < stallTimeoutMs(state) + starvedMs(state, report.cpuWaitMs)) {
+  if (lostMs < input.settings.stallMs + starvedMs(input.settings, report.cpuWaitMs)) {
     return { kind: "fine", why: `Node ${primary.id} says that it serves` };
   }
   const since = `on ${nameWithPort(state, primary.id)} for ${Math.round(lostMs)} ms`;
@@ -96,7 +97,7 @@ function assessAlive(
 
 /** Whether a winner waits in vain for the standbys of its site, while the former site could go on (R47). */
 function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): boolean {
-  if (state.phase.kind !== "granted" || input.phaseMs < 2 * stallTimeoutMs(state)) return false;
+  if (state.phase.kind !== "granted" || input.phaseMs < input.settings.siteSwitchMs) return false;
   const former = state.members.get(bindingRules(state).at(-1)?.primary.id ?? 0);
   const rule = newestRule(state);
   if (!rule || !former?.isRemote || former.leaving || !newestGrant(state)?.promoted) return false;
@@ -132,7 +133,7 @@ function unlessIrreplaceable(
   }
   // Such a winner still seals, and so covers the rules for its successor.
   if (loss.reason === "open_failed") return hasSuccessor ? loss : { kind: "watch", why: loss.detail };
-  if (!isStall(loss.reason) && loss.reason !== "disk_full") return loss;
+  if (!ALIVE_REASONS.includes(loss.reason)) return loss;
   // With k = 0 the primary covers its rule itself, once it has stopped. That is a successor only in mode off.
   return hasSuccessor && couldCoverWithout(state, primary, input)
     ? loss
@@ -167,14 +168,13 @@ function assessUnheard(
   const isGone = seen?.agent === "gone";
   const name = `node ${primary.id}`;
   const what = isGone ? `The agent of ${name} is gone` : `The agent of ${name} is silent`;
-  if (!isGone && silentMs < settings.electionTimeoutMs) {
+  if (!isGone && silentMs < settings.silenceMs) {
     return { kind: "watch", why: `${what} for ${Math.round(silentMs)} ms` };
   }
   if (!couldCoverWithout(state, primary, input)) {
     return { kind: "watch", why: `${what}, and nobody could take over without losing commits` };
   }
-  // The primary fences itself one election timeout after its last contact, so wait twice that long (R30).
-  if (state.mode === "off" && silentMs < 2 * settings.electionTimeoutMs) {
+  if (state.mode === "off" && silentMs < settings.asyncTakeoverMs) {
     return { kind: "watch", why: `${what}; mode off waits until it is closed` };
   }
   if (state.phase.kind === "granted") {
@@ -232,7 +232,7 @@ function walState(state: ClusterState, primary: Copy, { observations, settings }
     asked += 1;
     const silentMs = following.silentMs + seen.reportMs;
     const isCut = !following.streaming && following.refused;
-    if (!isCut && silentMs < settings.electionTimeoutMs) return { kind: "flows" };
+    if (!isCut && silentMs < settings.silenceMs) return { kind: "flows" };
     refused &&= isCut;
     leastSilentMs = Math.min(leastSilentMs, silentMs);
   }

@@ -5,6 +5,7 @@ import type {
   CopyIncarnation,
   Epoch,
   EpochEndReason,
+  FailoverDeadlines,
   MemberId,
   Position,
   Timeline,
@@ -235,10 +236,7 @@ export interface Observation {
 export type Observations = ReadonlyMap<MemberId, Observation>;
 
 /** The timeouts and limits of the policy. */
-export interface PolicySettings {
-  readonly electionTimeoutMs: number;
-  /** How long an agent may be gone while write-ahead log flows (R7). */
-  readonly agentGraceMs: number;
+export interface PolicySettings extends FailoverDeadlines {
   /** How much WAL mode `off` may lose (R30), unless the replicated state sets it. */
   readonly maximumLagBytes: number;
   /** Whether the cluster adopts a member's existing database instead of creating one. */

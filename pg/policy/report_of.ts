@@ -5,7 +5,6 @@ import {
   newestRule,
   type Position,
   positionOf,
-  stallTimeoutMs,
 } from "../cluster/mod.ts";
 import {
   acceptedFingerprints,
@@ -25,13 +24,6 @@ import type { AgentStep, LocalView, ServerView } from "./view.ts";
 /** After this many failed takeover steps, another member is chosen. */
 const MAX_TAKEOVER_FAILURES = 3;
 
-/**
- * How long a takeover may make no progress in replay or startup, as on a hung disk, before another member is chosen.
- */
-const TAKEOVER_STILL_MS = 15_000;
-
-/** How long the barrier may time out although enough standbys stream. Other errors get `stall_timeout`. */
-const SLOW_BARRIER_MS = 60_000;
 /** Shorter values are numbers, units or booleans, or could match part of any word. */
 const MIN_SECRET_CHARS = 6;
 
@@ -176,11 +168,12 @@ export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryF
     return { epoch, reason: "takeover_failed", detail: "The winner's WAL position no longer matches the grant" };
   }
   const { count = 0, sinceMs = 0, cause = "", message } = view.openFailure ?? {};
-  const patienceMs = !grant.promoted ? 0 : cause === "timeout" ? SLOW_BARRIER_MS : stallTimeoutMs(state);
+  const { slowBarrierMs, stallMs, takeoverStillMs } = view.deadlines;
+  const patienceMs = !grant.promoted ? 0 : cause === "timeout" ? slowBarrierMs : stallMs;
   if (count >= MAX_TAKEOVER_FAILURES && sinceMs >= patienceMs) {
     return { epoch, reason: "open_failed", cause, detail: `Node ${view.id} can't open: ${message}` };
   }
-  if (grant.promoted || noProgressMs < Math.max(TAKEOVER_STILL_MS, stallTimeoutMs(state))) return null;
+  if (grant.promoted || noProgressMs < takeoverStillMs) return null;
   const detail = `The takeover of node ${view.id} has stood still for ${Math.round(noProgressMs)} ms: ${server.kind}`;
   return { epoch, reason: "open_failed", cause: "standstill", detail };
 }

@@ -54,9 +54,6 @@ const PLANNED_WAIT_MS = 2000;
 /** How long a switchover waits for a slow standby before the old primary wins again, which takes a restart. */
 const SUCCESSOR_WAIT_MS = 8000;
 
-/** How long a requested restart may take before a standby takes over instead. */
-const RESTART_WAIT_MS = 60_000;
-
 /**
  * Grants the epoch once every sync rule in force is covered (R2), or explains what is missing.
  *
@@ -202,13 +199,13 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
 function awaitsRestart(
   { paused }: ClusterState,
   { attempt, epoch }: SealingPhase,
-  { observations, phaseMs }: PolicyInput,
+  { observations, settings, phaseMs }: PolicyInput,
 ): boolean {
   if (attempt.kind !== "restart") return false;
   const seen = observations.get(attempt.target);
   const hasNoData = seen?.report?.sealed === epoch && seen.report.position === null;
   const mayStart = seen?.agent === "alive" && seen.report?.state !== "failed" && !hasNoData;
-  return paused || phaseMs < RESTART_WAIT_MS && mayStart;
+  return paused || phaseMs < settings.restartMs && mayStart;
 }
 
 /** The target of a forced failover, if it is a copy that was kept for WAL which its primary had lost (R38). */
@@ -302,7 +299,7 @@ function isFencedByTime(
     if (seen?.agent === "alive") return false;
     // A new leader may have no observation yet. That does not mean that the primary is silent.
     const silentMs = seen?.silentMs ?? phaseMs;
-    if (silentMs < 2 * settings.electionTimeoutMs) return false;
+    if (silentMs < settings.asyncTakeoverMs) return false;
     for (const { id } of state.members.values()) {
       const following = observations.get(id)?.report?.following;
       if (following?.upstream === primary.id && following.streaming) return false;
@@ -394,7 +391,7 @@ function abandonCatchUp(
   if (!catchUp) return null;
   const seen = observations.get(catchUp.source.id);
   const silentMs = seen?.silentMs ?? phaseMs;
-  const isLost = seen?.agent === "gone" || silentMs >= settings.electionTimeoutMs;
+  const isLost = seen?.agent === "gone" || silentMs >= settings.silenceMs;
   const isLate = catchUp.isOptional && phaseMs >= SUCCESSOR_WAIT_MS;
   if (!isLost && !isLate) return null;
   const text = `Node ${catchUp.target.id} did not get what it lacks from node ${catchUp.source.id}`;
@@ -535,7 +532,7 @@ function ruleFor(
   const isReached = ({ id }: DataMember): boolean => {
     const seen = observations.get(id);
     // A new leader may have no observation of the member yet. That is no reason to degrade.
-    return seen ? seen.agent === "alive" : phaseMs < settings.electionTimeoutMs;
+    return seen ? seen.agent === "alive" : phaseMs < settings.silenceMs;
   };
   const copiesOf = (members: readonly DataMember[]): Copy[] => members.flatMap(({ id }) => copyOf(state, id) ?? []);
   const counted = countedMembers(state);

@@ -43,7 +43,7 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
   const isLost = (id: MemberId): boolean => {
     const seen = input.observations.get(id);
     return seen?.agent === "gone" ||
-      (seen?.silentMs ?? input.phaseMs) >= SILENT_TIMEOUTS * input.settings.electionTimeoutMs;
+      (seen?.silentMs ?? input.phaseMs) >= SILENT_TIMEOUTS * input.settings.silenceMs;
   };
   if (stage === "preparing" || stage === "holding") {
     const lost = state.members.keys().find(isLost);

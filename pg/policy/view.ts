@@ -6,6 +6,7 @@ import type {
   CopyIncarnation,
   Epoch,
   EpochEndReason,
+  FailoverDeadlines,
   MemberId,
   MemberTask,
   Programs,
@@ -338,7 +339,7 @@ export interface LocalView {
   readonly sinceLeaderContactMs: number;
   /** The time since this primary last saw enough standbys confirm a commit. */
   readonly unacknowledgedMs: number;
-  readonly electionTimeoutMs: number;
+  readonly deadlines: FailoverDeadlines;
   /** How long this node has seen the current phase. */
   readonly phaseMs: number;
   /** How long the phase, the server's state and the replay position have been unchanged. */

@@ -18,7 +18,6 @@ import type { SendNote } from "../platform/peers/peers.ts";
 import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
 import { measureMachine } from "./machine.ts";
 import { readMemberWal, serveWalFile } from "./member_wal.ts";
-import { agentGraceMs } from "./policy_loop.ts";
 import { RoleHook } from "./role_hook.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 import { describeMachine, formatTuned, tuneAround, tuningComment } from "./tuning.ts";
@@ -124,9 +123,6 @@ export class LocalAgent {
       directory: join(dataDir, "ha"),
       get electionTimeoutMs(): number {
         return node.electionTimeoutMs;
-      },
-      get agentGraceMs(): number {
-        return agentGraceMs(node.electionTimeoutMs);
       },
       clock,
       random: systemRandom(),

@@ -1,6 +1,13 @@
 import { messageOf, Waker } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
-import type { ClusterCommand, ClusterPhase, DataMember, MemberId } from "../../pg/cluster/mod.ts";
+import {
+  type ClusterCommand,
+  type ClusterPhase,
+  type DataMember,
+  failoverDeadlines,
+  type MemberId,
+  stallTimeoutMs,
+} from "../../pg/cluster/mod.ts";
 import { decide, type Decision, isStopPrepared, type Observation, type PolicyInput } from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -27,15 +34,6 @@ const ALERT_MS = 3000;
 
 /** A leader that waits so long for a processor hands over to a member that waits that share of it at most. */
 const YIELD = { waitMs: 1000, share: 0.25, everyMs: 30_000 };
-
-/** PostgreSQL may run without its agent for so many election timeouts, and at least this long (R7, R8). */
-const AGENT_GRACE_TIMEOUTS = 3;
-const MIN_AGENT_GRACE_MS = 3000;
-
-/** A longer election timeout, as for a slow machine, also gives the agent more time to restart. */
-export function agentGraceMs(electionTimeoutMs: number): number {
-  return Math.max(MIN_AGENT_GRACE_MS, AGENT_GRACE_TIMEOUTS * electionTimeoutMs);
-}
 
 /** Runs the failover policy while this node is the Raft leader. */
 export class PolicyLoop {
@@ -104,8 +102,7 @@ export class PolicyLoop {
     const input: PolicyInput = {
       observations,
       settings: {
-        electionTimeoutMs,
-        agentGraceMs: agentGraceMs(electionTimeoutMs),
+        ...failoverDeadlines(electionTimeoutMs, stallTimeoutMs(state)),
         maximumLagBytes: cluster.maximumLagBytes,
         adopts: cluster.adopt,
       },

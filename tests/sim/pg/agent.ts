@@ -13,7 +13,9 @@ import {
   type ClusterState,
   type CommandResult,
   DEFAULT_STALL_TIMEOUT_MS,
+  failoverDeadlines,
   newestEpoch,
+  stallTimeoutMs,
 } from "../../../pg/cluster/mod.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
 import { type AgentReport, decide, type DurableState, isStopPrepared } from "../../../pg/policy/mod.ts";
@@ -42,8 +44,6 @@ import { openSimUpgrade } from "./upgrade_files.ts";
 /** The process of a node: the real agent, its ports to the modelled log and network, and the leader's policy. */
 
 const POLICY_MS = 20;
-/** How long PostgreSQL may run without an agent (R7, R8). */
-const GRACE_MS = 3000;
 const MAXIMUM_LAG_BYTES = 1 << 20;
 /** How long a proposal waits for a leader, and then for its entry to be applied. */
 const PROPOSE_TIMEOUT_MS = 2000;
@@ -148,7 +148,6 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
       }),
     directory: "",
     electionTimeoutMs: ELECTION_TIMEOUT_MS,
-    agentGraceMs: GRACE_MS,
     clock,
     random: { next: () => nextRandom(world.random) },
     log(level, message): void {
@@ -299,7 +298,7 @@ function runPolicy({ sim, node, agent, clock }: Scheduler, last: { name: string;
   if (name !== last.name) Object.assign(last, { name, sinceMs: clock.nowMs() });
   const { command, findings } = decide(state, {
     observations,
-    settings: { electionTimeoutMs: ELECTION_TIMEOUT_MS, agentGraceMs: GRACE_MS, maximumLagBytes: MAXIMUM_LAG_BYTES },
+    settings: { ...failoverDeadlines(ELECTION_TIMEOUT_MS, stallTimeoutMs(state)), maximumLagBytes: MAXIMUM_LAG_BYTES },
     phaseMs: clock.nowMs() - last.sinceMs,
     raftMembers: [...sim.consensus.members],
     wallMs: Math.round(sim.world.nowMs),

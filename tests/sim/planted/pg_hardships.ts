@@ -104,7 +104,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R38",
     edits: [{
       file: "pg/policy/choose_winner.ts",
-      old: "if (phaseMs >= EVIDENCE_WAIT_MS) return [];",
+      old: "if (phaseMs >= settings.evidenceMs) return [];",
       new: "if (phaseMs >= 0) return [];",
     }],
     seeds: 1,
@@ -159,7 +159,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R39",
     edits: [{
       file: "pg/policy/primary_failure.ts",
-      old: 'if (!isStall(loss.reason) && loss.reason !== "disk_full") return loss;',
+      old: "if (!ALIVE_REASONS.includes(loss.reason)) return loss;",
       new: 'if (loss.reason !== "unreachable") return loss;',
     }],
     seeds: 1,

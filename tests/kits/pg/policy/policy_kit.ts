@@ -2,6 +2,7 @@ import {
   beginRecord,
   type ClusterState,
   type EpochEndReason,
+  failoverDeadlines,
   type MemberId,
   roleName,
   slotName,
@@ -37,7 +38,7 @@ export {
 } from "../cluster/state_kit.ts";
 
 /** An election timeout of 1 s, and a grace period of 3 s for a dead agent. */
-export const POLICY_SETTINGS: PolicySettings = { electionTimeoutMs: 1000, agentGraceMs: 3000, maximumLagBytes: 1000 };
+export const POLICY_SETTINGS: PolicySettings = { ...failoverDeadlines(1000, 5000), maximumLagBytes: 1000 };
 
 /** The report of a standby of node 1 in epoch 1, at LSN 100. */
 export function report(id: MemberId, patch: Partial<AgentReport> = {}): AgentReport {
@@ -226,7 +227,7 @@ export function testView(id: MemberId, { saved: savedPatch, ...patch }: ViewPatc
     mustClone: false,
     sinceLeaderContactMs: 0,
     unacknowledgedMs: 0,
-    electionTimeoutMs: 1000,
+    deadlines: POLICY_SETTINGS,
     phaseMs: 500,
     ruleMs: 500,
     noProgressMs: 500,

@@ -1,0 +1,58 @@
+/** The deadlines of a failover. */
+import { newestConfig } from "./apply_config.ts";
+import type { ClusterState } from "./types.ts";
+
+export const DEFAULT_STALL_TIMEOUT_MS = 5000;
+
+/** The longer the queue, the more often a login or a commit waits in it: once for each so much of the wait. */
+const WAIT_STEP_MS = 10;
+const MAX_STARVED_STALLS = 16;
+
+export function stallTimeoutMs(state: ClusterState): number {
+  return newestConfig(state)?.cluster.stallTimeoutMs ?? DEFAULT_STALL_TIMEOUT_MS;
+}
+
+export type FailoverDeadlines = Readonly<ReturnType<typeof failoverDeadlines>>;
+
+/** What is silent is measured in `election_timeout`, and what is slow but alive in `stall_timeout`. */
+// deno-lint-ignore explicit-function-return-type explicit-module-boundary-types -- The table is its own type.
+export function failoverDeadlines(electionMs: number, stallMs: number) {
+  return {
+    /** A silent agent, standby or stream of WAL counts as lost (R6, R7). */
+    silenceMs: electionMs,
+    /** In mode `off`, a primary closes itself without a leader, and its guard stops it without an agent (R30). */
+    asyncFenceMs: electionMs,
+    /** The others replace such a primary. Only the margin over `asyncFenceMs` prevents two primaries (R30). */
+    asyncTakeoverMs: 2 * electionMs,
+    /** A primary closes itself without a leader and without acknowledgements. An election must fit in (R28). */
+    syncFenceMs: 3 * electionMs,
+    /** PostgreSQL runs without its agent, which may be restarting (R7, R8). */
+    agentGraceMs: Math.max(3000, 3 * electionMs),
+    /** A primary does not answer, or a winner's barrier fails (R39, R49). */
+    stallMs,
+    /** A standby of an open primary does not answer. Its crash recovery would cost more than waiting (R9). */
+    standbyStallMs: 2 * stallMs,
+    /** A winner in another site lacks standbys, and the former site takes over again (R47). */
+    siteSwitchMs: 2 * stallMs,
+    /** One try to promote. */
+    promotionMs: Math.max(10_000, stallMs),
+    /** A winner makes no progress in replay or startup, as on a hung disk, and another is chosen. */
+    takeoverStillMs: Math.max(15_000, stallMs),
+    /** The barrier times out although enough standbys stream. */
+    slowBarrierMs: Math.max(60_000, stallMs),
+    /** A member whose agent is up has not sealed, and the old primary wins without it (R38). */
+    evidenceMs: Math.max(60_000, stallMs),
+    /** A primary restarts in its place, and a standby takes over instead. */
+    restartMs: Math.max(60_000, stallMs),
+    /** One read of WAL from another member or the archive (R16, R43). */
+    walFetchMs: Math.max(60_000, stallMs),
+  };
+}
+
+/**
+ * The time that a server gets beyond its deadline if its postmaster waits for a processor. The load would follow a
+ * failover, and starve the next primary too (R39).
+ */
+export function starvedMs({ stallMs }: FailoverDeadlines, cpuWaitMs = 0): number {
+  return Math.min(cpuWaitMs * cpuWaitMs / WAIT_STEP_MS, MAX_STARVED_STALLS * stallMs);
+}
