@@ -221,7 +221,7 @@ export async function openRouter(): Promise<FuzzTarget> {
   const router = await startBefore(upstream, false);
   stack.use(router);
   const balanced = await startBefore(upstream, true);
-  stack.defer(() => balanced.stop());
+  stack.use(balanced);
   const { read_write: port, read_only: other } = router.ports;
   const routerPorts = [present(port, "a port"), present(other, "a port")];
   const standing = await Deno.connect({ hostname: HOST, port: port ?? 0 });
