@@ -1,12 +1,4 @@
-import {
-  beginRecord,
-  type ClusterState,
-  type EpochEndReason,
-  failoverDeadlines,
-  type MemberId,
-  roleName,
-  slotName,
-} from "../../../../pg/cluster/mod.ts";
+import { failoverDeadlines, type MemberId, roleName, slotName } from "../../../../pg/cluster/mod.ts";
 import {
   type AgentReport,
   type DurableState,
@@ -253,14 +245,4 @@ export function primaryTestView(patch: ViewPatch = {}): LocalView {
 /** The kind of a decision's command. */
 export function commandTypeOf({ command }: { readonly command: { readonly type: string } | null }): string | null {
   return command?.type ?? null;
-}
-
-/** A state whose history has so many failovers for one reason, all at time 0. */
-export function afterFailovers(state: ClusterState, reason: EpochEndReason, count: number): ClusterState {
-  const times = { lostAtMs: 0, detectedAtMs: 0 };
-  const start = { epoch: 1, reason, detail: "", from: 2, ...times };
-  return Array.from({ length: count }).reduce<ClusterState>(
-    (before) => beginRecord(before, { ...start, kind: "failover" }),
-    state,
-  );
 }
