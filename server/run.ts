@@ -41,13 +41,15 @@ interface SignalState {
 /** Runs a node until a signal stops it: gracefully on the first signal, immediately on the second. */
 export async function runNode({ config, warnings }: ConfigWithWarnings, options: RunNodeOptions): Promise<number> {
   const { level, format, file: path } = config.log;
-  using file = path === null ? null : await openLogFile(path);
+  await using held = new AsyncDisposableStack();
+  const file = held.use(path === null ? null : await openLogFile(path));
   const logging = await configureLogging({
     level,
     format,
     node: { id: config.node.id, name: config.node.name },
     ...file && { output: file },
   });
+  held.defer(() => logging.dispose());
   for (const warning of warnings) LOG.warning(formatConfigProblem(warning));
   raisePriority(config.node.nice);
   const signals: SignalState = {
@@ -86,8 +88,6 @@ export async function runNode({ config, warnings }: ConfigWithWarnings, options:
     if (error instanceof Deno.errors.Busy && signals.exit.signal.aborted) return 0;
     LOG.fatal(`The node can't run: ${messageOf(error)}`);
     return 1;
-  } finally {
-    await logging.dispose();
   }
 }
 

@@ -1,4 +1,4 @@
-import { forEachInParallel, messageOf, systemClock, withTimeout } from "../../base/mod.ts";
+import { forEachInParallel, messageOf, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 import {
   archivesAfter,
   type BaseBackup,
@@ -71,12 +71,12 @@ async function lookIntoTarget<T>(
 ): Promise<T | string> {
   const { target } = config.backup;
   if (target === null) return `node ${config.node.id} has no backup target`;
-  const ended = new AbortController();
+  await using scope = new Scope();
   const look = async (): Promise<T> => {
     // A node that was down may get a newer key from its files.
     const { kept, given } = await readLocalKeys(config);
     const keys = withKeys(withKeys(machine.get(ARCHIVE).keys, kept, false), given, true);
-    using access = await accessTarget(target, config.backup, ended.signal);
+    using access = await accessTarget(target, config.backup, scope.signal);
     return await read(access, () => ({ keys, encrypts: false, waivers: null }));
   };
   try {
@@ -85,8 +85,6 @@ async function lookIntoTarget<T>(
     return result ? result.value : `${target} does not answer`;
   } catch (error) {
     return messageOf(error);
-  } finally {
-    ended.abort();
   }
 }
 

@@ -1,4 +1,4 @@
-import { messageOf, sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
+import { messageOf, Scope, sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Libc } from "./loop/libc.ts";
 import {
@@ -29,21 +29,24 @@ export class ThreadPool {
   readonly #libc = new Libc();
   readonly #shared = new SharedState();
   readonly #threads: RouterThread[] = [];
-  /** The eventfds of all threads. They outlive the threads, so that no write hits a reused descriptor. */
-  readonly #eventFds: number[] = [];
+  readonly #scope = new Scope();
   /** The last routing table, lease and certificates, which are replayed to threads that start later. */
   readonly #lastCommands = new Map<string, ThreadCommand>();
   readonly #ended = Promise.withResolvers<string | null>();
   /** Resolves when all threads have ended: with the reason of a failure, else null. */
   readonly ended = this.#ended.promise;
-  #growing: Promise<unknown> | null = null;
-  #ending: Promise<void> | null = null;
+  #failure: string | null = null;
+  #isGrowing = false;
 
   /** The hosts in `settings` must be IP addresses. `onEvent` also gets the index of the loop. */
   constructor(
     private readonly settings: LoopSettings,
     private readonly onEvent: (event: ThreadEvent, loop: number) => void,
-  ) {}
+  ) {
+    this.#scope.defer(() => this.#ended.resolve(this.#failure));
+    this.#scope.defer(() => this.#libc.close());
+    this.#scope.defer(() => this.#closeQueuedClients());
+  }
 
   get size(): number {
     return this.#threads.length;
@@ -69,7 +72,7 @@ export class ThreadPool {
 
   /** The loops' monotonic time. Once the pool stops, a lease that begins at this time has expired. */
   nowMs(): number {
-    return this.#ending ? -Infinity : this.#libc.nowMs();
+    return this.#scope.signal.aborted ? -Infinity : this.#libc.nowMs();
   }
 
   send(command: ThreadCommand): void {
@@ -85,35 +88,33 @@ export class ThreadPool {
 
   /** Stops all threads and their sessions. They depend on each other, so this also happens when one of them ends. */
   stop(why: string | null = null): Promise<void> {
-    return this.#ending ??= this.#stopAll(why);
+    if (!this.#scope.signal.aborted) this.#failure = why;
+    return this.#scope.close();
   }
 
-  async #stopAll(why: string | null): Promise<void> {
-    await this.#growing;
-    this.send({ kind: "stop" });
-    await Promise.all(this.#threads.map(({ ended }) => ended));
-    const { call } = this.#libc;
-    // Some clients may still be queued between the loops.
+  /** Some clients may still be on their way from one loop to another. */
+  #closeQueuedClients(): void {
     for (const loop of this.#threads.keys()) {
-      for (let client; (client = this.#shared.take(loop));) call.close(client.fd);
+      for (let client; (client = this.#shared.take(loop));) this.#libc.call.close(client.fd);
     }
-    for (const fd of this.#eventFds) call.close(fd);
-    this.#libc.close();
-    this.#ended.resolve(why);
   }
 
   /** If that fails, the running threads serve all clients, only slower. */
   #grow(): void {
-    if (this.#ending) return;
-    this.#growing ??= this.#startThread({ ...this.settings, listen: { read_write: null, read_only: null } })
-      .catch((error) => LOG.warning("The router could not start another thread", { reason: messageOf(error) }))
-      .finally(() => this.#growing = null);
+    if (this.#scope.signal.aborted || this.#isGrowing) return;
+    this.#isGrowing = true;
+    this.#scope.spawn(() =>
+      this.#startThread({ ...this.settings, listen: { read_write: null, read_only: null } })
+        .catch((error) => LOG.warning("The router could not start another thread", { reason: messageOf(error) }))
+        .finally(() => this.#isGrowing = false)
+    );
   }
 
   async #startThread(settings: LoopSettings): Promise<ListeningPorts> {
     const [libc, index] = [this.#libc, this.size];
     const [wakeFd, handFd] = [libc.openEventFd(), libc.openEventFd()];
-    this.#eventFds.push(wakeFd, handFd);
+    // They outlive all threads, so that no write hits a reused descriptor.
+    for (const fd of [wakeFd, handFd]) this.#scope.defer(() => void libc.call.close(fd));
     const start: LoopStart = { settings, index, memory: this.#shared.memory, wakeFd, handFd };
     const worker = new Worker(sideModuleUrl("router.js"), { type: "module", name: "pgraft_router" });
     const ready = Promise.withResolvers<ListeningPorts>();
@@ -153,6 +154,8 @@ export class ThreadPool {
     this.#threads.push({ send, ended: ended.promise });
     this.#lastCommands.forEach(send);
     this.#shared.addLoop(handFd);
+    this.#scope.spawn(() => ended.promise);
+    this.#scope.onAbort(() => send({ kind: "stop" }));
     ended.promise.then((why) => this.stop(why));
     return ports;
   }

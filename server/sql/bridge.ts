@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { messageOf, nullIfMissing, pause, systemClock, withTimeout } from "../../base/mod.ts";
+import { messageOf, nullIfMissing, pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 import { errorResponse } from "../../pg/protocol/mod.ts";
 import { bridgePort, NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
@@ -21,30 +21,31 @@ interface BridgeSocket {
 }
 
 /** Starts the bridge: the socket that serves the extension's calls over PostgreSQL's protocol. */
-export async function startBridge({ directory, port }: BridgeSocket, options: SessionOptions): Promise<BridgeListener> {
+export async function startBridge(
+  { directory, port }: BridgeSocket,
+  options: SessionOptions,
+  scope: Scope,
+): Promise<void> {
   const path = join(directory, `.s.PGSQL.${bridgePort(port)}`);
   // Remove a stale socket of a previous agent. The directory is private.
   await nullIfMissing(Deno.remove(path));
   const listener = Deno.listen({ transport: "unix", path });
   await Deno.chmod(path, 0o600);
-  const clients = acceptClients(listener, options);
-  return {
-    async stop(): Promise<void> {
-      await clients.stop();
-      await Deno.remove(path).catch(logAtDebug("The bridge's socket was not removed"));
-    },
-  };
+  scope.onAbort(() => listener.close());
+  scope.spawn(async (signal) => {
+    await acceptClients(listener, options, signal);
+    await Deno.remove(path).catch(logAtDebug("The bridge's socket was not removed"));
+  });
 }
 
-export interface BridgeListener {
-  /** Stops accepting, and closes open connections after a short wait. */
-  stop(): Promise<void>;
-}
-
-/** Accepts and serves the clients of a listener. */
-function acceptClients(listener: Deno.Listener<Deno.Conn>, options: SessionOptions): BridgeListener {
-  const clients = new Map<ClientConnection, Promise<void>>();
-  let isStopping = false;
+/** Serves the clients of a listener until the signal aborts, and then closes their connections after a short wait. */
+async function acceptClients(
+  listener: Deno.Listener<Deno.Conn>,
+  options: SessionOptions,
+  signal: AbortSignal,
+): Promise<void> {
+  const open = new Set<ClientConnection>();
+  await using sessions = new Scope();
 
   async function serve(connection: ClientConnection): Promise<void> {
     const { counts } = options.context;
@@ -61,41 +62,24 @@ function acceptClients(listener: Deno.Listener<Deno.Conn>, options: SessionOptio
     }
   }
 
-  const accepting = (async () => {
-    while (!isStopping) {
-      // accept() fails when the listener is closed, and while the process is out of file descriptors.
-      const conn = await listener.accept().catch(() => null);
-      if (conn === null) {
-        if (!isStopping) await pause(systemClock(), ACCEPT_RETRY_MS);
-        continue;
-      }
-      const connection = new ClientConnection(conn);
-      const isFull = options.context.counts.connections >= MAX_CONNECTIONS;
-      const served = isFull ? refuse(connection) : serve(connection);
-      clients.set(
-        connection,
-        served.finally(() => {
-          connection.close();
-          clients.delete(connection);
-        }),
-      );
+  while (!signal.aborted) {
+    // accept() fails when the listener is closed, and while the process is out of file descriptors.
+    const conn = await listener.accept().catch(() => null);
+    if (conn === null) {
+      await pause(systemClock(), ACCEPT_RETRY_MS, signal);
+      continue;
     }
-  })().catch((error) => {
-    if (!isStopping) LOG.error("The SQL listener stopped accepting connections", { reason: messageOf(error) });
-  });
-
-  return {
-    async stop(): Promise<void> {
-      isStopping = true;
-      listener.close();
-      await accepting;
-      const left = [...clients.values()];
-      const limits = { clock: systemClock(), timeoutMs: DRAIN_TIMEOUT_MS };
-      await withTimeout(Promise.all(left), limits);
-      for (const connection of clients.keys()) connection.close();
-      await Promise.all(left);
-    },
-  };
+    const connection = new ClientConnection(conn);
+    const isFull = options.context.counts.connections >= MAX_CONNECTIONS;
+    open.add(connection);
+    sessions.spawn(async () => {
+      await (isFull ? refuse(connection) : serve(connection));
+      connection.close();
+      open.delete(connection);
+    });
+  }
+  await withTimeout(sessions.close(), { clock: systemClock(), timeoutMs: DRAIN_TIMEOUT_MS });
+  for (const connection of open) connection.close();
 }
 
 function refuse(connection: ClientConnection): Promise<void> {

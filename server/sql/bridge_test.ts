@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { Scope } from "../../base/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
 import { type AuditedCall, type AuditLog, AuditTrail } from "../platform/observe/audit.ts";
@@ -73,11 +74,12 @@ async function withSocket(
   audit: AuditLog = new AuditTrail("off"),
 ): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-bridge-" });
-  const bridge = await startBridge({ directory, port: 5432 }, { context, audit, traces: () => false });
+  const scope = new Scope();
+  await startBridge({ directory, port: 5432 }, { context, audit, traces: () => false }, scope);
   try {
     await run(`${directory}/.s.PGSQL.7434`);
   } finally {
-    await bridge.stop();
+    await scope.close();
     await Deno.remove(directory, { recursive: true });
   }
 }

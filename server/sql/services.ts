@@ -65,11 +65,11 @@ export class SqlServices {
     const { context, settings } = this;
     node.background.spawn(() => context.health.run(() => settings.live.healthPeriodMs));
     if (!local) return;
-    const bridge = await startBridge(
+    await startBridge(
       { directory: local.instance.data.socketDir, port: node.config.postgresql.listen.port },
       { context, audit: node.audit, traces: () => settings.live.traceEnabled },
+      node.scope,
     );
-    node.scope.onAbort(() => bridge.stop());
   }
 
   /** Call it after every Raft change. That is each batch of puts, so only services whose state changed are told. */

@@ -1,4 +1,4 @@
-import { type Random, randomBelow } from "../../base/mod.ts";
+import { type Random, randomBelow, Scope } from "../../base/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
 import { AuditTrail } from "../../server/platform/observe/audit.ts";
@@ -158,8 +158,7 @@ export async function openBridge(): Promise<FuzzTarget> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-bridge-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
   const path = `${directory}/.s.PGSQL.7434`;
-  const bridge = await startBridge({ directory, port: 5432 }, options);
-  stack.defer(() => bridge.stop());
+  await startBridge({ directory, port: 5432 }, options, stack.use(new Scope()));
   const ending = stack.move();
   return {
     ways: [
