@@ -192,6 +192,22 @@ export async function* chunksOf(
   }
 }
 
+/** Reads a body to its end, or returns null if it is too long. Rejects when the signal aborts. */
+export async function readBounded(
+  body: Body["body"],
+  maxBytes: number,
+  signal = new AbortController().signal,
+  onProgress?: () => void,
+): Promise<Uint8Array<ArrayBuffer> | null> {
+  const writer = createByteWriter(new Uint8Array());
+  for await (const chunk of chunksOf({ body }, signal)) {
+    if (writer.at + chunk.length > maxBytes) return null;
+    writeBytes(writer, chunk);
+    onProgress?.();
+  }
+  return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
+}
+
 /** Frees a large buffer that nobody else uses. Left to the garbage collector, each next one would cost page faults. */
 export function freeNow({ buffer }: Uint8Array<ArrayBuffer>): void {
   buffer.transfer(0);

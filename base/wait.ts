@@ -97,6 +97,41 @@ function atLimit({ clock, timeoutMs, signal }: WaitLimits, run: () => void): () 
   return cancel;
 }
 
+/** An abort signal with a resettable timeout. */
+export class Watchdog implements Disposable {
+  readonly #abort = new AbortController();
+  readonly signal: AbortSignal = this.#abort.signal;
+  readonly #clock: Clock;
+  readonly #parent: AbortSignal | undefined;
+  readonly #follow = (): void => this.#abort.abort(this.#parent?.reason);
+  #timer: Timer | null = null;
+
+  constructor(clock: Clock, parent: AbortSignal | undefined) {
+    this.#clock = clock;
+    this.#parent = parent;
+    parent?.addEventListener("abort", this.#follow);
+    if (parent?.aborted) this.#follow();
+  }
+
+  arm(timeoutMs: number, why = "Timed out"): void {
+    this.disarm();
+    this.#timer = this.#clock.after(timeoutMs, () => this.abort(why));
+  }
+
+  disarm(): void {
+    this.#timer?.cancel();
+  }
+
+  abort(why: string): void {
+    this.#abort.abort(new Error(why));
+  }
+
+  [Symbol.dispose](): void {
+    this.disarm();
+    this.#parent?.removeEventListener("abort", this.#follow);
+  }
+}
+
 /** Wakes one loop that sleeps. */
 export class Waker {
   readonly #clock: Clock;

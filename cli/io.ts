@@ -1,6 +1,6 @@
-import { Buffer, isUtf8 } from "node:buffer";
+import { isUtf8 } from "node:buffer";
 import { styleText } from "node:util";
-import { messageOf, nullIfSystemError, writeAll } from "../base/mod.ts";
+import { messageOf, nullIfSystemError, readBounded, writeAll } from "../base/mod.ts";
 import type { Environment } from "../server/platform/config/sources.ts";
 
 /** The maximum input from a file or standard input. It equals the largest configurable entry size. */
@@ -32,19 +32,7 @@ export interface Io {
   now(): Date;
 }
 
-/** Reads a stream to its end. */
-export async function readBounded(stream: ReadableStream<Uint8Array>, maxBytes: number): Promise<Uint8Array | null> {
-  const chunks: Uint8Array[] = [];
-  let length = 0;
-  for await (const chunk of stream) {
-    length += chunk.length;
-    if (length > maxBytes) return null;
-    chunks.push(chunk);
-  }
-  return Buffer.concat(chunks);
-}
-
-async function readInputFrom(stream: ReadableStream<Uint8Array>, name: string): Promise<Uint8Array> {
+async function readInputFrom(stream: ReadableStream<Uint8Array<ArrayBuffer>>, name: string): Promise<Uint8Array> {
   const bytes = await readBounded(stream, MAX_INPUT_BYTES);
   if (bytes !== null) return bytes;
   throw new CommandFailure(

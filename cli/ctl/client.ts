@@ -5,6 +5,7 @@ import {
   messageOf,
   openSocketPath,
   pause,
+  readBounded,
   type SocketPath,
   type StreamEvent,
   systemClock,
@@ -22,7 +23,7 @@ import {
   parseRouteName,
 } from "../../server/platform/http/contract.ts";
 import { PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
-import { CommandFailure, commandFailure, compact, EXIT, type FailureKind, readBounded } from "../io.ts";
+import { CommandFailure, commandFailure, compact, EXIT, type FailureKind } from "../io.ts";
 
 /** The pause between two rounds over all addresses. */
 const RETRY_PAUSE = { firstMs: 50, maxMs: 1000 };
@@ -468,7 +469,7 @@ class Call {
 }
 
 async function readResponse(response: Response): Promise<AttemptOutcome> {
-  const bytes = response.body === null ? new Uint8Array() : await readBounded(response.body, MAX_RESPONSE_BYTES);
+  const bytes = await readBounded(response.body, MAX_RESPONSE_BYTES);
   if (bytes === null) return { kind: "broken", reason: `the answer is larger than ${MAX_RESPONSE_BYTES} bytes` };
   const body = parseJsonBody(new TextDecoder().decode(bytes) || "{}");
   if (!response.ok) {

@@ -1,4 +1,4 @@
-import { pause, readEvents, type StreamEvent, systemClock } from "../../base/mod.ts";
+import { pause, readEvents, type StreamEvent, systemClock, Watchdog } from "../../base/mod.ts";
 import { type OptionSpec, optionWithDefault, type Outcome, secondsType, valueOption } from "../command.ts";
 import { CommandFailure, EXIT } from "../io.ts";
 import { ApiFailure } from "./client.ts";
@@ -105,23 +105,17 @@ export async function followEventStream(
 }
 
 async function* eventsUntilSilence(body: ReadableStream, signal: AbortSignal): AsyncGenerator<StreamEvent> {
-  const leaving = new AbortController();
-  const leave = (): void => leaving.abort();
-  signal.addEventListener("abort", leave);
-  let timer = setTimeout(leave, SILENCE_MS);
-  const watchdog = new TransformStream({
+  using watchdog = new Watchdog(systemClock(), signal);
+  watchdog.arm(SILENCE_MS);
+  const watched = new TransformStream({
     transform: (chunk, controller) => {
-      clearTimeout(timer);
-      timer = setTimeout(leave, SILENCE_MS);
+      watchdog.arm(SILENCE_MS);
       controller.enqueue(chunk);
     },
   });
   try {
-    yield* readEvents(body.pipeThrough(watchdog), leaving);
+    yield* readEvents(body.pipeThrough(watched), watchdog);
   } catch {
     // A broken connection counts as the end of the stream.
-  } finally {
-    clearTimeout(timer);
-    signal.removeEventListener("abort", leave);
   }
 }

@@ -1,4 +1,4 @@
-import { chunksOf, type HostPort, type Timer } from "../../base/mod.ts";
+import { chunksOf, type HostPort, type Timer, Watchdog } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import { removedContent, type Responder, type SignedRequest } from "./auth.ts";
 import {
@@ -20,7 +20,6 @@ import {
   type ServePeer,
   signedRequestHeaders,
   STREAM_PATH,
-  Watchdog,
   WIRE_VERSION,
 } from "./protocol.ts";
 

@@ -1,4 +1,4 @@
-import { chunksOf, createByteWriter, endOf, every, finishWriter, messageOf, writeBytes } from "../../base/mod.ts";
+import { endOf, every, messageOf, readBounded, Watchdog } from "../../base/mod.ts";
 import type { Incarnation, NodeId } from "../core/mod.ts";
 import { removedContent, type SignedRequest } from "./auth.ts";
 import { checkAddressed, decodeFrame, type Frame } from "./codec.ts";
@@ -23,7 +23,6 @@ import {
   signedRequestOf,
   STREAM_PATH,
   VERSION_HEADER,
-  Watchdog,
   WIRE_VERSION,
 } from "./protocol.ts";
 
@@ -187,18 +186,9 @@ export class PeerHandler {
   /** Returns null for a body that is too large, too slow or incomplete. */
   async #readBody(request: Request): Promise<Uint8Array | null> {
     const { clock, limits } = this.#context;
-    const writer = createByteWriter(new Uint8Array());
     using watchdog = new Watchdog(clock, undefined);
     watchdog.arm(limits.requestTimeoutMs, "The body timed out");
-    try {
-      for await (const chunk of chunksOf(request, watchdog.signal)) {
-        if (writer.at + chunk.length > limits.maxRequestBytes) return null;
-        writeBytes(writer, chunk);
-      }
-      return finishWriter(writer);
-    } catch {
-      return null;
-    }
+    return await readBounded(request.body, limits.maxRequestBytes, watchdog.signal).catch(() => null);
   }
 
   /**

@@ -1,4 +1,14 @@
-import { backoffMs, messageOf, pause, probePort, type Random, Scope, Waker, withDeadline } from "../../base/mod.ts";
+import {
+  backoffMs,
+  messageOf,
+  pause,
+  probePort,
+  type Random,
+  Scope,
+  Waker,
+  Watchdog,
+  withDeadline,
+} from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { TransportEvents } from "../ports.ts";
 import type { PeerClient } from "./client.ts";
@@ -12,7 +22,6 @@ import {
   parseAddress,
   type PeerContext,
   STREAM_PATH,
-  Watchdog,
 } from "./protocol.ts";
 
 /** A dying process may close its streams before its listener, so its port is probed several times. */

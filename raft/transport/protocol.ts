@@ -1,4 +1,4 @@
-import { type Clock, type HostPort, invariant, type Random, splitHostPort, type Timer } from "../../base/mod.ts";
+import { type Clock, type HostPort, invariant, type Random, splitHostPort } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import type { Authenticator, AuthProof, MemberKeys, Responder, SignedRequest } from "./auth.ts";
 import { isNodeId } from "./codec.ts";
@@ -245,41 +245,6 @@ export function parseAddress(address: string): HostPort {
   const parts = splitHostPort(address);
   if (parts !== null) return parts;
   throw new TypeError(`Address "${address}" is not host:port`);
-}
-
-/** An abort signal with a resettable timeout. */
-export class Watchdog implements Disposable {
-  readonly #abort = new AbortController();
-  readonly signal: AbortSignal = this.#abort.signal;
-  readonly #clock: Clock;
-  readonly #parent: AbortSignal | undefined;
-  readonly #follow = (): void => this.#abort.abort(this.#parent?.reason);
-  #timer: Timer | null = null;
-
-  constructor(clock: Clock, parent: AbortSignal | undefined) {
-    this.#clock = clock;
-    this.#parent = parent;
-    parent?.addEventListener("abort", this.#follow);
-    if (parent?.aborted) this.#follow();
-  }
-
-  arm(timeoutMs: number, why: string): void {
-    this.disarm();
-    this.#timer = this.#clock.after(timeoutMs, () => this.abort(why));
-  }
-
-  disarm(): void {
-    this.#timer?.cancel();
-  }
-
-  abort(why: string): void {
-    this.#abort.abort(new Error(why));
-  }
-
-  [Symbol.dispose](): void {
-    this.disarm();
-    this.#parent?.removeEventListener("abort", this.#follow);
-  }
 }
 
 /** Serves a request on the peer port. */

@@ -7,6 +7,7 @@ import {
   systemClock,
   systemRandom,
   type Timer,
+  Watchdog,
 } from "../../base/mod.ts";
 import type { Incarnation, Message, NodeId } from "../core/mod.ts";
 import type { RaftTransport, TransportEvents } from "../ports.ts";
@@ -31,7 +32,6 @@ import {
   type PeerContext,
   randomToken,
   type ServePeer,
-  Watchdog,
 } from "./protocol.ts";
 
 export interface HttpTransportOptions extends PeerCallbacks, PeerServices {

@@ -2,9 +2,7 @@ import { type FileHandle, open } from "node:fs/promises";
 import { constants } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import {
-  chunksOf,
   commandWord,
-  createByteWriter,
   currentUserAndGroup,
   endOf,
   listNames,
@@ -16,11 +14,10 @@ import {
   systemClock,
   withTimeout,
   writeAll,
-  writeBytes,
 } from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
-import { isOldDraft, MAX_NAMES, MAX_TRANSFER_BYTES, maxBytesOf, oversizedObject } from "./object_names.ts";
+import { isOldDraft, MAX_NAMES, maxBytesOf, oversizedObject } from "./object_names.ts";
 
 const TIMEOUT_MS = 60_000;
 /** Objects are written here, and linked to their keys when they are whole. */
@@ -200,20 +197,4 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
 /** Returns how long the slowest supported link needs for so many bytes. */
 export function slowestTransferMs(sizeBytes: number): number {
   return Math.ceil(sizeBytes / SLOWEST_BYTES_PER_MS);
-}
-
-/** Reads a stream to its end, or returns null if it is too long. Rejects when the signal aborts. */
-export async function readTransfer(
-  stream: ReadableStream<Bytes>,
-  signal: AbortSignal,
-  maxBytes = MAX_TRANSFER_BYTES,
-  onProgress: () => void = () => {},
-): Promise<Bytes | null> {
-  const writer = createByteWriter(new Uint8Array());
-  for await (const chunk of chunksOf({ body: stream }, signal)) {
-    if (writer.at + chunk.length > maxBytes) return null;
-    writeBytes(writer, chunk);
-    onProgress();
-  }
-  return new Uint8Array(writer.bytes.buffer.transfer(writer.at));
 }

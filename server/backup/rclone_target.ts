@@ -11,6 +11,7 @@ import {
   endOf,
   followText,
   messageOf,
+  readBounded,
   removeIfThere,
   systemClock,
   withDeadline,
@@ -19,7 +20,7 @@ import {
 } from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import { createDirectClient } from "../../raft/transport/mod.ts";
-import { readTransfer, slowestTransferMs } from "./directory_target.ts";
+import { slowestTransferMs } from "./directory_target.ts";
 import { isOldDraft, MAX_TRANSFER_BYTES, maxBytesOf, oversizedObject } from "./object_names.ts";
 
 /** The time for the transfer is added to this. */
@@ -112,9 +113,7 @@ class Daemon {
       client: this.#client,
       signal,
     }).catch(() => Promise.reject(new Error("it has ended")));
-    const bytes = body
-      ? await readTransfer(body, signal, key ? maxBytesOf(key) : MAX_TRANSFER_BYTES)
-      : new Uint8Array();
+    const bytes = body ? await readBounded(body, key ? maxBytesOf(key) : MAX_TRANSFER_BYTES, signal) : new Uint8Array();
     if (bytes === null) throw key ? oversizedObject(key) : new Error("an answer is too large");
     if (status === 200) return bytes;
     const { error } = parseAnswer(FAILURE, bytes);

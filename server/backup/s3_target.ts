@@ -1,10 +1,19 @@
 import { createHash, createHmac } from "node:crypto";
-import { backoffMs, type Clock, pause, systemClock, tlsErrorCodeOf, withDeadline } from "../../base/mod.ts";
+import {
+  backoffMs,
+  type Clock,
+  pause,
+  readBounded,
+  systemClock,
+  tlsErrorCodeOf,
+  Watchdog,
+  withDeadline,
+} from "../../base/mod.ts";
 import { type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { AwsRole } from "./aws_role.ts";
-import { readTransfer, slowestTransferMs } from "./directory_target.ts";
+import { slowestTransferMs } from "./directory_target.ts";
 import { MAX_NAMES, MAX_TRANSFER_BYTES, maxBytesOf } from "./object_names.ts";
 
 /** How long a server may send nothing, not counting the time for an upload. */
@@ -76,18 +85,14 @@ async function fetchWhole(
   deadline: AbortSignal,
   maxBytes: number | undefined,
 ): Promise<S3Response | S3Failure> {
-  const controller = new AbortController();
-  const signal = AbortSignal.any([controller.signal, deadline]);
-  const abort = (): void => controller.abort();
-  let timer = clock.after(SILENCE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0), abort);
-  const onProgress = (): void => {
-    timer.cancel();
-    timer = clock.after(SILENCE_TIMEOUT_MS, abort);
-  };
+  using watchdog = new Watchdog(clock, deadline);
+  const { signal } = watchdog;
+  watchdog.arm(SILENCE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0));
+  const onProgress = (): void => watchdog.arm(SILENCE_TIMEOUT_MS);
   try {
     const { status, headers, body: stream } = await fetch(url, { ...init, client, signal, redirect: "manual" });
     onProgress();
-    const body = stream ? await readTransfer(stream, signal, maxBytes, onProgress) : new Uint8Array();
+    const body = await readBounded(stream, maxBytes ?? MAX_TRANSFER_BYTES, signal, onProgress);
     return body
       ? { kind: "response", status, headers, body }
       : refusal("a response is too large", "check that only pgraft writes under the prefix");
@@ -98,8 +103,6 @@ async function fetchWhole(
       why: "the server does not answer in time",
       advice: "check the endpoint, the network and the server's load",
     };
-  } finally {
-    timer.cancel();
   }
 }
 
