@@ -109,12 +109,12 @@ export class Node {
   constructor(options: LocalNodeOptions, postgres: LocalPostgres | null) {
     const node = this.local = new LocalNode(options, STATE_PARTS);
     const ha = this.#ha = Ha.create(node, postgres);
-    node.sharedSettings = () => newestConfig(ha.state())?.cluster.shared;
+    node.settings.readShared = () => newestConfig(ha.state())?.cluster.shared;
     const members = new Members(ha);
     const routing = this.#routing = new Routing(ha);
     const health = this.#health = new Health(members, routing, () => keyUsageOf(node));
     const hub = new WatchHub(node);
-    const { settings } = this.sql = new SqlServices(health, hub, () => this.#end(null));
+    this.sql = new SqlServices(health, hub, () => this.#end(null));
     this.membership = new OwnMembership(members);
     this.#forkNotice = new ForkNotice(ha);
     this.#onStop = node.config.postgresql.onStop;
@@ -125,7 +125,7 @@ export class Node {
     const aliases = createMetricAliases(health);
     const routes = [
       ...processRoutes(node, async () => {
-        if (!settings.live.metricsEnabled) throw new Problem("not_found", "pgraft.metrics_enabled is off on this node");
+        if (!node.config.api.metricsEnabled) throw new Problem("not_found", "api.metrics_enabled is off");
         const [collectors, render] = await Promise.all([health.measure(), aliases()]);
         return collectors.render() + render(collectors);
       }),
@@ -240,7 +240,8 @@ export class Node {
 
   /** Logs and counts what changes in the group, and passes it on. */
   #watchRaft(): void {
-    const { raft, metrics, signal } = this.local;
+    const { raft, metrics, settings, signal } = this.local;
+    if (!signal.aborted) settings.apply();
     let last: Pick<Leadership, "leaderId" | "role"> = { leaderId: 0, role: "follower" };
     let routed: ClusterState | null = null;
     raft.onChange(() => {
@@ -260,6 +261,7 @@ export class Node {
       this.#health.webhook.observe();
       if (this.#ha.state() === routed) return;
       routed = this.#ha.state();
+      settings.apply();
       this.#routing.refresh();
     });
   }

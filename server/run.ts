@@ -5,17 +5,17 @@ import { Node } from "./node.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { changedSettings } from "./platform/config/report.ts";
+import { CLUSTER_SETTING_NAMES } from "./platform/config/settings.ts";
+import type { SettingsInForce } from "./platform/config/settings_in_force.ts";
 import { formatConfigProblem } from "./platform/config/sources.ts";
 import { NO_HOST, type NodeHost, type ReloadOutcome } from "./platform/local_node.ts";
-import { logger, type LogLevelControl } from "./platform/observe/logger.ts";
+import { logger } from "./platform/observe/logger.ts";
 import { configureLogging, openLogFile } from "./platform/observe/logging.ts";
 import { holdPidFile, lockDataDirectory, STOP_SIGNALS, type StopRequest } from "./platform/os/data_directory.ts";
 import { raisePriority } from "./platform/os/priority.ts";
 import { openNotifySocket, type ServiceNotifier, startServiceNotifier } from "./platform/os/service_notifier.ts";
 
 const LOG = logger("node");
-/** The settings that change without a restart. */
-const RELOADABLE_SETTINGS: ReadonlySet<string> = new Set(["log.level"]);
 
 /** A configuration without errors. */
 type ConfigWithWarnings = Pick<Extract<LoadConfigResult, { readonly ok: true }>, "config" | "warnings">;
@@ -130,7 +130,7 @@ async function runOnce(
     node = await Node.start(config, version, host);
     held.use(await holdPidFile(dataDir));
   }
-  signals.reload = createReloadHandler({ config, load, logLevel: node.local.logLevel });
+  signals.reload = createReloadHandler({ config, load, settings: node.local.settings });
   held.defer(() => signals.reload = NO_HOST.reloadConfig);
   releaseFreedMemory();
   service?.ready(() => node.describe());
@@ -148,15 +148,17 @@ async function runOnce(
   return end === "suspend" ? "suspended" : 0;
 }
 
-/** The settings that apply only at bootstrap. After it, not even a restart applies them. */
-const SEEDS_ONLY =
-  /^postgresql\.(?:hba|parameters)\.|^cluster\.(?:synchronous_mode|maximum_lag_on_failover|stall_timeout|kv_quota)$/;
+/** After the bootstrap, not even a restart applies such a setting of the file. */
+function isBootstrapOnly(name: string): boolean {
+  return /^postgresql\.(?:hba|parameters)\./.test(name) ||
+    CLUSTER_SETTING_NAMES.some((key) => name === `cluster.${key}`);
+}
 
 interface ReloadOptions {
   /** The configuration that the node was started with. */
   readonly config: NodeConfig;
   readonly load: () => Promise<LoadConfigResult>;
-  readonly logLevel: LogLevelControl;
+  readonly settings: SettingsInForce;
 }
 
 /**
@@ -164,7 +166,7 @@ interface ReloadOptions {
  * those that need a restart. An invalid configuration changes nothing. The handler never rejects. Calls that arrive
  * during a reload cause one more reload.
  */
-function createReloadHandler({ config, load, logLevel }: ReloadOptions): () => Promise<ReloadOutcome> {
+function createReloadHandler({ config, load, settings }: ReloadOptions): () => Promise<ReloadOutcome> {
   let inForce = config;
   let last: Promise<unknown> = Promise.resolve();
   let next: Promise<ReloadOutcome> | null = null;
@@ -178,12 +180,12 @@ function createReloadHandler({ config, load, logLevel }: ReloadOptions): () => P
       return { kind: "failed" };
     }
     const changed = changedSettings(inForce, loaded.config);
-    const ignored = changed.filter((name) => SEEDS_ONLY.test(name));
-    const waiting = changed.filter((name) => !RELOADABLE_SETTINGS.has(name) && !SEEDS_ONLY.test(name));
-    const taken = changed.filter((name) => RELOADABLE_SETTINGS.has(name));
+    const ignored = changed.filter((name) => isBootstrapOnly(name) || name in settings.shared);
+    const taken = changed.filter((name) => name === "log.level" && !ignored.includes(name));
+    const waiting = changed.filter((name) => !ignored.includes(name) && !taken.includes(name));
     const { level } = loaded.config.log;
     inForce = { ...inForce, log: { ...inForce.log, level } };
-    if (taken.length > 0) logLevel.configure(level);
+    settings.reload(loaded.config);
     LOG.info(
       changed.length === 0
         ? "The configuration was read again: nothing has changed"

@@ -17,6 +17,7 @@ import {
   isClusterSetting,
   SHARED_SETTINGS,
   whyNoParameter,
+  withSharedSettings,
 } from "../platform/config/shared_settings.ts";
 import type { SettingType } from "../platform/config/value_types.ts";
 import { wouldModeStopWrites } from "../../pg/policy/mod.ts";
@@ -34,7 +35,8 @@ const MAX_PARAMETERS = 500;
 /** The maximum length of a value, which must fit on one line of the configuration file. */
 const MAX_VALUE_CHARS = 4000;
 const NAME = /^[a-z_][\w$]*(\.[a-z_][\w$]*)*$/;
-const TIMING = ["raft.heartbeat_interval", "raft.election_timeout"];
+/** They are checked against each other. */
+export const TIMING_SETTINGS = ["raft.heartbeat_interval", "raft.election_timeout"];
 const MAX_RULES = 500;
 const MAX_RULE_CHARS = 4000;
 const RULE_NAME = /^[a-z_][\w.-]{0,62}$/i;
@@ -244,7 +246,7 @@ function refuseTraps(
   // In mode off, safety depends on the timing (R30), and nodes would not switch at the same moment.
   if (
     [current, next].some(({ cluster }) => cluster.synchronousMode === "off") &&
-    changes.some(({ name }) => TIMING.includes(name))
+    changes.some(({ name }) => TIMING_SETTINGS.includes(name))
   ) {
     faults.push("with synchronous_mode off, failover is safe by these times: choose another mode first");
   }
@@ -319,9 +321,10 @@ function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: P
     } else if (text === null) shared.delete(name);
     else shared.set(name, type.format(parseSetting(name, type, text)));
   }
-  if (TIMING.some((name) => shared.has(name))) {
+  if (TIMING_SETTINGS.some((name) => shared.has(name))) {
     // The two must fit on every node, so the cluster has both or neither.
-    const { heartbeatIntervalMs, electionTimeoutMs } = node.configWith(Object.fromEntries(shared)).raft;
+    const { heartbeatIntervalMs, electionTimeoutMs } =
+      withSharedSettings(node.settings.own, Object.fromEntries(shared)).raft;
     if (heartbeatIntervalMs * MIN_HEARTBEATS > electionTimeoutMs) {
       throw new Problem(
         "bad_request",

@@ -9,7 +9,7 @@ import {
   waitForChange,
   withNodeNamesIn,
 } from "../../base/mod.ts";
-import { type ClusterSettings, DEFAULT_SITE, type Place } from "../../pg/cluster/mod.ts";
+import { DEFAULT_SITE, type Place } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,
   type DriverObserver,
@@ -22,7 +22,7 @@ import {
   type RaftStatus,
 } from "../../raft/mod.ts";
 import type { NodeConfig } from "./config/node_config.ts";
-import { withSharedSettings } from "./config/shared_settings.ts";
+import { SettingsInForce } from "./config/settings_in_force.ts";
 import { browserOrigins } from "./http/access.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
 import type { Credentials } from "./http/credentials.ts";
@@ -114,8 +114,7 @@ export class LocalNode {
   readonly audit: AuditTrail;
   readonly logLevel: LogLevelControl;
   readonly metrics: NodeMetrics;
-  readonly #ownConfig: NodeConfig;
-  #inForce: { readonly shared: ClusterSettings["shared"]; readonly config: NodeConfig };
+  readonly settings: SettingsInForce;
   /** Identifies the data directory. */
   incarnation = 0;
   stage: NodeStage = "starting";
@@ -127,15 +126,10 @@ export class LocalNode {
   /** Whether a majority has confirmed the applied state at any time since this process started. */
   #hasConfirmed = false;
   isDiskFull = false;
-  /** It can be changed for the whole cluster. */
-  electionTimeoutMs: number;
-  sharedSettings: () => ClusterSettings["shared"] = () => undefined;
   apiStats: () => HttpListenerStats | null = () => null;
 
   constructor({ config, version, credentials, host, store }: LocalNodeOptions, parts: readonly StatePart[]) {
     const { node: { id, name }, cluster, raft, api, log } = config;
-    this.#ownConfig = config;
-    this.#inForce = { shared: undefined, config };
     this.version = version;
     this.credentials = credentials;
     this.host = host;
@@ -147,11 +141,11 @@ export class LocalNode {
     this.raftAddress = formatHostPort(raft.advertise);
     this.apiAddress = formatHostPort(api.advertise);
     this.schemes = { peers: raft.tlsCert === null ? "http" : "https", api: api.tlsCert === null ? "http" : "https" };
-    this.electionTimeoutMs = raft.electionTimeoutMs;
     this.machine = new NodeMachine(parts);
     this.peers = new Peers(config, this.background, () => this.raftRuns ? this.raft.status().commitIndex : 0);
     this.audit = new AuditTrail(log.audit);
     this.logLevel = new LogLevelControl(log.level, host.setLevel);
+    this.settings = new SettingsInForce(config, this);
     this.metrics = new NodeMetrics({
       node: { id, name, cluster: cluster.name, version },
       status: () => this.hasJoined ? this.raft.status() : null,
@@ -180,15 +174,13 @@ export class LocalNode {
     host.useNames?.(this.knownName);
   }
 
-  /** The node's own settings, and over them those that the cluster has set for all nodes. */
+  /** The settings in force. Read a shared one at each use. */
   get config(): NodeConfig {
-    const shared = this.sharedSettings();
-    if (shared !== this.#inForce.shared) this.#inForce = { shared, config: this.configWith(shared) };
-    return this.#inForce.config;
+    return this.settings.config;
   }
 
-  configWith(shared: ClusterSettings["shared"]): NodeConfig {
-    return withSharedSettings(this.#ownConfig, shared ?? {});
+  get electionTimeoutMs(): number {
+    return this.config.raft.electionTimeoutMs;
   }
 
   /** Whether the node is past bootstrap and join, so that its Raft server can be used. */

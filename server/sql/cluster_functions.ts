@@ -360,7 +360,7 @@ export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
   },
   election_activity: (context) => {
     const { heartbeatsSent, electionsStarted } = context.node.peers.traffic;
-    const { live } = context.settings;
+    const { raft } = context.node.config;
     return [{
       node_id: context.node.id,
       state: raftStateName(context),
@@ -368,8 +368,8 @@ export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       current_term: termOf(context),
       elections_triggered: electionsStarted,
       heartbeats_sent: heartbeatsSent,
-      heartbeat_interval_ms: live.heartbeatIntervalMs,
-      election_timeout_ms: live.electionTimeoutMs,
+      heartbeat_interval_ms: raft.heartbeatIntervalMs,
+      election_timeout_ms: raft.electionTimeoutMs,
     }];
   },
   network_status: ({ node }) => {

@@ -44,7 +44,7 @@ export type BridgeOperation = (
 /** Returns the options for proposing a write within the deadline. Throws on a follower, unless writes are forwarded. */
 export function proposeOptions(context: BridgeContext, deadline: CallDeadline): ProposeOptions {
   requireLeader(context);
-  return { ...proposeLimitsFor(deadline), forward: context.settings.live.forwardWrites };
+  return { ...proposeLimitsFor(deadline), forward: context.node.config.bridge.forwardWrites };
 }
 
 /**
@@ -54,7 +54,7 @@ export function proposeOptions(context: BridgeContext, deadline: CallDeadline): 
  */
 export function requireLeader(context: BridgeContext): void {
   const { node } = context;
-  if (context.settings.live.forwardWrites) return;
+  if (node.config.bridge.forwardWrites) return;
   const { leaderId } = node.raft.leadership();
   if (leaderId === node.id) return;
   throw new Problem("not_leader", `Node ${node.id} is not the leader`, {

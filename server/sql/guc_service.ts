@@ -1,10 +1,17 @@
-import { formatHostPort, type HostPort, messageOf, TaskQueue } from "../../base/mod.ts";
+/**
+ * The `pgraft.*` names of the old extension in PostgreSQL. They show pgraft's settings, and have no values of their
+ * own: what `ALTER SYSTEM` sets or resets becomes a version of the cluster's configuration.
+ *
+ * @module
+ */
+import { formatHostPort, type HostPort, invariant, messageOf, TaskQueue } from "../../base/mod.ts";
+import { type ParameterChanges, TIMING_SETTINGS } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { ownOpenEpoch } from "../ha/state.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { LOG_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
-import { BOOLEAN_TYPE, integerType, type SettingType } from "../platform/config/value_types.ts";
-import { logger, type LogLevel } from "../platform/observe/logger.ts";
+import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
+import { type KnownSetting, lookUpSettingName } from "../platform/config/setting_names.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { logger } from "../platform/observe/logger.ts";
 
 /** The delay between a reload and reading PostgreSQL's files, so that a failover's own reloads can finish. */
 const READ_DELAY_MS = 200;
@@ -13,6 +20,7 @@ const BUSY_DELAY_MS = 1000;
 /** The delay between a change and rewriting PostgreSQL's files. */
 const WRITE_DELAY_MS = 500;
 const PREFIX = "pgraft.";
+const TRY_AGAIN = "use pgraft ctl config set, or set it to another value and back";
 
 /**
  * The last value of each `pgraft.*` name in PostgreSQL's files, unless that is pgraft's own default, which may be
@@ -26,204 +34,114 @@ export const USERS_GUC_QUERY = `
      order by 1, seqno desc) as last
    where sourcefile not like '%/pgraft_parameters.conf'`;
 
+/** It changes with each clone or rewind, which brings the `ALTER SYSTEM` lines of another server. */
+export const COPIED_AT_QUERY =
+  "select pg_catalog.date_part('epoch', modification)::pg_catalog.text as modification from pg_catalog.pg_stat_file('backup_label.old', true)";
+
 const LOG = logger("settings");
 
-const MAX_PERIOD_MS = 60_000;
-const NO_WORKER = "pgraft is no library in PostgreSQL and has no worker there";
-
-/** The inputs from which the `pgraft.*` values are computed. */
-interface GucSource {
-  readonly config: NodeConfig;
-  readonly live: LiveSettings;
-  /** How many members there are. */
-  readonly members: number;
-  /** The members, as `id:host:port`, with commas. */
-  readonly peers: string;
-  /** Whether PostgreSQL is the primary here. */
-  readonly isPrimary: boolean;
-}
-
-/** One `pgraft.*` setting, without the prefix. */
+/** One `pgraft.*` name. */
 type Guc =
-  & {
-    readonly name: string;
-    readonly description: string;
-    readonly value: (source: GucSource) => string | number | boolean;
-  }
+  & { readonly name: string; readonly description: string; readonly value: (node: LocalNode) => unknown }
   & (
-    /** It changes at a reload: on this node, or on all nodes by an entry of the Raft log. */
-    | { readonly kind: "live" | "cluster"; readonly key: keyof LiveSettings; readonly type: SettingType<unknown> }
+    | { readonly kind: "live"; readonly setting: KnownSetting }
     /** A change is refused: it is set in pgraft.conf, only shows the current state, or is ignored. */
     | { readonly kind: "restart" | "shown" | "inert"; readonly why: string }
   );
 
-function reloadable<K extends keyof LiveSettings>(
-  name: string,
-  key: K,
-  type: SettingType<LiveSettings[K]>,
-  description: string,
-  kind: "live" | "cluster" = "live",
-): Guc {
-  return { name, kind, key, type, description, value: ({ live }) => live[key] };
+/** A change for all nodes. Without a text, each node's own value counts again. */
+interface Request {
+  readonly guc: Extract<Guc, { kind: "live" }>;
+  readonly text: string | undefined;
 }
 
-function fromFile(
-  name: string,
-  where: string,
-  value: (config: NodeConfig) => string | number,
-  description: string,
-): Guc {
-  const why = `it needs a restart: set ${where} of pgraft.conf, and restart pgraft serve`;
-  return { name, kind: "restart", why, description, value: ({ config }) => value(config) };
+/** A name that stands for a setting. `part` makes its value from the setting's, where the two differ. */
+function alias(key: string, part?: (config: NodeConfig) => unknown): Guc {
+  const name = PREFIX + key;
+  const target = lookUpSettingName(name, name);
+  invariant(target?.kind === "setting", `${name} stands for a setting`);
+  const { setting } = target;
+  const { section, property, row } = setting;
+  const value = ({ config }: LocalNode): unknown => part ? part(config) : configValue(config, section, property);
+  if (row.isShared) return { name, kind: "live", setting, description: row.help, value };
+  const why = `it needs a restart: set ${row.key} in [${section}] of pgraft.conf, and restart pgraft serve`;
+  return { name, kind: "restart", why, description: row.help, value };
 }
 
-function shown(name: string, why: string, value: Guc["value"], description: string): Guc {
-  return { name, kind: "shown", why, description, value };
+function shown(key: string, why: string, value: Guc["value"], description: string): Guc {
+  return { name: PREFIX + key, kind: "shown", why, description, value };
 }
 
-function ignored(name: string, value: string | number | boolean, why: string): Guc {
-  return { name, kind: "inert", why, description: "A legacy setting without effect", value: () => value };
-}
-
-function withAliases(guc: Guc, ...names: string[]): Guc[] {
-  return [guc, ...names.map((name) => ({ ...guc, name, description: "The same" }))];
+function ignored(key: string, value: unknown): Guc {
+  const name = PREFIX + key;
+  const target = lookUpSettingName(name, name);
+  invariant(target?.kind === "inert", `${name} is ignored in a file too`);
+  return {
+    name,
+    kind: "inert",
+    why: target.reason,
+    description: "A legacy setting without effect",
+    value: () => value,
+  };
 }
 
 function urlOf({ tlsCert }: { readonly tlsCert: string | null }, address: HostPort): string {
   return `${tlsCert === null ? "http" : "https"}://${formatHostPort(address)}`;
 }
 
+function peersOf(node: LocalNode): string[] {
+  return node.hasJoined ? node.raft.status().members.map(({ id, address }) => `${id}:${address}`) : [];
+}
+
 const MEMBERS_WHY =
   "the members are those of the Raft group: use pgraft_add_node and pgraft_remove_node, or pgraft ctl nodes";
 
-/** Settings of a node that can change while it runs. */
-interface LiveSettings {
-  heartbeatIntervalMs: number;
-  electionTimeoutMs: number;
-  snapshotDistance: number;
-  /** How many entries one append carries. */
-  batchSize: number;
-  logLevel: LogLevel;
-  healthPeriodMs: number;
-  healthVerbose: boolean;
-  metricsEnabled: boolean;
-  traceEnabled: boolean;
-  forwardWrites: boolean;
-}
-
-/** Every setting, in the order of `pgraft.settings`. */
+/** Every name, in the order of `pgraft.settings`. */
 const GUCS: readonly Guc[] = [
-  reloadable(
+  ...[
     "heartbeat_interval",
-    "heartbeatIntervalMs",
-    RAFT_SETTINGS.heartbeatIntervalMs.type,
-    "The interval between the leader's heartbeats",
-    "cluster",
-  ),
-  reloadable(
     "election_timeout",
-    "electionTimeoutMs",
-    RAFT_SETTINGS.electionTimeoutMs.type,
-    "How long a leader may be silent before another is elected, at least 3 heartbeats",
-    "cluster",
-  ),
-  reloadable(
     "snapshot_count",
-    "snapshotDistance",
-    RAFT_SETTINGS.snapshotDistance.type,
-    "The fewest entries between two snapshots of the replicated state",
-  ),
-  reloadable(
     "batch_size",
-    "batchSize",
-    integerType({ min: 1, max: 10_000 }),
-    "The most entries that a leader sends in one message",
-  ),
-  reloadable("log_level", "logLevel", LOG_SETTINGS.level.type, "The least severe events that the agent logs"),
-  reloadable(
+    "log_level",
     "health_period_ms",
-    "healthPeriodMs",
-    integerType({ min: 1000, max: MAX_PERIOD_MS }),
-    "How often the agent checks the cluster's health",
-  ),
-  reloadable("health_verbose", "healthVerbose", BOOLEAN_TYPE, "Whether every health check is logged, not only changes"),
-  reloadable("metrics_enabled", "metricsEnabled", BOOLEAN_TYPE, "Whether /metrics answers"),
-  reloadable("trace_enabled", "traceEnabled", BOOLEAN_TYPE, "Whether each SQL call is logged with how long it took"),
-  reloadable(
+    "health_verbose",
+    "metrics_enabled",
+    "trace_enabled",
     "forward_writes",
-    "forwardWrites",
-    BOOLEAN_TYPE,
-    "Whether a follower forwards writes to the leader instead of returning an error",
-  ),
-
-  fromFile("node_id", "id in [node]", ({ node }) => node.id, "The number of this node"),
-  ...withAliases(fromFile("node_name", "name in [node]", ({ node }) => node.name, "The name of this node"), "name"),
-  fromFile(
+    "node_id",
+    "node_name",
+    "name",
     "data_dir",
-    "data_dir in [node]",
-    ({ node }) => node.dataDir,
-    "Where the agent keeps the Raft log and all else",
-  ),
-  ...withAliases(
-    fromFile(
-      "address",
-      "advertise in [raft]",
-      ({ raft }) => raft.advertise.host,
-      "The host by which peers reach this node",
-    ),
-    "node_ip",
-  ),
-  fromFile("port", "advertise in [raft]", ({ raft }) => raft.advertise.port, "The port by which peers reach this node"),
-  ...withAliases(
-    fromFile("cluster_name", "name in [cluster]", ({ cluster }) => cluster.name, "The name of the cluster"),
+    "cluster_name",
     "initial_cluster_token",
-  ),
-  fromFile(
-    "listen_peer_urls",
-    "listen in [raft]",
-    ({ raft }) => urlOf(raft, raft.listen),
-    "Where this node listens for its peers",
-  ),
-  fromFile(
-    "initial_advertise_peer_urls",
-    "advertise in [raft]",
-    ({ raft }) => urlOf(raft, raft.advertise),
-    "Where peers reach this node",
-  ),
-  fromFile(
-    "listen_client_urls",
-    "listen in [api]",
-    ({ api }) => urlOf(api, api.listen),
-    "Where this node answers HTTP",
-  ),
-  fromFile(
-    "advertise_client_urls",
-    "advertise in [api]",
-    ({ api }) => urlOf(api, api.advertise),
-    "Where others reach this node's HTTP",
-  ),
+  ].map((key) => alias(key)),
+  ...["address", "node_ip"].map((key) => alias(key, ({ raft }) => raft.advertise.host)),
+  alias("port", ({ raft }) => raft.advertise.port),
+  alias("listen_peer_urls", ({ raft }) => urlOf(raft, raft.listen)),
+  alias("initial_advertise_peer_urls", ({ raft }) => urlOf(raft, raft.advertise)),
+  alias("listen_client_urls", ({ api }) => urlOf(api, api.listen)),
+  alias("advertise_client_urls", ({ api }) => urlOf(api, api.advertise)),
 
-  shown("cluster_size", MEMBERS_WHY, ({ members }) => members, "How many members there are"),
-  ...withAliases(
-    shown("peers", MEMBERS_WHY, ({ peers }) => peers, "The members"),
-    "cluster_addresses",
-    "initial_cluster",
+  shown("cluster_size", MEMBERS_WHY, (node) => peersOf(node).length, "How many members there are"),
+  ...["peers", "cluster_addresses", "initial_cluster"].map((key) =>
+    shown(key, MEMBERS_WHY, (node) => peersOf(node).join(","), "The members")
   ),
   shown(
     "is_primary",
     "the group decides who is the primary: use pgraft_switchover",
-    ({ isPrimary }) => isPrimary,
+    (node) => ownOpenEpoch(node) !== 0,
     "Whether this node is PostgreSQL's primary, soon after a change",
   ),
   shown("enabled", "to switch pgraft off, use pgraft ctl pause or stop its service", () => true, "Always on"),
 
-  ignored("worker_enabled", true, NO_WORKER),
-  ignored("worker_interval", 1000, NO_WORKER),
-  ignored("go_library_path", "", NO_WORKER),
-  ignored("enable_auto_cluster_formation", true, "the nodes of [cluster] members always found it together"),
-  ignored("initial_cluster_state", "new", "set members in [cluster] to bootstrap a cluster, or join to join one"),
-  ignored("max_log_entries", 10_000, "the log is cut by snapshot_count"),
-  ignored("max_batch_delay", 1, "entries gather for 1 ms at most while an append is unanswered"),
+  ignored("worker_enabled", true),
+  ignored("worker_interval", 1000),
+  ignored("go_library_path", ""),
+  ignored("enable_auto_cluster_formation", true),
+  ignored("initial_cluster_state", "new"),
+  ignored("max_log_entries", 10_000),
+  ignored("max_batch_delay", 1),
 ];
 
 /** A row of `pgraft.settings`. */
@@ -245,57 +163,43 @@ interface SettingRow {
   readonly description: string;
 }
 
-/** Parses a value into `live`. Returns why it is refused, or null. */
-function take({ key, type }: Extract<Guc, { key: string }>, text: string, live: LiveSettings): string | null {
-  const parsed = type.parse(text.trim());
-  if (!parsed.ok) return `allowed: ${type.allowed}`;
-  Object.assign(live, { [key]: parsed.value });
-  return null;
-}
-
 /** A value as PostgreSQL would show it. */
-function show({ value }: Guc, source: GucSource): string {
-  const found = value(source);
+function show({ value }: Guc, node: LocalNode): string {
+  const found = value(node);
   if (typeof found === "boolean") return found ? "on" : "off";
   return String(found);
 }
 
-function defaultsOf(
-  { raft: { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance }, log }: NodeConfig,
-): LiveSettings {
-  return {
-    heartbeatIntervalMs,
-    electionTimeoutMs,
-    snapshotDistance,
-    logLevel: log.level,
-    batchSize: 4096,
-    healthPeriodMs: 5000,
-    healthVerbose: false,
-    metricsEnabled: true,
-    traceEnabled: false,
-    forwardWrites: false,
-  };
+function isInForce(guc: Guc, text: string, node: LocalNode): boolean {
+  if (guc.kind !== "live") return text === show(guc, node);
+  const parsed = guc.setting.row.type.parse(text);
+  return parsed.ok && parsed.value === guc.value(node);
 }
 
-/** A node's `pgraft.*` settings. */
+/** Returns why a text is refused before the cluster is asked; null if it is not. */
+function whyRefused(guc: Guc, text: string): string | null {
+  if (guc.kind !== "live") return guc.why;
+  const { type } = guc.setting.row;
+  return type.parse(text).ok ? null : `allowed: ${type.allowed}`;
+}
+
+/** Shows a node's settings in its PostgreSQL, and takes the changes that are made there to the cluster. */
 export class GucService {
-  live: Readonly<LiveSettings>;
   readonly #ha: Ha;
   readonly #tasks: TaskQueue;
-  /** The values from pgraft.conf and the cluster's configuration. */
-  #base: LiveSettings;
   /** The users' values last read from PostgreSQL's files; null before the first read. */
   #files: ReadonlyMap<string, string> | null = null;
+  #copiedAt: string | null = null;
   /** The defaults last written to PostgreSQL's files. */
   #written: ReadonlyMap<string, string> = new Map();
+  /** Why the value in the files was refused. */
   readonly #refusals = new Map<Guc, string>();
   #needsReload = false;
   #loggedReason = "";
 
-  constructor(ha: Ha, private readonly changeCluster: (settings: Record<string, string>) => Promise<unknown>) {
+  constructor(ha: Ha, private readonly changeCluster: (settings: ParameterChanges) => Promise<unknown>) {
     this.#ha = ha;
     this.#tasks = new TaskQueue(ha.node.clock);
-    this.live = this.#base = defaultsOf(ha.node.config);
   }
 
   /** Writes the defaults that PostgreSQL shows. Call it before PostgreSQL's first start. */
@@ -312,10 +216,6 @@ export class GucService {
 
   /** Called when the configuration, the members or the primary have changed. */
   groupChanged(): void {
-    const former = this.#base;
-    const base = this.#base = defaultsOf(this.#ha.node.config);
-    const changed = Object.entries(base).filter(([key, value]) => value !== Reflect.get(former, key));
-    this.#apply({ ...this.live, ...Object.fromEntries(changed) });
     if ([...this.#defaults()].some(([name, text]) => this.#written.get(name) !== text)) {
       this.#tasks.after(WRITE_DELAY_MS, this.#writeLater);
     }
@@ -329,17 +229,15 @@ export class GucService {
   }
 
   views(): SettingRow[] {
-    const source = this.#source();
     return GUCS.map((guc) => {
-      const { kind, description } = guc;
-      const name = PREFIX + guc.name;
-      const refusal = this.#refusals.get(guc) ?? this.#whyStale(guc, source);
+      const { name, kind, description } = guc;
+      const refusal = this.#whyNotInForce(guc);
       return {
         name,
-        setting: show(guc, source),
-        unit: "key" in guc && guc.key.endsWith("Ms") ? "ms" : null,
-        scope: kind === "cluster" || kind === "shown" ? "cluster" : "node",
-        change: "key" in guc ? "live" : kind === "restart" ? kind : "none",
+        setting: show(guc, this.#ha.node),
+        unit: kind === "live" && guc.setting.property.endsWith("Ms") ? "ms" : null,
+        scope: kind === "live" || kind === "shown" ? "cluster" : "node",
+        change: kind === "live" || kind === "restart" ? kind : "none",
         file_setting: this.#files && (this.#files.get(name) ?? this.#written.get(name) ?? null),
         state: refusal !== null ? "refused" : kind === "inert" ? kind : "applied",
         reason: refusal ?? (kind === "inert" ? guc.why : null),
@@ -369,94 +267,53 @@ export class GucService {
     this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
   };
 
+  /**
+   * Only a line that has changed since the last read is a request. One that was there at the start, or has come with a
+   * copy, may be older than the cluster's value. A removed line unsets the value, if that is still the line's.
+   */
   async #read(): Promise<void> {
-    const rows = await this.#ha.local?.instance.query<{ name: string; setting: string | null }>(USERS_GUC_QUERY) ?? [];
-    const former = this.#files;
-    const files = this.#files = new Map(rows.map(({ name, setting }) => [name, setting ?? ""]));
-    const source = this.#source();
-    const live = { ...this.live };
-    const requested = { ...this.live };
-    const pending = new Map<Guc, string>();
+    const { node, local } = this.#ha;
+    const rows = await local?.instance.query<{ name: string; setting: string | null }>(USERS_GUC_QUERY) ?? [];
+    const [copied] = await local?.instance.query<{ modification: string | null }>(COPIED_AT_QUERY) ?? [];
+    const [former, formerCopiedAt] = [this.#files, this.#copiedAt];
+    const files = this.#files = new Map(rows.map(({ name, setting }) => [name, setting?.trim() ?? ""]));
+    this.#copiedAt = copied?.modification ?? null;
+    const mayRequest = former !== null && formerCopiedAt === this.#copiedAt;
+    const requests: Request[] = [];
     for (const guc of GUCS) {
-      const name = PREFIX + guc.name;
-      const text = files.get(name) ?? (guc.kind === "live" ? this.#defaults().get(name) : undefined);
-      const now = show(guc, source);
-      if (text === undefined) this.#refusals.delete(guc);
-      else if (!("key" in guc)) {
-        this.#settle(guc, text, text === now ? null : guc.why);
-      } else if (guc.kind === "live") {
-        this.#settle(guc, text, take(guc, text, live));
-        const next = show(guc, { ...source, live });
-        if (next !== now) LOG.info(`${name} is ${next} now`);
-      } else if (former !== null && former.get(name) !== text) {
-        // Only a value that is new in the files asks for a change on all nodes.
-        const why = text === now ? null : take(guc, text, requested);
-        if (text !== now && why === null) pending.set(guc, text);
-        else this.#settle(guc, text, why);
-      }
+      const [before, text] = [former?.get(guc.name), files.get(guc.name)];
+      if (text === before) continue;
+      this.#refusals.delete(guc);
+      const isWanted = text === undefined ? isInForce(guc, before ?? "", node) : !isInForce(guc, text, node);
+      if (!isWanted) continue;
+      const why = text === undefined ? null : whyRefused(guc, text);
+      if (why !== null) this.#refuse(guc, text, why);
+      else if (guc.kind === "live" && mayRequest) requests.push({ guc, text });
     }
-    this.#apply(live);
-    if (pending.size === 0) return;
-    const why = await this.#proposeTiming(requested);
-    for (const [guc, text] of pending) this.#settle(guc, text, why);
+    // A timing that the cluster refuses does not hold the others back.
+    for (const some of Map.groupBy(requests, ({ guc }) => TIMING_SETTINGS.includes(guc.setting.name)).values()) {
+      await this.changeCluster(Object.fromEntries(some.map(({ guc, text }) => [guc.setting.name, text ?? null])))
+        .catch((error) => {
+          for (const { guc, text } of some) this.#refuse(guc, text, `${messageOf(error)}; ${TRY_AGAIN}`);
+        });
+    }
   }
 
-  /** Records why a value is refused, or with null that it is not. */
-  #settle(guc: Guc, text: string, why: string | null): void {
-    if (why === null) return void this.#refusals.delete(guc);
-    const reason = `"${text}" is refused: ${why}`;
-    if (this.#refusals.get(guc) === reason) return;
+  #refuse(guc: Guc, text: string | undefined, why: string): void {
+    const reason = `${text === undefined ? "DEFAULT" : `"${text}"`} is refused: ${why}`;
     this.#refusals.set(guc, reason);
-    LOG.warning(`${PREFIX}${guc.name} = ${reason}; it stays ${show(guc, this.#source()) || "empty"}`);
+    LOG.warning(`${guc.name} = ${reason}; it stays ${show(guc, this.#ha.node) || "empty"}`);
   }
 
-  /** Returns why the timing is refused, or null. */
-  #proposeTiming({ heartbeatIntervalMs, electionTimeoutMs }: LiveSettings): Promise<string | null> {
-    return this.changeCluster({
-      "raft.heartbeat_interval": `${heartbeatIntervalMs}ms`,
-      "raft.election_timeout": `${electionTimeoutMs}ms`,
-    }).then(() => null, (error) => `${messageOf(error)}; set it to another value and back to try again`);
-  }
-
-  #apply(live: LiveSettings): void {
-    if (JSON.stringify(live) === JSON.stringify(this.live)) return;
+  #whyNotInForce(guc: Guc): string | null {
     const { node } = this.#ha;
-    const { logLevel, heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, batchSize } = this.live = live;
-    node.logLevel.configure(logLevel);
-    node.electionTimeoutMs = electionTimeoutMs;
-    if (node.hasJoined) {
-      node.raft.tune({ heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, maxAppendEntries: batchSize });
-    }
+    const text = this.#files?.get(guc.name);
+    if (text === undefined || isInForce(guc, text, node)) return null;
+    return this.#refusals.get(guc) ??
+      `"${text}" is set in this server's files, and all nodes have ${show(guc, node)}: it was set elsewhere or later`;
   }
 
-  #source(): GucSource {
-    const { node } = this.#ha;
-    const members = node.hasJoined ? node.raft.status().members : [];
-    return {
-      config: node.config,
-      live: this.live,
-      members: members.length,
-      peers: members.map(({ id, address }) => `${id}:${address}`).join(","),
-      isPrimary: ownOpenEpoch(node) !== 0,
-    };
-  }
-
-  /** Node-local settings default to their values from pgraft.conf, so that ALTER SYSTEM RESET returns to those. */
   #defaults(): Map<string, string> {
-    const source = this.#source();
-    return new Map(
-      GUCS.map((guc) => [PREFIX + guc.name, show(guc, guc.kind === "live" ? { ...source, live: this.#base } : source)]),
-    );
-  }
-
-  /** A local file may still hold an earlier value of a cluster-wide setting. */
-  #whyStale(guc: Guc, source: GucSource): string | null {
-    const text = this.#files?.get(PREFIX + guc.name);
-    if (guc.kind !== "cluster" || text === undefined) return null;
-    const parsed = guc.type.parse(text.trim());
-    if (parsed.ok && parsed.value === this.live[guc.key]) return null;
-    return `"${text}" is set in this server's files, and all nodes have ${
-      show(guc, source)
-    }: it was set elsewhere or later`;
+    return new Map(GUCS.map((guc) => [guc.name, show(guc, this.#ha.node)]));
   }
 }

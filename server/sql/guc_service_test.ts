@@ -6,19 +6,17 @@ import { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { StatePart } from "../platform/state/machine.ts";
-import { GucService } from "./guc_service.ts";
+import { COPIED_AT_QUERY, GucService } from "./guc_service.ts";
 
-type Texts = Record<string, string>;
+type Texts = Record<string, string | null>;
 
 interface Bench {
   readonly settings: GucService;
   readonly clock: ManualClock;
   readonly files: Map<string, string>;
-  /** What Raft was tuned with. */
-  readonly applied: unknown[];
   readonly proposed: Texts[];
-  readonly group: { mode: SyncMode; isPrimary: boolean };
-  /** Commits a timing for all nodes. */
+  readonly group: { mode: SyncMode; isPrimary: boolean; copiedAt: string | null };
+  /** Commits a change for all nodes. */
   commit(change: Texts): void;
   readonly written: Map<string, string>[];
   /** Has the server's files read, as after a reload. */
@@ -28,22 +26,28 @@ interface Bench {
 async function bench(): Promise<Bench> {
   const clock = manualClock();
   const files = new Map<string, string>();
-  const applied: unknown[] = [];
   const proposed: Texts[] = [];
   const written: Map<string, string>[] = [];
-  const group: Bench["group"] = { mode: "quorum", isPrimary: false };
+  const group: Bench["group"] = { mode: "quorum", isPrimary: false, copiedAt: null };
   const commit: Bench["commit"] = (change) => {
-    node.sharedSettings = () => change;
+    const all = Object.entries({ ...node.settings.shared, ...change });
+    const shared = Object.fromEntries(all.flatMap(([name, text]) => text === null ? [] : [[name, text]]));
+    node.settings.readShared = () => shared;
     settings.groupChanged();
   };
   const { local: node } = await idleNode();
   Object.assign(node, {
     clock,
     stage: "running",
-    raft: { status: () => ({ members: [] }), tune: (options: unknown) => applied.push(options) },
+    raft: { status: () => ({ members: [] }) },
   });
   const instance = {
-    query: () => Promise.resolve([...files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting }))),
+    query: (sql: string) =>
+      Promise.resolve(
+        sql === COPIED_AT_QUERY
+          ? [{ modification: group.copiedAt }]
+          : [...files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting })),
+      ),
     files: {
       setPlaceholders: (all: Map<string, string>) => written.push(new Map(all)) > 0,
     },
@@ -58,7 +62,9 @@ async function bench(): Promise<Bench> {
       },
   });
   const settings: GucService = new GucService(Ha.create(node, { instance } as unknown as LocalPostgres), (change) => {
-    if (group.mode === "off") return Promise.reject(new Error("Not in this mode"));
+    if (group.mode === "off" && "raft.heartbeat_interval" in change) {
+      return Promise.reject(new Error("Not in this mode"));
+    }
     proposed.push(change);
     return Promise.resolve(commit(change));
   });
@@ -69,7 +75,7 @@ async function bench(): Promise<Bench> {
     clock.pass(1000);
     for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   };
-  return { settings, clock, files, applied, proposed, group, commit, written, reload };
+  return { settings, clock, files, proposed, group, commit, written, reload };
 }
 
 function viewOf(
@@ -82,24 +88,41 @@ function viewOf(
   return { setting, state, reason };
 }
 
-Deno.test("a setting of the node is applied at a reload, and a reset restores it", async () => {
+Deno.test("a value goes to the cluster's configuration at a reload, and a reset unsets it there", async () => {
   const one = await bench();
   await one.reload();
   one.files.set("trace_enabled", "on");
   await one.reload();
-  assertEquals(one.settings.live.traceEnabled, true);
+  assertEquals(viewOf(one, "trace_enabled").setting, "on");
   one.files.delete("trace_enabled");
   await one.reload();
-  assertEquals(one.settings.live.traceEnabled, false);
-  assertEquals(one.applied.length, 2);
+  assertEquals(viewOf(one, "trace_enabled").setting, "off");
+  assertEquals(one.proposed, [{ "bridge.trace": "on" }, { "bridge.trace": null }]);
   await one.settings.stop();
 });
 
-Deno.test("a setting of the node that stood in the files before the start counts", async () => {
+Deno.test("a reset leaves a value that was set elsewhere since", async () => {
   const one = await bench();
+  await one.reload();
   one.files.set("batch_size", "77");
   await one.reload();
-  assertEquals(one.settings.live.batchSize, 77);
+  one.commit({ "raft.batch_size": "88" });
+  one.files.delete("batch_size");
+  await one.reload();
+  assertEquals(viewOf(one, "batch_size").setting, "88");
+  await one.settings.stop();
+});
+
+Deno.test("the lines that a clone or a rewind brings or takes change nothing", async () => {
+  const one = await bench();
+  await one.reload();
+  one.files.set("batch_size", "77");
+  await one.reload();
+  one.group.copiedAt = "later";
+  one.files.delete("batch_size");
+  one.files.set("log_level", "debug");
+  await one.reload();
+  assertEquals(one.proposed, [{ "raft.batch_size": "77" }]);
   await one.settings.stop();
 });
 
@@ -124,8 +147,8 @@ Deno.test("timeouts are proposed to the group once, and taken from it", async ()
   one.files.set("election_timeout", "2s");
   await one.reload();
   await one.reload();
-  assertEquals(one.proposed, [{ "raft.heartbeat_interval": "200ms", "raft.election_timeout": "2000ms" }]);
-  assertEquals(one.settings.live.electionTimeoutMs, 2000);
+  assertEquals(one.proposed, [{ "raft.heartbeat_interval": "200", "raft.election_timeout": "2s" }]);
+  assertEquals(viewOf(one, "election_timeout").setting, "2000");
   assertEquals(viewOf(one, "heartbeat_interval").state, "applied");
   await one.settings.stop();
 });
@@ -140,14 +163,15 @@ Deno.test("timeouts that were in the files before the start are not proposed", a
   await one.settings.stop();
 });
 
-Deno.test("timeouts that the cluster refuses stay as they are, with its reason", async () => {
+Deno.test("timeouts that the cluster refuses stay as they are, with its reason, and hold no other value back", async () => {
   const one = await bench();
   await one.reload();
   one.group.mode = "off";
   one.files.set("heartbeat_interval", "200");
+  one.files.set("log_level", "debug");
   await one.reload();
   assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /Not in this mode/);
-  assertEquals(one.proposed, []);
+  assertEquals(one.proposed, [{ "log.level": "debug" }]);
   await one.settings.stop();
 });
 
@@ -158,7 +182,7 @@ Deno.test("what others have set is taken over, shown by the server, and asks for
   one.commit({ "raft.heartbeat_interval": "50ms", "raft.election_timeout": "500ms" });
   one.clock.pass(1000);
   for (let turns = 0; turns < 20; turns++) await Promise.resolve();
-  assertEquals(one.settings.live.heartbeatIntervalMs, 50);
+  assertEquals(viewOf(one, "heartbeat_interval").setting, "50");
   assertEquals(one.written.at(-1)?.get("pgraft.election_timeout"), "500");
   assertEquals(one.settings.takeReloadRequest(), true);
   assertEquals(one.settings.takeReloadRequest(), false);

@@ -48,7 +48,7 @@ export class SqlServices {
         // A change of the members does not show in the state that `groupChanged` compares.
         if (node.hasJoined) settings.groupChanged();
         const why = [...errors, ...warnings].join("; ");
-        if (settings.live.healthVerbose || (isNews && why !== "")) {
+        if (node.config.bridge.healthVerbose || (isNews && why !== "")) {
           LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
         }
       }),
@@ -62,12 +62,12 @@ export class SqlServices {
   /** Starts accepting clients, and checking the cluster's health. */
   async listen(): Promise<void> {
     const { node, local } = this.#ha;
-    const { context, settings } = this;
-    node.background.spawn(() => context.health.run(() => settings.live.healthPeriodMs));
+    const { context } = this;
+    node.background.spawn(() => context.health.run(() => node.config.bridge.healthPeriodMs));
     if (!local) return;
     await startBridge(
       { directory: local.instance.data.socketDir, port: node.config.postgresql.listen.port },
-      { context, audit: node.audit, traces: () => settings.live.traceEnabled },
+      { context, audit: node.audit, traces: () => node.config.bridge.trace },
       node.scope,
     );
   }

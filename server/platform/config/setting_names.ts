@@ -28,7 +28,6 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "pgraft.go_library_path",
   ],
   "batches and queues of the replicated log have bounds of their own": [
-    "pgraft.batch_size",
     "pgraft.max_batch_delay",
     "pgraft.network_buffer_size",
     "pgraft.max_connections_per_node",
@@ -50,8 +49,6 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "compaction_batch_limit",
   ],
   "failure detection follows raft.heartbeat_interval and raft.election_timeout": [
-    "pgraft.health_period_ms",
-    "pgraft.health_verbose",
     "monitor_interval_ms",
     "health_check_timeout_ms",
     "health_check_interval",
@@ -72,10 +69,8 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "sync_replication_timeout_ms",
     "enforce_sync_standbys",
   ],
-  "metrics are always served, at /metrics of api.listen": [
-    "pgraft.metrics_enabled",
+  "metrics are served at /metrics of api.listen": [
     "pgraft.metrics_port",
-    "pgraft.trace_enabled",
     "prometheus_enabled",
     "prometheus_port",
     "prometheus_path",

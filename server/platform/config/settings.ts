@@ -225,6 +225,14 @@ export const RAFT_SETTINGS = {
       "snapshot_count",
     ],
   }),
+  batchSize: defineSetting({
+    key: "batch_size",
+    isShared: true,
+    type: integerType({ min: 1, max: 10_000 }),
+    default: "4096",
+    help: "The most entries that a leader sends in one message",
+    aliases: ["pgraft.batch_size"],
+  }),
   maxEntrySizeBytes: defineSetting({
     key: "max_entry_size",
     type: byteSizeType({ min: KB, max: 64 * MB }),
@@ -345,6 +353,14 @@ export const API_SETTINGS = {
     leadsToSecret: true,
     help: "The file of a token for pgraft router",
   }),
+  metricsEnabled: defineSetting({
+    key: "metrics_enabled",
+    isShared: true,
+    type: BOOLEAN_TYPE,
+    default: "true",
+    help: "Whether /metrics answers",
+    aliases: ["pgraft.metrics_enabled"],
+  }),
   metricsNeedToken: defineSetting({
     key: "metrics_need_token",
     type: BOOLEAN_TYPE,
@@ -409,6 +425,38 @@ export const BRIDGE_SETTINGS = {
     type: BOOLEAN_TYPE,
     default: "true",
     help: "Whether the extension pgraft is created and upgraded automatically in the database postgres",
+  }),
+  forwardWrites: defineSetting({
+    key: "forward_writes",
+    isShared: true,
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help: "Whether a follower forwards the writes of SQL functions to the leader instead of returning an error",
+    aliases: ["pgraft.forward_writes"],
+  }),
+  trace: defineSetting({
+    key: "trace",
+    isShared: true,
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help: "Whether each call of an SQL function is logged with how long it took",
+    aliases: ["pgraft.trace_enabled"],
+  }),
+  healthPeriodMs: defineSetting({
+    key: "health_period",
+    isShared: true,
+    type: durationType({ min: 1000, max: MINUTE_MS }, "ms"),
+    default: "5s",
+    help: "How often the cluster's health is checked for pgraft.health_status",
+    aliases: ["pgraft.health_period_ms"],
+  }),
+  healthVerbose: defineSetting({
+    key: "health_verbose",
+    isShared: true,
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help: "Whether each of those checks is logged, not only changes",
+    aliases: ["pgraft.health_verbose"],
   }),
 };
 

@@ -131,7 +131,12 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
   );
   assertEquals(await setting(other, "node_id"), String(other.id));
   assertMatch(await setting(other, "node_id", "reason") ?? "", /needs a restart/);
-  assertEquals(await setting(other, "snapshot_count"), "500");
+  for (const node of [other, leader]) {
+    await until(async () => await setting(node, "snapshot_count") === "500" || null, {
+      what: `node ${node.id} has the new distance of snapshots`,
+    });
+  }
+  await untilState(other, "forward_writes", "applied");
   assertEquals(await sqlValue(other, "select pgraft_kv_put('forwarded', 'yes')"), "t");
   assertEquals(await sqlValue(leader, "select pgraft_kv_get('forwarded')"), "yes");
   await refusesAndLeadsBack(leader, other);
