@@ -5,7 +5,7 @@ import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
 import { BACKUP_METRICS, backupRoutes, backupsToJson, defineReachQuestion } from "./backup/routes.ts";
-import { backupSetupRoutes } from "./backup/setup.ts";
+import { BackupSettings } from "./backup/setup.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
 import { patroniChangeRoutes } from "./compat/patroni_changes.ts";
@@ -123,6 +123,7 @@ export class Node {
     node.metrics.collectors.read(() => backupsToJson(node), BACKUP_METRICS);
     defineKvMetrics(node);
     const aliases = createMetricAliases(health);
+    const backupSettings = new BackupSettings(ha);
     const routes = [
       ...processRoutes(node, async () => {
         if (!node.config.api.metricsEnabled) throw new Problem("not_found", "api.metrics_enabled is off");
@@ -132,11 +133,11 @@ export class Node {
       ...tokenRoutes(node),
       ...pageRoutes(members, roleRoutes(ha)),
       ...haRoutes(ha, defineReachQuestion(node), service),
-      ...configRoutes(ha),
+      ...configRoutes(ha, backupSettings.commit),
       ...upgradeRoutes(ha),
       ...membershipRoutes(members),
       ...backupRoutes(ha),
-      ...backupSetupRoutes(ha),
+      ...backupSettings.routes(),
       ...routerRoutes(routing),
       ...healthRoutes(health),
       ...catalogRoutes(ha),

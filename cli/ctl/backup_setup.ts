@@ -1,7 +1,7 @@
 import type { ValueType } from "../../base/mod.ts";
 import type { BackupSettingsChange, BackupSettingsJson } from "../../server/backup/schemas.ts";
 import { BACKUP_SETTINGS } from "../../server/backup/settings.ts";
-import { SHARED_BACKUP_SETTINGS } from "../../server/platform/config/backup_setup.ts";
+import { SHARED_BACKUP_SETTINGS } from "../../server/platform/config/shared_settings.ts";
 import { BOOLEAN_TYPE } from "../../server/platform/config/value_types.ts";
 import {
   type CliCommand,
@@ -20,9 +20,8 @@ import { waitTimeoutOption } from "./status.ts";
 const SETTINGS_LINE = "pgraft ctl backup settings";
 const WAIT_OPTIONS = { timeout: waitTimeoutOption(3) };
 const SOURCE_WORDS = {
-  setup: "ctl backup setup",
+  cluster: "the cluster's configuration",
   file: "this node's configuration",
-  member: "another member's configuration",
   default: "default",
 };
 
@@ -65,8 +64,13 @@ function targetIn({ settings }: BackupSettingsJson): string {
   return settings.find(({ key }) => key === "target")?.value ?? "";
 }
 
+/** What a new target does to the archive in use. */
+export function archiveEnds(target: string): string {
+  return `The archive in ${target} ends. It stays there for pgraft restore, and its backups no longer expire.`;
+}
+
 /** Asks only if the archive in use would end. */
-export async function changeBackupSettings(
+async function changeBackupSettings(
   session: CtlSession,
   flags: ConfirmFlags,
   body: BackupSettingsChange,
@@ -78,9 +82,7 @@ export async function changeBackupSettings(
   const ends = archive !== null && wanted !== undefined && wanted !== archive.target;
   if (flags.dryRun || ends && !flags.yes) {
     await send(true);
-    const effect = ends
-      ? `The archive in ${archive.target} ends. It stays there for pgraft restore, and its backups no longer expire.`
-      : "The settings are changed on all nodes.";
+    const effect = ends ? archiveEnds(archive.target) : "The settings are changed on all nodes.";
     if (!await session.mayProceed(flags, [effect])) return;
   }
   const answer = await send(false);
@@ -159,7 +161,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
       const answer = await session.client.call("GET /v1/backup-settings");
       await session.printTable(answer, ["SETTING", "VALUE", "FROM"], [
         ...answer.settings.map(({ key, value, source }) => [key, formatCell(value || null), SOURCE_WORDS[source]]),
-        ...answer.has_s3_credentials ? [["s3_credentials", "not shown", SOURCE_WORDS.setup]] : [],
+        ...answer.has_s3_credentials ? [["s3_credentials", "not shown", "ctl backup setup"]] : [],
       ]);
     },
   }),

@@ -1,11 +1,12 @@
 import type { ResponseFrom } from "../../server/api.ts";
 import type { ConfigHeadJson, ConfigJson } from "../../server/ha/schemas.ts";
-import { SHARED_BACKUP_SETTINGS } from "../../server/platform/config/backup_setup.ts";
 import { parseIni, quoteIniValue } from "../../server/platform/config/ini.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings, keyOfSetting } from "../../server/platform/config/setting_names.ts";
 import {
   alwaysHasValue,
+  BACKUP_TARGET,
   isClusterSetting,
+  protectsBackups,
   SETTABLE_NAMES,
   SHARED_SETTINGS,
 } from "../../server/platform/config/shared_settings.ts";
@@ -24,7 +25,7 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { commandFailure, compact, escapeLine, EXIT, type Io, readNamedText, usageFailure } from "../io.ts";
-import { changeBackupSettings } from "./backup_setup.ts";
+import { archiveEnds } from "./backup_setup.ts";
 import {
   configChangeBody,
   currentAuthor,
@@ -78,35 +79,11 @@ function memberLines(config: ConfigJson): string[] {
   });
 }
 
-/** The backup settings have no versions, so that no rollback moves the archive. */
-async function backupSettingsAt({ client }: CtlSession): Promise<[string, string][]> {
-  const { settings = [] } = await client.call("GET /v1/backup-settings").catch(() => null) ?? {};
-  return settings.flatMap(({ key, value, source }) => source === "default" ? [] : [[`backup.${key}`, value]]);
-}
-
-async function setConfig(
-  session: CtlSession,
-  given: readonly [string, string | null][],
-  options: {
-    readonly comment: string | null;
-    readonly expect: number | null;
-    readonly dryRun: boolean;
-    readonly yes: boolean;
-  },
-): Outcome {
-  const backup = given.flatMap(([name, text]) => {
-    const { row } = SHARED_BACKUP_SETTINGS.find((one) => one.name === name) ?? {};
-    return row ? [[row.key, text ?? row.default ?? ""] as const] : [];
-  });
-  if (backup.length === 0) {
-    return await submitConfigChange(session, "POST /v1/config", configChangeBody(given), options);
-  }
-  if (backup.length === given.length) {
-    return await changeBackupSettings(session, options, { settings: Object.fromEntries(backup) });
-  }
-  throw usageFailure(
-    "Nothing was changed: give the backup settings in a command of their own, since they have no versions",
-  );
+/** Says so if a new value of `backup.target` would end the archive in use. */
+async function effectsOnArchive({ client }: CtlSession, target: string | null | undefined): Promise<string[]> {
+  if (typeof target !== "string") return [];
+  const { archive } = await client.call("GET /v1/backups");
+  return archive && archive.target !== target ? [archiveEnds(archive.target)] : [];
 }
 
 function readAssignment(text: string): [string, string] {
@@ -142,11 +119,12 @@ async function replaceConfig(
   const before = parseConfigSections(formatConfigSections(config));
   // The cluster's settings and the rules' order can't be unset.
   const changes = diffSettings(before, after).filter(({ name, to }) =>
-    to !== null || !(alwaysHasValue(name) || name === HBA_ORDER)
+    to !== null || !(alwaysHasValue(name) || protectsBackups(name) || name === HBA_ORDER)
   );
   const lines = session.verbatim(changes).map(formatConfigChange);
   if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
-  await session.mayProceed({ yes }, lines);
+  const target = changes.find(({ name }) => name === BACKUP_TARGET)?.to;
+  await session.mayProceed({ yes }, [...lines, ...await effectsOnArchive(session, target)]);
   const body = configChangeBody(changes.map(({ name, to = null }) => [name, to]));
   return await submitConfigChange(session, "POST /v1/config", body, { comment, expect: config.version });
 }
@@ -251,7 +229,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     args: { version: optionalArgument(VERSION_TYPE, "An earlier version") },
     run: async ({ args: { version } }, session) => {
       const config = await fetchConfig(session, version);
-      const lines = [...settingsAt(config), ...version === null ? await backupSettingsAt(session) : []].map(lineOf);
+      const lines = settingsAt(config).map(lineOf);
       const members = version === null ? session.named(memberLines(config)) : [];
       const text = [formatVersionHeader(config), ...(lines.length === 0 ? ["Nothing is set"] : lines), ...members];
       await session.print(config, text);
@@ -265,7 +243,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     run: async ({ args: { name } }, session) => {
       const key = name.startsWith(HBA_PREFIX) ? name : name.toLowerCase();
       const config = await fetchConfig(session, null);
-      const found = new Map([...settingsAt(config), ...await backupSettingsAt(session)]).get(key);
+      const found = new Map(settingsAt(config)).get(key);
       if (found === undefined) {
         throw commandFailure(
           `${quoteInput(key)} is not set; ${
@@ -305,7 +283,9 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
         ...options.unset.map((name): [string, null] => [name, null]),
       ];
       if (given.length === 0) throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
-      return await setConfig(session, given, options);
+      const effects = options.dryRun ? [] : await effectsOnArchive(session, new Map(given).get(BACKUP_TARGET));
+      if (effects.length > 0) await session.mayProceed(options, effects);
+      return await submitConfigChange(session, "POST /v1/config", configChangeBody(given), options);
     },
   }),
   ctlCommand({
@@ -435,7 +415,10 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl config rollback",
     summary: "Restore an earlier version of the configuration",
-    about: ["A rollback adds a new version to the history."],
+    about: [
+      "A rollback adds a new version to the history. It leaves backup.target, backup.s3_*, backup.encrypt and " +
+      "backup.keep_* as they are, so that it never moves the archive or lets backups expire.",
+    ],
     examples: { "pgraft ctl config rollback 3": "Restore version 3" },
     options: BY_OPTIONS,
     args: { version: requiredArgument(VERSION_TYPE, "The version to go back to") },

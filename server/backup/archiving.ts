@@ -1,5 +1,4 @@
-import { join } from "node:path";
-import { messageOf, numbersBetween, present, readTextFileIfExists } from "../../base/mod.ts";
+import { messageOf, numbersBetween, present } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
@@ -19,18 +18,17 @@ import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
 import { type ArchiveReplay, branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
 import { LOST_SITE } from "../members/lost_site.ts";
-import { BACKUP_CREDENTIALS_FILE, changedBackupTexts } from "../platform/config/backup_setup.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } from "./member.ts";
+import { offerOwnTarget, takeOfferedTarget } from "./offer.ts";
 import { revokeFence, writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import { temporarySiteOf } from "./scratch_directories.ts";
-import { BACKUP_SETUP } from "./setup_state.ts";
 import { TargetCheck } from "./target_check.ts";
 
 const LOG = logger("backup");
@@ -90,8 +88,7 @@ export class Archiving {
     let keptKeys = NO_ARCHIVE.keys;
     let announcedEpoch = 0;
     let isClean = false;
-    // A target in this node's file is offered once, to the members whose files name none.
-    let isShared = config.backup.target === null;
+    let hasOffered = false;
     this.steps = {
       async keys(): Promise<void> {
         const { keys } = member.state();
@@ -99,15 +96,9 @@ export class Archiving {
         keptKeys = keys;
       },
       async target(): Promise<void> {
-        if (!isShared) {
-          const credentials = await readTextFileIfExists(join(config.node.dataDir, BACKUP_CREDENTIALS_FILE));
-          await ha.node.internal.propose(BACKUP_SETUP, {
-            type: "inherit",
-            texts: changedBackupTexts(config),
-            credentials,
-          });
-        }
-        isShared = true;
+        if (!hasOffered) await offerOwnTarget(ha.node);
+        hasOffered = true;
+        await takeOfferedTarget(ha);
         await targets.run();
       },
       removal: () => this.#seekRemoval(),

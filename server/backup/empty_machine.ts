@@ -11,14 +11,13 @@ import {
   initFirstNode,
   type NodeChoices,
 } from "../members/init.ts";
-import { backupSettingsOf, keepBackupSetup } from "../platform/config/backup_setup.ts";
+import { keepBackupSetup, withKeptCredentials } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readClusterPast } from "./cluster_records.ts";
 import { findRestorePlan } from "./find_plan.ts";
 import { keepKeys, readLocalKeys } from "./member.ts";
 import { type NamedSecrets, withNamedSecrets } from "./named_secrets.ts";
 import type { RestoreOptions } from "./restore.ts";
-import { NO_BACKUP_SETUP } from "./setup_state.ts";
 import { accessTarget } from "./target.ts";
 
 /** A node that was set up for a restore. */
@@ -91,11 +90,11 @@ export async function setUpForRestore(
   await removeBootstrapFile(config);
   await keepKeys(config.node.dataDir, keys);
   // The node gives them to its cluster, so the others need none of their own.
-  const setup = { ...NO_BACKUP_SETUP, credentials: secrets.s3CredentialsFile ?? null };
-  await keepBackupSetup(config.node.dataDir, setup);
-  const own = { ...backup, keyFile: null, encrypt: config.backup.encrypt };
+  const credentials = secrets.s3CredentialsFile ?? null;
+  await keepBackupSetup(config.node.dataDir, { texts: {}, credentials });
+  const restoring = { ...config, backup: { ...backup, keyFile: null, encrypt: config.backup.encrypt } };
   return {
-    config: { ...config, backup: backupSettingsOf({ ...config, backup: own }, setup) },
+    config: credentials === null ? restoring : withKeptCredentials(restoring),
     notes: [
       `Wrote the configuration of ${name}, a new secret and a new certificate authority to ${
         dirname(configFile)

@@ -22,12 +22,11 @@ import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../p
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { CLUSTER, openEpochOf } from "../ha/state.ts";
-import { backupSettingsOf } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess, readFileIfThere } from "../platform/config/secret_file.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type NodeMachine, valuePart } from "../platform/state/machine.ts";
-import { BACKUP_SETUP } from "./setup_state.ts";
+import { configForBackups } from "./setup_state.ts";
 
 /** How long a forced failover or a recovery waits for the target to say what it has. */
 export const REACH_TIMEOUT_MS = 20_000;
@@ -70,7 +69,7 @@ export class BackupMember {
 
   /** `[backup]`, as it is in force on this member. */
   get settings(): NodeConfig["backup"] {
-    return backupSettingsOf(this.node.config, this.node.state(BACKUP_SETUP));
+    return configForBackups(this.node).backup;
   }
 
   state(): ArchiveState {

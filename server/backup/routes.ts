@@ -22,7 +22,6 @@ import {
 import type { Ha } from "../ha/ha.ts";
 import type { AskArchiveReach } from "../ha/operator_requests.ts";
 import { CLUSTER } from "../ha/state.ts";
-import { backupSettingsOf } from "../platform/config/backup_setup.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { hasRight } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
@@ -31,7 +30,7 @@ import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import { Question } from "../platform/peers/question.ts";
 import { ARCHIVE, archivingMembers, generateBackupKey, REACH_TIMEOUT_MS } from "./member.ts";
 import { BACKUP_API, type BackupJobJson, type BackupJson, type BackupKeyJson, type BackupsJson } from "./schemas.ts";
-import { BACKUP_SETUP } from "./setup_state.ts";
+import { configForBackups } from "./setup_state.ts";
 
 async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
   await ha.confirmedFor(call);
@@ -269,8 +268,7 @@ export const BACKUP_METRICS: readonly CollectedMetric<BackupsJson>[] = [
 export function defineReachQuestion(node: LocalNode): AskArchiveReach {
   const question = new Question(node, "archive_reach", async (_input: null) => {
     const { readArchiveReach } = await import("./reach.ts");
-    const backup = backupSettingsOf(node.config, node.state(BACKUP_SETUP));
-    return await readArchiveReach({ ...node.config, backup }, node.machine);
+    return await readArchiveReach(configForBackups(node), node.machine);
   }, { timeoutMs: REACH_TIMEOUT_MS + 2000 });
   return async (id) => node.state(ARCHIVE).archive && await question.ask(id, null).catch(messageOf);
 }

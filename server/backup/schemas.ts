@@ -162,8 +162,8 @@ const BACKUP_SETTINGS_RESPONSE = responseSchema("The backup settings that are in
     key: v.string(),
     value: v.string(),
     source: described(
-      v.picklist(["setup", "file", "member", "default"]),
-      "The cluster's setup, this node's own configuration, another member's, or none",
+      v.picklist(["cluster", "file", "default"]),
+      "The cluster's configuration, this node's own, or none",
     ),
   })),
   has_s3_credentials: described(v.boolean(), "Whether the cluster keeps credentials; they are never shown"),

@@ -10,7 +10,7 @@ import type { Archiving } from "./archiving.ts";
 import { WalBacklog } from "./backlog.ts";
 import { BackupMember, type Step } from "./member.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
-import { BACKUP_SETUP } from "./setup_state.ts";
+import { BACKUP_SETUP, targetOf } from "./setup_state.ts";
 
 const INTERVAL_MS = 1000;
 /** A step fails a few times in each failover. */
@@ -91,7 +91,8 @@ export class BackupService {
   #hasHadTarget(): boolean {
     const { node, settings } = this.#member;
     const { keys, targets } = this.#member.state();
-    return settings.target !== null || node.state(BACKUP_SETUP).version > 0 || keys.length > 0 || node.id in targets;
+    const target = settings.target ?? targetOf(node.state(BACKUP_SETUP), node.settings.shared);
+    return target !== "" || keys.length > 0 || node.id in targets;
   }
 
   #load(): Promise<Archiving> {
@@ -133,17 +134,19 @@ export class BackupService {
 
   /** Returns a function that unsubscribes. */
   #wakeOnChange(): () => void {
-    const { raft, machine } = this.#member.node;
+    const { node } = this.#member;
+    const { raft, machine } = node;
     let state = this.#member.state();
     let epoch = openEpochOf(machine);
-    let setup = machine.get(BACKUP_SETUP);
+    let [config, setup] = [node.config, machine.get(BACKUP_SETUP)];
     return raft.onChange(() => {
-      const [former, formerEpoch, formerSetup] = [state, epoch, setup];
-      setup = machine.get(BACKUP_SETUP);
+      const [former, formerEpoch] = [state, epoch];
+      const hasNewSettings = config !== node.config || setup !== machine.get(BACKUP_SETUP);
+      [config, setup] = [node.config, machine.get(BACKUP_SETUP)];
       state = this.#member.state();
       epoch = openEpochOf(machine);
-      if (state === former && epoch === formerEpoch && setup === formerSetup) return;
-      const wakesAll = setup !== formerSetup || !this.#isOn(former) || !this.#isOn(state);
+      if (state === former && epoch === formerEpoch && !hasNewSettings) return;
+      const wakesAll = hasNewSettings || !this.#isOn(former) || !this.#isOn(state);
       const hasNewJobs = state.archive?.jobs !== former.archive?.jobs ||
         state.archive?.missing !== former.archive?.missing;
       for (const [task, waker] of this.#wakers) {

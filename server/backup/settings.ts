@@ -65,48 +65,56 @@ const TIME_OF_DAY_TYPE: SettingType<number> = {
 export const POLICY_SETTINGS = {
   intervalMs: defineSetting({
     key: "interval",
+    isShared: true,
     type: PERIOD_TYPE,
     default: "1d",
     help: "How often a base backup is made; 0 is only on request",
   }),
   startTimeMs: defineSetting({
     key: "start_time",
+    isShared: true,
     type: TIME_OF_DAY_TYPE,
     default: "02:00",
     help: "When scheduled backups and tests start, in UTC",
   }),
   fullIntervalMs: defineSetting({
     key: "full_interval",
+    isShared: true,
     type: PERIOD_TYPE,
     default: "7d",
     help: "How often a scheduled backup is full instead of incremental; 0 is never",
   }),
   testIntervalMs: defineSetting({
     key: "test_interval",
+    isShared: true,
     type: PERIOD_TYPE,
     default: "7d",
     help: "How often a test restore is made; 0 is only on request",
   }),
   auditIntervalMs: defineSetting({
     key: "audit_interval",
+    isShared: true,
     type: PERIOD_TYPE,
     default: "1h",
     help: "How often the target is listed and compared with the catalog; 0 is only before backups and tests",
   }),
   keepForMs: defineSetting({
     key: "keep_for",
+    isShared: true,
     type: PERIOD_TYPE,
     default: "14d",
     help: "How far back every second stays restorable",
   }),
   keepFull: defineSetting({
     key: "keep_full",
+    isShared: true,
     type: integerType({ min: 1, max: 1000 }),
     default: "2",
     help: "How many full backups stay, whatever their age",
   }),
   keepMonthly: defineSetting({
     key: "keep_monthly",
+    isShared: true,
     type: integerType({ min: 0, max: 1000 }),
     default: "0",
     help: "For how many months the first full backup of each month stays",
@@ -117,12 +125,14 @@ export const POLICY_SETTINGS = {
 export const BACKUP_SETTINGS = {
   target: defineSetting({
     key: "target",
+    isShared: true,
     type: optionalType(TARGET_TYPE, "no backups"),
     default: "",
-    help: "Where backups go, until pgraft ctl backup setup names a target for all nodes",
+    help: "Where backups go",
   }),
   encrypt: defineSetting({
     key: "encrypt",
+    isShared: true,
     type: BOOLEAN_TYPE,
     default: "false",
     help: "Whether backups are encrypted; without a copy of the key they then can't be restored",
@@ -136,6 +146,7 @@ export const BACKUP_SETTINGS = {
   }),
   compress: defineSetting({
     key: "compress",
+    isShared: true,
     type: BOOLEAN_TYPE,
     default: "true",
     help: "Whether backups and WAL are compressed with zstd",
@@ -143,6 +154,7 @@ export const BACKUP_SETTINGS = {
   ...POLICY_SETTINGS,
   maxRate: defineSetting({
     key: "max_rate",
+    isShared: true,
     type: byteSizeType({ min: 0, max: TB }),
     default: "0",
     help: "How much a base backup may read per second; 0 is no limit",
@@ -155,6 +167,7 @@ export const BACKUP_SETTINGS = {
   }),
   maxBacklogBytes: defineSetting({
     key: "max_backlog",
+    isShared: true,
     type: byteSizeType({ min: 64 * MB, max: TB }),
     default: "4GB",
     help: "How much unarchived WAL a member keeps before the oldest is given up",
@@ -167,17 +180,25 @@ export const BACKUP_SETTINGS = {
   }),
   useForClones: defineSetting({
     key: "use_for_clones",
+    isShared: true,
     type: BOOLEAN_TYPE,
     default: "false",
     help: "Whether this node takes its copy from a recent backup, to spare the primary",
   }),
   s3Endpoint: defineSetting({
     key: "s3_endpoint",
+    isShared: true,
     type: optionalType(ENDPOINT_TYPE, "AWS"),
     default: "",
     help: "The address of the S3 service",
   }),
-  s3Region: defineSetting({ key: "s3_region", type: NAME_TYPE, default: "us-east-1", help: "The bucket's region" }),
+  s3Region: defineSetting({
+    key: "s3_region",
+    isShared: true,
+    type: NAME_TYPE,
+    default: "us-east-1",
+    help: "The bucket's region",
+  }),
   s3CredentialsFile: defineSetting({
     key: "s3_credentials_file",
     type: optionalType(PATH_TYPE, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or else a role"),
@@ -187,18 +208,21 @@ export const BACKUP_SETTINGS = {
   }),
   s3Encryption: defineSetting({
     key: "s3_encryption",
+    isShared: true,
     type: optionalType(enumSettingType(["AES256", "aws:kms"]), "the bucket's default"),
     default: "",
     help: "How the S3 service encrypts what it stores",
   }),
   s3KmsKey: defineSetting({
     key: "s3_kms_key",
+    isShared: true,
     type: optionalType(KMS_KEY_TYPE, "the key that AWS manages"),
     default: "",
     help: "The key for s3_encryption = aws:kms",
   }),
   s3StorageClass: defineSetting({
     key: "s3_storage_class",
+    isShared: true,
     type: optionalType({
       ...STORAGE_CLASS_TYPE,
       placeholder: "CLASS",

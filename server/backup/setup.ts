@@ -1,22 +1,26 @@
 import { join } from "node:path";
 import { messageOf, pathExists, pollUntil } from "../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
+import type { ConfigVersion } from "../../pg/cluster/mod.ts";
+import { checkConfigChange, type CheckedConfigChange, commitConfigChange, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
-import {
-  backupSettingsOf,
-  type BackupSetup,
-  changedBackupTexts,
-  SHARED_BACKUP_SETTINGS,
-} from "../platform/config/backup_setup.ts";
+import type { BackupSetup } from "../platform/config/backup_setup.ts";
 import { configValue } from "../platform/config/node_config.ts";
+import {
+  BACKUP_TARGET,
+  leadsToArchive,
+  SHARED_BACKUP_SETTINGS,
+  withSharedSettings,
+} from "../platform/config/shared_settings.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { bindRoutes, type Route } from "../platform/http/route.ts";
+import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { Question } from "../platform/peers/question.ts";
 import { ARCHIVE, archivingMembers } from "./member.ts";
+import { changedBackupTexts } from "./offer.ts";
 import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "./schemas.ts";
-import { BACKUP_SETUP } from "./setup_state.ts";
+import { BACKUP_SETUP, currentSetup, setupOf, targetOf } from "./setup_state.ts";
 import type { Trial } from "./target_check.ts";
 
 /** A target that needs longer for a few small objects is of no use, and an operator waits. */
@@ -42,63 +46,133 @@ function refusal(reasons: readonly string[]): Problem {
   return new Problem("conflict", `Nothing was changed. ${reasons.join(". ")}`);
 }
 
-/** The setup after a change, whose texts are checked and brought into their one form. */
-function changedSetup(former: BackupSetup, change: BackupSettingsChange): BackupSetup {
-  const given = { ...former.given };
-  for (const [key, text] of Object.entries(change.settings)) {
-    const row = SHARED_BACKUP_SETTINGS.find(({ row }) => row.key === key)?.row;
-    if (!row) {
-      const keys = SHARED_BACKUP_SETTINGS.map(({ row }) => row.key).join(", ");
-      throw new Problem("bad_request", `${key} is no backup setting of the cluster; allowed: ${keys}`);
-    }
-    const parsed = row.type.parse(text);
-    // The text is not repeated, because a URL may hold a password.
-    if (!parsed.ok) throw new Problem("bad_request", `${key} has a wrong value; allowed: ${row.type.allowed}`);
-    given[key] = row.type.format(parsed.value);
-  }
-  const keys = change.s3_credentials;
-  const text = keys && `aws_access_key_id = ${keys.access_key_id}\naws_secret_access_key = ${keys.secret_access_key}\n`;
-  const setup = { ...former, given, credentials: text === undefined ? former.credentials : text };
-  if (targetOf(setup).startsWith("s3:")) return setup;
-  if (text) throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
-  return { ...setup, credentials: null };
-}
-
-/** Empty for no backups. */
-function targetOf({ given, inherited }: BackupSetup): string {
-  return given["target"] ?? inherited["target"] ?? "";
-}
-
-function settingsToJson({ config }: LocalNode, setup: BackupSetup): BackupSettingsJson {
-  const inForce = { ...config, backup: backupSettingsOf(config, setup) };
-  const layers = [
-    ["setup", setup.given],
-    ["member", config.backup.target === null ? setup.inherited : {}],
-    ["file", changedBackupTexts(config)],
-  ] as const;
+function settingsToJson({ settings: { own } }: LocalNode, { texts, credentials }: BackupSetup): BackupSettingsJson {
+  const [inForce, inFile] = [withSharedSettings(own, texts), changedBackupTexts(own)];
   return {
-    settings: SHARED_BACKUP_SETTINGS.map(({ property, row: { key, type } }) => ({
+    settings: SHARED_BACKUP_SETTINGS.map(({ name, property, row: { key, type } }) => ({
       key,
       value: type.format(configValue(inForce, "backup", property)),
-      source: layers.find(([, texts]) => key in texts)?.[0] ?? "default",
+      source: name in texts ? "cluster" : name in inFile ? "file" : "default",
     })),
-    has_s3_credentials: setup.credentials !== null,
+    has_s3_credentials: credentials !== null,
   };
 }
 
-/** The routes that show and change the cluster's backup settings. */
-export function backupSetupRoutes(ha: Ha): Route[] {
-  const { node } = ha;
-  const question = new Question(node, "try_backup_target", (trial: Trial) => answerTrial(node, trial), {
-    timeoutMs: ANSWER_TIMEOUT_MS,
-  });
+/** A change of the backup settings that the members have checked. */
+interface CheckedSetup {
+  readonly setup: BackupSetup;
+  /** Empty for no backups. */
+  readonly target: string;
+  /** Whether the change names the target, even the same. */
+  readonly setsTarget: boolean;
+  readonly down: readonly number[];
+}
+
+/** Changes the cluster's configuration where backups are concerned: members try a new target, and the archive moves. */
+export class BackupSettings {
+  readonly #ha: Ha;
+  readonly #question: Question<Trial, Awaited<ReturnType<typeof answerTrial>>>;
+
+  constructor(ha: Ha) {
+    this.#ha = ha;
+    this.#question = new Question(ha.node, "try_backup_target", (trial: Trial) => answerTrial(ha.node, trial), {
+      timeoutMs: ANSWER_TIMEOUT_MS,
+    });
+  }
+
+  /** Commits any change of the configuration. */
+  readonly commit = async (call: RouteCall, change: CheckedConfigChange, isDryRun: boolean): Promise<ConfigVersion> => {
+    const checked = change.changes.some(({ name }) => leadsToArchive(name)) ? await this.#check(change) : null;
+    if (isDryRun) return change.current;
+    return checked
+      ? await this.#commit(call, change, checked)
+      : await commitConfigChange(this.#ha.forCall(call), change);
+  };
+
+  /** They show the settings with their defaults, and take credentials together with settings. */
+  routes(): Route[] {
+    const { node } = this.#ha;
+    return bindRoutes(BACKUP_SETUP_API, {
+      "GET /v1/backup-settings": async (_input, call) => {
+        // Without a leader, what this node knows is still of use.
+        if (node.status().leaderId !== 0) await this.#ha.confirmedFor(call);
+        return settingsToJson(node, currentSetup(node));
+      },
+      "PATCH /v1/backup-settings": async ({ body, dry_run: isDryRun }, call) => {
+        const ha = this.#ha.forCall(call);
+        const cluster = Object.fromEntries(Object.entries(body.settings).map(([key, text]) => [`backup.${key}`, text]));
+        const change = await checkConfigChange(ha, { ...NO_CHANGE, cluster, author: call.identity.caller });
+        const checked = await this.#check(change, body.s3_credentials);
+        if (!isDryRun) await this.#commit(call, change, checked);
+        return { ...settingsToJson(node, checked.setup), down: checked.down.map((id) => node.nameOf(id)) };
+      },
+    });
+  }
+
+  /** @param keys Null removes the cluster's credentials. By default they stay, as long as the target is a bucket. */
+  async #check(
+    { request, next }: CheckedConfigChange,
+    keys?: BackupSettingsChange["s3_credentials"],
+  ): Promise<CheckedSetup> {
+    const { node } = this.#ha;
+    const [state, shared] = [node.state(BACKUP_SETUP), next.cluster.shared ?? {}];
+    const target = targetOf(state, shared);
+    const isBucket = target.startsWith("s3:");
+    if (keys && !isBucket) throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
+    const given = keys &&
+      `aws_access_key_id = ${keys.access_key_id}\naws_secret_access_key = ${keys.secret_access_key}\n`;
+    const credentials = given === undefined ? currentSetup(node).credentials : given;
+    const setup = { ...setupOf(state, shared), credentials: isBucket ? credentials : null };
+    // The schedule and the retention can be changed while the target is away or full.
+    const needsTrial = target !== "" && (keys !== undefined || Object.keys(request.cluster).some(leadsToArchive));
+    const down = needsTrial
+      ? await this.#tryFromMembers(setup)
+      : archivingMembers(this.#ha.state()).filter(this.#isDown);
+    return { setup, target, setsTarget: BACKUP_TARGET in request.cluster, down };
+  }
+
+  /**
+   * The credentials and the settings are two entries of the log. New credentials go first, for their target alone, so
+   * no member ever takes them to the former target, wherever this is interrupted.
+   */
+  async #commit(
+    call: RouteCall,
+    change: CheckedConfigChange,
+    { setup, target, setsTarget, down }: CheckedSetup,
+  ): Promise<ConfigVersion> {
+    const ha = this.#ha.forCall(call);
+    const { node } = ha;
+    const { credentials } = setup;
+    const [former, { archive }] = [currentSetup(node), node.state(ARCHIVE)];
+    const movesCredentials = credentials !== former.credentials || node.state(BACKUP_SETUP).next !== null;
+    if (movesCredentials) {
+      const prepare = { type: "prepare", target, credentials, former: former.credentials } as const;
+      await node.internal.proposeStep(BACKUP_SETUP, prepare, call.deadline);
+    }
+    const version = await commitConfigChange(ha, change);
+    if (movesCredentials) await node.internal.propose(BACKUP_SETUP, { type: "commit", credentials });
+    LOG.info("The backup settings are changed", { target, keys: change.changes.map(({ name }) => name) });
+    // The archive ends when no member reports a target, and one that is down can't take its report back.
+    for (const member of target === "" ? down : []) {
+      await node.internal.propose(ARCHIVE, { type: "target", member, report: null });
+    }
+    if (setsTarget) await node.waitFor(() => (node.state(ARCHIVE).archive?.target ?? "") === target, BEGIN_WAIT_MS);
+    // The operator is told to copy that file next.
+    if (target !== "" && node.kind === "data") {
+      const limits = { clock: node.clock, timeoutMs: BEGIN_WAIT_MS, everyMs: KEYS_POLL_MS };
+      await pollUntil(async () => await pathExists(join(node.config.node.dataDir, BACKUP_KEYS_FILE)) || null, limits);
+    }
+    if (archive && node.state(ARCHIVE).archive?.id !== archive.id) await this.#endArchive(former, archive.id, target);
+    return version;
+  }
 
   /** Throws unless the members can use a target. Returns those that are down, which only a target in use allows. */
-  async function checkFromMembers(setup: BackupSetup): Promise<number[]> {
+  async #tryFromMembers(setup: BackupSetup): Promise<number[]> {
+    const { node } = this.#ha;
     const probe = crypto.randomUUID();
     const ask = async (ids: readonly number[], step: Trial["step"], mayMiss = (_marker: string | null) => false) => {
       const members = ids.map((id) => ({ id, name: node.nameOf(id) }));
-      const { answers, missing } = await question.askEach(members, { setup, probe, step }, isDown);
+      const { answers, missing } = await this.#question.askEach(members, { setup, probe, step }, this.#isDown);
       const reasons = [...Map.groupBy(answers, ({ answer }) => answer.why)]
         .flatMap(([why, same]) => why === null ? [] : `${same.map(({ member }) => member).join(", ")}: ${why}`);
       if (!mayMiss(answers[0]?.answer.marker ?? null)) {
@@ -111,7 +185,7 @@ export function backupSetupRoutes(ha: Ha): Route[] {
       if (reasons.length > 0) throw refusal(reasons);
       return answers.map(({ member_id }) => member_id);
     };
-    const all = archivingMembers(ha.state());
+    const all = archivingMembers(this.#ha.state());
     if (all.length === 0) throw refusal(["No member has a database yet; pgraft ctl status shows what they wait for"]);
     const up = await ask(all, "check", (marker) => marker === node.state(ARCHIVE).archive?.marker);
     const first = up.slice(0, 1);
@@ -126,57 +200,14 @@ export function backupSetupRoutes(ha: Ha): Route[] {
   }
 
   /** Otherwise a restore from the former target would pass for the latest state. That target may be gone, though. */
-  async function endArchive(setup: BackupSetup, ended: string, next: string): Promise<void> {
-    const id = archivingMembers(ha.state()).find((one) => !isDown(one)) ?? node.id;
-    const why = await question.ask(id, { setup, probe: "", step: { ended, next } }).then(({ why }) => why, messageOf);
+  async #endArchive(setup: BackupSetup, ended: string, next: string): Promise<void> {
+    const id = archivingMembers(this.#ha.state()).find((one) => !this.#isDown(one)) ?? this.#ha.node.id;
+    const why = await this.#question.ask(id, { setup, probe: "", step: { ended, next } }).then(
+      ({ why }) => why,
+      messageOf,
+    );
     if (why !== null) LOG.warning("The former backup target was not told that its archive has ended", { why });
   }
 
-  function isDown(id: number): boolean {
-    return id !== node.id && ha.reports.isLost(id);
-  }
-
-  return bindRoutes(BACKUP_SETUP_API, {
-    "GET /v1/backup-settings": async (_input, call) => {
-      // Without a leader, what this node knows is still of use.
-      if (node.status().leaderId !== 0) await ha.confirmedFor(call);
-      return settingsToJson(node, node.state(BACKUP_SETUP));
-    },
-    "PATCH /v1/backup-settings": async ({ body, dry_run: isDryRun }, call) => {
-      await ha.confirmedFor(call);
-      const [former, { archive }] = [node.state(BACKUP_SETUP), node.state(ARCHIVE)];
-      const setup = changedSetup(former, body);
-      const target = targetOf(setup);
-      // The schedule and the retention can be changed while the target is away or full.
-      const needsCheck = target !== "" &&
-        (body.s3_credentials !== undefined || Object.keys(body.settings).some((key) => /^(target$|s3_)/.test(key)));
-      const down = needsCheck ? await checkFromMembers(setup) : archivingMembers(ha.state()).filter(isDown);
-      const answer = { ...settingsToJson(node, setup), down: down.map((id) => node.nameOf(id)) };
-      if (isDryRun) return answer;
-      const { version, given, credentials } = setup;
-      const { kind } = await node.proposer.proposeOnce(
-        BACKUP_SETUP,
-        { type: "set", version, given, credentials },
-        call,
-      );
-      if (kind === "refused") {
-        throw refusal(["Somebody else has just changed the backup settings: see pgraft ctl backup settings"]);
-      }
-      LOG.info("The backup settings are changed", { target, keys: Object.keys(body.settings) });
-      // The archive ends when no member reports a target, and one that is down can't take its report back.
-      for (const member of target === "" ? down : []) {
-        await node.internal.propose(ARCHIVE, { type: "target", member, report: null });
-      }
-      if ("target" in body.settings) {
-        await node.waitFor(() => (node.state(ARCHIVE).archive?.target ?? "") === target, BEGIN_WAIT_MS);
-      }
-      // The operator is told to copy that file next.
-      if (target !== "" && node.kind === "data") {
-        const limits = { clock: node.clock, timeoutMs: BEGIN_WAIT_MS, everyMs: KEYS_POLL_MS };
-        await pollUntil(async () => await pathExists(join(node.config.node.dataDir, BACKUP_KEYS_FILE)) || null, limits);
-      }
-      if (archive && node.state(ARCHIVE).archive?.id !== archive.id) await endArchive(former, archive.id, target);
-      return answer;
-    },
-  });
+  readonly #isDown = (id: number): boolean => id !== this.#ha.node.id && this.#ha.reports.isLost(id);
 }

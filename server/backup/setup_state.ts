@@ -1,27 +1,71 @@
-import type { BackupSetup } from "../platform/config/backup_setup.ts";
+import { type BackupSetup, withKeptCredentials } from "../platform/config/backup_setup.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import type { SettingTexts } from "../platform/config/report.ts";
+import { BACKUP_TARGET } from "../platform/config/shared_settings.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";
 
-/** A change of the cluster's backup settings. `version` is the one that the change was checked against. */
+/** What backups need beside the cluster's configuration. No route shows it, and it has no history. */
+export interface SetupState {
+  /** The text of a file with S3 credentials; undefined until somebody has given or removed them. */
+  readonly credentials?: string | null;
+  /** Those of a change that is under way. They count together with their target, which is another entry of the log. */
+  readonly next: { readonly target: string; readonly credentials: string | null } | null;
+  /**
+   * `[backup]` of the member that last started with a target in its file. It is never in force: a member that has no
+   * target makes it a version of the configuration.
+   */
+  readonly offer: SettingTexts;
+}
+
 type SetupCommand =
-  | ({ readonly type: "set" } & Omit<BackupSetup, "inherited">)
-  | { readonly type: "inherit"; readonly texts: BackupSetup["inherited"]; readonly credentials?: string | null };
+  | { readonly type: "offer"; readonly texts: SettingTexts; readonly credentials: string | null }
+  /** `former` are those in force, which may be the prepared ones of a change that was interrupted. */
+  | {
+    readonly type: "prepare";
+    readonly target: string;
+    readonly credentials: string | null;
+    readonly former: string | null;
+  }
+  | { readonly type: "commit"; readonly credentials: string | null };
 
-/** The settings of a cluster that has never had a target. */
-export const NO_BACKUP_SETUP: BackupSetup = { version: 0, given: {}, inherited: {}, credentials: null };
+export function applySetup(state: SetupState, command: SetupCommand): SetupState {
+  const { credentials } = command;
+  switch (command.type) {
+    case "offer":
+      // Those of a restore count until an operator gives others.
+      return { ...state, offer: command.texts, ...state.credentials === undefined && credentials && { credentials } };
+    case "prepare":
+      return { ...state, credentials: command.former, next: { target: command.target, credentials } };
+    case "commit":
+      return { ...state, credentials, next: null };
+  }
+}
 
-/** The cluster's backup settings. */
-export const BACKUP_SETUP = valuePart<BackupSetup, SetupCommand, { readonly kind: "done" | "refused" }>({
+export const BACKUP_SETUP = valuePart<SetupState, SetupCommand, { readonly kind: "done" }>({
   id: 12,
   name: "backup_setup",
-  empty: NO_BACKUP_SETUP,
-  apply: (state, command) => {
-    if (command.type === "inherit") {
-      // Those of a restore count until an operator sets the cluster's backups up.
-      const credentials = state.credentials ?? (state.version === 0 && command.credentials || null);
-      return { state: { ...state, inherited: command.texts, credentials }, result: { kind: "done" } };
-    }
-    const { version, given, credentials } = command;
-    if (version !== state.version) return { state, result: { kind: "refused" } };
-    return { state: { ...state, version: version + 1, given, credentials }, result: { kind: "done" } };
-  },
+  empty: { next: null, offer: {} },
+  apply: (state, command) => ({ state: applySetup(state, command), result: { kind: "done" } }),
 });
+
+/** The target that the cluster's settings, or else the members' files, name. Empty for no backups. */
+export function targetOf({ offer }: SetupState, shared: SettingTexts): string {
+  return shared[BACKUP_TARGET] ?? offer[BACKUP_TARGET] ?? "";
+}
+
+/** Picks the backup settings from those of a cluster, and adds the credentials that go with them. */
+export function setupOf(state: SetupState, shared: SettingTexts): BackupSetup {
+  const { credentials = null } = state.next?.target === targetOf(state, shared) ? state.next : state;
+  const texts = Object.fromEntries(Object.entries(shared).filter(([name]) => name.startsWith("backup.")));
+  return { texts, credentials };
+}
+
+export function currentSetup(node: LocalNode): BackupSetup {
+  return setupOf(node.state(BACKUP_SETUP), node.settings.shared);
+}
+
+/** A member's settings, which name the cluster's S3 credentials if it has any. */
+export function configForBackups(node: LocalNode): NodeConfig {
+  return currentSetup(node).credentials === null ? node.config : withKeptCredentials(node.config);
+}

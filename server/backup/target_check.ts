@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
 import { messageOf, present, removeIfThere, writePrivateFile } from "../../base/mod.ts";
 import {
   ArchiveDamage,
@@ -9,8 +10,9 @@ import {
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
-import { backupSettingsOf, type BackupSetup, keepBackupSetup } from "../platform/config/backup_setup.ts";
+import { type BackupSetup, keepBackupSetup } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import { BACKUP_TARGET, withSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import {
@@ -21,10 +23,11 @@ import {
   type LocalKeys,
   readLocalKeys,
 } from "./member.ts";
+import { awaitsOfferedTarget } from "./offer.ts";
 import { readRemovalNotice } from "./removal_notice.ts";
 import type { Protection } from "./seal.ts";
 import { POLICY_SETTINGS } from "./settings.ts";
-import { BACKUP_SETUP, NO_BACKUP_SETUP } from "./setup_state.ts";
+import { currentSetup } from "./setup_state.ts";
 import {
   accessTarget,
   type BackupTarget,
@@ -87,8 +90,8 @@ export class TargetCheck {
   readonly #member: BackupMember;
   /** The last is in use. */
   readonly #accesses: TargetAccess[] = [];
-  /** The cluster's settings at the last look. They are in the node's directory. */
-  #setup = NO_BACKUP_SETUP;
+  /** The cluster's settings at the last look. */
+  #setup: BackupSetup | null = null;
   #keys: LocalKeys = { kept: [], given: [] };
   /** It can be read. The report says whether it can be written too. */
   #target: BackupTarget | null = null;
@@ -113,7 +116,8 @@ export class TargetCheck {
     if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(this.#report)) return;
     // A node that replays its log must not report on settings of the past.
     await member.ha.confirm();
-    if (this.#isCurrent() && !this.#looking) await member.propose({ type: "target", member: id, report: this.#report });
+    if (!this.#isCurrent() || this.#looking || awaitsOfferedTarget(member.node)) return;
+    await member.propose({ type: "target", member: id, report: this.#report });
   }
 
   /** Returns the target, even if it is full, or throws why this member does not reach the archive's. */
@@ -150,7 +154,7 @@ export class TargetCheck {
   }
 
   #isCurrent(): boolean {
-    return this.#setup === this.#member.node.state(BACKUP_SETUP);
+    return isDeepStrictEqual(this.#setup, currentSetup(this.#member.node));
   }
 
   async #lookIfDue(): Promise<void> {
@@ -163,8 +167,10 @@ export class TargetCheck {
 
   async #look(): Promise<void> {
     const { settings, node } = this.#member;
-    const setup = node.state(BACKUP_SETUP);
-    if (setup !== this.#setup) await keepBackupSetup(node.config.node.dataDir, setup);
+    const setup = currentSetup(node);
+    // A restored cluster may have no target yet. The former one is then needed to restore again.
+    const keepsFormer = settings.target === null && !(BACKUP_TARGET in setup.texts);
+    if (!keepsFormer && !this.#isCurrent()) await keepBackupSetup(node.config.node.dataDir, setup);
     if (settings.target === null) this.#target = this.#report = null;
     else this.#report = await this.#reportOn(settings.target, settings);
     this.#setup = setup;
@@ -243,7 +249,7 @@ export async function tryTarget(
   { setup, probe, step }: Trial,
   signal: AbortSignal,
 ): Promise<string | null> {
-  const settings = backupSettingsOf(node.config, setup);
+  const settings = withSharedSettings(node.settings.own, setup.texts).backup;
   const target = present(settings.target, "the target that is tried");
   await using stack = new AsyncDisposableStack();
   const draft = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);

@@ -13,8 +13,10 @@ import { librariesOf, ownedReason, TRUE_SETTING } from "../../pg/instance/mod.ts
 import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule } from "../platform/config/setting_names.ts";
 import { CLUSTER_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
 import {
+  alwaysHasValue,
   findNearestSetting,
   isClusterSetting,
+  leadsToArchive,
   SHARED_SETTINGS,
   whyNoParameter,
   withSharedSettings,
@@ -110,7 +112,8 @@ export function diffParameters(
 type ConfigValues = Pick<ConfigVersion, "parameters" | "cluster" | "hba">;
 
 /** A change that has passed all checks. */
-interface CheckedConfigChange {
+export interface CheckedConfigChange {
+  readonly request: ConfigChange;
   readonly current: ConfigVersion;
   readonly next: ConfigValues;
   readonly changes: readonly ParameterDifference[];
@@ -152,7 +155,7 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
     await askPostgres(ha, current, next);
     if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
   }
-  return { current, next, changes };
+  return { request, current, next, changes };
 }
 
 /**
@@ -162,7 +165,14 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
  * @throws {Problem} As {@linkcode checkConfigChange} does.
  */
 export async function changeConfig(ha: Ha, request: ConfigChange): Promise<ConfigVersion> {
-  const { current, next, changes } = await checkConfigChange(ha, request);
+  return await commitConfigChange(ha, await checkConfigChange(ha, request));
+}
+
+/** The second half of {@linkcode changeConfig}. It fails if another change has come first. */
+export async function commitConfigChange(
+  ha: Ha,
+  { request, current, next, changes }: CheckedConfigChange,
+): Promise<ConfigVersion> {
   if (changes.length === 0) return current;
   const { author, comment } = request;
   await proposeRequest(ha, { type: "configure", after: current.version, ...next, author, comment, atMs: Date.now() });
@@ -302,7 +312,9 @@ function parseSetting(name: string, type: SettingType<unknown>, text: string | n
   if (text === null) throw new Problem("bad_request", `${name} always has a value: give it another one`);
   const parsed = type.parse(text);
   if (parsed.ok) return parsed.value;
-  throw new Problem("bad_request", `${name} is ${JSON.stringify(text)}; allowed: ${type.allowed}`);
+  // A URL may hold a password.
+  const shown = leadsToArchive(name) ? "wrong" : JSON.stringify(text);
+  throw new Problem("bad_request", `${name} is ${shown}; allowed: ${type.allowed}`);
 }
 
 function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: ParameterChanges): ClusterSettings {
@@ -318,7 +330,7 @@ function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: P
         "bad_request",
         `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`,
       );
-    } else if (text === null) shared.delete(name);
+    } else if (text === null && !alwaysHasValue(name)) shared.delete(name);
     else shared.set(name, type.format(parseSetting(name, type, text)));
   }
   if (TIMING_SETTINGS.some((name) => shared.has(name))) {

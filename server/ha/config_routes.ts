@@ -1,18 +1,16 @@
 import type * as v from "valibot";
-import { currentPrimary } from "../../pg/cluster/mod.ts";
+import { type ConfigVersion, currentPrimary } from "../../pg/cluster/mod.ts";
 import { ownedReason } from "../../pg/instance/mod.ts";
-import { SHARED_SETTINGS } from "../platform/config/shared_settings.ts";
+import { protectsBackups, SHARED_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { type CallerIdentity, hasRight } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import {
-  changeConfig,
   checkConfigChange,
+  type CheckedConfigChange,
   type ConfigChange,
   currentClusterConfig,
-  diffParameters,
-  flattenConfigVersion,
   formatClusterSettings,
   getConfigVersion,
   type HbaChange,
@@ -42,8 +40,11 @@ export function parameterChangesOf(values: v.InferOutput<typeof PARAMETER_VALUES
   );
 }
 
+/** Commits a checked change after the checks of the features above this one. A dry run returns the version in force. */
+type CommitConfig = (call: RouteCall, change: CheckedConfigChange, isDryRun: boolean) => Promise<ConfigVersion>;
+
 /** The routes of the configuration, which is the same for all members. */
-export function configRoutes(ha: Ha): Route[] {
+export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
   return bindRoutes(HA_API, {
     // A value may hold a password or a key, which only administrators see; others see the names.
     "GET /v1/config": ({ version }, { identity }) => {
@@ -71,16 +72,17 @@ export function configRoutes(ha: Ha): Route[] {
       const hba: HbaChange | null = body.hba || body.hba_order
         ? { kind: "edit", rules: body.hba ?? {}, order: body.hba_order ?? [] }
         : null;
-      return put(ha.forCall(call), call, { parameters, replaces: false, cluster, hba }, body);
+      return put(ha.forCall(call), commit, call, { parameters, replaces: false, cluster, hba }, body);
     },
     "POST /v1/config/rollback": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
       const { parameters, cluster: former, hba: rules } = getConfigVersion(confirmed.state(), body.version);
       const unset = Object.fromEntries([...SHARED_SETTINGS.keys()].map((name) => [name, null]));
-      const cluster = { ...unset, preferred_zone: null, ...formatClusterSettings(former) };
+      const settings = Object.entries({ ...unset, preferred_zone: null, ...formatClusterSettings(former) });
+      const cluster = Object.fromEntries(settings.filter(([name]) => !protectsBackups(name)));
       const hba: HbaChange = { kind: "replace", rules };
       const comment = body.comment || `Back to version ${body.version}`;
-      return await put(confirmed, call, { parameters, replaces: true, cluster, hba }, { ...body, comment });
+      return await put(confirmed, commit, call, { parameters, replaces: true, cluster, hba }, { ...body, comment });
     },
     "POST /v1/config/adopt": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
@@ -96,7 +98,7 @@ export function configRoutes(ha: Ha): Route[] {
       const request = { ...NO_CHANGE, parameters: Object.fromEntries(taken) };
       const comment = body.comment || "Taken over from ALTER SYSTEM";
       try {
-        return { ...await put(confirmed, call, request, { ...body, comment }, Object.keys(altered)), altered };
+        return { ...await put(confirmed, commit, call, request, { ...body, comment }, Object.keys(altered)), altered };
       } catch (error) {
         if (!(error instanceof Problem) || error.code !== "bad_request" || taken.length === 0) throw error;
         const origins = answers.flatMap(({ member_id: id, answer }) =>
@@ -114,33 +116,35 @@ export function configRoutes(ha: Ha): Route[] {
 
 async function put(
   ha: Ha,
-  { identity }: RouteCall,
+  commit: CommitConfig,
+  call: RouteCall,
   request: Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">,
   body: Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">,
   names = Object.keys(request.parameters).map((name) => name.toLowerCase()),
 ): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
-  const change = {
+  const change = await checkConfigChange(ha, {
     ...request,
-    author: formatConfigAuthor(identity, body.author),
+    author: formatConfigAuthor(call.identity, body.author),
     comment: body.comment,
     expectedVersion: body.expected_version ?? null,
-  };
+  });
+  const after = await commit(call, change, body.dry_run);
   if (body.dry_run) return await preview(ha, change);
-  const before = currentClusterConfig(ha.state());
-  const after = await changeConfig(ha, change);
   const { answers, missing } = await ha.settings.awaitVersion(after.version, names);
   const json = configToJson(ha, after);
   return {
     ...json,
     members: json.members.map((one) => ({ ...one, ...answers.find(({ member_id }) => member_id === one.id)?.answer })),
     missing,
-    changes: diffParameters(flattenConfigVersion(before), flattenConfigVersion(after)),
+    changes: [...change.changes],
   };
 }
 
 /** Answers with the version in force, and with what would change. */
-async function preview(ha: Ha, change: ConfigChange): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
-  const { current, changes } = await checkConfigChange(ha, change);
+async function preview(
+  ha: Ha,
+  { current, changes }: CheckedConfigChange,
+): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
   const rows = await ha.local?.instance.query<{ name: string }>(NEEDS_RESTART, [
     changes.map(({ name }) => name).join(" "),
   ], {
@@ -148,7 +152,7 @@ async function preview(ha: Ha, change: ConfigChange): Promise<JsonOf<typeof CONF
   }).catch(() => null);
   return {
     ...configToJson(ha, current),
-    changes,
+    changes: [...changes],
     needs_restart: rows?.map(({ name }) => name) ?? null,
   };
 }

@@ -20,7 +20,9 @@ const { ha: HA } = runOn(await idleNode(), {});
 HA.state = () => ({ configs: [CONFIG], members: new Map() }) as unknown as ClusterState;
 
 async function textFor(path: string, right: Right): Promise<string> {
-  const route = configRoutes(HA).find((one) => one.method === "GET" && one.path === path);
+  const route = configRoutes(HA, () => Promise.reject(new Error("Nothing is changed"))).find((one) =>
+    one.method === "GET" && one.path === path
+  );
   const answer = await route?.handle({
     request: new Request("http://node/"),
     params: {},

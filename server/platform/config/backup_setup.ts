@@ -1,68 +1,45 @@
 /**
- * The cluster's backup settings, laid over a node's own. Each data member keeps them in a file, where commands find them
- * without a running node.
+ * A data member's copy of the cluster's backup settings and S3 credentials, by which commands find the archive without
+ * a running node.
  *
  * @module
  */
 import { join } from "node:path";
 import * as v from "valibot";
-import { removeIfThere, writePrivateFile } from "../../../base/mod.ts";
-import { configValue, type NodeConfig } from "./node_config.ts";
+import { pathExists, removeIfThere, writePrivateFile } from "../../../base/mod.ts";
+import type { NodeConfig } from "./node_config.ts";
 import { readFileIfThere } from "./secret_file.ts";
-import { KNOWN_SETTINGS, type KnownSetting } from "./setting_names.ts";
+import { withSharedSettings } from "./shared_settings.ts";
 import type { SettingOrigin } from "./sources.ts";
-import { PATH_TYPE } from "./value_types.ts";
 
-/** The file in a data member's directory that holds its {@linkcode BackupSetup}. */
+/** The file in a data member's directory that holds the cluster's backup settings. */
 export const BACKUP_SETUP_FILE = "backup_settings.json";
 /** The file beside it that takes the place of `s3_credentials_file`. */
 export const BACKUP_CREDENTIALS_FILE = "backup_credentials";
 
-/** The settings of `[backup]` that a cluster can have. Local paths and the number of workers are each node's own. */
-export const SHARED_BACKUP_SETTINGS: readonly KnownSetting[] = KNOWN_SETTINGS.filter(({ section, row }) =>
-  section === "backup" && row.type.placeholder !== PATH_TYPE.placeholder && row.key !== "workers"
-);
+const TEXTS = v.pipe(v.string(), v.parseJson(), v.record(v.string(), v.string()));
 
-const TEXTS = v.record(v.string(), v.string());
-const SETUP = v.object({
-  /** Counts the changes of `given` and `credentials`. */
-  version: v.number(),
-  /** What `ctl backup setup` was given, by key. It counts on every node. */
-  given: TEXTS,
-  /** What a member's file with a target says. It counts on the nodes whose own files name none. */
-  inherited: TEXTS,
+/** What a node takes from its cluster to reach the archive. */
+export interface BackupSetup {
+  /** The settings `backup.*` of the cluster's configuration. */
+  readonly texts: Readonly<Record<string, string>>;
   /** The text of a file with S3 credentials. */
-  credentials: v.nullable(v.string()),
-});
-
-/** The backup settings of a cluster. */
-export type BackupSetup = Readonly<v.InferOutput<typeof SETUP>>;
-
-/** The shared settings that do not have their default, as texts by key. */
-export function changedBackupTexts(config: NodeConfig): Record<string, string> {
-  return Object.fromEntries(SHARED_BACKUP_SETTINGS.flatMap(({ property, row }) => {
-    const value = configValue(config, "backup", property);
-    const usual = row.type.parse(row.default ?? "");
-    return usual.ok && usual.value === value ? [] : [[row.key, row.type.format(value)]];
-  }));
+  readonly credentials: string | null;
 }
 
-/** The backup settings that are in force on a node. */
-export function backupSettingsOf({ backup: own, node }: NodeConfig, setup: BackupSetup): NodeConfig["backup"] {
-  const texts = { ...own.target === null && setup.inherited, ...setup.given };
-  const settings = { ...own };
-  for (const { property, row } of SHARED_BACKUP_SETTINGS) {
-    const text = texts[row.key];
-    const parsed = text === undefined ? null : row.type.parse(text);
-    if (parsed?.ok) Reflect.set(settings, property, parsed.value);
-  }
-  if (setup.credentials !== null) settings.s3CredentialsFile = join(node.dataDir, BACKUP_CREDENTIALS_FILE);
-  return settings;
+/** Makes a configuration name the credentials that {@linkcode keepBackupSetup} has written. */
+export function withKeptCredentials(config: NodeConfig): NodeConfig {
+  const s3CredentialsFile = join(config.node.dataDir, BACKUP_CREDENTIALS_FILE);
+  return { ...config, backup: { ...config.backup, s3CredentialsFile } };
 }
 
 /** Writes the cluster's settings into a node's directory. */
 export async function keepBackupSetup(directory: string, setup: BackupSetup): Promise<void> {
-  const files = [[BACKUP_CREDENTIALS_FILE, setup.credentials], [BACKUP_SETUP_FILE, JSON.stringify(setup)]] as const;
+  const texts = Object.keys(setup.texts).length === 0 ? null : JSON.stringify(setup.texts);
+  const files = [[BACKUP_CREDENTIALS_FILE, setup.credentials], [
+    BACKUP_SETUP_FILE,
+    texts,
+  ]] as const;
   for (const [name, text] of files) {
     const path = join(directory, name);
     // A node that starts on a full disk must still archive, which makes room.
@@ -81,17 +58,16 @@ export async function withBackupSetup(
   config: NodeConfig,
   sources: ReadonlyMap<string, SettingOrigin> = new Map(),
 ): Promise<NodeConfig> {
-  const path = join(config.node.dataDir, BACKUP_SETUP_FILE);
-  const text = await readFileIfThere(path);
-  if (text === null) return config;
-  const { success, output } = v.safeParse(v.pipe(v.string(), v.parseJson(), SETUP), text);
+  const { dataDir } = config.node;
+  const path = join(dataDir, BACKUP_SETUP_FILE);
+  const { success, output } = v.safeParse(TEXTS, await readFileIfThere(path) ?? "{}");
   if (!success) throw new Error(`${path} is damaged: copy it from another member, or delete it`);
   const isFlag = (name: string): boolean => sources.get(name)?.kind === "flag";
-  // A target that is only a flag does not hide the rest of the cluster's settings, such as the S3 endpoint.
-  const own = isFlag("backup.target") ? { ...config, backup: { ...config.backup, target: null } } : config;
-  const backup = backupSettingsOf(own, output);
-  for (const { name, section, property } of KNOWN_SETTINGS) {
-    if (section === "backup" && isFlag(name)) Reflect.set(backup, property, configValue(config, section, property));
-  }
-  return { ...config, backup };
+  const found = withSharedSettings(
+    config,
+    Object.fromEntries(Object.entries(output).filter(([name]) => !isFlag(name))),
+  );
+  const hasCredentials = !isFlag("backup.s3_credentials_file") &&
+    await pathExists(join(dataDir, BACKUP_CREDENTIALS_FILE));
+  return hasCredentials ? withKeptCredentials(found) : found;
 }

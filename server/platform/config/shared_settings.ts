@@ -4,7 +4,6 @@
  * @module
  */
 import { didYouMean, editDistance, findNearestWord } from "../../../base/mod.ts";
-import { SHARED_BACKUP_SETTINGS } from "./backup_setup.ts";
 import type { NodeConfig } from "./node_config.ts";
 import { KNOWN_SETTINGS, type KnownSetting, lookUpSettingName } from "./setting_names.ts";
 import { CLUSTER_SETTING_NAMES, CONFIG_SECTIONS } from "./settings.ts";
@@ -12,6 +11,13 @@ import { CLUSTER_SETTING_NAMES, CONFIG_SECTIONS } from "./settings.ts";
 export const SHARED_SETTINGS: ReadonlyMap<string, KnownSetting> = new Map(
   KNOWN_SETTINGS.filter(({ row }) => row.isShared).map((one) => [one.name, one]),
 );
+
+export const SHARED_BACKUP_SETTINGS: readonly KnownSetting[] = [...SHARED_SETTINGS.values()].filter(({ section }) =>
+  section === "backup"
+);
+
+/** An empty one turns backups off. */
+export const BACKUP_TARGET = "backup.target";
 
 /** What the routers read from PostgreSQL's parameters. */
 const ROUTER_PARAMETERS = [
@@ -27,7 +33,6 @@ const ROUTER_PARAMETERS = [
 export const SETTABLE_NAMES: readonly string[] = [
   ...CLUSTER_SETTING_NAMES,
   ...SHARED_SETTINGS.keys(),
-  ...SHARED_BACKUP_SETTINGS.map(({ name }) => name),
   ...ROUTER_PARAMETERS,
 ];
 
@@ -38,7 +43,20 @@ export function isClusterSetting(name: string): boolean {
 
 /** Whether a setting of the cluster can only be changed, and not be unset. */
 export function alwaysHasValue(name: string): boolean {
-  return CLUSTER_SETTING_NAMES.includes(name) && name !== "preferred_zone";
+  return CLUSTER_SETTING_NAMES.includes(name) && name !== "preferred_zone" || name === BACKUP_TARGET;
+}
+
+/** Whether a setting says where the archive is, or how it is reached. */
+export function leadsToArchive(name: string): boolean {
+  return name === BACKUP_TARGET || name.startsWith("backup.s3_");
+}
+
+/**
+ * Whether a setting changes only when it is named. An earlier version or file as a whole must not move the archive, end
+ * its encryption, or let backups expire.
+ */
+export function protectsBackups(name: string): boolean {
+  return leadsToArchive(name) || name === "backup.encrypt" || name.startsWith("backup.keep_");
 }
 
 /** A node's configuration with the cluster's settings, which are texts by name. */
@@ -70,7 +88,6 @@ export function whyNoParameter(name: string): string | null {
   }
   if (!target) return `${name} is no setting of pgraft${didYouMean(findNearestSetting(name))}`;
   const { setting } = target;
-  if (SHARED_BACKUP_SETTINGS.includes(setting)) return `${name} is set by pgraft ctl backup setup`;
   const meant = SETTABLE_NAMES.find((one) => [one, `cluster.${one}`].includes(setting.name));
   return meant
     ? `Write ${meant} instead of ${name}`

@@ -21,6 +21,7 @@ function configOf(socket: string, socketGroup: string | null): { api: Parameters
       socket,
       socketGroup,
       trustLoopback: false,
+      metricsEnabled: true,
       metricsNeedToken: false,
       metricsAliases: "none",
       openPatroniStatus: false,

@@ -92,7 +92,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/webhook/test", { status: 409 }],
   ["DELETE /v1/webhook", { status: 200 }],
   ["GET /v1/backup-settings", { status: 200 }],
-  ["PATCH /v1/backup-settings", { body: { settings: { keep_for: "30d" } }, status: 200 }],
+  ["PATCH /v1/backup-settings", { body: { settings: { keep_for: "30d" } }, status: 409 }],
   ["GET /v1/backups", { status: 200 }],
   ["DELETE /v1/backups/:backup", { path: "/v1/backups/a", status: 409 }],
   ["PUT /v1/backups/:backup/keep", { path: "/v1/backups/a/keep", body: { keep: true }, status: 409 }],

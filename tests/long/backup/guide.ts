@@ -76,7 +76,10 @@ async function usesADirectory(site: GuideSite): Promise<void> {
   await untilSound(site);
   await site.onMember(docBlock("docs/backup.md#confirm"));
   await site.onMember(docBlock("docs/backup.md#keep"));
-  assertMatch(await site.onMember(docBlock("docs/backup.md#settings")), /^keep_for +30d +ctl backup setup$/m);
+  assertMatch(
+    await site.onMember(docBlock("docs/backup.md#settings")),
+    /^keep_for +30d +the cluster's configuration$/m,
+  );
   assertMatch(
     await site.onMember(docBlock("docs/backup.md#list")),
     /^Restorable to [^]*is confirmed[^]*end-of-year +kept/,

@@ -56,13 +56,23 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   await untilSound(cluster, path);
   assertMatch(
     await runBesideNode(agent, docBlock("docs/backup.md#settings")),
-    /^keep_for +30d +ctl backup setup$/m,
+    /^keep_for +30d +the cluster's configuration$/m,
   );
   await untilRestorable(cluster);
   assertMatch(
     await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl rescue --time latest --dry-run"),
     /Backup /,
   );
+}
+
+async function versionsTheSettings(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+  assertMatch(await runCtl(cluster, "config history"), /\+ backup.keep_for = 30d/);
+  assertMatch((await tryCtl(cluster, `config set backup.target=${root}/absent --yes`)).err, /node1, node2: .*mount it/);
+  await runCtl(cluster, "config set backup.max_rate=100MB work_mem=8MB");
+  const undone = await runCtl(cluster, "config rollback 2");
+  assertMatch(undone, /- backup.max_rate = 100MB/);
+  assertEquals(await runCtl(cluster, "config get backup.target"), `${path}\n`);
+  assertEquals(await runCtl(cluster, "config get backup.keep_for"), "30d\n");
 }
 
 async function namesAMemberThatIsDown(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
@@ -124,7 +134,10 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
   await untilSound(cluster, bucket);
   await untilRestorable(cluster);
   await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl rescue --time latest --dry-run");
-  const shown = [await runCtl(cluster, "backup settings --json"), await runCtl(cluster, "report -"), cluster.output()];
+  const shown = [cluster.output()];
+  for (const line of ["backup settings --json", "config history --json", "report -"]) {
+    shown.push(await runCtl(cluster, line));
+  }
   assertEquals(shown.filter((text) => text.includes(s3.secretAccessKey)), []);
 }
 
@@ -134,6 +147,7 @@ Deno.test("backups are set up for the whole cluster", async (t) => {
     runSteps(t, cluster, [
       ["a refused setup changes nothing", () => refusesWhatCannotWork(cluster, target)],
       ["one command turns backups on, and local commands find the target", () => setsUp(cluster, target)],
+      ["the settings have versions, and a rollback leaves the archive", () => versionsTheSettings(cluster, target)],
       [
         "a node that joins has the target, and one that is down is named",
         () => namesAMemberThatIsDown(cluster, target),
@@ -160,6 +174,7 @@ Deno.test("a target in the first node's file reaches a node that has none", asyn
   const flags = { ...target.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 2, flags: PATIENT_FLAGS, flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
     await untilSound(cluster, target.path);
-    assertMatch(await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"), /^target .* another member/m);
+    assertMatch(await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"), /^target .* the cluster's/m);
+    assertMatch(await runCtl(cluster, "config history"), /Taken over from the file[^]*\+ backup.target = /);
   });
 });
