@@ -1,10 +1,10 @@
+import * as v from "valibot";
 import type { MemberStatus } from "../../raft/mod.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import { BOOLEAN_FIELD, BYTES_FIELD, etcdBody, KEY_FIELD, UNSIGNED_FIELD, unsupportedField } from "./etcd_body.ts";
 import type { KvRecord } from "./operation.ts";
-import { commitKvOperation } from "./routes.ts";
+import { commitKvOperation, fromBase64 } from "./routes.ts";
 import {
   ETCD_MEMBERS_RESPONSE,
   ETCD_PUT_RESPONSE,
@@ -16,17 +16,27 @@ import {
 } from "./schemas.ts";
 import { KV } from "./state.ts";
 
-const ETCD_PUT_FIELDS = {
-  key: KEY_FIELD,
-  value: BYTES_FIELD,
-  lease: unsupportedField(0, "0"),
-  prev_kv: BOOLEAN_FIELD,
-  ignore_value: unsupportedField(false),
-  ignore_lease: unsupportedField(false),
-};
+const NO_KEY = "a key must not be empty";
+const UNSUPPORTED = "this option is not supported; leave it out";
+const BASE64 = v.string("send base64 text");
+const FLAG = v.optional(v.boolean("send true or false"));
+const UNSUPPORTED_FLAG = v.optional(v.literal(false, UNSUPPORTED));
+
+/** As in etcd, unknown fields are ignored, and a name may be written in camel case. */
+const PUT_BODY = v.object({
+  key: v.pipe(BASE64, v.nonEmpty(NO_KEY)),
+  value: v.optional(BASE64, ""),
+  lease: v.optional(v.picklist([0, "0"], UNSUPPORTED)),
+  prev_kv: FLAG,
+  prevKv: FLAG,
+  ignore_value: UNSUPPORTED_FLAG,
+  ignoreValue: UNSUPPORTED_FLAG,
+  ignore_lease: UNSUPPORTED_FLAG,
+  ignoreLease: UNSUPPORTED_FLAG,
+}, NO_KEY);
 
 /** What the routes that describe members have in common. */
-const ETCD_INFO = { access: "read", anyContentType: true } as const;
+const ETCD_INFO = { access: "read", anyContentType: true, body: v.object({}) } as const;
 
 /** A few routes of etcd's JSON gateway. As in etcd, responses omit zero, empty and false fields. */
 export function etcdRoutes(node: LocalNode): Route[] {
@@ -34,7 +44,6 @@ export function etcdRoutes(node: LocalNode): Route[] {
     defineRoute("POST /v3/cluster/member/list", {
       ...ETCD_INFO,
       summary: "The members, as etcd lists them",
-      body: etcdBody({}),
       response: ETCD_MEMBERS_RESPONSE,
     }, () => {
       const { members } = node.status();
@@ -49,14 +58,14 @@ export function etcdRoutes(node: LocalNode): Route[] {
       isData: true,
       anyContentType: true,
       summary: "Set a key, as etcd does",
-      body: etcdBody(ETCD_PUT_FIELDS),
+      body: PUT_BODY,
       response: ETCD_PUT_RESPONSE,
-    }, async ({ body: { key, value, prev_kv: withPrevious } }, call) => {
+    }, async ({ body }, call) => {
       const result = await commitKvOperation(node, call, {
         type: "put",
-        key,
-        value,
-        returnPrevious: withPrevious,
+        key: fromBase64("key", body.key),
+        value: fromBase64("value", body.value),
+        returnPrevious: body.prev_kv ?? body.prevKv ?? false,
         atMs: Date.now(),
       });
       const header = etcdHeader(node, result.revision);
@@ -64,18 +73,13 @@ export function etcdRoutes(node: LocalNode): Route[] {
       if (!previous) return { header };
       return { header, prev_kv: recordToEtcd(previous) };
     }),
-    defineRoute("POST /v3/kv/compaction", {
-      ...KV_API["POST /v3/kv/compaction"],
-      // Compaction takes effect at once, so `physical` has nothing to wait for.
-      body: etcdBody({ revision: UNSIGNED_FIELD, physical: unsupportedField(false, true) }),
-    }, async ({ body: { revision } }, call) => {
-      const result = await commitKvOperation(node, call, { type: "compact", revision });
+    defineRoute("POST /v3/kv/compaction", KV_API["POST /v3/kv/compaction"], async ({ body }, call) => {
+      const result = await commitKvOperation(node, call, { type: "compact", revision: Number(body.revision) });
       return { header: etcdHeader(node, result.revision) };
     }),
     defineRoute("POST /v3/maintenance/status", {
       ...ETCD_INFO,
       summary: "The member's state",
-      body: etcdBody({}),
       response: ETCD_STATUS_RESPONSE,
     }, () => {
       const raft = node.status();

@@ -66,7 +66,7 @@ Deno.test("etcd's routes refuse what etcd does, and what they can't do", () =>
       ["put", { key: "YQ==", lease: "7" }, /^lease: this option is not supported/],
       ["put", { key: "YQ==", ignore_value: true }, /^ignore_value: /],
       ["compaction", { revision: "x" }, /^revision: send a whole number/],
-      ["compaction", { revision: "-1" }, /^revision: this must not be negative/],
+      ["compaction", { revision: "-1" }, /^revision: .* not negative/],
     ];
     for (const [route, request, detail] of cases) {
       const answer = await ask("POST", `/v3/kv/${route}`, request);

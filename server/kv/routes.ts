@@ -4,7 +4,6 @@ import { Problem } from "../platform/http/problem.ts";
 import type { CallerIdentity } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { fromBase64 } from "./etcd_body.ts";
 import type { LogEntry } from "./log_machine.ts";
 import {
   decodeKvResult,
@@ -215,5 +214,14 @@ function bytesToJson(name: string, bytes: string): Record<string, string> {
     return { [name]: decoder.decode(byteStringToBytes(bytes)) };
   } catch {
     return { [`${name}_base64`]: btoa(bytes) };
+  }
+}
+
+/** Decodes base64 into a byte string. */
+export function fromBase64(name: string, base64: string): string {
+  try {
+    return atob(base64);
+  } catch {
+    throw new Problem("bad_request", `${name}: this is not base64`);
   }
 }

@@ -110,6 +110,12 @@ const KEY = {
 };
 const STALE = { stale: booleanParameter("Reads this node's own copy") };
 
+const NO_NUMBER = "send a whole number that is not negative";
+const ETCD_NUMBER = v.union([
+  v.pipe(v.string(), v.regex(/^\d{1,15}$/, NO_NUMBER)),
+  v.pipe(v.number(), v.integer(NO_NUMBER), v.minValue(0, NO_NUMBER), v.maxValue(Number.MAX_SAFE_INTEGER, NO_NUMBER)),
+], NO_NUMBER);
+
 export const KV_API = {
   "POST /v1/log": {
     access: "operate",
@@ -228,11 +234,11 @@ export const KV_API = {
     },
     answers: eventStreamAnswers(["change", "progress", "compacted", "end"]),
   },
-  // The only route of etcd that `ctl` calls. The server accepts all of etcd's body.
+  // The only route of etcd that `ctl` calls. Compaction takes effect at once, so `physical` is ignored.
   "POST /v3/kv/compaction": {
     access: "operate",
     summary: "Compact the history up to a revision, as etcd does",
-    body: v.object({ revision: v.string() }),
+    body: v.object({ revision: v.optional(ETCD_NUMBER, 0) }),
     response: responseSchema("The change is committed", { header }),
     anyContentType: true,
     isIdempotent: true,

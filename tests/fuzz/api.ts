@@ -95,7 +95,7 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
   const asked = Object.entries(query).filter(([, { required }]) => required || oneIn(random, 3)).map((
     [name, { schema }],
   ) => `${name}=${one(schema)}`);
-  const value = body ? valueOf(random, jsonSchemaOf(body.schema)) : {};
+  const value = body ? valueOf(random, jsonSchemaOf(body)) : {};
   const said = oneIn(random, 2) ? value : mutateValue(random, value);
   const hasBody = method !== "GET" && method !== "DELETE";
   return fuzzInputOf(random, {

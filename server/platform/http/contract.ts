@@ -47,15 +47,6 @@ export interface Parameter<T = unknown, Required extends boolean = boolean> {
   read(text: string | null, refuse: (why: string) => never): T;
 }
 
-/** A request body with its own parser. */
-export interface RouteBody<T = unknown> {
-  readonly schema: BodySchema;
-  /** Whether the body may be omitted, which counts as `{}`. */
-  readonly optional: boolean;
-  /** Throws a problem that names the invalid field. */
-  read(text: string): T;
-}
-
 /** All that a route's callers may rely on. */
 export interface Contract {
   readonly access: RouteAccess;
@@ -64,7 +55,7 @@ export interface Contract {
   /** Those that the path does not name belong to the query. */
   readonly params?: Readonly<Record<string, Parameter>>;
   /** @default {the body is ignored} */
-  readonly body?: v.GenericSchema | RouteBody;
+  readonly body?: v.GenericSchema;
   /** The JSON that the handler returns. */
   readonly response?: v.GenericSchema & { readonly description: string };
   /** @default {200} */
@@ -107,7 +98,7 @@ export function parseRouteName(name: keyof Contracts): { method: Method; path: s
 }
 
 type ValuesOf<P> = { readonly [K in keyof P]: P[K] extends Parameter<infer T> ? T : never };
-type ParsedBody<B> = B extends v.GenericSchema ? v.InferOutput<B> : B extends RouteBody<infer T> ? T : undefined;
+type ParsedBody<B> = B extends v.GenericSchema ? v.InferOutput<B> : undefined;
 
 /** What a handler receives: the parsed parameters by their names, and the body. */
 export type InputOf<C extends Contract> = ValuesOf<C["params"]> & { readonly body: ParsedBody<C["body"]> };

@@ -97,7 +97,7 @@ function operationOf(
     // A trusted loopback client needs no token. OpenAPI can only express that as an alternative.
     security: access === "open" ? [] : [{ token: [] }, {}],
     ...parameters.length > 0 && { parameters },
-    requestBody: body && { required: !body.optional, content: contentOf(body.schema) },
+    requestBody: body && { required: !v.is(body, {}), content: contentOf(body) },
     responses: { ...Object.fromEntries(responses), default: { $ref: "#/components/responses/problem" } },
   };
 }

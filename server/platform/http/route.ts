@@ -12,7 +12,6 @@ import {
   type Parameter,
   parseRouteName,
   type ResponseOf,
-  type RouteBody,
 } from "./contract.ts";
 import { Problem } from "./problem.ts";
 import type { CallerIdentity } from "./rights.ts";
@@ -47,7 +46,7 @@ export interface Route extends Contract {
   /** Only those of the path. */
   readonly params?: Readonly<Record<string, Parameter>>;
   readonly query?: Readonly<Record<string, Parameter>>;
-  readonly body?: RouteBody;
+  readonly body?: v.GenericSchema;
   readonly handle: (call: RouteCall) => RouteResponse | Promise<RouteResponse>;
 }
 
@@ -66,8 +65,7 @@ export function defineRoute<C extends Contract>(
   passes?: NoInfer<(response: ResultOf<C>) => boolean>,
 ): Route {
   const { method, path, pathKeys } = parseRouteName(name);
-  const { params = {}, body: given, response, status = 200, answers, ...traits }: Contract = contract;
-  const body = given && ("read" in given ? given : jsonBody(given));
+  const { params = {}, body, response, status = 200, answers, ...traits }: Contract = contract;
   const { inPath = [], inQuery = [] } = Object.groupBy(
     Object.entries(params),
     ([key]) => pathKeys.includes(key) ? "inPath" : "inQuery",
@@ -84,7 +82,7 @@ export function defineRoute<C extends Contract>(
       const input: Record<string, unknown> = {};
       for (const [key, parameter] of inPath) input[key] = readParameter(key, parameter, call.params[key] ?? null);
       for (const [key, parameter] of inQuery) input[key] = readParameter(key, parameter, call.query.get(key));
-      input["body"] = body?.read(call.body);
+      input["body"] = body && parseBody(body, call.body);
       const result = await handler(input as InputOf<C>, call);
       return answers ? result as RouteResponse : jsonResponse(result, passes?.(result) === false ? 503 : status);
     },
@@ -107,18 +105,11 @@ export function readParameter<T>(name: string, { read }: Parameter<T>, text: str
   });
 }
 
-/** A JSON body that is validated against a schema. */
-function jsonBody<S extends v.GenericSchema>(schema: S): RouteBody<v.InferOutput<S>> {
-  return {
-    schema,
-    optional: v.is(schema, {}),
-    read: (text) => {
-      const result = v.safeParse(schema, parseJsonObject(text));
-      if (result.success) return result.output;
-      const details = result.issues.map((issue) => `${v.getDotPath(issue) ?? "body"}: ${issue.message}`);
-      throw new Problem("bad_request", details.join("; "));
-    },
-  };
+function parseBody(schema: v.GenericSchema, text: string): unknown {
+  const result = v.safeParse(schema, parseJsonObject(text));
+  if (result.success) return result.output;
+  const details = result.issues.map((issue) => `${v.getDotPath(issue) ?? "body"}: ${issue.message}`);
+  throw new Problem("bad_request", details.join("; "));
 }
 
 /**

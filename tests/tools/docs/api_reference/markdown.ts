@@ -75,7 +75,7 @@ function section({ method, path, body, response }: ApiExample, seen: Described):
     `### ${name}`,
     `${route.summary}. Right: **${route.access}**.`,
     ...list("Parameters:", parameters),
-    ...list("Body:", fieldLines(jsonSchemaOf(route.body?.schema ?? {}), `the body of ${name}`, seen)),
+    ...list("Body:", fieldLines(jsonSchemaOf(route.body ?? {}), `the body of ${name}`, seen)),
     `Response ${Object.keys(answers).join(" or ")}: ${summary}.`,
     fieldLines(jsonSchemaOf(schema ?? {}), name, seen).join("\n"),
     "```sh\n" + curl.join(" ") + "\n```",
