@@ -81,3 +81,13 @@ export function formatRoundedBytes(bytes: number): string {
   const digits = unit === "B" || amount >= 100 ? 0 : 1;
   return `${amount.toFixed(digits)} ${unit}`;
 }
+
+const TIMESTAMP = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
+
+/** Parses a date and time; null if it is invalid. The default zone is the local one. */
+export function parseTimestamp(text: string): number | null {
+  const [, day, time, zone = ""] = TIMESTAMP.exec(text) ?? [];
+  const atMs = Date.parse(`${day}T${time}${zone.length === 3 ? `${zone}:00` : zone}`);
+  // Date.parse() rolls 30 February over into March.
+  return day && !Number.isNaN(atMs) && new Date(day).toISOString().startsWith(day) ? atMs : null;
+}

@@ -47,11 +47,12 @@ async function adopt(
   io: Io,
   signal: AbortSignal,
 ): Promise<string> {
-  const { createTakeover } = await import("../server/compat/adopt/takeover.ts");
+  const { askOverSsh } = await import("../server/compat/adopt/steps.ts");
+  const { Takeover } = await import("../server/compat/adopt/takeover.ts");
   const say = async (line: string): Promise<void> => {
     await io.err(`${io.now().toTimeString().slice(0, 8)} ${escapeLine(line)}\n`).catch(nullIfSystemError);
   };
-  const takeover = createTakeover({ ssh: options.ssh ?? "ssh", version: VERSION, say, signal });
+  const takeover = new Takeover(askOverSsh(options.ssh ?? "ssh", VERSION), say, signal);
   if (options.undo) {
     await takeover.undo();
     return "Patroni runs the cluster as before.";

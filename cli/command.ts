@@ -301,3 +301,8 @@ export function secondsType(placeholder: string, min: number, max: number): Valu
 export function choiceType<const W extends string>(placeholder: string, words: readonly W[]): ValueType<W> {
   return valueType(placeholder, words.join(", "), (text) => words.find((word) => word === text), words);
 }
+
+/** Turns the setting `keep_for` into the key `keepFor`. */
+export function optionKeyOf(setting: string): string {
+  return setting.replaceAll(/_(.)/g, (_, letter: string) => letter.toUpperCase());
+}

@@ -1,4 +1,4 @@
-import { messageOf, parseDurationMs, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
+import { messageOf, parseDurationMs, parseLsn, parseTimestamp, resetPriority, type ValueType } from "../base/mod.ts";
 import type { OpenPreview } from "../server/backup/preview.ts";
 import type { RestoreOptions } from "../server/backup/restore.ts";
 import {
@@ -15,7 +15,7 @@ import {
   valueType,
   wholeNumberType,
 } from "./command.ts";
-import { parseTimestamp, timeOfDay } from "./ctl/schedule.ts";
+import { timeOfDay } from "./ctl/schedule.ts";
 import { CONFIRM_OPTIONS } from "./ctl/session.ts";
 import { MACHINE_TYPE } from "./init.ts";
 import {

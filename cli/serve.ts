@@ -8,6 +8,7 @@ import {
   defineCommand,
   flagOption,
   longOptionName,
+  optionKeyOf,
   type Outcome,
   parseValue,
   requiredOption,
@@ -110,13 +111,9 @@ const OPTIONS = {
   }),
 };
 
-function optionNameOf(key: string): string {
-  return key.replaceAll(/_(.)/g, (_all, letter) => letter.toUpperCase());
-}
-
 const SETTING_OPTIONS = Object.fromEntries(
   Object.values(OWN_SETTINGS).map(({ key, help, default: given }) => [
-    optionNameOf(key),
+    optionKeyOf(key),
     valueOption(textType("VALUE"), `${help} (default: ${DEFAULT_ADDRESSES[key] ?? (given || "none")})`, {
       env: `PGRAFT_ROUTER_${key.toUpperCase()}`,
     }),
@@ -125,7 +122,7 @@ const SETTING_OPTIONS = Object.fromEntries(
 
 function settingsOf(given: Readonly<Record<string, string | null>>): StandaloneRouterOptions["settings"] {
   const entries = Object.entries(OWN_SETTINGS).map(([property, { key, type, default: preset }]) => {
-    const name = optionNameOf(key);
+    const name = optionKeyOf(key);
     return [
       property,
       parseValue<unknown>(type, given[name] ?? DEFAULT_ADDRESSES[key] ?? preset ?? "", longOptionName(name)),

@@ -89,7 +89,7 @@ export function settingsToSend(
     wanted.set(APPLIED_NAMES, given.map(([name]) => name).toSorted().join(" ") || null);
   }
   if (hba) {
-    for (const { name } of config.hba ?? []) wanted.set(HBA_PREFIX + name, null);
+    for (const { name } of config.hba) wanted.set(HBA_PREFIX + name, null);
     const names = hba.map((_, at) => `applied_${at + 1}`);
     for (const [at, rule] of hba.entries()) wanted.set(HBA_PREFIX + names[at], rule);
     wanted.set(HBA_ORDER, names.join(","));

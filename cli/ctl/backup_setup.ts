@@ -7,6 +7,7 @@ import {
   type CliCommand,
   FILE_TYPE,
   optionalArgument,
+  optionKeyOf,
   type Outcome,
   textType,
   valueOption,
@@ -25,10 +26,6 @@ const SOURCE_WORDS = {
   default: "default",
 };
 
-function optionKey(key: string): string {
-  return key.replaceAll(/_(.)/g, (_, letter: string) => letter.toUpperCase());
-}
-
 /** The value stays a text, as in a node's file. */
 function asText({ placeholder, allowed, parse }: ValueType<unknown>): ValueType<string> {
   return valueType(placeholder, allowed, (text) => parse(text).ok ? text : null);
@@ -36,7 +33,7 @@ function asText({ placeholder, allowed, parse }: ValueType<unknown>): ValueType<
 
 const ROWS = SHARED_BACKUP_SETTINGS.map(({ row }) => row).filter(({ key }) => key !== "target");
 const SETTING_OPTIONS: object = Object.fromEntries(ROWS.map(({ key, type, help }) => [
-  optionKey(key),
+  optionKeyOf(key),
   valueOption(asText(type), help, type === BOOLEAN_TYPE ? { alone: "true" } : {}),
 ]));
 
@@ -131,7 +128,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
     run: async ({ options, args }, session) => {
       const settings: Record<string, string> = {};
       for (const { key } of ROWS) {
-        const text: unknown = Reflect.get(options, optionKey(key));
+        const text: unknown = Reflect.get(options, optionKeyOf(key));
         if (typeof text === "string") settings[key] = text;
       }
       if (args.target !== null) {

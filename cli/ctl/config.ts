@@ -181,7 +181,7 @@ function formatConfigSections(config: ConfigJson): string {
         ([section, entries]) => formatSection(section, entries.map(([name, text]) => [keyOfSetting(name), text])),
       ),
     ...formatSection(PARAMETERS, Object.entries(config.parameters)),
-    ...formatSection(HBA, (config.hba ?? []).map(({ name, rule }) => [name, rule])),
+    ...formatSection(HBA, config.hba.map(({ name, rule }) => [name, rule])),
   ].join("\n");
 }
 

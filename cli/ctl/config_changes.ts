@@ -46,7 +46,7 @@ export function fetchConfig(session: CtlSession, version: number | null): Promis
 
 /** Lists the cluster settings, then PostgreSQL's parameters. */
 export function settingsAt(config: Pick<ConfigJson, "cluster" | "parameters" | "hba">): [string, string][] {
-  return [config.cluster, config.parameters, hbaAsSettings(config.hba ?? [])].flatMap((some) => Object.entries(some))
+  return [config.cluster, config.parameters, hbaAsSettings(config.hba)].flatMap((some) => Object.entries(some))
     .map(([name, text]) => [name, text ?? HIDDEN_VALUE]);
 }
 
@@ -140,14 +140,7 @@ export function diffSettings(
   }));
 }
 
-type Rules = NonNullable<ConfigJson["hba"]>;
-
-function rulesOf({ hba }: ConfigJson): Rules {
-  if (hba) return hba;
-  throw commandFailure("Each node still has its own rules in its file; upgrade pgraft on all nodes");
-}
-
-function positionOf(rules: Rules, name: string): number {
+function positionOf(rules: ConfigJson["hba"], name: string): number {
   const at = rules.findIndex((one) => one.name === name);
   if (at >= 0) return at;
   throw commandFailure(
@@ -224,7 +217,7 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
     summary: "List the rules in order; the first that matches decides",
     examples: { "pgraft ctl hba list": "List them" },
     run: async (_call, session) => {
-      const rules = rulesOf(await fetchConfig(session, null));
+      const { hba: rules } = await fetchConfig(session, null);
       const rows = rules.map(({ name, rule }) => [name, rule ?? HIDDEN_VALUE]);
       await session.printTable({ rules }, ["NAME", "RULE"], rows);
     },
@@ -237,7 +230,7 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
     args: { name: NAME_ARGUMENT, rule: requiredArgument(textType("RULE"), "A line of pg_hba.conf, in quotes") },
     run: async ({ options: { before }, args: { name, rule } }, session) => {
       const config = await fetchConfig(session, null);
-      const rules = rulesOf(config);
+      const rules = config.hba;
       if (rules.some((one) => one.name === name)) {
         throw commandFailure(`The rule ${quoteInput(name)} exists; pgraft ctl config edit changes it`);
       }
@@ -263,7 +256,7 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
     args: { name: NAME_ARGUMENT },
     run: async ({ options, args: { name } }, session) => {
       const config = await fetchConfig(session, null);
-      const rules = rulesOf(config);
+      const rules = config.hba;
       const found = rules[positionOf(rules, name)];
       const line = `This rule would no longer apply to new sessions: ${found?.rule ?? HIDDEN_VALUE}`;
       if (!await session.mayProceed(options, [line])) return;

@@ -1,4 +1,4 @@
-import { parseDurationMs } from "../../base/mod.ts";
+import { parseDurationMs, parseTimestamp } from "../../base/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
 import type { JobJson } from "../../server/ha/schemas.ts";
 import type { ChangeJson } from "../../server/platform/http/schemas.ts";
@@ -25,7 +25,6 @@ const JOB_TYPE = valueType(
 );
 
 const TIME_OF_DAY = /^([01]?\d|2[0-3]):([0-5]\d)$/;
-const TIMESTAMP = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
 
 const START_TIME_TYPE = valueType("WHEN", "a time such as 03:00, +2h or 2027-01-31T03:00+01:00", parseStartTime);
 
@@ -112,14 +111,6 @@ export function parseStartTime(text: string): StartTime | null {
   if (TIME_OF_DAY.test(text)) return (now) => timeOfDay(now, text, 1);
   const atMs = parseTimestamp(text);
   return atMs === null ? null : () => atMs;
-}
-
-/** Parses a date and time; null if it is invalid. The default zone is the local one. */
-export function parseTimestamp(text: string): number | null {
-  const [, day, time, zone = ""] = TIMESTAMP.exec(text) ?? [];
-  const atMs = Date.parse(`${day}T${time}${zone.length === 3 ? `${zone}:00` : zone}`);
-  // Date.parse() rolls 30 February over into March.
-  return day && !Number.isNaN(atMs) && new Date(day).toISOString().startsWith(day) ? atMs : null;
 }
 
 function describeChange(id: string, answer: ChangeJson): string {

@@ -68,6 +68,18 @@ export async function listArchives({ store }: Pick<BackupTarget, "store">): Prom
   ];
 }
 
+/** Like {@linkcode listArchives}, but throws if the target has no archive, or not the wanted one. */
+export async function requireArchives(
+  name: string,
+  target: Pick<BackupTarget, "store">,
+  wanted: string | null,
+): Promise<string[]> {
+  const ids = await listArchives(target);
+  if (ids.length === 0) throw new Error(`${name} holds no archive of pgraft: check the target, and that it is mounted`);
+  if (wanted === null || ids.includes(wanted)) return ids;
+  throw new Error(`${name} has no archive ${wanted}, but: ${ids.join(", ")}`);
+}
+
 async function readCandidate(target: BackupTarget, id: string, choice: RestoreChoice): Promise<Candidate | null> {
   const { to, from, timeline = null, known } = choice;
   const content = await readArchiveContent(target.archive(id), choice.branch);
@@ -165,13 +177,7 @@ export async function findRestorePlan(
 ): Promise<FoundPlan> {
   const { to, archive: only, from, unverified } = choice;
   const target = openForRestore(access, () => ({ keys, encrypts: false, waivers: choice }));
-  const ids = await listArchives(target);
-  if (ids.length === 0) {
-    throw new Error(`${access.name} holds no archive of pgraft: check the target, and that it is mounted`);
-  }
-  if (only !== null && !ids.includes(only)) {
-    throw new Error(`${access.name} has no archive ${only}, but: ${ids.join(", ")}`);
-  }
+  const ids = await requireArchives(access.name, target, only);
   const candidates: Candidate[] = [];
   const unread = new Map<string, string>();
   const identities: StoredIdentity[] = [];

@@ -20,7 +20,7 @@ import {
 } from "../../pg/backup/mod.ts";
 import { segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { findRestorePlan, listArchives, type RestoreChoice } from "./find_plan.ts";
+import { findRestorePlan, requireArchives, type RestoreChoice } from "./find_plan.ts";
 import { readGivenKeys, readKeptKeys } from "./member.ts";
 import type { Waivers } from "./seal.ts";
 import { accessTarget, openForRestore, type TargetAccess } from "./target.ts";
@@ -104,13 +104,8 @@ async function chooseArchives(
 ): Promise<{ readonly id: string; readonly store: ObjectStore }[]> {
   const keys = await keysOf(source);
   const target = openForRestore(access, () => ({ keys, encrypts: false, waivers: choice }));
-  const ids = await listArchives(target);
-  if (ids.length === 0) {
-    throw new Error(`${access.name} holds no archive of pgraft: check the target, and that it is mounted`);
-  }
-  const chosen = ids.filter((id) => id === (choice.archive ?? id));
-  if (chosen.length === 0) throw new Error(`${access.name} has no archive ${choice.archive}, but: ${ids.join(", ")}`);
-  return chosen.map((id) => ({ id, store: target.archive(id) }));
+  const ids = await requireArchives(access.name, target, choice.archive);
+  return ids.filter((id) => id === (choice.archive ?? id)).map((id) => ({ id, store: target.archive(id) }));
 }
 
 function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "is_readable"> {

@@ -1,8 +1,7 @@
 import type { BackupManifest } from "../../pg/backup/mod.ts";
 import type { ConfigVersion, NamedHbaRule } from "../../pg/cluster/mod.ts";
-import { CLUSTER_PROPERTIES } from "../ha/cluster_config.ts";
 import type { RestoredCluster } from "../members/restored.ts";
-import { CLUSTER_SETTINGS } from "../platform/config/settings.ts";
+import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../platform/config/settings.ts";
 import { type ClusterPast, withoutArchiving } from "./cluster_records.ts";
 
 /** What decides about the state that a restored cluster begins with. */

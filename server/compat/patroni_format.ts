@@ -1,3 +1,4 @@
+import { parseTimestamp } from "../../base/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/jobs.ts";
 import { cancelScheduledJob } from "../ha/routes.ts";
@@ -9,7 +10,7 @@ import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.
 import type { PATRONI_CLUSTER_RESPONSE, PATRONI_NODE_RESPONSE } from "./schemas.ts";
 
 const TEXT_TYPE = "text/plain; charset=utf-8";
-const TIME = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
+const ZONE = /:.*(?:Z|[+-][\d:]+)$/;
 
 /** Describes responses that are one line of text. */
 export function textAnswers(summary: string, statuses: readonly number[] = [200]): ResponseSpecs {
@@ -35,13 +36,9 @@ export function formatPatroniTime(atMs: number, separator = "T"): string {
 
 /** Reads the time of a scheduled action: ISO 8601 with a zone, and after `nowMs`. */
 export function parseScheduledTime(text: string, nowMs: number): number {
-  const [, day = "", time, zone] = TIME.exec(text) ?? [];
-  if (time && !zone) throw new Problem("bad_request", "The time needs a zone, such as +02:00");
-  const atMs = Date.parse(`${day}T${time}${zone?.length === 3 ? `${zone}:00` : zone}`);
-  // Date.parse() rolls February 30 over into March.
-  if (Number.isNaN(atMs) || !new Date(day).toISOString().startsWith(day)) {
-    throw new Problem("bad_time", "The time is not like 2030-01-31T22:00+02:00");
-  }
+  const atMs = parseTimestamp(text);
+  if (atMs === null) throw new Problem("bad_time", "The time is not like 2030-01-31T22:00+02:00");
+  if (!ZONE.test(text)) throw new Problem("bad_request", "The time needs a zone, such as +02:00");
   if (atMs > nowMs) return atMs;
   throw new Problem("bad_time", `The time has passed; on this node it is ${formatPatroniTime(nowMs)}`);
 }

@@ -11,7 +11,7 @@ import {
 } from "../../pg/cluster/mod.ts";
 import { librariesOf, ownedReason, TRUE_SETTING } from "../../pg/instance/mod.ts";
 import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule } from "../platform/config/setting_names.ts";
-import { CLUSTER_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
+import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
 import {
   alwaysHasValue,
   findNearestSetting,
@@ -297,16 +297,6 @@ async function askPostgres(ha: Ha, current: ConfigVersion, next: ConfigValues): 
     } can't be checked on ${absent.member}. ${absent.why}. Start it, or remove it from the cluster`,
   );
 }
-
-/** The settings of `[cluster]` that all nodes share. */
-export const CLUSTER_PROPERTIES = [
-  "synchronousMode",
-  "maximumLagBytes",
-  "stallTimeoutMs",
-  "kvQuotaBytes",
-  "survive",
-  "preferredZone",
-] as const satisfies (keyof ClusterSettings)[];
 
 function parseSetting(name: string, type: SettingType<unknown>, text: string | null): unknown {
   if (text === null) throw new Problem("bad_request", `${name} always has a value: give it another one`);

@@ -332,7 +332,7 @@ const CONFIG_RESPONSE = responseSchema("The configuration of all members", {
     "PostgreSQL's parameters. Only administrators see the values",
   ),
   hba: described(
-    v.nullable(v.array(v.object({ name: v.string(), rule: v.nullable(v.string()) }))),
+    v.array(v.object({ name: v.string(), rule: v.nullable(v.string()) })),
     "The pg_hba rules in order. Only administrators see their text",
   ),
   cluster: described(v.record(v.string(), v.string()), "The cluster settings"),

@@ -5,7 +5,7 @@ import { generateClusterSecret } from "../../members/secret.ts";
 import type { SettingTexts } from "../../platform/config/report.ts";
 import { type Imported, isPatroniTrue, mergeImported } from "../import.ts";
 import type { MemberSurvey, PatroniService, TakeoverMember, TakeoverPlan } from "./machine.ts";
-import { askOverSsh, fromAllMembers, type RunMemberStep } from "./steps.ts";
+import { fromAllMembers, type RunMemberStep } from "./steps.ts";
 import { besideConfig } from "./survey.ts";
 
 const RAFT_PORT = 7400;
@@ -320,14 +320,4 @@ export class Takeover {
       throw withAdvice(error, "Do not start Patroni. Mend this, and run pgraft adopt --finish");
     }
   }
-}
-
-/** Creates a takeover that reaches the members with the shell command `ssh`. All must run `version`. */
-export function createTakeover({ ssh, version, say, signal }: {
-  readonly ssh: string;
-  readonly version: string;
-  readonly say: (line: string) => Promise<void>;
-  readonly signal: AbortSignal;
-}): Takeover {
-  return new Takeover(askOverSsh(ssh, version), say, signal);
 }

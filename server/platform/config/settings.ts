@@ -167,15 +167,17 @@ export const CLUSTER_SETTINGS = {
   }),
 };
 
-/** The keys of the `[cluster]` settings that are replicated to all members after bootstrap. */
-export const CLUSTER_SETTING_NAMES: readonly string[] = [
-  CLUSTER_SETTINGS.synchronousMode.key,
-  CLUSTER_SETTINGS.maximumLagBytes.key,
-  CLUSTER_SETTINGS.stallTimeoutMs.key,
-  CLUSTER_SETTINGS.kvQuotaBytes.key,
-  CLUSTER_SETTINGS.survive.key,
-  CLUSTER_SETTINGS.preferredZone.key,
-];
+/** The settings of `[cluster]` whose home is the cluster's configuration. The file only gives their first values. */
+export const CLUSTER_PROPERTIES = [
+  "synchronousMode",
+  "maximumLagBytes",
+  "stallTimeoutMs",
+  "kvQuotaBytes",
+  "survive",
+  "preferredZone",
+] as const;
+
+export const CLUSTER_SETTING_NAMES: readonly string[] = CLUSTER_PROPERTIES.map((one) => CLUSTER_SETTINGS[one].key);
 
 /** `[raft]`: consensus between the nodes. */
 export const RAFT_SETTINGS = {
