@@ -1,6 +1,6 @@
 /** The ledger of acknowledged rows, which the demo, the stand and the tests keep. */
 import postgres from "postgres";
-import { messageOf, nullIfClosed, pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
+import { nullIfClosed, pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 
 /** A writer stops after this many inserts with an unknown outcome. */
 const MAX_DOUBTFUL = 100_000;
@@ -15,8 +15,6 @@ export const SYNC_WAIT_CANCELLED = /canceling (the )?wait for synchronous replic
 interface WriterPlan<Session> {
   /** Throws if no server accepts the connection. */
   connect(): Session | Promise<Session>;
-  /** Whether the server is a standby. The writer then keeps its session and waits for a promotion. */
-  isStandby?(session: Session): Promise<boolean>;
   /** Throws unless the row is acknowledged. */
   insert(session: Session, number: number): Promise<void>;
   /** The pauses after an acknowledged row, and after anything else. */
@@ -30,12 +28,6 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
   last = 0;
   /** The rows with an unknown outcome: their insert failed or timed out. */
   readonly doubtful: number[] = [];
-  /** When the last acknowledged insert was sent. */
-  acknowledgedSentMs = 0;
-  /** When the attempt in progress began. */
-  waitingSinceMs: number | null = null;
-  /** The last result, in words. */
-  outcome = "connects";
   readonly #plan: WriterPlan<Session>;
   readonly #scope = new Scope();
   #session: Session | null = null;
@@ -51,26 +43,19 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
 
   async #run(signal: AbortSignal): Promise<void> {
     while (!signal.aborted && this.doubtful.length < MAX_DOUBTFUL) {
-      this.waitingSinceMs = performance.now();
-      this.outcome = await this.#write().catch((error) => {
+      const pauseMs = await this.#write().then(() => this.#plan.everyMs, () => {
         this.disconnect();
-        return messageOf(error);
+        return this.#plan.retryMs;
       });
-      this.waitingSinceMs = null;
-      const pauseMs = this.outcome === "writes" ? this.#plan.everyMs : this.#plan.retryMs;
       if (pauseMs > 0) await pause(systemClock(), pauseMs, signal);
     }
     this.disconnect();
   }
 
-  async #write(): Promise<string> {
+  async #write(): Promise<void> {
     const session = this.#session ??= await this.#plan.connect();
-    if (this.outcome !== "writes" && await this.#plan.isStandby?.(session)) return "read-only";
-    const sentMs = performance.now();
     try {
       await this.#plan.insert(session, this.last + 1);
-      this.acknowledgedSentMs = sentMs;
-      return "writes";
     } catch (error) {
       this.doubtful.push(this.last + 1);
       throw error;

@@ -26,9 +26,8 @@ Deno.test("verifyRows() counts lost and duplicate rows", async () => {
   }
 });
 
-Deno.test("a writer tries each number once, waits on a standby, and takes a new session after a failure", async () => {
+Deno.test("a writer tries each number once, and takes a new session after a failure", async () => {
   const events: string[] = [];
-  const standby = [true, false, false];
   const done = Promise.withResolvers<void>();
   const writer: LedgerWriter<Disposable> = new LedgerWriter({
     everyMs: 0,
@@ -37,7 +36,6 @@ Deno.test("a writer tries each number once, waits on a standby, and takes a new 
       events.push("connect");
       return { [Symbol.dispose]: () => void events.push("close") };
     },
-    isStandby: () => Promise.resolve(standby.shift() ?? false),
     insert: (_session, number) => {
       events.push(`insert ${number}`);
       if (number === 3) done.resolve(writer.stop());

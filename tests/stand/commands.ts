@@ -155,7 +155,7 @@ async function heal(stand: Stand): Promise<void> {
 function expectWrites(stand: Stand, nodes: readonly string[]): Promise<unknown> {
   const sinceMs = performance.now();
   const writes = ({ id }: StandMachine): boolean =>
-    stand.clients.some((one) => one.id === id && one.via === "router" && one.writer.acknowledgedSentMs > sinceMs);
+    stand.clients.some((one) => one.id === id && one.via === "router" && one.acknowledgedSentMs > sinceMs);
   const machines = stand.named(nodes, "all").filter((one) => stand.dataMachines.includes(one));
   return stand.expect("clients write", () => nodes.length === 0 ? machines.some(writes) : machines.every(writes));
 }
@@ -164,7 +164,7 @@ async function expectNoWrites(stand: Stand, nodes: readonly string[]): Promise<v
   const sinceMs = performance.now();
   const ids = stand.named(nodes, "all").map(({ id }) => id);
   await stand.pause(QUIET_MS);
-  const client = stand.clients.find(({ id, writer }) => ids.includes(id) && writer.acknowledgedSentMs > sinceMs);
+  const client = stand.clients.find((one) => ids.includes(one.id) && one.acknowledgedSentMs > sinceMs);
   if (client) throw new Error(`A write of the ${client.via} client of node ${client.id} was acknowledged`);
 }
 

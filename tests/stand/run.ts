@@ -42,8 +42,8 @@ export async function printStandEvidence(stand: Stand, lines: number): Promise<v
     await stand.say(`Its PostgreSQL logged:\n${notable.slice(-lines).join("\n")}`);
   }
   await runStandLine(stand, "watch");
-  for (const { id, via, writer } of stand.clients) {
-    await stand.say(`The ${via} client of node ${id}: ${writer.outcome}`);
+  for (const { id, via, outcome } of stand.clients) {
+    await stand.say(`The ${via} client of node ${id}: ${outcome}`);
   }
 }
 

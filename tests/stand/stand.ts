@@ -3,10 +3,11 @@ import { messageOf, pause, pollUntil, present, systemClock } from "../../base/mo
 import { formatCell, type TableCell, tableLines } from "../../cli/ctl/output.ts";
 import { compact, type Paint } from "../../cli/io.ts";
 import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster, LocalNode } from "../../cli/lab/cluster.ts";
-import { type LabSession, LedgerWriter, verifyRows } from "../../cli/lab/ledger.ts";
+import { type LabSession, verifyRows } from "../../cli/lab/ledger.ts";
 import { createLabDirectory, removeStaleDirectories } from "../../cli/lab/processes.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
+import { CLIENT, StandClient } from "./client.ts";
 import { removeStandDirectory, StandClock, StandDisk, StandMachine } from "./machine.ts";
 import { type LinkFilter, StandNetwork, WHOLE_LINK } from "./network.ts";
 import { runSystemProgram, STAND_PORTS, type StandLayout, StandRefusal } from "./system.ts";
@@ -19,8 +20,6 @@ import { runSystemProgram, STAND_PORTS, type StandLayout, StandRefusal } from ".
 /** Generous for a slow machine, and shorter than the clients' statement timeout. */
 export const EXPECT_TIMEOUT_MS = 75_000;
 const POLL_MS = 200;
-/** Long timeouts, as in an application: it is the router's job to end a session with a lost primary. */
-const CLIENT = { statementMs: 90_000, everyMs: 100, retryMs: 250 };
 const MAX_VIOLATIONS = 100;
 /** A client whose statement takes longer is shown as waiting. */
 const WAITING_MS = 1000;
@@ -38,13 +37,6 @@ interface StandOptions extends LabOptions {
   readonly signal: AbortSignal;
   /** Called for each row that is acknowledged through a router. */
   readonly onAcknowledged?: () => void;
-}
-
-/** A client that writes through its node's router, or straight into its node's PostgreSQL. */
-interface StandClient {
-  readonly id: number;
-  readonly via: "router" | "direct";
-  readonly writer: LedgerWriter;
 }
 
 /** Disposal removes all of a stand. The process must have a private network. */
@@ -170,37 +162,29 @@ export class Stand implements AsyncDisposable {
 
   #startClient(machine: StandMachine, via: StandClient["via"], port: number): void {
     const { id } = machine;
-    const writer = new LedgerWriter({
-      ...CLIENT,
-      connect: () => machine.connect(port),
-      isStandby: (session) => session.isStandby(CLIENT.statementMs),
-      insert: async (session, number) => {
-        const newest = this.#timeline;
-        const [row] = await session.run(
-          `insert into stand_rows values ('${via}${id}', ${number})
+    const insert = async (session: LabSession, number: number): Promise<void> => {
+      const newest = this.#timeline;
+      const [row] = await session.run(
+        `insert into stand_rows values ('${via}${id}', ${number})
            returning left(pg_walfile_name(pg_current_wal_lsn()), 8) as timeline`,
-          CLIENT.statementMs,
+        CLIENT.statementMs,
+      );
+      const timeline = parseInt(String(row?.["timeline"]), 16);
+      if (timeline < newest && this.#violations.length < MAX_VIOLATIONS) {
+        this.#violations.push(
+          `Two primaries at ${new Date().toISOString()}: timeline ${timeline} took a write after timeline ${newest}`,
         );
-        const timeline = parseInt(String(row?.["timeline"]), 16);
-        if (timeline < newest && this.#violations.length < MAX_VIOLATIONS) {
-          this.#violations.push(
-            `Two primaries at ${new Date().toISOString()}: timeline ${timeline} took a write after timeline ${newest}`,
-          );
-        }
-        this.#timeline = Math.max(this.#timeline, timeline);
-        if (via === "router") this.options.onAcknowledged?.();
-      },
-    });
-    this.clients.push({ id, via, writer });
+      }
+      this.#timeline = Math.max(this.#timeline, timeline);
+      if (via === "router") this.options.onAcknowledged?.();
+    };
+    this.clients.push(new StandClient(id, via, () => machine.connect(port), insert));
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await using _machines = this.#stack;
     await this.setHogs(0);
-    await Promise.all(this.clients.map(({ writer }) => {
-      writer.disconnect();
-      return writer.stop();
-    }));
+    await Promise.all(this.clients.map((one) => one.stop()));
   }
 
   /** Returns the violations in a server's rows, and those that clients have observed. */
@@ -350,15 +334,15 @@ export class Stand implements AsyncDisposable {
     ]);
     return [
       ...[id, heard.join(" "), view?.term, view?.leader_id || null, view?.primary?.id, state].map(formatCell),
-      clientCell(this.clients.find((one) => one.id === id && one.via === "router")?.writer),
+      clientCell(this.clients.find((one) => one.id === id && one.via === "router")),
       { text: faults.join(", "), style: "red" },
     ];
   }
 }
 
-function clientCell(writer?: LedgerWriter): TableCell {
-  if (!writer) return formatCell(null);
-  const waitedMs = performance.now() - (writer.waitingSinceMs ?? Infinity);
+function clientCell(client?: StandClient): TableCell {
+  if (!client) return formatCell(null);
+  const waitedMs = performance.now() - (client.waitingSinceMs ?? Infinity);
   if (waitedMs > WAITING_MS) return { text: `waits ${Math.round(waitedMs / 1000)} s`, style: "yellow" };
-  return writer.outcome === "writes" ? { text: "writes", style: "green" } : { text: "fails", style: "red" };
+  return client.outcome === "writes" ? { text: "writes", style: "green" } : { text: "fails", style: "red" };
 }

@@ -60,7 +60,7 @@ async function measure(stand: Stand, node: string, ...lines: string[]): Promise<
   const fromMs = performance.now();
   await run(stand, ...lines);
   const untilMs = performance.now();
-  await stand.expect("the client writes again", () => writer.acknowledgedSentMs > untilMs);
+  await stand.expect("the client writes again", () => (commits.at(-1)?.sentMs ?? 0) > untilMs);
   return {
     gapMs: Math.round(longestWriteGap(commits, fromMs, untilMs).lengthMs),
     commitMs: median(commits.map(({ sentMs, ackMs }) => ackMs - sentMs)),
