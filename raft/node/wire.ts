@@ -133,13 +133,6 @@ export function digestByteString(digest: number, value: ByteString): number {
   return hash >>> 0;
 }
 
-/** Adds bytes and their length to a digest. */
-export function digestBytes(digest: number, value: Uint8Array): number {
-  let hash = digestNumber(digest, value.length);
-  for (const byte of value) hash = Math.imul(hash ^ byte, PRIME);
-  return hash >>> 0;
-}
-
 /** The error for a snapshot that cannot be restored. `what` is a clause. */
 export function badSnapshotError(what: string): RangeError {
   return new RangeError(`Cannot restore the snapshot: ${what}; take it again from another member`);

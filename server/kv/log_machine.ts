@@ -5,9 +5,6 @@ import {
   bytesToByteString,
   type ByteString,
   byteStringToBytes,
-  DIGEST_START,
-  digestBytes,
-  digestNumber,
   encodeMachineRefusal,
   type MachineRefusal,
   PIECE_BYTES,
@@ -35,31 +32,9 @@ const PIECE = union({
   entries: { first: NUMBER, entries: listOf(BYTE_STRING) },
 });
 
-/** Settings of a log. They must be equal on all members, or the replicas diverge. */
-export interface LogMachineOptions {
-  readonly retainEntries?: number;
-  /** The greatest size of all entries that are kept. The newest is kept even if it is larger. */
-  readonly retainBytes?: number;
-  /** Replaces `retainBytes` by a value that may change. It must depend only on replicated state. */
-  readonly quotaBytes?: () => number;
-}
-
 export interface LogEntry {
   readonly position: number;
   readonly data: Uint8Array;
-}
-
-/** @throws {RangeError} When an option is out of range. */
-export function createLogMachine(
-  { retainEntries = 100_000, retainBytes = 64 * 1024 * 1024, quotaBytes = () => retainBytes }: LogMachineOptions = {},
-): LogMachine {
-  if (!Number.isSafeInteger(retainEntries) || retainEntries < 1) {
-    throw new RangeError(`Cannot keep ${retainEntries} entries of a log: give a whole number from 1 on`);
-  }
-  if (!Number.isSafeInteger(retainBytes) || retainBytes < 0) {
-    throw new RangeError(`Cannot keep ${retainBytes} bytes of a log: give a whole number from 0 on`);
-  }
-  return new LogMachine(retainEntries, quotaBytes);
 }
 
 /** A replicated log. Positions start at 1 and have no gaps; the oldest entries are discarded. */
@@ -74,6 +49,7 @@ export class LogMachine implements RaftStateMachine {
   #sizeBytes = 0;
   #applied: Index = 0;
 
+  /** The limits must depend only on replicated state, or the replicas diverge. The newest entry is always kept. */
   constructor(retainEntries: number, retainBytes: () => number) {
     this.#retainEntries = retainEntries;
     this.#retainBytes = retainBytes;
@@ -110,13 +86,6 @@ export class LogMachine implements RaftStateMachine {
 
   sizeBytes(): number {
     return this.#sizeBytes;
-  }
-
-  /** A checksum for comparison with other members. It reads every entry. */
-  digest(): number {
-    let digest = digestNumber(DIGEST_START, this.firstPosition());
-    for (const [, entry] of this.#entries) digest = digestBytes(digest, entry);
-    return digest;
   }
 
   getLastAppliedIndex(): Index {

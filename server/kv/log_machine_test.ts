@@ -1,13 +1,15 @@
 import { assert, assertEquals } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
-import {
-  createLogMachine,
-  decodeLogResult,
-  encodeLogOperation,
-  type LogEntry,
-  type LogMachine,
-  type LogMachineOptions,
-} from "./log_machine.ts";
+import { decodeLogResult, encodeLogOperation, type LogEntry, LogMachine } from "./log_machine.ts";
+
+interface Limits {
+  readonly retainEntries: number;
+  readonly retainBytes: number;
+}
+
+function logOf({ retainEntries, retainBytes }: Limits = { retainEntries: 1e9, retainBytes: 1e9 }): LogMachine {
+  return new LogMachine(retainEntries, () => retainBytes);
+}
 
 /** The same log, written as plainly as possible. */
 interface Model {
@@ -27,7 +29,7 @@ function append(machine: LogMachine, entry: Uint8Array): number {
 function modelAppend(
   model: Model,
   data: Uint8Array,
-  { retainEntries = Infinity, retainBytes = Infinity }: LogMachineOptions,
+  { retainEntries, retainBytes }: Limits,
 ): void {
   model.last += 1;
   model.entries.push({ position: model.last, data });
@@ -57,8 +59,8 @@ function throwsMessage(run: () => void): string {
   return "nothing was thrown";
 }
 
-Deno.test("createLogMachine() holds what a plain model holds, also in snapshots taken meanwhile", () => {
-  const bounds: Required<Omit<LogMachineOptions, "quotaBytes">>[] = [
+Deno.test("a log holds what a plain model holds, also in snapshots taken meanwhile", () => {
+  const bounds: Limits[] = [
     { retainEntries: 1, retainBytes: 1e9 },
     { retainEntries: 50, retainBytes: 1e9 },
     { retainEntries: 1e9, retainBytes: 0 },
@@ -67,7 +69,7 @@ Deno.test("createLogMachine() holds what a plain model holds, also in snapshots 
   ];
   bounds.forEach((options, seed) => {
     const random = seededRandom(seed);
-    const machine = createLogMachine(options);
+    const machine = logOf(options);
     const model: Model = { entries: [], last: 0 };
     function step(): void {
       const large = randomBelow(random, 200) === 0;
@@ -80,18 +82,16 @@ Deno.test("createLogMachine() holds what a plain model holds, also in snapshots 
     for (let round = 0; round < 4; round++) {
       const index = machine.getLastAppliedIndex();
       const before = model.entries.slice();
-      const digest = machine.digest();
       const pieces: Uint8Array[] = [];
       for (const piece of machine.createSnapshot(index)) {
         pieces.push(piece);
         for (let i = 0; i < 100; i++) step();
       }
-      const copy = createLogMachine(options);
+      const copy = logOf(options);
       const restored = copy.restoreFromSnapshot(index);
       for (const piece of pieces) restored.piece(piece);
       restored.done();
       assertEquals(everything(copy), before);
-      assertEquals(copy.digest(), digest);
       assertEquals(copy.lastPosition(), before.at(-1)?.position ?? 0);
       assertEquals(copy.getLastAppliedIndex(), index);
       for (let i = 0; i < 1000; i++) step();
@@ -103,21 +103,21 @@ Deno.test("createLogMachine() holds what a plain model holds, also in snapshots 
 
 Deno.test("a restored log continues exactly like the original", () => {
   const options = { retainEntries: 700, retainBytes: 100_000 };
-  const machine = createLogMachine(options);
+  const machine = logOf(options);
   for (let i = 0; i < 3000; i++) append(machine, text(`entry ${i}`));
-  const copy = createLogMachine(options);
+  const copy = logOf(options);
   const restored = copy.restoreFromSnapshot(3000);
   for (const piece of machine.createSnapshot(3000)) restored.piece(piece);
   restored.done();
   for (let i = 0; i < 1000; i++) {
     assertEquals(append(copy, text(`${i}`)), append(machine, text(`${i}`)));
   }
-  assertEquals(copy.digest(), machine.digest());
+  assertEquals(everything(copy), everything(machine));
   assertEquals(copy.firstPosition(), machine.firstPosition());
 });
 
 Deno.test("read() and readRange() give what is there, within their limits", () => {
-  const machine = createLogMachine({ retainEntries: 3, retainBytes: 1e6 });
+  const machine = logOf({ retainEntries: 3, retainBytes: 1e6 });
   assertEquals(machine.read(1), null);
   assertEquals(machine.readRange(1), []);
   assertEquals([machine.firstPosition(), machine.lastPosition()], [1, 0]);
@@ -137,7 +137,7 @@ Deno.test("read() and readRange() give what is there, within their limits", () =
 
 Deno.test("a log refuses bytes that are no operation of it", () => {
   for (const data of [new Uint8Array(), new Uint8Array([7, 1])]) {
-    const machine = createLogMachine();
+    const machine = logOf();
     const result = machine.applyOperation({ kind: "custom", data }, 1);
     const answer = decodeLogResult(result);
     assert(answer.type === "refused" && answer.reason === "malformed");
@@ -146,7 +146,7 @@ Deno.test("a log refuses bytes that are no operation of it", () => {
 });
 
 Deno.test("restoreFromSnapshot() refuses damaged logs and leaves the log as it was", () => {
-  const origin = createLogMachine();
+  const origin = logOf();
   for (let i = 0; i < 5; i++) append(origin, new Uint8Array(40_000));
   const pieces = [...origin.createSnapshot(5)];
   const [header, first, second] = pieces;
@@ -160,7 +160,7 @@ Deno.test("restoreFromSnapshot() refuses damaged logs and leaves the log as it w
     ["another format", [new Uint8Array([0, 9, 1, 0])], "header"],
   ];
   for (const [name, damaged, message] of cases) {
-    const machine = createLogMachine();
+    const machine = logOf();
     append(machine, text("old"));
     const restored = machine.restoreFromSnapshot(9);
     const thrown = throwsMessage(() => {
@@ -169,12 +169,5 @@ Deno.test("restoreFromSnapshot() refuses damaged logs and leaves the log as it w
     });
     assert(thrown.includes(message), `${name}: ${thrown}`);
     assertEquals(machine.read(1), text("old"));
-  }
-});
-
-Deno.test("createLogMachine() refuses bounds that make no sense", () => {
-  for (const options of [{ retainEntries: 0 }, { retainBytes: -1 }]) {
-    const thrown = throwsMessage(() => createLogMachine(options));
-    assert(thrown.startsWith("Cannot keep"), thrown);
   }
 });

@@ -3,11 +3,12 @@ import { newestConfig } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type Codec, joinSections, type NodeMachine, type StatePart } from "../platform/state/machine.ts";
-import { createLogMachine, decodeLogResult, encodeLogOperation, type LogMachine } from "./log_machine.ts";
+import { decodeLogResult, encodeLogOperation, LogMachine } from "./log_machine.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
 
 /** The `kv_quota` of a cluster that has no configuration yet. */
 const DEFAULT_QUOTA_BYTES = 64 << 20;
+const MAX_LOG_ENTRIES = 100_000;
 const [TERMS_SECTION, ENTRIES_SECTION] = [0, 1];
 
 /** The machines take and give bytes, and their callers encode them. */
@@ -48,7 +49,7 @@ export const REPLICATED_LOG: StatePart<
   name: "log",
   commands: BYTES,
   results: BYTES,
-  create: (machine) => ({ log: createLogMachine({ quotaBytes: () => quotaOf(machine) }), terms: [] }),
+  create: (machine) => ({ log: new LogMachine(MAX_LOG_ENTRIES, () => quotaOf(machine)), terms: [] }),
   apply: (state, data, { index, term }) => {
     const { log, terms } = state;
     const before = log.lastPosition();
