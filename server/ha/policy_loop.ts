@@ -44,7 +44,6 @@ export class PolicyLoop {
   #confirmedTerm: Term = 0;
   #phase = { name: "", sinceMs: 0 };
   #lastLogged = "";
-  #stretchMs = 0;
   #yieldedAtMs = -Infinity;
 
   constructor(node: LocalNode, reports: AgentReports) {
@@ -52,14 +51,6 @@ export class PolicyLoop {
     this.#reports = reports;
     this.#waker = new Waker(node.clock);
     reports.listeners.push(this.#waker.wake);
-  }
-
-  /** Starved nodes would elect one leader after the other, and routers admit nobody meanwhile (R39). */
-  #stretchElections(): void {
-    const { starvedMs } = this.#reports;
-    if (starvedMs === this.#stretchMs) return;
-    this.#stretchMs = starvedMs;
-    this.#node.raft.tune({ electionTimeoutMs: this.#node.electionTimeoutMs + starvedMs });
   }
 
   /** Runs until the signal aborts. It continues while the node stops, since its own agent may need a switchover. */
@@ -70,7 +61,8 @@ export class PolicyLoop {
     this.#phase = { name: "", sinceMs: this.#node.clock.nowMs() };
     while (!signal.aborted) {
       try {
-        this.#stretchElections();
+        // Starved nodes would elect one leader after the other, and routers admit nobody meanwhile (R39).
+        this.#node.settings.stretchElections(this.#reports.starvedMs);
         if (await this.#mayDecide()) {
           await this.#decide();
           await this.#yieldIfStarved();
