@@ -1,4 +1,5 @@
 import type { Clock, Timer } from "./clock.ts";
+import { Mutex, type Scope } from "./scope.ts";
 import { SequenceMap } from "./sequence_map.ts";
 
 /** A timer may run a fraction of a millisecond early. */
@@ -328,32 +329,22 @@ export class Deadlines {
   }
 }
 
-/** Runs delayed tasks one at a time, and none after `stop()`. A task must not reject. */
+/** Runs delayed tasks one at a time, and none once the scope is aborted. A task must not reject. */
 export class TaskQueue {
-  readonly #clock: Clock;
   readonly #timers = new Map<() => Promise<void>, Timer>();
-  #work = Promise.resolve();
-  #isStopped = false;
+  readonly #turns = new Mutex();
 
-  constructor(clock: Clock) {
-    this.#clock = clock;
+  constructor(private readonly clock: Clock, private readonly scope: Scope) {
+    scope.onAbort(() => this.#timers.forEach((timer) => timer.cancel()));
   }
 
   /** Does nothing if the task's timer is set already. */
   after(delayMs: number, task: () => Promise<void>): void {
-    if (this.#isStopped || this.#timers.has(task)) return;
-    this.#timers.set(
-      task,
-      this.#clock.after(delayMs, () => {
-        this.#timers.delete(task);
-        this.#work = this.#work.then(() => this.#isStopped ? undefined : task());
-      }),
-    );
-  }
-
-  async stop(): Promise<void> {
-    this.#isStopped = true;
-    for (const timer of this.#timers.values()) timer.cancel();
-    await this.#work;
+    if (this.scope.signal.aborted || this.#timers.has(task)) return;
+    const timer = this.clock.after(delayMs, () => {
+      this.#timers.delete(task);
+      this.scope.spawn((signal) => this.#turns.run(() => signal.aborted ? Promise.resolve() : task()));
+    });
+    this.#timers.set(task, timer);
   }
 }

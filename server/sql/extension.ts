@@ -201,8 +201,7 @@ export class ExtensionInstaller {
   constructor(node: LocalNode, instance: Instance) {
     this.#node = node;
     this.#instance = instance;
-    this.#tasks = new TaskQueue(node.clock);
-    node.scope.onAbort(() => this.#tasks.stop());
+    this.#tasks = new TaskQueue(node.clock, node.scope);
   }
 
   /** Called when the primary may have changed. */

@@ -199,7 +199,7 @@ export class GucService {
 
   constructor(ha: Ha, private readonly changeCluster: (settings: ParameterChanges) => Promise<unknown>) {
     this.#ha = ha;
-    this.#tasks = new TaskQueue(ha.node.clock);
+    this.#tasks = new TaskQueue(ha.node.clock, ha.node.scope);
   }
 
   /** Writes the defaults that PostgreSQL shows. Call it before PostgreSQL's first start. */
@@ -244,10 +244,6 @@ export class GucService {
         description,
       };
     });
-  }
-
-  stop(): Promise<void> {
-    return this.#tasks.stop();
   }
 
   readonly #writeLater = (): Promise<void> => this.prepare().catch(this.#retry);

@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import type { Scope } from "../../base/mod.ts";
 import type { SyncMode } from "../../pg/cluster/mod.ts";
 import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
@@ -15,6 +16,7 @@ interface Bench {
   readonly clock: ManualClock;
   readonly files: Map<string, string>;
   readonly proposed: Texts[];
+  readonly scope: Scope;
   readonly group: { mode: SyncMode; isPrimary: boolean; copiedAt: string | null };
   /** Commits a change for all nodes. */
   commit(change: Texts): void;
@@ -75,7 +77,17 @@ async function bench(): Promise<Bench> {
     clock.pass(1000);
     for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   };
-  return { settings, clock, files, proposed, group, commit, written, reload };
+  return {
+    scope: node.scope,
+    settings,
+    clock,
+    files,
+    proposed,
+    group,
+    commit,
+    written,
+    reload,
+  };
 }
 
 function viewOf(
@@ -98,7 +110,7 @@ Deno.test("a value goes to the cluster's configuration at a reload, and a reset 
   await one.reload();
   assertEquals(viewOf(one, "trace_enabled").setting, "off");
   assertEquals(one.proposed, [{ "bridge.trace": "on" }, { "bridge.trace": null }]);
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("a reset leaves a value that was set elsewhere since", async () => {
@@ -110,7 +122,7 @@ Deno.test("a reset leaves a value that was set elsewhere since", async () => {
   one.files.delete("batch_size");
   await one.reload();
   assertEquals(viewOf(one, "batch_size").setting, "88");
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("the lines that a clone or a rewind brings or takes change nothing", async () => {
@@ -123,7 +135,7 @@ Deno.test("the lines that a clone or a rewind brings or takes change nothing", a
   one.files.set("log_level", "debug");
   await one.reload();
   assertEquals(one.proposed, [{ "raft.batch_size": "77" }]);
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("an invalid value is refused with what is allowed, and the old one stays", async () => {
@@ -137,7 +149,7 @@ Deno.test("an invalid value is refused with what is allowed, and the old one sta
   one.files.set("batch_size", "50");
   await one.reload();
   assertEquals(viewOf(one, "batch_size"), { setting: "50", state: "applied", reason: null });
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("timeouts are proposed to the group once, and taken from it", async () => {
@@ -150,7 +162,7 @@ Deno.test("timeouts are proposed to the group once, and taken from it", async ()
   assertEquals(one.proposed, [{ "raft.heartbeat_interval": "200", "raft.election_timeout": "2s" }]);
   assertEquals(viewOf(one, "election_timeout").setting, "2000");
   assertEquals(viewOf(one, "heartbeat_interval").state, "applied");
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("timeouts that were in the files before the start are not proposed", async () => {
@@ -160,7 +172,7 @@ Deno.test("timeouts that were in the files before the start are not proposed", a
   assertEquals(one.proposed, []);
   assertEquals(viewOf(one, "heartbeat_interval").setting, "100");
   assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /all nodes have 100/);
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("timeouts that the cluster refuses stay as they are, with its reason, and hold no other value back", async () => {
@@ -172,7 +184,7 @@ Deno.test("timeouts that the cluster refuses stay as they are, with its reason, 
   await one.reload();
   assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /Not in this mode/);
   assertEquals(one.proposed, [{ "log.level": "debug" }]);
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("what others have set is taken over, shown by the server, and asks for one reload", async () => {
@@ -186,7 +198,7 @@ Deno.test("what others have set is taken over, shown by the server, and asks for
   assertEquals(one.written.at(-1)?.get("pgraft.election_timeout"), "500");
   assertEquals(one.settings.takeReloadRequest(), true);
   assertEquals(one.settings.takeReloadRequest(), false);
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("a default from before a promotion is not taken for a request", async () => {
@@ -198,7 +210,7 @@ Deno.test("a default from before a promotion is not taken for a request", async 
   one.files.set("is_primary", "maybe");
   await one.reload();
   assertEquals(viewOf(one, "is_primary").state, "refused");
-  await one.settings.stop();
+  await one.scope.close();
 });
 
 Deno.test("a setting that needs a restart, is read-only or is ignored is refused with the reason", async () => {
@@ -211,5 +223,5 @@ Deno.test("a setting that needs a restart, is read-only or is ignored is refused
   assertMatch(viewOf(one, "node_id").reason ?? "", /needs a restart/);
   assertMatch(viewOf(one, "cluster_size").reason ?? "", /pgraft_add_node/);
   assertMatch(viewOf(one, "worker_interval").reason ?? "", /no worker/);
-  await one.settings.stop();
+  await one.scope.close();
 });

@@ -35,7 +35,6 @@ export class SqlServices {
       ha,
       (cluster) => changeConfig(ha, { ...NO_CHANGE, cluster, author: "ALTER SYSTEM" }),
     );
-    node.scope.onAbort(() => settings.stop());
     this.#installer = local && node.config.bridge.createExtension ? new ExtensionInstaller(node, local.instance) : null;
     this.#executor = local && new SqlExecutor(ha, local.instance);
     this.context = {

@@ -1,4 +1,3 @@
-// deno-lint-ignore-file house/owned-work
 /**
  * Carries the local operator's sessions to the PostgreSQL of another member, whose superuser may log in only over its
  * own socket.
@@ -11,7 +10,7 @@
  */
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
-import { messageOf, removeIfThere, withTimeout, writeAll } from "../../base/mod.ts";
+import { messageOf, nullIfClosed, removeIfThere, Scope, withTimeout, writeAll } from "../../base/mod.ts";
 import { bytesOfRawText, errorResponse } from "../../pg/protocol/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -24,6 +23,9 @@ const KEEP_ALIVE_MS = 5000;
 const HEADER_BYTES = 2;
 const MAX_FRAME_BYTES = 0xffff;
 const LOG = logger("node");
+
+/** A session whose client does not read may never end. */
+const STOP_TIMEOUT_MS = 500;
 
 type Frames = ReadableStream<Uint8Array<ArrayBuffer>>;
 
@@ -41,6 +43,7 @@ function pathOf({ directory, port }: SocketPlace): string {
 export class SqlTunnels {
   readonly #node: LocalNode;
   readonly #own: SocketPlace;
+  readonly #scope: Scope;
   readonly #listeners = new Map<number, Promise<void>>();
   /** The local clients, by the name under which the other member downloads what they send. */
   readonly #clients = new Map<string, Deno.Conn>();
@@ -48,6 +51,8 @@ export class SqlTunnels {
   constructor(node: LocalNode, socketDir: string) {
     this.#node = node;
     this.#own = { directory: socketDir, port: node.config.postgresql.listen.port };
+    const scope = this.#scope = new Scope(node.signal);
+    node.background.onAbort(() => withTimeout(scope.close(), { clock: node.clock, timeoutMs: STOP_TIMEOUT_MS }));
     node.peers.downloads.push((name) => this.#serve(name));
   }
 
@@ -65,22 +70,18 @@ export class SqlTunnels {
   }
 
   async #listen(place: SocketPlace): Promise<void> {
-    const { signal } = this.#node;
     await Deno.mkdir(place.directory, { recursive: true, mode: 0o700 });
     await removeIfThere(pathOf(place));
-    signal.throwIfAborted();
     const listener = Deno.listen({ transport: "unix", path: pathOf(place) });
-    const close = (): void => listener.close();
-    signal.addEventListener("abort", close);
-    const accept = async (): Promise<void> => {
-      // Each session ends with the node's signal at the latest.
-      for await (const client of listener) void this.#carry(client, place.port);
-    };
-    // For example out of files. The next command listens again.
-    accept().catch(() => {
-      this.#listeners.delete(place.port);
-      signal.removeEventListener("abort", close);
-      listener[Symbol.dispose]();
+    this.#scope.spawn(async (signal) => {
+      await using accepting = new Scope(signal);
+      accepting.onAbort(() => listener[Symbol.dispose]());
+      try {
+        for await (const client of listener) this.#scope.spawn(() => this.#carry(client, place.port));
+      } catch {
+        // For example out of files. The next command listens again.
+        this.#listeners.delete(place.port);
+      }
     });
   }
 
@@ -95,7 +96,7 @@ export class SqlTunnels {
     if (why === null) return;
     const message = `The PostgreSQL of node ${to} can't be reached: ${why}`;
     await writeAll(client, bytesOfRawText(errorResponse({ severity: "FATAL", sqlState: "08006", message }))).catch(
-      () => {},
+      nullIfClosed,
     );
   }
 
@@ -107,7 +108,9 @@ export class SqlTunnels {
     const server = await Deno.connect({ transport: "unix", path: pathOf(this.#own) }).catch(() => null);
     if (!server) return null;
     LOG.info(`The local operator of node ${from} connects to this node's PostgreSQL`);
-    void this.#receive(server, Number(from), `sql-client-${session}`).then(() => server[Symbol.dispose]());
+    this.#scope.spawn(() =>
+      this.#receive(server, Number(from), `sql-client-${session}`).then(() => server[Symbol.dispose]())
+    );
     return this.#framesOf(server);
   }
 
@@ -143,7 +146,7 @@ export class SqlTunnels {
           if (rest.length < end) break;
           hasWritten ||= end > HEADER_BYTES;
           // If this side has closed, its last words are still on their way, and the other side closes after them.
-          await writeAll(connection, rest.subarray(HEADER_BYTES, end)).catch(() => {});
+          await writeAll(connection, rest.subarray(HEADER_BYTES, end)).catch(nullIfClosed);
           rest = rest.subarray(end);
         }
       }
