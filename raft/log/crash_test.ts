@@ -2,14 +2,16 @@ import { assert, assertEquals } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import {
   type AcknowledgedLog,
-  acknowledgedLogsOf,
+  appendStep,
   assertHolds,
   assertSame,
   assertSnapshotReads,
-  assertStillWritable,
+  compactStep,
   NEW_STORE_LOG,
+  resetStep,
   scriptStore,
-  storeScript,
+  snapshotStep,
+  type StoreStep,
 } from "../../tests/kits/raft/file/crash_script.ts";
 import {
   type CrashPlan,
@@ -17,10 +19,76 @@ import {
   type FileOperation,
   type MemoryFileSystem,
 } from "../../tests/kits/raft/file/memory_file_system.ts";
-import { rejection, storeEntries, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
+import {
+  rejection,
+  storeEntries,
+  storeEntry,
+  TEST_IDENTITY,
+  writeSnapshot,
+} from "../../tests/kits/raft/file/store_kit.ts";
 import { DiskFullError } from "../errors.ts";
-import type { StoredLog } from "../ports.ts";
+import type { Entry, RaftLogStore, StoredLog } from "../mod.ts";
 import { CorruptLogError, StorageFailedError } from "./format.ts";
+
+/** A short script with every kind of write to a store. */
+function storeScript(): StoreStep[] {
+  const zeros: Entry = { ...storeEntry(11, 2), data: new Uint8Array(2000) };
+  return [
+    appendStep([], 1, 0),
+    appendStep(storeEntries(1, 1, 1), 1, 0),
+    appendStep(storeEntries(2, 6, 1, 300), 1, 1),
+    appendStep([], 1, 4),
+    appendStep([], 1, 6),
+    appendStep(storeEntries(7, 10, 1, 200), 1, 6),
+    appendStep([], 2, 6, 0),
+    appendStep(storeEntries(8, 10, 2, 200), 2, 6),
+    appendStep([zeros], 2, 8),
+    appendStep([], 2, 9),
+    appendStep(storeEntries(12, 14, 2, 600), 2, 10),
+    appendStep(storeEntries(15, 15, 2, 20_000), 2, 11),
+    snapshotStep(9, 2),
+    compactStep(8, 2),
+    appendStep(storeEntries(16, 18, 2, 900), 2, 14),
+    appendStep([], 3, 14, 2),
+    appendStep(storeEntries(17, 19, 3, 900), 3, 15, 2),
+    appendStep([], 3, 17, 2),
+    snapshotStep(17, 3),
+    compactStep(17, 3),
+    appendStep(storeEntries(20, 22, 3, 1000), 3, 19, 2),
+    appendStep(storeEntries(21, 22, 4, 10), 4, 19, 3),
+    appendStep(storeEntries(23, 25, 4, 800), 4, 20, 3),
+    snapshotStep(40, 5),
+    resetStep(40, 5),
+    appendStep(storeEntries(41, 43, 5, 700), 5, 41, 3),
+    appendStep(storeEntries(44, 46, 5, 700), 5, 42, 3),
+    appendStep([], 5, 44, 3),
+    appendStep(storeEntries(47, 47, 5), 5, 46, 3),
+    snapshotStep(44, 5),
+    compactStep(43, 5),
+    appendStep(storeEntries(48, 49, 5, 500), 5, 47, 3),
+  ];
+}
+
+/** Returns the expected state after 0, 1, 2, … steps. */
+function acknowledgedLogsOf(steps: readonly StoreStep[]): AcknowledgedLog[] {
+  const truths = [NEW_STORE_LOG];
+  let truth = NEW_STORE_LOG;
+  for (const step of steps) {
+    truth = step.after(truth);
+    truths.push(truth);
+  }
+  return truths;
+}
+
+/** Appends to a recovered store. Returns the state that the store must have after another power loss. */
+async function assertStillWritable(store: RaftLogStore, stored: StoredLog): Promise<StoredLog> {
+  const last = stored.baseIndex + stored.entries.length;
+  const term = stored.hardState.term + 1;
+  const hardState = { term, votedFor: 9, commit: stored.hardState.commit };
+  const more = storeEntries(last + 1, last + 2, term, 100);
+  await store.append({ hardState, entries: more });
+  return { ...stored, hardState, entries: [...stored.entries, ...more] };
+}
 
 /** The disk just before one of its operations. */
 interface Moment {

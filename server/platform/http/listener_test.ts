@@ -2,16 +2,48 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { systemClock } from "../../../base/mod.ts";
 import {
   connect,
-  createEndlessBody,
   HOST,
   readAll,
-  receivedText,
   untilListener,
   withHttpListener,
   writeToListener,
 } from "../../../tests/kits/server/http/listener_kit.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { listenHttp1 } from "./listener.ts";
+
+async function receivedText(url: string, client: Deno.HttpClient): Promise<string> {
+  return await (await fetch(url, { client })).text();
+}
+
+/** An endless response body that counts the bytes read from it. */
+interface EndlessBody {
+  answer(): Response;
+  sentBytes(): number;
+  isCancelled(): boolean;
+}
+
+/** Creates an endless response body. */
+function createEndlessBody(): EndlessBody {
+  const chunk = new Uint8Array(65_536);
+  let sentBytes = 0;
+  let isCancelled = false;
+  return {
+    answer: () =>
+      new Response(
+        new ReadableStream({
+          pull(controller): void {
+            sentBytes += chunk.length;
+            controller.enqueue(chunk);
+          },
+          cancel(): void {
+            isCancelled = true;
+          },
+        }),
+      ),
+    sentBytes: () => sentBytes,
+    isCancelled: () => isCancelled,
+  };
+}
 
 const hello = (): Response => new Response("hello");
 

@@ -1,13 +1,51 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import * as v from "valibot";
 import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests/kits/server/api/api_kit.ts";
-import { FOREIGN_ROUTE_SAMPLES } from "../../../tests/kits/server/api/foreign_samples.ts";
 import { schemaViolations } from "../../../tests/kits/server/api/schema_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import { API } from "../../api.ts";
 import type { JsonSchema } from "./contract.ts";
 import { jsonSchemaOf } from "./openapi.ts";
 import { isMutatingRoute } from "./route.ts";
+
+/** A request for each route of Patroni and ramd, and its status on a node alone without PostgreSQL. */
+const FOREIGN_ROUTE_SAMPLES = [
+  ["GET /liveness", { status: 200 }],
+  ["GET /prometheus", { status: 200 }],
+  ["GET /patroni", { status: 200 }],
+  ["GET /cluster", { status: 200 }],
+  ["GET /history", { status: 200 }],
+  ["GET /api/v1/health", { status: 200 }],
+  ["GET /api/v1/cluster/status", { status: 200 }],
+  ["GET /api/v1/cluster/health", { status: 200 }],
+  ["GET /api/v1/nodes", { status: 200 }],
+  ["GET /api/v1/nodes/:id", { path: "/api/v1/nodes/1", status: 200 }],
+  ["GET /api/v1/maintenance/:id", { path: "/api/v1/maintenance/1", status: 200 }],
+  ["GET /api/v1/replication/sync", { status: 200 }],
+  ["GET /api/v1/security/status", { status: 200 }],
+  ["GET /api/v1/security/audit", { status: 200 }],
+  ["GET /readiness", { status: 503 }],
+  ["GET /standby-leader", { status: 503 }],
+  ["GET /config", { status: 409 }],
+  ["PATCH /config", { body: {}, status: 409 }],
+  ["PUT /config", { body: {}, status: 400 }],
+  ["POST /switchover", { body: { leader: "a" }, status: 412 }],
+  ["POST /failover", { body: { candidate: "a" }, status: 412 }],
+  ["POST /restart", { body: {}, status: 404 }],
+  ["POST /reload", { body: {}, status: 503 }],
+  ["POST /reinitialize", { body: {}, status: 404 }],
+  ["DELETE /restart", { status: 404 }],
+  ["DELETE /switchover", { status: 404 }],
+  ["POST /api/v1/promote/:id", { path: "/api/v1/promote/1", body: {}, status: 409 }],
+  ["POST /api/v1/demote/:id", { path: "/api/v1/demote/1", body: {}, status: 409 }],
+  ["POST /api/v1/failover", { body: {}, status: 409 }],
+  ["POST /api/v1/maintenance/:id", { path: "/api/v1/maintenance/1", body: { enabled: true }, status: 404 }],
+  ["POST /api/v1/replication/sync", { body: { mode: "on" }, status: 200 }],
+  ["POST /api/v1/config/reload", { body: {}, status: 409 }],
+  ["POST /api/v1/cluster/add-node", { body: { node_id: 1, address: "127.0.0.1", port: 8 }, status: 409 }],
+  ["POST /api/v1/cluster/remove-node", { body: { node_id: 9 }, status: 404 }],
+  ["POST /api/v1/bootstrap/primary", { body: {}, status: 409 }],
+] as const;
 
 const { routes: ROUTES } = await idleNode();
 

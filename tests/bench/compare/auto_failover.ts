@@ -2,8 +2,8 @@ import { join } from "node:path";
 import { freePort } from "../../kits/base/ports.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type WireResult } from "../../kits/postgres/mod.ts";
-import { makeServiceRoot, type PgService, startPgService } from "../../kits/postgres/service_kit.ts";
 import type { ComparedCluster } from "./round.ts";
+import { makeServiceRoot, type PgService, startPgService } from "./service.ts";
 
 const HOST = "127.0.0.1";
 const DATABASE = "pg_auto_failover";

@@ -1,9 +1,9 @@
 import { messageOf } from "../../../base/mod.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
-import { startPatroni } from "../../kits/patroni/mod.ts";
 import { startPgCluster } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 import { startAutoFailover } from "./auto_failover.ts";
+import { startPatroni } from "./patroni.ts";
 import type { ComparedCluster } from "./round.ts";
 
 /** A tool with its settings. */

@@ -2,7 +2,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import { present, sendSignal } from "../../../base/mod.ts";
 import { IMPATIENT, LEDGER_TABLE, type LedgerRow, startLedger } from "../../kits/postgres/mod.ts";
 import { postmasterIn } from "../../kits/postgres/processes.ts";
-import type { PgService } from "../../kits/postgres/service_kit.ts";
+import type { PgService } from "./service.ts";
 
 /** A PostgreSQL and its manager. */
 export interface ComparedNode extends Pick<PgService, "port" | "dataDir" | "restart" | "query"> {

@@ -1,4 +1,4 @@
-import { startEtcd } from "../../kits/patroni/mod.ts";
+import { startEtcd } from "../compare/etcd.ts";
 import type { LoadSystem } from "./load.ts";
 
 /** A pgraft or etcd cluster under measurement. */

@@ -19,7 +19,6 @@ export {
   tryTool,
   uniqueEngineName,
 } from "./engine.ts";
-export { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kubernetes.ts";
 export {
   assertNoRowLost,
   buildTestImage,

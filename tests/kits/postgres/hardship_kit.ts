@@ -5,7 +5,6 @@
  */
 import { present, sendSignal } from "../../../base/mod.ts";
 import { until } from "../nodes/mod.ts";
-import { CutProxy } from "../raft/http/proxy_kit.ts";
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import type { Ledger } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
@@ -75,32 +74,6 @@ export async function reportGap(ledger: Ledger, sinceMs: number, what: string): 
   ) => endMs);
   const gapMs = ends.reduce((longest, endMs, at) => Math.max(longest, endMs - (ends[at - 1] ?? sinceMs)), 0);
   await Deno.stdout.write(new TextEncoder().encode(`gap: ${what}: ${Math.round(gapMs)} ms\n`));
-}
-
-/** Proxies in front of the PostgreSQL ports that the members use. Clients go around them. */
-export class PortProxies implements AsyncDisposable {
-  readonly #byId = new Map<number, CutProxy>();
-
-  /** For the option `advertise` of a cluster. */
-  readonly advertise = (id: number, listen: string): string =>
-    this.#byId.getOrInsertComputed(id, () => new CutProxy(listen)).address;
-
-  /** Drops all packets between the members and one node's PostgreSQL. */
-  cut({ id }: PgNode): void {
-    this.#byId.get(id)?.toNode.cut();
-    this.#byId.get(id)?.fromNode.cut();
-  }
-
-  heal(): void {
-    for (const { toNode, fromNode } of this.#byId.values()) {
-      toNode.heal();
-      fromNode.heal();
-    }
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    for (const proxy of this.#byId.values()) await proxy[Symbol.asyncDispose]();
-  }
 }
 
 /** Defines a test of a cluster with the default timeouts, under write load. No acknowledged row may be lost. */

@@ -1,5 +1,4 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
-import { routedSql, startExampleCluster } from "../../kits/docs/example_cluster.ts";
 import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks, startProcess } from "../../kits/nodes/mod.ts";
@@ -7,6 +6,7 @@ import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { API_DOC_URL, type ApiExample, parseApiExamples } from "../../tools/docs/api_reference/markdown.ts";
 import { recordExamples } from "../../tools/docs/api_reference/record.ts";
+import { routedSql, startExampleCluster } from "./example_cluster.ts";
 
 const ignore = !canMakeNetworks();
 

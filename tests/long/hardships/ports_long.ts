@@ -5,7 +5,6 @@ import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
   freezeTitled,
-  PortProxies,
   reportGap,
   testUnderLoad,
   untilTrouble,
@@ -13,6 +12,7 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { PortProxies } from "./port_proxies.ts";
 
 function testWithProxies(name: string, run: (scenario: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
   Deno.test(name, async () => {

@@ -5,7 +5,6 @@ import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
   freezeTitled,
-  PortProxies,
   reportGap,
   testUnderLoad,
   untilFinding,
@@ -15,6 +14,7 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readersOf, routedTo } from "../../kits/postgres/router_kit.ts";
+import { PortProxies } from "./port_proxies.ts";
 
 /** A stall is a fault that lasts so long. */
 function stall(ms: number): Promise<void> {

@@ -1,14 +1,8 @@
 import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
-import {
-  buildTestImage,
-  containerTest,
-  type Kubernetes,
-  KUBERNETES_PROGRAMS,
-  startKubernetes,
-  TEST_IMAGE,
-} from "../../kits/containers/mod.ts";
+import { buildTestImage, containerTest, TEST_IMAGE } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kubernetes.ts";
 
 const STEP_TIMEOUT_MS = 180_000;
 const CANCELS = 12;

@@ -9,7 +9,7 @@ import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { reportGap, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, post, underLoad } from "../../kits/postgres/scenario_kit.ts";
-import type { KillOrder, Victim } from "../../kits/postgres/step_killer.ts";
+import type { KillOrder, Victim } from "./step_killer.ts";
 
 const VICTIMS: readonly Victim[] = ["the server", "the agent", "both"];
 
@@ -98,7 +98,7 @@ for (const [name, size, work] of WORKS) {
     Deno.test(`${victim} killed after each step of ${name}, on ${size}`, async () => {
       const file = await Deno.makeTempFile();
       await Deno.chmod(file, 0o666);
-      const killer = `${import.meta.resolve("../../kits/postgres/step_killer.ts")}?file=${file}`;
+      const killer = `${import.meta.resolve("./step_killer.ts")}?file=${file}`;
       const command = [Deno.execPath(), ...RUN_PGRAFT.toSpliced(1, 0, "--preload", killer)];
       const steps: string[] = [];
       await withPgCluster({ size, command, flags: { "log-level": "debug" } }, async (cluster) => {

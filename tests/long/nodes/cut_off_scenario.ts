@@ -5,7 +5,6 @@
  * @module
  */
 import { assert } from "@std/assert";
-import { checkHistories, type Fault, letRun } from "../../kits/nodes/histories.ts";
 import {
   type ClusterNode,
   type HostNetwork,
@@ -14,6 +13,7 @@ import {
   until,
   withCluster,
 } from "../../kits/nodes/mod.ts";
+import { checkHistories, type Fault, letRun } from "./histories.ts";
 
 const SIZE = 3;
 const OPERATIONS = 60;

@@ -1,6 +1,6 @@
 import { assert } from "@std/assert";
-import { checkHistories, type Fault, letRun } from "../../kits/nodes/histories.ts";
 import { withCluster } from "../../kits/nodes/mod.ts";
+import { checkHistories, type Fault, letRun } from "./histories.ts";
 
 const FAULTS: readonly Fault[] = [
   ["the leader is killed", async (cluster, histories) => {

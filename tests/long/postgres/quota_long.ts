@@ -5,8 +5,8 @@ import { symptomsOf } from "../../../server/health/findings.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
 import { checkLedger, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { Pods, startBusyClients } from "../../kits/postgres/quota_kit.ts";
 import { assertSound } from "../../kits/postgres/scenario_kit.ts";
+import { Pods, startBusyClients } from "./pods.ts";
 
 const CORES = 0.15;
 const BUSY_BACKENDS = 30;

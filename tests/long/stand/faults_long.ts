@@ -1,6 +1,6 @@
 import { assert } from "@std/assert";
 import { basename } from "node:path";
-import { FAULT_SCRIPTS, tryFaultScript } from "../../kits/nodes/stand_kit.ts";
+import { FAULT_SCRIPTS, tryFaultScript } from "./stand_process.ts";
 
 for (const file of Deno.readDirSync(FAULT_SCRIPTS)) {
   const name = basename(file.name, ".stand");

@@ -2,9 +2,9 @@ import { assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
-import { tryFaultScript } from "../../kits/nodes/stand_kit.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { copyTree, patchedFiles, STAND_BUGS } from "../../sim/planted/mod.ts";
+import { tryFaultScript } from "./stand_process.ts";
 
 const PROGRAM = ["deno.json", "deno.lock", "main.ts", "base", "cli", "pg", "raft", "server", "std_stand_ins"];
 /** Whether a bug shows may depend on timing. */

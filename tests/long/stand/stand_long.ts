@@ -4,9 +4,9 @@ import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
 import { runTool } from "../../kits/containers/mod.ts";
 import { canMakeNetworks, until } from "../../kits/nodes/mod.ts";
-import { startStandProcess, tryFaultScript } from "../../kits/nodes/stand_kit.ts";
 import { processesNaming } from "../../kits/postgres/mod.ts";
 import { openTerminal, TMUX_PROGRAM } from "../../kits/terminal/mod.ts";
+import { startStandProcess, tryFaultScript } from "./stand_process.ts";
 
 const NEEDS = "needs root, iproute2 and nftables";
 const WAIT_MS = 120_000;

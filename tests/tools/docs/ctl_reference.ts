@@ -1,4 +1,4 @@
-import { withCtlReference } from "../../kits/cli/reference_kit.ts";
+import { withCtlReference } from "./ctl_sections.ts";
 
 const page = new URL("../../../docs/reference/ctl.md", import.meta.url);
 await Deno.writeTextFile(page, withCtlReference(await Deno.readTextFile(page)));

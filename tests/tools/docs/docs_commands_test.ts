@@ -1,11 +1,11 @@
 import { assertEquals } from "@std/assert";
 import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
-import { withCtlReference } from "../../kits/cli/reference_kit.ts";
 import { findUnknownUsage } from "../../kits/cli/usage_kit.ts";
 import { docBlocks } from "../../kits/docs/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { parseApiExamples } from "./api_reference/markdown.ts";
+import { withCtlReference } from "./ctl_sections.ts";
 
 const find = (pattern: string): string[] => globSync(pattern, { cwd: REPOSITORY_ROOT });
 const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROOT, path));

@@ -3,7 +3,7 @@ import { Buffer } from "node:buffer";
 import type { FileSystem } from "../../../../raft/log/file_system.ts";
 import { createFileLogStore } from "../../../../raft/log/mod.ts";
 import type { Entry, HardState, LogBatch, RaftLogStore, StoredLog } from "../../../../raft/mod.ts";
-import { content, storeEntries, storeEntry, writeSnapshot } from "./store_kit.ts";
+import { content, writeSnapshot } from "./store_kit.ts";
 
 /** Small segments, so that a short script fills several. */
 export const SCRIPT_SEGMENT_BYTES = 8 * 1024;
@@ -78,60 +78,10 @@ export function resetStep(index: number, term: number): StoreStep {
   return { run: (store) => store.reset(index, term), after: (truth) => installed(truth, index) };
 }
 
-/** A short script with every kind of write to a store. */
-export function storeScript(): StoreStep[] {
-  const zeros: Entry = { ...storeEntry(11, 2), data: new Uint8Array(2000) };
-  return [
-    appendStep([], 1, 0),
-    appendStep(storeEntries(1, 1, 1), 1, 0),
-    appendStep(storeEntries(2, 6, 1, 300), 1, 1),
-    appendStep([], 1, 4),
-    appendStep([], 1, 6),
-    appendStep(storeEntries(7, 10, 1, 200), 1, 6),
-    appendStep([], 2, 6, 0),
-    appendStep(storeEntries(8, 10, 2, 200), 2, 6),
-    appendStep([zeros], 2, 8),
-    appendStep([], 2, 9),
-    appendStep(storeEntries(12, 14, 2, 600), 2, 10),
-    appendStep(storeEntries(15, 15, 2, 20_000), 2, 11),
-    snapshotStep(9, 2),
-    compactStep(8, 2),
-    appendStep(storeEntries(16, 18, 2, 900), 2, 14),
-    appendStep([], 3, 14, 2),
-    appendStep(storeEntries(17, 19, 3, 900), 3, 15, 2),
-    appendStep([], 3, 17, 2),
-    snapshotStep(17, 3),
-    compactStep(17, 3),
-    appendStep(storeEntries(20, 22, 3, 1000), 3, 19, 2),
-    appendStep(storeEntries(21, 22, 4, 10), 4, 19, 3),
-    appendStep(storeEntries(23, 25, 4, 800), 4, 20, 3),
-    snapshotStep(40, 5),
-    resetStep(40, 5),
-    appendStep(storeEntries(41, 43, 5, 700), 5, 41, 3),
-    appendStep(storeEntries(44, 46, 5, 700), 5, 42, 3),
-    appendStep([], 5, 44, 3),
-    appendStep(storeEntries(47, 47, 5), 5, 46, 3),
-    snapshotStep(44, 5),
-    compactStep(43, 5),
-    appendStep(storeEntries(48, 49, 5, 500), 5, 47, 3),
-  ];
-}
-
 /** Creates a file store with the script's segment size. */
 export function scriptStore(fileSystem: FileSystem, warn: (message: string) => void = () => {}): RaftLogStore {
   const segmentBytes = SCRIPT_SEGMENT_BYTES;
   return createFileLogStore("dir", { fileSystem, segmentBytes, warn });
-}
-
-/** Returns the expected state after 0, 1, 2, … steps. */
-export function acknowledgedLogsOf(steps: readonly StoreStep[]): AcknowledgedLog[] {
-  const truths = [NEW_STORE_LOG];
-  let truth = NEW_STORE_LOG;
-  for (const step of steps) {
-    truth = step.after(truth);
-    truths.push(truth);
-  }
-  return truths;
 }
 
 /** Describes how a recovered log differs from the expected state. Null if they match. */
@@ -175,16 +125,6 @@ export function assertHolds(stored: StoredLog, truths: readonly AcknowledgedLog[
     found.push(different);
   }
   throw new Error(`${where}: the log ${found.join("; or ")}`);
-}
-
-/** Appends to a recovered store. Returns the state that the store must have after another power loss. */
-export async function assertStillWritable(store: RaftLogStore, stored: StoredLog): Promise<StoredLog> {
-  const last = stored.baseIndex + stored.entries.length;
-  const term = stored.hardState.term + 1;
-  const hardState = { term, votedFor: 9, commit: stored.hardState.commit };
-  const more = storeEntries(last + 1, last + 2, term, 100);
-  await store.append({ hardState, entries: more });
-  return { ...stored, hardState, entries: [...stored.entries, ...more] };
 }
 
 /** Asserts that two recovered logs are equal. */

@@ -26,10 +26,6 @@ export async function withHttpListener(
   }
 }
 
-export async function receivedText(url: string, client: Deno.HttpClient): Promise<string> {
-  return await (await fetch(url, { client })).text();
-}
-
 export function connect({ address }: HttpListener): Promise<Deno.TcpConn> {
   return Deno.connect({ hostname: HOST, port: address.port });
 }
@@ -59,34 +55,4 @@ export async function untilListener(what: string, isSo: () => boolean): Promise<
     if (performance.now() > deadlineMs) throw new Error(`Never so: ${what}`);
     await new Promise((resolve) => setTimeout(resolve, 5));
   }
-}
-
-/** An endless response body that counts the bytes read from it. */
-export interface EndlessBody {
-  answer(): Response;
-  sentBytes(): number;
-  isCancelled(): boolean;
-}
-
-/** Creates an endless response body. */
-export function createEndlessBody(): EndlessBody {
-  const chunk = new Uint8Array(65_536);
-  let sentBytes = 0;
-  let isCancelled = false;
-  return {
-    answer: () =>
-      new Response(
-        new ReadableStream({
-          pull(controller): void {
-            sentBytes += chunk.length;
-            controller.enqueue(chunk);
-          },
-          cancel(): void {
-            isCancelled = true;
-          },
-        }),
-      ),
-    sentBytes: () => sentBytes,
-    isCancelled: () => isCancelled,
-  };
 }

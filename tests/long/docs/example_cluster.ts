@@ -1,5 +1,5 @@
-import type { DocMachine, DocNetwork } from "./machines.ts";
-import { docBlock } from "./mod.ts";
+import type { DocMachine, DocNetwork } from "../../kits/docs/machines.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 
 /** The machines of nodes 1 to 3. */
 export type ExampleMachines = readonly [DocMachine, DocMachine, DocMachine];

@@ -1,10 +1,15 @@
+/**
+ * Runs a real Patroni cluster with etcd on loopback. It needs Debian's `patroni`, `python3-etcd` and `etcd-server`.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import * as v from "valibot";
 import { present } from "../../../base/mod.ts";
-import { allocatePorts } from "../base/ports.ts";
-import { until } from "../nodes/mod.ts";
-import { makeServiceRoot, type PgService, startPgService } from "../postgres/service_kit.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { startEtcd } from "./etcd.ts";
+import { makeServiceRoot, type PgService, startPgService } from "./service.ts";
 
 /** Options for {@linkcode startPatroni}. */
 export interface PatroniOptions {

@@ -1,9 +1,9 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import { RUN_PGRAFT, until } from "../nodes/mod.ts";
-import type { PgCluster } from "./cluster.ts";
-import { connectToWritable } from "./ledger.ts";
-import { WireError } from "./wire.ts";
+import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
+import type { PgCluster } from "../../kits/postgres/cluster.ts";
+import { connectToWritable } from "../../kits/postgres/ledger.ts";
+import { WireError } from "../../kits/postgres/wire.ts";
 
 const IS_V1 = existsSync("/sys/fs/cgroup/cpu/cpu.cfs_quota_us");
 const PERIOD_US = 100_000;

@@ -1,6 +1,6 @@
 import { join } from "node:path";
-import { REPOSITORY_ROOT } from "../repository.ts";
-import { type ManagedProcess, startProcess } from "./process.ts";
+import { type ManagedProcess, startProcess } from "../../kits/nodes/process.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const STAND_MAIN = join(REPOSITORY_ROOT, "tests/stand/main.ts");
 

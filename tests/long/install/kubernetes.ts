@@ -2,10 +2,10 @@ import { randomInt } from "node:crypto";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
-import { until } from "../nodes/mod.ts";
-import { REPOSITORY_ROOT } from "../repository.ts";
+import { podman, runTool } from "../../kits/containers/engine.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { addressesOf, type EndpointSlice, serveDns, type Service } from "./cluster_dns.ts";
-import { podman, runTool } from "./engine.ts";
 
 /** What {@link startKubernetes} needs, for `containerTest`. */
 export const KUBERNETES_PROGRAMS = ["etcd", "kubelet", "kubectl", "helm", "containerd", "catatonit", "nft", "openssl"];

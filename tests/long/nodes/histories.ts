@@ -1,5 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
 import { present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
+import { createNodeClient, type NodeClient, type NodeClientResult } from "../../kits/nodes/client.ts";
+import type { ClusterNode, NodeCluster } from "../../kits/nodes/cluster.ts";
+import { logOf } from "../../kits/nodes/node_kit.ts";
+import { until } from "../../kits/nodes/until.ts";
 import {
   checkLinearizable,
   createKvModel,
@@ -10,10 +14,6 @@ import {
   type LogModelInput,
   type LogModelOutput,
 } from "../../sim/raft/mod.ts";
-import { createNodeClient, type NodeClient, type NodeClientResult } from "./client.ts";
-import type { ClusterNode, NodeCluster } from "./cluster.ts";
-import { logOf } from "./node_kit.ts";
-import { until } from "./until.ts";
 
 /** After this timeout, an operation's outcome is unknown. */
 const ANSWER_TIMEOUT_MS = 1000;

@@ -1,6 +1,6 @@
 import { join } from "node:path";
-import { allocatePorts } from "../base/ports.ts";
-import { type ManagedProcess, startProcess, until } from "../nodes/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
+import { type ManagedProcess, startProcess, until } from "../../kits/nodes/mod.ts";
 
 /** Three members of etcd. */
 export interface EtcdCluster extends AsyncDisposable {

@@ -6,7 +6,7 @@
  */
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { sendSignal } from "../../../base/mod.ts";
-import { pidsInDirectory } from "./processes.ts";
+import { pidsInDirectory } from "../../kits/postgres/processes.ts";
 
 export type Victim = "the server" | "the agent" | "both";
 

@@ -1,10 +1,10 @@
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { giveToNodes, type ManagedProcess, startProcess } from "../nodes/mod.ts";
-import { endAllIn } from "./cluster.ts";
-import { pidsInDirectory } from "./processes.ts";
-import { connectPostgres, type WireResult } from "./wire.ts";
+import { giveToNodes, type ManagedProcess, startProcess } from "../../kits/nodes/mod.ts";
+import { endAllIn } from "../../kits/postgres/cluster.ts";
+import { pidsInDirectory } from "../../kits/postgres/processes.ts";
+import { connectPostgres, type WireResult } from "../../kits/postgres/wire.ts";
 
 /** A PostgreSQL under another manager than pgraft. Disposal kills both. */
 export interface PgService extends AsyncDisposable {

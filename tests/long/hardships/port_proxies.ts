@@ -1,0 +1,28 @@
+import type { PgNode } from "../../kits/postgres/node.ts";
+import { CutProxy } from "../../kits/raft/http/proxy_kit.ts";
+
+/** Proxies in front of the PostgreSQL ports that the members use. Clients go around them. */
+export class PortProxies implements AsyncDisposable {
+  readonly #byId = new Map<number, CutProxy>();
+
+  /** For the option `advertise` of a cluster. */
+  readonly advertise = (id: number, listen: string): string =>
+    this.#byId.getOrInsertComputed(id, () => new CutProxy(listen)).address;
+
+  /** Drops all packets between the members and one node's PostgreSQL. */
+  cut({ id }: PgNode): void {
+    this.#byId.get(id)?.toNode.cut();
+    this.#byId.get(id)?.fromNode.cut();
+  }
+
+  heal(): void {
+    for (const { toNode, fromNode } of this.#byId.values()) {
+      toNode.heal();
+      fromNode.heal();
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const proxy of this.#byId.values()) await proxy[Symbol.asyncDispose]();
+  }
+}
