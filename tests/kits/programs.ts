@@ -21,8 +21,48 @@ export function pathOfProgram(name: string): string | null {
 
 /** The name of a test or step, which is skipped and says why if a program is missing. */
 export function needing(name: string, ...programs: readonly string[]): { name: string; ignore: boolean } {
-  const missing = programs.filter((program) => pathOfProgram(program) === null);
+  const missing = programs.filter((program) => !hasProgram(program));
   return missing.length === 0
     ? { name, ignore: false }
     : { name: `${name} (needs ${missing.join(", ")})`, ignore: true };
+}
+
+export function hasProgram(name: string): boolean {
+  return pathOfProgram(name) !== null;
+}
+
+/** Like {@linkcode pathOfProgram}, but throws if the program is not installed. */
+export function findProgram(name: string): string {
+  const path = pathOfProgram(name);
+  if (path === null) throw new Error(`There is no ${name}: install it`);
+  return path;
+}
+
+/** The limit for one program. Building an image takes longest. */
+const TOOL_TIMEOUT_MS = 20 * 60_000;
+
+/** How a program ended. */
+export interface ToolResult {
+  readonly code: number;
+  readonly stdout: string;
+  readonly stderr: string;
+}
+
+/** Runs a program that may fail. */
+export async function tryTool(
+  [program = "", ...args]: readonly string[],
+  options: Deno.CommandOptions = {},
+): Promise<ToolResult> {
+  const signal = AbortSignal.timeout(TOOL_TIMEOUT_MS);
+  const { code, stdout, stderr } = await new Deno.Command(program, { args, stdin: "null", signal, ...options })
+    .output();
+  const decoder = new TextDecoder();
+  return { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
+}
+
+/** Runs a program and returns its trimmed output. Throws with all its output if it fails. */
+export async function runTool(line: readonly string[], options?: Deno.CommandOptions): Promise<string> {
+  const { code, stdout, stderr } = await tryTool(line, options);
+  if (code === 0) return stdout.trim();
+  throw new Error(`${line.join(" ")} exited with ${code}:\n${stdout}${stderr}`);
 }

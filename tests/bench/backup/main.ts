@@ -7,7 +7,7 @@
 import { parseArgs } from "@std/cli";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
-import { isS3ServerInstalled } from "../../kits/s3/mod.ts";
+import { hasProgram } from "../../kits/programs.ts";
 import { runProgram } from "../../tools/programs.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { measureArchiving } from "./load.ts";
@@ -63,7 +63,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     await measureArchiving({ ...sizes, parts }, interrupted);
   }
   if (!parts.includes("requests")) return;
-  if (isS3ServerInstalled()) await measureRequests(interrupted);
+  if (hasProgram("minio")) await measureRequests(interrupted);
   else await printToTerminal("Left out: the requests to S3, because minio is not on PATH\n");
 }
 

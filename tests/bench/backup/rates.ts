@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import { every, removeIfThere, systemClock } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
+import { runAsNodeUser } from "../../kits/nodes/mod.ts";
 import {
   flagsOfNode,
   makeTestTarget,
@@ -10,16 +11,14 @@ import {
   untilBackups,
 } from "../../kits/postgres/backup_kit.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { type PgCluster, type PgNode, startPgCluster } from "../../kits/postgres/mod.ts";
 import {
   configurePgBackRest,
-  hasPgBackRest,
   type PgBackRest,
   REPLICATION_RULE,
-  runAsNodeUser,
   withRecoveredCopy,
 } from "../../kits/postgres/pgbackrest_kit.ts";
+import { findProgram, hasProgram } from "../../kits/programs.ts";
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { initializePgbench } from "../measure/pgbench.ts";
 import { printToTerminal } from "../measure/terminal.ts";
@@ -176,7 +175,7 @@ export async function measureBackupRates(
   await using target = await makeTestTarget();
   await using stack = new AsyncDisposableStack();
   stack.defer(() => endAllIn(target.root));
-  const other = await hasPgBackRest() ? await configurePgBackRest(target.root) : null;
+  const other = hasProgram("pgbackrest") ? await configurePgBackRest(target.root) : null;
   if (!other) await printToTerminal("Left out: pgbackrest is not on PATH\n");
   await using cluster = await startPgCluster({
     isHandWritten: true,

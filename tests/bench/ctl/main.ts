@@ -4,9 +4,9 @@
  * @module
  */
 import { join } from "node:path";
-import { runTool } from "../../kits/containers/mod.ts";
 import { ctlSocketOf } from "../../kits/postgres/live_ctl_kit.ts";
 import { startPgCluster } from "../../kits/postgres/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";

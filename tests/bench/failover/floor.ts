@@ -1,9 +1,8 @@
 import { join } from "node:path";
 import { parseLsn, pollUntil, present, sendSignal, systemClock } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { giveToNodes, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import {
   connectPostgres,
   IMPATIENT,
@@ -12,7 +11,7 @@ import {
   startLedger,
   type WireConnection,
 } from "../../kits/postgres/mod.ts";
-import { runAsNodeUser } from "../../kits/postgres/pgbackrest_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 import { longestWriteGap } from "../measure/write_probe.ts";
 
 const HOST = "127.0.0.1";

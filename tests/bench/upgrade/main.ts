@@ -36,7 +36,7 @@ async function bareUpgradeMs(cluster: PgCluster): Promise<number> {
       args,
       cwd,
       stdin: "null",
-      ...await ownerOf("postgres"),
+      ...ownerOf("postgres"),
     }).output();
     if (!success) {
       throw new Error(`${name} failed: ${new TextDecoder().decode(stdout)}${new TextDecoder().decode(stderr)}`);

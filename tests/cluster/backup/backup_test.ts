@@ -15,11 +15,11 @@ import {
   untilRestorable,
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { forgeObject, untilKeys } from "../../kits/postgres/forgery_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 import { CONTENT_QUERY, losesTheSite, makesIncrementalBackup } from "./steps.ts";
 
 async function rescuesATable(cluster: PgCluster): Promise<void> {

@@ -3,9 +3,10 @@ import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { findProgram, untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
 import type { PgTestScenario } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 /** What a server says whose upstream does not have the log that comes next. */
 const HOPELESS = "could not find record while";

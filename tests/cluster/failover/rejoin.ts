@@ -1,10 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { findBinaries } from "../../../pg/instance/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
-import { until } from "../../kits/nodes/mod.ts";
-import { killWithUnreplicatedWal, runAsOwner, startByHand, untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
+import { killWithUnreplicatedWal, startByHand, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 20;
@@ -52,7 +53,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const { cluster, before } = scenario;
       const [standby] = await cluster.standbys();
       assert(standby);
-      await runAsOwner(standby, "pg_ctl", ["promote", "--no-wait"]);
+      await runAsNodeUser(findProgram("pg_ctl"), "promote", "-D", standby.dataDir, "--no-wait");
       await untilLogged(standby, /Stopping PostgreSQL .*is the primary/);
       const after = await cluster.settled();
       assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);

@@ -3,7 +3,6 @@ import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import {
   authorityFileOf,
   checkLedger,
@@ -13,6 +12,7 @@ import {
   type PgNode,
   startLedger,
 } from "../../kits/postgres/mod.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 const FAILOVERS = 2;
 

@@ -4,7 +4,7 @@ import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { longTest } from "../../kits/long.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 const WITNESS = "--postgresql-managed false";
 const NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes";

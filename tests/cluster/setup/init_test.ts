@@ -6,7 +6,8 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { longTest } from "../../kits/long.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { findProgram, listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
+import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 /** The test starts the nodes itself. */
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
@@ -107,7 +108,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
     const { success } = await new Deno.Command(findProgram("initdb"), {
       args: ["-D", dataDir, "-A", "trust", "--no-sync"],
       cwd: "/",
-      ...await ownerOf("postgres"),
+      ...ownerOf("postgres"),
     }).output();
     assert(success);
     const before = await listing(dataDir);

@@ -3,7 +3,8 @@ import { join } from "node:path";
 import { findBinaries } from "../../../pg/instance/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { giveToNodes, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
-import { findProgram, listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
+import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 /** A node that can't be what it is asked to be: how it ends, and what it says. */
 async function startInVain(root: string, flags: Readonly<Record<string, string>>): Promise<string> {
@@ -92,7 +93,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
   await t.step("the data directory is of a newer PostgreSQL", () =>
     inDirectory(async (root) => {
       const dataDir = join(root, "pg");
-      const owner = await ownerOf("postgres");
+      const owner = ownerOf("postgres");
       await Deno.mkdir(join(dataDir, "global"), { recursive: true, mode: 0o700 });
       await Deno.writeTextFile(join(dataDir, "PG_VERSION"), "99\n");
       await Deno.writeFile(join(dataDir, "global", "pg_control"), new Uint8Array(8192));
@@ -106,7 +107,7 @@ Deno.test("serve says in a sentence what is wrong with PostgreSQL, before it cha
   await t.step("the data directory is another cluster's", () =>
     inDirectory(async (root) => {
       const dataDir = join(root, "pg");
-      const owner = await ownerOf("postgres");
+      const owner = ownerOf("postgres");
       await Deno.mkdir(dataDir, { mode: 0o700 });
       if (owner) await Deno.chown(dataDir, owner.uid, owner.gid);
       const { success } = await new Deno.Command(findProgram("initdb"), {

@@ -1,21 +1,15 @@
-import { assert } from "@std/assert";
+import { runTool, tryTool } from "../programs.ts";
 
 export const CAN_MOUNT: boolean = Deno.build.os === "linux" && Deno.uid() === 0;
-
-async function succeeds(command: string, ...args: string[]): Promise<boolean> {
-  return (await new Deno.Command(command, { args, stdout: "null", stderr: "null" }).output()).success;
-}
 
 /** Mounts a small disk, on which everybody may write. */
 export async function mountDisk(sizeMb: number): Promise<AsyncDisposable & { readonly path: string }> {
   const path = await Deno.makeTempDir({ prefix: "pgraft-disk-" });
-  const isMounted = await succeeds("mount", "-t", "tmpfs", "-o", `size=${sizeMb}m`, "tmpfs", path);
-  if (!isMounted) await Deno.remove(path);
-  assert(isMounted, "root can't mount a tmpfs here");
+  await runTool(["mount", "-t", "tmpfs", "-o", `size=${sizeMb}m`, "tmpfs", path]);
   return {
     path,
     async [Symbol.asyncDispose](): Promise<void> {
-      await succeeds("umount", path);
+      await tryTool(["umount", path]);
       await Deno.remove(path);
     },
   };

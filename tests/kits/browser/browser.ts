@@ -4,11 +4,9 @@
  * @module
  */
 import axe from "axe-core";
-import { existsSync } from "node:fs";
-import { join } from "node:path";
 import { type Browser as Chromium, type CDPSession, chromium, type Page } from "playwright-core";
-import { present } from "../../../base/mod.ts";
 import { until } from "../nodes/mod.ts";
+import { findProgram } from "../programs.ts";
 
 /** How long the browser may take for one step on a busy machine. */
 const TIMEOUT_MS = 120_000;
@@ -25,16 +23,6 @@ export interface ScreenOptions {
   readonly scheme: "light" | "dark";
 }
 
-function findChromium(): string | undefined {
-  return (Deno.env.get("PATH") ?? "").split(":").map((folder) => join(folder, "chromium")).find((path) =>
-    existsSync(path)
-  );
-}
-
-export function hasChromium(): boolean {
-  return findChromium() !== undefined;
-}
-
 /** Starts Chromium without a screen. */
 export async function startBrowser(): Promise<Browser> {
   await using stack = new AsyncDisposableStack();
@@ -43,7 +31,7 @@ export async function startBrowser(): Promise<Browser> {
   stack.defer(() => Deno.remove(home, { recursive: true }));
   const browser = stack.use(
     await chromium.launch({
-      executablePath: present(findChromium(), "chromium on the PATH"),
+      executablePath: findProgram("chromium"),
       args: FLAGS,
       env: { ...Deno.env.toObject(), HOME: home, TMPDIR: home, XDG_CONFIG_HOME: home, XDG_CACHE_HOME: home },
       timeout: TIMEOUT_MS,

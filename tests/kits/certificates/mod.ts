@@ -5,6 +5,7 @@
  */
 import { join } from "node:path";
 import { giveToNodes } from "../nodes/mod.ts";
+import { runTool } from "../programs.ts";
 
 /** A certificate and its key, as files. */
 export interface CertificateFiles {
@@ -35,11 +36,6 @@ export interface Authority {
 const CURVE = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1"];
 const DAY_MS = 86_400_000;
 
-async function openssl(words: readonly string[]): Promise<void> {
-  const { success, stderr } = await new Deno.Command("openssl", { args: [...words], stdin: "null" }).output();
-  if (!success) throw new Error(new TextDecoder().decode(stderr));
-}
-
 /** Formats a date for `openssl ca`. Unlike `-days`, a date is exact to the second. */
 function stamp(atMs: number): string {
   return new Date(atMs).toISOString().replace(/[-:T]|\.\d+/g, "");
@@ -56,8 +52,8 @@ export async function makeAuthority(directory: string, name = "authority", days 
   const at = (file: string): string => join(directory, file);
   const ca = at(`${name}.ca.pem`);
   const key = at(`${name}.ca.key`);
-  await openssl([
-    ...["req", "-x509", ...CURVE, "-nodes", "-days", String(days)],
+  await runTool([
+    ...["openssl", "req", "-x509", ...CURVE, "-nodes", "-days", String(days)],
     ...["-subj", `/CN=${name}`, "-keyout", key, "-out", ca],
   ]);
   await Deno.writeTextFile(at(`${name}.index`), "");
@@ -69,15 +65,15 @@ export async function makeAuthority(directory: string, name = "authority", days 
       const { lifeMs = DAY_MS, fromMs = -60_000 } = options;
       const files = { cert: at(`${subject}.pem`), key: at(`${subject}.key`) };
       const request = at(`${subject}.csr`);
-      await openssl([
-        ...["req", ...CURVE, "-nodes", "-subj", `/CN=${subject}`],
+      await runTool([
+        ...["openssl", "req", ...CURVE, "-nodes", "-subj", `/CN=${subject}`],
         ...["-keyout", files.key, "-out", request],
         ...(names === "" ? [] : ["-addext", `subjectAltName=${names}`]),
         ...(purposes ? ["-addext", `extendedKeyUsage=${purposes}`] : []),
       ]);
       const nowMs = Date.now();
-      await openssl([
-        ...["ca", "-batch", "-notext", "-config", at(`${name}.cnf`)],
+      await runTool([
+        ...["openssl", "ca", "-batch", "-notext", "-config", at(`${name}.cnf`)],
         ...["-startdate", stamp(Math.min(nowMs + fromMs, nowMs + lifeMs))],
         ...["-enddate", stamp(nowMs + lifeMs)],
         ...["-in", request, "-out", files.cert],

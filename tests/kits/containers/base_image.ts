@@ -1,5 +1,6 @@
 import { join } from "node:path";
-import { podman, runTool, tryTool } from "./engine.ts";
+import { runTool, tryTool } from "../programs.ts";
+import { podman } from "./engine.ts";
 
 const BASE_IMAGE = "localhost/pgraft-test-debian:13";
 /** The authorities that this machine trusts besides the usual ones, such as that of a package proxy. */

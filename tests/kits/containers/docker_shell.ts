@@ -1,8 +1,9 @@
 import { join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { until } from "../nodes/mod.ts";
+import { runTool } from "../programs.ts";
 import { REPOSITORY_ROOT } from "../repository.ts";
-import { ENGINE_ENVIRONMENT, runTool, uniqueEngineName } from "./engine.ts";
+import { uniqueEngineName } from "./engine.ts";
 import { TEST_IMAGE } from "./pgraft_image.ts";
 
 const DOCKER = `#!/bin/sh
@@ -38,7 +39,6 @@ export async function openDockerShell(variables: Readonly<Record<string, string>
   const socket = join(directory, "engine.sock");
   stack.use(new Deno.Command("podman", {
     args: ["system", "service", "--time=0", `unix://${socket}`],
-    env: ENGINE_ENVIRONMENT,
     stdout: "null",
     stderr: "null",
   }).spawn());

@@ -1,17 +1,12 @@
-import { existsSync } from "node:fs";
 import { join } from "node:path";
+import { hasProgram, runTool, tryTool } from "../programs.ts";
 
-/** The limit for one command. Building an image takes longest. */
-const COMMAND_TIMEOUT_MS = 20 * 60_000;
-
-/** The variables with which every call of Podman runs. */
-export const ENGINE_ENVIRONMENT: Readonly<Record<string, string>> = {
-  CONTAINERS_CONF: join(import.meta.dirname ?? ".", "containers.conf"),
-  // The OCI format has no HEALTHCHECK.
-  BUILDAH_FORMAT: "docker",
-  // Lookups of a killed container's name must not leave the machine.
-  AARDVARK_NO_PROXY: "1",
-};
+// Scripts call Podman too, so every child process gets these variables.
+Deno.env.set("CONTAINERS_CONF", join(import.meta.dirname ?? ".", "containers.conf"));
+// The OCI format has no HEALTHCHECK.
+Deno.env.set("BUILDAH_FORMAT", "docker");
+// Lookups of a killed container's name must not leave the machine.
+Deno.env.set("AARDVARK_NO_PROXY", "1");
 
 /**
  * Defines a test that needs containers. If the machine cannot run it, it is skipped and its title says why.
@@ -23,47 +18,11 @@ export function containerTest(
   programs: readonly string[],
   fn: (t: Deno.TestContext) => Promise<void>,
 ): void {
-  const folders = (Deno.env.get("PATH") ?? "").split(":");
-  const lacks = ["podman", "runc", "mmdebstrap", ...programs].filter((name) =>
-    !folders.some((folder) => existsSync(join(folder, name)))
-  );
+  const lacks = ["podman", "runc", "mmdebstrap", ...programs].filter((name) => !hasProgram(name));
   if (Deno.uid() !== 0) lacks.push("root");
   const ignore = lacks.length > 0;
   const name = ignore ? `${title} (needs ${lacks.join(", ")})` : title;
   Deno.test({ name, ignore, fn });
-}
-
-/** How a program ended. */
-export interface ToolResult {
-  readonly code: number;
-  readonly stdout: string;
-  readonly stderr: string;
-}
-
-/** Where and with which further variables a program runs. */
-export type ToolOptions = Pick<Deno.CommandOptions, "cwd" | "env">;
-
-/** Runs a program that may fail. */
-export async function tryTool(
-  [program = "", ...args]: readonly string[],
-  options: ToolOptions = {},
-): Promise<ToolResult> {
-  const { code, stdout, stderr } = await new Deno.Command(program, {
-    ...options,
-    args,
-    env: { ...ENGINE_ENVIRONMENT, ...options.env },
-    stdin: "null",
-    signal: AbortSignal.timeout(COMMAND_TIMEOUT_MS),
-  }).output();
-  const decoder = new TextDecoder();
-  return { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
-}
-
-/** Runs a program and returns its trimmed output. Throws with all its output if it fails. */
-export async function runTool(line: readonly string[], options: ToolOptions = {}): Promise<string> {
-  const { code, stdout, stderr } = await tryTool(line, options);
-  if (code === 0) return stdout.trim();
-  throw new Error(`${line.join(" ")} exited with ${code}:\n${stdout}${stderr}`);
 }
 
 /** Runs Podman and returns its trimmed output. Throws if it fails. */

@@ -3,28 +3,7 @@
  *
  * @module
  */
-export { ensureBaseImage } from "./base_image.ts";
-export { type DockerShell, openDockerShell } from "./docker_shell.ts";
-export {
-  containerNamed,
-  containerTest,
-  createEngineObject,
-  ENGINE_ENVIRONMENT,
-  podman,
-  runTool,
-  startContainer,
-  type TestContainer,
-  type ToolOptions,
-  type ToolResult,
-  tryTool,
-  uniqueEngineName,
-} from "./engine.ts";
-export {
-  assertNoRowLost,
-  buildTestImage,
-  queryWhenOpen,
-  startRoutedLedger,
-  TEST_IMAGE,
-  untilContainersServe,
-  untilInContainers,
-} from "./pgraft_image.ts";
+export * from "./base_image.ts";
+export * from "./docker_shell.ts";
+export * from "./engine.ts";
+export * from "./pgraft_image.ts";

@@ -9,9 +9,10 @@ import {
   startLedger,
   type WireAddress,
 } from "../postgres/mod.ts";
+import { runTool, tryTool } from "../programs.ts";
 import { REPOSITORY_ROOT } from "../repository.ts";
 import { ensureBaseImage } from "./base_image.ts";
-import { runTool, type TestContainer, tryTool } from "./engine.ts";
+import type { TestContainer } from "./engine.ts";
 
 /** The tag of the image that the tests build. Two checkouts on one machine need two. */
 export const TEST_IMAGE = Deno.env.get("TEST_IMAGE") ?? "localhost/pgraft-test:17";

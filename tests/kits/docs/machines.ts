@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../nodes/mod.ts";
+import { type ManagedProcess, PGRAFT_IN_SHELL, startProcess, until } from "../nodes/mod.ts";
 
 /**
  * A machine on which documented commands run unchanged. It has its own network, processes, `/etc`, `/var/lib`, `/run`
@@ -59,14 +59,13 @@ echo booted
 sleep infinity & wait`;
 
 async function boot(stack: AsyncDisposableStack, name: string): Promise<ManagedProcess> {
-  const words = [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`);
   const init = stack.use(startProcess({
     name,
     command: "unshare",
     args: [
       ...["--net", "--ipc", "--pid", "--mount-proc", "--kill-child"],
       ...["bash", "-ec", BOOT, "init", SYSTEMCTL],
-      `#!/bin/sh\nexec ${words.join(" ")} "$@"`,
+      `#!/bin/sh\nexec ${PGRAFT_IN_SHELL} "$@"`,
     ],
   }));
   await until(() => init.output().includes("booted") || null, {

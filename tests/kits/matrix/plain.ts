@@ -1,8 +1,7 @@
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
-import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { type Binaries, findBinaries, formatSettings } from "../../../pg/instance/mod.ts";
-import { giveToNodes, until } from "../nodes/mod.ts";
+import { giveToNodes, runAsNodeUser, until } from "../nodes/mod.ts";
 import { endAllIn } from "../postgres/cluster.ts";
 import { connectPostgres, type WireConnection } from "../postgres/mod.ts";
 import { MATRIX_PARAMETERS } from "./states.ts";
@@ -31,12 +30,7 @@ export class PlainServer implements AsyncDisposable {
   }
 
   async #run(program: string, ...args: string[]): Promise<void> {
-    const { success, stderr } = await new Deno.Command(join(this.binaries.dir, program), {
-      args: ["-D", join(this.#root, "pg"), ...args],
-      cwd: "/",
-      ...nodeAccount(),
-    }).output();
-    if (!success) throw new Error(`${program} failed: ${new TextDecoder().decode(stderr)}`);
+    await runAsNodeUser(join(this.binaries.dir, program), "-D", join(this.#root, "pg"), ...args);
   }
 
   connect(user: string): Promise<WireConnection> {

@@ -4,8 +4,8 @@ import { basename, dirname, join, resolve } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { LocalNode, nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
+import { tryTool } from "../programs.ts";
 import { createNodeClient, type NodeClient } from "./client.ts";
-import { diagnoseProcesses } from "./diagnose.ts";
 import { joinTokensIn } from "./init_kit.ts";
 import type { Host } from "./network.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
@@ -202,7 +202,7 @@ export async function startCluster(options: ClusterOptions = {}): Promise<NodeCl
     await cluster.ready(options.readyTimeoutMs);
     return cluster;
   } catch (error) {
-    const seen = await diagnoseProcesses(cluster.up()) + cluster.output();
+    const seen = [...await Promise.all(cluster.up().map(diagnose)), cluster.output()].join("\n");
     await cluster[Symbol.asyncDispose]();
     throw new Error(`The cluster did not start\n${seen}`, { cause: error });
   }
@@ -222,6 +222,14 @@ export async function withCluster<T>(options: ClusterOptions, run: (cluster: Nod
   } catch (error) {
     throw new Error(`It failed; the nodes wrote\n${cluster.output()}`, { cause: error });
   }
+}
+
+/** Says whether a node that seems stuck responds and, if not, the state and kernel wait channel of each thread. */
+async function diagnose({ id, client, process }: ClusterNode): Promise<string> {
+  const { status } = await client.request("GET", "/livez", undefined, { timeoutMs: PROBE_TIMEOUT_MS });
+  if (status !== 0) return `node ${id} answers ${status}`;
+  const script = `for at in /proc/${process().pid}/task/*; do cut -d" " -f2,3 $at/stat $at/wchan; done`;
+  return `node ${id} does not answer; its threads:\n${(await tryTool(["sh", "-c", script])).stdout}`;
 }
 
 function createCluster(nodes: ClusterNode[], root: string, options: ClusterOptions): NodeCluster {

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
-import { RUN_PGRAFT } from "./program.ts";
+import { PGRAFT_IN_SHELL } from "./program.ts";
 import { until } from "./until.ts";
 
 /** The directory and ports of a node that `pgraft init` sets up. */
@@ -57,8 +57,7 @@ export async function openInitShell(): Promise<InitShell> {
   const cleanup = new AsyncDisposableStack();
   cleanup.defer(() => Deno.remove(root, { recursive: true }));
   await Deno.chmod(root, 0o755);
-  const pgraft = [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`).join(" ");
-  for (const [name, program] of Object.entries({ pgraft, sudo: "" })) {
+  for (const [name, program] of Object.entries({ pgraft: PGRAFT_IN_SHELL, sudo: "" })) {
     await Deno.writeTextFile(join(root, name), `#!/bin/sh\nexec ${program} "$@"\n`, { mode: 0o755 });
   }
   const start = (script: string): ManagedProcess =>

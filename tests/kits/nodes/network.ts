@@ -1,4 +1,5 @@
 import { present } from "../../../base/mod.ts";
+import { hasProgram, runTool } from "../programs.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { until } from "./until.ts";
 
@@ -28,16 +29,7 @@ const TOOLS = ["ip", "nft", "nsenter", "unshare"];
 
 /** Returns whether tests can create networks. That requires Linux, root, iproute2 and nftables. */
 export function canMakeNetworks(): boolean {
-  if (Deno.build.os !== "linux" || Deno.uid() !== 0) return false;
-  return TOOLS.every((tool) =>
-    ["/usr/sbin", "/sbin", "/usr/bin", "/bin"].some((folder) => {
-      try {
-        return Deno.statSync(`${folder}/${tool}`).isFile;
-      } catch {
-        return false;
-      }
-    })
-  );
+  return Deno.uid() === 0 && TOOLS.every(hasProgram);
 }
 
 /**
@@ -127,9 +119,6 @@ async function untilApart(pid: number): Promise<void> {
   });
 }
 
-async function run(command = "", ...args: string[]): Promise<void> {
-  await using process = startProcess({ name: command, command, args });
-  const { success } = await process.ended;
-  if (success) return;
-  throw new Error(`${[command, ...args].join(" ")}: ${process.output()}`);
+async function run(...line: string[]): Promise<void> {
+  await runTool(line);
 }

@@ -53,23 +53,26 @@ const DEFAULT_OUTPUT_BYTES = 65_536;
  * @throws {Deno.errors.NotFound} When there is no such program.
  */
 export function startProcess(options: ProcessOptions): ManagedProcess {
-  const { name, command, args, env = {}, directory } = options;
+  const { name, command, args, env = {}, directory = Deno.cwd(), outputBytes = DEFAULT_OUTPUT_BYTES } = options;
   const child = new Deno.Command(command, {
     args: [...args],
     env: { ...userVariable(), ...env },
-    ...(directory === undefined ? {} : { cwd: directory }),
+    cwd: directory,
     stdin: "null",
     stdout: "piped",
     stderr: "piped",
   }).spawn();
-  const tail = createTail(options.outputBytes ?? DEFAULT_OUTPUT_BYTES);
+  let output = "";
+  async function drain(stream: ReadableStream<BufferSource>): Promise<void> {
+    for await (const text of stream.pipeThrough(new TextDecoderStream())) output = (output + text).slice(-outputBytes);
+  }
   let status: Deno.CommandStatus | null = null;
 
   async function end(): Promise<Deno.CommandStatus> {
     const [ended] = await Promise.all([
       child.status.then((value) => status = value),
-      drain(child.stdout, tail),
-      drain(child.stderr, tail),
+      drain(child.stdout),
+      drain(child.stderr),
     ]);
     return ended;
   }
@@ -98,44 +101,10 @@ export function startProcess(options: ProcessOptions): ManagedProcess {
     ended,
     status: () => status,
     signal,
-    output: tail.text,
+    output: () => output,
     kill,
     [Symbol.asyncDispose]: async () => {
       await kill();
     },
   };
-}
-
-/** The last bytes of a stream. */
-interface Tail {
-  add(chunk: Uint8Array): void;
-  text(): string;
-}
-
-function createTail(limitBytes: number): Tail {
-  const chunks: Uint8Array[] = [];
-  let sizeBytes = 0;
-  let droppedBytes = 0;
-  return {
-    add: (chunk) => {
-      chunks.push(chunk);
-      sizeBytes += chunk.length;
-      while (sizeBytes > limitBytes) {
-        const first = chunks.shift() ?? new Uint8Array();
-        const cut = Math.min(first.length, sizeBytes - limitBytes);
-        if (cut < first.length) chunks.unshift(first.subarray(cut));
-        sizeBytes -= cut;
-        droppedBytes += cut;
-      }
-    },
-    text: () => {
-      const decoder = new TextDecoder();
-      const text = chunks.map((chunk) => decoder.decode(chunk, { stream: true })).join("") + decoder.decode();
-      return droppedBytes === 0 ? text : `(${droppedBytes} bytes before it are not kept)\n${text}`;
-    },
-  };
-}
-
-async function drain(stream: ReadableStream<Uint8Array>, tail: Tail): Promise<void> {
-  for await (const chunk of stream) tail.add(chunk);
 }

@@ -12,3 +12,10 @@ export const RUN_PGRAFT: readonly string[] = [
   ...["run", "-A", V8_FLAGS],
   ...BUNDLE === undefined ? [join(REPOSITORY_ROOT, "main.ts")] : ["--no-config", "--unstable-no-legacy-abort", BUNDLE],
 ];
+
+export function quoteForShell(words: readonly string[]): string {
+  return words.map((word) => `'${word.replaceAll("'", "'\\''")}'`).join(" ");
+}
+
+/** The command that runs pgraft in a script. */
+export const PGRAFT_IN_SHELL: string = quoteForShell([Deno.execPath(), ...RUN_PGRAFT]);

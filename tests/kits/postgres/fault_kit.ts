@@ -1,6 +1,7 @@
 import { join } from "node:path";
-import { until } from "../nodes/mod.ts";
-import { pathOfProgram } from "../programs.ts";
+import { findAccount } from "../../../base/mod.ts";
+import { runAsNodeUser, until } from "../nodes/mod.ts";
+import { findProgram } from "../programs.ts";
 import type { PgNode } from "./node.ts";
 import type { FaultUnderLoad } from "./scenario_kit.ts";
 
@@ -22,40 +23,18 @@ export async function killWithUnreplicatedWal(
   for (const standby of standbys) standby.restart();
 }
 
-/** Runs one of PostgreSQL's programs as the owner of a node's data directory. */
-export async function runAsOwner({ dataDir }: PgNode, program: string, words: readonly string[]): Promise<void> {
-  const { uid, gid } = await Deno.stat(dataDir);
-  const { success, stdout, stderr } = await new Deno.Command(findProgram(program), {
-    args: ["-D", dataDir, ...words],
-    cwd: "/",
-    stdin: "null",
-    ...Deno.uid() === 0 ? { uid: uid ?? 0, gid: gid ?? 0 } : {},
-  }).output();
-  if (success) return;
-  const decoder = new TextDecoder();
-  throw new Error(`${program} failed: ${decoder.decode(stdout)}${decoder.decode(stderr)}`);
-}
-
 /** Starts a dead node's server as an operator would; returns its socket's directory. */
-export async function startByHand(node: PgNode): Promise<string> {
-  const { dataDir, port } = node;
+export async function startByHand({ dataDir, port }: PgNode): Promise<string> {
   // PostgreSQL ignores a stale lock file only if its PID is free, but a zombie may still hold the PID.
   await Deno.remove(`${dataDir}/postmaster.pid`);
   const log = `${dataDir}/by_hand.log`;
   const options = `-p ${port} -h 127.0.0.1 -k ${dataDir}`;
   try {
-    await runAsOwner(node, "pg_ctl", ["start", "-o", options, "-l", log]);
+    await runAsNodeUser(findProgram("pg_ctl"), "start", "-D", dataDir, "-o", options, "-l", log);
   } catch (cause) {
     throw new Error(await Deno.readTextFile(log), { cause });
   }
   return dataDir;
-}
-
-/** Finds one of PostgreSQL's programs. */
-export function findProgram(name: string): string {
-  const path = pathOfProgram(name);
-  if (path === null) throw new Error(`There is no ${name}: install PostgreSQL`);
-  return path;
 }
 
 /** Waits until an agent's output since its last start matches a pattern. */
@@ -64,11 +43,9 @@ export async function untilLogged(node: PgNode, pattern: RegExp): Promise<void> 
 }
 
 /** Returns a user's uid and gid. Null if the user does not exist or this process is not root. */
-export async function ownerOf(name: string): Promise<{ uid: number; gid: number } | null> {
-  if (Deno.uid() !== 0) return null;
-  const text = await Deno.readTextFile("/etc/passwd");
-  const fields = text.split("\n").map((line) => line.split(":")).find(([first]) => first === name);
-  return fields ? { uid: Number(fields[2]), gid: Number(fields[3]) } : null;
+export function ownerOf(name: string): { uid: number; gid: number } | null {
+  const account = Deno.uid() === 0 ? findAccount(name) : null;
+  return account && { uid: account.uid, gid: account.gid };
 }
 
 /** Lists a directory recursively, with modification times. */

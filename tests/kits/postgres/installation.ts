@@ -2,6 +2,7 @@ import { dirname, join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
 import { writeExtensionFiles } from "../../../server/sql/extension.ts";
+import { tryTool } from "../programs.ts";
 
 export interface InstallationOptions {
   /**
@@ -94,9 +95,7 @@ async function layoutOf(bin: string): Promise<{ share: string; libraries: string
   const lib = join(bin, "../lib");
   const pgConfig = join(bin, "pg_config");
   if (await pathExists(pgConfig)) {
-    const args = ["--sharedir", "--pkglibdir"];
-    const { stdout } = await new Deno.Command(pgConfig, { args }).output();
-    const [share, modules] = new TextDecoder().decode(stdout).split("\n");
+    const [share, modules] = (await tryTool([pgConfig, "--sharedir", "--pkglibdir"])).stdout.split("\n");
     if (share && modules) {
       return { share, libraries: modules.startsWith(`${lib}/`) ? lib : modules };
     }

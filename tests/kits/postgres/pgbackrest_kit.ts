@@ -1,11 +1,9 @@
-import { assert } from "@std/assert";
 import { join } from "node:path";
-import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts } from "../base/ports.ts";
-import { giveToNodes, until } from "../nodes/mod.ts";
+import { giveToNodes, runAsNodeUser, until } from "../nodes/mod.ts";
+import { findProgram } from "../programs.ts";
 import { BACKUP_WAIT_MS } from "./backup_kit.ts";
 import { endAllIn } from "./cluster.ts";
-import { findProgram } from "./fault_kit.ts";
 import type { PgNode } from "./node.ts";
 import { connectPostgres, type WireConnection } from "./wire.ts";
 
@@ -20,25 +18,6 @@ export interface PgBackRest {
   run(...words: string[]): Promise<string>;
   /** Runs a command that connects to a server. */
   runOn(node: PgNode, ...words: string[]): Promise<string>;
-}
-
-/** Runs a program as the nodes' user, and returns its output. Throws if it fails. */
-export async function runAsNodeUser(program: string, ...args: string[]): Promise<string> {
-  const user = nodeAccount();
-  const { success, stdout, stderr } = await new Deno.Command(program, {
-    args,
-    cwd: "/",
-    stdin: "null",
-    ...user && { uid: user.uid, gid: user.gid },
-  }).output();
-  const text = await new Blob([stdout, stderr]).text();
-  assert(success, `${program} ${args.join(" ")}: ${text}`);
-  return text;
-}
-
-/** Whether pgBackRest is on PATH. */
-export function hasPgBackRest(): Promise<boolean> {
-  return runAsNodeUser("pgbackrest", "version").then(() => true, () => false);
 }
 
 /** Configures a repository in the folder `repo` of a directory. */

@@ -1,5 +1,5 @@
 import { until } from "../nodes/mod.ts";
-import { findProgram } from "./fault_kit.ts";
+import { findProgram, runTool } from "../programs.ts";
 import type { PgNode } from "./node.ts";
 import { connectPostgres, TEST_PASSWORD, type WireAddress, WireError } from "./wire.ts";
 
@@ -115,18 +115,10 @@ export function startRoutingProbes(places: readonly WireAddress[], size: number)
 }
 
 /** Runs a PostgreSQL client program and returns its stdout. */
-export async function runClient(
+export function runClient(
   program: string,
   words: readonly string[],
-  env: Readonly<Record<string, string>> = {},
+  env: Record<string, string> = {},
 ): Promise<string> {
-  const { success, stdout, stderr } = await new Deno.Command(findProgram(program), {
-    args: [...words],
-    env: { PGPASSWORD: TEST_PASSWORD, ...env },
-    stdin: "null",
-  }).output();
-  const decoder = new TextDecoder();
-  const text = decoder.decode(stdout);
-  if (success) return text.trim();
-  throw new Error(`${program} failed: ${decoder.decode(stderr)}`);
+  return runTool([findProgram(program), ...words], { env: { PGPASSWORD: TEST_PASSWORD, ...env } });
 }

@@ -132,7 +132,7 @@ commit;
   const { readWrite } = cluster.node(2).router;
   const place = `host=127.0.0.1 port=${readWrite} user=app dbname=postgres channel_binding=require`;
   const words = ["-n", "-M", "prepared", "-c", "6", "-T", "7200", "-R", "100", "-D", "turn=0", "-f", script, place];
-  const running = runClient("pgbench", words, { PGPASSWORD: TEST_PASSWORD }).catch(String);
+  const running = runClient("pgbench", words).catch(String);
   const value = async (sql: string): Promise<unknown> =>
     (await (await cluster.settled()).primary.query(sql)).rows[0]?.[0];
   await until(async () => await value("select count(distinct client) from steps") === "6" || null, {

@@ -4,4 +4,4 @@
  * @module
  */
 export type { S3Fault } from "./proxy.ts";
-export { isS3ServerInstalled, type S3Server, startS3Server } from "./server.ts";
+export { type S3Server, startS3Server } from "./server.ts";

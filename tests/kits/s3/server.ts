@@ -1,8 +1,8 @@
-import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { type S3Credentials, signAwsRequest, xmlTexts } from "../../../server/backup/s3_target.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { until } from "../nodes/mod.ts";
+import { findProgram } from "../programs.ts";
 import { type S3Proxy, startS3Proxy } from "./proxy.ts";
 
 const START_TIMEOUT_MS = 180_000;
@@ -23,60 +23,46 @@ export interface S3Server extends S3Proxy, S3Credentials {
   request(method: string, path: string, headers?: Record<string, string>, text?: string): Promise<Response>;
 }
 
-function findMinio(): string | undefined {
-  return (Deno.env.get("PATH") ?? "").split(":").map((folder) => join(folder, "minio")).find((path) =>
-    existsSync(path)
-  );
-}
-
-/** Tells whether `minio` is on the PATH. conda-forge has it as `minio-server`. */
-export function isS3ServerInstalled(): boolean {
-  return findMinio() !== undefined;
-}
-
-/** Makes a bucket, or posts a form to the token service. */
-async function administer(url: URL, root: S3Credentials, form: Record<string, string> | null): Promise<string> {
-  using client = Deno.createHttpClient({});
-  const method = form ? "POST" : "PUT";
-  const body = form && new TextEncoder().encode(`${new URLSearchParams(form)}`);
-  const headers = await signAwsRequest({
-    method,
-    url,
-    body,
-    region: REGION,
-    service: form ? "sts" : "s3",
-    headers: form ? { "content-type": "application/x-www-form-urlencoded" } : {},
-  }, root);
-  const response = await fetch(url, { method, headers, body, client });
-  const text = await response.text();
-  if (response.ok || text.includes("BucketAlreadyOwnedByYou")) return text;
-  throw new Error(text);
-}
-
+/** Sends a signed request. */
 async function send(
   url: URL,
   root: S3Credentials,
   method: string,
-  more: Record<string, string>,
+  more: Record<string, string> = {},
   text?: string,
+  service: "s3" | "sts" = "s3",
 ): Promise<Response> {
   using client = Deno.createHttpClient({});
   const body = text === undefined ? null : new TextEncoder().encode(text);
-  const headers = await signAwsRequest({ method, url, body, region: REGION, service: "s3", headers: more }, root);
+  const headers = await signAwsRequest({ method, url, body, region: REGION, service, headers: more }, root);
   const response = await fetch(url, { method, headers, body, client });
   return new Response(await response.text() || null, response);
 }
 
+/** Repeats a request until MinIO has started far enough to accept it. Returns the response's text. */
+function untilAccepted(what: string, request: () => Promise<Response>): Promise<string> {
+  return until(async () => {
+    const response = await request();
+    const text = await response.text();
+    if (response.ok || text.includes("BucketAlreadyOwnedByYou")) return text;
+    throw new Error(text);
+  }, { what, timeoutMs: START_TIMEOUT_MS });
+}
+
 async function assumeRole(endpoint: string, root: S3Credentials, actions: readonly string[]): Promise<S3Credentials> {
-  const xml = await until(() =>
-    administer(new URL(endpoint), root, {
-      Action: "AssumeRole",
-      Version: "2011-06-15",
-      Policy: JSON.stringify({
-        Version: "2012-10-17",
-        Statement: [{ Effect: "Allow", Action: actions, Resource: ["arn:aws:s3:::*"] }],
-      }),
-    }), { what: "MinIO gives out credentials", timeoutMs: START_TIMEOUT_MS });
+  const form = new URLSearchParams({
+    Action: "AssumeRole",
+    Version: "2011-06-15",
+    Policy: JSON.stringify({
+      Version: "2012-10-17",
+      Statement: [{ Effect: "Allow", Action: actions, Resource: ["arn:aws:s3:::*"] }],
+    }),
+  });
+  const headers = { "content-type": "application/x-www-form-urlencoded" };
+  const xml = await untilAccepted(
+    "MinIO gives out credentials",
+    () => send(new URL(endpoint), root, "POST", headers, `${form}`, "sts"),
+  );
   return {
     accessKeyId: xmlTexts(xml, "AccessKeyId").join(),
     secretAccessKey: xmlTexts(xml, "SecretAccessKey").join(),
@@ -84,14 +70,14 @@ async function assumeRole(endpoint: string, root: S3Credentials, actions: readon
   };
 }
 
-/** Starts MinIO and its proxy on loopback. */
+/** Starts MinIO and its proxy on loopback. conda-forge has `minio` as `minio-server`. */
 export async function startS3Server(): Promise<S3Server> {
   await using stack = new AsyncDisposableStack();
   const home = await Deno.makeTempDir({ prefix: "pgraft-s3-" });
   stack.defer(() => Deno.remove(home, { recursive: true }));
   const [port = 0, proxyPort = 0] = allocatePorts(2);
   const root = { accessKeyId: "pgraft-test", secretAccessKey: crypto.randomUUID(), sessionToken: null };
-  const child = stack.use(new Deno.Command(findMinio() ?? "minio", {
+  const child = stack.use(new Deno.Command(findProgram("minio"), {
     args: ["server", "--quiet", `--address=127.0.0.1:${port}`, join(home, "data")],
     clearEnv: true,
     env: {
@@ -113,10 +99,7 @@ export async function startS3Server(): Promise<S3Server> {
   stack.defer(() => child.kill("SIGKILL"));
   const { setFault, requests } = stack.use(startS3Proxy(proxyPort, port));
   const directEndpoint = `http://127.0.0.1:${port}`;
-  await until(() => administer(new URL(BUCKET, directEndpoint), root, null), {
-    what: "MinIO makes a bucket",
-    timeoutMs: START_TIMEOUT_MS,
-  });
+  await untilAccepted("MinIO makes a bucket", () => send(new URL(BUCKET, directEndpoint), root, "PUT"));
   const owned = stack.move();
   return {
     ...root,

@@ -5,8 +5,8 @@
  */
 import { assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { runTool } from "../containers/mod.ts";
-import { RUN_PGRAFT, until } from "../nodes/mod.ts";
+import { PGRAFT_IN_SHELL, until } from "../nodes/mod.ts";
+import { runTool } from "../programs.ts";
 import { REPOSITORY_ROOT } from "../repository.ts";
 
 /** The program that a test with a terminal needs. */
@@ -40,7 +40,7 @@ export async function openTerminal(
       cwd: REPOSITORY_ROOT,
       env: { TMPDIR: directory, SHELL: "/bin/sh", ...env },
     });
-  const define = `pgraft() { ${[Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`).join(" ")} "$@"; }`;
+  const define = `pgraft() { ${PGRAFT_IN_SHELL} "$@"; }`;
   await tmux(
     "new-session",
     "-d",

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { listNames, numbersBetween, pathExists, present, removeIfThere } from "../../../base/mod.ts";
 import { parseWalHistory, timelineOfSegment } from "../../../pg/archive/mod.ts";
 import { historyFileName, segmentOfName, walSegmentName } from "../../../pg/instance/mod.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   finishSegments,
@@ -13,7 +13,6 @@ import {
   untilRestorable,
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import {
   commandLineOf,
   type Ledger,
@@ -23,14 +22,9 @@ import {
   type WireConnection,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
-import {
-  configurePgBackRest,
-  hasPgBackRest,
-  REPLICATION_RULE,
-  runAsNodeUser,
-  withRecoveredCopy,
-} from "../../kits/postgres/pgbackrest_kit.ts";
+import { configurePgBackRest, REPLICATION_RULE, withRecoveredCopy } from "../../kits/postgres/pgbackrest_kit.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram, hasProgram } from "../../kits/programs.ts";
 
 const SEGMENT_BYTES = 16 * 1024 ** 2;
 const ROWS = 5;
@@ -46,7 +40,7 @@ const MODES = {
 const RELEASE_SLOTS = `
 select pg_replication_slot_advance(slot_name, pg_last_wal_replay_lsn()) from pg_replication_slots
 where slot_name ~ '^pgraft_[0-9]+$' and not active and restart_lsn < pg_last_wal_replay_lsn()`;
-const HAS_PGBACKREST = await hasPgBackRest();
+const HAS_PGBACKREST = hasProgram("pgbackrest");
 
 interface Scene {
   readonly cluster: PgCluster;

@@ -14,9 +14,9 @@ import {
   untilRestorable,
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 /** Twenty have each fault with the target there and with it blocked. Each takes some seconds. */
 const FAILOVERS = Number(Deno.env.get("FAILOVERS") ?? 20);

@@ -4,7 +4,7 @@ import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, type TestTarget } from "../../kits/postgres/backup_kit.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 /** Runs a script as a user who has the target, the key and PostgreSQL, and no node. */
 export async function runWithoutNode(target: TestTarget, script: string, code = 0): Promise<string> {

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { runTool } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("the README's first command shows a failover", async () => {

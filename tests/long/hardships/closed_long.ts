@@ -3,10 +3,10 @@ import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 /** Runs a statement over the local socket, as pgraft's OS user. Returns whether it succeeded. */
 async function runLocally({ agent, port }: PgNode, role: string, sql: string): Promise<boolean> {

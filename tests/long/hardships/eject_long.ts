@@ -8,11 +8,11 @@ import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks, giveToNodes, startProcess, until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { askAsClient, assertRefused, ejectAndStart, runScript, startCommandIn } from "../../kits/postgres/eject_kit.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, freezeTitled, LONG_STATEMENT_MS, valueOn, writeWal } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, processesNaming, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 const ROWS = "select count(*) from ledger";
 const INSERT = "insert into ledger select 1, generate_series(1, 100)";

@@ -4,11 +4,12 @@ import { present } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
-import { findProgram, untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 async function pgCtl({ dataDir }: PgNode, ...args: string[]): Promise<void> {
   const options = { args: ["-D", dataDir, "-l", "/dev/null", ...args], cwd: "/", ...nodeAccount() };

@@ -3,8 +3,8 @@ import { join } from "node:path";
 import { BUNDLE_FLAGS } from "../../../base/mod.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { stageText, stagingFolder } from "../../../deploy/packaging/tools.ts";
-import { runTool, tryTool } from "../../kits/containers/mod.ts";
 import { imitateRuntime } from "../../kits/nodes/mod.ts";
+import { runTool, tryTool } from "../../kits/programs.ts";
 
 /** Writes a script that behaves as a binary would: it takes none of Deno's arguments. */
 async function imitateBinary(folder: string, build: Partial<typeof Deno.build>): Promise<string> {

@@ -1,7 +1,6 @@
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { loadAll } from "js-yaml";
-import { runTool } from "../../kits/containers/mod.ts";
-import { needing } from "../../kits/programs.ts";
+import { needing, runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { MANIFEST_FILE, renderManifest } from "../../tools/docs/manifest.ts";
 

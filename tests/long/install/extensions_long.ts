@@ -9,7 +9,6 @@ import {
   createEngineObject,
   podman,
   queryWhenOpen,
-  runTool,
   startContainer,
   TEST_IMAGE,
   type TestContainer,
@@ -17,6 +16,7 @@ import {
 } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { connectPostgres, type WireAddress } from "../../kits/postgres/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 
 const IMAGE = `${TEST_IMAGE}-pgvector`;
 const SECRET = "only-for-this-test-0123456789abcdef";

@@ -9,10 +9,10 @@ import {
   startContainer,
   TEST_IMAGE,
   type TestContainer,
-  tryTool,
   untilContainersServe,
   untilInContainers,
 } from "../../kits/containers/mod.ts";
+import { tryTool } from "../../kits/programs.ts";
 
 const HOME = "/var/lib/postgresql";
 const LOGIN = ["--env=POSTGRES_USER=shop", "--env=POSTGRES_PASSWORD=s3cret"];

@@ -2,8 +2,9 @@ import { randomInt } from "node:crypto";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
-import { podman, runTool } from "../../kits/containers/engine.ts";
+import { podman } from "../../kits/containers/engine.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { addressesOf, type EndpointSlice, serveDns, type Service } from "./cluster_dns.ts";
 

@@ -1,14 +1,9 @@
 import { assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { VERSION } from "../../../cli/mod.ts";
-import {
-  containerTest,
-  ensureBaseImage,
-  runTool,
-  startContainer,
-  type TestContainer,
-} from "../../kits/containers/mod.ts";
+import { containerTest, ensureBaseImage, startContainer, type TestContainer } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 
 const PACKED = `file:dist/pgraft-${VERSION}.tgz`;

@@ -1,4 +1,4 @@
-import { runTool } from "../../kits/containers/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 /** A temporary folder for packages. Disposal removes it. */

@@ -1,9 +1,10 @@
 import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { writeAll } from "../../../base/mod.ts";
-import { containerTest, type TestContainer, tryTool } from "../../kits/containers/mod.ts";
+import { containerTest, type TestContainer } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type Ledger, LEDGER_TABLE, startLedger } from "../../kits/postgres/mod.ts";
+import { tryTool } from "../../kits/programs.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 import {
   DEBIAN_LAYOUT,

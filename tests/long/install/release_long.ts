@@ -1,7 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { VERSION } from "../../../cli/mod.ts";
-import { containerTest, runTool } from "../../kits/containers/mod.ts";
+import { containerTest } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
 
 containerTest(

@@ -1,7 +1,8 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { createHash } from "node:crypto";
 import { createS3Store, type S3Credentials, type S3StoreOptions } from "../../../server/backup/s3_target.ts";
-import { isS3ServerInstalled, type S3Server, startS3Server } from "../../kits/s3/mod.ts";
+import { hasProgram } from "../../kits/programs.ts";
+import { type S3Server, startS3Server } from "../../kits/s3/mod.ts";
 import { assertStored, checkStoreContract, createPatientClock, randomObject } from "../../kits/server/store/mod.ts";
 
 type Changes = Partial<S3StoreOptions & S3Credentials>;
@@ -129,7 +130,7 @@ async function checkStorage(t: Deno.TestContext, server: S3Server): Promise<void
   });
 }
 
-const ignore = !isS3ServerInstalled();
+const ignore = !hasProgram("minio");
 
 Deno.test(`a bucket of a real S3 server is a backup target${ignore ? " (needs minio)" : ""}`, { ignore }, async (t) => {
   await using server = await startS3Server();

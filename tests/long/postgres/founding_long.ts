@@ -103,7 +103,7 @@ Deno.test({
     const root = await Deno.makeTempDir({ prefix: "pgraft-user-" });
     try {
       await Deno.chmod(root, 0o755);
-      const owner = await ownerOf("postgres") ?? await ownerOf("nobody");
+      const owner = ownerOf("postgres") ?? ownerOf("nobody");
       assert(owner);
       const words = await packed(root);
       const cache = join(root, "cache");

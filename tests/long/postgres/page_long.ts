@@ -7,7 +7,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import { accessibilityFaults, type BrowserTab, hasChromium, startBrowser } from "../../kits/browser/browser.ts";
+import { accessibilityFaults, type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
 import {
   closeDialog,
   LAPTOP,
@@ -22,6 +22,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget, type TestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { hasProgram } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const PICTURES = join(REPOSITORY_ROOT, "dist", "page");
@@ -213,7 +214,7 @@ async function walkThrough(t: Deno.TestContext, scene: Scene): Promise<void> {
 
 Deno.test({
   name: "the first screen says what is wrong and what helps:",
-  ignore: !hasChromium() || Deno.uid() !== 0,
+  ignore: !hasProgram("chromium") || Deno.uid() !== 0,
   async fn(t): Promise<void> {
     await Deno.mkdir(PICTURES, { recursive: true });
     await using target = await makeTestTarget();

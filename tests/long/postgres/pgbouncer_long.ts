@@ -3,12 +3,11 @@ import { join } from "node:path";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { type ManagedProcess, startProcess, until } from "../../kits/nodes/mod.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { authorityFileOf, type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { runClient } from "../../kits/postgres/router_kit.ts";
 import { openTestSession, switchOverAndSettle, withSessionCluster } from "../../kits/postgres/session_kit.ts";
-import { needing } from "../../kits/programs.ts";
+import { findProgram, needing } from "../../kits/programs.ts";
 
 const SWITCHOVERS = 8;
 const CLIENTS = 6;

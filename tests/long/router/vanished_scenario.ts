@@ -3,9 +3,9 @@ import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { startNetwork, until } from "../../kits/nodes/mod.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { startPgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { runClient } from "../../kits/postgres/router_kit.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 const ROUTER = "10.77.0.254:7432";
 /** Opens when the clients have vanished. */

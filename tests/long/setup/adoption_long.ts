@@ -1,11 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
-import { findProgram, listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
+import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { findProgram } from "../../kits/programs.ts";
 
 async function run(program: string, words: readonly string[]): Promise<void> {
-  const owner = await ownerOf("postgres");
+  const owner = ownerOf("postgres");
   const { success, stderr } = await new Deno.Command(findProgram(program), {
     args: [...words],
     cwd: "/",
@@ -18,7 +19,7 @@ async function run(program: string, words: readonly string[]): Promise<void> {
 
 /** A database of somebody else's, on timeline 2, with a row in a tablespace; stopped in order. */
 async function makeForeign(dataDir: string): Promise<void> {
-  const owner = await ownerOf("postgres");
+  const owner = ownerOf("postgres");
   const space = `${dataDir}.space`;
   for (const directory of [dataDir, space]) {
     await Deno.mkdir(directory, { mode: 0o700 });

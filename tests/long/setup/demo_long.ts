@@ -1,10 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
-import { hasChromium, startBrowser } from "../../kits/browser/browser.ts";
+import { startBrowser } from "../../kits/browser/browser.ts";
 import { scriptComplaints } from "../../kits/browser/page_kit.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { commandLineOf, processesNaming } from "../../kits/postgres/mod.ts";
+import { hasProgram } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const DEMO = [Deno.execPath(), "run", "-A", join(REPOSITORY_ROOT, "main.ts"), "demo"];
@@ -274,7 +275,7 @@ async function statusForNobody(address: string): Promise<string> {
 
 Deno.test({
   name: "a demo opens its page without a token in the command line, and a button there kills the primary",
-  ignore: !hasChromium(),
+  ignore: !hasProgram("chromium"),
   fn: () =>
     inDirectory(async (root) => {
       await using browser = await startBrowser();

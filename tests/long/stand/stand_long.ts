@@ -2,9 +2,9 @@ import { assert, assertEquals } from "@std/assert";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
-import { runTool } from "../../kits/containers/mod.ts";
 import { canMakeNetworks, until } from "../../kits/nodes/mod.ts";
 import { processesNaming } from "../../kits/postgres/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { openTerminal, TMUX_PROGRAM } from "../../kits/terminal/mod.ts";
 import { startStandProcess, tryFaultScript } from "./stand_process.ts";
 

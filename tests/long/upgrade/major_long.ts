@@ -238,7 +238,7 @@ Deno.test(
       const { success, stderr } = await new Deno.Command("sh", {
         args: ["-c", script, join(OLD.dir, "postgres")],
         cwd: kept.dataDir,
-        ...await ownerOf("postgres"),
+        ...ownerOf("postgres"),
       }).output();
       assert(success, new TextDecoder().decode(stderr));
       kept.restart();

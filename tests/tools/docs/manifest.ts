@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { runTool } from "../../kits/containers/mod.ts";
+import { runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 export const MANIFEST_FILE = join(REPOSITORY_ROOT, "deploy/kubernetes/pgraft.yaml");

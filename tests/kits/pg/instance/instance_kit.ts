@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { findAccount, pollUntil, systemClock } from "../../../../base/mod.ts";
+import { findAccount, listPids, pollUntil, readCommandLine, systemClock } from "../../../../base/mod.ts";
 import {
   createInstance,
   findBinaries,
@@ -16,6 +16,7 @@ import {
 import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { freePort } from "../../base/ports.ts";
 import { noteSharedMemory, removeSharedMemory } from "../../postgres/shared_memory.ts";
+import { runTool, tryTool } from "../../programs.ts";
 
 /** The PostgreSQL binaries under test. The `has…` fields show some of the tools that a build from npm lacks. */
 export const PROGRAMS = await findBinaries(null);
@@ -103,8 +104,7 @@ let template: Promise<string> | null = null;
 /** Copies a cached data directory, because initdb takes most of a second. */
 async function copyTemplate(dataDir: string): Promise<void> {
   template ??= makeTemplate();
-  const { success, stderr } = await new Deno.Command("cp", { args: ["-a", "--", await template, dataDir] }).output();
-  if (!success) throw new Error(new TextDecoder().decode(stderr));
+  await runTool(["cp", "-a", "--", await template, dataDir]);
 }
 
 async function makeTemplate(): Promise<string> {
@@ -221,22 +221,15 @@ const asUser: { outcome: Promise<string> | null } = { outcome: null };
  */
 async function runFileAsUser(): Promise<string> {
   const { uid, gid } = findAccount("postgres") ?? { uid: 65534, gid: 65534 };
-  const words = (await Deno.readTextFile("/proc/self/cmdline")).split("\0");
+  const words = readCommandLine(Deno.pid);
   const at = words.indexOf("--filter");
-  const { success, stdout, stderr } = await new Deno.Command("unshare", {
-    args: [
-      ...["--user", `--map-user=${uid}`, `--map-group=${gid}`],
-      ...[Deno.execPath(), "test", "-A", "--no-check"],
-      ...at < 0 ? [] : words.slice(at, at + 2),
-      fileURLToPath(Deno.mainModule),
-    ],
-    stdin: "null",
-  }).output();
-  if (success) return "";
-  const decoder = new TextDecoder();
-  return `As an ordinary user the tests of this file fail, or can't be run:\n${decoder.decode(stdout)}${
-    decoder.decode(stderr)
-  }`;
+  const { code, stdout, stderr } = await tryTool([
+    ...["unshare", "--user", `--map-user=${uid}`, `--map-group=${gid}`],
+    ...[Deno.execPath(), "test", "-A", "--no-check"],
+    ...at < 0 ? [] : words.slice(at, at + 2),
+    fileURLToPath(Deno.mainModule),
+  ]);
+  return code === 0 ? "" : `As an ordinary user the tests of this file fail, or can't be run:\n${stdout}${stderr}`;
 }
 
 /** Runs a test with an instance kit, and cleans up even after a failure. */
@@ -258,8 +251,7 @@ export async function withKit(test: (kit: InstanceKit) => Promise<void>): Promis
 
 /** Returns the titles of all processes, which any local user can read. */
 export function allProcessTitles(): string {
-  const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter((pid) => pid > 0);
-  return pids.map(titleOf).join("\n");
+  return listPids().map(titleOf).join("\n");
 }
 
 /** Inserts a row into the test table, creating the table if needed. */
