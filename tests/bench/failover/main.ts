@@ -6,13 +6,13 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
+import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
   IMPATIENT,
   type Ledger,
   type PgCluster,
-  type RecordView,
   startLedger,
   startPgCluster,
 } from "../../kits/postgres/mod.ts";
@@ -57,7 +57,7 @@ interface Measured {
   /** Writes that were not acknowledged. */
   readonly broken: number;
   /** The kind of recovery. Null if no new epoch was needed. */
-  readonly way: RecordView["kind"] | null;
+  readonly way: HistoryRecordJson["kind"] | null;
   /** The duration of each phase. Null if no new epoch was needed. */
   readonly phases: Phases | null;
   readonly trace: readonly TracedStep[];
@@ -141,14 +141,14 @@ async function measureRound(failure: FailureClass, ledger: Ledger, round: Failur
   return { gapMs, broken, way: record?.kind ?? null, phases, trace };
 }
 
-function newEpoch({ cluster, before }: FailureRound): Promise<RecordView> {
+function newEpoch({ cluster, before }: FailureRound): Promise<HistoryRecordJson> {
   return until(async () => {
     const [newest] = await cluster.history();
     return newest && newest.epoch > before.epoch && newest.opened_at_ms !== null ? newest : null;
   }, { what: "the history has the new epoch", timeoutMs: EPOCH_TIMEOUT_MS });
 }
 
-function phasesOf(record: RecordView, startMs: number, ackMs: number): Phases {
+function phasesOf(record: HistoryRecordJson, startMs: number, ackMs: number): Phases {
   const { phases_ms: phases, opened_at_ms: openedAtMs } = record;
   const wallMs = (ms: number): number => performance.timeOrigin + ms;
   const detectedAtMs = record.lost_at_ms + (phases.detect ?? NaN);

@@ -1,10 +1,10 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { sendSignal } from "../../../base/mod.ts";
+import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
-import { readCluster } from "../../kits/postgres/views.ts";
 
 /** Why something is refused; it must be. */
 async function refusal(node: PgNode, path: string, body: unknown): Promise<string> {
@@ -68,7 +68,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       try {
         await until(async () => {
           // Each node judges by what it has heard itself.
-          const { members } = await readCluster(primary.agent);
+          const { members } = await primary.agent.client.read<ClusterJson>("/v1/cluster", { timeoutMs: 1000 });
           const seen = members.find(({ id }) => id === other.id);
           return seen?.state !== "streaming" || null;
         }, { what: `node ${other.id} is missed` });

@@ -1,22 +1,16 @@
 import { assert, assertEquals } from "@std/assert";
+import { pathExists } from "../../../base/mod.ts";
 import { longTest } from "../../kits/long.ts";
 import {
   type ClusterNode,
   type NodeClient,
   type NodeClientResult,
   type NodeCluster,
+  okValue,
   until,
   withCluster,
 } from "../../kits/nodes/mod.ts";
-import {
-  getMembers,
-  getStatus,
-  isOnDisk,
-  logOf,
-  okValue,
-  untilWritable,
-  untilWritten,
-} from "../../kits/nodes/node_kit.ts";
+import { getMembers, getStatus, logOf, untilWritable, untilWritten } from "../../kits/nodes/node_kit.ts";
 
 Deno.test("F7: three nodes that start at the same moment form one cluster, which keeps its data when all start again", () =>
   withCluster({}, async (cluster) => {
@@ -188,7 +182,7 @@ Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leave
     assert(cluster.up().some(({ id }, at) => leaders[at] === id), `nobody leads: ${leaders}`);
     okValue(await other.client.put("a", "2"));
 
-    assert(!await isOnDisk(`/proc/${leader.process().pid}`));
+    assert(!await pathExists(`/proc/${leader.process().pid}`));
     const left = await namesIn(leader.directory);
     assertEquals(left.filter((name) => /\.(new|tmp|partial)$/.test(name)), []);
     const port = Number(leader.raft.split(":")[1]);

@@ -1,24 +1,26 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { pathExists, present } from "../../../base/mod.ts";
+import type { NodeJson } from "../../../server/ha/schemas.ts";
 import { AUTO_TLS_DIRECTORY } from "../../../server/platform/config/load.ts";
 import { longTest } from "../../kits/long.ts";
-import { type ClusterNode, giveToNodes, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
 import {
-  getMembers,
-  getStatus,
-  type NodeListEntry,
+  type ClusterNode,
+  giveToNodes,
   okValue,
-  unreadyReason,
-  untilWritten,
-} from "../../kits/nodes/node_kit.ts";
+  RUN_PGRAFT,
+  startProcess,
+  until,
+  withCluster,
+} from "../../kits/nodes/mod.ts";
+import { getMembers, getStatus, unreadyReason, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 
 async function untilMember(
   at: ClusterNode,
   id: number,
-  holds: (member: NodeListEntry) => boolean,
-): Promise<NodeListEntry> {
+  holds: (member: NodeJson) => boolean,
+): Promise<NodeJson> {
   return await until(async () => {
     const members = await getMembers(at);
     return members.find((member) => member.id === id && holds(member)) ?? null;

@@ -4,8 +4,8 @@ import { present } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
 import { markDirectory } from "../../../server/platform/os/data_directory.ts";
 import { longTest } from "../../kits/long.ts";
-import { type ClusterNode, giveToNodes, type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
-import { getMembers, okValue } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, giveToNodes, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { getMembers } from "../../kits/nodes/node_kit.ts";
 
 const INCARNATION = 4_711;
 /** The name of a cluster that nobody has named. */

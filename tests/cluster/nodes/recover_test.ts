@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
 import type { ClusterJson } from "../../../server/ha/schemas.ts";
-import { until, withCluster } from "../../kits/nodes/mod.ts";
-import { getStatus, okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 
 Deno.test("two of three nodes are lost for good: the third goes on alone, and they stay out, also where they meet without it", () =>

@@ -12,8 +12,8 @@ import {
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { longTest } from "../../kits/long.ts";
-import { type ClusterNode, type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
-import { getMembers, getStatus, okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { getMembers, getStatus, untilWritten } from "../../kits/nodes/node_kit.ts";
 
 /** What is on the disk of a machine that was a member. */
 interface Loot {

@@ -1,7 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { type ClusterNode, until, withCluster } from "../../kits/nodes/mod.ts";
-import { okValue } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 
 async function writes(node: ClusterNode, text: RegExp): Promise<void> {
   await until(() => text.test(node.output()) || null, { what: `the node writes ${text}` });

@@ -1,10 +1,10 @@
 import { assertEquals } from "@std/assert";
-import { type ClusterNode, createNodeClient, until, withCluster } from "../../kits/nodes/mod.ts";
-import { okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, NodeClient, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { untilWritten } from "../../kits/nodes/node_kit.ts";
 
 /** Waits until a node answers whoever shows a token so. */
 async function untilAnswered({ id, api }: ClusterNode, token: string, status: number): Promise<void> {
-  using client = createNodeClient({ api, token });
+  using client = new NodeClient({ api, token });
   await until(async () => (await client.request("GET", "/v1/status")).status === status || null, {
     what: `node ${id} answers ${status}`,
   });
@@ -23,7 +23,7 @@ Deno.test("a token that one node makes counts on all, through restarts, until it
     }, { what: "a token is made" });
     for (const node of cluster.nodes) await untilAnswered(node, token, 200);
 
-    using client = createNodeClient({ api: other.api, token });
+    using client = new NodeClient({ api: other.api, token });
     okValue(await client.request("POST", "/v1/pause", {}));
     await untilWritten(
       other,

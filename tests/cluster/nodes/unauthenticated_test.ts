@@ -1,8 +1,8 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { WIRE_VERSION } from "../../../raft/transport/mod.ts";
-import { type ClusterNode, withCluster } from "../../kits/nodes/mod.ts";
-import { getMembers, okValue } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, okValue, withCluster } from "../../kits/nodes/mod.ts";
+import { getMembers } from "../../kits/nodes/node_kit.ts";
 
 /** What an unauthenticated client on the same machine says about itself: all but a proof. */
 const CLAIM: Readonly<Record<string, string>> = {

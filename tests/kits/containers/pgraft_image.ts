@@ -1,14 +1,8 @@
 import { assertEquals } from "@std/assert";
+import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { docBlock } from "../docs/mod.ts";
 import { until } from "../nodes/mod.ts";
-import {
-  connectPostgres,
-  type Ledger,
-  LEDGER_TABLE,
-  type PgClusterView,
-  startLedger,
-  type WireAddress,
-} from "../postgres/mod.ts";
+import { connectPostgres, type Ledger, LEDGER_TABLE, startLedger, type WireAddress } from "../postgres/mod.ts";
 import { runTool, tryTool } from "../programs.ts";
 import { REPOSITORY_ROOT } from "../repository.ts";
 import { ensureBaseImage } from "./base_image.ts";
@@ -59,7 +53,7 @@ export async function untilContainersServe(containers: readonly TestContainer[])
   }
   return await untilInContainers(containers, "all members count", async () => {
     const text = await containers[0]?.exec("pgraft-check", "/v1/cluster");
-    const { primary, sync, members }: PgClusterView = JSON.parse(text ?? "");
+    const { primary, sync, members }: ClusterJson = JSON.parse(text ?? "");
     const voters = members.filter(({ raft }) => raft !== "learner");
     const isWhole = voters.length === containers.length && sync?.standbys.length === containers.length - 1;
     return isWhole && primary ? containers[primary.id - 1] ?? null : null;

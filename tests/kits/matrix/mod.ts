@@ -7,7 +7,7 @@
  */
 import { assert, assertEquals } from "@std/assert";
 import { messageOf, present, sendSignal } from "../../../base/mod.ts";
-import { until } from "../nodes/mod.ts";
+import { okValue, until } from "../nodes/mod.ts";
 import { LONG_STATEMENT_MS } from "../postgres/hardship_kit.ts";
 import {
   connectPostgres,
@@ -45,8 +45,7 @@ const ABILITIES = ["select count(*) from scratch", "insert into scratch values (
 const MAX_EPOCHS = 2;
 
 async function request(node: PgNode, path: string, body: object = {}): Promise<void> {
-  const answer = await post(node, path, body);
-  assert(answer.kind === "ok", JSON.stringify(answer));
+  okValue(await post(node, path, body));
 }
 
 async function powerCycle(nodes: readonly PgNode[]): Promise<void> {

@@ -5,7 +5,7 @@ import { present } from "../../../base/mod.ts";
 import { LocalNode, nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
 import { tryTool } from "../programs.ts";
-import { createNodeClient, type NodeClient } from "./client.ts";
+import { NodeClient } from "./client.ts";
 import { joinTokensIn } from "./init_kit.ts";
 import type { Host } from "./network.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
@@ -48,12 +48,6 @@ export interface ClusterOptions {
    * @default {the system's temporary directory}
    */
   readonly directory?: string;
-  /**
-   * Whether only root can create and replace the node directories, as in `/var/lib`. Applies only when run as root.
-   *
-   * @default {false: the nodes' user can}
-   */
-  readonly isRoots?: boolean;
   /**
    * The program and its first arguments, up to and without `serve`.
    *
@@ -181,7 +175,7 @@ export interface NodeCluster extends AsyncDisposable {
 export async function startCluster(options: ClusterOptions = {}): Promise<NodeCluster> {
   const root = await Deno.makeTempDir({
     prefix: "pgraft-nodes-",
-    ...(options.directory === undefined ? {} : { dir: resolve(options.directory) }),
+    dir: resolve(options.directory ?? tmpdir()),
   });
   await Deno.mkdir(logsOf(root));
   const nodes: ClusterNode[] = [];
@@ -191,7 +185,7 @@ export async function startCluster(options: ClusterOptions = {}): Promise<NodeCl
       await Deno.writeTextFile(path, crypto.randomUUID(), { mode: 0o600 });
     }
     await options.prepare?.(root);
-    if (options.isRoots || options.init) {
+    if (options.init) {
       await Deno.chmod(root, 0o755);
       for (const path of [secretIn(root), tokenIn(root)]) {
         await giveToNodes(path);
@@ -345,10 +339,6 @@ function initDirectory(root: string, id: number): string {
   return join(root, `node${id}`);
 }
 
-function authorityOf(root: string, { init }: ClusterOptions): string | null {
-  return init ? Deno.readTextFileSync(join(initDirectory(root, 1), "ca.crt")) : null;
-}
-
 /** What a node needs to join a cluster of `pgraft init` with the secret instead of a token. */
 function tlsFlags(root: string, { directory }: NodeLocation): Record<string, string> {
   const first = initDirectory(root, 1);
@@ -440,8 +430,8 @@ function flagsOf(flags: Readonly<Record<string, string | null>>): string[] {
 /** Starts a node with the launcher of the demo and the stand. Its faults hit only the agent, and not PostgreSQL. */
 function startNode(root: string, options: ClusterOptions, place: NodeLocation, flags: readonly string[]): ClusterNode {
   const { id, api, token } = place;
-  const ca = authorityOf(root, options);
-  const client = createNodeClient({ api, token, ...ca === null ? {} : { ca } });
+  const ca = options.init && Deno.readTextFileSync(join(initDirectory(root, 1), "ca.crt"));
+  const client = new NodeClient({ api, token, ca });
   // Two nodes may have one ID, so each has a directory for its log.
   const node = new LocalNode(Deno.makeTempDirSync({ dir: logsOf(root) }), { ...place, host: HOST, ports: {} });
   node.command = commandOf(options, id);

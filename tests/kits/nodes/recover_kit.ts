@@ -1,4 +1,3 @@
-import { assert } from "@std/assert";
 import type { ClusterNode } from "./cluster.ts";
 
 /** The exit code and the output of a command. */
@@ -33,9 +32,7 @@ export async function localCommandOf(node: ClusterNode): Promise<LocalCommand> {
 }
 
 export async function secretOf(member: ClusterNode): Promise<string> {
-  const answer = await member.client.request("GET", "/v1/secret");
-  assert(answer.kind === "ok", JSON.stringify(answer));
-  return (answer.value as { readonly secret: string }).secret;
+  return (await member.client.read<{ secret: string }>("/v1/secret")).secret;
 }
 
 /** Writes the cluster's current secret to a node's `secret_file`, as docs/security.md describes. */

@@ -2,12 +2,14 @@ import { dirname, join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { killProcesses } from "../../../cli/lab/processes.ts";
 import { findBinaries } from "../../../pg/instance/mod.ts";
+import type { ClusterJson, ExplainJson, HistoryRecordJson } from "../../../server/ha/schemas.ts";
 import { allocatePorts } from "../base/ports.ts";
 import {
   type ClusterNode,
   type ClusterOptions,
   giveToNodes,
   type NodeCluster,
+  okValue,
   startCluster,
   until,
   UNTIL_TIMEOUT_MS,
@@ -17,17 +19,9 @@ import { LEDGER_TABLE } from "./ledger.ts";
 import { createPgNode, type PgLocation, type PgNode } from "./node.ts";
 import { pidsInDirectory, processesNaming } from "./processes.ts";
 import { noteSharedMemory, removeSharedMemory } from "./shared_memory.ts";
-import {
-  type ExplainView,
-  type PgClusterView,
-  readCluster,
-  readExplain,
-  readHistory,
-  type RecordView,
-} from "./views.ts";
 import { TEST_PASSWORD, trustAuthority, type WireAddress } from "./wire.ts";
 
-export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
+export interface PgClusterOptions extends Omit<ClusterOptions, "init" | "hosts" | "ownFlags" | "clear"> {
   /**
    * Whether the nodes get their settings by hand, without TLS, and trust all loopback clients. Only for tests of such
    * clusters, and for benchmarks that compare with programs that are set up so.
@@ -47,12 +41,6 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
    * @default {false}
    */
   readonly witness?: boolean;
-  /**
-   * Further flags of `serve`, by setting.
-   *
-   * @default {{}}
-   */
-  readonly flags?: Readonly<Record<string, string>>;
   /**
    * Returns further flags for one node with PostgreSQL.
    *
@@ -84,54 +72,17 @@ export interface PgClusterOptions extends Pick<ClusterOptions, "beforeStart"> {
    */
   readonly hba?: readonly string[];
   /**
-   * The parent of the cluster's temporary directory.
-   *
-   * @default {the system's temporary directory}
-   */
-  readonly directory?: string;
-  /**
-   * Whether to use the layout of a service in `/var/lib`: only root can create and replace a node's directory, which
-   * contains PostgreSQL's data directory. A cluster of `pgraft init` always has it.
-   *
-   * @default {false: the directories are siblings, owned by the nodes' user}
-   */
-  readonly isRoots?: boolean;
-  /**
-   * The program and its first arguments, up to and without `serve`.
-   *
-   * @default {deno run -A main.ts, as the binary runs}
-   */
-  readonly command?: readonly string[];
-  /**
-   * Whether each node is a session leader, like a system service.
-   *
-   * @default {false}
-   */
-  readonly areServices?: boolean;
-  /**
    * Whether the nodes create the extension `pgraft`. They then run a private installation that has its files.
    *
    * @default {false}
    */
   readonly extension?: boolean;
   /**
-   * How long the nodes have to become ready.
-   *
-   * @default {as without PostgreSQL}
-   */
-  readonly readyTimeoutMs?: number;
-  /**
    * Whether to wait for the database as well as for the nodes.
    *
    * @default {true}
    */
   readonly settle?: boolean;
-  /**
-   * Called with the cluster's root directory before the first node starts.
-   *
-   * @default {nothing}
-   */
-  readonly prepare?: (root: string) => Promise<void>;
 }
 
 /** The paths of a certificate, its key and its authority. */
@@ -151,11 +102,11 @@ export interface PgCluster extends AsyncDisposable {
   routers(): WireAddress[];
   node(id: number): PgNode;
   /** Reads `GET /v1/cluster` from the leader. */
-  view(): Promise<PgClusterView>;
+  view(): Promise<ClusterJson>;
   /** Reads `GET /v1/explain` from the leader. */
-  explain(): Promise<ExplainView>;
+  explain(): Promise<ExplainJson>;
   /** The changes of primary, newest first. */
-  history(): Promise<RecordView[]>;
+  history(): Promise<HistoryRecordJson[]>;
   /** Waits until a primary is open, in an epoch after `since`. */
   opened(since?: number, timeoutMs?: number): Promise<PrimaryEpoch>;
   /** Returns all nodes with PostgreSQL except the primary. */
@@ -179,6 +130,7 @@ export interface PrimaryEpoch {
 
 /** The timeout for a bootstrap, clone or failover. Not a performance target. */
 const SETTLE_TIMEOUT_MS = 90_000;
+const READ = { timeoutMs: 1000 };
 const HOST = "127.0.0.1";
 const HAND_WRITTEN = "[postgresql.hba]\nclients1 = host all all 127.0.0.1/32 trust\n";
 /** The user that `pgraft init` makes. */
@@ -200,8 +152,8 @@ export async function startPgCluster(options: PgClusterOptions = {}): Promise<Pg
     editCertificate(id === 1 ? editConfiguration(text, options) : text, options.certificateOf?.(id));
   let binDir = "";
   const cluster = await startCluster({
+    ...options,
     size: size + (options.witness ? 1 : 0),
-    ...startOf(options),
     ...isHandWritten ? {} : { init: { edit } },
     flags: {
       "bridge-create-extension": String(options.extension ?? false),
@@ -213,7 +165,7 @@ export async function startPgCluster(options: PgClusterOptions = {}): Promise<Pg
     ownFlags: ({ id, directory, configFile }) => {
       const port = ports.get(id);
       if (port === undefined) return {};
-      const dataDir = options.isRoots || !isHandWritten ? join(directory, "pg") : `${directory}.pg`;
+      const dataDir = isHandWritten ? `${directory}.pg` : join(directory, "pg");
       const [readWrite = 0, readOnly = 0] = allocatePorts(2);
       places.set(id, { port, dataDir, router: { readWrite, readOnly } });
       return {
@@ -298,19 +250,6 @@ export function authorityFileOf({ configFile }: ClusterNode): string {
   return join(dirname(configFile), "ca.crt");
 }
 
-/** Returns the options that do not depend on PostgreSQL. */
-function startOf(options: PgClusterOptions): ClusterOptions {
-  const { directory, command, readyTimeoutMs, beforeStart } = options;
-  return {
-    ...beforeStart && { beforeStart },
-    ...directory === undefined ? {} : { directory },
-    ...command === undefined ? {} : { command },
-    ...readyTimeoutMs === undefined ? {} : { readyTimeoutMs },
-    areServices: options.areServices ?? false,
-    isRoots: options.isRoots ?? false,
-  };
-}
-
 /** Puts the test's pg_hba rules first, and adds its parameters. */
 function editConfiguration(text: string, { parameters = {}, hba = [] }: PgClusterOptions): string {
   const title = "[postgresql.hba]\n";
@@ -356,7 +295,8 @@ function createPgCluster(
 ): PgCluster {
   const node = (id: number): PgNode => nodeIn(nodes, id);
   const leader = (): Promise<ClusterNode> => leaderOf(cluster);
-  const view = async (): Promise<PgClusterView> => await readCluster(await leader());
+  const read = async <T>(path: string): Promise<T> => await (await leader()).client.read<T>(path, READ);
+  const view = (): Promise<ClusterJson> => read("/v1/cluster");
 
   async function opened(since = 0, timeoutMs = SETTLE_TIMEOUT_MS): Promise<PrimaryEpoch> {
     return await until(async () => {
@@ -374,8 +314,8 @@ function createPgCluster(
     routers: () => nodes.map(({ router }) => ({ host: HOST, port: router.readWrite, user })),
     node,
     view,
-    explain: async () => await readExplain(await leader()),
-    history: async () => await readHistory(await leader()),
+    explain: () => read("/v1/explain"),
+    history: async () => (await read<{ history: HistoryRecordJson[] }>("/v1/failover/history")).history,
     opened,
     standbys: async () => {
       const { primary } = await opened();
@@ -392,9 +332,7 @@ function createPgCluster(
     remove: async (node) => {
       const from = await leader();
       const path = `/v1/nodes/${node.id}?keep_secret=true`;
-      const options = { timeoutMs: SETTLE_TIMEOUT_MS };
-      const answer = await from.client.request("DELETE", path, undefined, options);
-      if (answer.kind !== "ok") throw new Error(answer.detail);
+      okValue(await from.client.request("DELETE", path, undefined, { timeoutMs: SETTLE_TIMEOUT_MS }));
       nodes.splice(nodes.indexOf(node), 1);
       await node.kill();
     },
@@ -406,9 +344,7 @@ function createPgCluster(
 async function moveLeadership(cluster: NodeCluster, to: ClusterNode): Promise<void> {
   const from = await leaderOf(cluster);
   if (from.id === to.id) return;
-  const body = { target: to.id };
-  const answer = await from.client.request("POST", "/v1/transfer", body);
-  if (answer.kind !== "ok") throw new Error(answer.detail);
+  okValue(await from.client.request("POST", "/v1/transfer", { target: to.id }));
   await until(async () => (await leaderOf(cluster)).id === to.id || null, { what: `node ${to.id} leads` });
 }
 
@@ -427,11 +363,11 @@ async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
  * Returns the primary if all standbys stream and only the default sync rule is in force. Otherwise throws the reason.
  */
 async function settledPrimary(cluster: NodeCluster, nodes: readonly PgNode[]): Promise<PrimaryEpoch> {
-  const at = await leaderOf(cluster);
-  const { primary, members, sync, layout } = await readCluster(at);
+  const { client } = await leaderOf(cluster);
+  const { primary, members, sync, layout } = await client.read<ClusterJson>("/v1/cluster", READ);
   const isRemote = (id: number): boolean =>
     layout?.sites.some((site) => !site.active && site.members.includes(id)) ?? false;
-  const { rules } = await readExplain(at);
+  const { rules } = await client.read<ExplainJson>("/v1/explain", READ);
   const data = members.filter(({ kind }) => kind === "data");
   if (!primary || data.length !== nodes.length) {
     throw new Error("no primary is open");

@@ -1,27 +1,10 @@
+import type { RouterJson } from "../../../server/router/schemas.ts";
 import { until } from "../nodes/mod.ts";
 import { findProgram, runTool } from "../programs.ts";
 import type { PgNode } from "./node.ts";
 import { connectPostgres, TEST_PASSWORD, type WireAddress, WireError } from "./wire.ts";
 
 const HOST = "127.0.0.1";
-
-/** The fields of `GET /v1/router` that tests use. */
-export interface RouterView {
-  readonly drained: boolean;
-  readonly in_contact: boolean;
-  readonly epoch: number;
-  readonly sessions: readonly {
-    readonly port: string;
-    readonly node: number;
-    readonly role: string;
-    readonly epoch: number;
-    readonly count: number;
-  }[];
-  readonly waiting: number;
-  readonly cancels: number;
-  readonly held_cancels: number;
-  readonly ended: Readonly<Record<string, number>>;
-}
 
 /** Returns the read-write address of a node's router. */
 export function writersOf({ router }: PgNode): WireAddress {
@@ -34,14 +17,12 @@ export function readersOf({ router }: PgNode): WireAddress {
 }
 
 /** Reads the status of a node's router. */
-export async function routerOf({ agent }: PgNode): Promise<RouterView> {
-  const answer = await agent.client.request("GET", "/v1/router", undefined);
-  if (answer.kind === "ok") return answer.value as RouterView;
-  throw new Error(answer.detail);
+export function routerOf({ agent }: PgNode): Promise<RouterJson> {
+  return agent.client.read("/v1/router");
 }
 
 /** Waits until the status of a node's router meets a condition. */
-export async function untilRouter(node: PgNode, what: string, holds: (view: RouterView) => boolean): Promise<void> {
+export async function untilRouter(node: PgNode, what: string, holds: (view: RouterJson) => boolean): Promise<void> {
   await until(async () => holds(await routerOf(node)) || null, { what });
 }
 

@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { IS_LONG_RUN, ONLY_LONG } from "../long.ts";
-import { type NodeClientResult, until } from "../nodes/mod.ts";
+import { type NodeClientResult, okValue, until } from "../nodes/mod.ts";
 import { needing } from "../programs.ts";
 import { type PgCluster, type PgClusterOptions, type PrimaryEpoch, withPgCluster } from "./cluster.ts";
 import { type Ledger, startLedger } from "./ledger.ts";
@@ -107,14 +108,9 @@ export function runScenarios(
 
 /** Requests a member task and waits until it is done. */
 export async function completeMemberTask(cluster: PgCluster, node: PgNode, kind: string): Promise<void> {
-  const answer = await post(node, `/v1/nodes/${node.id}/${kind}`, {});
-  assert(answer.kind === "ok", JSON.stringify(answer));
-  const { order: number } = answer.value as { order: number };
+  const { order: number } = okValue(await post(node, `/v1/nodes/${node.id}/${kind}`, {})) as { order: number };
   await until(async () => {
-    const { agent } = node;
-    const seen = await agent.client.request("GET", "/v1/cluster");
-    if (seen.kind !== "ok") return null;
-    const { members } = seen.value as { members: { id: number; order: { number: number; state: string } }[] };
+    const { members } = await node.agent.client.read<ClusterJson>("/v1/cluster");
     const asked = members.find(({ id }) => id === node.id)?.order;
     return asked?.number === number && asked.state === "done" || null;
   }, { what: `node ${node.id} has done its ${kind}`, timeoutMs: CHANGE_TIMEOUT_MS });

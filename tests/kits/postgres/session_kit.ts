@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import untypedPg from "pg";
-import { until } from "../nodes/mod.ts";
+import { okValue, until } from "../nodes/mod.ts";
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import { runClient } from "./router_kit.ts";
 import { post } from "./scenario_kit.ts";
@@ -104,8 +104,7 @@ export function withSessionCluster(
 /** Switches over to a standby, and waits until the former primary streams. */
 export async function switchOverAndSettle(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const answer = await post(primary, "/v1/switchover", {});
-  assert(answer.kind === "ok", JSON.stringify(answer));
+  okValue(await post(primary, "/v1/switchover", {}));
   assert((await cluster.settled()).primary !== primary, "no standby took over");
 }
 

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { until } from "../nodes/mod.ts";
+import { okValue, until } from "../nodes/mod.ts";
 import { type PgCluster, withPgCluster } from "./cluster.ts";
 import { type Ledger, LEDGER_TABLE, startLedger } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
@@ -78,8 +78,7 @@ export async function untilDelivered({ ledger, subscriber }: Subscribed): Promis
 
 /** Switches over, without looking at the slots first. */
 export async function switchOverTo(target: PgNode): Promise<void> {
-  const answer = await post(target, "/v1/switchover", { target: target.id });
-  assertEquals(answer.kind, "ok", JSON.stringify(answer));
+  okValue(await post(target, "/v1/switchover", { target: target.id }));
 }
 
 /** Kills the primary while it holds back a row that no standby has. The standbys are killed first, and restarted. */

@@ -46,8 +46,7 @@ export function untilUpgrade(
   holds: (upgrade: UpgradeJson) => boolean,
 ): Promise<UpgradeJson> {
   return until(async () => {
-    const answer = await node.agent.client.request("GET", "/v1/upgrade", undefined);
-    const { upgrade = null } = answer.kind === "ok" ? answer.value as { upgrade: UpgradeJson | null } : {};
+    const { upgrade } = await node.agent.client.read<{ upgrade: UpgradeJson | null }>("/v1/upgrade");
     return upgrade && holds(upgrade) ? upgrade : null;
   }, { what, timeoutMs: UPGRADE_WAIT_MS });
 }

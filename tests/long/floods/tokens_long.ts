@@ -5,8 +5,7 @@ import { connect } from "node:tls";
 import { parseHostPort, pause, present, systemClock } from "../../../base/mod.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { readUsage } from "../../bench/measure/usage.ts";
-import { type ClusterNode, createNodeClient } from "../../kits/nodes/mod.ts";
-import { okValue } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, NodeClient, okValue } from "../../kits/nodes/mod.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 
 const MB = 1024 ** 2;
@@ -40,7 +39,7 @@ async function survive(cluster: PgCluster, [what, right, call, body = "", put]: 
     (okValue(await primary.client.request("POST", "/v1/tokens", { name, right })) as { token: string }).token;
   const [token, othersToken] = [await make(`hostile${number}`), await make(`other${number}`)];
   const ca = await Deno.readTextFile(join(dirname(primary.configFile), "ca.crt"));
-  using other = createNodeClient({ api: primary.api, ca, token: othersToken });
+  using other = new NodeClient({ api: primary.api, ca, token: othersToken });
   const { host, port } = present(parseHostPort(primary.api), "the API's address");
   const request = new TextEncoder().encode(
     `${call} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer ${token}\r\ncontent-length: ${body.length}\r\n\r\n${body}`,

@@ -1,7 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type HostPort, parseHostPort, present } from "../../../base/mod.ts";
-import { type ClusterNode, type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
-import { okValue } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 
 /** How long a server may take to answer or hang up, before a test stops to look. */
 const PATIENCE_MS = 2000;

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { canSetClocks, withClocks } from "../../kits/nodes/clock_kit.ts";
-import { type ClusterNode, type NodeCluster, withCluster } from "../../kits/nodes/mod.ts";
-import { getStatus, okValue } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, type NodeCluster, okValue, withCluster } from "../../kits/nodes/mod.ts";
+import { getStatus } from "../../kits/nodes/node_kit.ts";
 
 const DAY_MS = 86_400_000;
 const WAIT_MS = 3000;

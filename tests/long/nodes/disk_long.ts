@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
-import { type ClusterNode, until, withCluster } from "../../kits/nodes/mod.ts";
-import { getStatus, okValue, untilWritable } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
+import { getStatus, untilWritable } from "../../kits/nodes/node_kit.ts";
 
 async function untilDisk(node: ClusterNode, isFull: boolean): Promise<void> {
   await until(async () => (await getStatus(node)).disk_full === isFull || null, {
@@ -30,7 +30,7 @@ Deno.test({
       }, { what: "a write is not acknowledged" });
       await untilDisk(node, true);
       assertEquals(okValue(await node.client.get("a"))?.value, "before");
-      assertEquals(okValue(await node.client.getStale("a"))?.value, "before");
+      assertEquals(okValue(await node.client.get("a", { isStale: true }))?.value, "before");
 
       await Deno.remove(ballast);
       await untilDisk(node, false);

@@ -1,8 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { readEvents } from "../../../base/mod.ts";
-import { type ClusterNode, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
-import { okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, okValue, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
+import { untilWritten } from "../../kits/nodes/node_kit.ts";
 
 /** Everything that a node remembers, as `kind text`. */
 async function remembered({ client }: ClusterNode): Promise<string[]> {

@@ -1,9 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import { present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
-import { createNodeClient, type NodeClient, type NodeClientResult } from "../../kits/nodes/client.ts";
-import type { ClusterNode, NodeCluster } from "../../kits/nodes/cluster.ts";
+import {
+  type ClusterNode,
+  mapResult,
+  NodeClient,
+  type NodeClientResult,
+  type NodeCluster,
+  until,
+} from "../../kits/nodes/mod.ts";
 import { logOf } from "../../kits/nodes/node_kit.ts";
-import { until } from "../../kits/nodes/until.ts";
 import {
   checkLinearizable,
   createKvModel,
@@ -49,40 +54,36 @@ async function record<I, O>(
   return null;
 }
 
-function mapped<T, O>(answer: NodeClientResult<T>, output: (value: T) => O): NodeClientResult<O> {
-  return answer.kind === "ok" ? { ...answer, value: output(answer.value) } : answer;
-}
-
 async function askKv(client: NodeClient, input: KvInput): Promise<NodeClientResult<KvOutput>> {
   switch (input.type) {
     case "get":
-      return mapped(await client.get(input.key), (found) => ({ type: "value", value: found?.value ?? null }));
+      return mapResult(await client.get(input.key), (found) => ({ type: "value", value: found?.value ?? null }));
     case "put":
-      return mapped(await client.put(input.key, input.value), () => ({ type: "done" }));
+      return mapResult(await client.put(input.key, input.value), () => ({ type: "done" }));
     case "delete":
       throw new Error("No client deletes");
     case "compare_and_set": {
       const { key, expected, value } = input;
-      const condition = expected === null ? { ifRevision: 0 } : { ifValue: expected };
-      const answer = await client.put(key, value ?? "", condition);
+      const condition = expected === null ? { if_revision: 0 } : { if_value: expected };
+      const answer = await client.request("PUT", `/v1/kv/${key}`, { value: value ?? "", ...condition });
       if (answer.kind === "refused" && answer.status === 412) {
         const output = { type: "changed", changed: false } as const;
         return { kind: "ok", status: 412, value: output };
       }
-      return mapped(answer, () => ({ type: "changed", changed: true }));
+      return mapResult(answer, () => ({ type: "changed", changed: true }));
     }
   }
 }
 
 async function askLog(client: NodeClient, input: LogModelInput): Promise<NodeClientResult<LogModelOutput>> {
   if (input.type === "append") {
-    return mapped(await client.append(input.value), (position) => ({ type: "appended", position }));
+    return mapResult(await client.append(input.value), (position) => ({ type: "appended", position }));
   }
   const answer = await client.request("GET", `/v1/log/${input.position}`);
   if (answer.kind === "refused" && answer.status === 404) {
     return { kind: "ok", status: 404, value: { type: "entry", value: null } };
   }
-  return mapped(answer, (value) => ({ type: "entry", value: (value as { data: string }).data }));
+  return mapResult(answer, (value) => ({ type: "entry", value: (value as { data: string }).data }));
 }
 
 function nextKvInput(random: Random, value: string, last: ReadonlyMap<string, string | null>): KvInput {
@@ -96,7 +97,7 @@ function nextKvInput(random: Random, value: string, last: ReadonlyMap<string, st
 
 function clientOf({ api, token }: ClusterNode): NodeClient {
   const timeoutMs = ANSWER_TIMEOUT_MS;
-  return createNodeClient({ ...{ api, timeoutMs }, token });
+  return new NodeClient({ api, token, timeoutMs });
 }
 
 /** Runs random key-value operations through one node while `isOn` returns true. */

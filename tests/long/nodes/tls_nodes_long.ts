@@ -9,8 +9,7 @@ import {
   replaceFiles,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
-import { type ClusterOptions, until, withCluster } from "../../kits/nodes/mod.ts";
-import { okValue } from "../../kits/nodes/node_kit.ts";
+import { type ClusterOptions, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 
 /** Flags by which every node has a certificate of its own, of one authority, in `directory`. */
 function peersOverTls(directory: string): ClusterOptions {

@@ -1,6 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
-import { okValue } from "../../kits/nodes/node_kit.ts";
+import { type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 
 /** One revision, as a watcher was told of it. */
 interface Told {

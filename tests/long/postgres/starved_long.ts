@@ -1,7 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { readProcessStat, sendSignal } from "../../../base/mod.ts";
-import { startProcess, until } from "../../kits/nodes/mod.ts";
-import { okValue } from "../../kits/nodes/node_kit.ts";
+import { okValue, startProcess, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post, ROWS, underLoad, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
