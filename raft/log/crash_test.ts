@@ -1,4 +1,4 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertRejects } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import {
   type AcknowledgedLog,
@@ -19,13 +19,7 @@ import {
   type FileOperation,
   type MemoryFileSystem,
 } from "../../tests/kits/raft/file/memory_file_system.ts";
-import {
-  rejection,
-  storeEntries,
-  storeEntry,
-  TEST_IDENTITY,
-  writeSnapshot,
-} from "../../tests/kits/raft/file/store_kit.ts";
+import { storeEntries, storeEntry, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
 import { DiskFullError } from "../errors.ts";
 import type { Entry, RaftLogStore, StoredLog } from "../mod.ts";
 import { CorruptLogError, StorageFailedError } from "./format.ts";
@@ -262,7 +256,7 @@ Deno.test("a refusal changes nothing", async () => {
       operations.push(operation);
     },
   });
-  const error = await rejection(scriptStore(files).open(TEST_IDENTITY), CorruptLogError);
+  const error = await assertRejects(() => scriptStore(files).open(TEST_IDENTITY), CorruptLogError);
   assertEquals(error.file, `dir/${name}`);
   assert(operations.every(({ kind }) => kind === "read"));
 });
@@ -280,7 +274,7 @@ async function liveUntilFailure(files: MemoryFileSystem): Promise<{ acknowledged
   } catch (error) {
     if (error instanceof StorageFailedError) {
       const batch = { hardState: null, entries: storeEntries(1, 1, 9) };
-      await rejection(store.append(batch), StorageFailedError);
+      await assertRejects(() => store.append(batch), StorageFailedError);
     }
     await store.close();
     return { acknowledged, failed: true };
@@ -359,8 +353,8 @@ Deno.test("on a full disk a vote and a compaction still find room, and the latte
   const refused = async (): Promise<void> => {
     for (let count = 0; count < 1000; count++) await more();
   };
-  await rejection(refused(), DiskFullError);
-  await rejection(more(), DiskFullError);
+  await assertRejects(() => refused(), DiskFullError);
+  await assertRejects(() => more(), DiskFullError);
   hardState = { term: 2, votedFor: 3, commit: last };
   await store.append({ hardState, entries: [] });
   await store.compact(last, 1);

@@ -1,6 +1,6 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { InvariantError, seededRandom } from "../../base/mod.ts";
-import { storeEntries, storeEntry, thrown } from "../../tests/kits/raft/file/store_kit.ts";
+import { storeEntries, storeEntry } from "../../tests/kits/raft/file/store_kit.ts";
 import type { HardState } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
 import { dataViewOf, trailingZerosStart } from "./format.ts";
@@ -129,9 +129,9 @@ Deno.test("a record is valid only where it was written", () => {
 Deno.test("encodeBatch() refuses an entry over the limit, and a gap", () => {
   const large = { ...storeEntry(1, 1), data: new Uint8Array(MAX_RECORD_ENTRY_BYTES + 1) };
   const batch = { hardState: null, entries: [large] };
-  thrown(() => encodeBatch(batch, PLACE), RangeError);
+  assertThrows(() => encodeBatch(batch, PLACE), RangeError);
   const gap = { hardState: null, entries: [storeEntry(1, 1), storeEntry(3, 1)] };
-  thrown(() => encodeBatch(gap, PLACE), InvariantError);
+  assertThrows(() => encodeBatch(gap, PLACE), InvariantError);
 });
 
 Deno.test("trailingZerosStart() finds the last byte that is not zero, wherever a view begins", () => {

@@ -1,7 +1,7 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertThrows } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { present } from "../../base/mod.ts";
-import { storeEntries, TEST_IDENTITY, thrown } from "../../tests/kits/raft/file/store_kit.ts";
+import { storeEntries, TEST_IDENTITY } from "../../tests/kits/raft/file/store_kit.ts";
 import type { LogBatch } from "../ports.ts";
 import { CorruptLogError, dataViewOf, NewerFormatError } from "./format.ts";
 import { encodeBase, encodeBatch, type LogPosition } from "./record.ts";
@@ -61,7 +61,7 @@ function termsOf(segments: readonly SegmentBytes[]): string {
 }
 
 function refusal(segments: readonly SegmentBytes[]): CorruptLogError {
-  return thrown(() => recoverSegments(segments), CorruptLogError);
+  return assertThrows(() => recoverSegments(segments), CorruptLogError);
 }
 
 const PLAYS: readonly (readonly [string, readonly Part[], string])[] = [
@@ -233,7 +233,7 @@ Deno.test("recoverSegments() names versions when a newer program wrote a segment
   view.setUint32(8, 9, true);
   view.setUint32(504, crc32(bytes.subarray(0, 504)), true);
   const run = (): unknown => recoverSegments([{ bytes, name, sequence }]);
-  const error = thrown(run, NewerFormatError);
+  const error = assertThrows(run, NewerFormatError);
   assert(error.message.includes("version 9"), error.message);
   assert(error.message.includes("start a newer pgraft"), error.message);
 });

@@ -1,13 +1,13 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertRejects } from "@std/assert";
 import { crc32 } from "node:zlib";
-import { flipBitAt, reopenedStore, SMALL_SEGMENTS, storeFileNames } from "../../tests/kits/raft/file/directory_kit.ts";
+import { listNames } from "../../base/mod.ts";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
+import { flipBitAt, reopenedStore, SMALL_SEGMENTS } from "../../tests/kits/raft/file/directory_kit.ts";
 import {
   content,
-  rejection,
   snapshotOf,
   storeEntries,
   TEST_IDENTITY,
-  withStoreDirectory,
   writeSnapshot,
 } from "../../tests/kits/raft/file/store_kit.ts";
 import { denoFileSystem } from "./file_system.ts";
@@ -18,7 +18,7 @@ import { createFileLogStore } from "./store.ts";
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };
 
 Deno.test("a snapshot is read in pieces, without its frame", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     const size = 200_001;
@@ -47,32 +47,32 @@ Deno.test("a snapshot is read in pieces, without its frame", () =>
   }));
 
 Deno.test("the newest two snapshots are kept, and an aborted one is not", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     for (const index of [1, 2, 3]) await writeSnapshot(store, index, 1);
     const writer = await store.beginSnapshot(snapshotOf(4, 1));
     await writer.write(content(4, 1));
     await writer.abort();
-    const kept = storeFileNames(path).filter((name) => !name.endsWith(".log"));
+    const kept = (await listNames(path)).filter((name) => !name.endsWith(".log"));
     assertEquals(kept, [snapshotName(2, 1), snapshotName(3, 1), "lock"]);
-    await rejection(store.readSnapshot(1, 0, 1), SnapshotGoneError);
+    await assertRejects(() => store.readSnapshot(1, 0, 1), SnapshotGoneError);
     assertEquals((await store.readSnapshot(2, 0, 9)).length, 9);
     await store.close();
   }));
 
 Deno.test("open() removes what an interrupted snapshot left", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.close();
     await Deno.writeFile(`${path}/3.tmp`, content(1, 1));
     assertEquals((await reopenedStore(path)).snapshot, null);
-    assert(!storeFileNames(path).includes("3.tmp"));
+    assert(!(await listNames(path)).includes("3.tmp"));
   }));
 
 Deno.test("open() passes over a damaged snapshot with a warning when the log has all since the older", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
@@ -91,7 +91,7 @@ Deno.test("open() passes over a damaged snapshot with a warning when the log has
   }));
 
 Deno.test("open() refuses a damaged snapshot that nothing replaces", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
@@ -102,7 +102,7 @@ Deno.test("open() refuses a damaged snapshot that nothing replaces", () =>
     const bytes = await Deno.readFile(newest);
     for (const size of [0, 10, 100, bytes.length - 1]) {
       await Deno.writeFile(newest, bytes.subarray(0, size));
-      const error = await rejection(reopenedStore(path), CorruptLogError);
+      const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
       assertEquals(error.file, newest);
     }
     await Deno.writeFile(newest, bytes);
@@ -110,19 +110,19 @@ Deno.test("open() refuses a damaged snapshot that nothing replaces", () =>
   }));
 
 Deno.test("readSnapshot() never hands out damaged content", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await writeSnapshot(store, 3, 1, 200_000);
     await flipBitAt(`${path}/${snapshotName(3, 1)}`, 150_000);
     assertEquals((await store.readSnapshot(3, 0, 65_536)).length, 65_536);
     const damaged = store.readSnapshot(3, 131_072, 65_536);
-    await rejection(damaged, CorruptLogError);
+    await assertRejects(() => damaged, CorruptLogError);
     await store.close();
   }));
 
 Deno.test("snapshots are written and read while the log is appended to", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     const write = async (index: number): Promise<void> => {
@@ -143,7 +143,7 @@ Deno.test("snapshots are written and read while the log is appended to", () =>
   }));
 
 Deno.test("a snapshot that arrives while older ones are looked for is not removed", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const looking = Promise.withResolvers<void>();
     const goOn = Promise.withResolvers<void>();
     const files = denoFileSystem(path);
@@ -169,7 +169,7 @@ Deno.test("a snapshot that arrives while older ones are looked for is not remove
   }));
 
 Deno.test("open() refuses a snapshot of a newer version", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await writeSnapshot(store, 3, 1);
@@ -181,11 +181,11 @@ Deno.test("open() refuses a snapshot of a newer version", () =>
     const json = bytes.subarray(20, 20 + view.getUint32(12, true));
     view.setUint32(16, crc32(json, crc32(bytes.subarray(0, 16))), true);
     await Deno.writeFile(name, bytes);
-    await rejection(reopenedStore(path), NewerFormatError);
+    await assertRejects(() => reopenedStore(path), NewerFormatError);
   }));
 
 Deno.test("close() waits for a snapshot that is being written, and leaves nothing of it", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 5, 3, 10) });
@@ -197,7 +197,7 @@ Deno.test("close() waits for a snapshot that is being written, and leaves nothin
 
     await writing;
     await beginning;
-    const names = storeFileNames(path);
+    const names = await listNames(path);
     assertEquals(names.filter((name) => /tmp|part|new|snap/.test(name)), []);
     assertEquals((await reopenedStore(path)).snapshot, null);
   }));

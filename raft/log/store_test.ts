@@ -1,16 +1,9 @@
-import { assert, assertEquals } from "@std/assert";
-import { InvariantError } from "../../base/mod.ts";
+import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
+import { InvariantError, listNames } from "../../base/mod.ts";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import { assertSame } from "../../tests/kits/raft/file/crash_script.ts";
-import { flipBitAt, reopenedStore, SMALL_SEGMENTS, storeFileNames } from "../../tests/kits/raft/file/directory_kit.ts";
-import {
-  rejection,
-  storeEntries,
-  storeEntry,
-  TEST_IDENTITY,
-  thrown,
-  withStoreDirectory,
-  writeSnapshot,
-} from "../../tests/kits/raft/file/store_kit.ts";
+import { flipBitAt, reopenedStore, SMALL_SEGMENTS } from "../../tests/kits/raft/file/directory_kit.ts";
+import { storeEntries, storeEntry, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
 import { CorruptLogError, ForeignStoreError, StoreLockedError } from "./format.ts";
 import { logSegmentName } from "./recovery.ts";
 import { snapshotName } from "./snapshot_store.ts";
@@ -19,7 +12,7 @@ import { createFileLogStore } from "./store.ts";
 const HARD_STATE = { term: 3, votedFor: 2, commit: 0 };
 
 Deno.test("a store has what was appended when it is opened again", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(`${path}/a/b`, SMALL_SEGMENTS);
     const first = await store.open(TEST_IDENTITY);
     assertEquals(first.entries, []);
@@ -36,7 +29,7 @@ Deno.test("a store has what was appended when it is opened again", () =>
   }));
 
 Deno.test("open() keeps the incarnation that the store was made with", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     await reopenedStore(path);
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     const found = await store.open({ ...TEST_IDENTITY, incarnation: 5 });
@@ -45,17 +38,17 @@ Deno.test("open() keeps the incarnation that the store was made with", () =>
   }));
 
 Deno.test("open() refuses a directory that is in use, and names it", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
-    const error = await rejection(reopenedStore(path), StoreLockedError);
+    const error = await assertRejects(() => reopenedStore(path), StoreLockedError);
     assert(error.message.includes(path), error.message);
     await store.close();
     await reopenedStore(path);
   }));
 
 Deno.test("open() refuses a directory that another process uses", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const module = new URL("./store.ts", import.meta.url).href;
     const program = `import { createFileLogStore } from "${module}";
       const store = createFileLogStore(${JSON.stringify(path)});
@@ -67,7 +60,7 @@ Deno.test("open() refuses a directory that another process uses", () =>
     const output = child.stdout.getReader();
     const ready = new TextDecoder().decode((await output.read()).value);
     assertEquals(ready.trim(), "open");
-    await rejection(reopenedStore(path), StoreLockedError);
+    await assertRejects(() => reopenedStore(path), StoreLockedError);
     // Killed, it cannot say that it lets go.
     child.kill("SIGKILL");
     await output.cancel();
@@ -77,19 +70,19 @@ Deno.test("open() refuses a directory that another process uses", () =>
   }));
 
 Deno.test("open() refuses another cluster's or node's directory", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     await reopenedStore(path);
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     for (const other of [{ clusterId: "other" }, { nodeId: 2 }]) {
       const open = store.open({ ...TEST_IDENTITY, ...other });
-      const error = await rejection(open, ForeignStoreError);
+      const error = await assertRejects(() => open, ForeignStoreError);
       assert(error.message.includes("node 1 of cluster"), error.message);
     }
     await reopenedStore(path);
   }));
 
 Deno.test("open() refuses a snapshot of another cluster", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const other = createFileLogStore(`${path}/other`, SMALL_SEGMENTS);
     await other.open({ ...TEST_IDENTITY, clusterId: "other" });
     await writeSnapshot(other, 4, 1);
@@ -97,24 +90,24 @@ Deno.test("open() refuses a snapshot of another cluster", () =>
     await reopenedStore(`${path}/mine`);
     const name = snapshotName(4, 1);
     await Deno.copyFile(`${path}/other/${name}`, `${path}/mine/${name}`);
-    await rejection(reopenedStore(`${path}/mine`), ForeignStoreError);
+    await assertRejects(() => reopenedStore(`${path}/mine`), ForeignStoreError);
   }));
 
 Deno.test("open() refuses snapshots whose log is gone", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await writeSnapshot(store, 4, 1);
     await store.close();
-    for (const name of storeFileNames(path)) {
+    for (const name of await listNames(path)) {
       if (name.endsWith(".log")) await Deno.remove(`${path}/${name}`);
     }
-    const error = await rejection(reopenedStore(path), CorruptLogError);
+    const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
     assertEquals(error.file, `${path}/${logSegmentName(1)}`);
   }));
 
 Deno.test("open() cuts a torn tail with a warning that names file and byte", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.append({ hardState: null, entries: storeEntries(1, 2, 1) });
@@ -136,7 +129,7 @@ Deno.test("open() cuts a torn tail with a warning that names file and byte", () 
   }));
 
 Deno.test("open() removes a segment whose header is incomplete, with a warning", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     await reopenedStore(path);
     const file = `${path}/${logSegmentName(2)}`;
     const bytes = await Deno.readFile(file);
@@ -152,7 +145,7 @@ Deno.test("open() removes a segment whose header is incomplete, with a warning",
   }));
 
 Deno.test("open() refuses a flipped bit before the tail, with file and byte", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.append({ hardState: null, entries: storeEntries(1, 2, 1) });
@@ -161,23 +154,23 @@ Deno.test("open() refuses a flipped bit before the tail, with file and byte", ()
     const file = `${path}/${logSegmentName(1)}`;
     await flipBitAt(file, 600);
     const before = await Deno.readFile(file);
-    const error = await rejection(reopenedStore(path), CorruptLogError);
+    const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
     assertEquals([error.file, error.offset], [file, 512]);
     assertEquals(await Deno.readFile(file), before);
   }));
 
 Deno.test("compact() removes the segments that a snapshot covers", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     const list = storeEntries(1, 60, 3, 3000);
     for (const each of list) {
       await store.append({ hardState: HARD_STATE, entries: [each] });
     }
-    const before = storeFileNames(path).length;
+    const before = (await listNames(path)).length;
     await writeSnapshot(store, 50, 3);
     await store.compact(50, 3);
-    const after = storeFileNames(path).filter((name) => name.endsWith(".log"));
+    const after = (await listNames(path)).filter((name) => name.endsWith(".log"));
     assert(after.length < before / 2, `${after.length} of ${before}`);
     await store.compact(40, 3);
     await store.close();
@@ -188,7 +181,7 @@ Deno.test("compact() removes the segments that a snapshot covers", () =>
   }));
 
 Deno.test("reset() drops the log and goes on after the snapshot", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 90, 2) });
@@ -203,7 +196,7 @@ Deno.test("reset() drops the log and goes on after the snapshot", () =>
   }));
 
 Deno.test("open() finishes the installation of a snapshot that the log does not reach", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
@@ -215,7 +208,7 @@ Deno.test("open() finishes the installation of a snapshot that the log does not 
   }));
 
 Deno.test("open() drops a log that conflicts with the snapshot, and keeps one that agrees", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     for (const term of [2, 3]) {
       const store = createFileLogStore(`${path}/${term}`, SMALL_SEGMENTS);
       await store.open(TEST_IDENTITY);
@@ -229,7 +222,7 @@ Deno.test("open() drops a log that conflicts with the snapshot, and keeps one th
   }));
 
 Deno.test("open() names the missing snapshot that the log begins after", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
@@ -237,13 +230,13 @@ Deno.test("open() names the missing snapshot that the log begins after", () =>
     await store.compact(6, 2);
     await store.close();
     await Deno.remove(`${path}/${snapshotName(7, 2)}`);
-    const error = await rejection(reopenedStore(path), CorruptLogError);
+    const error = await assertRejects(() => reopenedStore(path), CorruptLogError);
     assertEquals(error.file, `${path}/${snapshotName(6, 2)}`);
     assert(error.message.includes("no snapshot"), error.message);
   }));
 
 Deno.test("append() takes entries larger than a segment", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     const first = await store.open(TEST_IDENTITY);
     const list = [storeEntry(1, 1), storeEntry(2, 1, 3_000_000), storeEntry(3, 1), storeEntry(4, 1)];
@@ -255,44 +248,44 @@ Deno.test("append() takes entries larger than a segment", () =>
   }));
 
 Deno.test("append() refuses an entry over the limit, and the store goes on", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     const data = new Uint8Array(64 * 1024 * 1024 + 1);
     const large = { ...storeEntry(1, 1), data };
     const work = store.append({ hardState: null, entries: [large] });
-    await rejection(work, RangeError);
+    await assertRejects(() => work, RangeError);
     await store.append({ hardState: null, entries: [storeEntry(1, 1)] });
     await store.close();
     assertEquals((await reopenedStore(path)).entries.length, 1);
   }));
 
 Deno.test("append() refuses what does not fit the log", () =>
-  withStoreDirectory(async (path) => {
+  withTempDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
     const gap = store.append({ hardState: null, entries: [storeEntry(2, 1)] });
-    await rejection(gap, InvariantError);
+    await assertRejects(() => gap, InvariantError);
     const commit = store.append({ hardState: { ...HARD_STATE, commit: 1 }, entries: [] });
-    await rejection(commit, InvariantError);
+    await assertRejects(() => commit, InvariantError);
     await store.append({ hardState: HARD_STATE, entries: [] });
     for (const other of [{ term: 2 }, { votedFor: 1 }]) {
       const hardState = { ...HARD_STATE, ...other };
       const again = store.append({ hardState, entries: [] });
-      await rejection(again, InvariantError);
+      await assertRejects(() => again, InvariantError);
     }
-    await rejection(store.compact(1, 1), InvariantError);
+    await assertRejects(() => store.compact(1, 1), InvariantError);
     await store.close();
   }));
 
 Deno.test("createFileLogStore() refuses segments too small to use", () => {
-  thrown(() => createFileLogStore("x", { segmentBytes: 100 }), RangeError);
+  assertThrows(() => createFileLogStore("x", { segmentBytes: 100 }), RangeError);
 });
 
 for (const write of ["append", "append to the next segment", "compact", "reset"] as const) {
   Deno.test(`close() lets a write in flight finish: ${write}`, async () => {
     for (let turns = 0; turns < 16; turns++) {
-      await withStoreDirectory(async (path) => {
+      await withTempDirectory(async (path) => {
         const store = createFileLogStore(path, SMALL_SEGMENTS);
         await store.open(TEST_IDENTITY);
         await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 5, 3, 100) });

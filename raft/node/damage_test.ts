@@ -2,6 +2,7 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { present } from "../../base/mod.ts";
 import { createKvMachine } from "../../server/kv/machine.ts";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import {
   fileStores,
   groupLeader,
@@ -14,7 +15,6 @@ import {
   type TestGroup,
   untilGroup,
   withGroup,
-  withGroupDirectory,
 } from "../../tests/kits/raft/server/group_kit.ts";
 import {
   CorruptLogError,
@@ -34,7 +34,7 @@ const KEYS = keysOf("k", 40);
 
 /** Runs with a group of one that was stopped after it had acknowledged {@linkcode KEYS}. */
 async function withStoppedNode(run: (group: TestGroup, directory: string) => Promise<void>): Promise<void> {
-  await withGroupDirectory(async (path) => {
+  await withTempDirectory(async (path) => {
     await withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
       await putAll(await groupLeader(group), KEYS);
       await stopGroup(group);
@@ -133,7 +133,7 @@ Deno.test("a node does not start on a log of a newer format, and leaves it alone
 });
 
 Deno.test("a node does not start on a directory that another one uses", async () => {
-  await withGroupDirectory(async (path) => {
+  await withTempDirectory(async (path) => {
     await withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
       const leader = await groupLeader(group);
       const server = serverOn(createFileLogStore(`${path}/1`));
@@ -156,7 +156,7 @@ Deno.test("a store that fails ends the node, and every call with it", async () =
       },
     };
   };
-  await withGroupDirectory(async (path) => {
+  await withTempDirectory(async (path) => {
     await withGroup({ size: 1, storeOf: storeOf(path) }, async (group) => {
       const leader = await groupLeader(group);
       await putAll(leader, KEYS);

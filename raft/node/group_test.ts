@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertGreater } from "@std/assert";
+import { withTempDirectory } from "../../tests/kits/base/directory.ts";
 import {
   fileStores,
   followerOf,
@@ -18,7 +19,6 @@ import {
   type TestServer,
   untilGroup,
   withGroup,
-  withGroupDirectory,
 } from "../../tests/kits/raft/server/group_kit.ts";
 
 const three = (): { size: number; storeOf: ReturnType<typeof memoryStores> } => ({ size: 3, storeOf: memoryStores() });
@@ -230,7 +230,7 @@ Deno.test("removeMember() of the leader itself hands leadership over", async () 
 });
 
 Deno.test("all nodes restart over files with everything that was acknowledged", async () => {
-  await withGroupDirectory(async (path) => {
+  await withTempDirectory(async (path) => {
     const settings = { size: 3, storeOf: fileStores(path), cluster: { snapshotDistance: 40 } };
     await withGroup(settings, async (group) => {
       const keys = keysOf("k", 250);
@@ -259,7 +259,7 @@ Deno.test("all nodes restart over files with everything that was acknowledged", 
 });
 
 Deno.test("a node that is stopped while it opens its store stays stopped, and releases the store", async () => {
-  await withGroupDirectory((path) =>
+  await withTempDirectory((path) =>
     withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
       await stopGroup(group);
       const { server } = makeNode(group, 1);
@@ -275,7 +275,7 @@ Deno.test("a node that is stopped while it opens its store stays stopped, and re
 
 for (const kind of ["memory", "files"] as const) {
   Deno.test(`a member that lags installs a snapshot while writes go on, over ${kind}`, async () => {
-    await withGroupDirectory(async (path) => {
+    await withTempDirectory(async (path) => {
       const storeOf = kind === "memory" ? memoryStores() : fileStores(path);
       const cluster = { snapshotDistance: 20 };
       await withGroup({ size: 3, storeOf, cluster }, async (group) => {

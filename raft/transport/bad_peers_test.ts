@@ -2,6 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import { once } from "node:events";
 import { present, seededRandom } from "../../base/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
+import { waitFor } from "../../tests/kits/base/wait.ts";
 import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
   introduce,
@@ -10,7 +11,6 @@ import {
   startTransportNode,
   type TransportTestNode,
   untilConnected,
-  untilTransport,
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
 import { encodeFrame } from "./codec.ts";
@@ -61,7 +61,7 @@ async function besideFake(fake: FakePeer, run: (victim: TransportTestNode) => Pr
       await run(a);
       const before = a.messages.length;
       b.transport.send(message("heartbeat", 2));
-      await untilTransport("others are heard", () => a.messages.length > before);
+      await waitFor("others are heard", () => a.messages.length > before);
     });
   } finally {
     await fake.close();
@@ -91,7 +91,7 @@ Deno.test("createHttpTransport() drops a stream that carries what it must not, a
     await t.step(what, async () => {
       const fake = fakePeer((request) => streamOf(proveStream(request, "b"), bytes));
       await besideFake(fake, async (victim) => {
-        await untilTransport("it was opened again", () => fake.openings() >= 3);
+        await waitFor("it was opened again", () => fake.openings() >= 3);
         assertEquals(victim.messages, []);
       });
     });
@@ -101,7 +101,7 @@ Deno.test("createHttpTransport() drops a stream that carries what it must not, a
 Deno.test("createHttpTransport() drops a stream that falls silent, and tries again", async () => {
   const fake = fakePeer((request) => streamOf(proveStream(request, "b")));
   await besideFake(fake, async (victim) => {
-    await untilTransport("it was opened again", () => fake.openings() >= 2);
+    await waitFor("it was opened again", () => fake.openings() >= 2);
     assert(!victim.evidence.includes("gone 9"));
   });
 });
@@ -111,7 +111,7 @@ Deno.test("createHttpTransport() gives up a handshake that is never answered", a
   const node = await startTransportNode(1, { limits: { openTimeoutMs: 200 } });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
-    await untilTransport("it was opened again", () => fake.openings() >= 3);
+    await waitFor("it was opened again", () => fake.openings() >= 3);
     assertEquals(node.evidence, []);
   } finally {
     await node.transport.stop();
@@ -132,7 +132,7 @@ Deno.test("createHttpTransport() survives connections that say nothing or nonsen
       introduce([a, b]);
       await untilConnected([a, b]);
       b.transport.send(message("heartbeat", 2));
-      await untilTransport("it is heard", () => a.messages.length === 1);
+      await waitFor("it is heard", () => a.messages.length === 1);
     } finally {
       for (const connection of raw) connection.close();
     }
@@ -160,7 +160,7 @@ for (const version of [2, WIRE_VERSION + 1]) {
     const node = await startTransportNode(1);
     try {
       node.transport.setPeers(new Map([[9, fake.address]]));
-      await untilTransport("it was refused", () => node.refusals.length > 0);
+      await waitFor("it was refused", () => node.refusals.length > 0);
       assertEquals([node.refusals, fake.openings()], [["9 other_protocol"], 0]);
     } finally {
       await node.transport.stop();
@@ -175,7 +175,7 @@ Deno.test("createHttpTransport() trusts no server that does not know the secret"
   const node = await startTransportNode(1);
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
-    await untilTransport("it was refused", () => node.refusals.length > 0);
+    await waitFor("it was refused", () => node.refusals.length > 0);
     assertEquals(node.refusals, ["9 unproven"]);
     assertEquals([node.messages, node.evidence], [[], []]);
   } finally {
@@ -190,7 +190,7 @@ Deno.test("createHttpTransport() reports that another process answers at a peer'
   const node = await startTransportNode(1, { limits: { ...SHORT_TIMEOUTS, silenceMs: 60 } });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
-    await untilTransport("it stood twice", () => node.evidence.length >= 3);
+    await waitFor("it stood twice", () => node.evidence.length >= 3);
     const told = node.evidence.slice(0, 3);
     assertEquals(told, ["present 9", "gone 9", "present 9"]);
   } finally {

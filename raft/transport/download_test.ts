@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../base/mod.ts";
-import { type TransportTestNode, untilTransport, withNodes } from "../../tests/kits/raft/http/transport_kit.ts";
+import { waitFor } from "../../tests/kits/base/wait.ts";
+import { type TransportTestNode, withNodes } from "../../tests/kits/raft/http/transport_kit.ts";
 import { HandshakeRefusedError } from "./protocol.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 
@@ -92,7 +93,7 @@ Deno.test("download() applies backpressure to the sender, and ends it with the r
     let last = 0;
     for await (const _piece of transport.download(peer, "data", PATIENCE)) {
       // A slow reader: what is under way is bounded, so the sender comes to a stand.
-      await untilTransport("the sender waits", () => {
+      await waitFor("the sender waits", () => {
         sinceLast = endless.asked() === last ? sinceLast + 1 : 0;
         last = endless.asked();
         return sinceLast > 20;
@@ -100,7 +101,7 @@ Deno.test("download() applies backpressure to the sender, and ends it with the r
       break;
     }
     assert(endless.asked() > 0);
-    await untilTransport("the sender is told", endless.isCancelled);
+    await waitFor("the sender is told", endless.isCancelled);
   });
 });
 
@@ -115,6 +116,6 @@ Deno.test("download() ends when it is aborted", async () => {
     await assertRejects(async () => {
       while (!(await pieces.next()).done);
     });
-    await untilTransport("the sender is told", endless.isCancelled);
+    await waitFor("the sender is told", endless.isCancelled);
   });
 });

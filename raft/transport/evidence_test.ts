@@ -1,10 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
+import { waitFor } from "../../tests/kits/base/wait.ts";
 import {
   startTransportNode,
   TEST_SECRET,
   type TransportTestNode,
-  untilTransport,
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
 
@@ -53,7 +53,7 @@ async function withChild(
     try {
       const child = respawn();
       node.transport.setPeers(new Map([[CHILD, `127.0.0.1:${port}`]]));
-      await untilTransport("it is there", () => node.evidence.includes("present 2"));
+      await waitFor("it is there", () => node.evidence.includes("present 2"));
       await run(node, child, respawn);
     } finally {
       for (const child of children) {
@@ -69,17 +69,17 @@ Deno.test("gone is emitted once when a peer's process is killed, and present whe
   await withChild(async (node, child, respawn) => {
     assertEquals(node.evidence, ["present 2"]);
     child.kill("SIGKILL");
-    await untilTransport("it is gone", () => node.evidence.includes("gone 2"));
+    await waitFor("it is gone", () => node.evidence.includes("gone 2"));
     await child.over;
     assertEquals(node.evidence, ["present 2", "gone 2"]);
     node.transport.probe(CHILD);
-    await untilTransport("the probe's answer", () => node.evidence.length === 3);
+    await waitFor("the probe's answer", () => node.evidence.length === 3);
     assertEquals(node.evidence[2], "gone 2");
     respawn();
-    await untilTransport("it is back", () => node.evidence.at(-1) === "present 2");
+    await waitFor("it is back", () => node.evidence.at(-1) === "present 2");
     node.transport.probe(CHILD);
     const told = node.evidence.length;
-    await untilTransport("the probe's answer", () => node.evidence.length > told);
+    await waitFor("the probe's answer", () => node.evidence.length > told);
     assertEquals(node.evidence.at(-1), "present 2");
   });
 });
@@ -87,13 +87,13 @@ Deno.test("gone is emitted once when a peer's process is killed, and present whe
 Deno.test("gone is not emitted for a process that is only frozen", async () => {
   await withChild(async (node, child) => {
     child.kill("SIGSTOP");
-    await untilTransport("its stream is dropped", () => {
+    await waitFor("its stream is dropped", () => {
       return node.transport.stats().get(CHILD)?.receivingSinceMs === null;
     });
     node.transport.probe(CHILD);
-    await untilTransport("the probe's answer", () => node.evidence.length > 1);
+    await waitFor("the probe's answer", () => node.evidence.length > 1);
     child.kill("SIGCONT");
-    await untilTransport("its stream stands again", () => {
+    await waitFor("its stream stands again", () => {
       return node.transport.stats().get(CHILD)?.receivingSinceMs !== null;
     });
     assert(!node.evidence.includes("gone 2"), node.evidence.join());
@@ -107,7 +107,7 @@ Deno.test("gone is emitted for a peer that never connected only after a probe", 
     await new Promise((resolve) => setTimeout(resolve, 200));
     assertEquals(node.evidence, []);
     node.transport.probe(CHILD);
-    await untilTransport("the probe's answer", () => node.evidence.length > 0);
+    await waitFor("the probe's answer", () => node.evidence.length > 0);
     node.transport.probe(7);
     assertEquals(node.evidence, ["gone 2", "present 7"]);
   } finally {
@@ -118,9 +118,9 @@ Deno.test("gone is emitted for a peer that never connected only after a probe", 
 Deno.test("gone is emitted when a peer stops gracefully", async () => {
   await withNodes([{}, {}], async (a, b) => {
     a.transport.setPeers(new Map([[2, b.address]]));
-    await untilTransport("it is there", () => a.evidence.includes("present 2"));
+    await waitFor("it is there", () => a.evidence.includes("present 2"));
     await b.transport.stop();
-    await untilTransport("it is gone", () => a.evidence.includes("gone 2"));
+    await waitFor("it is gone", () => a.evidence.includes("gone 2"));
   });
 });
 
@@ -132,13 +132,13 @@ Deno.test("a node that comes back is reconnected at once, however long the backo
     const came = (): number => node.evidence.filter((each) => each === "present 2").length;
     const first = await startTransportNode(2, { listen });
     node.transport.setPeers(new Map([[2, first.address]]));
-    await untilTransport("it is there", () => came() === 1);
+    await waitFor("it is there", () => came() === 1);
     await first.transport.stop();
-    await untilTransport("it is gone", () => node.evidence.includes("gone 2"));
+    await waitFor("it is gone", () => node.evidence.includes("gone 2"));
     const back = await startTransportNode(2, { listen });
     try {
       back.transport.setPeers(new Map([[1, node.address]]));
-      await untilTransport("it is there again", () => came() === 2);
+      await waitFor("it is there again", () => came() === 2);
     } finally {
       await back.transport.stop();
     }

@@ -1,13 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
 import { seededRandom } from "../../base/mod.ts";
+import { waitFor } from "../../tests/kits/base/wait.ts";
 import { CutProxy } from "../../tests/kits/raft/http/proxy_kit.ts";
 import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
-import {
-  type TransportTestNode,
-  untilConnected,
-  untilTransport,
-  withNodes,
-} from "../../tests/kits/raft/http/transport_kit.ts";
+import { type TransportTestNode, untilConnected, withNodes } from "../../tests/kits/raft/http/transport_kit.ts";
 
 function receives(node: TransportTestNode, from: TransportTestNode): boolean {
   const peer = node.transport.stats().get(from.id);
@@ -17,7 +13,7 @@ function receives(node: TransportTestNode, from: TransportTestNode): boolean {
 /** Sends until a message arrives. */
 function untilHeard(from: TransportTestNode, to: TransportTestNode): Promise<void> {
   const options = { from: from.id, to: to.id, maxDataBytes: 10 };
-  return untilTransport(`node ${from.id} is heard`, () => {
+  return waitFor(`node ${from.id} is heard`, () => {
     from.transport.send(sampleMessage(seededRandom(1), "heartbeat", options));
     return to.messages.length > 0;
   });
@@ -34,7 +30,7 @@ Deno.test("a partition is no evidence that a peer is gone, and the streams come 
 
     const valves = [toA.toNode, toA.fromNode, toB.toNode, toB.fromNode];
     for (const valve of valves) valve.cut();
-    await untilTransport("silence", () => !receives(a, b) && !receives(b, a));
+    await waitFor("silence", () => !receives(a, b) && !receives(b, a));
     for (const valve of valves) valve.heal();
     await untilHeard(a, b);
     await untilHeard(b, a);
@@ -50,7 +46,7 @@ Deno.test("a peer that is too slow for the handshake's timeout gets a longer one
     await using toB = new CutProxy(b.address);
     toB.fromNode.delayMs = 101;
     a.transport.setPeers(new Map([[b.id, toB.address]]));
-    await untilTransport("the stream stands", () => receives(a, b));
+    await waitFor("the stream stands", () => receives(a, b));
   });
 });
 
@@ -60,10 +56,10 @@ Deno.test("a silent stream is given up when its peer calls anew, as a replaced c
   await withNodes([{ limits: { silenceMs } }, {}], async (a, b) => {
     await using toB = new CutProxy(b.address);
     a.transport.setPeers(new Map([[b.id, toB.address]]));
-    await untilTransport("the stream stands", () => receives(a, b));
+    await waitFor("the stream stands", () => receives(a, b));
     toB.fromNode.cut();
-    await untilTransport("silence", () => (a.transport.stats().get(b.id)?.silentMs ?? 0) > silenceMs);
+    await waitFor("silence", () => (a.transport.stats().get(b.id)?.silentMs ?? 0) > silenceMs);
     b.transport.setPeers(new Map([[a.id, a.address]]));
-    await untilTransport("the stream is given up", () => !receives(a, b));
+    await waitFor("the stream is given up", () => !receives(a, b));
   });
 });

@@ -1,13 +1,13 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
+import { waitFor } from "../../tests/kits/base/wait.ts";
 import { sampleMessage, sampleMessages } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
   introduce,
   sendRawRequest,
   startTransportNode,
   untilConnected,
-  untilTransport,
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
 import type { AppendRequest, Message } from "../core/mod.ts";
@@ -47,7 +47,7 @@ Deno.test("send() carries every kind of message, both ways", async () => {
       const options = { from: a.id, to: b.id, maxDataBytes: 5000 };
       const sent = sampleMessages(seededRandom(5), options);
       for (const message of sent) a.transport.send(message);
-      await untilTransport("all have come", () => b.messages.length === sent.length);
+      await waitFor("all have come", () => b.messages.length === sent.length);
       const byKind = (kind: string): unknown => b.messages.find((message) => message.kind === kind);
       for (const message of sent) assertEquals(byKind(message.kind), message);
     }
@@ -67,7 +67,7 @@ Deno.test("note() reaches the peer's application in order, and is lost without a
     await untilConnected([a, b]);
     for (const text of ["one", "two", "three"]) tell(text);
     a.transport.note(7, new Uint8Array(1));
-    await untilTransport("all have come", () => heard.length >= 3);
+    await waitFor("all have come", () => heard.length >= 3);
     assertEquals(heard, ["1 one", "1 two", "1 three"]);
   });
 });
@@ -79,7 +79,7 @@ Deno.test("send() keeps the order of appends, large and small", async () => {
     const sizes = [1, 100, 1_000_000, 7, 70_000, 1_000_000, 0, 9];
     const sent = sizes.map((sizeBytes) => append(1, 2, sizeBytes));
     for (const message of sent) a.transport.send(message);
-    await untilTransport("all have come", () => b.messages.length === sent.length);
+    await waitFor("all have come", () => b.messages.length === sent.length);
     const received = b.messages.map((message) => message.kind === "append" ? message.entries[0]?.data.length : null);
     assertEquals(received, sizes);
     assertEquals(b.messages[2], sent[2]);
@@ -98,7 +98,7 @@ Deno.test("send() carries large snapshot pieces in order", async () => {
     for (let offset = 0; offset < 12; offset++) {
       a.transport.send({ ...template, data, offset });
     }
-    await untilTransport("all have come", () => b.messages.length === 12);
+    await waitFor("all have come", () => b.messages.length === 12);
     const offsets = b.messages.map((message) => message.kind === "snapshot_chunk" ? message.offset : null);
     assertEquals(offsets, [...offsets.keys()]);
   });
@@ -113,14 +113,14 @@ Deno.test("send() delivers votes by request while the peer has no stream, and dr
     a.transport.send(sample("pre_vote", 1, 2));
     a.transport.send(append(1, 2, 10));
     a.transport.send(sample("snapshot_chunk", 1, 2));
-    await untilTransport("the vote has come", () => b.messages.length > 0);
+    await waitFor("the vote has come", () => b.messages.length > 0);
     assertEquals(b.messages, [sample("pre_vote", 1, 2)]);
     assertEquals(statsOf(a.transport, 2).droppedMessages, 2);
     // The caller is no member for the other: it is answered on the stream that it opened.
     // Until then a caller may be forgotten between two of its requests.
-    await untilTransport("its stream stands", () => b.transport.stats().get(1)?.sending === true);
+    await waitFor("its stream stands", () => b.transport.stats().get(1)?.sending === true);
     b.transport.send(sample("pre_vote_response", 2, 1));
-    await untilTransport("the answer has come", () => a.messages.length > 0);
+    await waitFor("the answer has come", () => a.messages.length > 0);
     assertEquals(a.messages, [sample("pre_vote_response", 2, 1)]);
   });
 });
@@ -139,7 +139,7 @@ Deno.test("send() drops what does not fit while the reader does not read, and en
     const stats = statsOf(node.transport, 2);
     assert(stats.queuedBytes <= 300_000);
     assert(stats.droppedMessages >= 34, `${stats.droppedMessages} dropped`);
-    await untilTransport("the stream is over", () => {
+    await waitFor("the stream is over", () => {
       return node.transport.stats().get(2)?.sending !== true;
     });
     assertEquals((await drain(reader)) < 300_000, true);
@@ -157,7 +157,7 @@ Deno.test("send() drops a message over the frame limit", async () => {
     await untilConnected([a, b]);
     a.transport.send(append(1, 2, 10_000));
     a.transport.send(append(1, 2, 9_000));
-    await untilTransport("the smaller has come", () => b.messages.length === 1);
+    await waitFor("the smaller has come", () => b.messages.length === 1);
     assertEquals(b.messages, [append(1, 2, 9_000)]);
     assert(troubles.includes("Dropped one append over 10000 bytes"), troubles.join());
   });
@@ -170,7 +170,7 @@ Deno.test("createHttpTransport() measures the round trip and keeps an idle strea
     await untilConnected([a, b]);
     const sinceMs = statsOf(a.transport, 2).receivingSinceMs;
     await new Promise((resolve) => setTimeout(resolve, 400));
-    await untilTransport("a round trip", () => statsOf(a.transport, 2).rttMs !== null);
+    await waitFor("a round trip", () => statsOf(a.transport, 2).rttMs !== null);
     assertEquals(statsOf(a.transport, 2).receivingSinceMs, sinceMs);
   });
 });
@@ -181,7 +181,7 @@ Deno.test("createHttpTransport() reports once why it was refused, and connects w
   for (const [reason, mine, theirs] of cases) {
     await withNodes([mine, theirs], async (a, b) => {
       introduce([a, b]);
-      await untilTransport("a refusal", () => a.refusals.length > 0);
+      await waitFor("a refusal", () => a.refusals.length > 0);
       await new Promise((resolve) => setTimeout(resolve, 100));
       assertEquals(a.refusals, [`2 ${reason}`]);
       assertEquals(a.evidence, []);
@@ -195,7 +195,7 @@ Deno.test("createHttpTransport() reports once why it was refused, and connects w
 Deno.test("createHttpTransport() reports when another node answers at a peer's address", async () => {
   await withNodes([{}, {}], async (a, b) => {
     a.transport.setPeers(new Map([[3, b.address]]));
-    await untilTransport("a refusal", () => a.refusals.length > 0);
+    await waitFor("a refusal", () => a.refusals.length > 0);
     assertEquals(a.refusals, ["3 wrong_node"]);
   });
 });
@@ -216,7 +216,7 @@ Deno.test("setPeers() follows a peer to another address and drops one that left"
     a.transport.setPeers(new Map([[2, b.address]]));
     await untilConnected([a, b]);
     a.transport.setPeers(new Map());
-    await untilTransport("b sends to a no more", () => {
+    await waitFor("b sends to a no more", () => {
       return !statsOf(b.transport, 1).sending;
     });
     assertEquals(statsOf(a.transport, 2).address, null);

@@ -1,11 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import {
-  connect,
-  readAll,
-  untilListener,
-  withHttpListener,
-  writeToListener,
-} from "../../../tests/kits/server/http/listener_kit.ts";
+import { writeAll } from "../../../base/mod.ts";
+import { waitFor } from "../../../tests/kits/base/wait.ts";
+import { connect, readAll, withHttpListener } from "../../../tests/kits/server/http/listener_kit.ts";
 
 const GET = "GET / HTTP/1.0\r\nhost: a\r\n\r\n";
 
@@ -47,7 +43,7 @@ Deno.test("a streamed answer arrives piece by piece", () => {
     (request) => new Response(body, { headers: { "x-from": `${request.headers.get("x")}` } }),
     async (httpListener) => {
       using conn = await connect(httpListener);
-      await writeToListener(conn, "GET / HTTP/1.0\r\nhost: a\r\nx: y\r\n\r\n");
+      await writeAll(conn, "GET / HTTP/1.0\r\nhost: a\r\nx: y\r\n\r\n");
       const head = await readSome(conn);
       assertMatch(head, /^HTTP\/1\.1 200 /);
       assertMatch(head, /x-from: y\r\n/);
@@ -65,11 +61,11 @@ Deno.test("a streamed answer is cancelled when its caller hangs up", () => {
   const { body, isCancelled } = createBody();
   return withHttpListener({}, () => new Response(body), async (httpListener) => {
     const conn = await connect(httpListener);
-    await writeToListener(conn, GET);
+    await writeAll(conn, GET);
     await readSome(conn);
     conn.close();
-    await untilListener("the body is cancelled", isCancelled);
-    await untilListener("its place is free", () => httpListener.stats().connections === 0);
+    await waitFor("the body is cancelled", isCancelled);
+    await waitFor("its place is free", () => httpListener.stats().connections === 0);
   });
 });
 
@@ -79,12 +75,12 @@ Deno.test("a client that hangs up before a whole request frees its slot at once"
     for (const text of ["", "GET /dir", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"]) {
       const conn = await connect(httpListener);
       conns.push(conn);
-      await writeToListener(conn, text);
+      await writeAll(conn, text);
       if (text.endsWith("\n")) await readSome(conn);
     }
-    await untilListener("all are in", () => httpListener.stats().connections === 3);
+    await waitFor("all are in", () => httpListener.stats().connections === 3);
     for (const conn of conns) conn.close();
-    await untilListener("all have left", () => httpListener.stats().connections === 0);
+    await waitFor("all have left", () => httpListener.stats().connections === 0);
     assertEquals(httpListener.stats().cuts.no_request, 0);
   }));
 
@@ -97,10 +93,10 @@ Deno.test("a request whose caller hangs up before the answer is aborted", () => 
     return new Response(body);
   }, async (httpListener) => {
     const conn = await connect(httpListener);
-    await writeToListener(conn, GET);
+    await writeAll(conn, GET);
     await asked.promise;
     conn.close();
-    await untilListener("the body is cancelled", isCancelled);
+    await waitFor("the body is cancelled", isCancelled);
   });
 });
 
@@ -109,7 +105,7 @@ Deno.test("a request that fails ends its connection, and frees its slot", () =>
     throw new Error("It fails");
   }, async (httpListener) => {
     using conn = await connect(httpListener);
-    await writeToListener(conn, GET);
+    await writeAll(conn, GET);
     assertEquals(await readAll(conn), "");
-    await untilListener("its place is free", () => httpListener.stats().connections === 0);
+    await waitFor("its place is free", () => httpListener.stats().connections === 0);
   }));

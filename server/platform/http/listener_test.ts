@@ -1,13 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { systemClock } from "../../../base/mod.ts";
-import {
-  connect,
-  HOST,
-  readAll,
-  untilListener,
-  withHttpListener,
-  writeToListener,
-} from "../../../tests/kits/server/http/listener_kit.ts";
+import { systemClock, writeAll } from "../../../base/mod.ts";
+import { waitFor } from "../../../tests/kits/base/wait.ts";
+import { connect, HOST, readAll, withHttpListener } from "../../../tests/kits/server/http/listener_kit.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { listenHttp1 } from "./listener.ts";
 
@@ -54,7 +48,7 @@ Deno.test("a handler learns the client's address, and reads a body of any kind",
     async (httpListener) => {
       for (const rest of ["content-length: 2\r\n\r\nab", "transfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n"]) {
         using conn = await connect(httpListener);
-        await writeToListener(conn, `POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n${rest}`);
+        await writeAll(conn, `POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n${rest}`);
         assertMatch(await readAll(conn), new RegExp(`${HOST} ab`));
       }
     },
@@ -75,12 +69,12 @@ Deno.test("unauthenticated clients that do not read lose their responses, and a 
     using stack = new DisposableStack();
     const ask = async (path: string): Promise<Deno.Conn> => {
       const conn = stack.use(await connect(httpListener));
-      await writeToListener(conn, `GET ${path} HTTP/1.0\r\n\r\n`);
+      await writeAll(conn, `GET ${path} HTTP/1.0\r\n\r\n`);
       return conn;
     };
     const trusted = await ask("/token");
     for (let n = 0; n < 6; n++) await ask("/");
-    await untilListener("unauthenticated clients are displaced", () => httpListener.stats().cuts.displaced >= 5);
+    await waitFor("unauthenticated clients are displaced", () => httpListener.stats().cuts.displaced >= 5);
     assert((await readAll(trusted)).endsWith(large));
   });
 });
@@ -88,7 +82,7 @@ Deno.test("unauthenticated clients that do not read lose their responses, and a 
 Deno.test("a client that pipelines without reading is disconnected", () =>
   withHttpListener({}, () => new Promise(() => {}), async (httpListener) => {
     using conn = await connect(httpListener);
-    await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(200));
+    await writeAll(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(200));
     assertEquals(await readAll(conn), "");
   }));
 
@@ -97,9 +91,9 @@ Deno.test("a header that comes byte by byte is cut, and meanwhile others are ser
     using conn = await connect(httpListener);
     let isOver = false;
     const dripping = (async () => {
-      await writeToListener(conn, "GET / HTTP/1.1\r\nx-drip: ");
+      await writeAll(conn, "GET / HTTP/1.1\r\nx-drip: ");
       while (!isOver) {
-        await writeToListener(conn, "a").catch(() => {});
+        await writeAll(conn, "a").catch(() => {});
         assertEquals(await receivedText(url, client), "hello");
       }
     })();
@@ -117,7 +111,7 @@ Deno.test("an idle connection is closed, and one with a response in progress is 
     async (httpListener, url, client) => {
       const answer = receivedText(`${url}held`, client);
       using conn = await connect(httpListener);
-      await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET");
+      await writeAll(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\nGET");
       assertMatch(await readAll(conn), /hello/);
       assertEquals(httpListener.stats().cuts.idle, 1);
       held.resolve(new Response("late"));
@@ -130,8 +124,8 @@ Deno.test("a client that never reads is disconnected, and no more is buffered fo
   const { answer, sentBytes, isCancelled } = createEndlessBody();
   return withHttpListener({ stallMs: 200 }, answer, async (httpListener) => {
     using conn = await connect(httpListener);
-    await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
-    await untilListener("the stream is cancelled", isCancelled);
+    await writeAll(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+    await waitFor("the stream is cancelled", isCancelled);
     assertEquals(httpListener.stats().cuts.stalled, 1);
     assert(sentBytes() < 64 << 20, `${sentBytes()} bytes were taken`);
   });
@@ -175,8 +169,8 @@ Deno.test("shutdown completes the responses in flight, and accepts no new client
   const large = "x".repeat(4 << 20);
   return withHttpListener({}, () => new Response(large), async (httpListener, url, client) => {
     using conn = await connect(httpListener);
-    await writeToListener(conn, "GET / HTTP/1.0\r\n\r\n");
-    await untilListener("the answer is under way", () => httpListener.stats().connections > 0);
+    await writeAll(conn, "GET / HTTP/1.0\r\n\r\n");
+    await waitFor("the answer is under way", () => httpListener.stats().connections > 0);
     const first = new Uint8Array(1024);
     const count = await conn.read(first) ?? 0;
     const ending = httpListener.shutdown();
@@ -210,7 +204,7 @@ Deno.test("a body that is read only in part does not block the next request", ()
   }, async (httpListener) => {
     using conn = await connect(httpListener);
     const body = "x".repeat(1 << 20);
-    await writeToListener(
+    await writeAll(
       conn,
       `POST / HTTP/1.1\r\nhost: a\r\ncontent-length: ${body.length}\r\n\r\n${body}GET / HTTP/1.0\r\n\r\n`,
     );

@@ -12,14 +12,10 @@ import type { HttpListenerStats } from "../../../server/platform/http/connection
 import { openTlsStore, type TlsStore } from "../../../server/platform/http/tls.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
+import { waitFor } from "../../kits/base/wait.ts";
 import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
 import { CutProxy } from "../../kits/raft/http/proxy_kit.ts";
-import {
-  introduce,
-  startTransportNode,
-  type TransportTestNode,
-  untilTransport,
-} from "../../kits/raft/http/transport_kit.ts";
+import { introduce, startTransportNode, type TransportTestNode } from "../../kits/raft/http/transport_kit.ts";
 
 /** Nothing times out on a starved machine. */
 const PATIENT: Partial<HttpTransportLimits> = {
@@ -87,7 +83,7 @@ function receives(node: Node, from: Node): boolean {
 
 /** Each has the other's stream, and no connection of an earlier attempt. */
 function untilSettled(low: Node, high: Node): Promise<void> {
-  return untilTransport(
+  return waitFor(
     "one connection each way",
     () => low.accepted() === 1 && high.accepted() === 1 && receives(low, high) && receives(high, low),
   );
@@ -96,7 +92,7 @@ function untilSettled(low: Node, high: Node): Promise<void> {
 /** Sends until a message arrives. */
 async function untilHeard(from: Node, to: Node): Promise<void> {
   const before = to.messages.length;
-  await untilTransport(`node ${from.id} is heard`, () => {
+  await waitFor(`node ${from.id} is heard`, () => {
     from.transport.send(append(from.id, to.id, 0));
     return to.messages.length > before;
   });
@@ -126,7 +122,7 @@ async function assertCarriesInOrder(options: NodeOptions): Promise<void> {
   await untilSettled(low, high);
   for (const bytes of [1000, 3_000_000, 1, 3_000_000, 70_000]) send(bytes);
   for (const [from, to] of ways) {
-    await untilTransport("all have come", () => to.messages.length >= sent);
+    await waitFor("all have come", () => to.messages.length >= sent);
     assertEquals(to.messages.map((one) => one.kind === "append" && one.prevIndex), [...Array(sent).keys()]);
     assertEquals(to.evidence, [`present ${from.id}`]);
   }
@@ -157,7 +153,7 @@ for (const id of [1, 2]) {
     const [leaving, staying] = id === 1 ? [low, high] : [high, low];
     const { port } = present(leaving.transport.address(), "an address");
     await leaving.transport.stop();
-    await untilTransport("it is gone", () => staying.evidence.includes(`gone ${id}`));
+    await waitFor("it is gone", () => staying.evidence.includes(`gone ${id}`));
     const back = await start(stack, id, { port });
     introduce([back, staying]);
     await (id === 1 ? untilSettled(back, high) : untilSettled(low, back));
@@ -181,7 +177,7 @@ for (const id of [1, 2]) {
     await untilSettled(low, high);
     const fromMute = [toMute.fromNode, toOther.toNode];
     for (const valve of fromMute) valve.cut();
-    await untilTransport("it is silent", () => !receives(other, mute));
+    await waitFor("it is silent", () => !receives(other, mute));
     await untilHeard(other, mute);
     assertEquals([other.messages, other.refusals], [[], []]);
     for (const valve of fromMute) valve.heal();
@@ -196,7 +192,7 @@ for (const id of [1, 2]) {
     const [former, member] = id === 1 ? [low, high] : [high, low];
     member.transport.setPeers(new Map());
     former.transport.send(append(id, member.id, 0));
-    await untilTransport("it sends no more", () => former.transport.stats().get(member.id)?.sending === false);
+    await waitFor("it sends no more", () => former.transport.stats().get(member.id)?.sending === false);
     assertEquals(member.messages, []);
   });
 
@@ -276,7 +272,7 @@ Deno.test("a message that was written just before a stop still arrives", async (
   low.transport.send(append(1, 2, 0));
   while (low.transport.stats().get(2)?.queuedMessages) await setImmediate();
   await low.transport.stop();
-  await untilTransport("it has come", () => high.messages.length === 1);
+  await waitFor("it has come", () => high.messages.length === 1);
 });
 
 Deno.test("calls that follow each other share a connection, which is then closed", async () => {
@@ -288,7 +284,7 @@ Deno.test("calls that follow each other share a connection, which is then closed
     await caller.transport.call(peer, "echo", new Uint8Array(), { timeoutMs: 60_000 });
   }
   assert(called.accepted() < 20);
-  await untilTransport("it is closed", () => called.accepted() === 0);
+  await waitFor("it is closed", () => called.accepted() === 0);
 });
 
 Deno.test("a download that fails at its source fails at its reader", async () => {

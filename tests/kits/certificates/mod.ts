@@ -4,6 +4,7 @@
  * @module
  */
 import { join } from "node:path";
+import { withTempDirectory } from "../base/directory.ts";
 import { giveToNodes } from "../nodes/mod.ts";
 import { runTool } from "../programs.ts";
 
@@ -105,14 +106,8 @@ commonName = supplied
 }
 
 /** Runs a function with a temporary directory for certificates. */
-export async function withCertificates<T>(run: (directory: string) => Promise<T>): Promise<T> {
-  const directory = await Deno.makeTempDir({ prefix: "pgraft-tls-" });
-  try {
-    await giveToNodes(directory);
-    return await run(directory);
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+export function withCertificates<T>(run: (directory: string) => Promise<T>): Promise<T> {
+  return withTempDirectory((directory) => giveToNodes(directory).then(() => run(directory)));
 }
 
 /** Replaces a certificate and its key, as a renewal does. */

@@ -5,8 +5,8 @@ import { RUN_PGRAFT } from "./program.ts";
 const LIBRARY = `/usr/lib/${Deno.build.arch}-linux-gnu/faketime/libfaketimeMT.so.1`;
 
 /** Returns whether Debian's libfaketime is installed, which sets the clock per process. */
-export async function canSetClocks(): Promise<boolean> {
-  return await Deno.stat(LIBRARY).then(() => true, () => false);
+export function canSetClocks(): Promise<boolean> {
+  return pathExists(LIBRARY);
 }
 
 /** A separate wall clock for each node and its child processes. */

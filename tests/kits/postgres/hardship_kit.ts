@@ -37,7 +37,7 @@ export async function writeWal(primary: PgNode, megabytes: number): Promise<void
 
 /** Freezes the process with a title as soon as it is there, and returns its PID. */
 export async function freezeTitled(node: PgNode, title: RegExp): Promise<number> {
-  const pid = await until(() => node.processes().find((pid) => title.test(commandLineOf(pid) ?? "")) ?? null, {
+  const pid = await until(() => node.processes().find((pid) => title.test(commandLineOf(pid))) ?? null, {
     what: `node ${node.id} has a process ${title}`,
     longestPauseMs: 1,
   });

@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { sendSignal } from "../../../base/mod.ts";
 import { killProcesses, signalAll } from "../../../cli/lab/processes.ts";
 import { type ClusterNode, until, UNTIL_TIMEOUT_MS } from "../nodes/mod.ts";
-import { freezeAllIn, pidsInDirectory, postmasterIn, processesNaming } from "./processes.ts";
+import { freezeAllIn, pidsInDirectory, postmasterIn, processesNaming, readOrEmpty } from "./processes.ts";
 import { noteSharedMemory } from "./shared_memory.ts";
 import { connectPostgres, type WireConnection, type WireResult } from "./wire.ts";
 
@@ -115,13 +115,9 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
       const what = `the server of node ${agent.id} has ended`;
       await until(() => processes().length === 0 || null, { what });
     },
-    serverLog: () => {
-      try {
-        const text = Deno.readTextFileSync(join(runDir, "server.log"));
-        return text.split("\n").filter((line) => !EVERYDAY.test(line)).join("\n").slice(-LOG_CHARS);
-      } catch {
-        return "(no log)";
-      }
-    },
+    serverLog: () =>
+      readOrEmpty(join(runDir, "server.log")).split("\n").filter((line) => !EVERYDAY.test(line)).join("\n").slice(
+        -LOG_CHARS,
+      ),
   };
 }

@@ -1,12 +1,12 @@
-import { cwdOf, listPids, sendSignal } from "../../../base/mod.ts";
+import { cwdOf, listPids, readCommandLine, sendSignal } from "../../../base/mod.ts";
 import { isWithin, signalAll } from "../../../cli/lab/processes.ts";
 
-/** Returns null if the read fails, as when the process has exited or access is denied. */
-function orNull<T>(read: () => T): T | null {
+/** Returns an empty text if the read fails, as when the process has exited or access is denied. */
+export function readOrEmpty(path: string): string {
   try {
-    return read();
+    return Deno.readTextFileSync(path);
   } catch {
-    return null;
+    return "";
   }
 }
 
@@ -27,18 +27,17 @@ export function pidsInDirectory(directory: string): number[] {
  * @returns Their ids.
  */
 export function processesNaming(path: string): number[] {
-  return listPids().filter((pid) => pid !== Deno.pid && (commandLineOf(pid)?.includes(path) ?? false));
+  return listPids().filter((pid) => pid !== Deno.pid && commandLineOf(pid).includes(path));
 }
 
-/** Returns a process's arguments, separated by spaces, or null if it has exited. */
-export function commandLineOf(pid: number): string | null {
-  return orNull(() => Deno.readTextFileSync(`/proc/${pid}/cmdline`).replaceAll("\0", " "));
+/** Returns a process's arguments, separated by spaces; empty if it has exited. */
+export function commandLineOf(pid: number): string {
+  return readCommandLine(pid).join(" ");
 }
 
 /** A running server's postmaster; null when there is none. */
 export function postmasterIn(dataDir: string): number | null {
-  const text = orNull(() => Deno.readTextFileSync(`${dataDir}/postmaster.pid`));
-  const pid = Number(text?.split("\n")[0] ?? NaN);
+  const pid = parseInt(readOrEmpty(`${dataDir}/postmaster.pid`));
   return pidsInDirectory(dataDir).includes(pid) ? pid : null;
 }
 

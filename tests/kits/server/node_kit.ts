@@ -1,14 +1,13 @@
 import { createMemoryLogStore, type RaftServer } from "../../../raft/mod.ts";
 import type { HttpTransport } from "../../../raft/transport/mod.ts";
 import { Node } from "../../../server/node.ts";
-import { loadConfiguration } from "../../../server/platform/config/load.ts";
-import { formatConfigProblem } from "../../../server/platform/config/sources.ts";
 import { openCredentials } from "../../../server/platform/http/credentials.ts";
 import { type LocalNode, NO_HOST } from "../../../server/platform/local_node.ts";
 import { encodePartOperation } from "../../../server/platform/state/envelope.ts";
 import type { NodeMachine, StatePart } from "../../../server/platform/state/machine.ts";
 import { proposerOf } from "../../../server/platform/state/propose.ts";
 import type { BridgeContext } from "../../../server/sql/context.ts";
+import { configFrom } from "./config/config_kit.ts";
 
 const FLAGS = [
   "--node-id=1",
@@ -23,15 +22,9 @@ const FLAGS = [
 
 /** A witness with all its features and a log in memory. It has opened no file and no port, and hears no peer. */
 export async function idleNode(flags: readonly string[] = []): Promise<Node> {
-  const loaded = await loadConfiguration({
+  const config = await configFrom({
     args: [...FLAGS.filter((flag) => !flags.some((one) => one.split("=")[0] === flag.split("=")[0])), ...flags],
-    env: {},
-    readFile: () => Promise.resolve(null),
   });
-  if (!loaded.ok) {
-    throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
-  }
-  const { config } = loaded;
   const credentials = await openCredentials(config);
   const node = new Node({ config, version: "1.2.3", credentials, host: NO_HOST, store: createMemoryLogStore() }, null);
   callPeersBy(node.local, () => Promise.reject(new Error("It stays alone")));

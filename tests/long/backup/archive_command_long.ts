@@ -154,7 +154,7 @@ async function untilHanging(scene: Scene, mode: keyof typeof MODES): Promise<[Pg
   await writeSegments(scene);
   const found = await until(async (): Promise<[PgNode, number]> => {
     const { primary } = await scene.cluster.settled();
-    return [primary, present(primary.processes().find((pid) => commandLineOf(pid)?.startsWith(HANG)), "the command")];
+    return [primary, present(primary.processes().find((pid) => commandLineOf(pid).startsWith(HANG)), "the command")];
   }, { what: "the command hangs" });
   await setMode(scene.root, "works");
   return found;

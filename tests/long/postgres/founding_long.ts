@@ -49,7 +49,7 @@ Deno.test("no password is in a process list, a log line or an answer", async () 
   const prepare = (root: string): Promise<void> => {
     const look = (): void => {
       const pids = [...processesNaming(root), ...pidsInDirectory(root)];
-      for (const pid of pids) seen.push(commandLineOf(pid) ?? "");
+      for (const pid of pids) seen.push(commandLineOf(pid));
     };
     watch.adopt(setInterval(look, 20), clearInterval);
     return Promise.resolve();

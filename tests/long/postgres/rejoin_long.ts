@@ -12,7 +12,7 @@ const CHANGE_MUCH = "update much set text = repeat('y', 500)";
 /** Returns the PID of a node's pg_rewind, or null. Ignores dry runs. */
 function rewindOf({ dataDir }: PgNode): number | null {
   return processesNaming(dataDir).find((pid) => {
-    const words = commandLineOf(pid) ?? "";
+    const words = commandLineOf(pid);
     return /pg_rewind /.test(words) && !words.includes("--dry-run");
   }) ?? null;
 }

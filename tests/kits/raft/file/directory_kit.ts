@@ -14,11 +14,6 @@ export async function reopenedStore(path: string, options: FileLogStoreOptions =
   return found;
 }
 
-/** The names in a directory, sorted. */
-export function storeFileNames(path: string): string[] {
-  return [...Deno.readDirSync(path)].map(({ name }) => name).sort();
-}
-
 /** Damages one byte of a file. */
 export async function flipBitAt(path: string, offset: number): Promise<void> {
   const bytes = await Deno.readFile(path);

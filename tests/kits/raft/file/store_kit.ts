@@ -38,36 +38,3 @@ export async function writeSnapshot(
   await writer.write(data.subarray(size >> 1));
   return await writer.commit();
 }
-
-export async function rejection<E extends Error>(
-  work: Promise<unknown>,
-  kind: new (...args: never[]) => E,
-): Promise<E> {
-  try {
-    await work;
-  } catch (error) {
-    if (error instanceof kind) return error;
-    throw error;
-  }
-  throw new Error(`${kind.name} was expected`);
-}
-
-export function thrown<E extends Error>(run: () => unknown, kind: new (...args: never[]) => E): E {
-  try {
-    run();
-  } catch (error) {
-    if (error instanceof kind) return error;
-    throw error;
-  }
-  throw new Error(`${kind.name} was expected`);
-}
-
-/** Runs a test in a directory that is removed afterwards. */
-export async function withStoreDirectory(run: (path: string) => Promise<void>): Promise<void> {
-  const path = await Deno.makeTempDir();
-  try {
-    await run(path);
-  } finally {
-    await Deno.remove(path, { recursive: true });
-  }
-}

@@ -1,3 +1,4 @@
+import { writeAll } from "../../../../base/mod.ts";
 import { freePort } from "../../base/ports.ts";
 
 /** Holds back the bytes of one direction, and the end of their connection, as a cut in the network does. */
@@ -71,9 +72,7 @@ export class CutProxy implements AsyncDisposable {
     try {
       for (let size; (size = await from.read(buffer)) !== null;) {
         await valve.untilOpen();
-        for (let at = 0; at < size;) {
-          at += await to.write(buffer.subarray(at, size));
-        }
+        await writeAll(to, buffer.subarray(0, size));
       }
     } catch {
       // A broken connection ends like a closed one.

@@ -17,6 +17,7 @@ import {
   WIRE_VERSION,
 } from "../../../../raft/transport/mod.ts";
 import { freePort } from "../../base/ports.ts";
+import { waitFor } from "../../base/wait.ts";
 
 /** The events that a transport reported, in order. */
 export interface TransportTestEvents {
@@ -44,9 +45,6 @@ export const SHORT_TIMEOUTS: Partial<HttpTransportLimits> = {
 
 /** The secret of a cluster under test. */
 export const TEST_SECRET: Uint8Array = new TextEncoder().encode("the secret of a test");
-
-const WAIT_MS = 10_000;
-const POLL_MS = 2;
 
 /** Creates an authenticator that signs and verifies requests with a secret. */
 export function authenticatorOf(secret: Uint8Array): Authenticator {
@@ -91,15 +89,6 @@ export async function sendRawRequest(
   return await handler(new Request(origin + path, request), info);
 }
 
-/** Waits for a condition. The timeout error includes `what`. */
-export async function untilTransport(what: string, isSo: () => boolean): Promise<void> {
-  const deadlineMs = performance.now() + WAIT_MS;
-  while (!isSo()) {
-    if (performance.now() > deadlineMs) throw new Error(`Never so: ${what}`);
-    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
-  }
-}
-
 export async function startTransportNode(
   id: NodeId,
   options: Partial<HttpTransportOptions> = {},
@@ -133,7 +122,7 @@ export function introduce(nodes: readonly TransportTestNode[]): void {
 
 /** Waits until every node receives from every other. */
 export function untilConnected(nodes: readonly TransportTestNode[]): Promise<void> {
-  return untilTransport(
+  return waitFor(
     "every stream stands",
     () =>
       nodes.every((node) =>

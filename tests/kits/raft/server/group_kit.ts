@@ -50,11 +50,7 @@ export interface GroupSettings {
 /** Makes stores in memory that last as long as the test. */
 export function memoryStores(): (id: NodeId) => RaftLogStore {
   const stores = new Map<NodeId, RaftLogStore>();
-  return (id) => {
-    const store = stores.get(id) ?? createMemoryLogStore();
-    stores.set(id, store);
-    return store;
-  };
+  return (id) => stores.getOrInsertComputed(id, () => createMemoryLogStore());
 }
 
 /** Makes stores in one directory each. */
@@ -89,16 +85,6 @@ export async function withGroup(settings: GroupSettings, run: (group: TestGroup)
     await run(group);
   } finally {
     await stopGroup(group);
-  }
-}
-
-/** Runs a test in a directory that is removed afterwards. */
-export async function withGroupDirectory(run: (path: string) => Promise<void>): Promise<void> {
-  const path = await Deno.makeTempDir({ prefix: "pgraft-test-" });
-  try {
-    await run(path);
-  } finally {
-    await Deno.remove(path, { recursive: true });
   }
 }
 

@@ -1,10 +1,10 @@
 import { encodeJson } from "../../../../base/mod.ts";
 import { createHttpTransport, createKeyPair } from "../../../../raft/transport/mod.ts";
 import { Node } from "../../../../server/node.ts";
-import { loadConfiguration } from "../../../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
-import { formatConfigProblem } from "../../../../server/platform/config/sources.ts";
 import { freePort } from "../../base/ports.ts";
+import { waitFor } from "../../base/wait.ts";
+import { configFrom } from "../config/config_kit.ts";
 
 /** A parsed response. */
 export interface ApiTestResponse {
@@ -32,8 +32,6 @@ export interface ApiTestNode {
 /** The admin token. */
 export const TOKEN = "a-token-for-tests-0123456789";
 
-const READY_TIMEOUT_MS = 10_000;
-
 /**
  * Runs a test against a single-node cluster, then cleans up.
  *
@@ -43,12 +41,14 @@ export async function withNode(
   run: (node: ApiTestNode) => Promise<void>,
   flags: readonly string[] = [],
 ): Promise<void> {
+  await using stack = new AsyncDisposableStack();
   const directory = await Deno.makeTempDir({ prefix: "pgraft-api-" });
+  stack.defer(() => Deno.remove(directory, { recursive: true }));
   const raft = `127.0.0.1:${freePort()}`;
   const api = `127.0.0.1:${freePort()}`;
   const tokenFile = `${directory}/token`;
   await Deno.writeTextFile(tokenFile, TOKEN, { mode: 0o600 });
-  const loaded = await loadConfiguration({
+  const config = await configFrom({
     args: [
       "--node-id=1",
       `--node-data-dir=${directory}/data`,
@@ -61,37 +61,29 @@ export async function withNode(
       "--postgresql-managed=false",
       ...flags,
     ],
-    env: {},
-    readFile: () => Promise.resolve(null),
   });
-  try {
-    if (!loaded.ok) {
-      throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
-    }
-    const running = await Node.start(loaded.config, "1.2.3");
-    const client = Deno.createHttpClient({});
-    await using newcomers = new AsyncDisposableStack();
-    const node: ApiTestNode = {
-      api,
-      socket: loaded.config.api.socket,
-      fetch: (path, init = {}) => {
-        const headers = new Headers(init.headers);
-        headers.set("authorization", `Bearer ${TOKEN}`);
-        return fetch(`http://${api}${path}`, { ...init, headers });
-      },
-      ask: (...request) => ask(client, api, ...request),
-      newcomer: (id) => startNewcomer(loaded.config, id, newcomers),
-    };
-    try {
-      await untilReady(node);
-      await run(node);
-    } finally {
-      client.close();
-      await running.stop();
-    }
-  } finally {
-    await Deno.remove(directory, { recursive: true });
-  }
+  const running = await Node.start(config, "1.2.3");
+  const newcomers = stack.use(new AsyncDisposableStack());
+  stack.defer(() => running.stop());
+  using client = Deno.createHttpClient({});
+  const node: ApiTestNode = {
+    api,
+    socket: config.api.socket,
+    fetch: (path, init = {}) => {
+      const headers = new Headers(init.headers);
+      headers.set("authorization", `Bearer ${TOKEN}`);
+      return fetch(`http://${api}${path}`, { ...init, headers });
+    },
+    ask: (...request) => ask(client, api, ...request),
+    newcomer: (id) => startNewcomer(config, id, newcomers),
+  };
+  await waitFor(
+    "the node is ready and has registered its API address",
+    async () =>
+      (await node.ask("GET", "/readyz")).status === 200 &&
+      JSON.stringify((await node.ask("GET", "/v1/cluster")).body).includes('"api":"127'),
+  );
+  await run(node);
 }
 
 async function startNewcomer({ cluster, node }: NodeConfig, id: number, stack: AsyncDisposableStack): Promise<string> {
@@ -109,22 +101,6 @@ async function startNewcomer({ cluster, node }: NodeConfig, id: number, stack: A
   await transport.start({ message: () => {}, gone: () => {}, present: () => {} });
   stack.defer(() => transport.stop());
   return `127.0.0.1:${port}`;
-}
-
-async function untilReady({ ask }: ApiTestNode): Promise<void> {
-  const deadlineMs = performance.now() + READY_TIMEOUT_MS;
-  while (true) {
-    const { status, body } = await ask("GET", "/readyz");
-    // Also wait until the node has registered its API address.
-    if (status === 200) {
-      const cluster = await ask("GET", "/v1/cluster");
-      if (JSON.stringify(cluster.body).includes('"api":"127')) return;
-    }
-    if (performance.now() > deadlineMs) {
-      throw new Error(`The node is not ready: ${JSON.stringify(body)}`);
-    }
-    await new Promise((resolve) => setTimeout(resolve, 10));
-  }
 }
 
 async function ask(

@@ -3,7 +3,6 @@ import { HTTP_LISTENER_LIMITS, type HttpListenerLimits } from "../../../../serve
 import { type Http1Options, type HttpListener, listenHttp1 } from "../../../../server/platform/http/listener.ts";
 
 export const HOST = "127.0.0.1";
-const PATIENCE_MS = 10_000;
 const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };
 
 /** Runs a test with an HTTP listener, and closes it even after a failure. */
@@ -30,13 +29,6 @@ export function connect({ address }: HttpListener): Promise<Deno.TcpConn> {
   return Deno.connect({ hostname: HOST, port: address.port });
 }
 
-export async function writeToListener(conn: Deno.Conn, text: string): Promise<void> {
-  const bytes = new TextEncoder().encode(text);
-  for (let at = 0; at < bytes.length;) {
-    at += await conn.write(bytes.subarray(at));
-  }
-}
-
 /** Reads until the peer closes the connection. */
 export async function readAll(conn: Deno.Conn): Promise<string> {
   const decoder = new TextDecoder();
@@ -46,13 +38,5 @@ export async function readAll(conn: Deno.Conn): Promise<string> {
     const count = await conn.read(buffer).catch(() => null);
     if (count === null) return text;
     text += decoder.decode(buffer.subarray(0, count), { stream: true });
-  }
-}
-
-export async function untilListener(what: string, isSo: () => boolean): Promise<void> {
-  const deadlineMs = performance.now() + PATIENCE_MS;
-  while (!isSo()) {
-    if (performance.now() > deadlineMs) throw new Error(`Never so: ${what}`);
-    await new Promise((resolve) => setTimeout(resolve, 5));
   }
 }

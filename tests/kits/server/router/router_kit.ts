@@ -1,7 +1,17 @@
 import { assertEquals } from "@std/assert";
-import { present, systemClock } from "../../../../base/mod.ts";
+import { present, systemClock, withTimeout, writeAll } from "../../../../base/mod.ts";
 import type { ClusterPhase, ClusterState } from "../../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../../pg/policy/mod.ts";
+import {
+  bytesOfRawText,
+  CANCEL_REQUEST,
+  encodeRawMessage,
+  PG_PROTOCOL_VERSION,
+  rawInteger,
+  type RawText,
+  rawTextOf,
+  SSL_REQUEST,
+} from "../../../../pg/protocol/mod.ts";
 import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
 import { ClusterRoutes, type ClusterRoutesOptions } from "../../../../server/router/cluster_routes.ts";
 import { Router, type RouterOptions } from "../../../../server/router/router.ts";
@@ -17,7 +27,6 @@ import {
 } from "./routes_kit.ts";
 
 const HOST = "127.0.0.1";
-const ENCODER = new TextEncoder();
 const DECODER = new TextDecoder();
 /** The timeout for an expected event. Not a performance target. */
 const PATIENCE_MS = 20_000;
@@ -73,46 +82,28 @@ export interface FakeServer extends Disposable {
   count(): number;
 }
 
-/** Encodes a startup packet. */
-export function startupPacket(code = 196_608, body = "user\0u\0\0"): Uint8Array {
-  const text = ENCODER.encode(code === 196_608 ? body : "");
-  const bytes = new Uint8Array(8 + text.length);
-  const view = new DataView(bytes.buffer);
-  view.setUint32(0, bytes.length);
-  view.setUint32(4, code);
-  bytes.set(text, 8);
-  return bytes;
+/** Encodes a startup packet, or with another code a request without a body. */
+export function startupPacket(code = PG_PROTOCOL_VERSION, body = "user\0u\0\0"): Uint8Array {
+  return protocolMessage("", rawInteger(code) + (code === PG_PROTOCOL_VERSION ? body : ""));
 }
 
-export const TLS_REQUEST_PACKET: Uint8Array = startupPacket(80_877_103);
+export const TLS_REQUEST_PACKET: Uint8Array = startupPacket(SSL_REQUEST);
 
 /** Makes a cancel request. */
 export function cancelPacket(pid: number, key: number): Uint8Array {
-  const bytes = new Uint8Array(16);
-  const view = new DataView(bytes.buffer);
-  for (const [at, word] of [16, 80_877_102, pid, key].entries()) {
-    view.setUint32(4 * at, word);
-  }
-  return bytes;
+  return protocolMessage("", rawInteger(CANCEL_REQUEST) + rawInteger(pid) + rawInteger(key));
 }
 
-export function protocolMessage(type: string, body: string | Uint8Array): Uint8Array {
-  const text = typeof body === "string" ? ENCODER.encode(body) : body;
-  const bytes = new Uint8Array(5 + text.length);
-  bytes[0] = type.charCodeAt(0);
-  new DataView(bytes.buffer).setUint32(1, 4 + text.length);
-  bytes.set(text, 5);
-  return bytes;
+/** Encodes a message. Each character of a text is one byte. */
+export function protocolMessage(type: string, body: RawText | Uint8Array): Uint8Array {
+  return new Uint8Array(bytesOfRawText(encodeRawMessage(type, typeof body === "string" ? body : rawTextOf(body))));
 }
 
 /** Encodes a server's response to a startup packet under trust authentication. */
 export function serverGreeting(pid: number, key: number): Uint8Array {
-  const numbers = new Uint8Array(8);
-  new DataView(numbers.buffer).setUint32(0, pid);
-  new DataView(numbers.buffer).setUint32(4, key);
   return Uint8Array.of(
     ...protocolMessage("R", new Uint8Array(4)),
-    ...protocolMessage("K", numbers),
+    ...protocolMessage("K", rawInteger(pid) + rawInteger(key)),
     ...protocolMessage("Z", "I"),
   );
 }
@@ -355,12 +346,7 @@ function wireOf(conn: Deno.TcpConn): TestConnection {
   };
   return {
     conn,
-    send: async (value) => {
-      const bytes = typeof value === "string" ? ENCODER.encode(value) : value;
-      for (let at = 0; at < bytes.length;) {
-        at += await conn.write(bytes.subarray(at));
-      }
-    },
+    send: (value) => writeAll(conn, value),
     take: async (count) => {
       while (held.length < count) {
         if (!await fill()) throw new Error("The other end has hung up");
@@ -386,11 +372,7 @@ function wireOf(conn: Deno.TcpConn): TestConnection {
 }
 
 async function inTime<T>(work: Promise<T>, what: string): Promise<T> {
-  const late = Promise.withResolvers<never>();
-  const timer = setTimeout(() => late.reject(new Error(`Not in time: ${what}`)), PATIENCE_MS);
-  try {
-    return await Promise.race([work, late.promise]);
-  } finally {
-    clearTimeout(timer);
-  }
+  const result = await withTimeout(work, { clock: systemClock(), timeoutMs: PATIENCE_MS });
+  if (result === null) throw new Error(`Not in time: ${what}`);
+  return result.value;
 }
