@@ -1,5 +1,5 @@
 import { assert } from "@std/assert";
-import { connectTo } from "../../../base/mod.ts";
+import { connectTo, writeAll } from "../../../base/mod.ts";
 import {
   bytesOfRawText,
   CANCEL_REQUEST,
@@ -119,14 +119,13 @@ export async function connectPostgres(options: WireConnectOptions): Promise<Wire
   const login = "socket" in place ? null : place;
   const user = options.user ?? login?.user ?? "postgres";
   const timeoutMs = options.timeoutMs ?? DEFAULT_CONNECT_MS;
-  const line = createLine();
+  const line = new Line();
   const parameters = new Map<string, string>();
   let cancelKey = new Uint8Array();
   const scram = createScramClient(login?.password ?? TEST_PASSWORD);
   try {
     await line.within(timeoutMs, "connect", async () => {
-      line.begin(await dial(place, line.opening));
-      if (login !== null) await line.startTls(login.host);
+      await line.open(place);
       await line.send(startup(user, options.isReplication ? `${database}\0replication\0database` : database));
       for (let type = ""; type !== "Z";) {
         const told = await line.next();
@@ -178,113 +177,84 @@ async function dial(place: WireAddress, signal: AbortSignal = new AbortControlle
   return conn;
 }
 
-interface Line {
+/** The socket of a connection, with its timeouts. */
+class Line {
   /** Aborts a pending connect. A frozen server's backlog holds only a few hundred connections. */
-  readonly opening: AbortSignal;
-  begin(conn: Deno.Conn): void;
-  /** Changes to TLS if the server offers it, as libpq does by default. */
-  startTls(host: string): Promise<void>;
-  send(bytes: Uint8Array): Promise<void>;
-  /** The next message; errors that end the session are thrown. */
-  next(): Promise<RawMessage>;
-  /** Runs a function with a timeout that closes the connection. Later calls then fail immediately. */
-  within<T>(timeoutMs: number, what: string, run: () => Promise<T>): Promise<T>;
-  close(): void;
-}
+  readonly #closing = new AbortController();
+  readonly #messages = new MessageReader();
+  readonly #chunk = new Uint8Array(16_384);
+  #conn: Deno.Conn | null = null;
 
-function createLine(): Line {
-  let conn: Deno.Conn | null = null;
-  let isClosed = false;
-  const opening = new AbortController();
-  const read = createReader(() => conn);
-
-  function close(): void {
-    if (isClosed) return;
-    isClosed = true;
-    if (conn === null) opening.abort();
-    else conn.close();
+  /** Connects, and changes to TLS if the server offers it, as libpq does by default. */
+  async open(place: WireAddress): Promise<void> {
+    const plain = await dial(place, this.#closing.signal);
+    this.#use(plain);
+    if ("socket" in place || authorities.size === 0) return;
+    await plain.write(encodeSslRequest());
+    const answer = new Uint8Array(1);
+    if (await plain.read(answer) === null) throw new WireError("lost", "The server hung up");
+    if (answer[0] !== SSL_ACCEPTED) return;
+    // The plain connection is used up, and must not be closed any more.
+    this.#conn = null;
+    this.#use(await Deno.startTls(plain as Deno.TcpConn, { hostname: place.host, caCerts: [...authorities] }));
   }
 
-  function begin(opened: Deno.Conn): void {
-    conn = opened;
-    if (isClosed) opened.close();
+  #use(conn: Deno.Conn): void {
+    this.#conn = conn;
+    if (this.#closing.signal.aborted) conn.close();
   }
 
-  return {
-    opening: opening.signal,
-    begin,
-    startTls: async (host) => {
-      if (authorities.size === 0 || conn === null) return;
-      const plain = conn;
-      await plain.write(encodeSslRequest());
-      const answer = new Uint8Array(1);
-      if (await plain.read(answer) === null) {
-        throw new WireError("lost", "The server hung up");
-      }
-      if (answer[0] !== SSL_ACCEPTED) return;
-      // The plain connection is used up, and must not be closed any more.
-      conn = null;
-      begin(await Deno.startTls(plain as Deno.TcpConn, { hostname: host, caCerts: [...authorities] }));
-    },
-    send: async (bytes) => {
-      for (let at = 0; at < bytes.length;) {
-        at += await conn?.write(bytes.subarray(at)) ?? bytes.length;
-      }
-    },
-    next: async () => checked(await read()),
-    within: async (timeoutMs, what, run) => {
-      if (isClosed) throw new WireError("lost", "The connection is closed");
-      let isLate = false;
-      const expire = (): void => {
-        isLate = true;
-        close();
-      };
-      const dueMs = performance.now() + timeoutMs;
-      let timer = setTimeout(() => {
-        // A late timer means that this process stalled. The answer may be there already, so take the time to read it.
-        const lateMs = Math.max(performance.now() - dueMs, 1);
-        timer = setTimeout(expire, Math.min(lateMs, timeoutMs));
-      }, timeoutMs);
-      try {
-        return await run();
-      } catch (error) {
-        if (isLate) {
-          const text = `Not within ${timeoutMs} ms: ${what}`;
-          throw new WireError("timeout", text);
-        }
-        const known = error instanceof WireError ? error : new WireError("lost", String(error));
-        if (known.failure !== "refused") close();
-        throw known;
-      } finally {
-        clearTimeout(timer);
-      }
-    },
-    close,
-  };
-}
+  async send(bytes: Uint8Array): Promise<void> {
+    if (this.#conn) await writeAll(this.#conn, bytes);
+  }
 
-/** Returns a function that reads the next message. */
-function createReader(conn: () => Deno.Conn | null): () => Promise<RawMessage> {
-  const messages = new MessageReader();
-  const chunk = new Uint8Array(16_384);
-  return async () => {
-    while (true) {
-      const message = messages.take((length) => assert(length >= 4));
-      if (message) return message;
-      const read = await conn()?.read(chunk) ?? null;
+  /**
+   * Returns the next message, and throws on a fatal error. The outcome is then unknown: the error may come while a
+   * commit waits for standbys.
+   */
+  async next(): Promise<RawMessage> {
+    let message;
+    while (!(message = this.#messages.take((length) => assert(length >= 4)))) {
+      const read = await this.#conn?.read(this.#chunk) ?? null;
       if (read === null) throw new WireError("lost", "The server hung up");
-      messages.push(chunk.subarray(0, read));
+      this.#messages.push(this.#chunk.subarray(0, read));
     }
-  };
-}
-
-/** Throws on a fatal error. The outcome is then unknown: the error may come while a commit waits for standbys. */
-function checked({ type, body }: RawMessage): RawMessage {
-  const failure = type === "E" ? fieldsOf(body) : null;
-  if (failure && failure.get("V") !== "ERROR") {
-    throw new WireError("lost", failure.get("M") ?? "", failure.get("C"));
+    const failure = message.type === "E" ? fieldsOf(message.body) : null;
+    if (failure && failure.get("V") !== "ERROR") throw new WireError("lost", failure.get("M") ?? "", failure.get("C"));
+    return message;
   }
-  return { type, body };
+
+  /** Runs a function with a timeout that closes the connection. Later calls then fail immediately. */
+  async within<T>(timeoutMs: number, what: string, run: () => Promise<T>): Promise<T> {
+    if (this.#closing.signal.aborted) throw new WireError("lost", "The connection is closed");
+    let isLate = false;
+    const expire = (): void => {
+      isLate = true;
+      this.close();
+    };
+    const dueMs = performance.now() + timeoutMs;
+    let timer = setTimeout(() => {
+      // A late timer means that this process stalled. The answer may be there already, so take the time to read it.
+      const lateMs = Math.max(performance.now() - dueMs, 1);
+      timer = setTimeout(expire, Math.min(lateMs, timeoutMs));
+    }, timeoutMs);
+    try {
+      return await run();
+    } catch (error) {
+      if (isLate) throw new WireError("timeout", `Not within ${timeoutMs} ms: ${what}`);
+      const known = error instanceof WireError ? error : new WireError("lost", String(error));
+      if (known.failure !== "refused") this.close();
+      throw known;
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+
+  close(): void {
+    if (this.#closing.signal.aborted) return;
+    this.#closing.abort();
+    this.#conn?.close();
+  }
 }
 
 async function readResult(line: Line): Promise<WireResult> {
