@@ -13,12 +13,7 @@ import {
   snapshotStep,
   type StoreStep,
 } from "../../tests/kits/raft/file/crash_script.ts";
-import {
-  type CrashPlan,
-  createMemoryFileSystem,
-  type FileOperation,
-  type MemoryFileSystem,
-} from "../../tests/kits/raft/file/memory_file_system.ts";
+import { type CrashPlan, type FileOperation, MemoryFileSystem } from "../../tests/kits/raft/file/memory_file_system.ts";
 import { storeEntries, storeEntry, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
 import { DiskFullError } from "../errors.ts";
 import type { Entry, RaftLogStore, StoredLog } from "../mod.ts";
@@ -103,7 +98,7 @@ async function recordMoments(): Promise<Moment[]> {
   const keep = (): void => {
     moments.push({ files: files.fork(), acknowledged, opened });
   };
-  const files: MemoryFileSystem = createMemoryFileSystem({
+  const files: MemoryFileSystem = new MemoryFileSystem({
     before: ({ kind }) => {
       if (kind !== "read") keep();
     },
@@ -293,7 +288,7 @@ Deno.test("a failed operation ends the store, and the next start has what was ac
   let failures = 0;
   for (let at = 0; at < moments.length; at++) {
     let count = 0;
-    const files = createMemoryFileSystem({
+    const files = new MemoryFileSystem({
       before: ({ kind, name }) => {
         if (kind !== "read" && count++ === at) {
           throw new Error(`Planted failure of ${kind} ${name}`);
@@ -315,21 +310,21 @@ Deno.test("a failed operation ends the store, and the next start has what was ac
 Deno.test("a full disk refuses a step, and the step succeeds once there is space", async () => {
   let refusals = 0;
   for (let full = 1; full < STEPS.length; full++) {
-    const files = createMemoryFileSystem();
+    const files = new MemoryFileSystem();
     const store = scriptStore(files);
     await store.open(TEST_IDENTITY);
     for (const [at, step] of STEPS.entries()) {
-      if (at === full) files.setCapacity(0);
+      if (at === full) files.capacityBytes = 0;
       try {
         await step.run(store);
       } catch (error) {
         if (!(error instanceof DiskFullError)) throw error;
         refusals++;
-        files.setCapacity(Infinity);
+        files.capacityBytes = Infinity;
         await step.run(store);
       }
     }
-    files.setCapacity(Infinity);
+    files.capacityBytes = Infinity;
     await store.close();
     const again = scriptStore(files);
     const truth = present(TRUTHS.at(-1), "truth");
@@ -340,7 +335,7 @@ Deno.test("a full disk refuses a step, and the step succeeds once there is space
 });
 
 Deno.test("on a full disk a vote and a compaction still find room, and the latter makes more", async () => {
-  const files = createMemoryFileSystem({ capacityBytes: 5 * 8 * 1024 });
+  const files = new MemoryFileSystem({ capacityBytes: 5 * 8 * 1024 });
   const store = scriptStore(files);
   await store.open(TEST_IDENTITY);
   await writeSnapshot(store, 1_000, 1, 10);
@@ -363,7 +358,7 @@ Deno.test("on a full disk a vote and a compaction still find room, and the latte
 });
 
 Deno.test("a new store holds nothing", async () => {
-  const store = scriptStore(createMemoryFileSystem());
+  const store = scriptStore(new MemoryFileSystem());
   const stored = await store.open(TEST_IDENTITY);
   assertHolds(stored, [NEW_STORE_LOG], "new");
   assertEquals(stored.identity, TEST_IDENTITY);

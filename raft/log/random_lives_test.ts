@@ -12,12 +12,7 @@ import {
   snapshotStep,
   type StoreStep,
 } from "../../tests/kits/raft/file/crash_script.ts";
-import {
-  type CrashPlan,
-  createMemoryFileSystem,
-  type FileOperation,
-  type MemoryFileSystem,
-} from "../../tests/kits/raft/file/memory_file_system.ts";
+import { type CrashPlan, type FileOperation, MemoryFileSystem } from "../../tests/kits/raft/file/memory_file_system.ts";
 import { storeEntry, TEST_IDENTITY } from "../../tests/kits/raft/file/store_kit.ts";
 import type { Entry } from "../core/mod.ts";
 import type { StoredLog } from "../ports.ts";
@@ -161,7 +156,7 @@ Deno.test("random runs with many crashes lose nothing acknowledged", async () =>
   let longest = 0;
   for (let seed = 1; seed <= LIVES; seed++) {
     const random = seededRandom(seed);
-    let files = createMemoryFileSystem({ before: powerFor(60) });
+    let files = new MemoryFileSystem({ before: powerFor(60) });
     let allowed: readonly AcknowledgedLog[] = [NEW_STORE_LOG];
     for (let crash = 0; crash < CRASHES; crash++) {
       const where = `seed ${seed}, life ${crash}`;

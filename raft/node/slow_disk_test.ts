@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { createMemoryFileSystem } from "../../tests/kits/raft/file/memory_file_system.ts";
+import { MemoryFileSystem } from "../../tests/kits/raft/file/memory_file_system.ts";
 import {
   followerOf,
   groupLeader,
@@ -24,7 +24,7 @@ function createDisks(): Disks {
   const waits = new Map<NodeId, () => Promise<void>>();
   return {
     storeOf: (id) => {
-      const fileSystem = createMemoryFileSystem({
+      const fileSystem = new MemoryFileSystem({
         before: ({ kind }) => kind === "sync" ? waits.get(id)?.() : undefined,
       });
       return createFileLogStore("memory", { fileSystem, segmentBytes: 64 * 1024 });
