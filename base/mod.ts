@@ -14,7 +14,6 @@ export * from "./errors.ts";
 export * from "./event_stream.ts";
 export * from "./files.ts";
 export * from "./lsn.ts";
-export * from "./node_names.ts";
 export * from "./ports.ts";
 export * from "./processes.ts";
 export * from "./program.ts";

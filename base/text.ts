@@ -100,3 +100,11 @@ export function withLibraries(value: string, wanted: readonly string[]): string 
     value,
   );
 }
+
+/** What a sentence calls the member with an ID. */
+export type NameOf = (id: number) => string;
+
+/** A member as the argument of a `ctl` command. A name of digits would be taken for another member's ID. */
+export function nodeArgument(id: number, name = ""): string {
+  return /\D/.test(name) ? name : String(id);
+}

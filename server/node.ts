@@ -184,7 +184,7 @@ export class Node {
 
   /** Describes the node's role, or what it waits for, in one line. */
   describe(): string {
-    return this.local.named(serviceStatus(this.#ha));
+    return serviceStatus(this.#ha);
   }
 
   /** Transfers leadership, closes all streams and releases all resources. */
@@ -252,9 +252,14 @@ export class Node {
       const { term, leaderId, role } = now;
       metrics.sawLeader(now);
       if (leaderId !== last.leaderId || role !== last.role) {
-        LOG.info(`This node is ${RAFT_ROLE_WORDS[role]}, ${leaderId === 0 ? "no leader" : `leader node ${leaderId}`}`, {
-          term,
-        });
+        LOG.info(
+          `This node is ${RAFT_ROLE_WORDS[role]}, ${
+            leaderId === 0 ? "no leader" : `leader ${this.local.nameOf(leaderId)}`
+          }`,
+          {
+            term,
+          },
+        );
       }
       last = { leaderId, role };
       if (now.removedAt !== 0) this.membership.markRemoved();

@@ -64,7 +64,6 @@ export async function runNode({ config, warnings }: ConfigWithWarnings, options:
   const host: NodeHost = {
     recentLogs: () => logging.recent(),
     setLevel: (level) => logging.setLevel(level),
-    useNames: (nameOf) => logging.useNames(nameOf),
     reloadConfig: () => signals.reload(),
   };
   using service = startServiceNotifier({

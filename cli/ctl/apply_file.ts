@@ -280,7 +280,7 @@ class Applying {
         body: { ...body, author: currentAuthor(session), comment, expected_version: version },
       });
       const refusing = members.find((one) => one.version > version && one.fault !== null);
-      if (refusing) throw commandFailure(`Node ${refusing.id} refuses the settings: ${refusing.fault}`);
+      if (refusing) throw commandFailure(`${session.nameOf(refusing.id)} refuses the settings: ${refusing.fault}`);
     };
     const lines = changes.filter(({ name }) => name !== APPLIED_NAMES).map(formatConfigChange);
     return changes.length === 0 ? [] : [{ lines, run }];
@@ -334,7 +334,7 @@ class Applying {
       run: async () => {
         if (!isBegun) await this.#untilServing(members.map(({ name }) => name));
         const done = await (isBegun ? followUpgrade(session, upgrade.number) : runUpgrade(session, { to: `${to}` }));
-        for (const line of summaryLines(done)) await session.note(escapeLine(line));
+        for (const line of summaryLines(session, done)) await session.note(escapeLine(line));
       },
     }];
   }

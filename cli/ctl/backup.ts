@@ -25,15 +25,15 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
       }
       return job.state === "done" || job.state === "failed"
         ? { text: "", result: job }
-        : { text: job.text && `Node ${job.member_id}: ${withProgressBar(job.text)}`, result: null };
+        : { text: job.text && `${session.nameOf(job.member_id)}: ${withProgressBar(job.text)}`, result: null };
     },
   });
-  const where = ended.member_id === 0 ? "" : ` on node ${ended.member_id}`;
+  const where = ended.member_id === 0 ? "" : ` on ${session.nameOf(ended.member_id)}`;
   if (ended.state === "failed") throw commandFailure(`${name} has failed${where}. ${ended.text}`);
   await session.printSuccess(ended, escapeLine(ended.text));
 }
 
-function* summaryLines({ health, warnings, archive, key, jobs }: BackupsJson): Generator<string> {
+function* summaryLines(session: CtlSession, { health, warnings, archive, key, jobs }: BackupsJson): Generator<string> {
   yield health?.text ?? "There are no backups: turn them on with pgraft ctl backup setup TARGET";
   yield* [...health?.problems ?? [], ...warnings];
   if (!archive) return;
@@ -56,7 +56,7 @@ function* summaryLines({ health, warnings, archive, key, jobs }: BackupsJson): G
   );
   const job = jobs.at(-1);
   if (job && job.state !== "done") {
-    yield `Job ${job.id}, ${job.kind}, ${job.state}${job.text && ` on node ${job.member_id}: ${job.text}`}`;
+    yield `Job ${job.id}, ${job.kind}, ${job.state}${job.text && ` on ${session.nameOf(job.member_id)}: ${job.text}`}`;
   }
 }
 
@@ -83,18 +83,18 @@ function marksOf(backup: BackupJson): string {
   }).flatMap(([mark, holds]) => holds ? mark : []).join(", ");
 }
 
-function backupLines(backup: BackupJson): string[] {
+function backupLines(session: CtlSession, backup: BackupJson): string[] {
   return [
     `Backup:    ${backup.id}${backup.name ? `, ${backup.name}` : ""}`,
     `Type:      ${backup.parent ? `incremental, on ${backup.parent}` : "full"}`,
-    `Ended:     ${formatUtc(backup.ended_at_ms)} on node ${backup.member_id}, after ${
+    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.member_id)}, after ${
       formatElapsed(backup.ended_at_ms - backup.started_at_ms)
     }`,
     `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${formatRoundedBytes(backup.stored_bytes)}`,
     `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
     `Later WAL: ${backup.reaches_present ? "whole, up to the present" : "ends before the present"}`,
     `Marks:     ${[marksOf(backup), backup.damage, backup.bad_page].filter(Boolean).join(". ") || "none"}`,
-  ].map((line) => escapeLine(line));
+  ].map(escapeLine);
 }
 
 export const BACKUP_COMMANDS: readonly CliCommand[] = [
@@ -122,9 +122,9 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
         ? []
         : ["", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "NAME", "MARKS"], rows, session.paint)];
       await session.print(session.output === "csv" ? { backups: all.backups } : all, [
-        ...summaryLines(all).map((line) => escapeLine(session.named(line))),
+        ...summaryLines(session, all).map(escapeLine),
         ...table,
-        ...formerLines(all).map((line) => escapeLine(line)),
+        ...formerLines(all).map(escapeLine),
       ]);
     },
   }),
@@ -138,7 +138,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
         [null, id, name].includes(args.backup)
       );
       if (!backup) throw commandFailure(`There is no such backup; ${LIST_COMMAND} shows them`);
-      await session.print(backup, session.named(backupLines(backup)));
+      await session.print(backup, backupLines(session, backup));
     },
   }),
   ctlCommand({

@@ -39,20 +39,20 @@ const TIMEOUT = optionWithDefault(
 );
 
 /** Formats the unsealed nodes and uncovered sync rules of a refused failover, one per line. */
-function lossHints({ problem: { body: { missing = [], rules = [] } } }: ApiFailure): string[] {
+function lossHints(session: CtlSession, { problem: { body: { missing = [], rules = [] } } }: ApiFailure): string[] {
   return compact([
-    missing.length > 0 && `Not sealed: node ${missing.join(", node ")}`,
+    missing.length > 0 && `Not sealed: ${session.nameNodes(missing)}`,
     ...rules.map((rule) => `Would be given up: ${rule}`),
   ]);
 }
 
 /** Describes the change of primary from its history record. */
-function changeLines(answer: NewPrimaryJson): string[] {
+function changeLines(session: CtlSession, answer: NewPrimaryJson): string[] {
   const { record } = answer;
   const phases = formatPhases(record);
   const why = record?.why ?? "";
   return compact([
-    `Node ${answer.primary} is the primary in epoch ${answer.epoch}`,
+    `${session.nameOf(answer.primary)} is the primary in epoch ${answer.epoch}`,
     phases !== "" && `Took ${phases}`,
     why !== "" && `Chosen because: ${why}`,
     ...(record?.gave_up ?? []).map((rule) => `Gave up: ${rule}`),
@@ -68,13 +68,13 @@ async function changePrimary(
     const answer = await session.client.call(route, { body }, HISTORY);
     if (route === "POST /v1/switchover" && answer.record?.from === answer.primary) {
       throw commandFailure(
-        `No standby took over: node ${answer.primary} is the primary again`,
+        `No standby took over: ${session.nameOf(answer.primary)} is the primary again`,
         `${HISTORY} --json says why`,
       );
     }
-    return await session.printSuccess(answer, changeLines(answer).map(escapeLine));
+    return await session.printSuccess(answer, changeLines(session, answer).map(escapeLine));
   } catch (error) {
-    throw error instanceof ApiFailure ? error.with(lossHints(error)) : error;
+    throw error instanceof ApiFailure ? error.with(lossHints(session, error)) : error;
   }
 }
 
@@ -163,8 +163,8 @@ async function switchOver(
   const job = { kind: "switchover", at_ms: atMs, ...body } as const;
   if (options.dryRun) await session.checkAction(job);
   const lines = [
-    `${target === null ? "The best standby" : `Node ${target}`} takes over${
-      primary ? ` from node ${primary.id}` : ""
+    `${target === null ? "The best standby" : session.nameOf(target)} takes over${
+      primary ? ` from ${session.nameOf(primary.id)}` : ""
     }.`,
     "Sessions move along if they come through a router and can; all others end.",
     ...options.dryRun ? await surveyLines(session) : [],

@@ -66,15 +66,16 @@ function formatVersionHeader(config: ConfigHeadJson): string {
 }
 
 /** Describes the members that have not fully applied the current version. */
-function memberLines(config: ConfigJson): string[] {
+function memberLines(session: CtlSession, config: ConfigJson): string[] {
   return config.members.flatMap((member) => {
     const { id, fault, version: has } = member;
     const { pending_restart: names, pending_primary: lowers } = member;
     return compact([
-      has !== config.version && `Node ${id} has version ${has} so far`,
-      names.length !== 0 && `Node ${id} waits for a restart: ${names.join(", ")}`,
-      lowers.length !== 0 && `Node ${id} can lower these only after the primary has lowered them: ${lowers.join(", ")}`,
-      fault !== null && `Node ${id}: ${fault}`,
+      has !== config.version && `${session.nameOf(id)} has version ${has} so far`,
+      names.length !== 0 && `${session.nameOf(id)} waits for a restart: ${names.join(", ")}`,
+      lowers.length !== 0 &&
+      `${session.nameOf(id)} can lower these only after the primary has lowered them: ${lowers.join(", ")}`,
+      fault !== null && `${session.nameOf(id)}: ${fault}`,
     ]).map(escapeLine);
   });
 }
@@ -121,7 +122,7 @@ async function replaceConfig(
   const changes = diffSettings(before, after).filter(({ name, to }) =>
     to !== null || !(alwaysHasValue(name) || protectsBackups(name) || name === HBA_ORDER)
   );
-  const lines = session.verbatim(changes).map(formatConfigChange);
+  const lines = changes.map(formatConfigChange);
   if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
   const target = changes.find(({ name }) => name === BACKUP_TARGET)?.to;
   await session.mayProceed({ yes }, [...lines, ...await effectsOnArchive(session, target)]);
@@ -230,7 +231,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     run: async ({ args: { version } }, session) => {
       const config = await fetchConfig(session, version);
       const lines = settingsAt(config).map(lineOf);
-      const members = version === null ? session.named(memberLines(config)) : [];
+      const members = version === null ? memberLines(session, config) : [];
       const text = [formatVersionHeader(config), ...(lines.length === 0 ? ["Nothing is set"] : lines), ...members];
       await session.print(config, text);
     },
@@ -321,7 +322,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       await session.printSuccess(answer, [
         `The cluster's values count again${where}`,
         ...failed,
-        ...memberLines(answer),
+        ...memberLines(session, answer),
       ]);
     },
   }),
@@ -333,7 +334,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     run: async (_call, session) => {
       const { version, members } = await fetchConfig(session, null);
       const problems = members.filter((one) => one.fault !== null || one.version !== version).map((one) =>
-        session.named(`Node ${one.id}: ${one.fault ?? `has version ${one.version}, not ${version}`}`)
+        `${session.nameOf(one.id)}: ${one.fault ?? `has version ${one.version}, not ${version}`}`
       );
       await session.print(
         { version, problems },

@@ -72,7 +72,7 @@ export async function submitConfigChange(
       ...by.dryRun && { dry_run: true },
     },
   }, "pgraft ctl config history");
-  const lines = session.verbatim(answer.changes).map(formatConfigChange);
+  const lines = answer.changes.map(formatConfigChange);
   if (by.dryRun && lines.length > 0) {
     const restarts = (answer.needs_restart ?? []).map((name) => `${name} takes effect after a restart.`);
     await session.mayProceed(by, [...lines, ...restarts]);
@@ -85,7 +85,9 @@ export async function submitConfigChange(
 export async function printConfigOutcome(session: CtlSession, answer: ResponseFrom<"POST /v1/config">): Outcome {
   const { version, changes, missing = [] } = answer;
   const members = answer.members.filter((one) => one.version >= version);
-  const refusals = members.flatMap(({ id, fault }) => fault === null ? [] : `Node ${id} refuses it: ${fault}`);
+  const refusals = members.flatMap(({ id, fault }) =>
+    fault === null ? [] : `${session.nameOf(id)} refuses it: ${fault}`
+  );
   const pending = new Set(members.flatMap((one) => [...one.pending_restart, ...one.pending_primary]));
   const waiting = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);
   const where = missing.length + refusals.length > 0 ? " on the other members" : "";
@@ -192,9 +194,9 @@ function readTag(text: string): readonly [string, boolean | number | NodeName | 
   throw badTag(text);
 }
 
-function tagsText(node: number, tags: MemberJson["tags"]): string {
+function tagsText(session: CtlSession, node: number, tags: MemberJson["tags"]): string {
   const words = Object.entries(tags).map(([key, value]) => `${key}=${value ?? "none"}`);
-  return `Node ${node}: ${words.join(" ")}`;
+  return `${session.nameOf(node)}: ${words.join(" ")}`;
 }
 
 async function showTags(session: CtlSession, node: number): Outcome {
@@ -202,7 +204,7 @@ async function showTags(session: CtlSession, node: number): Outcome {
   const member = cluster.members.find((one) => one.id === node);
   const tags = member?.tags ?? {};
   if (Object.keys(tags).length === 0) throw noDataMember(node);
-  await session.print({ id: node, tags }, session.named(tagsText(node, tags)));
+  await session.print({ id: node, tags }, tagsText(session, node, tags));
 }
 
 export const HBA_COMMANDS: readonly CliCommand[] = [
@@ -359,7 +361,7 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
           ...options.allowDowntime && { allow_downtime: true },
         },
       });
-      await session.printSuccess(answer, tagsText(node, answer.tags));
+      await session.printSuccess(answer, tagsText(session, node, answer.tags));
     },
   }),
 ];

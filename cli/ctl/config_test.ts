@@ -40,7 +40,7 @@ Deno.test("config show tells what is in force, and who lacks what", async () => 
   assertEquals(
     out,
     "Version 3, 1970-01-01T00:00:00.000Z, by ann: slow\n" + "synchronous_mode = strict\njit = off\nwork_mem = 64MB\n" +
-      "Node 2 waits for a restart: max_connections\n" + "Node 3 has version 2 so far\nNode 3: It does not start\n",
+      "node 2 waits for a restart: max_connections\n" + "node 3 has version 2 so far\nnode 3: It does not start\n",
   );
 });
 

@@ -60,7 +60,7 @@ for (const [line, route, body] of requests) {
 }
 
 const answers: Array<[string[], unknown, string]> = [
-  [["transfer"], { leader_id: 2, term: 7 }, "Node 2 leads in term 7\n"],
+  [["transfer"], { leader_id: 2, term: 7 }, "node 2 leads in term 7\n"],
   [["kv", "put", "k", "v"], { revision: 5, created: true }, "Created at revision 5\n"],
   [["kv", "put", "k", "v"], { revision: 6, created: false }, "Changed at revision 6\n"],
   [["kv", "put", "k", "v", "-q"], { revision: 6, created: false }, ""],

@@ -25,27 +25,29 @@ import { followEventStream, printOrWatch, WATCH_INTERVAL_OPTION, type WatchOutpu
 const KIND_WIDTH = Math.max(...EVENT_KINDS.map((kind) => kind.length));
 
 /** Formats an event as a line of text. */
-function lineOf(event: StreamEvent): string {
+function lineOf(session: CtlSession, event: StreamEvent): string {
   const { at_ms: atMs, node, text } = parseEventData(JOURNAL_EVENT, event);
   const kind = event.event.padEnd(KIND_WIDTH);
-  return escapeLine(`${new Date(atMs).toISOString()}  node ${node}  ${kind}  ${text}`);
+  return escapeLine(`${new Date(atMs).toISOString()}  ${session.nameOf(node)}  ${kind}  ${text}`);
 }
 
 /** Formats a control message of the stream. Returns null for an ordinary event. */
-function noteOf(event: StreamEvent): string | null {
+function noteOf(session: CtlSession, event: StreamEvent): string | null {
   if (event.event === "lost" || event.event === "end") return parseEventData(NOTICE_EVENT, event).detail;
   if (event.event !== "now") return null;
   const now = parseEventData(NOW_EVENT, event);
-  const [leader, primary] = [now.leader_id, now.primary].map((id) => id === 0 ? "none" : `node ${id}`);
-  return `Following node ${now.node}, which is ${now.stage}: leader ${leader} in term ${now.term}, primary ${primary}`;
+  const [leader, primary] = [now.leader_id, now.primary].map((id) => id === 0 ? "none" : session.nameOf(id));
+  return `Following ${
+    session.nameOf(now.node)
+  }, which is ${now.stage}: leader ${leader} in term ${now.term}, primary ${primary}`;
 }
 
 async function print(session: CtlSession, event: StreamEvent): Promise<void> {
   if (session.output !== "table") {
     return await session.printItem({ event: event.event, id: event.id, ...parseEventData(v.object({}), event) });
   }
-  const message = noteOf(event);
-  await (message === null ? session.io.out(`${session.named(lineOf(event))}\n`) : session.note(escapeLine(message)));
+  const message = noteOf(session, event);
+  await (message === null ? session.io.out(`${lineOf(session, event)}\n`) : session.note(escapeLine(message)));
 }
 
 export const EVENTS_COMMAND: CliCommand = ctlCommand({

@@ -37,12 +37,6 @@ function section(title: string, lines: readonly string[]): string[] {
   return lines.length === 0 ? [] : ["", `${title}:`, ...lines.map((line) => `  ${line}`)];
 }
 
-/** Prefixes a finding with its member, unless the text already starts with the node. */
-function findingText({ text, member }: ExplanationJson, session: CtlSession): string {
-  const name = session.named(`Node ${member}`);
-  return escapeLine(member === null || /^node /i.test(text) || text.startsWith(`${name} `) ? text : `${name}: ${text}`);
-}
-
 function isLeaderless({ service }: ExplainJson): boolean {
   return service?.code === "no_majority" || service?.code === "no_leader";
 }
@@ -53,9 +47,9 @@ function formatExplanation(answer: ExplainJson, session: CtlSession): string {
   return [
     ...serviceLines(answer, session.paint),
     isLeaderless(answer) ? "Without a leader nothing is decided. This is what this node knew last." : phaseLine(answer),
-    ...section("Members", answer.members.map((one) => findingText(one, session))),
+    ...section("Members", answer.members.map(({ text }) => escapeLine(text))),
     ...section("Rules in force", answer.rules.map(escapeLine)),
-    ...section("Findings", answer.findings.map((one) => findingText(one, session))),
+    ...section("Findings", answer.findings.map(({ text }) => escapeLine(text))),
     ...section("The leader's next step", next === null || next === "flushed" ? [] : [next]),
   ].join("\n");
 }
@@ -70,7 +64,7 @@ async function fetchExplanation(session: CtlSession, node: number | null): Promi
   if (members.length === 0) throw noDataMember(node);
   return {
     body: { ...answer, members, findings },
-    text: [...members, ...findings].map((one) => findingText(one, session)),
+    text: [...members, ...findings].map(({ text }) => escapeLine(text)),
   };
 }
 
@@ -106,6 +100,7 @@ const COLUMNS = [
 
 /** The WAL that a change of primary discarded: first what may have been acknowledged, then the rest. */
 function discardedLines(
+  session: CtlSession,
   record: HistoryRecordJson,
 ): { readonly title: string; readonly text: string; readonly isLoss: boolean }[] {
   // Skip discarded WAL without commits: a server's shutdown also writes WAL.
@@ -113,8 +108,8 @@ function discardedLines(
     record.given_up.filter((one) => one.commits !== 0 && one.may_be_acknowledged === mayBeAcknowledged)
       .map(({ id, bytes, commits }) =>
         bytes === null || commits === null
-          ? `node ${id}: not counted`
-          : `node ${id}: ${formatRoundedBytes(bytes)}, ${commits} ${commits === 1 ? "commit" : "commits"}`
+          ? `${session.nameOf(id)}: not counted`
+          : `${session.nameOf(id)}: ${formatRoundedBytes(bytes)}, ${commits} ${commits === 1 ? "commit" : "commits"}`
       );
   const { gave_up: rules, possible_loss: loss, damage } = record;
   const risks = [
@@ -135,7 +130,7 @@ function recordRow(record: HistoryRecordJson, session: CtlSession): TableCell[] 
     formatCell(record.epoch),
     formatUtc(record.lost_at_ms),
     record.kind,
-    ...[record.from, record.to].map((id) => formatCell(id ? session.named(`node ${id}`).replace(/^node /, "") : null)),
+    ...[record.from, record.to].map((id) => formatCell(id ? session.nameOf(id) : null)),
     record.reason,
     formatCell(record.gap_ms),
     ...FAILOVER_PHASES.map((phase) => formatCell(phases[phase])),
@@ -154,7 +149,7 @@ async function fetchHistory(session: CtlSession, limit: number, isWide: boolean)
       paint,
     ),
     ...history.flatMap((record) =>
-      discardedLines(record).map(({ title, text, isLoss }) => {
+      discardedLines(session, record).map(({ title, text, isLoss }) => {
         const line = escapeLine(`${title} in epoch ${record.epoch}: ${text}`);
         return isLoss ? paint("red", line) : line;
       })

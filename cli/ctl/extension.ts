@@ -31,7 +31,7 @@ async function preloadAfterAsking(
   await session.checkAction(job);
   const lines = [
     `${plan.name} must be loaded at the start, so ${LIBRARIES} becomes ${value}.`,
-    `PostgreSQL restarts on ${plan.restart.map((id) => `node ${id}`).join(", ")}, one at a time.`,
+    `PostgreSQL restarts on ${session.nameNodes(plan.restart)}, one at a time.`,
     "The primary switches over before its restart, and sessions that can't move end.",
     ...await moveRiskLines(session, flags),
     lastLine,
@@ -100,7 +100,7 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
       const answer = await session.client.call("GET /v1/extensions", { database });
       const extensions = answer.extensions.filter(({ installed }) => all || installed !== null);
       const rows = extensions.map(({ name, installed, version, lacking, comment }) =>
-        [name, installed, version, session.named(lacking.map((id) => `node ${id}`).join(", ")), comment].map(formatCell)
+        [name, installed, version, session.nameNodes(lacking), comment].map(formatCell)
       );
       await session.printTable({ extensions }, ["EXTENSION", "INSTALLED", "AVAILABLE", "MISSING ON", "ABOUT"], rows);
       for (const { why } of answer.missing) await session.note(why);

@@ -12,7 +12,7 @@ const TAGS = {
 };
 
 const TAGS_TEXT =
-  "Node 3: nofailover=true nosync=false failover_priority=100 noloadbalance=false clonefrom=false cascade_from=none\n";
+  "node 3: nofailover=true nosync=false failover_priority=100 noloadbalance=false clonefrom=false cascade_from=none\n";
 
 const NODE = fakeRoutes({
   "POST /v1/pause": { paused: true },

@@ -29,9 +29,9 @@ const EXPLAINED = {
   next: null,
   findings: [{ member: null, code: "well", text: "Nothing is to be done" }],
   members: [
-    { member: 1, code: "primary", text: "Node 1 is the primary" },
-    { member: 2, code: "agent_lost", text: "Node 2 can't: its agent is gone" },
-    { member: 3, code: "standby", text: "Node 3 stands by at 3/0/3000060" },
+    { member: 1, code: "primary", text: "node 1 is the primary" },
+    { member: 2, code: "agent_lost", text: "node 2 can't: its agent is gone" },
+    { member: 3, code: "standby", text: "node 3 stands by at 3/0/3000060" },
   ],
 };
 
@@ -44,7 +44,7 @@ const NODE = fakeRoutes({
   "POST /v1/dry-run": { nodes: [1], archive: "The archive has more" },
 });
 
-const CHANGED_TEXT = `Node 2 is the primary in epoch 4
+const CHANGED_TEXT = `node 2 is the primary in epoch 4
 Took detect 0 ms, seal 31 ms, promote 20 ms, barrier 8 ms, open 1 ms
 Chosen because: node 2 was asked for
 `;
@@ -103,7 +103,7 @@ for (const [typed, want, changes] of answersOf) {
     assertEquals(code, want);
     assertEquals(seen.filter(({ method }) => method === "POST").length, changes);
     assertStringIncludes(err, "Go on? [y/N]");
-    assertStringIncludes(err, "Node 2 can't: its agent is gone");
+    assertStringIncludes(err, "node 2 can't: its agent is gone");
     assertEquals(err.includes("may be lost"), false);
   });
 }
@@ -211,8 +211,8 @@ Deno.test("history shows the changes as an aligned table", async () => {
 
   assertEquals(code, 0);
   assertEquals(out.split("\n"), [
-    "EPOCH  WHEN                  KIND        FROM  TO  REASON      GAP  DETECT  SEAL  PROMOTE  BARRIER  OPEN",
-    "4      1970-01-01T00:00:00Z  switchover  1     2   switchover  77   0       31    20       8        1",
+    "EPOCH  WHEN                  KIND        FROM    TO      REASON      GAP  DETECT  SEAL  PROMOTE  BARRIER  OPEN",
+    "4      1970-01-01T00:00:00Z  switchover  node 1  node 2  switchover  77   0       31    20       8        1",
     "Discarded, never acknowledged, in epoch 4: node 1: 2.0 kB, 3 commits",
     "Epoch 4: node 2 was asked for",
     "",
@@ -231,7 +231,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
   const { out } = await ctl(["history", "--wide"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
   assertStringIncludes(
     out,
-    "1     -   switchover  -    5       -     -        -        -\n" +
+    "node 1  -   switchover  -    5       -     -        -        -\n" +
       "Possibly lost in epoch 4: rule: node 1 needs 1 of 2, 3 (epoch 3); node 1: 10 B, 1 commit\n",
   );
 });
@@ -250,9 +250,9 @@ Deno.test("explain tells the phase, the members, the rules and the findings", as
     "Phase open of epoch 3: a primary was chosen and opened; mode quorum",
     "",
     "Members:",
-    "  Node 1 is the primary",
-    "  Node 2 can't: its agent is gone",
-    "  Node 3 stands by at 3/0/3000060",
+    "  node 1 is the primary",
+    "  node 2 can't: its agent is gone",
+    "  node 3 stands by at 3/0/3000060",
     "",
     "Rules in force:",
     "  node 1 needs 1 of 2, 3 (epoch 3)",
@@ -266,13 +266,13 @@ Deno.test("explain tells the phase, the members, the rules and the findings", as
 Deno.test("explain without a majority tells only what the node knew last", async () => {
   const service = { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable", next: "Start them" };
   const { out } = await ctl(["explain"], fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }));
-  assertStringIncludes(out, "Node 3 stands by at 3/0/3000060");
+  assertStringIncludes(out, "node 3 stands by at 3/0/3000060");
   assert(!/Phase|Findings|attempt/.test(out), out);
 });
 
 Deno.test("explain NODE tells only what concerns it", async () => {
   const one = await ctl(["explain", "2"], NODE);
-  assertEquals([one.code, one.out], [0, "Node 2 can't: its agent is gone\n"]);
+  assertEquals([one.code, one.out], [0, "node 2 can't: its agent is gone\n"]);
   const json = JSON.parse((await ctl(["explain", "2", "-j"], NODE)).out);
   assertEquals(json.members, [EXPLAINED.members[1]]);
 

@@ -85,7 +85,7 @@ Deno.test("ctl watch asks for one key, prints deletions and whole revisions as J
 });
 
 const LEADER =
-  'event:leader\nid:aaaaaaaa-5\ndata:{"node":1,"at_ms":0,"text":"Node 2 leads in term 3","leader_id":2,"term":3}\n\n';
+  'event:leader\nid:aaaaaaaa-5\ndata:{"node":1,"at_ms":0,"text":"node 2 leads in term 3","leader_id":2,"term":3}\n\n';
 
 Deno.test("ctl events prints what has happened and ends, with --once", async () => {
   const { code, out, err, seen } = await ctl(
@@ -95,7 +95,7 @@ Deno.test("ctl events prints what has happened and ends, with --once", async () 
         `event:now\nid:aaaaaaaa-4\ndata:{"node":1,"stage":"running","leader_id":2,"term":3,"primary":0,"role":"follower","members":[1,2],"disk_full":false,"phase":"unformed","epoch":0,"paused":false,"mode":"quorum"}\n\n${LEADER}`,
       ),
   );
-  assertEquals([code, out], [0, "1970-01-01T00:00:00.000Z  node 1  leader         Node 2 leads in term 3\n"]);
+  assertEquals([code, out], [0, "1970-01-01T00:00:00.000Z  node 1  leader         node 2 leads in term 3\n"]);
   assertStringIncludes(err, "Following node 1");
   assertEquals(seen.map(({ path }) => path), ["/v1/events?last=5&kinds=leader%2Cphase&once=true"]);
 });

@@ -1,4 +1,4 @@
-import { formatRoundedBytes } from "../../base/mod.ts";
+import { formatRoundedBytes, nodeArgument } from "../../base/mod.ts";
 import type { SessionJson, SignalJson, SlotJson } from "../../server/health/schemas.ts";
 import {
   choiceType,
@@ -193,7 +193,7 @@ async function sendSessionRequest(
   const body = await client.call(
     `POST /v1/nodes/:id/${kind}`,
     { id, body: { pid, start } },
-    `pgraft ctl session list ${id}`,
+    `pgraft ctl session list ${nodeArgument(id, target.member)}`,
   );
   const outcome = body.ended ? "has ended" : "got the signal, but has not ended yet";
   return { body, lines: [`${subject} ${outcome}`, ...body.waited_for_standbys ? NOT_ROLLED_BACK : []] };
@@ -203,7 +203,7 @@ async function findSession(session: CtlSession, node: number, pid: number): Prom
   const { sessions: [found], missing } = await session.client.call("GET /v1/sessions", { node, pid });
   if (found) return found;
   throw commandFailure(
-    missing[0]?.why ?? `No client of node ${node} has the PID ${pid}`,
+    missing[0]?.why ?? `No client of ${session.nameOf(node)} has the PID ${pid}`,
     "Nothing was done; pgraft ctl session list --view all shows the sessions",
   );
 }
@@ -221,7 +221,7 @@ function signalCommand(kind: SessionRequest["kind"], summary: string, about: str
       pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl session list shows it"),
     },
     run: async ({ options, args: { node, pid } }, session) => {
-      const order = { kind, target: session.verbatim(await findSession(session, node, pid)) };
+      const order = { kind, target: await findSession(session, node, pid) };
       const plan = describeSessionRequest(order);
       if (options.dryRun) {
         await session.print({ dry_run: true, plan, session: order.target }, plan);

@@ -139,7 +139,7 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
       const { primary } = await waitUntilHealthy(session);
       await session.print(
         { primary },
-        session.named(`The cluster is ready; its primary is ${primary ? `node ${primary.id}` : "none"}`),
+        `The cluster is ready; its primary is ${primary ? session.nameOf(primary.id) : "none"}`,
       );
     },
   }),

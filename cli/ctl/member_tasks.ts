@@ -44,11 +44,11 @@ export function followMember(
   isDone: (member: MemberJson) => boolean,
 ): Promise<MemberJson> {
   return followWork(session, {
-    name: `Node ${node}`,
+    name: session.nameOf(node),
     hint: "pgraft ctl status shows how far it is",
     look: async () => {
       const member = await fetchDataMember(session, node);
-      return { text: `Node ${node}: ${formatMemberState(member)}`, result: isDone(member) ? member : null };
+      return { text: `${session.nameOf(node)}: ${formatMemberState(member)}`, result: isDone(member) ? member : null };
     },
   });
 }
@@ -70,27 +70,27 @@ async function runTask(session: CtlSession, node: number, kind: TaskKind, body: 
     session,
     node,
     (now) =>
-      whyFailed(now, order) !== null ||
+      whyFailed(session, now, order) !== null ||
       now.order?.number === order && now.order.state === "done" && isMemberServing(now),
   );
-  const why = whyFailed(member, order);
+  const why = whyFailed(session, member, order);
   if (why !== null) throw commandFailure(why);
-  if (kind === "restart") refuseFormerSettings(member);
+  if (kind === "restart") refuseFormerSettings(session, member);
 }
 
-function refuseFormerSettings(member: MemberJson): void {
+function refuseFormerSettings(session: CtlSession, member: MemberJson): void {
   const fault = member.config?.fault ?? null;
   if (fault === null) return;
   throw commandFailure(
-    escapeLine(`Node ${member.id} runs with its former settings: ${fault}`),
+    escapeLine(`${session.nameOf(member.id)} runs with its former settings: ${fault}`),
     "pgraft ctl config history and rollback lead back to settings that work",
   );
 }
 
-function whyFailed({ id, order }: MemberJson, number: number): string | null {
+function whyFailed(session: CtlSession, { id, order }: MemberJson, number: number): string | null {
   if (!order || order.number < number) return null;
-  if (order.number > number) return `Node ${id} was asked for something else meanwhile`;
-  return order.state === "refused" ? `Node ${id} refuses: ${formatCell(order.why)}` : null;
+  if (order.number > number) return `${session.nameOf(id)} was asked for something else meanwhile`;
+  return order.state === "refused" ? `${session.nameOf(id)} refuses: ${formatCell(order.why)}` : null;
 }
 
 function standbysFirst(members: readonly MemberJson[]): number[] {
@@ -105,7 +105,7 @@ export async function runTaskOnNodes(
   body: TaskBody = {},
 ): Outcome {
   for (const node of nodes) await runTask(session, node, kind, body);
-  const lines = nodes.map((node) => `Node ${node} ${DONE_MESSAGES[kind]}`);
+  const lines = nodes.map((node) => `${session.nameOf(node)} ${DONE_MESSAGES[kind]}`);
   await session.printSuccess({ nodes }, lines);
 }
 
@@ -131,13 +131,13 @@ async function setMaintenance(
   const switches = maintenance && role === "primary";
   if (dryRun && switches) await session.checkAction({ kind: "switchover" });
   const lines = [
-    `Node ${node} gets ${maintenance ? "no new clients" : "clients again"}.`,
+    `${session.nameOf(node)} gets ${maintenance ? "no new clients" : "clients again"}.`,
     ...switches ? [SWITCHES_OVER] : [],
   ];
   if (!await session.mayProceed({ yes: yes || !switches, dryRun }, lines)) return;
   const answer = await session.client.call("PUT /v1/nodes/:id/maintenance", { id: node, body: { maintenance } });
   if (!maintenance) await followMember(session, node, isMemberServing);
-  await session.printSuccess(answer, `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`);
+  await session.printSuccess(answer, `${session.nameOf(node)} ${maintenance ? "is in maintenance" : "serves again"}`);
 }
 
 export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
@@ -200,7 +200,9 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       const body = { ...discard && { discard }, ...allowDowntime && { allow_downtime: true } };
       if (options.dryRun) await session.checkAction({ kind: "task", node, task: "reinit", ...body });
       const lines = [
-        `The data of node ${node} is ${discard ? "deleted, and then " : ""}replaced by a copy of the primary's.`,
+        `The data of ${session.nameOf(node)} is ${
+          discard ? "deleted, and then " : ""
+        }replaced by a copy of the primary's.`,
       ];
       if (!await session.mayProceed(options, lines)) return;
       return await runTaskOnNodes(session, [node], "reinit", body);
@@ -251,14 +253,17 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
       await session.checkAction({ kind: "stop", node });
       const { role } = await fetchDataMember(session, node);
       const lines = [
-        `PostgreSQL stops on node ${node}, so the cluster survives one failure less.`,
+        `PostgreSQL stops on ${session.nameOf(node)}, so the cluster survives one failure less.`,
         ...role === "primary" ? [SWITCHES_OVER] : [],
       ];
       if (!await session.mayProceed(options, lines)) return;
       const answer = await session.client.call("POST /v1/nodes/:id/stop", { id: node }, "pgraft ctl status");
       // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
       await followMember(session, node, (member) => member.trouble_code === "kept_stopped");
-      await session.printSuccess(answer, `PostgreSQL is stopped on node ${node} until pgraft ctl nodes start ${node}`);
+      await session.printSuccess(
+        answer,
+        `PostgreSQL is stopped on ${session.nameOf(node)} until pgraft ctl nodes start ${session.argumentFor(node)}`,
+      );
     },
   }),
   ctlCommand({

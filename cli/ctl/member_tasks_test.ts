@@ -62,7 +62,7 @@ Deno.test("restart fails if the node comes back with its former settings", async
   };
   const { code, err, seen } = await ctl(["restart", "2", "--yes"], refusing);
   assertEquals(code, 1);
-  assertStringIncludes(err, "Node 2 runs with its former settings: no memory");
+  assertStringIncludes(err, "node 2 runs with its former settings: no memory");
   const changes = seen.filter(({ method }) => method !== "GET");
   assertEquals(changes.map(({ path }) => path), ["/v1/nodes/2/restart"]);
 });
@@ -97,14 +97,14 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
   assertEquals(code, 0);
   assertEquals(
     err.replace(/pgraft: Waited .*\n$/, ""),
-    ["cloning 25 %", "cloning 75 %", "streaming"].map((state) => `pgraft: Node 2: ${state}\n`).join(""),
+    ["cloning 25 %", "cloning 75 %", "streaming"].map((state) => `pgraft: node 2: ${state}\n`).join(""),
   );
 });
 
 Deno.test("what a node refuses is told with its reason", async () => {
   const { code, err } = await ctl(["reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
   assertEquals(code, 1);
-  assertStringIncludes(err, "Node 2 refuses: It is the primary");
+  assertStringIncludes(err, "node 2 refuses: It is the primary");
 });
 
 const wrong: string[][] = [
@@ -130,7 +130,7 @@ Deno.test("restart --check asks whether a node may be restarted, and restarts no
     path === "/v1/restart?node=2" ? Response.json({ allowed: true }) : fakeProblem(409, "conflict", { detail: why });
 
   const good = await ctl(["restart", "--check", "2"], answer);
-  assertEquals([good.code, good.out], [0, "Node 2 may be restarted\n"]);
+  assertEquals([good.code, good.out], [0, "node 2 may be restarted\n"]);
   const bad = await ctl(["restart", "--check"], answer);
   assertEquals([bad.code, bad.out], [1, ""]);
   assertStringIncludes(bad.err, why);

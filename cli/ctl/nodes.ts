@@ -195,7 +195,7 @@ async function moveLeadership(
   body: BodyFor<"POST /v1/transfer">,
 ): Outcome {
   const answer = await session.client.call(route, { body });
-  const words = `Node ${answer.leader_id} leads in term ${answer.term}`;
+  const words = `${session.nameOf(answer.leader_id)} leads in term ${answer.term}`;
   await session.printSuccess(answer, words);
 }
 
@@ -295,7 +295,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
           ...expectedConfiguration !== null && { expected_configuration_index: expectedConfiguration },
         },
       });
-      await session.printSuccess(body, `Node ${args.id} at ${address} is a member`);
+      await session.printSuccess(body, `${session.nameOf(args.id)} at ${address} is a member`);
     },
   }),
   ctlCommand({
@@ -319,13 +319,15 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       const { force, keepSecret, dryRun } = options;
       if (dryRun) await session.checkAction({ kind: "remove", node: args.id, force });
       const lines = [
-        `Node ${args.id} leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
+        `${
+          session.nameOf(args.id)
+        } leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
       ];
       if (!await session.mayProceed(options, lines)) return;
       const body = await session.client.call("DELETE /v1/nodes/:id", { id: args.id, force, keep_secret: keepSecret });
       const rest = keepSecret ? "" : ". The cluster has a new secret, which revokes unused join tokens";
       await session.printSuccess(body, [
-        `Node ${args.id} is no longer a member${rest}`,
+        `${session.nameOf(args.id)} is no longer a member${rest}`,
         "",
         "If you do not trust its machine, there is more to do:",
         ...body.still_known.map(({ what, change }) => `- ${what}.\n  ${change}.`),
@@ -339,7 +341,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     args: { id: NODE_ARGUMENT },
     run: async ({ args }, session) => {
       const body = await session.client.call("POST /v1/nodes/:id/promote", { id: args.id });
-      await session.printSuccess(body, `Node ${args.id} is a voter`);
+      await session.printSuccess(body, `${session.nameOf(args.id)} is a voter`);
     },
   }),
   ctlCommand({
@@ -358,7 +360,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       const ids = args.id === null ? (await client.call("GET /v1/nodes")).nodes.map(({ id }) => id) : [args.id];
       for (const id of ids) {
         const body = await client.call("POST /v1/nodes/:id/key", { id });
-        await session.printSuccess(body, `Node ${id} has a new key`);
+        await session.printSuccess(body, `${session.nameOf(id)} has a new key`);
       }
     },
   }),

@@ -41,7 +41,7 @@ type RestartOptions = Values<typeof OPTIONS>;
 /** Checks whether a node can be restarted now. If not, the call throws with the reason. */
 async function checkRestart(session: CtlSession, node: number | null): Outcome {
   const answer = await session.client.call("GET /v1/restart", { node });
-  const name = node === null ? "A node" : `Node ${node}`;
+  const name = node === null ? "A node" : session.nameOf(node);
   await session.printSuccess(answer, `${name} may be restarted`);
 }
 
@@ -58,7 +58,7 @@ async function restartOne(session: CtlSession, options: RestartOptions, node: nu
   const isPrimary = (await fetchDataMember(session, node)).role === "primary";
   if (dryRun) await session.checkAction({ kind: "task", node, task: "restart", ...body });
   const lines = [
-    `PostgreSQL restarts on node ${node}, and sessions that can't move end.`,
+    `PostgreSQL restarts on ${session.nameOf(node)}, and sessions that can't move end.`,
     ...isPrimary ? [primaryLine(options)] : [],
     ...isPrimary && !inPlace ? await moveRiskLines(session, options) : [],
   ];
@@ -80,7 +80,7 @@ async function restartByJob(session: CtlSession, options: RestartOptions, node: 
   const nodes = (await session.checkAction(job)).slice(0, any ? 1 : undefined);
   const lines = [
     `PostgreSQL restarts on one node at a time, and sessions that can't move end.`,
-    `As the cluster is now: ${nodes.map((id) => `node ${id}`).join(", ") || "no node"}.`,
+    `As the cluster is now: ${session.nameNodes(nodes) || "no node"}.`,
     ...role === "standby" ? [] : [primaryLine(options)],
     ...role === "standby" || options.inPlace ? [] : await moveRiskLines(session, options),
     ...startTimeLines(atMs),
@@ -190,8 +190,8 @@ export async function checkUpgrade(session: CtlSession): Outcome {
     ...versionLines(nodes, session),
     "",
     behind.length === 0
-      ? `All nodes run the same versions. An upgrade begins with node ${next}`
-      : `Still to upgrade: ${behind.join(", ")}. Node ${next} is next`,
+      ? `All nodes run the same versions. An upgrade begins with ${session.nameOf(next)}`
+      : `Still to upgrade: ${behind.join(", ")}. ${session.nameOf(next)} is next`,
     why === null ? "The cluster may go on" : `Wait: ${escapeLine(why)}`,
   ];
   const body = { nodes, behind, next, allowed: why === null, why };
@@ -233,7 +233,7 @@ async function runDrill(session: CtlSession): Promise<DrillReport> {
   const result = await session.client.call("POST /v1/drill", {}, "pgraft ctl history");
   const { crashed, primary, epoch } = result;
   const openedMs = performance.now();
-  await session.note(`Node ${crashed} has crashed; node ${primary} is the primary`);
+  await session.note(`${session.nameOf(crashed)} has crashed; ${session.nameOf(primary)} is the primary`);
   const notBack = await followMember(session, crashed, isMemberServing).then(() => null, messageOf);
   const rejoinMs = notBack === null ? Math.round(performance.now() - openedMs) : null;
   const record = await fetchMeasuredRecord(session, epoch).catch(() => null) ?? result.record;
@@ -246,12 +246,12 @@ async function runDrill(session: CtlSession): Promise<DrillReport> {
   return { passed: problems.length === 0, problems, ...result, record, rejoin_ms: rejoinMs };
 }
 
-function reportText({ record, ...report }: DrillReport): string {
+function reportText(session: CtlSession, { record, ...report }: DrillReport): string {
   return escapeLines([
     `Result:          ${report.passed ? "passed" : "FAILED"}`,
     ...report.problems.map((one) => `Problem:         ${one}`),
-    `Crashed:         PostgreSQL on node ${report.crashed}`,
-    `New primary:     node ${report.primary}, in epoch ${report.epoch}`,
+    `Crashed:         PostgreSQL on ${session.nameOf(report.crashed)}`,
+    `New primary:     ${session.nameOf(report.primary)}, in epoch ${report.epoch}`,
     `Without writes:  ${formatElapsed(record?.gap_ms ?? null)}`,
     `  ${formatPhases(record)}`,
     `Last commit:     at ${report.acknowledged_lsn}; the new primary had WAL up to ${record?.start_lsn ?? "-"}`,
@@ -281,7 +281,7 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
     const { name } = await session.client.cluster();
     if (
       !await session.mayProceed(options, [
-        `PostgreSQL crashes on node ${primary}, the primary of ${name}. All its sessions end.`,
+        `PostgreSQL crashes on ${session.nameOf(primary ?? 0)}, the primary of ${name}. All its sessions end.`,
         "As in any crash, unlogged tables are emptied, and the last commits of sessions",
         "that have lowered synchronous_commit may be lost.",
       ])
@@ -299,9 +299,11 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
       await writeAll(file, `Not finished: ${messageOf(error)}\n`);
       throw error;
     });
-    await writeAll(file, `${reportText(report)}\n`);
-    await session.print(report, session.named(reportText(report)));
-    await session.note(`The report is in ${path}; pgraft ctl switchover ${report.crashed} moves the primary back`);
+    await writeAll(file, `${reportText(session, report)}\n`);
+    await session.print(report, reportText(session, report));
+    await session.note(
+      `The report is in ${path}; pgraft ctl switchover ${session.argumentFor(report.crashed)} moves the primary back`,
+    );
     if (session.signal.aborted) return EXIT.interrupted;
     return report.passed ? EXIT.ok : EXIT.failure;
   },

@@ -82,7 +82,7 @@ export async function submitJob(
   if (ended.state !== "done") {
     throw commandFailure(
       `${name} has not finished. ${ended.text}`,
-      ...ended.nodes.map((id) => `Node ${id} was restarted before that`),
+      ...ended.nodes.map((id) => `${session.nameOf(id)} was restarted before that`),
       "pgraft ctl status shows the cluster as it is now",
     );
   }

@@ -2,12 +2,12 @@ import { dirname, join, resolve } from "node:path";
 import {
   formatHostPort,
   messageOf,
+  nodeArgument,
   nullIfMissing,
   parsedValue,
   parseHost,
   parseHostPort,
   type ValueType,
-  withNodeNamesIn,
 } from "../../base/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
 import { parseIni } from "../../server/platform/config/ini.ts";
@@ -162,7 +162,6 @@ export class CtlSession implements Disposable {
   readonly paint: Paint;
   readonly #isQuiet: boolean;
   #names: ReadonlyMap<number, string> = new Map();
-  #keepsIds = false;
 
   /** @param signal Aborted by Ctrl-C. */
   constructor(readonly io: Io, readonly signal: AbortSignal, options: CtlOptions, access: ClusterAccess) {
@@ -179,15 +178,18 @@ export class CtlSession implements Disposable {
     });
   }
 
-  /** Puts the members' names into ctl's own sentences. All but `print` and its like do so by themselves. */
-  named<T extends Lines>(text: T): T {
-    return this.#keepsIds ? text : withNodeNamesIn(text, (id) => this.#names.get(id));
+  /** What a sentence calls a member. Every answer of the API brings the names. */
+  nameOf(id: number): string {
+    return this.#names.get(id) ?? `node ${id}`;
   }
 
-  /** Declares a user's data that ctl's sentences will quote. If names could garble it, the command prints IDs. */
-  verbatim<T>(data: T): T {
-    this.#keepsIds ||= /nodes? \d|pgraft ctl/i.test(JSON.stringify(data));
-    return data;
+  nameNodes(ids: readonly number[]): string {
+    return ids.map((id) => this.nameOf(id)).join(", ");
+  }
+
+  /** A member as the argument of a command. */
+  argumentFor(id: number): string {
+    return nodeArgument(id, this.#names.get(id));
   }
 
   /** Prints a command's result: `text` in table format, otherwise `body` in the requested format. */
@@ -197,7 +199,7 @@ export class CtlSession implements Disposable {
 
   /** Like `print`, but `--quiet` suppresses the text. */
   async printSuccess(body: unknown, text: Lines): Promise<void> {
-    if (!this.#isQuiet || this.output !== "table") await this.print(body, this.named(text));
+    if (!this.#isQuiet || this.output !== "table") await this.print(body, text);
   }
 
   /** Prints one item of a stream. Without `text`, table format falls back to JSON. */
@@ -214,12 +216,12 @@ export class CtlSession implements Disposable {
 
   /** Prints to standard error, unless `--quiet` is given. */
   async note(text: string): Promise<void> {
-    if (!this.#isQuiet) await this.io.err(formatLines(`pgraft: ${this.named(text)}`));
+    if (!this.#isQuiet) await this.io.err(formatLines(`pgraft: ${text}`));
   }
 
   /** Asks, and throws if the user declines. With `--dry-run`, prints the consequences and returns false. */
   async mayProceed({ yes, dryRun }: Partial<ConfirmFlags>, effects: readonly string[]): Promise<boolean> {
-    const lines = this.named(effects);
+    const lines = effects;
     if (dryRun) {
       await this.print({ dry_run: true, effects: lines }, [...lines, "Dry run: nothing was changed."].map(escapeLines));
     } else if (!yes) await confirmAction(this.io, lines, this.signal);
@@ -282,15 +284,7 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
       using signal = listenForInterrupt(io);
       const access = await readAccess(io, common, row.options?.["timeout"] ? LOOKUP_TIMEOUT_MS : Infinity);
       using session = new CtlSession(io, signal, common, access);
-      try {
-        return await row.run(
-          session.verbatim({ options, args: await resolveNodeNames(session.client, args) }),
-          session,
-        );
-      } catch (error) {
-        if (!(error instanceof CommandFailure)) throw error;
-        throw new CommandFailure(session.named(error.message), error.exitCode, session.named(error.hints), error.kind);
-      }
+      return await row.run({ options, args: await resolveNodeNames(session.client, args) }, session);
     },
   });
 }

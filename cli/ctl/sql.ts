@@ -108,7 +108,7 @@ async function runOnce(session: CtlSession, login: SqlLogin, text: string): Outc
   await using sql = await connect(session, login);
   const error = await sql.run(text);
   if (error === null) return;
-  throw commandFailure(`Failed on node ${login.id}: ${session.verbatim(error)}`);
+  throw commandFailure(`Failed on ${session.nameOf(login.id)}: ${error}`);
 }
 
 async function runPsql(session: CtlSession, login: SqlLogin, args: readonly string[]): Promise<number> {
@@ -130,7 +130,7 @@ async function runPrompt(session: CtlSession, login: SqlLogin): Outcome {
   const { io, signal } = session;
   const { endsWithSemicolon } = await import("../../server/sql/statements.ts");
   await using sql = await connect(session, login);
-  await session.note(`Node ${login.id}, without psql: end statements with ; and leave with \\q`);
+  await session.note(`${session.nameOf(login.id)}, without psql: end statements with ; and leave with \\q`);
   for (let text = "";;) {
     await io.err(escapeLine(`${login.database}${text === "" ? "=" : "-"}> `));
     const line = await Promise.race([io.readLine(), untilInterrupted(signal)]);

@@ -54,7 +54,10 @@ function stepLines({ steps }: UpgradeJson): string[] {
   return steps.map(({ text, at_ms: atMs }) => `${((atMs - startMs) / 1000).toFixed(1).padStart(6)} s  ${text}`);
 }
 
-export function summaryLines({ stage, from, to, kept, pause_ms: pauseMs, notes }: UpgradeJson): string[] {
+export function summaryLines(
+  session: CtlSession,
+  { stage, from, to, kept, pause_ms: pauseMs, notes }: UpgradeJson,
+): string[] {
   if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`, ...notes];
   if (stage === "rolled_back") return [`The cluster is back on PostgreSQL ${from}.`];
   if (pauseMs === null) return [...notes];
@@ -62,7 +65,9 @@ export function summaryLines({ stage, from, to, kept, pause_ms: pauseMs, notes }
     `The cluster runs PostgreSQL ${to}. Clients waited ${formatElapsed(pauseMs)}.`,
     ...notes,
     kept !== null &&
-    `Node ${kept} keeps PostgreSQL ${from}, and confirms no commits: pgraft ctl upgrade rollback returns to it.`,
+    `${
+      session.nameOf(kept)
+    } keeps PostgreSQL ${from}, and confirms no commits: pgraft ctl upgrade rollback returns to it.`,
     stage === "open" && "When you trust the new version, pgraft ctl upgrade finish removes the old files.",
   ]);
 }
@@ -97,7 +102,7 @@ export async function followUpgrade(session: CtlSession, number: number | undefi
   });
   if (ended.stage !== "failed") return ended;
   const why = ended.steps.slice(-1).flatMap(({ text }) => text.split("\n"));
-  throw commandFailure("The upgrade did not happen", ...why, ...summaryLines(ended));
+  throw commandFailure("The upgrade did not happen", ...why, ...summaryLines(session, ended));
 }
 
 async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to: string): Outcome {
@@ -123,7 +128,7 @@ async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to:
     if (!await session.mayProceed(options, lines)) return;
   }
   const done = await runUpgrade(session, body);
-  await session.printSuccess(done, summaryLines(done).map(escapeLine));
+  await session.printSuccess(done, summaryLines(session, done).map(escapeLine));
 }
 
 async function printStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgrade">): Outcome {
@@ -133,7 +138,7 @@ async function printStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgr
     upgrade.to ?? "a newer version"
   }`;
   const head = `${what}, begun by ${upgrade.author} at ${formatUtc(upgrade.steps[0]?.at_ms ?? 0)}`;
-  await session.print(body, session.named([head, ...stepLines(upgrade), ...summaryLines(upgrade)].map(escapeLines)));
+  await session.print(body, [head, ...stepLines(upgrade), ...summaryLines(session, upgrade)].map(escapeLines));
 }
 
 export const UPGRADE_COMMANDS: readonly CliCommand[] = [

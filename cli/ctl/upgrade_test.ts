@@ -21,7 +21,7 @@ function clusterOf(all: readonly Versions[]): FakeResponder {
     "GET /v1/nodes": { nodes: all.map(([version, protocol], at) => ({ id: at + 1, version, protocol })) },
     "GET /v1/restart?node=1": { allowed: true },
     "GET /v1/restart?node=2": { allowed: true },
-    "GET /v1/restart?node=3": fakeProblem(409, "conflict", { detail: "Node 2 clones" }),
+    "GET /v1/restart?node=3": fakeProblem(409, "conflict", { detail: "node 2 clones" }),
   });
 }
 
@@ -34,8 +34,8 @@ Deno.test("upgrade --check names the next node, the primary last, and says wheth
   for (const old of older) {
     const cases: [Versions[], number, string][] = [
       [[old, old, old], 0, "begins with node 2\nThe cluster may go on"],
-      [[old, NEW, old], 1, "3, 1. Node 3 is next\nWait: Node 2 clones"],
-      [[old, NEW, NEW], 0, "1. Node 1 is next\nThe cluster may go on"],
+      [[old, NEW, old], 1, "3, 1. node 3 is next\nWait: node 2 clones"],
+      [[old, NEW, NEW], 0, "1. node 1 is next\nThe cluster may go on"],
     ];
     for (const [all, code, text] of cases) {
       const ended = await ctl(["upgrade", "--check"], clusterOf(all));

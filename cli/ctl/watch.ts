@@ -53,7 +53,7 @@ export async function printOrWatch(
 ): Outcome {
   if (intervalMs === null) {
     const { body, text, exitCode } = await fetchOutput();
-    await session.print(body, session.named(text));
+    await session.print(body, text);
     return exitCode;
   }
   const { io, signal, paint } = session;
@@ -61,7 +61,7 @@ export async function printOrWatch(
     const { body, text, exitCode } = await fetchOutput().catch(outputOfFailure);
     if (signal.aborted) break;
     const time = io.now().toISOString();
-    const screen = [CLEAR_SCREEN + paint("dim", `${time}, Ctrl-C ends`), "", session.named(text), ""].flat().join("\n");
+    const screen = [CLEAR_SCREEN + paint("dim", `${time}, Ctrl-C ends`), "", text, ""].flat().join("\n");
     await session.printItem({ time, ...body }, io.outIsTerminal ? screen : undefined);
     if (frame === count) return exitCode;
     await pause(systemClock(), intervalMs, signal);

@@ -10,10 +10,12 @@ import {
 } from "../../base/mod.ts";
 import {
   archivedEnd,
+  argumentFor,
   type CatchUp,
   type ClusterState,
   type Epoch,
   type MemberId,
+  nameOf,
   newestEpoch,
   slotName,
 } from "../cluster/mod.ts";
@@ -173,7 +175,9 @@ export class Jobs {
     const { failures, nowMs, options: { id } } = this.#ctx;
     const isCostly = this.progress !== null;
     const message = isCostly
-      ? `${why}. The next source is tried after a pause, or at once after pgraft ctl nodes reinit ${id}`
+      ? `${why}. The next source is tried after a pause, or at once after pgraft ctl nodes reinit ${
+        argumentFor(this.#ctx.state, id)
+      }`
       : why;
     failures.record(message, `The ${kind} failed: ${message}`);
     const clones = this.#failed.clones + Number(kind === "clone");
@@ -280,7 +284,7 @@ export class Jobs {
     const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
     const address = addressOf(state, from);
     this.#sourceStandby = from === source ? null : from;
-    log("info", `Cloning from node ${from}`);
+    log("info", `Cloning from ${nameOf(this.#ctx.state, from)}`);
     // A pending removal could otherwise delete the data that this clone sets aside.
     await this.#oldDataDropped;
     this.#mayHaveOldData = true;
@@ -308,7 +312,7 @@ export class Jobs {
     });
     await this.#nameCopy({ epoch, rewound: 0, founding: 0 });
     this.#requested = null;
-    log("info", `Cloned from node ${from}`);
+    log("info", `Cloned from ${nameOf(this.#ctx.state, from)}`);
   }
 
   /**
@@ -319,7 +323,9 @@ export class Jobs {
     const { pg, ports, state, store } = this.#ctx;
     // The stop may have taken long.
     if (newestEpoch(state) !== epoch || !isOpenPrimary(state, ports.reportOf(primary))) {
-      throw new Error(`Node ${primary} is not open as the primary, so the old copy is kept until one is`);
+      throw new Error(
+        `${nameOf(this.#ctx.state, primary)} is not open as the primary, so the old copy is kept until one is`,
+      );
     }
     const reason = { kind: "held_by_primary", primary, epoch } as const;
     await pg.data.vacate(reason);
@@ -338,7 +344,7 @@ export class Jobs {
   async #rewind({ epoch, source, lost }: Step<"rewind">, signal: AbortSignal): Promise<void> {
     const { pg, log, state, store } = this.#ctx;
     const address = addressOf(state, source);
-    log("info", `Rewinding to node ${source}`);
+    log("info", `Rewinding to ${nameOf(this.#ctx.state, source)}`);
     await pg.stop("fast");
     this.#server.forget();
     await this.#reportDiscardedWal(epoch, lost);
@@ -358,7 +364,7 @@ export class Jobs {
     await pg.data.writeMark(String(store.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
     await store.update({ epoch, upstream: null, rewound: epoch });
-    log("info", `Rewound to node ${source}`);
+    log("info", `Rewound to ${nameOf(this.#ctx.state, source)}`);
   }
 
   /** Reports the discarded WAL for the history (R29). */
@@ -407,7 +413,12 @@ export class Jobs {
     const wal = await this.#awaitWal(epoch, fromLsn, ports.readMemberWal(catchUp, fromLsn));
     await this.#append(catchUp.epoch, wal);
     this.#caughtUp = { catchUp, lsn: wal.endLsn };
-    log("info", `Took WAL from node ${catchUp.source.id}, up to ${formatLsn(wal.endLsn)} of ${formatLsn(catchUp.lsn)}`);
+    log(
+      "info",
+      `Took WAL from ${nameOf(this.#ctx.state, catchUp.source.id)}, up to ${formatLsn(wal.endLsn)} of ${
+        formatLsn(catchUp.lsn)
+      }`,
+    );
   }
 
   /** Adds WAL of an epoch's history to a copy without an upstream. */

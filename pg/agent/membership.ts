@@ -2,6 +2,7 @@ import { messageOf, pause, pollUntil, withTimeout } from "../../base/mod.ts";
 import {
   currentPrimary,
   type MemberTask,
+  nameOf,
   newestEpoch,
   requiredStandbyCount,
   type TaskOutcome,
@@ -50,13 +51,13 @@ export class MemberDuties {
 
   /** Keeps the member, its address and its password registered, and reports that its agent is back (R8). */
   async register(): Promise<void> {
-    const { ports, state, store, waker, scope, options: { id, address: { host, port }, version, mode, place } } =
+    const { ports, state, store, waker, scope, options: { id, name, address: { host, port }, version, mode, place } } =
       this.#ctx;
     const known = state.members.get(id);
     const { verifier } = store.password;
     const isKnown = known?.host === host && known.port === port && known.version === version &&
-      known.verifier === verifier && known.zone === place?.zone;
-    const command = { type: "register", id, host, port, version, mode, ...place } as const;
+      known.verifier === verifier && known.zone === place?.zone && known.name === name;
+    const command = { type: "register", id, host, port, version, mode, ...name && { name }, ...place } as const;
     if (this.#mustRotate) {
       await store.rotatePassword((verifier) => ports.propose({ ...command, verifier }));
       this.#mustRotate = false;
@@ -184,7 +185,7 @@ async function handOver({ ports, clock, options: { id } }: Context): Promise<voi
       expected: { kind: "open", epoch },
       attempt: { kind: "planned", target: null },
       reason: "switchover",
-      detail: `Node ${id} is being stopped`,
+      detail: `${nameOf(ports.state(), id)} is being stopped`,
       lostAtMs: ports.wallMs(),
       atMs: ports.wallMs(),
     });

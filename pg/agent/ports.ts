@@ -218,6 +218,7 @@ export function localMachine(directory: string): Machine {
 /** Settings of an agent. */
 export interface AgentOptions {
   readonly id: MemberId;
+  readonly name?: string;
   readonly instance: Postgres;
   readonly ports: AgentPorts;
   /** Where other nodes reach this PostgreSQL. */

@@ -1,5 +1,6 @@
 import { backoffMs, describeQuorum, formatLsn, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
 import {
+  type ClusterState,
   continuesTimeline,
   copyOfName,
   type Epoch,
@@ -7,6 +8,7 @@ import {
   hasCopy,
   isRuleChanging,
   mustReconnect,
+  nameOf,
   newestRule,
   PLACEHOLDER_LIST,
   synchronousStandbyNames,
@@ -119,7 +121,7 @@ export class Primary {
     if (names === "") files.mayHaveBeenEmpty = true;
     if (rule) await this.#endOldSenders(rule);
     files.loaded({ rule: rule?.number ?? 0 });
-    if (rule && changed) log("info", `Commits wait for ${describeWait(rule)}`);
+    if (rule && changed) log("info", `Commits wait for ${describeWait(this.#ctx.state, rule)}`);
   }
 
   /**
@@ -136,7 +138,7 @@ export class Primary {
     ]);
     if (names === "") this.#files.mayHaveBeenEmpty = true;
     this.#files.loaded({ rule: rule.number });
-    log("info", `Commits will wait for ${describeWait(rule)}`);
+    log("info", `Commits will wait for ${describeWait(this.#ctx.state, rule)}`);
   }
 
   /**
@@ -381,6 +383,6 @@ export class Primary {
   }
 }
 
-function describeWait({ required, standbys }: SyncRule): string {
-  return describeQuorum(required, standbys.map(({ id }) => `node ${id}`));
+function describeWait(state: ClusterState, { required, standbys }: SyncRule): string {
+  return describeQuorum(required, standbys.map(({ id }) => nameOf(state, id)));
 }

@@ -1,6 +1,7 @@
 import { backoffMs, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   applicationName,
+  nameOf,
   PLACEHOLDER_LIST,
   SLOT_SYNC_MAJOR,
   slotName,
@@ -269,14 +270,14 @@ export class ServerControl {
   async follow(upstream: UpstreamMember): Promise<void> {
     await this.#ctx.store.enterEpoch(upstream.epoch, { upstream });
     await this.#stream(upstream);
-    this.#ctx.log("info", `Following node ${upstream.id}`, { epoch: upstream.epoch });
+    this.#ctx.log("info", `Following ${nameOf(this.#ctx.state, upstream.id)}`, { epoch: upstream.epoch });
   }
 
   /** Streams the WAL that a rewound copy needs to become consistent, without confirming commits (R29). */
   async recoverFrom(upstream: UpstreamMember): Promise<void> {
     await this.#ctx.store.update({ upstream, pledge: upstream.epoch });
     await this.#stream({ id: upstream.id, epoch: UNCOUNTED });
-    this.#ctx.log("info", `Recovering from node ${upstream.id}`);
+    this.#ctx.log("info", `Recovering from ${nameOf(this.#ctx.state, upstream.id)}`);
   }
 
   async #stream(upstream: UpstreamMember): Promise<void> {

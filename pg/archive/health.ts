@@ -1,4 +1,4 @@
-import { formatLsn } from "../../base/mod.ts";
+import { formatLsn, type NameOf } from "../../base/mod.ts";
 import { isContested } from "./branches.ts";
 import { WAITING_TEXT } from "./heartbeats.ts";
 import { commonBackupPolicy, currentBackups, defectsOf, failedBackupJobs, REPEATED_FAILURES } from "./catalog.ts";
@@ -42,15 +42,15 @@ function ago(elapsedMs: number): string {
 }
 
 /** Why the data members do not all reach one target. */
-export function targetProblems({ targets }: ArchiveState, members: readonly number[]): string[] {
+export function targetProblems({ targets }: ArchiveState, members: readonly number[], nameOf: NameOf): string[] {
   const reports = members.map((id) => ({ id, report: targets[id] }));
   const markers = new Set(reports.flatMap(({ report }) => report?.kind === "usable" ? [report.marker] : []));
   return [
     ...reports.flatMap(({ id, report }) => {
       if (!report) {
-        return [`Node ${id} has reported no backup target: run pgraft ctl backup setup TARGET`];
+        return [`${nameOf(id)} has reported no backup target: run pgraft ctl backup setup TARGET`];
       }
-      return report.kind === "usable" ? [] : [`Node ${id}: ${report.why}`];
+      return report.kind === "usable" ? [] : [`${nameOf(id)}: ${report.why}`];
     }),
     ...markers.size > 1
       ? [
@@ -174,23 +174,28 @@ function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
   }
 }
 
-function badPageProblems({ badPages }: WalArchive, members: readonly number[]): BackupProblem[] {
+function badPageProblems({ badPages }: WalArchive, members: readonly number[], nameOf: NameOf): BackupProblem[] {
   const bad = members.filter((id) => id in badPages);
   if (bad.length === 0) return [];
   const remedy = bad.length < members.length
     ? "Check that disk, and replace the copy with pgraft ctl nodes reinit, after a switchover if it is the primary's. " +
       "This ends with the next backup"
     : "No member has a good copy, so the newest backup has the page too. Get the table back with pgraft ctl rescue";
-  const text = `${bad.map((id) => `Node ${id}: ${badPages[id]}`).join(". ")}. ${remedy}`;
-  return [problem("backup_bad_page", `a data page is damaged on ${bad.map((id) => `node ${id}`).join(" and ")}`, text)];
+  const text = `${bad.map((id) => `${nameOf(id)}: ${badPages[id]}`).join(". ")}. ${remedy}`;
+  return [problem("backup_bad_page", `a data page is damaged on ${bad.map(nameOf).join(" and ")}`, text)];
 }
 
 /** Judges the backups; null if no data member has a target. */
-export function backupHealthOf(state: ArchiveState, members: readonly number[], nowMs: number): BackupHealth | null {
+export function backupHealthOf(
+  state: ArchiveState,
+  members: readonly number[],
+  nowMs: number,
+  nameOf: NameOf,
+): BackupHealth | null {
   const policy = commonBackupPolicy(state, members);
   if (policy === null) return null;
   const { archive } = state;
-  const problems = targetProblems(state, members).map((text) =>
+  const problems = targetProblems(state, members, nameOf).map((text) =>
     problem("backup_target", "a node can't use the backup target", text)
   );
   if (!archive) {
@@ -223,7 +228,7 @@ export function backupHealthOf(state: ArchiveState, members: readonly number[], 
       ...[branchProblems, walProblems, baseBackupProblems, jobProblems].flatMap((
         find,
       ) => [...find(archive, policy, nowMs)]),
-      ...badPageProblems(archive, members),
+      ...badPageProblems(archive, members, nameOf),
       ...problems,
     ],
   };

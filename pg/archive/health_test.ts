@@ -13,7 +13,7 @@ function healthOf(
   archive: WalArchive | null,
   targets: ArchiveState["targets"] = { 1: usableTarget(), 2: usableTarget() },
 ): BackupHealth | null {
-  return backupHealthOf({ ...NO_ARCHIVE, archive, targets }, [1, 2], backupDay(1) + 1000);
+  return backupHealthOf({ ...NO_ARCHIVE, archive, targets }, [1, 2], backupDay(1) + 1000, (id) => `node ${id}`);
 }
 
 function textsOf(health: BackupHealth | null): string {
@@ -48,7 +48,7 @@ Deno.test("backupHealthOf() names each problem of the archive", () => {
     [{ damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "Rot" }] }, /^The present can't.*Rot/],
     [{ damaged: [{ kind: "copy", why: "Rot" }] }, /^No restore needs it yet. Rot/],
     [{ auditedAtMs: backupDay(0) }, /can't be listed/],
-    [{ badPages: { 2: "Block 7", 9: "has left" } }, /^Node 2: Block 7. Check that disk/],
+    [{ badPages: { 2: "Block 7", 9: "has left" } }, /^node 2: Block 7. Check that disk/],
     [{ badPages: { 1: "Block 7", 2: "Block 7" } }, /No member has a good copy/],
     [{ tested: null }, /^$/],
     [{ tested: null, beganAtMs: backupDay(-14) }, /overdue/],
@@ -61,9 +61,9 @@ Deno.test("backupHealthOf() names each problem of the archive", () => {
 Deno.test("backupHealthOf() says why no archive begins", () => {
   const own = usableTarget();
   const cases: [ArchiveState["targets"], RegExp][] = [
-    [{}, /Node 2 has reported no/],
+    [{}, /node 2 has reported no/],
     [{ 2: usableTarget("other") }, /different backup targets/],
-    [{ 2: { ...own, kind: "unusable", why: "Away" } }, /^Node 2: Away$/],
+    [{ 2: { ...own, kind: "unusable", why: "Away" } }, /^node 2: Away$/],
     [{ 2: own, 3: usableTarget("has left") }, /has not begun/],
   ];
   for (const [others, want] of cases) {
@@ -72,6 +72,6 @@ Deno.test("backupHealthOf() says why no archive begins", () => {
 });
 
 Deno.test("a problem has a code and a title that do not depend on the target's words", () => {
-  const [{ code, title } = {}] = healthOf(sampleArchive({ trouble: "Node 2: away" }))?.problems ?? [];
+  const [{ code, title } = {}] = healthOf(sampleArchive({ trouble: "node 2: away" }))?.problems ?? [];
   assertEquals([code, title], ["backup_upload", "WAL is not archived"]);
 });

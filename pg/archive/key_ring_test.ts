@@ -30,7 +30,7 @@ function after(state: ArchiveState, command: ArchiveCommand): ArchiveState {
 }
 
 function problemsOf(state: ArchiveState): string {
-  return String(backupHealthOf(state, [1, 2], backupDay(1))?.problems.map(({ text }) => text));
+  return String(backupHealthOf(state, [1, 2], backupDay(1), (id) => `node ${id}`)?.problems.map(({ text }) => text));
 }
 
 Deno.test("withKeys() drops no key, and never goes back to an old one", () => {

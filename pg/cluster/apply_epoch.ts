@@ -13,6 +13,7 @@ import type {
   PromotedCommand,
 } from "./commands.ts";
 import { isBelowFlushed, mayContinueTimeline } from "./lineage.ts";
+import { nameOf } from "./names.ts";
 import { siteOf, withActiveSite } from "./places.ts";
 import {
   bindingRules,
@@ -70,7 +71,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
       parameters,
       hba,
       cluster: { synchronousMode: state.mode, ...cluster },
-      author: `node ${founder}`,
+      author: nameOf(state, founder),
       comment: command.comment ?? "What its configuration file said at the founding",
       atMs,
     }),

@@ -6,18 +6,29 @@ import type {
   RegisterCommand,
   TagsCommand,
 } from "./commands.ts";
+import { nameOf } from "./names.ts";
 import { currentPrimary, hasLeftRules, isActiveEpoch, isNamedInRules } from "./rules.ts";
 import { amendRecord, type ClusterState, type DataMember, NEW_MEMBER, patchMember, type Transition } from "./types.ts";
 
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(
   state: ClusterState,
-  { id, host, port, version, mode: seed, verifier, zone, site }: RegisterCommand,
+  { id, name, host, port, version, mode: seed, verifier, zone, site }: RegisterCommand,
 ): Transition {
   const known = state.members.get(id);
   // A member keeps its site. Otherwise a typo in one file could take all standbys out of the sync rule (R46).
   const { zone: _, ...kept }: Partial<DataMember> = known ?? { ...site && { site } };
-  const member: DataMember = { ...NEW_MEMBER, ...kept, ...zone && { zone }, id, host, port, version, verifier };
+  const member: DataMember = {
+    ...NEW_MEMBER,
+    ...kept,
+    ...zone && { zone },
+    ...name && { name },
+    id,
+    host,
+    port,
+    version,
+    verifier,
+  };
   const next = patchMember(state, id, member);
   return state.seeded || state.systemId !== null ? next : { ...next, mode: seed };
 }
@@ -98,7 +109,7 @@ export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCom
 function applyMaintenance(state: ClusterState, member: DataMember, command: MaintenanceCommand): Transition {
   const { id, maintenance } = command;
   const other = [...state.members.values()].find((one) => one.stopped && one.id !== id);
-  if (command.stopped && other) return `Node ${other.id} is stopped already; start it first`;
+  if (command.stopped && other) return `${nameOf(state, other.id)} is stopped already; start it first`;
   const { stopped = command.stopped, ...rest } = member;
   return patchMember(state, id, { ...rest, maintenance, ...maintenance && stopped && { stopped } });
 }
@@ -112,7 +123,7 @@ function applyAssignTask(state: ClusterState, member: DataMember, command: Assig
   const other = state.members.values().find(({ order }) =>
     order && order.number > checkedAfter && (order.kind === "restart" || order.kind === "reinit")
   );
-  if (other) return `Node ${other.id} was told to ${other.order?.kind} at the same moment: try again`;
+  if (other) return `${nameOf(state, other.id)} was told to ${other.order?.kind} at the same moment: try again`;
   const number = state.lastOrder + 1;
   const next = { number, kind, inPlace, ...discards && { discards }, atMs, outcome: null };
   return { ...patchMember(state, id, { ...member, order: next }), lastOrder: number };

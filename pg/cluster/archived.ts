@@ -1,5 +1,6 @@
 import { formatLsn, formatRoundedBytes, type Lsn } from "../../base/mod.ts";
 import { branchesOf, comparePositions, positionOf, relationTo } from "./lineage.ts";
+import { nameOf } from "./names.ts";
 import { grantOf, newestEpoch } from "./rules.ts";
 import type {
   ArchivedTimelines,
@@ -121,19 +122,19 @@ function compare(
   const reach = `The archive has the commits up to ${new Date(last.atMs).toISOString()} (${formatLsn(endLsn)})`;
   if (end.epoch === 0 || hasOtherTimeline(state, history)) return refuse(`${reach}, but of another history`);
   const ahead = survivors.find(({ position }) => comparePositions(position, end) >= 0);
-  if (ahead) return accept(`${reach}, and nothing that node ${ahead.id} lacks`);
+  if (ahead) return accept(`${reach}, and nothing that ${nameOf(state, ahead.id)} lacks`);
 
   const obstacleOf = ({ id, position }: Survivor): string | null => {
     const relation = relationTo(known, position, end.epoch);
-    if (relation.kind === "unknown") return `node ${id} is too far behind to be compared with it`;
+    if (relation.kind === "unknown") return `${nameOf(state, id)} is too far behind to be compared with it`;
     if (relation.kind === "diverged") {
-      return `node ${id} has left that history at ${formatLsn(relation.sinceLsn)}, and can't replay the ${
+      return `${nameOf(state, id)} has left that history at ${formatLsn(relation.sinceLsn)}, and can't replay the ${
         formatRoundedBytes(endLsn - relation.sinceLsn)
       } of WAL after that`;
     }
     return last.startLsn <= position.lsn
       ? null
-      : `it has a hole before ${formatLsn(last.startLsn)}, so node ${id}, at ${
+      : `it has a hole before ${formatLsn(last.startLsn)}, so ${nameOf(state, id)}, at ${
         formatLsn(position.lsn)
       }, can't replay those ${formatRoundedBytes(endLsn - position.lsn)} of WAL`;
   };
@@ -144,7 +145,11 @@ function compare(
   const chosen = ranked.find((one) => obstacleOf(one) === null);
   if (!chosen) return refuse(`${reach}, but ${ranked.map(obstacleOf).join("; ") || "no node has valid data"}`);
   return {
-    ...accept(`${reach}, which is ${formatRoundedBytes(endLsn - chosen.position.lsn)} of WAL beyond node ${chosen.id}`),
+    ...accept(
+      `${reach}, which is ${formatRoundedBytes(endLsn - chosen.position.lsn)} of WAL beyond ${
+        nameOf(state, chosen.id)
+      }`,
+    ),
     isAhead: true,
     replay: { member: chosen.id, history, endLsn },
   };

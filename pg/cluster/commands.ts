@@ -30,6 +30,7 @@ import type {
 export interface RegisterCommand extends Place {
   readonly type: "register";
   readonly id: MemberId;
+  readonly name?: string;
   readonly host: string;
   readonly port: number;
   readonly version: string;

@@ -8,6 +8,7 @@ export * from "./archived.ts";
 export * from "./commands.ts";
 export * from "./deadlines.ts";
 export * from "./lineage.ts";
+export * from "./names.ts";
 export * from "./places.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";

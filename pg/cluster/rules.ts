@@ -1,4 +1,5 @@
 import { present } from "../../base/mod.ts";
+import { nameNodes, nameOf } from "./names.ts";
 import type { ClusterState, Copy, DataMember, Epoch, Grant, MemberId, SealedAt, SyncRule } from "./types.ts";
 
 /** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
@@ -151,13 +152,11 @@ export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "requi
   return `ANY ${rule.required} (${names.join(", ")})`;
 }
 
-/** Formats a sync rule: `node 1 needs 1 of nodes 2, 3`. */
-export function describeRule(rule: SyncRule): string {
-  const ids = rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b).join(", ");
-  const of = rule.required === 0
-    ? "nobody"
-    : `${rule.required} of ${ids ? `node${ids.includes(",") ? "s" : ""} ${ids}` : "nobody yet"}`;
-  return `node ${rule.primary.id} needs ${of} (epoch ${rule.epoch})`;
+/** Formats a sync rule: `db1 needs 1 of db2, db3`. */
+export function describeRule(state: ClusterState, rule: SyncRule): string {
+  const names = nameNodes(state, rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b));
+  const of = rule.required === 0 ? "nobody" : `${rule.required} of ${names || "nobody yet"}`;
+  return `${nameOf(state, rule.primary.id)} needs ${of} (epoch ${rule.epoch})`;
 }
 
 /** Whether two copies are the same data directory. */

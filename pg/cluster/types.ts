@@ -70,6 +70,8 @@ export interface Place {
 /** A member with PostgreSQL. */
 export interface DataMember extends Place {
   readonly id: MemberId;
+  /** Only for sentences. */
+  readonly name?: string;
   /** Set while the primary is in another site. No commit waits for the member, and it wins only on request (R46). */
   readonly isRemote?: true;
   /** The address of the member's PostgreSQL. */

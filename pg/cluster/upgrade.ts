@@ -5,6 +5,7 @@
  */
 import { prepareSwitchover } from "./apply_epoch.ts";
 import type { UpgradeCommand } from "./commands.ts";
+import { nameOf } from "./names.ts";
 import {
   copyOf,
   countsForQuorum,
@@ -93,12 +94,14 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
       return stage === "preparing" ? recordPrepared(state, upgrade, command) : "The preparation is over";
     case "stopped":
       if (stage !== "paused" || upgrade.end) return "The primary's end is known already, or is not awaited";
-      return record(`Node ${upgrade.primary.id} has stopped, and runs pg_upgrade`, { end: command.end });
+      return record(`${nameOf(state, upgrade.primary.id)} has stopped, and runs pg_upgrade`, { end: command.end });
     case "linked":
       return stage === "paused" ? recordLinked(state, upgrade, command) : "The pause is over";
     case "left_out":
       if (stage !== "paused" || upgrade.leftOut.includes(command.id)) return "The pause is over for that member";
-      return record(`Node ${command.id} will be cloned: ${command.why}`, { leftOut: [...upgrade.leftOut, command.id] });
+      return record(`${nameOf(state, command.id)} will be cloned: ${command.why}`, {
+        leftOut: [...upgrade.leftOut, command.id],
+      });
     case "fail":
       return isUncommitted(upgrade) ? fail(state, upgrade, command.why, atMs) : "The upgrade is committed, and goes on";
     case "commit":
@@ -219,14 +222,14 @@ function recordPrepared(
     return fail(
       state,
       upgrade,
-      `Node ${id} finds PostgreSQL ${major} in that directory, and another member ${upgrade.to.major}`,
+      `${nameOf(state, id)} finds PostgreSQL ${major} in that directory, and another member ${upgrade.to.major}`,
       atMs,
     );
   }
   if ((upgrade.hasChecksums ?? hasChecksums) !== hasChecksums) {
-    const why = `Data checksums are ${
-      hasChecksums ? "on" : "off"
-    } on node ${id}, and not on another member: make them equal with pg_checksums or a clone`;
+    const why = `Data checksums are ${hasChecksums ? "on" : "off"} on ${
+      nameOf(state, id)
+    }, and not on another member: make them equal with pg_checksums or a clone`;
     return fail(state, upgrade, why, atMs);
   }
   const next: Upgrade = {
@@ -259,7 +262,9 @@ function recordPrepared(
 function recordFailedRemoval(state: ClusterState, { id, why }: { id: number; why: string }): Transition {
   const { upgrade } = state;
   if (!upgrade) return "There was no upgrade";
-  const note = `Node ${id} can't remove what the upgrade has left: ${why}. Mend that, and restart pgraft there`;
+  const note = `${
+    nameOf(state, id)
+  } can't remove what the upgrade has left: ${why}. Mend that, and restart pgraft there`;
   return { ...state, upgrade: { ...upgrade, notes: [...new Set([...upgrade.notes, note])].slice(-MAX_NOTES) } };
 }
 
@@ -268,7 +273,9 @@ function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, a
   if (upgrade.end === null || hasCopy(upgrade.linked, copy)) return "That copy is not awaited";
   if (!isSameCopy(copyOf(state, copy.id), copy)) return "That copy is not registered";
   if (!isPrimary && systemId !== upgrade.systemId) return "That is another database";
-  const text = isPrimary ? "pg_upgrade has finished" : `Node ${copy.id} has replayed all, and has linked its files`;
+  const text = isPrimary
+    ? "pg_upgrade has finished"
+    : `${nameOf(state, copy.id)} has replayed all, and has linked its files`;
   return withStep(state, upgrade, text, atMs, { systemId, linked: [...upgrade.linked, copy] });
 }
 
@@ -322,7 +329,9 @@ function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition
   return withStep(
     withNextAttempt(next, { kind: "restart", target: primary.id }, {}),
     upgrade,
-    `The upgrade is committed${kept ? `; node ${kept.id} stays on PostgreSQL ${upgrade.formerMajor} for now` : ""}`,
+    `The upgrade is committed${
+      kept ? `; ${nameOf(state, kept.id)} stays on PostgreSQL ${upgrade.formerMajor} for now` : ""
+    }`,
     atMs,
     { stage: "committed", kept, former: kept && former },
   );
@@ -333,7 +342,7 @@ function release(state: ClusterState, upgrade: Upgrade, atMs: number): ClusterSt
   const { id, incarnation } = upgrade.kept ?? upgrade.primary;
   const member = state.members.get(id);
   const next = member?.incarnation === null ? patchMember(state, id, { ...member, incarnation }) : state;
-  return withStep(next, upgrade, `Node ${id} goes over to PostgreSQL ${upgrade.to.major}`, atMs, {
+  return withStep(next, upgrade, `${nameOf(state, id)} goes over to PostgreSQL ${upgrade.to.major}`, atMs, {
     kept: null,
     former: null,
   });

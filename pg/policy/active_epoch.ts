@@ -13,6 +13,7 @@ import {
   isSameCopy,
   isSameRule,
   type MemberId,
+  nameOf,
   newestRule,
   type ProposedRule,
   requiredStandbyCount,
@@ -62,10 +63,10 @@ function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput)
     attempt: { kind: "planned", target },
     reason: "switchover",
     detail: input.observations.get(from)?.report?.isStopping
-      ? `Node ${from} is being stopped`
+      ? `${nameOf(state, from)} is being stopped`
       : target === null
       ? "A switchover to the best standby was asked for"
-      : `A switchover to node ${target} was asked for`,
+      : `A switchover to ${nameOf(state, target)} was asked for`,
     lostAtMs: input.wallMs,
     atMs: input.wallMs,
     ...upgrade?.stage === "holding" && {
@@ -175,7 +176,7 @@ function wantedRule(
     ? standbys.some((copy) => isLost(copy, primary, input))
     : rule.standbys.some(({ id }) => id === other.id) || isUnheard(other.id, input);
   if (isAlone) {
-    const text = `Node ${other.id} is lost; the primary goes on alone`;
+    const text = `${nameOf(state, other.id)} is lost; the primary goes on alone`;
     findings.push({ member: other.id, code: "degraded", text });
     return { standbys: [], required: 0 };
   }

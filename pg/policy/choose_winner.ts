@@ -13,6 +13,7 @@ import {
   isBelowFlushed,
   isSameCopy,
   type MemberId,
+  nameOf,
   nearness,
   newestConfig,
   newestGrant,
@@ -239,7 +240,8 @@ export interface Damage {
  * Finds the sealed primaries that have lost WAL. A primary sends only what it has flushed, so within its epoch no
  * standby is ever ahead of it (R38).
  */
-export function findDamage({ rules, flushed, grants }: ClusterState, sealed: readonly SealedMember[]): Damage[] {
+export function findDamage(state: ClusterState, sealed: readonly SealedMember[]): Damage[] {
+  const { rules, flushed, grants } = state;
   // A winner that was lost before it opened may not seal, but its grant says what it had received.
   const forks = grants.map(({ parent, startLsn }) => ({ epoch: parent, lsn: startLsn }));
   const known: Position[] = [...sealed.map(({ position }) => position), ...forks, ...flushed ? [flushed] : []].toSorted(
@@ -251,7 +253,7 @@ export function findDamage({ rules, flushed, grants }: ClusterState, sealed: rea
     if (!sent || comparePositions(primary.position, sent) >= 0) return [];
     return [{
       primary,
-      text: `The disk of node ${primary.member.id} has lost WAL: it ends at ${
+      text: `The disk of ${nameOf(state, primary.member.id)} has lost WAL: it ends at ${
         formatPosition(primary.position)
       }, but standbys had received it up to ${formatPosition(sent)}`,
       wasAlone: own.some(({ required }) => required === 0),

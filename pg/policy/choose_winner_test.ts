@@ -104,8 +104,8 @@ Deno.test("a grant says why each other member was not chosen", () => {
     const { command } = decide(state, policyInput(membersSealedAt(lsns), { phaseMs: 10_000 }));
     return command?.type === "grant" ? command.why : "";
   };
-  assertMatch(why({ 1: 100, 2: 100, 3: 100 }), /^Node 3 .*; node 1, .* nofailover.*; node 2, .* has a lower priority$/);
-  assertMatch(why({ 2: 100, 3: 99 }), /^Node 2 .*; node 3, at epoch 1, 0\/63, is behind$/);
+  assertMatch(why({ 1: 100, 2: 100, 3: 100 }), /^node 3 .*; node 1, .* nofailover.*; node 2, .* has a lower priority$/);
+  assertMatch(why({ 2: 100, 3: 99 }), /^node 2 .*; node 3, at epoch 1, 0\/63, is behind$/);
 });
 
 Deno.test("among equals a member to which another can't connect does not win", () => {

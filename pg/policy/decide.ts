@@ -4,6 +4,8 @@ import {
   currentPrimary,
   DEFAULT_SITE,
   type MemberId,
+  nameNodes,
+  nameOf,
   newestEpoch,
   siteOf,
 } from "../cluster/mod.ts";
@@ -111,12 +113,12 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
     const seen = input.observations.get(founder);
     const isLost = seen?.agent === "gone" || seen?.report?.state === "failed" ||
       (seen?.silentMs ?? input.phaseMs) >= 2 * input.settings.silenceMs;
-    if (!isLost) return founding(`Node ${founder} makes the database`);
+    if (!isLost) return founding(`${nameOf(state, founder)} makes the database`);
     const next = able.find((id) => id !== founder);
-    if (next === undefined) return founding(`Waiting for node ${founder}`);
+    if (next === undefined) return founding(`Waiting for ${nameOf(state, founder)}`);
     return {
       command: { type: "appoint", founder: next, after: attempt },
-      findings: founding(`Node ${founder} is lost before it made the database`).findings,
+      findings: founding(`${nameOf(state, founder)} is lost before it made the database`).findings,
     };
   }
   const inMain = able.find((id) => siteOf(state.members.get(id)) === DEFAULT_SITE);
@@ -133,14 +135,14 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
 /** If a database is to be adopted, no member creates one, even if the member that has it fails. */
 function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
-  if (phase.kind === "founding") return founding(`Node ${phase.founder} has its database adopted`);
+  if (phase.kind === "founding") return founding(`${nameOf(state, phase.founder)} has its database adopted`);
   const withDatabase = [...input.observations]
     .filter(([, { report }]) => report?.adopts === true)
     .map(([id]) => id)
     .sort((a, b) => a - b);
   if (withDatabase.length > 1) {
     return founding(
-      `Nodes ${withDatabase.join(", ")} have a database each, and one can be adopted: move the others away`,
+      `${nameNodes(state, withDatabase)} have a database each, and one can be adopted: move the others away`,
     );
   }
   const isUnheard = input.raftMembers.some((id) => {

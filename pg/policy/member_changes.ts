@@ -5,6 +5,7 @@ import {
   currentPrimary,
   type DataMember,
   type MemberId,
+  nameOf,
   newestRule,
   patchMember,
   requiredStandbyCount,
@@ -23,14 +24,18 @@ import { isStreaming } from "./service.ts";
  */
 export function whyIrreplaceable(state: ClusterState, id: MemberId, report: AgentReport | null): string | null {
   if (state.members.get(id)?.leaving) {
-    return `Node ${id} is being removed: let pgraft ctl nodes remove finish, then try again`;
+    return `${nameOf(state, id)} is being removed: let pgraft ctl nodes remove finish, then try again`;
   }
   if (copyOf(state, id) === null) return null;
   if (currentPrimary(state)?.id === id) {
-    return `Node ${id} is the primary: run pgraft ctl switchover and stop it, or if it is down, wait for the failover`;
+    return `${
+      nameOf(state, id)
+    } is the primary: run pgraft ctl switchover and stop it, or if it is down, wait for the failover`;
   }
   if (isOpenPrimary(state, report) || awaitsStandby(state, report)) return null;
-  return `No primary is open, and the cluster may need the data of node ${id}: pgraft ctl explain says what to do first`;
+  return `No primary is open, and the cluster may need the data of ${
+    nameOf(state, id)
+  }: pgraft ctl explain says what to do first`;
 }
 
 /** Whether a report shows the current primary open and well. */

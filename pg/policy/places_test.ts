@@ -131,7 +131,7 @@ for (
 for (
   const [name, patches, down, answer] of [
     ["begins although a standby of the old site is down", { 2: { state: "stopped" } }, 2, /^3$/],
-    ["does not begin while a node is missing", {}, 4, /Node 4 of site west does not answer/],
+    ["does not begin while a node is missing", {}, 4, /node 4 of site west does not answer/],
     ["does not begin during a clone", { 4: { state: "cloning" } }, 0, /is cloning/],
     ["does not begin while the site is behind", { 1: { replayLsn: 1 << 30 } }, 0, /behind/],
   ] as const

@@ -1,4 +1,13 @@
-import { type ClusterPhase, type ClusterState, type Epoch, grantOf, isSameCopy, newestGrant } from "../cluster/mod.ts";
+import {
+  argumentFor,
+  type ClusterPhase,
+  type ClusterState,
+  type Epoch,
+  grantOf,
+  isSameCopy,
+  nameOf,
+  newestGrant,
+} from "../cluster/mod.ts";
 import { hasData, idle, localCopy, stopBrokenServer, underWay } from "./local_copy.ts";
 import { planFirst, planRestart, planTask, planUpkeep } from "./plan_chores.ts";
 import { planFollowing } from "./plan_following.ts";
@@ -80,14 +89,14 @@ function planAhead(state: ClusterState, view: LocalView, step: AgentStep): Agent
 export function nextStep(state: ClusterState, view: LocalView): AgentStep {
   const { phase } = state;
   if (phase.kind === "unformed") return idle("Waiting for a member to make the database");
-  if (phase.kind === "founding") return planFounding(phase, view);
+  if (phase.kind === "founding") return planFounding(state, phase, view);
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
   if (view.job) return underWay(view.job.kind);
   const overriding = planUpgrade(state, view) ?? planForeignData(state, view);
   if (overriding) return overriding;
   // A grant may have come after the operator's stop. A server that runs as a primary has its own rules (R33).
   const isPrimary = newestGrant(state)?.winner.id === view.id || view.server.kind === "primary";
-  if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(view);
+  if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(state, view);
   if (phase.kind === "sealing") return planSealing(state, phase, view);
   if (view.saved.pledge > phase.epoch) {
     return idle("Waiting for news of a change of primary");
@@ -119,8 +128,8 @@ function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentSt
   return next.kind === "cut_upstream" && view.failures === 0 ? { ...next, pledge: epoch } : { kind: "pledge", epoch };
 }
 
-function planStopped({ id, server }: LocalView): AgentStep {
-  const why = `Stopped by an operator until pgraft ctl nodes start ${id}`;
+function planStopped(state: ClusterState, { id, server }: LocalView): AgentStep {
+  const why = `Stopped by an operator until pgraft ctl nodes start ${argumentFor(state, id)}`;
   // Processes that remain in the data directory may be the operator's own tools.
   if (server.kind === "stopped" || server.kind === "leftovers") {
     return { kind: "idle", isHealthy: false, why, code: "kept_stopped" };
@@ -130,12 +139,13 @@ function planStopped({ id, server }: LocalView): AgentStep {
 }
 
 function planFounding(
+  state: ClusterState,
   phase: Extract<ClusterPhase, { kind: "founding" }>,
   { id, data, saved, job, adopts }: LocalView,
 ): AgentStep {
   const { founder, attempt } = phase;
   if (job) return underWay(job.kind);
-  if (founder !== id) return idle(`Node ${founder} makes the database`);
+  if (founder !== id) return idle(`${nameOf(state, founder)} makes the database`);
   switch (data.kind) {
     case "empty":
       return { kind: "initialize", attempt };

@@ -1,5 +1,6 @@
 import type { Lsn } from "../../base/mod.ts";
 import {
+  argumentFor,
   type ClusterState,
   type Copy,
   copyOf,
@@ -11,6 +12,7 @@ import {
   isBeyondBranch,
   mayBeAcknowledged,
   type MemberId,
+  nameOf,
   newestRule,
   relationTo,
   slotName,
@@ -58,7 +60,7 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
       return stopBrokenServer(server);
     case "primary": {
       // A server promoted without a grant is stopped at once, even during a pause (R33).
-      const why = `Node ${active.grant.winner.id} is the primary`;
+      const why = `${nameOf(state, active.grant.winner.id)} is the primary`;
       return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
     }
     case "stopped":
@@ -85,11 +87,13 @@ function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, vie
   return {
     kind: "keep",
     why:
-      `Its WAL reaches ${formatPosition(position)}, beyond what node ${
-        grantOf(state, position.epoch)?.winner.id
+      `Its WAL reaches ${formatPosition(position)}, beyond what ${
+        nameOf(state, grantOf(state, position.epoch)?.winner.id ?? 0)
       } had left of the WAL that it wrote. That node's disk has lost writes, and acknowledged commits may exist only here, so this copy is kept as it is. ` +
-      `Save what you need over its local socket, then run pgraft ctl nodes reinit ${id}. ` +
-      `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${id} --allow-data-loss`,
+      `Save what you need over its local socket, then run pgraft ctl nodes reinit ${argumentFor(state, id)}. ` +
+      `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${
+        argumentFor(state, id)
+      } --allow-data-loss`,
   };
 }
 
@@ -270,7 +274,7 @@ function planRejoin(state: ClusterState, active: ActiveEpoch, view: LocalView, l
   if (!grant.promoted) return idle("Waiting for the primary to promote");
   if (!view.canRewind || view.rewindFailed === epoch) return planClone(state, active, view, lost);
   const source = grant.winner.id;
-  if (view.isShutOut) return idle(shutOutBy(source));
+  if (view.isShutOut) return idle(shutOutBy(state, source));
   return view.source === "checkpointed"
     ? { kind: "rewind", epoch, source, lost }
     : { kind: "await_checkpoint", source };
@@ -285,16 +289,16 @@ function planClone(
   if (isHeldByRule(state, view)) return { kind: "await_leave" };
   if (!grant.promoted) return idle("Waiting for the primary to promote");
   // A dead primary cannot be cloned, and as long as this copy is intact it can still be sealed.
-  if (view.source === "unheard") return idle(`Waiting to hear node ${grant.winner.id}, to clone it`);
+  if (view.source === "unheard") return idle(`Waiting to hear ${nameOf(state, grant.winner.id)}, to clone it`);
   const { data } = view;
   if (data.kind === "unusable" && data.barsClone) return idle(data.why);
-  if (view.isShutOut) return idle(shutOutBy(grant.winner.id));
+  if (view.isShutOut) return idle(shutOutBy(state, grant.winner.id));
   const discards = view.mayDiscard && kind === "open" && isHeldByEpoch(state, view, epoch);
   return { kind: "clone", epoch, source: grant.winner.id, lost, ...discards && { discards } };
 }
 
-function shutOutBy(primary: MemberId): string {
-  return `Waiting until node ${primary} accepts this member's replication role`;
+function shutOutBy(state: ClusterState, primary: MemberId): string {
+  return `Waiting until ${nameOf(state, primary)} accepts this member's replication role`;
 }
 
 /** How long a copy that the newest sync rule omits waits for older rules to be retired. */

@@ -1,4 +1,4 @@
-import { type ClusterState, currentPrimary, type MemberId } from "../cluster/mod.ts";
+import { type ClusterState, currentPrimary, type MemberId, nameOf } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { AgentReport, Observations, PolicyFinding, PolicyInput, RouterReport } from "./report.ts";
 import { areStandbysReady } from "./upgrade.ts";
@@ -113,7 +113,7 @@ function successors(state: ClusterState, { observations }: PolicyInput): MemberI
 export function findLackedSlots(state: ClusterState, input: PolicyInput): PolicyFinding[] {
   return successors(state, input).flatMap((member) => {
     const names = lackedSlots(state, input.observations, member).join(", ");
-    const text = `If node ${member} took over now, these logical slots would be lost: ${names}`;
+    const text = `If ${nameOf(state, member)} took over now, these logical slots would be lost: ${names}`;
     return names === "" ? [] : [{ member, code: "lacks_slots", text }];
   });
 }

@@ -7,6 +7,7 @@ import {
   type EpochEndReason,
   isSameCopy,
   type MemberId,
+  nameOf,
   newestGrant,
   newestRule,
   type SealedAt,
@@ -69,18 +70,20 @@ function assessAlive(
       ? {
         kind: "lost",
         reason: "postmaster_gone",
-        detail: `Node ${primary.id} no longer has the primary's data directory`,
+        detail: `${nameOf(state, primary.id)} no longer has the primary's data directory`,
         lostMs: reportMs,
       }
-      : { kind: "watch", why: `Node ${primary.id} has not reported yet` };
+      : { kind: "watch", why: `${nameOf(state, primary.id)} has not reported yet` };
   }
   if (isSwitchStuck(state, primary, input)) {
-    const detail = `Too few standbys in the site of node ${primary.id} stream, so the switch of site is given up`;
+    const detail = `Too few standbys in the site of ${
+      nameOf(state, primary.id)
+    } stream, so the switch of site is given up`;
     return { kind: "lost", reason: "takeover_failed", detail, lostMs: input.phaseMs };
   }
   const lostMs = unreachedMs(state, primary, input);
   if (lostMs < input.settings.stallMs + starvedMs(input.settings, report.cpuWaitMs)) {
-    return { kind: "fine", why: `Node ${primary.id} says that it serves` };
+    return { kind: "fine", why: `${nameOf(state, primary.id)} says that it serves` };
   }
   const since = `on ${nameWithPort(state, primary.id)} for ${Math.round(lostMs)} ms`;
   // If its own agent gets no answer either, the network is not to blame.
@@ -166,7 +169,7 @@ function assessUnheard(
   const { settings } = input;
   const silentMs = seen?.silentMs ?? input.phaseMs;
   const isGone = seen?.agent === "gone";
-  const name = `node ${primary.id}`;
+  const name = nameOf(state, primary.id);
   const what = isGone ? `The agent of ${name} is gone` : `The agent of ${name} is silent`;
   if (!isGone && silentMs < settings.silenceMs) {
     return { kind: "watch", why: `${what} for ${Math.round(silentMs)} ms` };

@@ -2,6 +2,7 @@ import {
   type ClusterState,
   type EpochEndReason,
   hasCopy,
+  nameOf,
   newestRule,
   type Position,
   positionOf,
@@ -41,7 +42,7 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     (sealed || (blank && saved.pledge >= phase.epoch));
   const loss = primaryFailureOf(state, view);
   const step = nextStep(state, view);
-  const trouble = troubleOf(view, step);
+  const trouble = troubleOf(state, view, step);
   return {
     id,
     pledge: saved.pledge,
@@ -171,10 +172,12 @@ export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryF
   const { slowBarrierMs, stallMs, takeoverStillMs } = view.deadlines;
   const patienceMs = !grant.promoted ? 0 : cause === "timeout" ? slowBarrierMs : stallMs;
   if (count >= MAX_TAKEOVER_FAILURES && sinceMs >= patienceMs) {
-    return { epoch, reason: "open_failed", cause, detail: `Node ${view.id} can't open: ${message}` };
+    return { epoch, reason: "open_failed", cause, detail: `${nameOf(state, view.id)} can't open: ${message}` };
   }
   if (grant.promoted || noProgressMs < takeoverStillMs) return null;
-  const detail = `The takeover of node ${view.id} has stood still for ${Math.round(noProgressMs)} ms: ${server.kind}`;
+  const detail = `The takeover of ${nameOf(state, view.id)} has stood still for ${
+    Math.round(noProgressMs)
+  } ms: ${server.kind}`;
   return { epoch, reason: "open_failed", cause: "standstill", detail };
 }
 
@@ -189,17 +192,18 @@ export function awaitsStandbys(state: ClusterState, server: ServerView): boolean
   return holding.length < rule.required;
 }
 
-function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {
+function serverFailureOf(state: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {
+  const { members } = state;
   const { id, server, saved, isShutDownByHand } = view;
   if (server.kind === "primary") return server.failing && { epoch, ...server.failing };
   if (server.kind === "hung") return { epoch, reason: "postmaster_gone", detail: server.detail };
   const task = members.get(id)?.order;
   if (task?.kind === "restart" && task.inPlace && task.outcome === null) {
-    const detail = `An operator asked for a restart of node ${id}`;
+    const detail = `An operator asked for a restart of ${nameOf(state, id)}`;
     return { epoch, reason: "restart", detail };
   }
   if (isShutDown(view) && !isShutDownByHand && saved.epoch === epoch) {
-    const detail = `Node ${id} has started again after a clean shutdown`;
+    const detail = `${nameOf(state, id)} has started again after a clean shutdown`;
     return { epoch, reason: "restart", detail };
   }
   return isShutDownByHand && server.kind !== "standby"
@@ -243,7 +247,7 @@ function followReport(view: LocalView, step: AgentStep): FollowReport | null {
 }
 
 /** Describes the member's problem or what it waits for; null if there is neither. */
-function troubleOf(view: LocalView, step: AgentStep): { text: string | null; code?: TroubleCode } {
+function troubleOf(state: ClusterState, view: LocalView, step: AgentStep): { text: string | null; code?: TroubleCode } {
   const { server } = view;
   const isUnanswered = server.kind === "hung" || "unanswered" in server && server.unanswered !== null;
   const fault = (text: string | null) => ({
@@ -265,9 +269,12 @@ function troubleOf(view: LocalView, step: AgentStep): { text: string | null; cod
     case "replay_archive":
       return { text: "It takes WAL from the archive", code: "work" };
     case "catch_up":
-      return { text: `It takes WAL from node ${step.catchUp.source.id}`, code: "work" };
+      return { text: `It takes WAL from ${nameOf(state, step.catchUp.source.id)}`, code: "work" };
     case "await_checkpoint":
-      return { text: `The standby must be rewound: waiting for a checkpoint of node ${step.source}`, code: "work" };
+      return {
+        text: `The standby must be rewound: waiting for a checkpoint of ${nameOf(state, step.source)}`,
+        code: "work",
+      };
     default:
       return { text: null };
   }

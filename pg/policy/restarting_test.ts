@@ -15,7 +15,7 @@ interface Case {
 
 function whyNot({ state, seen = {}, missing = [], node }: Case): string | null {
   const all = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)), ...seen };
-  const voters = [1, 2, 3].map((id) => ({ id, isReached: !missing.includes(id) }));
+  const voters = [1, 2, 3].map((id) => ({ id, name: `node ${id}`, isReached: !missing.includes(id) }));
   const group = { hasLeader: missing.length < 2, voters };
   const { observations } = policyInput(all);
   return whyNotRestart(state ?? openState(), observations, group, node ?? null);
@@ -61,9 +61,9 @@ const cases: Array<[string, Case, string | null]> = [
   ],
   ["the missing voter itself", { missing: [3], node: 3 }, null],
   ["a failover", { state: sealingState() }, "Not writable: the next primary is being chosen"],
-  ["work on a member", { state: withThird({ order: ORDER }), node: 3 }, "Node 3 has not finished its restart"],
+  ["work on a member", { state: withThird({ order: ORDER }), node: 3 }, "node 3 has not finished its restart"],
   ["work that is done", { state: withThird({ order: DONE }) }, null],
-  ["a removal", { state: withThird({ leaving: true }) }, "Node 3 is being removed"],
+  ["a removal", { state: withThird({ leaving: true }) }, "node 3 is being removed"],
   [
     "a switchover",
     { state: openState({ phase: { kind: "open", epoch: 1, handover: { number: 1, target: 2 } } }) },

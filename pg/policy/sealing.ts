@@ -18,6 +18,8 @@ import {
   isRollingBack,
   isSameCopy,
   mayContinueTimeline,
+  nameNodes,
+  nameOf,
   newestGrant,
   type Position,
   relationTo,
@@ -47,7 +49,6 @@ import {
   whyNotChosen,
 } from "./choose_winner.ts";
 import type { AgentReport, Decision, PolicyFinding, PolicyInput } from "./report.ts";
-import { nameNodes } from "./service.ts";
 
 /** How long a switchover waits for its target and for the old primary's shutdown (R32). */
 const PLANNED_WAIT_MS = 2000;
@@ -71,7 +72,7 @@ const SUCCESSOR_WAIT_MS = 8000;
  * 7. Choose among the most advanced. If none of them may win, one that may first catches up.
  */
 export function decideSealing(state: ClusterState, phase: SealingPhase, input: PolicyInput): Decision {
-  const abandoned = abandonCatchUp(phase, input);
+  const abandoned = abandonCatchUp(state, phase, input);
   if (abandoned) return abandoned;
   const isForced = phase.attempt.kind === "forced";
   // An old copy that has begun to change over may be ahead of the kept one, with nothing that a client wrote (R44).
@@ -97,8 +98,8 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   if (lacksTarget(phase, all)) {
     return say(
       "best_copy",
-      `Waiting for node ${
-        targetOf(phase)
+      `Waiting for ${
+        nameOf(state, targetOf(phase) ?? 0)
       }, which has the best copy. To go on without it: pgraft ctl failover NODE --allow-data-loss`,
     );
   }
@@ -108,7 +109,7 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   if (awaited.length > 0) {
     return say(
       "evidence",
-      `Waiting for the end of WAL on ${nameNodes(awaited)}, which shows whether the old primary has lost any`,
+      `Waiting for the end of WAL on ${nameNodes(state, awaited)}, which shows whether the old primary has lost any`,
     );
   }
   const choice = { others, coverage, uncovered, damage, input };
@@ -139,7 +140,7 @@ function judgeArchive(
   if (isDone) return { wait: null, isLacked: true };
   const { position, trouble } = observations.get(replay.member)?.report ?? {};
   const wait = [
-    `Node ${replay.member} replays the archive up to ${formatLsn(end.lsn)}`,
+    `${nameOf(state, replay.member)} replays the archive up to ${formatLsn(end.lsn)}`,
     ...position ? [`It is at ${formatLsn(position.lsn)}`] : [],
     ...trouble ? [trouble] : [],
     "To go on without the rest: pgraft ctl failover --allow-data-loss --skip-archive",
@@ -162,7 +163,7 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
   if (lagBytes > allowedBytes) {
     return say(
       "lag",
-      `Node ${best.member.id} lacks ${lagBytes} bytes of the old primary, ` +
+      `${nameOf(state, best.member.id)} lacks ${lagBytes} bytes of the old primary, ` +
         `and mode off gives up ${allowedBytes} at most`,
     );
   }
@@ -179,7 +180,7 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
   if (isRestart && !winner) {
     return say(
       "restart",
-      `Waiting for node ${targetOf(phase)} to start again with all of its WAL${
+      `Waiting for ${nameOf(state, targetOf(phase) ?? 0)} to start again with all of its WAL${
         state.paused ? "; after pgraft ctl resume, another node may take over" : ""
       }`,
     );
@@ -190,9 +191,10 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
   if (awaitsSuccessor(state, phase, winner, input)) {
     return say("planned", "Waiting for the switchover's target to seal");
   }
-  return isReady(winner)
-    ? grant(state, phase, winner, choice)
-    : say("recovery", `Node ${winner.member.id} has WAL that no running member has, and is still in recovery`);
+  return isReady(winner) ? grant(state, phase, winner, choice) : say(
+    "recovery",
+    `${nameOf(state, winner.member.id)} has WAL that no running member has, and is still in recovery`,
+  );
 }
 
 /** Whether only the old primary may win: during a pause always, and otherwise while its start may still succeed. */
@@ -366,7 +368,7 @@ function catchUpForTarget(
   if (id === null || id === winner.member.id) return null;
   if (input.phaseMs >= SUCCESSOR_WAIT_MS) return null;
   const { epoch, catchUp } = phase;
-  const text = `Node ${id} takes from node ${winner.member.id} what it lacks`;
+  const text = `${nameOf(state, id)} takes from ${nameOf(state, winner.member.id)} what it lacks`;
   if (catchUp?.target.id === id) {
     const isAlive = input.observations.get(id)?.agent === "alive";
     return isAlive ? say("catching_up", text) : null;
@@ -385,6 +387,7 @@ function catchUpForTarget(
 
 /** Cancels a catch-up whose source is dead, or that is optional and late. The target seals again where it is. */
 function abandonCatchUp(
+  state: ClusterState,
   { epoch, catchUp }: SealingPhase,
   { observations, settings, phaseMs }: PolicyInput,
 ): Decision | null {
@@ -394,7 +397,7 @@ function abandonCatchUp(
   const isLost = seen?.agent === "gone" || silentMs >= settings.silenceMs;
   const isLate = catchUp.isOptional && phaseMs >= SUCCESSOR_WAIT_MS;
   if (!isLost && !isLate) return null;
-  const text = `Node ${catchUp.target.id} did not get what it lacks from node ${catchUp.source.id}`;
+  const text = `${nameOf(state, catchUp.target.id)} did not get what it lacks from ${nameOf(state, catchUp.source.id)}`;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
     findings: [{ member: catchUp.target.id, code: "catch_up_lost", text }],
@@ -412,7 +415,9 @@ function catchUpFor(
   const { epoch, catchUp } = phase;
   const able = willing.filter((one) => canCatchUp(state, one, best));
   if (!best.isAlive || able.length === 0) {
-    const text = `Node ${best.member.id} has the highest position, and nobody who may win can get it from there`;
+    const text = `${
+      nameOf(state, best.member.id)
+    } has the highest position, and nobody who may win can get it from there`;
     return say("highest_unreachable", text);
   }
   const runner = mostAdvanced(able);
@@ -422,7 +427,9 @@ function catchUpFor(
     able.filter(({ position }) => runner !== null && comparePositions(position, runner.position) === 0),
   );
   if (!target) return say("no_candidate", "No member is eligible as primary");
-  const text = `Node ${target.member.id} takes from node ${best.member.id} what it lacks before it can win`;
+  const text = `${nameOf(state, target.member.id)} takes from ${
+    nameOf(state, best.member.id)
+  } what it lacks before it can win`;
   // A target is not sealed meanwhile. Switching to another target would let neither finish.
   const isUnderWay = isSameCopy(catchUp?.source ?? null, best.copy) &&
     (isSameCopy(catchUp?.target ?? null, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
@@ -467,7 +474,7 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
       coverage,
       sealed: [...sealed.map(toSealedAt), ...others],
       why,
-      gaveUp: coverage === "forced" ? uncovered.map(describeRule) : [],
+      gaveUp: coverage === "forced" ? uncovered.map((rule) => describeRule(state, rule)) : [],
       possibleLoss: possibleLossOf(state, position, choice),
       damage: damage.map(({ text }) => text).join(". ") || null,
       atMs: input.wallMs,
@@ -553,43 +560,46 @@ function whyChosen(
   sealed: readonly SealedMember[],
 ): string {
   const others = sealed.filter((one) => one !== winner).map((one) =>
-    `; node ${one.member.id}, at ${formatPosition(one.position)}, ${whyNotChosen(state, phase, winner, one)}`
+    `; ${nameOf(state, one.member.id)}, at ${formatPosition(one.position)}, ${whyNotChosen(state, phase, winner, one)}`
   );
   const rest = others.join("") || "; nobody else is sealed";
   const best = mostAdvanced(sealed) ?? winner;
   const what = comparePositions(winner.position, best.position) === 0
     ? "has the highest position"
     : "was named by an operator";
-  return `Node ${winner.member.id} ${what}, ${formatPosition(winner.position)}${rest}`;
+  return `${nameOf(state, winner.member.id)} ${what}, ${formatPosition(winner.position)}${rest}`;
 }
 
 /** Says what is missing. If waiting may not help, also what each copy holds and what the operator can do. */
 function waitFor(
-  { members, flushed }: ClusterState,
+  state: ClusterState,
   { epoch }: SealingPhase,
   { all, covering, uncovered, damage }: Pick<Choice, "uncovered" | "damage"> & {
     readonly all: readonly SealedMember[];
     readonly covering: readonly Copy[];
   },
 ): Decision {
+  const { members, flushed } = state;
   const sealed = [...covering, ...all.map(({ copy }) => copy)];
   const missing = [...members.keys()].filter((id) =>
     !hasCopy(sealed, { id, incarnation: members.get(id)?.incarnation ?? 0 })
   );
   if (uncovered.length > 0 && damage.length === 0) {
-    const rules = uncovered.map(describeRule).join("; ");
+    const rules = uncovered.map((rule) => describeRule(state, rule)).join("; ");
     return say(
       "uncovered",
       `Epoch ${epoch} waits until no acknowledged commit can be missing: ` +
-        `not sealed yet: ${missing.map((id) => `node ${id}`).join(", ")}; and what is sealed does not cover ${rules}`,
+        `not sealed yet: ${nameNodes(state, missing)}; and what is sealed does not cover ${rules}`,
     );
   }
-  const holdings = all.map(({ member, position }) => `node ${member.id} has WAL up to ${formatPosition(position)}`);
+  const holdings = all.map(({ member, position }) =>
+    `${nameOf(state, member.id)} has WAL up to ${formatPosition(position)}`
+  );
   const text = [
     "No copy that is here is known to have every acknowledged commit, so all are kept as they are",
     ...flushed ? [`Standbys had flushed WAL up to ${formatPosition(flushed)}`] : [],
     `Now ${holdings.join("; ") || "no node has valid data"}`,
-    ...missing.length > 0 ? [`Start ${nameNodes(missing)}, which may have more`] : [],
+    ...missing.length > 0 ? [`Start ${nameNodes(state, missing)}, which may have more`] : [],
     "To go on with the best copy and accept the loss: pgraft ctl failover --allow-data-loss",
   ].join(". ");
   return { command: null, findings: [{ member: null, code: "wal_lost", text }, ...damageFindings(damage)] };

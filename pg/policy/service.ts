@@ -1,5 +1,6 @@
 import { formatHostPort } from "../../base/mod.ts";
 import {
+  argumentFor,
   type ClusterState,
   comparePositions,
   copyOf,
@@ -11,6 +12,8 @@ import {
   isSameCopy,
   isUncommitted,
   type MemberId,
+  nameNodes,
+  nameOf,
   newestGrant,
   newestRule,
   type SyncRule,
@@ -56,7 +59,7 @@ export interface GroupView {
   /** Whether a leader is known. */
   readonly hasLeader: boolean;
   /** All voters, and whether each was in contact recently. */
-  readonly voters: readonly { readonly id: MemberId; readonly isReached: boolean }[];
+  readonly voters: readonly { readonly id: MemberId; readonly name: string; readonly isReached: boolean }[];
 }
 
 /** Describes the cluster's availability to clients, with advice. The worst problem takes precedence. */
@@ -73,15 +76,11 @@ function majorityOf({ voters }: GroupView): number {
   return Math.floor(voters.length / 2) + 1;
 }
 
-/** Names nodes in a sentence: `node 2`, `nodes 2, 3`. */
-export function nameNodes(ids: readonly MemberId[]): string {
-  return `node${ids.length === 1 ? "" : "s"} ${ids.join(", ")}`;
-}
-
 /** Names a member with the address of its PostgreSQL: `node 2 (db2:5432)`. */
-export function nameWithPort({ members }: ClusterState, id: MemberId): string {
+export function nameWithPort(state: ClusterState, id: MemberId): string {
+  const { members } = state;
   const member = members.get(id);
-  return member ? `node ${id} (${formatHostPort(member)})` : `node ${id}`;
+  return member ? `${nameOf(state, id)} (${formatHostPort(member)})` : nameOf(state, id);
 }
 
 function withoutLeader(group: GroupView): Service | null {
@@ -90,7 +89,7 @@ function withoutLeader(group: GroupView): Service | null {
   const reached = group.voters.length - missing.length;
   const needed = majorityOf(group);
   if (reached >= needed) return stopped("no_leader", "Not writable: the nodes elect a leader", null);
-  const names = nameNodes(missing.map(({ id }) => id));
+  const names = missing.map(({ name }) => name).join(", ");
   const verb = missing.length === 1 ? "is" : "are";
   return stopped(
     "no_majority",
@@ -105,7 +104,7 @@ function withoutPrimary(state: ClusterState, observations: Observations): Servic
     case "unformed":
       return stopped("no_database", "There is no database yet", null);
     case "founding":
-      return stopped("no_database", `There is no database yet: node ${phase.founder} makes it`, null);
+      return stopped("no_database", `There is no database yet: ${nameOf(state, phase.founder)} makes it`, null);
     case "sealing": {
       if (state.upgrade?.stage === "paused" || state.upgrade?.stage === "committed") {
         return stopped(
@@ -142,7 +141,7 @@ function withoutPrimary(state: ClusterState, observations: Observations): Servic
       const causes = waits ? whyStandbysAreMissing(state, observations) : "";
       return stopped(
         "no_primary",
-        `Not writable: node ${id} becomes the primary${causes && ", and waits for a standby"}`,
+        `Not writable: ${nameOf(state, id)} becomes the primary${causes && ", and waits for a standby"}`,
         causes || null,
       );
     }
@@ -158,14 +157,14 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
   if (seen?.agent !== "alive" || primary === null) {
     return stopped(
       "primary_silent",
-      `Not known to be writable: node ${id} is the primary, and ${whyUnknown(seen)}`,
-      `Look at node ${id}: its pgraft and its PostgreSQL`,
+      `Not known to be writable: ${nameOf(state, id)} is the primary, and ${whyUnknown(seen)}`,
+      `Look at ${nameOf(state, id)}: its pgraft and its PostgreSQL`,
     );
   }
   if (!primary.open) {
     return stopped(
       "no_primary",
-      `Not writable: node ${id} is the primary and is closed to clients`,
+      `Not writable: ${nameOf(state, id)} is the primary and is closed to clients`,
       "pgraft ctl explain says why",
     );
   }
@@ -173,28 +172,28 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
   if (loginsRefused !== undefined) {
     return stopped(
       "logins_refused",
-      `Node ${id} is the primary, and no client can log in: ${loginsRefused}`,
+      `${nameOf(state, id)} is the primary, and no client can log in: ${loginsRefused}`,
       "See pgraft ctl config show, and correct it: pgraft ctl config set hba.NAME=RULE",
     );
   }
   if (seen.report?.isFull) {
     return stopped(
       "logins_refused",
-      `Node ${id} is the primary, and no further client can log in: all connection slots are taken`,
+      `${nameOf(state, id)} is the primary, and no further client can log in: all connection slots are taken`,
       "End idle sessions, or raise max_connections",
     );
   }
   if (seen.report?.lost && seen.report.lostEpoch === primary.epoch) {
     return stopped(
       "primary_silent",
-      `Not known to be writable: node ${id} is the primary. ${seen.report.lostDetail}`,
-      `Look at the disk and the load of node ${id}; pgraft ctl explain says why it is not replaced`,
+      `Not known to be writable: ${nameOf(state, id)} is the primary. ${seen.report.lostDetail}`,
+      `Look at the disk and the load of ${nameOf(state, id)}; pgraft ctl explain says why it is not replaced`,
     );
   }
   if (primary.lacksIds) {
     return stopped(
       "wraparound",
-      `Reads work on node ${id}, writes fail: PostgreSQL has run out of transaction IDs`,
+      `Reads work on ${nameOf(state, id)}, writes fail: PostgreSQL has run out of transaction IDs`,
       "End old prepared transactions, sessions and replication slots, then run VACUUM in every database",
     );
   }
@@ -203,7 +202,9 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
   if (rule !== null && streaming < rule.required) {
     return stopped(
       "commits_wait",
-      `Reads work on node ${id}, commits wait: ${rule.required} standbys must confirm them and ${streaming} stream`,
+      `Reads work on ${
+        nameOf(state, id)
+      }, commits wait: ${rule.required} standbys must confirm them and ${streaming} stream`,
       [
         whyStandbysAreMissing(state, observations),
         "Bring a standby back, or see synchronous_mode in docs/failover.md",
@@ -218,7 +219,10 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
   const cutOff = standbys.map(({ id }) => cutOffFrom(observations, id).length);
   const spare = Math.max(0, spareNodes(state, rule, streaming, group) - Math.max(0, ...cutOff));
   const service = writable(state, id, spare, countFailoverCandidates(state, observations), isComplete);
-  return { ...service, next: standbys.flatMap(({ id }) => whyUnreachable(observations, id) ?? [])[0] ?? service.next };
+  return {
+    ...service,
+    next: standbys.flatMap(({ id }) => whyUnreachable(state, observations, id) ?? [])[0] ?? service.next,
+  };
 }
 
 function cutOffFrom(observations: Observations, id: MemberId): MemberId[] {
@@ -229,10 +233,12 @@ function cutOffFrom(observations: Observations, id: MemberId): MemberId[] {
 }
 
 /** Says which members can't connect to a standby that streams; null if all can. */
-export function whyUnreachable(observations: Observations, id: MemberId): string | null {
+export function whyUnreachable(state: ClusterState, observations: Observations, id: MemberId): string | null {
   const from = cutOffFrom(observations, id);
   if (from.length === 0) return null;
-  return `${nameNodes(from)} can't connect to PostgreSQL on node ${id}, and could not follow it as the primary. ` +
+  return `${nameNodes(state, from)} can't connect to PostgreSQL on ${
+    nameOf(state, id)
+  }, and could not follow it as the primary. ` +
     "Check the firewall, and listen and advertise in its [postgresql]";
 }
 
@@ -240,11 +246,11 @@ export function whyUnreachable(observations: Observations, id: MemberId): string
 function whyStandbysAreMissing(state: ClusterState, observations: Observations): string {
   return (newestRule(state)?.standbys ?? []).flatMap(({ id }) => {
     const seen = observations.get(id);
-    if (seen?.agent !== "alive") return `Node ${id}: its agent does not answer`;
-    const { state, trouble } = seen.report ?? {};
+    if (seen?.agent !== "alive") return `${nameOf(state, id)}: its agent does not answer`;
+    const { state: server, trouble } = seen.report ?? {};
     const unconfirmed = whyUnconfirmed(observations, id);
-    const why = state === "streaming" ? unconfirmed && UNCONFIRMED_TEXTS[unconfirmed] : trouble ?? state;
-    return why === null ? [] : `Node ${id}: ${why}`;
+    const why = server === "streaming" ? unconfirmed && UNCONFIRMED_TEXTS[unconfirmed] : trouble ?? server;
+    return why === null ? [] : `${nameOf(state, id)}: ${why}`;
   }).join(". ");
 }
 
@@ -310,12 +316,13 @@ export function describeSpare(spare: number, isReplaceable: boolean): string {
 }
 
 function writable(
-  { members, mode, paused, upgrade }: ClusterState,
+  state: ClusterState,
   id: MemberId,
   spare: number,
   candidates: number | null,
   isComplete: boolean,
 ): Service {
+  const { members, mode, paused, upgrade } = state;
   const rest = paused
     ? "Failover is paused"
     : mode === "off" && members.size > 1
@@ -326,7 +333,7 @@ function writable(
     code: isAlone ? "unprotected" : "writable",
     writable: true,
     spareNodes: spare,
-    text: `Writable on node ${id}. ${rest}`,
+    text: `Writable on ${nameOf(state, id)}. ${rest}`,
     next: !isAlone
       ? null
       : upgrade?.kept
@@ -378,8 +385,8 @@ export function whyNotSettled(state: ClusterState, observations: Observations, n
   const members = [...state.members.values()];
   return [
     whyUnderWay(state),
-    ...members.map(whyBusy),
-    ...members.filter(({ id }) => id !== node).map((one) => whyNotServing(one, observations)),
+    ...members.map((one) => whyBusy(state, one)),
+    ...members.filter(({ id }) => id !== node).map((one) => whyNotServing(state, one, observations)),
   ].find((why) => why !== null) ?? null;
 }
 
@@ -389,7 +396,7 @@ function whyNoMajority(group: GroupView, node: MemberId | null): string | null {
   const left = node === null ? reached.length - 1 : reached.filter(({ id }) => id !== node).length;
   const needed = majorityOf(group);
   if (left >= needed) return null;
-  const without = node === null ? "one more node" : `node ${node}`;
+  const without = node === null ? "one more node" : voters.find(({ id }) => id === node)?.name ?? "it";
   return `Without ${without} there would be ${left} of ${voters.length} voting nodes, and ${needed} are needed`;
 }
 
@@ -399,22 +406,22 @@ function whyUnderWay({ phase, members, upgrade }: ClusterState): string | null {
   return phase.kind === "open" && phase.handover !== null ? "A switchover is under way" : null;
 }
 
-function whyBusy({ id, order, leaving }: DataMember): string | null {
-  if (leaving) return `Node ${id} is being removed`;
-  return order !== null && order.outcome === null ? `Node ${id} has not finished its ${order.kind}` : null;
+function whyBusy(state: ClusterState, { id, order, leaving }: DataMember): string | null {
+  if (leaving) return `${nameOf(state, id)} is being removed`;
+  return order !== null && order.outcome === null ? `${nameOf(state, id)} has not finished its ${order.kind}` : null;
 }
 
-function whyNotServing({ id, away }: DataMember, observations: Observations): string | null {
+function whyNotServing(state: ClusterState, { id, away }: DataMember, observations: Observations): string | null {
   const seen = observations.get(id);
-  if (away) return `pgraft is stopped on node ${id}`;
-  if (seen?.agent !== "alive") return `pgraft on node ${id} does not answer`;
+  if (away) return `pgraft is stopped on ${nameOf(state, id)}`;
+  if (seen?.agent !== "alive") return `pgraft on ${nameOf(state, id)} does not answer`;
   const { report } = seen;
-  if (report === null) return `Node ${id} has not reported yet`;
-  const { primary, state } = report;
-  if (primary !== null) return primary.open ? report.agentRefused ?? null : `Node ${id} is closed to clients`;
-  if (state === "streaming") return null;
-  return `PostgreSQL on node ${id} ${
-    state === "running" ? "does not stream yet" : `${state === "failed" ? "has" : "is"} ${state}`
+  if (report === null) return `${nameOf(state, id)} has not reported yet`;
+  const { primary, state: server } = report;
+  if (primary !== null) return primary.open ? report.agentRefused ?? null : `${nameOf(state, id)} is closed to clients`;
+  if (server === "streaming") return null;
+  return `PostgreSQL on ${nameOf(state, id)} ${
+    server === "running" ? "does not stream yet" : `${server === "failed" ? "has" : "is"} ${server}`
   }`;
 }
 
@@ -431,8 +438,8 @@ function explainMember(state: ClusterState, member: DataMember, input: PolicyInp
   const primary = currentPrimary(state);
   if (isSameCopy(primary, copyOf(state, id))) {
     return isOpen(state)
-      ? say(id, "primary", `Node ${id} is the primary`)
-      : say(id, "taking_over", `Node ${id} takes over and is not open yet`);
+      ? say(id, "primary", `${nameOf(state, id)} is the primary`)
+      : say(id, "taking_over", `${nameOf(state, id)} takes over and is not open yet`);
   }
   return explainIneligible(state, member, seen) ?? explainStandby(state, id, seen, input);
 }
@@ -447,7 +454,7 @@ function explainIneligible(
   { id, tags, leaving, maintenance, stopped, incarnation, isRemote }: DataMember,
   seen: Observation | null,
 ): PolicyFinding | null {
-  const name = `Node ${id}`;
+  const name = nameOf(state, id);
   if (seen === null || seen.agent !== "alive") {
     const what = seen?.agent === "gone" ? "is gone" : "is silent";
     return say(id, "agent_lost", `${name} can't: its agent ${what}`);
@@ -457,7 +464,11 @@ function explainIneligible(
   }
   if (leaving) return say(id, "leaving", `${name} can't: it is leaving`);
   if (stopped) {
-    return say(id, "maintenance", `${name} is kept stopped, and a failover may need it: pgraft ctl nodes start ${id}`);
+    return say(
+      id,
+      "maintenance",
+      `${name} is kept stopped, and a failover may need it: pgraft ctl nodes start ${argumentFor(state, id)}`,
+    );
   }
   if (maintenance) return say(id, "maintenance", `${name} must not: it is in maintenance`);
   if (isRemote) return say(id, "remote", `${name} must not: it is in another site than the primary`);
@@ -481,7 +492,7 @@ function explainStandby(
   { observations }: PolicyInput,
 ): PolicyFinding {
   const position = seen?.report?.position;
-  if (!position) return say(id, "no_data", `Node ${id} has no valid data`);
+  if (!position) return say(id, "no_data", `${nameOf(state, id)} has no valid data`);
   const ahead = [...observations].find(([other, { report }]) =>
     other !== id && report?.position && state.members.has(other) && comparePositions(report.position, position) > 0
   );
@@ -491,11 +502,15 @@ function explainStandby(
     ? "it holds commits"
     : "it does not hold commits";
   if (primary) {
-    return say(id, "standby", `Node ${id} stands by at ${where}, ${holds}: node ${primary.id} is the primary`);
+    return say(
+      id,
+      "standby",
+      `${nameOf(state, id)} stands by at ${where}, ${holds}: ${nameOf(state, primary.id)} is the primary`,
+    );
   }
   return ahead
-    ? say(id, "behind", `Node ${id} is at ${where}, and node ${ahead[0]} has more`)
-    : say(id, "candidate", `Node ${id} is at ${where}; nobody has more`);
+    ? say(id, "behind", `${nameOf(state, id)} is at ${where}, and ${nameOf(state, ahead[0])} has more`)
+    : say(id, "candidate", `${nameOf(state, id)} is at ${where}; nobody has more`);
 }
 
 function say(member: MemberId, code: string, text: string): PolicyFinding {

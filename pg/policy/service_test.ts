@@ -17,7 +17,7 @@ import { describeService, type GroupView, type Service, whyUnconfirmed } from ".
 /** A group of nodes 1 to `size`, of which the missing ones are not reached. */
 function group(size: number, missing: readonly number[] = []): GroupView {
   const ids = Array.from({ length: size }, (_, at) => at + 1);
-  const voters = ids.map((id) => ({ id, isReached: !missing.includes(id) }));
+  const voters = ids.map((id) => ({ id, name: `node ${id}`, isReached: !missing.includes(id) }));
   const hasLeader = missing.length < size / 2;
   return { hasLeader, voters };
 }
@@ -58,7 +58,7 @@ Deno.test("a missing majority is named first, with the nodes that are missing", 
   const service = serviceOf(openState(), HEALTHY, group(3, [2, 3]));
   assertEquals([service.code, service.writable], ["no_majority", false]);
   assertStringIncludes(service.text, "1 of 3 nodes are reached and 2 are needed");
-  assertStringIncludes(service.next ?? "", "Start nodes 2, 3");
+  assertStringIncludes(service.next ?? "", "Start node 2, node 3");
   assertStringIncludes(service.next ?? "", "pgraft recover");
 });
 
@@ -134,7 +134,7 @@ Deno.test("a standby that believes it streams is named if the primary misses it"
   for (const [name, all, expected] of cases) {
     assertEquals(whyUnconfirmed(policyInput(all).observations, 3) !== null, expected, name);
   }
-  assertStringIncludes(serviceOf(openState(), seen(5000, 1)).next ?? "", "Node 3: The primary gets no confirmations");
+  assertStringIncludes(serviceOf(openState(), seen(5000, 1)).next ?? "", "node 3: The primary gets no confirmations");
   assertEquals(whyUnconfirmed(policyInput({ ...seen(5000, 1), 3: standby(3, 1, 20) }).observations, 3), "catches_up");
 });
 

@@ -5,6 +5,7 @@ import {
   currentPrimary,
   type MemberId,
   mustSurviveZone,
+  nameOf,
   siteOf,
   withActiveSite,
 } from "../cluster/mod.ts";
@@ -55,7 +56,7 @@ export function chooseSiteTarget(
   if (site === activeSite(state)) return `The primary is in site ${site} already`;
   if (state.paused) return "Failover is paused; run pgraft ctl resume first";
   const missing = there.find(({ isReached }) => !isReached);
-  if (missing) return `Node ${missing.id} of site ${site} does not answer; start it, or remove it`;
+  if (missing) return `${nameOf(state, missing.id)} of site ${site} does not answer; start it, or remove it`;
   const primary = currentPrimary(state)?.id ?? 0;
   // The loss of a node in the present site may be the very reason to leave it.
   const members = new Map([...state.members].filter(([id, one]) => id === primary || siteOf(one) === site));
@@ -72,7 +73,9 @@ export function chooseSiteTarget(
   const behind = counted.find(({ id }) =>
     (reportOf(primary)?.replayLsn ?? 0) - (reportOf(id)?.replayLsn ?? 0) > MAX_LAG_BYTES
   );
-  if (behind) return `Node ${behind.id} of site ${site} is more than 16 MB behind; wait until it has caught up`;
+  if (behind) {
+    return `${nameOf(state, behind.id)} of site ${site} is more than 16 MB behind; wait until it has caught up`;
+  }
   const able = counted.filter(isEligible).map(({ id }) => id);
   // A clean shutdown sends its last WAL only to the standbys that stream from it (T25).
   return able.find((id) => reportOf(id)?.following?.upstream === primary) ?? able[0] ??

@@ -14,6 +14,7 @@ import {
   isUncommitted,
   linkedStandbys,
   type MemberId,
+  nameOf,
   type Programs,
   requiredStandbyCount,
   standbysNeeded,
@@ -49,7 +50,7 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
     const lost = state.members.keys().find(isLost);
     return lost === undefined
       ? null
-      : { ...head, step: "fail", why: `Node ${lost} does not answer: start it, and try again` };
+      : { ...head, step: "fail", why: `${nameOf(state, lost)} does not answer: start it, and try again` };
   }
   if (stage === "paused") {
     const outcome = judgePause(state, upgrade, isLost, input);
@@ -68,7 +69,9 @@ function judgePause(
   { wallMs, phaseMs }: PolicyInput,
 ): { step: "commit" } | { step: "fail"; why: string } | null {
   const { primary, linked, leftOut, systemId, maxPauseMs, steps } = upgrade;
-  if (isLost(primary.id)) return { step: "fail", why: `Node ${primary.id}, the primary, was lost during the pause` };
+  if (isLost(primary.id)) {
+    return { step: "fail", why: `${nameOf(state, primary.id)}, the primary, was lost during the pause` };
+  }
   const done = linkedStandbys(state, upgrade).filter(({ id }) => !isLost(id));
   const awaited = [...state.members.values()].filter(({ id }) =>
     id !== primary.id && !linked.some((one) => one.id === id) && !leftOut.includes(id) && !isLost(id)

@@ -7,6 +7,7 @@ import {
   isRuleChanging,
   type MemberId,
   mustSurviveZone,
+  nameOf,
   newestConfig,
   type Place,
   requiredStandbyCount,
@@ -16,11 +17,12 @@ import {
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { Observations } from "./report.ts";
-import { isStreaming, nameNodes, whyUnreachable } from "./service.ts";
+import { isStreaming, whyUnreachable } from "./service.ts";
 
 /** A member of the Raft group, with or without PostgreSQL. */
 export interface PlacedNode extends Place {
   readonly id: MemberId;
+  readonly name?: string;
   readonly isVoter: boolean;
   readonly isReached: boolean;
 }
@@ -29,9 +31,11 @@ export interface PlacedNode extends Place {
 export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNode[]): string | null {
   if (state.mode === "off") return "synchronous_mode is off. Set it to quorum or strict";
   const counted = countedMembers(state);
-  const unplaced = [...new Set([...voters, ...counted].filter(({ zone }) => !zone).map(({ id }) => id))];
+  const unplaced = [
+    ...new Set([...voters, ...counted].filter(({ zone }) => !zone).map(({ id, name }) => name ?? `node ${id}`)),
+  ];
   if (unplaced.length > 0) {
-    return `the zone of ${nameNodes(unplaced)} is not known. Set zone in [node] there, and restart pgraft`;
+    return `the zone of ${unplaced.join(", ")} is not known. Set zone in [node] there, and restart pgraft`;
   }
   const able = zonesOf(counted.filter(({ tags }) => !tags.nofailover));
   if (able.length < 2) {
@@ -78,8 +82,8 @@ function whyLossStops(
     : "Add a data member in a third zone, or choose synchronous_mode quorum";
   if (mayLead.length === 0) return "no member could be the primary. See pgraft ctl explain";
   const closed = mayLead.find(({ id }) => observations.get(id)?.report?.loginsRefused !== undefined);
-  if (closed) return `no client could log in on node ${closed.id}. See pgraft ctl explain`;
-  const [unreachable] = mayLead.flatMap(({ id }) => whyUnreachable(observations, id) ?? []);
+  if (closed) return `no client could log in on ${nameOf(state, closed.id)}. See pgraft ctl explain`;
+  const [unreachable] = mayLead.flatMap(({ id }) => whyUnreachable(state, observations, id) ?? []);
   if (unreachable) return unreachable;
   const mayDegrade = state.mode === "quorum";
   const canCommit = mayLead.every(({ id }) => {
@@ -104,7 +108,8 @@ export function preferredSuccessors(state: ClusterState, observations: Observati
     !zone || state.paused || isRuleChanging(state) || state.members.get(currentPrimary(state)?.id ?? 0)?.zone === zone
   ) return [];
   return countedMembers(state).filter((one) =>
-    one.zone === zone && isEligible(one) && isStreaming(observations, one.id) && !whyUnreachable(observations, one.id)
+    one.zone === zone && isEligible(one) && isStreaming(observations, one.id) &&
+    !whyUnreachable(state, observations, one.id)
   )
     .sort((a, b) => b.tags.failoverPriority - a.tags.failoverPriority).map(({ id }) => id);
 }

@@ -332,7 +332,9 @@ export async function runOwnJob(
   await member.ha.confirm();
   if (member.state().archive?.jobs.at(-1) !== job) return;
   // A copy of this machine must not run, and then remove, a backup that the original has made.
-  if (job.state === "running" || whyAborted(member, job)) return await fail(`It was interrupted on node ${job.member}`);
+  if (job.state === "running" || whyAborted(member, job)) {
+    return await fail(`It was interrupted on ${member.node.nameOf(job.member)}`);
+  }
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
     const outcome = await supervise({ member, job, archive, ...helpers, target: await targets.require(archive) });

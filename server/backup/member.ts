@@ -149,7 +149,7 @@ export class BackupMember {
   /** This member's target, if all archiving members can use it; else null. */
   readyTarget(): Pick<WalArchive, "target" | "marker"> | null {
     const own = this.state().targets[this.node.id];
-    const problems = targetProblems(this.state(), archivingMembers(this.ha.state()));
+    const problems = targetProblems(this.state(), archivingMembers(this.ha.state()), (id) => this.node.nameOf(id));
     return own?.kind === "usable" && problems.length === 0 ? own : null;
   }
 }

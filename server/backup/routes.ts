@@ -28,6 +28,7 @@ import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.t
 import type { LocalNode } from "../platform/local_node.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import { Question } from "../platform/peers/question.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import { ARCHIVE, archivingMembers, generateBackupKey, REACH_TIMEOUT_MS } from "./member.ts";
 import { BACKUP_API, type BackupJobJson, type BackupJson, type BackupKeyJson, type BackupsJson } from "./schemas.ts";
 import { configForBackups } from "./setup_state.ts";
@@ -122,7 +123,7 @@ export function backupRoutes(ha: Ha): Route[] {
 
 /** How far backups protect the cluster; null if no member has a target. */
 export function currentBackupHealth({ machine }: LocalNode): BackupHealth | null {
-  return backupHealthOf(machine.get(ARCHIVE), archivingMembers(machine.get(CLUSTER)), Date.now());
+  return backupHealthOf(machine.get(ARCHIVE), archivingMembers(machine.get(CLUSTER)), Date.now(), namesIn(machine));
 }
 
 function textsOf(health: BackupHealth | null, severity: BackupProblem["severity"]): string[] {
@@ -210,7 +211,7 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
 /** The archive and its backups, as a node knows them. */
 export function backupsToJson(node: LocalNode): BackupsJson {
   const { archive, former } = node.state(ARCHIVE);
-  return node.named({
+  return {
     health: backupHealthToJson(node),
     warnings: textsOf(currentBackupHealth(node), "warning"),
     archive: archive && archiveToJson(archive),
@@ -224,7 +225,7 @@ export function backupsToJson(node: LocalNode): BackupsJson {
     key: backupKeyToJson(node),
     backups: archive?.backups.map(backupWriter(archive)) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],
-  });
+  };
 }
 
 function secondsSince(atMs: number | null | undefined): number | null {

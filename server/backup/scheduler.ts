@@ -116,7 +116,7 @@ export class Scheduler {
       !ha.reports.isLost(job.member);
     if (isThere || this.#seen.job !== job.id) this.#seen = { job: job.id, atMs: clock.nowMs() };
     if (clock.nowMs() - this.#seen.atMs >= MEMBER_WAIT_MS) {
-      await member.propose({ type: "fail", id: job.id, atMs, text: `Node ${job.member} has gone` });
+      await member.propose({ type: "fail", id: job.id, atMs, text: `${member.node.nameOf(job.member)} has gone` });
     }
   }
 

@@ -131,7 +131,9 @@ export class TargetCheck {
     throw new Error(
       this.#report?.kind === "unusable"
         ? this.#report.why
-        : `Node ${this.#member.node.id} has another target than ${archive.target}: give all members one with pgraft ctl backup setup`,
+        : `${
+          this.#member.node.nameOf(this.#member.node.id)
+        } has another target than ${archive.target}: give all members one with pgraft ctl backup setup`,
     );
   }
 

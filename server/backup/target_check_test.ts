@@ -42,7 +42,7 @@ async function withArchive(
         return Promise.resolve();
       },
     });
-    await run(new TargetCheck(member), archive, () => targetProblems(state, [local.id]).join());
+    await run(new TargetCheck(member), archive, () => targetProblems(state, [local.id], (id) => `node ${id}`).join());
   } finally {
     await Deno.remove(root, { recursive: true });
   }

@@ -72,7 +72,7 @@ async function problemsOf(setups: readonly Setup[], state: ArchiveState = NO_ARC
     });
     await new TargetCheck(member).run();
   }
-  return targetProblems(state, setups.map((_, at) => at + 1)).join();
+  return targetProblems(state, setups.map((_, at) => at + 1), (id) => `node ${id}`).join();
 }
 
 testTarget(
@@ -88,11 +88,11 @@ testTarget(
       [{}, {}, /^$/],
       [key, key, /^$/],
       [{}, { target: name }, /^The members see different/],
-      [{}, { cluster: "blog" }, /^Node 2: .* belongs to the cluster shop/],
+      [{}, { cluster: "blog" }, /^node 2: .* belongs to the cluster shop/],
       [key, {}, /^$/],
-      [key, await keyOf("1", "sixteen letters or more"), /^Node 2: .* 32 random bytes/],
-      [key, await keyOf("2", "ab".repeat(32)), /^Node 2: .* 32 random bytes/],
-      [{ keyFile: `${name}/absent` }, key, /^Node 1: (?!.*Node 2).*absent/],
+      [key, await keyOf("1", "sixteen letters or more"), /^node 2: .* 32 random bytes/],
+      [key, await keyOf("2", "ab".repeat(32)), /^node 2: .* 32 random bytes/],
+      [{ keyFile: `${name}/absent` }, key, /^node 1: (?!.*node 2).*absent/],
     ];
     for (const [first, second, want] of cases) {
       const target = await Deno.makeTempDir({ dir: name });

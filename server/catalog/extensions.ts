@@ -1,4 +1,4 @@
-import { withLibraries } from "../../base/mod.ts";
+import { type NameOf, withLibraries } from "../../base/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
@@ -141,14 +141,11 @@ export function membersWithout(
   return members.filter((_, at) => needsLibrary ? !own[at]?.hasLibrary : !own[at]).map(({ member_id: id }) => id);
 }
 
-export function nodeList(ids: readonly number[]): string {
-  return ids.map((id) => `node ${id}`).join(", ");
-}
-
 /** Throws unless every member has the files of the extension and of those that it requires. */
 export function planExtension(
   survey: ExtensionSurvey,
   { name, preload: isPreloaded }: { readonly name: string; readonly preload: boolean },
+  nameOf: NameOf,
 ): ResponseOf<typeof CATALOG_API["POST /v1/extensions"]> {
   const { primary: { offered, libraries }, members, missing: [silent] } = survey;
   const names = new Set([name]);
@@ -163,7 +160,9 @@ export function planExtension(
     if (lacking.length > 0) {
       throw new Problem(
         "conflict",
-        `The files of ${each} ${found.version} are missing on ${nodeList(lacking)}, so it would fail there after a ` +
+        `The files of ${each} ${found.version} are missing on ${
+          lacking.map(nameOf).join(", ")
+        }, so it would fail there after a ` +
           "failover: install the same package on every member",
       );
     }

@@ -3,6 +3,7 @@ import { requirePrimaryId } from "../ha/responses.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import {
   type CatalogChange,
   changeCatalog,
@@ -13,7 +14,7 @@ import {
   queryDatabases,
   queryUsers,
 } from "./catalog.ts";
-import { type ExtensionSurvey, membersWithout, nodeList, planExtension, queryExtensions } from "./extensions.ts";
+import { type ExtensionSurvey, membersWithout, planExtension, queryExtensions } from "./extensions.ts";
 import { CATALOG_API } from "./schemas.ts";
 
 const LOOK_TIMEOUT_MS = 15_000;
@@ -93,12 +94,14 @@ export function catalogRoutes(ha: Ha): Route[] {
       return { extensions, missing: found.missing };
     },
     "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
-      const plan = planExtension(await survey(call, body.database), body);
+      const plan = planExtension(await survey(call, body.database), body, namesIn(ha.node.machine));
       if (isDryRun) return plan;
       if (plan.restart.length > 0) {
         throw new Problem(
           "conflict",
-          `PostgreSQL on ${nodeList(plan.restart)} has not loaded ${plan.preload.join(", ")}: ` +
+          `PostgreSQL on ${plan.restart.map((id) => ha.node.nameOf(id)).join(", ")} has not loaded ${
+            plan.preload.join(", ")
+          }: ` +
             "see pgraft ctl config show, and run pgraft ctl extension add again",
         );
       }

@@ -102,7 +102,7 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
       } catch (error) {
         if (!(error instanceof Problem) || error.code !== "bad_request" || taken.length === 0) throw error;
         const origins = answers.flatMap(({ member_id: id, answer }) =>
-          Object.keys(answer).length > 0 ? `${Object.keys(answer).join(", ")} on node ${id}` : []
+          Object.keys(answer).length > 0 ? `${Object.keys(answer).join(", ")} on ${ha.node.nameOf(id)}` : []
         );
         throw new Problem(
           error.code,

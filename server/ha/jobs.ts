@@ -1,5 +1,5 @@
 import { messageOf, pause } from "../../base/mod.ts";
-import { activeSite, type ClusterState, currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
+import { activeSite, type ClusterState, currentPrimary, nameNodes, nameOf, newestEpoch } from "../../pg/cluster/mod.ts";
 import {
   chooseSiteTarget,
   nextVoteChange,
@@ -284,7 +284,7 @@ function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
     const config = observations.get(id)?.report?.config;
     return !config || action.pending && config.isStale || config.version < version && config.fault === null;
   });
-  if (behind !== undefined) return { kind: "wait", why: `Node ${behind} has not applied the configuration` };
+  if (behind !== undefined) return { kind: "wait", why: `${nameOf(state, behind)} has not applied the configuration` };
   const hasSecondPass = action.pending && action.nodes === null && action.role === null;
   return advance({ queue: membersToRestart(action, view), hasSecondPass }, view);
 }
@@ -302,11 +302,11 @@ function continueSwitchover(
   const { phase, history } = state;
   if (phase.kind !== "open" || phase.handover) return { kind: "wait", why: "The primary is changing" };
   if (phase.epoch === job.epoch) return action;
-  const primary = currentPrimary(state)?.id;
+  const primary = currentPrimary(state)?.id ?? 0;
   const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
   return primary !== former && primary === (action.target ?? primary)
-    ? end("done", `Node ${primary} is the primary in epoch ${phase.epoch}`)
-    : end("failed", `The target did not take over; node ${primary} is the primary`);
+    ? end("done", `${nameOf(state, primary)} is the primary in epoch ${phase.epoch}`)
+    : end("failed", `The target did not take over; ${nameOf(state, primary)} is the primary`);
 }
 
 /** The grant moves the sync rule, and the votes follow by themselves. So there is no step to undo (R47). */
@@ -319,13 +319,15 @@ function continueSiteSwitch(job: ScheduledJob, site: string, { state, observatio
     return change
       ? {
         kind: "wait",
-        why: `Node ${primary} is the primary, and node ${change.id} has yet to ${
+        why: `${nameOf(state, primary)} is the primary, and ${nameOf(state, change.id)} has yet to ${
           change.kind === "promote" ? "get" : "give up"
         } its vote`,
       }
-      : end("done", `Site ${site} has the votes, and node ${primary} is the primary`);
+      : end("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
   }
-  if (phase.epoch !== job.epoch) return end("failed", `Site ${site} did not take over; node ${primary} is the primary`);
+  if (phase.epoch !== job.epoch) {
+    return end("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);
+  }
   const target = chooseSiteTarget(state, observations, nodes, site);
   return typeof target === "string" ? end("failed", target) : { kind: "handover", target };
 }
@@ -341,22 +343,25 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
     const why = whyNotSettled(state, observations, id);
     return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
   }
-  if (order.kind !== "restart") return end("failed", `Node ${id} was asked for a ${order.kind} meanwhile`);
-  if (order.outcome === null) return { kind: "wait", why: `Node ${id} restarts` };
-  if (!order.outcome.done) return end("failed", `Node ${id} refuses: ${order.outcome.why}`);
+  if (order.kind !== "restart") return end("failed", `${nameOf(state, id)} was asked for a ${order.kind} meanwhile`);
+  if (order.outcome === null) return { kind: "wait", why: `${nameOf(state, id)} restarts` };
+  if (!order.outcome.done) return end("failed", `${nameOf(state, id)} refuses: ${order.outcome.why}`);
   const why = whyNotSettled(state, observations, null);
   if (why !== null) return { kind: "wait", why };
   const fault = observations.get(id)?.report?.config.fault;
   // The other members would fail too.
-  if (fault) return end("failed", `Node ${id} runs with its former settings: ${fault}`);
+  if (fault) return end("failed", `${nameOf(state, id)} runs with its former settings: ${fault}`);
   const restarted = [...job.restarted, id];
-  return advance({ queue, restarted, text: `Restarted so far: node ${restarted.join(", node ")}` }, view);
+  return advance({ queue, restarted, text: `Restarted so far: ${nameNodes(view.state, restarted)}` }, view);
 }
 
 function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
   if (!job.hasSecondPass) {
     const nodes = [...new Set(job.restarted)];
-    return end("done", nodes.length === 0 ? "No node needed a restart" : `Restarted node ${nodes.join(", node ")}`);
+    return end(
+      "done",
+      nodes.length === 0 ? "No node needed a restart" : `Restarted ${nameNodes(view.state, nodes)}`,
+    );
   }
   const isStale = [...view.state.members.keys()].some((id) => view.observations.get(id)?.report?.config.isStale);
   return isStale || awaitsLowerLimits(view)

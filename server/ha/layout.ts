@@ -26,7 +26,9 @@ export function placedNodes(ha: Ha): PlacedNode[] {
   return ha.node.status().members.flatMap((member) => {
     const isVoter = member.role !== "learner";
     const place = placeOf(ha, member.id) ?? (isVoter && { site: activeSite(ha.state()) ?? undefined });
-    return place ? [{ ...place, id: member.id, isVoter, isReached: ha.node.isReachable(member) }] : [];
+    return place
+      ? [{ ...place, id: member.id, name: ha.node.nameOf(member.id), isVoter, isReached: ha.node.isReachable(member) }]
+      : [];
   });
 }
 
@@ -59,7 +61,7 @@ export function joiningRole(ha: Ha, place: Place = {}): "voter" | "learner" {
 export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | null {
   const former = ha.state().members.get(id);
   if (former && siteOf(former) !== siteOf(place)) {
-    return `Node ${id} is in site ${siteOf(former)}: set that as site in [node], or remove the member first`;
+    return `${ha.node.nameOf(id)} is in site ${siteOf(former)}: set that as site in [node], or remove the member first`;
   }
   const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, place) === "voter" && !place.zone;
   return needsZone
@@ -80,7 +82,7 @@ export function layoutToJson(ha: Ha, isWritable: boolean): LayoutJson | undefine
   const text = why === null ? "Survives the loss of any one zone" : `Does not survive the loss of every zone: ${why}`;
   return {
     survive,
-    zones: hasZones ? { survives: why === null, degraded: isInOneZone(state), text: ha.node.named(text) } : null,
+    zones: hasZones ? { survives: why === null, degraded: isInOneZone(state), text: text } : null,
     sites: names.map((name) => {
       const own = nodes.filter((one) => siteOf(one) === name);
       const active = name === activeSite(state);

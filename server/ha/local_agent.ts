@@ -95,6 +95,7 @@ export class LocalAgent {
         return local.binaries.hasRewind;
       },
       address: postgresql.advertise,
+      name: node.name,
       place: node.place,
       mode: cluster.synchronousMode,
       cluster: {

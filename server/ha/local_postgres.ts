@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { formatHostPort, type HostPort, isLoopback, messageOf, pathExists } from "../../base/mod.ts";
 import { isManaged } from "../../pg/agent/mod.ts";
-import type { ClusterState } from "../../pg/cluster/mod.ts";
+import { type ClusterState, nameOf } from "../../pg/cluster/mod.ts";
 import { EmbeddedError, embeddedMajors, provideEmbedded } from "../../pg/embedded/mod.ts";
 import {
   type Binaries,
@@ -292,13 +292,14 @@ export async function validatePostgresSettings(config: NodeConfig): Promise<Sett
 }
 
 /** Throws if a member's PostgreSQL has the startup race that acknowledges commits that no standby has (R5, T9). */
-export function refuseSyncRaces({ members }: ClusterState): void {
+export function refuseSyncRaces(state: ClusterState): void {
+  const { members } = state;
   for (const { id, version } of members.values()) {
     const fixedIn = syncRaceFixedIn(version);
     if (fixedIn === null) continue;
     throw new Problem(
       "conflict",
-      `Node ${id} runs PostgreSQL ${version}, which can lose acknowledged commits at its start; ` +
+      `${nameOf(state, id)} runs PostgreSQL ${version}, which can lose acknowledged commits at its start; ` +
         `install ${fixedIn} or later there first`,
     );
   }

@@ -39,5 +39,5 @@ export async function readMemberWal(
     read(historyFileName(timeline)),
   ]);
   if (file.bytes.length === segmentBytes) return { segments: [file], endLsn, timeline, history };
-  throw new Error(`The WAL file ${file.name} of node ${source.id} is not whole: check that node's disk`);
+  throw new Error(`The WAL file ${file.name} of ${node.nameOf(source.id)} is not whole: check that node's disk`);
 }

@@ -3,6 +3,7 @@ import {
   applyCommand,
   type ArchiveFinding,
   type ArchiveReach,
+  argumentFor,
   type ClusterCommand,
   type ClusterState,
   copyOf,
@@ -14,6 +15,7 @@ import {
   hasLeftRules,
   type HistoryRecord,
   type MemberId,
+  nameOf,
   newestEpoch,
   newestRule,
   NO_TAGS,
@@ -78,7 +80,7 @@ export function refuseSamePrimary(
   const [first, ...later] = state.history.filter(({ epoch }) => epoch > since);
   if (first?.from !== primary) return;
   const why = later.map(({ detail }) => detail).join(". ") || first.why;
-  throw new Problem("conflict", `No standby took over, and node ${primary} is the primary again: ${why}`);
+  throw new Problem("conflict", `No standby took over, and ${nameOf(state, primary)} is the primary again: ${why}`);
 }
 
 /** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
@@ -92,7 +94,10 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   // The command names the epoch, so this also holds when it is applied.
   const primary = currentPrimary(state)?.id;
   if (from !== undefined && from !== primary) {
-    throw new Problem("conflict", `Node ${primary} is the primary, not node ${from}; nothing was changed`);
+    throw new Problem(
+      "conflict",
+      `${ha.node.nameOf(primary ?? 0)} is the primary, not ${ha.node.nameOf(from)}; nothing was changed`,
+    );
   }
   const asked = target === null ? [...state.members.keys()] : [target];
   const reasons = asked.map((id) => whyNoSwitchover(ha, id));
@@ -106,7 +111,7 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const state = ha.state();
   const why = whyIneligible(ha, id);
   if (why !== null) return why;
-  const name = `node ${id}`;
+  const name = ha.node.nameOf(id);
   // It streams until its clone begins, and would then miss the last WAL.
   const task = state.members.get(id)?.order;
   if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
@@ -122,13 +127,13 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
   return lagBytes > MAX_TARGET_LAG_BYTES
     ? `${name} is ${lagBytes} bytes behind`
-    : whyUnreachable(ha.reports.observations(), id);
+    : whyUnreachable(ha.state(), ha.reports.observations(), id);
 }
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */
 function whyIneligible(ha: Ha, id: MemberId): string | null {
   const state = ha.state();
-  const name = `node ${id}`;
+  const name = ha.node.nameOf(id);
   if (currentPrimary(state)?.id === id) return `${name} is the primary`;
   const member = state.members.get(id);
   if (member?.isRemote) {
@@ -219,7 +224,7 @@ export function checkFailover(ha: Ha, { target, allowDataLoss }: FailoverRequest
   if (target !== null) memberOf(state, target);
   // A target that can't win is refused before anything stops (R32).
   const why = target === null ? null : whyCannotWin(ha, target, allowDataLoss);
-  if (why !== null) throw new Problem("conflict", `Node ${target} can't take over: ${why}`);
+  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target ?? 0)} can't take over: ${why}`);
   if (allowDataLoss) return;
   refuseLoss(ha, state);
   // The primary must not stop while no other member can take over.
@@ -250,7 +255,7 @@ function whyCannotWin(ha: Ha, id: MemberId, allowDataLoss: boolean): string | nu
 
 /** Why the operator's own settings keep a member from becoming primary; null if they do not. */
 function whyBarred(state: ClusterState, id: MemberId): string | null {
-  const name = `node ${id}`;
+  const name = nameOf(state, id);
   const member = state.members.get(id);
   if (!member) return `${name} is no member with PostgreSQL`;
   if (member.tags.nofailover) return `${name} has the tag nofailover`;
@@ -274,13 +279,13 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
   const missing = [...state.members.keys()].filter((id) => !there.includes(id));
   throw new Problem(
     "conflict",
-    `Acknowledged commits could be lost: ${missing.map((id) => `node ${id}`).join(", ")} can't be sealed, ` +
-      `and what is left does not cover: ${rules.map(describeRule).join("; ")}. ` +
+    `Acknowledged commits could be lost: ${missing.map((id) => ha.node.nameOf(id)).join(", ")} can't be sealed, ` +
+      `and what is left does not cover: ${rules.map((rule) => describeRule(state, rule)).join("; ")}. ` +
       missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
-        `An operator has stopped node ${id}: try pgraft ctl nodes start ${id} first. `
+        `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
       ).join("") +
       "Allow it with allow_data_loss (ctl: --allow-data-loss)",
-    { extra: { missing, rules: rules.map(describeRule) } },
+    { extra: { missing, rules: rules.map((rule) => describeRule(state, rule)) } },
   );
 }
 
@@ -308,7 +313,10 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
   }
   const record = state.history.find(({ epoch }) => epoch === phase.epoch) ?? null;
   if (target !== null && primary !== target) {
-    throw new Problem("conflict", `Node ${primary} is the primary now, not node ${target}: ${record?.why ?? ""}`);
+    throw new Problem(
+      "conflict",
+      `${ha.node.nameOf(primary)} is the primary now, not ${ha.node.nameOf(target)}: ${record?.why ?? ""}`,
+    );
   }
   return { primary, epoch: phase.epoch, record };
 }
@@ -324,10 +332,12 @@ const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";
 function refuseWriteStop(ha: Ha, id: MemberId, change: Parameters<typeof wouldStopWrites>[3], override: string): void {
   if (!wouldStopWrites(ha.state(), ha.reports.observations(), id, change)) return;
   const stopped = ha.state().members.values().find((one) => one.stopped && one.id !== id);
-  const remedy = stopped ? `Run pgraft ctl nodes start ${stopped.id} first` : "Wait until another streams";
+  const remedy = stopped
+    ? `Run pgraft ctl nodes start ${argumentFor(ha.state(), stopped.id)} first`
+    : "Wait until another streams";
   throw new Problem(
     "conflict",
-    `Writes would stop: without node ${id}, too few standbys confirm commits. ${remedy}, or ${override}`,
+    `Writes would stop: without ${ha.node.nameOf(id)}, too few standbys confirm commits. ${remedy}, or ${override}`,
   );
 }
 
@@ -350,12 +360,17 @@ export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
     throw new Problem("not_found", `Node ${id} is no member of the cluster`);
   }
   const voters = members.filter((one) => one.id !== id && one.role !== "learner");
-  if (voters.length === 0) throw new Problem("conflict", `Node ${id} is the only voter; add another one first`);
+  if (voters.length === 0) {
+    throw new Problem("conflict", `${ha.node.nameOf(id)} is the only voter; add another one first`);
+  }
   if (force) return;
   refuseUnfitRemoval(ha, id);
-  if (isPrimary(state, id)) throw new Problem("conflict", `Node ${id} is the primary; switch over first`);
+  if (isPrimary(state, id)) throw new Problem("conflict", `${ha.node.nameOf(id)} is the primary; switch over first`);
   if (2 * voters.filter((one) => node.isReachable(one)).length <= voters.length) {
-    throw new Problem("conflict", `Without node ${id}, too few of the voters would be alive; bring one back first`);
+    throw new Problem(
+      "conflict",
+      `Without ${ha.node.nameOf(id)}, too few of the voters would be alive; bring one back first`,
+    );
   }
   if (!state.members.has(id)) return;
   if (state.paused) {
@@ -364,7 +379,7 @@ export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
   if (state.phase.kind === "sealing") {
     throw new Problem(
       "conflict",
-      `There is no primary, and the cluster may need the data of node ${id}; see /v1/explain`,
+      `There is no primary, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
     );
   }
   refuseWriteStop(ha, id, { leaving: true }, "remove it with force");
@@ -387,10 +402,10 @@ export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
 function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
   const member = state.members.get(id);
   if (!member) return null;
-  if (!hasLeftRules(state, member)) return `Node ${id} is still part of a sync rule; see /v1/explain`;
+  if (!hasLeftRules(state, member)) return `${nameOf(state, id)} is still part of a sync rule; see /v1/explain`;
   return member.excluded || state.systemId === null
     ? null
-    : `The primary has not cut off replication to node ${id} yet; see /v1/explain, or remove it with force`;
+    : `The primary has not cut off replication to ${nameOf(state, id)} yet; see /v1/explain, or remove it with force`;
 }
 
 /** Commits an operator's command. Throws a conflict if the state machine refuses it. */
@@ -445,7 +460,10 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
   const { id, kind, inPlace = false, allowDowntime, discards } = request;
   const state = ha.state();
   if (memberOf(state, id).stopped) {
-    throw new Problem("conflict", `An operator has stopped node ${id}; run pgraft ctl nodes start ${id} first`);
+    throw new Problem(
+      "conflict",
+      `An operator has stopped ${ha.node.nameOf(id)}; run pgraft ctl nodes start ${argumentFor(state, id)} first`,
+    );
   }
   requireLiveAgent(ha, id);
   const next = applyCommand(state, { type: "order", id, kind, inPlace, atMs: Date.now() }).result;
@@ -453,7 +471,10 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
   if (kind !== "restart" && kind !== "reinit") return;
   if (isPrimary(state, id)) {
     if (kind === "reinit") {
-      throw new Problem("conflict", `Node ${id} is the primary, whose data is what others copy; switch over first`);
+      throw new Problem(
+        "conflict",
+        `${ha.node.nameOf(id)} is the primary, whose data is what others copy; switch over first`,
+      );
     }
     if (inPlace) return;
     checkSwitchover(ha, null);
@@ -469,12 +490,12 @@ function checkDiscard(ha: Ha, id: MemberId): void {
   if (ha.reports.isLost(primary) || !isOpenPrimary(state, ha.reports.report(primary))) {
     throw new Problem(
       "conflict",
-      `No primary is open, and the cluster may need the data of node ${id}; see /v1/explain`,
+      `No primary is open, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
     );
   }
   const position = ha.reports.report(id)?.position;
   if (position && relationTo(state, position, newestEpoch(state)).kind !== "prefix") {
-    throw new Problem("conflict", `Node ${id} is left as it is. ${MAY_HAVE_OWN_WAL}`);
+    throw new Problem("conflict", `${ha.node.nameOf(id)} is left as it is. ${MAY_HAVE_OWN_WAL}`);
   }
 }
 
@@ -492,7 +513,7 @@ export function checkMemberStop(ha: Ha, id: MemberId): void {
   memberOf(state, id);
   requireLiveAgent(ha, id);
   const why = whyNotSettled(state, ha.reports.observations(), id);
-  if (why !== null) throw new Problem("conflict", `Node ${id} can't be stopped now. ${why}`);
+  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} can't be stopped now. ${why}`);
   refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
   if (isPrimary(state, id)) checkSwitchover(ha, null);
 }
@@ -518,7 +539,7 @@ function isPrimary(state: ClusterState, id: MemberId): boolean {
 /** An agent that is down would run the task at some unexpected later time. */
 function requireLiveAgent(ha: Ha, id: MemberId): void {
   if (!ha.reports.isLost(id)) return;
-  throw new Problem("conflict", `The agent of node ${id} does not answer; start it first`);
+  throw new Problem("conflict", `The agent of ${ha.node.nameOf(id)} does not answer; start it first`);
 }
 
 /** Throws unless a crash of the primary would lose no commit, and a standby would take over soon. */
@@ -537,9 +558,9 @@ function whyUnsafe(ha: Ha): string | null {
   }
   for (const id of state.members.keys()) {
     const report = ha.reports.report(id);
-    if (report?.config.fault) return `Node ${id} has refused its settings`;
+    if (report?.config.fault) return `${ha.node.nameOf(id)} has refused its settings`;
     const isSlow = report?.role === "standby" && (report.position?.lsn ?? 0) - report.replayLsn > MAX_REPLAY_LAG_BYTES;
-    if (isSlow) return `Node ${id} has much WAL left to replay`;
+    if (isSlow) return `${ha.node.nameOf(id)} has much WAL left to replay`;
   }
   const seen = ha.reports.observations();
   const stopsWrites = wouldStopWrites(state, seen, currentPrimary(state)?.id ?? 0, { stopped: true });

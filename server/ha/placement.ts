@@ -64,11 +64,11 @@ export class Placement {
     const target = this.#returnTarget();
     const nowMs = ha.node.clock.nowMs();
     this.#soundSinceMs = target === null ? null : this.#soundSinceMs ?? nowMs;
-    if (nowMs - (this.#soundSinceMs ?? nowMs) < this.#delayMs) return;
+    if (target === null || nowMs - (this.#soundSinceMs ?? nowMs) < this.#delayMs) return;
     checkSwitchover(ha, target);
     this.#soundSinceMs = null;
     this.#delayMs = Math.min(2 * this.#delayMs, RETURN_DELAY.maxMs);
-    LOG.info(`Switching over to node ${target}, which is in the preferred zone`);
+    LOG.info(`Switching over to ${ha.node.nameOf(target)}, which is in the preferred zone`);
     await switchOver(ha.asLeaderOf(ha.node.raft.leadership().term), target, currentPrimary(ha.state())?.id);
     this.#delayMs = RETURN_DELAY.firstMs;
   }

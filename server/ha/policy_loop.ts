@@ -119,7 +119,7 @@ export class PolicyLoop {
       ) ?? [];
     if (target === undefined) return;
     this.#yieldedAtMs = clock.nowMs();
-    LOG.info(`This node is short of processor time, and hands the leadership to node ${target}`);
+    LOG.info(`This node is short of processor time, and hands the leadership to ${this.#node.nameOf(target)}`);
     await raft.transferLeadership(target);
   }
 

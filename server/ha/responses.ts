@@ -132,7 +132,10 @@ function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPo
   const { report } = seen;
   if (report?.trouble) return { trouble: report.trouble, code: report.troubleCode ?? "fault" };
   if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
-  return { trouble: whyUnreachable(observations, id) ?? subscriptionTrouble(ha.state(), report), code: "fault" };
+  return {
+    trouble: whyUnreachable(ha.state(), observations, id) ?? subscriptionTrouble(ha.state(), report),
+    code: "fault",
+  };
 }
 
 /**
@@ -182,7 +185,7 @@ export function orderToJson({ number, kind, atMs, outcome }: MemberTask): NonNul
 export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson> {
   const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
   return {
-    ...configHeadToJson(ha, config),
+    ...configHeadToJson(config),
     parameters: config.parameters,
     hba: config.hba,
     cluster: formatClusterSettings(config.cluster),
@@ -190,8 +193,8 @@ export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson
   };
 }
 
-function configHeadToJson({ node }: Ha, { version, author, comment, atMs }: ConfigVersion): ConfigHeadJson {
-  return { version, author: version === 1 ? node.named(author) : author, comment, at_ms: atMs };
+function configHeadToJson({ version, author, comment, atMs }: ConfigVersion): ConfigHeadJson {
+  return { version, author, comment, at_ms: atMs };
 }
 
 /** The retained versions, newest first, each with its changes (`/v1/config/history`). */
@@ -199,7 +202,7 @@ export function configVersionsToJson(ha: Ha): JsonOf<typeof CONFIG_VERSIONS_RESP
   const { configs } = ha.state();
   const values = configs.map(flattenConfigVersion);
   const versions = configs.map((config, at) => ({
-    ...configHeadToJson(ha, config),
+    ...configHeadToJson(config),
     // The changes of the oldest version are unknown once its predecessor is dropped.
     changes: at === 0 && config.version > 1 ? null : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
   }));
@@ -257,22 +260,22 @@ export const REMOVED_SERVICE = {
 export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
   const state = ha.state();
   const { input, decision } = ha.policy.evaluate();
-  return ha.node.named({
+  return {
     phase: state.phase.kind,
     epoch: "epoch" in state.phase ? state.phase.epoch : 0,
     paused: state.paused,
     mode: state.mode,
-    rules: state.rules.map(describeRule),
+    rules: state.rules.map((rule) => describeRule(state, rule)),
     flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next: decision.command?.type ?? null,
     findings: decision.findings,
     members: explainMembers(state, input),
-  });
+  };
 }
 
 /** The changes of primary, newest first (`/v1/failover/history`). */
 export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
-  return ha.node.named({ history: ha.state().history.toReversed().map(historyRecordToJson) });
+  return { history: ha.state().history.toReversed().map(historyRecordToJson) };
 }
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */

@@ -127,7 +127,7 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
     "POST /v1/nodes/:id/password": ({ id }, call) => assign(call, { id, kind: "password" }),
     "GET /v1/schedule": async () => {
       const jobs = await node.read(() => node.state(SCHEDULE));
-      return { jobs: shared.node.named(jobs.map(jobToJson)).sort((a, b) => a.id - b.id) };
+      return { jobs: jobs.map(jobToJson).sort((a, b) => a.id - b.id) };
     },
     "POST /v1/schedule": async ({ body }, call) =>
       jobToJson(await scheduleJob(shared, call, actionOf(body), body.at_ms, body.author)),

@@ -27,7 +27,11 @@ export function groupOf(node: LocalNode, { leaderId, members }: RaftStatus): Gro
   const voters = members.filter(({ role }) => role !== "learner");
   return {
     hasLeader: leaderId !== 0,
-    voters: voters.map((member) => ({ id: member.id, isReached: node.isReachable(member) })),
+    voters: voters.map((member) => ({
+      id: member.id,
+      name: node.nameOf(member.id),
+      isReached: node.isReachable(member),
+    })),
   };
 }
 

@@ -39,8 +39,8 @@ export function upgradeToJson({ node }: Ha): UpgradeJson | null {
     kept: kept?.id ?? null,
     analyzed: isAnalyzed,
     analyzing: awaitsAnalysis(upgrade),
-    notes: notes.map((note) => node.named(note)),
-    steps: steps.map(({ stage, text, atMs }) => ({ stage, text: node.named(text), at_ms: atMs })),
+    notes: notes,
+    steps: steps.map(({ stage, text, atMs }) => ({ stage, text: text, at_ms: atMs })),
   };
 }
 
@@ -125,7 +125,9 @@ export function upgradeRoutes(shared: Ha): Route[] {
       if (why !== null) {
         throw new Problem(
           "conflict",
-          `Node ${kept.id} was kept as the way back, but ${why}. Mend that, or stay on the new version with pgraft ctl upgrade finish`,
+          `${
+            shared.node.nameOf(kept.id)
+          } was kept as the way back, but ${why}. Mend that, or stay on the new version with pgraft ctl upgrade finish`,
         );
       }
       const discarded = { since_ms: beganAtMs(upgrade, "open"), commits: await countNewCommits(ha) };

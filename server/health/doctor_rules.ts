@@ -1,4 +1,4 @@
-import { commandWord, formatRoundedBytes, splitHostPort } from "../../base/mod.ts";
+import { commandWord, formatRoundedBytes, nodeArgument, splitHostPort } from "../../base/mod.ts";
 import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, hidesRule, parseHba } from "../../pg/protocol/mod.ts";
 import { findMisfit } from "../ha/tuning.ts";
@@ -17,7 +17,6 @@ import {
   KEEP_SIZE,
   MB,
   memberOf,
-  nameOf,
   problem,
   queryOn,
   quoteRoleDefault,
@@ -91,14 +90,14 @@ export const DOCTOR_RULES: readonly Rule[] = [{
         "unsafe_postgresql",
         `PostgreSQL on ${name} has a known defect`,
         `PostgreSQL ${server} can lose acknowledged commits at its start. Install ${fixedIn} or later, then`,
-        `pgraft ctl restart ${id}`,
+        `pgraft ctl restart ${nodeArgument(id, name)}`,
       );
     } else if (server !== newest) {
       yield warning(
         "old_postgresql",
         `PostgreSQL on ${name} is behind`,
         `It runs PostgreSQL ${server}, and another member ${newest}. Install that, then`,
-        `pgraft ctl restart ${id}`,
+        `pgraft ctl restart ${nodeArgument(id, name)}`,
       );
     }
   },
@@ -132,7 +131,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
       const offset = `${(Math.abs(clock.aheadMs) / 1000).toFixed(1)} s ${clock.aheadMs > 0 ? "behind" : "ahead of"}`;
       yield warning(
         "clock",
-        `the clock of ${name} is ${offset} that of ${nameOf(facts, to)}`,
+        `the clock of ${name} is ${offset} that of ${facts.nameOf(to)}`,
         "So now() jumps at a failover. On both machines",
         "timedatectl set-ntp true",
       );
@@ -251,7 +250,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
           "slot_copy",
           title,
           `The logical slot ${slot.name} has no usable copy here, and is lost if this node takes over. A new copy needs a reader that goes on reading`,
-          serverLog(id),
+          serverLog(member),
         );
       } else if (member === primary) {
         const database = slot.database?.replaceAll(/['\\]/g, "\\$&");

@@ -99,7 +99,7 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [expiry(-1), /^certificates problem/],
   [{ measured: { withoutTls: ["api"] } }, /^certificates warning .*\[api\]/],
   [slot({ managed: true, active: false }), null],
-  [slot({ active: false }), /^slots warning .*on n1, as root.* ctl query -m 1 .*pg_drop_replication_slot\('s'\)/],
+  [slot({ active: false }), /^slots warning .*on n1, as root.* ctl query -m n1 .*pg_drop_replication_slot\('s'\)/],
   [logical({ isFailover: false }), /^slots warning n1 .*on n1, as root.* psql -h \/run\/pg .*"s" \(FAILOVER true\)/],
   [logical({ isUsable: false }), null],
   [logical({ active: false, isCopy: true, isUsable: false }), null],
@@ -116,7 +116,7 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [{ server: { isArchiveFailing: true } }, /^database problem .*Archiving/],
   [
     { measured: { weakCommits: [{ role: null, database: "a" }] } },
-    /on n1, as root.* ctl query -m 1 .*role all in database "a" reset/,
+    /on n1, as root.* ctl query -m n1 .*role all in database "a" reset/,
   ],
 ];
 

@@ -1,4 +1,6 @@
+import { isDeepStrictEqual } from "node:util";
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
+import { type NameOf } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import {
   type ClusterPhase,
@@ -20,6 +22,7 @@ import type { NOW_EVENT } from "../platform/http/schemas.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { EVENT_KINDS, type EventDraft, type EventJournal } from "../platform/observe/event_journal.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import { HEALTH_API } from "./schemas.ts";
 
 /** More are refused as busy. */
@@ -120,7 +123,7 @@ export class EventRecorder {
   #take(change: Partial<ObservedState>): void {
     const before = this.seen;
     this.seen = { ...before, ...change };
-    for (const event of eventsBetween(before, this.seen)) this.node.journal.record(this.node.named(event));
+    for (const event of eventsBetween(before, this.seen, namesIn(this.node.machine))) this.node.journal.record(event);
   }
 }
 
@@ -141,15 +144,15 @@ function event(kind: EventDraft["kind"], text: string, fields: EventDraft["field
 }
 
 /** The events between two observed states, in reporting order. */
-export function eventsBetween(before: ObservedState, after: ObservedState): EventDraft[] {
+export function eventsBetween(before: ObservedState, after: ObservedState, nameOf: NameOf): EventDraft[] {
   return [
-    ...nodeEvents(before, after),
-    ...before.cluster === after.cluster ? [] : clusterEvents(before.cluster, after.cluster),
-    ...postgresEvents(before, after),
+    ...nodeEvents(nameOf, before, after),
+    ...before.cluster === after.cluster ? [] : clusterEvents(nameOf, before.cluster, after.cluster),
+    ...postgresEvents(nameOf, before, after),
   ];
 }
 
-function* nodeEvents(before: ObservedState, after: ObservedState): Generator<EventDraft> {
+function* nodeEvents(nameOf: NameOf, before: ObservedState, after: ObservedState): Generator<EventDraft> {
   const { stage, waitingFor, raft, isDiskFull } = after;
   // Ignore `waitingFor`: it may change with every peer that the node contacts.
   if (before.stage !== stage) {
@@ -166,14 +169,16 @@ function* nodeEvents(before: ObservedState, after: ObservedState): Generator<Eve
     if (!isSame && (leaderId !== 0 || was)) {
       yield event(
         "leader",
-        leaderId === 0 ? `No leader is known, in term ${term}` : `Node ${leaderId} leads in term ${term}`,
+        leaderId === 0 ? `No leader is known, in term ${term}` : `${nameOf(leaderId)} leads in term ${term}`,
         { leader_id: leaderId, term },
       );
     }
     if (was?.role !== role) {
       yield event("raft_role", `This node is ${RAFT_ROLE_WORDS[role]}, in term ${term}`, { role, term });
     }
-    if (index !== 0 && index !== was?.configurationIndex) yield* groupEvents(before.members, after.members, index);
+    if (index !== 0 && index !== was?.configurationIndex) {
+      yield* groupEvents(nameOf, before.members, after.members, index);
+    }
   }
   if (before.isDiskFull !== isDiskFull) {
     yield event(
@@ -185,6 +190,7 @@ function* nodeEvents(before: ObservedState, after: ObservedState): Generator<Eve
 }
 
 function* groupEvents(
+  nameOf: NameOf,
   before: ObservedState["members"],
   after: ObservedState["members"],
   index: number,
@@ -195,9 +201,9 @@ function* groupEvents(
     before.some((one) => one.id === id && (one.role !== role || one.address !== address))
   );
   const parts = [
-    ...added.map(({ id, role }) => `node ${id} joined as a ${role}`),
-    ...removed.map(({ id }) => `node ${id} was removed`),
-    ...changed.map(({ id, role, address }) => `node ${id} is a ${role} at ${address}`),
+    ...added.map(({ id, role }) => `${nameOf(id)} joined as a ${role}`),
+    ...removed.map(({ id }) => `${nameOf(id)} was removed`),
+    ...changed.map(({ id, role, address }) => `${nameOf(id)} is a ${role} at ${address}`),
   ];
   if (parts.length === 0) return;
   yield event("members", `The members changed: ${parts.join(", ")}`, {
@@ -209,24 +215,24 @@ function* groupEvents(
   });
 }
 
-function* postgresEvents(before: ObservedState, { postgres }: ObservedState): Generator<EventDraft> {
+function* postgresEvents(nameOf: NameOf, before: ObservedState, { postgres }: ObservedState): Generator<EventDraft> {
   for (const [id, now] of postgres) {
     if (isSamePostgres(before.postgres.get(id), now)) continue;
     const { role, state, trouble } = now;
     const what = role === "none" ? "" : ` as ${role}`;
     const why = trouble === null ? "" : `: ${trouble}`;
-    yield event("postgres", `PostgreSQL of node ${id} is ${state}${what}${why}`, { id, role, state, trouble });
+    yield event("postgres", `PostgreSQL of ${nameOf(id)} is ${state}${what}${why}`, { id, role, state, trouble });
   }
 }
 
-function* clusterEvents(before: ClusterState, after: ClusterState): Generator<EventDraft> {
-  const phase = phaseEvent(after.phase);
-  if (phase.text !== phaseEvent(before.phase).text) yield phase;
+function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterState): Generator<EventDraft> {
+  const phase = phaseEvent(nameOf, after.phase);
+  if (!isDeepStrictEqual(before.phase, after.phase)) yield phase;
   const [former, primary] = [openPrimary(before), openPrimary(after)];
   if (former.id !== primary.id || former.epoch !== primary.epoch) {
     const { id, epoch } = primary;
     const timeline = id === 0 ? 0 : newestGrant(after)?.timeline ?? 0;
-    yield event("primary", id === 0 ? "No primary is open" : `Node ${id} is the primary, in epoch ${epoch}`, {
+    yield event("primary", id === 0 ? "No primary is open" : `${nameOf(id)} is the primary, in epoch ${epoch}`, {
       id,
       epoch,
       timeline,
@@ -236,7 +242,7 @@ function* clusterEvents(before: ClusterState, after: ClusterState): Generator<Ev
   for (const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs } of after.history) {
     const wasOpen = before.history.some((one) => one.epoch === epoch && one.openedAtMs !== null);
     if (openedAtMs === null || wasOpen) continue;
-    const whom = from === 0 ? `node ${to}` : `node ${to} after node ${from}`;
+    const whom = from === 0 ? nameOf(to) : `${nameOf(to)} after ${nameOf(from)}`;
     yield event("failover", `The ${kind} to epoch ${epoch} is complete: ${whom}`, {
       epoch,
       kind,
@@ -255,7 +261,7 @@ function* clusterEvents(before: ClusterState, after: ClusterState): Generator<Ev
   if (before.mode !== mode) yield event("mode", `The synchronous mode is ${mode}`, { mode });
 
   for (const id of new Set([...before.members.keys(), ...after.members.keys()])) {
-    yield* dataMemberEvents(id, before.members.get(id), after.members.get(id));
+    yield* dataMemberEvents(nameOf, id, before.members.get(id), after.members.get(id));
   }
 
   const [was, is] = [before.configs.at(-1), after.configs.at(-1)];
@@ -273,7 +279,7 @@ function* clusterEvents(before: ClusterState, after: ClusterState): Generator<Ev
   });
 }
 
-function phaseEvent(phase: ClusterPhase): EventDraft {
+function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
   const epoch = "epoch" in phase ? phase.epoch : 0;
   const say = (text: string, more = {}): EventDraft => event("phase", text, { phase: phase.kind, epoch, ...more });
   switch (phase.kind) {
@@ -281,7 +287,7 @@ function phaseEvent(phase: ClusterPhase): EventDraft {
       return say("There is no database yet");
     case "founding": {
       const { founder, attempt } = phase;
-      return say(`Node ${founder} makes the database, attempt ${attempt}`, { founder, attempt });
+      return say(`${nameOf(founder)} makes the database, attempt ${attempt}`, { founder, attempt });
     }
     case "sealing": {
       const { attempt: { kind }, catchUp } = phase;
@@ -294,7 +300,7 @@ function phaseEvent(phase: ClusterPhase): EventDraft {
         : kind === "forced"
         ? "for a forced failover"
         : "because the primary is lost";
-      const waits = catchUp ? `; node ${catchUp.target.id} catches up from node ${catchUp.source.id}` : "";
+      const waits = catchUp ? `; ${nameOf(catchUp.target.id)} catches up from ${nameOf(catchUp.source.id)}` : "";
       return say(`Every member seals for epoch ${epoch}, ${how}${waits}`, { attempt: kind });
     }
     case "granted":
@@ -316,9 +322,10 @@ function openPrimary(state: ClusterState): { id: number; epoch: number } {
   return { id: currentPrimary(state)?.id ?? 0, epoch: phase.epoch };
 }
 
-function* dataMemberEvents(id: number, was?: DataMember, is?: DataMember): Generator<EventDraft> {
+function* dataMemberEvents(nameOf: NameOf, id: number, was?: DataMember, is?: DataMember): Generator<EventDraft> {
   if (was === is) return;
-  const say = (change: string, text: string): EventDraft => event("data_member", `Node ${id} ${text}`, { id, change });
+  const say = (change: string, text: string): EventDraft =>
+    event("data_member", `${nameOf(id)} ${text}`, { id, change });
   if (!is) return yield say("gone", "is no member any more");
   if (!was) yield say("there", "is a member with PostgreSQL");
   const { away, maintenance, order } = is;
@@ -330,14 +337,14 @@ function* dataMemberEvents(id: number, was?: DataMember, is?: DataMember): Gener
   if (!was?.leaving && is.leaving) yield say("leaving", "is about to leave");
   const tags = tagsToJson(is.tags);
   if (was && JSON.stringify(tagsToJson(was.tags)) !== JSON.stringify(tags)) {
-    yield event("tags", `The tags of node ${id} changed`, { id, tags });
+    yield event("tags", `The tags of ${nameOf(id)} changed`, { id, tags });
   }
   if ((was?.maintenance ?? false) !== maintenance) {
-    yield event("maintenance", `Node ${id} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
+    yield event("maintenance", `${nameOf(id)} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
   }
   if (!order || was?.order === order) return;
   const { number, kind, state, why } = orderToJson(order);
-  yield event("order", `The ${kind} of node ${id} is ${state}${why && `: ${why}`}`, {
+  yield event("order", `The ${kind} of ${nameOf(id)} is ${state}${why && `: ${why}`}`, {
     id,
     number,
     order: kind,

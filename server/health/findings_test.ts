@@ -90,7 +90,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     "a failed server",
     { member: { state: "failed", trouble: "It can't start" } },
     "Writable, but the server of n2 has failed.",
-    /can't start \$ pgraft ctl logs 2 --postgresql/,
+    /can't start \$ pgraft ctl logs n2 --postgresql/,
   ],
   [
     "commits without a standby",
@@ -131,7 +131,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
       },
     },
     "Writable, but statements on n1 are blocked by a lock.",
-    /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl session terminate 1 77/,
+    /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl session terminate n1 77/,
   ],
   [
     "a slot that holds the log",
@@ -174,7 +174,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   [
     "a primary that the configuration makes read-only",
     { server: { readOnlyFile: "/data/pgraft.conf" } },
-    "Reads work on node 1, but writes are refused.",
+    "Reads work on n1, but writes are refused.",
     / \$ pgraft ctl config set default_transaction_read_only=off$/,
   ],
   [
@@ -205,10 +205,10 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     "a server that an operator has stopped",
     { each: { 2: { state: "stopped", trouble: "Stopped", maintenance: true, isKeptStopped: true } } },
     "Writable, but an operator has stopped the server of n2.",
-    /Consequences: maintenance is on for n2 \$ pgraft ctl nodes start 2$/,
+    /Consequences: maintenance is on for n2 \$ pgraft ctl nodes start n2$/,
   ],
   ["a pause", { cluster: { paused: true } }, "Writable, but failover is paused.", /pgraft ctl resume/],
-  ["maintenance", { member: { maintenance: true } }, CALM, /pgraft ctl nodes maintenance 2 off/],
+  ["maintenance", { member: { maintenance: true } }, CALM, /pgraft ctl nodes maintenance n2 off/],
   [
     "a running job",
     { jobs: [sampleOf(JOB_RESPONSE, { kind: "restart", state: "running", text: "Node 2 restarts" })] },

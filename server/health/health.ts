@@ -62,7 +62,7 @@ export class Health {
   /** The cluster with its findings, from the current state and the last vitals. It needs no leader, and asks nobody. */
   cluster(): ClusterJson {
     const view = clusterToJson(this.ha);
-    return this.node.named(withFindings(view, this.#findings.of(this.#facts(view, this.monitor.vitals))));
+    return withFindings(view, this.#findings.of(this.#facts(view, this.monitor.vitals)));
   }
 
   /**
@@ -81,12 +81,12 @@ export class Health {
     const measured = new Map<number, Partial<Examination>>();
     for (const { member_id, answer } of answers) measured.set(member_id, answer);
     for (const { member_id, why } of missing) measured.set(member_id, { failure: why });
-    return this.node.named(this.#findings.byCheck({
+    return this.#findings.byCheck({
       ...this.#facts(clusterToJson(this.ha), measured),
       isDoctor: true,
       hba: newestConfig(this.ha.state())?.hba,
       risks,
-    }));
+    });
   }
 
   /** Measures the cluster until the node stops, also while nobody asks: the charts and the findings' times need it. */
@@ -163,6 +163,7 @@ export class Health {
         );
       }),
       nowMs: Date.now(),
+      nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
       history: ha.state().history,
       candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
       upgrade: activeUpgrade(ha.state()),

@@ -87,7 +87,7 @@ function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
     })),
     dsn: dsnOf(node),
     origins: node.memberOrigins(),
-    change: change ? health.node.named(historyRecordToJson(change)) : null,
+    change: change ? historyRecordToJson(change) : null,
     sample: monitor.samples.at(-1) ?? null,
   };
 }

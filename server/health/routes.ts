@@ -263,5 +263,5 @@ export function serviceStatus({ node, reports }: Ha): string {
   const postgres = node.kind === "witness"
     ? "Witness"
     : postgresNotReadyReason(report ?? "not started") ?? (report?.primary ? "Primary, open" : "Standby, streaming");
-  return notReadyReason(node) ?? `${postgres}; the Raft leader is node ${node.raft.leadership().leaderId}`;
+  return notReadyReason(node) ?? `${postgres}; the Raft leader is ${node.nameOf(node.raft.leadership().leaderId)}`;
 }

@@ -8,7 +8,7 @@
  *
  * @module
  */
-import { commandWord, quoteIdentifier } from "../../base/mod.ts";
+import { commandWord, type NameOf, nodeArgument, quoteIdentifier } from "../../base/mod.ts";
 import type { BackupProblem } from "../../pg/archive/mod.ts";
 import type { HistoryRecord, NamedHbaRule, Upgrade } from "../../pg/cluster/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
@@ -70,6 +70,8 @@ export function commandsFor(
 export interface Facts extends ClusterView {
   readonly members: readonly MemberFacts[];
   readonly nowMs: number;
+  /** It also knows the members that were removed. */
+  readonly nameOf: NameOf;
   /** The changes of primary, oldest first. */
   readonly history: readonly HistoryRecord[];
   /** How many standbys may be promoted; null with fewer than two data members. */
@@ -160,11 +162,6 @@ export function memberOf({ members }: Facts, id?: number | null): MemberFacts | 
   return members.find((one) => one.id === id);
 }
 
-/** A removed member's ID becomes its name later. */
-export function nameOf(facts: Facts, id: number): string {
-  return memberOf(facts, id)?.name ?? `node ${id}`;
-}
-
 export function isServing({ state }: MemberJson): boolean {
   return state === "running" || state === "streaming";
 }
@@ -175,8 +172,8 @@ export function bytesBehind(member: MemberJson): number | null {
   return state === "streaming" && unsent !== null ? unsent + (unplayed ?? 0) : null;
 }
 
-export function serverLog(id: number): string {
-  return `pgraft ctl logs ${id} --postgresql`;
+export function serverLog({ id, name }: MemberFacts): string {
+  return `pgraft ctl logs ${nodeArgument(id, name)} --postgresql`;
 }
 
 /** The superuser may have no password. It can always log in over the socket, which the next two functions use. */
@@ -184,8 +181,8 @@ export function asSuperuser({ name }: MemberFacts): string {
   return `on ${name}, as root or as the node's OS user`;
 }
 
-export function queryOn({ id }: MemberFacts): string {
-  return `pgraft ctl query -m ${id}`;
+export function queryOn({ id, name }: MemberFacts): string {
+  return `pgraft ctl query -m ${nodeArgument(id, name)}`;
 }
 
 export function clientOptions({ socketDir, port, superuser = "USER" }: MemberFacts): string {

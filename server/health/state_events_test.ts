@@ -82,11 +82,11 @@ const CASES: readonly Case[] = [
     to: raft({ leaderId: 0, term: 4 }),
     want: [],
   },
-  { name: "the same leader in a later term", to: raft({ term: 5 }), want: ["leader: Node 1 leads in term 5"] },
+  { name: "the same leader in a later term", to: raft({ term: 5 }), want: ["leader: node 1 leads in term 5"] },
   {
     name: "this node's election",
     to: raft({ role: "leader", leaderId: 2, term: 4 }),
-    want: ["leader: Node 2 leads in term 4", "raft_role: This node is the leader, in term 4"],
+    want: ["leader: node 2 leads in term 4", "raft_role: This node is the leader, in term 4"],
   },
   {
     name: "members that come, go and move",
@@ -129,9 +129,9 @@ const CASES: readonly Case[] = [
     }),
     want: [
       "phase: The primary of epoch 4 is open for clients",
-      "primary: Node 2 is the primary, in epoch 4",
+      "primary: node 2 is the primary, in epoch 4",
       "failover: The failover to epoch 4 is complete: node 2 after node 1",
-      "data_member: Node 2 is a member with PostgreSQL",
+      "data_member: node 2 is a member with PostgreSQL",
     ],
   },
   {
@@ -156,9 +156,9 @@ const CASES: readonly Case[] = [
       },
     })),
     want: [
-      "data_member: Node 2 was stopped and left its PostgreSQL running",
+      "data_member: node 2 was stopped and left its PostgreSQL running",
       "tags: The tags of node 2 changed",
-      "maintenance: Node 2 is under maintenance",
+      "maintenance: node 2 is under maintenance",
       "order: The restart of node 2 is refused: It is the primary",
     ],
   },
@@ -195,7 +195,7 @@ const CASES: readonly Case[] = [
 
 for (const { name, from = {}, to, want } of CASES) {
   Deno.test(`eventsBetween() tells of ${name}`, () => {
-    const events = eventsBetween({ ...BEFORE, ...from }, { ...BEFORE, ...to });
+    const events = eventsBetween({ ...BEFORE, ...from }, { ...BEFORE, ...to }, (id) => `node ${id}`);
     assertEquals(events.map(({ kind, text }) => `${kind}: ${text}`), want);
     assertEquals(JSON.stringify(events).includes("secret"), false);
   });

@@ -1,4 +1,4 @@
-import { commandWord, formatRoundedBytes } from "../../base/mod.ts";
+import { commandWord, formatRoundedBytes, nodeArgument } from "../../base/mod.ts";
 import { ANALYSIS_ADVICE, slotName } from "../../pg/cluster/mod.ts";
 import { isFixedAtStart, ownedReason } from "../../pg/instance/mod.ts";
 import { REMOVED_SERVICE } from "../ha/responses.ts";
@@ -23,7 +23,6 @@ import {
   MB,
   type MemberFacts,
   memberOf,
-  nameOf,
   notice,
   problem,
   queryOn,
@@ -163,7 +162,7 @@ export const STATUS_RULES: readonly Rule[] = [{
           "disk",
           title,
           `${text}. Enlarge the disk. Or, if the primary's data fits on it, delete this copy and clone it anew`,
-          `pgraft ctl nodes reinit ${id} --discard`,
+          `pgraft ctl nodes reinit ${nodeArgument(id, name)} --discard`,
         );
       } else if (isFull || freeBytes < LOW_DISK_SHARE * sizeBytes) {
         told.add(free);
@@ -213,7 +212,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         "archive_command",
         "archive_command fails",
         "Its archive lacks the newest commits. Archiving fails, so WAL piles up",
-        serverLog(id),
+        serverLog(member),
       );
     }
   },
@@ -273,7 +272,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       "cpu",
       `${name} is short of processor time`,
       `Its processes wait up to ${cpuWaitMs} ms for a processor. ${remedy}, or find the statements that keep it busy`,
-      `pgraft ctl session list ${id}`,
+      `pgraft ctl session list ${nodeArgument(id, name)}`,
     );
   },
 }, {
@@ -364,7 +363,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         "server",
         `an operator has stopped the server of ${name}`,
         "It counts as lost until you start it",
-        `pgraft ctl nodes start ${id}`,
+        `pgraft ctl nodes start ${nodeArgument(id, name)}`,
       );
     } else if (trouble || !isServing(member) || kind === "data" && role !== "primary" && state !== "streaming") {
       const isComingUp = trouble
@@ -379,7 +378,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         isComingUp
           ? `${trouble ? `${trouble}. ` : ""}That is normal for a while after a join, a start or a failover. ${NO_COPY}`
           : trouble ?? NO_COPY,
-        serverLog(id),
+        serverLog(member),
         [...whyNotServing(member, facts), ...member.trouble_code === "unanswered" ? [["cpu", id] as const] : []],
       );
     } else if (failure || lacksMeasurement(member, facts)) {
@@ -390,7 +389,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         `It can't be measured, so a full disk or a lock there may not be shown. ${
           failure ?? "No whole measurement has arrived yet"
         }`,
-        `pgraft ctl session list ${id}`,
+        `pgraft ctl session list ${nodeArgument(id, name)}`,
         [["disk_unknown", id], ["cpu", id], ...fullDiskOf(member), ...id === facts.primary?.id ? WRITES_STOP : []],
       );
     }
@@ -411,7 +410,9 @@ export const STATUS_RULES: readonly Rule[] = [{
       yield warning(
         "alter_system_disabled",
         `PostgreSQL on ${name} could not use a value of ALTER SYSTEM`,
-        `So pgraft has made the line of ${parameter} a comment in postgresql.auto.conf; pgraft ctl logs ${id} says why. Set a right value with pgraft ctl config set. To remove the comment, run this ${
+        `So pgraft has made the line of ${parameter} a comment in postgresql.auto.conf; pgraft ctl logs ${
+          nodeArgument(id, name)
+        } says why. Set a right value with pgraft ctl config set. To remove the comment, run this ${
           asSuperuser(member)
         }`,
         `${queryOn(member)} "alter system reset ${parameter}"`,
@@ -431,7 +432,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         "role_hook",
         `the role hook of ${name} has failed`,
         `on_role_change for ${hook.role} ${hook.trouble}`,
-        `pgraft ctl logs ${id}`,
+        `pgraft ctl logs ${nodeArgument(id, name)}`,
       );
     }
     if (member.leaving) {
@@ -439,7 +440,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         "leaving",
         `${name} is being removed`,
         "It leaves the sync rule, and then gets no more WAL. If the command was interrupted, run it again",
-        `pgraft ctl nodes remove ${id}`,
+        `pgraft ctl nodes remove ${nodeArgument(id, name)}`,
       );
     }
     if (maintenance) {
@@ -447,7 +448,9 @@ export const STATUS_RULES: readonly Rule[] = [{
         "maintenance",
         `maintenance is on for ${name}`,
         "It gets no clients, and is never promoted",
-        isKeptStopped ? `pgraft ctl nodes start ${id}` : `pgraft ctl nodes maintenance ${id} off`,
+        isKeptStopped
+          ? `pgraft ctl nodes start ${nodeArgument(id, name)}`
+          : `pgraft ctl nodes maintenance ${nodeArgument(id, name)} off`,
         isKeptStopped ? [["server", id]] : [],
       );
     }
@@ -479,7 +482,9 @@ export const STATUS_RULES: readonly Rule[] = [{
         "locks",
         `statements on ${name} are blocked by a lock`,
         `${waits}${database ? ` in the database ${database}` : ""}. ${who}`,
-        holder ? `pgraft ctl session terminate ${id} ${holder}` : `pgraft ctl session list ${id}`,
+        holder
+          ? `pgraft ctl session terminate ${nodeArgument(id, name)} ${holder}`
+          : `pgraft ctl session list ${nodeArgument(id, name)}`,
       ),
       since_ms: nowMs - longestMs,
     };
@@ -503,7 +508,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       code,
       `the standby ${name} lags`,
       `It is ${formatRoundedBytes(bytes)}${time} behind, so reads there give old data. ${cause}`,
-      `pgraft ctl session list ${id}`,
+      `pgraft ctl session list ${nodeArgument(id, name)}`,
       [
         ...outageOf(member),
         ...code === "lag" && source?.role === "standby" ? [...outageOf(source), ["lag", source.id] as const] : [],
@@ -516,7 +521,7 @@ export const STATUS_RULES: readonly Rule[] = [{
     const { backupProblems, backupJob, primary } = facts;
     for (const { severity, code, title, text } of backupProblems) {
       const meanwhile = code === "backup_upload" && primary
-        ? `. ${nameOf(facts, primary.id)} uploads it, and the members keep it on their disks meanwhile`
+        ? `. ${facts.nameOf(primary.id)} uploads it, and the members keep it on their disks meanwhile`
         : "";
       const command = code === "backup_target" ? "pgraft ctl backup setup TARGET" : BACKUP_LIST;
       yield drafter(severity)(code, title, text + meanwhile, command, code === "backup_behind" ? WRITES_STOP : []);
@@ -548,7 +553,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         "pgraft ctl join-token",
       );
     }
-    const [before, after] = [nameOf(facts, from), nameOf(facts, to)];
+    const [before, after] = [facts.nameOf(from), facts.nameOf(to)];
     const back = memberOf(facts, from)?.state === "streaming" ? ` By now ${before} is back as a standby.` : "";
     // Nobody has measured how long writes had stopped before an operator forced it.
     const pause = gapMs === null || kind === "forced"

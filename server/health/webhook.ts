@@ -36,7 +36,7 @@ const LOG = logger("webhook");
 
 function messageWith(node: LocalNode, news: News, atMs = Date.now()): WebhookMessage {
   const timestamp = new Date(atMs).toISOString();
-  return { id: `msg_${crypto.randomUUID()}`, timestamp, cluster: node.clusterName, ...node.named(news) };
+  return { id: `msg_${crypto.randomUUID()}`, timestamp, cluster: node.clusterName, ...news };
 }
 
 /** A message is stored before it is sent, and removed after. So it arrives at least once, always with the same ID. */

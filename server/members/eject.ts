@@ -37,10 +37,11 @@ import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { isNodeRunning } from "../platform/os/data_directory.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import { readEjectionStage, writeEjectionStage } from "./ejected.ts";
 import { lockLocalNode } from "./local_commands.ts";
 import { REMOVAL_FILE } from "./membership.ts";
-import { APPLY_TIMEOUT_MS, namesIn, openGroup } from "./recovery.ts";
+import { APPLY_TIMEOUT_MS, openGroup } from "./recovery.ts";
 import { REACH_TIMEOUT_MS } from "./site_recovery.ts";
 
 const ONLY_ONE = "All other nodes must stay off for good, and only one copy may be ejected: " +

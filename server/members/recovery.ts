@@ -9,7 +9,6 @@ import {
   pollUntil,
   probePort,
   systemClock,
-  withNodeNames,
 } from "../../base/mod.ts";
 import { STILL_MS } from "../../pg/archive/mod.ts";
 import {
@@ -29,7 +28,6 @@ import {
   type Survivor,
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
-import { nameNodes } from "../../pg/policy/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/log/mod.ts";
 import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../raft/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
@@ -37,7 +35,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/data_directory.ts";
 import { openKeyRing } from "../platform/peers/member_keys.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
-import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
+import { CLUSTER_SECRET, namesIn } from "../platform/state/parts.ts";
 import { type Proposer, proposerOf } from "../platform/state/propose.ts";
 import { refuseEjectedNode } from "./ejected.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
@@ -154,7 +152,6 @@ export async function openQuorumRecovery(
   const leftMs = ARCHIVING.ageMs - ARCHIVING.stillMs - ageMs;
   const { survey, isArchiving } = first.isArchiving || leftMs <= 0 ? first : await check(leftMs);
   const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
-  const nameOf = namesIn(machine);
   const kept = held.move();
   return {
     wasRunning,
@@ -162,8 +159,8 @@ export async function openQuorumRecovery(
       ...describeRecovery(survey),
       ...survey.archive ? [NEW_BRANCH] : [],
       ...isArchiving ? ["The other site has an open primary, which would be closed for good"] : [],
-    ].map((line) => withNodeNames(line, nameOf)),
-    lost: new Map(lostMemberIds(survey).map((id) => [id, nameOf(id) ?? `node${id}`])),
+    ],
+    lost: new Map(lostMemberIds(survey).map((id) => [id, survey.nameOf(id)])),
     isLost: (named) => namesAllLostMembers(survey, named),
     commit: async (note) => {
       // A member may have come back while the operator was answering, or have archived more.
@@ -232,19 +229,15 @@ async function refuseRemoved({ node }: NodeConfig, notice?: string | null): Prom
   );
 }
 
-export function namesIn(machine: NodeMachine): NameOf {
-  return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
-}
-
 /** Suspending a node could take the majority away, so a running node is first asked whether others are left. */
 async function refuseBeforeSuspending(config: NodeConfig, isForSite: boolean): Promise<void> {
   const cluster = await queryLocalCluster(config);
   if (cluster === null) return;
-  const refusal = (why: string): Error =>
-    new Error(withNodeNames(why, (id) => cluster.members.find((one) => one.id === id)?.name));
+  const nameOf: NameOf = (id) => cluster.members.find((one) => one.id === id)?.name ?? `node ${id}`;
   if (cluster.leader_id !== 0) {
-    throw refusal(
-      `The cluster has a majority: node ${cluster.leader_id} is its leader. If that was lost only seconds ago, try again`,
+    const leader = nameOf(cluster.leader_id);
+    throw new Error(
+      `The cluster has a majority: ${leader} is its leader. If that was lost only seconds ago, try again`,
     );
   }
   if (isForSite) return;
@@ -253,7 +246,7 @@ async function refuseBeforeSuspending(config: NodeConfig, isForSite: boolean): P
     address,
   }));
   const answering = await answeringOf(others);
-  if (answering.length > 0) throw refusal(describeAnsweringMembers(answering));
+  if (answering.length > 0) throw new Error(describeAnsweringMembers(nameOf, answering));
 }
 
 export async function openGroup(
@@ -293,16 +286,17 @@ async function checkRecoverable(
     members,
     answering: (await answeringOf(others)).map((member) => member.id),
     state: machine.get(CLUSTER),
+    nameOf: namesIn(machine),
     ...site && { site },
   };
   const why = whyNotRecover(survey);
-  if (why !== null) throw new Error(withNodeNames(why, namesIn(machine)));
+  if (why !== null) throw new Error(why);
   const found = await surveyArchive(config, machine);
   const { reach } = found;
   if (reach === null) return { ...found, survey };
   const survivors = site ? survivorsOf(survey.state, site) : await readLocalCopy(config, survey.state);
   const archive = findInArchive(survey.state, reach, survivors, { target: successorOf(survey), skipArchive });
-  if (typeof archive === "string") throw new Error(withNodeNames(archive, namesIn(machine)));
+  if (typeof archive === "string") throw new Error(archive);
   return { ...found, survey: { ...survey, archive } };
 }
 
@@ -348,6 +342,7 @@ export interface RecoverySurvey {
   readonly answering: readonly NodeId[];
   /** The state that the survivor has. */
   readonly state: ClusterState;
+  readonly nameOf: NameOf;
   /** Absent if the survivor knows of no archive. */
   readonly archive?: ArchiveFinding;
   /** Present if the survivor's site goes on with it. */
@@ -377,12 +372,12 @@ function successorOf({ id, state, site, archive }: RecoverySurvey): NodeId {
 
 /** Returns why the survivor may not continue alone, with advice; null if only the operator's confirmation is needed. */
 export function whyNotRecover(survey: RecoverySurvey): string | null {
-  const { id, answering, state, site } = survey;
+  const { id, answering, state, site, nameOf } = survey;
   if (site) return whyNotRecoverSite(survey, site);
   const others = lostMemberIds(survey);
-  if (others.length === 0) return `Node ${id} is the only member already, so no majority is missing: start it`;
+  if (others.length === 0) return `${nameOf(id)} is the only member already, so no majority is missing: start it`;
   if (answering.length > 0) {
-    return describeAnsweringMembers(survey.members.filter((member) => answering.includes(member.id)));
+    return describeAnsweringMembers(nameOf, survey.members.filter((member) => answering.includes(member.id)));
   }
   // A cluster without PostgreSQL has only its key-value store and its log.
   if (state.members.size === 0) return null;
@@ -390,9 +385,9 @@ export function whyNotRecover(survey: RecoverySurvey): string | null {
   if (phase.kind === "unformed" || phase.kind === "founding") {
     return "The cluster has no database yet: found it anew, with empty directories";
   }
-  if (copyOf(state, id) === null) return `Node ${id} has no copy of the database: recover a node that has one`;
+  if (copyOf(state, id) === null) return `${nameOf(id)} has no copy of the database: recover a node that has one`;
   if (state.members.get(id)?.leaving) {
-    return `Node ${id} was being removed, so its copy may be old: recover another node`;
+    return `${nameOf(id)} was being removed, so its copy may be old: recover another node`;
   }
   return null;
 }
@@ -405,43 +400,45 @@ export function namesAllLostMembers(survey: RecoverySurvey, named: readonly Node
 
 /** Describes the survivor's data and the possible loss, one sentence per line. */
 export function describeRecovery(survey: RecoverySurvey): string[] {
-  const { id, members, state, archive, site } = survey;
+  const { id, members, state, archive, site, nameOf } = survey;
   if (site) return describeSiteRecovery(survey, site);
-  const lost = nameNodes(lostMemberIds(survey));
+  const lost = lostMemberIds(survey).map(nameOf).join(", ");
   const voters = members.filter(({ role }) => role !== "learner");
   const lostVoters = voters.filter((member) => member.id !== id).length;
-  const lines = [`Node ${id} would go on without ${lost}`];
+  const lines = [`${nameOf(id)} would go on without ${lost}`];
   const copy = copyOf(state, id);
   if (copy !== null) {
     const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
-    lines.push(`It knows epoch ${newestEpoch(state)}; the last primary was node ${primary?.id ?? 0}`);
+    lines.push(`It knows epoch ${newestEpoch(state)}; the last primary was ${nameOf(primary?.id ?? 0)}`);
     const sealed = [{ ...copy, position: { epoch: 0, lsn: 0 } }];
-    const missing = uncoveredRules(state, sealed).map(describeRule);
+    const missing = uncoveredRules(state, sealed).map((rule) => describeRule(state, rule));
     if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
     else if (!archive?.isAhead) lines.push("As far as it knows, it has every commit that was acknowledged");
   }
   if (archive) lines.push(archive.text);
   if (lostVoters > voters.length / 2) {
     const unless = archive?.replay ? " and did not archive" : "";
-    lines.push(`Any writes that ${lost} committed without node ${id}${unless} will be discarded`);
+    lines.push(`Any writes that ${lost} committed without ${nameOf(id)}${unless} will be discarded`);
   }
   return lines;
 }
 
 function describeSiteRecovery(survey: RecoverySurvey, site: SiteSurvey): string[] {
-  const { state, archive } = survey;
+  const { state, archive, nameOf } = survey;
   const lost = lostMemberIds(survey);
   const running = lost.filter((id) => site.standings.get(id) && copyOf(state, id));
   return [
-    `Site ${site.name} would go on with ${nameNodes(site.kept)}, and without ${nameNodes(lost)}`,
-    ...survivorsOf(state, site).map(({ id, position }) => `Node ${id} is at ${formatPosition(position)}`),
+    `Site ${site.name} would go on with ${site.kept.map(nameOf).join(", ")}, and without ${
+      lost.map(nameOf).join(", ")
+    }`,
+    ...survivorsOf(state, site).map(({ id, position }) => `${nameOf(id)} is at ${formatPosition(position)}`),
     ...state.flushed ? [`Commits were acknowledged at least up to ${formatPosition(state.flushed)}`] : [],
     archive?.text ?? "There is no archive",
-    `Node ${successorOf(survey)} would become the primary`,
+    `${nameOf(successorOf(survey))} would become the primary`,
     `Commits that had not reached site ${site.name}${
       archive?.replay ? " or the archive" : ""
     } will be missing, although they were acknowledged`,
-    ...running.map((id) => `Node ${id} still answers and may have them, but its copy is not used`),
+    ...running.map((id) => `${nameOf(id)} still answers and may have them, but its copy is not used`),
   ];
 }
 
@@ -450,7 +447,7 @@ function describeSiteRecovery(survey: RecoverySurvey, site: SiteSurvey): string[
  * no lost member (R31). {@linkcode whyNotRecover} must have accepted the survey.
  */
 export function recoveryCommands(survey: RecoverySurvey, atMs: number): ClusterCommand[] {
-  const { state, archive, site } = survey;
+  const { state, archive, site, nameOf } = survey;
   const id = successorOf(survey);
   const { phase, members } = state;
   const own = members.get(id);
@@ -465,7 +462,7 @@ export function recoveryCommands(survey: RecoverySurvey, atMs: number): ClusterC
         expected: { kind: phase.kind, epoch: phase.epoch },
         attempt: { kind: "forced", target: id, ...archive && { archive }, ...site && { awaitsTarget: true } },
         reason: "forced",
-        detail: `The majority was lost, and ${site ? `site ${site.name}` : `node ${id}`} goes on without it`,
+        detail: `The majority was lost, and ${site ? `site ${site.name}` : nameOf(id)} goes on without it`,
         lostAtMs: atMs,
         atMs,
       },
@@ -481,8 +478,8 @@ export function recoveryCommands(survey: RecoverySurvey, atMs: number): ClusterC
 }
 
 /** Says why a recovery is refused while other members answer. */
-function describeAnsweringMembers(members: readonly Pick<Member, "id" | "address">[]): string {
-  const places = members.map(({ id, address }) => `node ${id} at ${address}`);
+function describeAnsweringMembers(nameOf: NameOf, members: readonly Pick<Member, "id" | "address">[]): string {
+  const places = members.map(({ id, address }) => `${nameOf(id)} at ${address}`);
   return `Something still answers for ${places.join(" and ")}. ` +
     "Where a majority can be brought back, do that: nothing is lost then. " +
     "If they are in a second site with this node, add --site. " +

@@ -48,7 +48,7 @@ const OPEN = stateIn({ kind: "open", epoch: 1, handover: null });
 
 function survey(change: Partial<RecoverySurvey> = {}): RecoverySurvey {
   const members = [1, 2, 3].map((id) => ({ id, address: `n${id}:7400`, role: "voter" as const }));
-  return { id: 2, members, answering: [], state: OPEN, ...change };
+  return { id: 2, members, answering: [], state: OPEN, nameOf: (id) => `node ${id}`, ...change };
 }
 
 function withOwn(change: Partial<typeof NEW_MEMBER>): ClusterState {
@@ -87,8 +87,8 @@ Deno.test("all others must be named, and nobody else", () => {
 
 Deno.test("the possible loss is described before anything is done", () => {
   const standby = describeRecovery(survey()).join("\n");
-  assertMatch(standby, /may be missing here: node 1 needs 1 of nodes 2, 3/);
-  assertMatch(standby, /writes that nodes 1, 3 committed without node/);
+  assertMatch(standby, /may be missing here: node 1 needs 1 of node 2, node 3/);
+  assertMatch(standby, /writes that node 1, node 3 committed without node/);
   const primary = describeRecovery(survey({ id: 1 })).join("\n");
   assertMatch(primary, /it has every commit/);
 });
@@ -147,7 +147,7 @@ Deno.test("a site is recovered only by one member, and only if the other site ca
     [siteSurvey({ 3: { lastTerm: 3, lastIndex: 40 } }), /on node 3/],
     [siteSurvey({ 2: { walEnd: null } }), /on node 3/],
     [siteSurvey({ 3: { isLeader: true } }), /node 3 is its leader/],
-    [siteSurvey({ 1: { isOpenPrimary: true } }), /Node 1 may be an open primary/],
+    [siteSurvey({ 1: { isOpenPrimary: true } }), /node 1 may be an open primary/],
     [siteSurvey({ 4: {}, 5: {} }), /majority of the voters/],
     [siteSurvey({}, { serving: [1] }), /listens for node 1/],
     [{ ...siteSurvey({}), answering: [4] }, /listens for node 4/],

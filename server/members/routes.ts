@@ -9,7 +9,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { CLUSTER_SECRET, isBlocked, MEMBER_TABLE } from "../platform/state/parts.ts";
+import { CLUSTER_SECRET, isBlocked, MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
 import { limitObjection } from "./authority.ts";
 import {
   type Admission,
@@ -206,11 +206,11 @@ async function findReplaced(
   if (objection !== null) refuse(objection);
   if (!member) return { id, incarnation: null };
   if (node.isReachable(member)) {
-    refuse(`Node ${id} is running at ${member.address}: stop it first, or leave --replace out`);
+    refuse(`${node.nameOf(id)} is running at ${member.address}: stop it first, or leave --replace out`);
   }
   // A member that has never registered has no known kind.
   if (kind !== replacesAs && node.state(MEMBER_TABLE).has(id)) {
-    refuse(`Node ${id} is a ${kind} node, so its replacement needs --postgresql-managed ${kind === "data"}`);
+    refuse(`${node.nameOf(id)} is a ${kind} node, so its replacement needs --postgresql-managed ${kind === "data"}`);
   }
   return { id, incarnation: member.incarnation };
 }
@@ -225,7 +225,9 @@ function refuseNewcomer(
   const others = raft.status().members.filter((one) => one.id !== replacedId);
   const twin = others.find((one) => one.address === request.raftAddress);
   const objection = twin
-    ? `Node ${twin.id} has the address ${twin.address} already: give another --address, or --replace with its name`
+    ? `${
+      namesIn(machine)(twin.id)
+    } has the address ${twin.address} already: give another --address, or --replace with its name`
     : newcomerObjection(request, { id, table: machine.get(MEMBER_TABLE), others }) ??
       limitObjection(authority, [...address ? [address.host] : [], ...request.tlsNames ?? []]);
   if (objection !== null) throw new Problem("conflict", objection);
@@ -266,7 +268,10 @@ async function useToken(
     case "admitted":
       return result.nodeId;
     case "used":
-      throw new Problem("forbidden", `The join token was already used, for node ${result.nodeId}: ${NEW_TOKEN}`);
+      throw new Problem(
+        "forbidden",
+        `The join token was already used, for ${members.node.nameOf(result.nodeId)}: ${NEW_TOKEN}`,
+      );
     case "full":
       throw new Problem(
         "conflict",

@@ -1,9 +1,8 @@
 import { join } from "node:path";
-import { pollUntil, probePort, Scope, systemClock } from "../../base/mod.ts";
+import { type NameOf, pollUntil, probePort, Scope, systemClock } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import { type ClusterState, copyOf, type Position, positionOf, siteOf, type Survivor } from "../../pg/cluster/mod.ts";
 import { readControl, WalReader } from "../../pg/instance/mod.ts";
-import { nameNodes } from "../../pg/policy/mod.ts";
 import type { Index, Member, NodeId, SingleMemberCluster, Term } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
@@ -143,19 +142,20 @@ interface Group {
   readonly members: readonly Pick<Member, "id" | "role">[];
   readonly answering: readonly NodeId[];
   readonly state: ClusterState;
+  readonly nameOf: NameOf;
 }
 
 /** Returns why this member may not recover the site, with advice; null if it may. */
 export function whyNotRecoverSite(group: Group, site: SiteSurvey): string | null {
-  const { id, members, state } = group;
+  const { id, members, state, nameOf } = group;
   const { name, inside, kept, standings } = site;
-  if (!kept.includes(id)) return `Node ${id} is no survivor in site ${name}: run the command on one that is`;
+  if (!kept.includes(id)) return `${nameOf(id)} is no survivor in site ${name}: run the command on one that is`;
   if (inside.length === members.length) return `All members are in site ${name} already: start them`;
   const alive = whyNotLost(group, site);
   if (alive !== null) return alive;
   const silent = kept.filter((one) => !standings.has(one));
   if (silent.length > 0) {
-    return `No answer from ${nameNodes(silent)} of site ${name}, which may have the best copy. ` +
+    return `No answer from ${silent.map(nameOf).join(", ")} of site ${name}, which may have the best copy. ` +
       "Start pgraft there. If a node is off for good, add it to --lost";
   }
   if (kept.length <= inside.length / 2) {
@@ -164,28 +164,31 @@ export function whyNotRecoverSite(group: Group, site: SiteSurvey): string | null
   const [first] = [...standings].filter(([one]) => kept.includes(one)).sort(([aId, a], [bId, b]) =>
     b.lastTerm - a.lastTerm || b.lastIndex - a.lastIndex || Number(!a.walEnd) - Number(!b.walEnd) || aId - bId
   ).map(([one]) => one);
-  if (first !== id) return `Run the command on node ${first}: no member of site ${name} has a newer Raft log`;
+  if (first !== id) return `Run the command on ${nameOf(first ?? 0)}: no member of site ${name} has a newer Raft log`;
   return survivorsOf(state, site).length === 0 ? `No member of site ${name} has a copy of the database` : null;
 }
 
-function whyNotLost({ members, answering }: Group, { inside, kept, standings, serving }: SiteSurvey): string | null {
+function whyNotLost(
+  { members, answering, nameOf }: Group,
+  { inside, kept, standings, serving }: SiteSurvey,
+): string | null {
   for (const [id, { isLeader, isOpenPrimary }] of standings) {
-    if (isLeader) return `The cluster has a majority: node ${id} is its leader`;
+    if (isLeader) return `The cluster has a majority: ${nameOf(id)} is its leader`;
     if (kept.includes(id)) continue;
-    if (isOpenPrimary) return `Node ${id} may be an open primary: run pgraft stop --postgres there first`;
-    if (inside.includes(id)) return `Node ${id} answers, so it is not lost: take it out of --lost`;
+    if (isOpenPrimary) return `${nameOf(id)} may be an open primary: run pgraft stop --postgres there first`;
+    if (inside.includes(id)) return `${nameOf(id)} answers, so it is not lost: take it out of --lost`;
     if (members.some((one) => one.id === id && one.role === "learner")) {
-      return `Node ${id} could recover its own site at the same time: stop it first`;
+      return `${nameOf(id)} could recover its own site at the same time: stop it first`;
     }
   }
   const voters = members.filter(({ role }) => role !== "learner").map(({ id }) => id);
   for (const some of [voters, voters.filter((id) => !inside.includes(id))]) {
     const reached = some.filter((id) => (answering.includes(id) || standings.has(id)) && !standings.get(id)?.isRemoved);
     if (reached.length <= some.length / 2) continue;
-    return `A majority of the voters answers (${nameNodes(reached)}): let them go on, and nothing is lost`;
+    return `A majority of the voters answers (${reached.map(nameOf).join(", ")}): let them go on, and nothing is lost`;
   }
   const unclear = [...new Set([...answering, ...serving])].filter((id) => !kept.includes(id) && !standings.has(id));
   if (unclear.length === 0) return null;
-  return `Something listens for ${nameNodes(unclear)}, and may be an open primary: ` +
+  return `Something listens for ${unclear.map(nameOf).join(", ")}, and may be an open primary: ` +
     "run pgraft stop --postgres there first";
 }

@@ -1,14 +1,5 @@
 import { createHash } from "node:crypto";
-import {
-  formatHostPort,
-  messageOf,
-  type NameOf,
-  pause,
-  Scope,
-  systemClock,
-  waitForChange,
-  withNodeNamesIn,
-} from "../../base/mod.ts";
+import { formatHostPort, messageOf, pause, Scope, systemClock, waitForChange } from "../../base/mod.ts";
 import { DEFAULT_SITE, type Place } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,
@@ -35,7 +26,7 @@ import { NodeMetrics, PROPOSAL_OUTCOMES } from "./observe/node_metrics.ts";
 import { Peers } from "./peers/peers.ts";
 import type { PartOperation } from "./state/envelope.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
-import { MEMBER_TABLE, type MemberInfo } from "./state/parts.ts";
+import { MEMBER_TABLE, type MemberInfo, namesIn } from "./state/parts.ts";
 import { Proposer, proposerOf } from "./state/propose.ts";
 
 /** An idle peer pings four times in this time. */
@@ -59,7 +50,6 @@ export interface NodeHost {
   /** Changes the log level. */
   setLevel(level: LogLevel): void;
   /** From now on, the log calls members by these names. */
-  useNames?(nameOf: NameOf): void;
   /** Reads the configuration file again. */
   readonly reloadConfig: () => Promise<ReloadOutcome>;
 }
@@ -171,7 +161,6 @@ export class LocalNode {
       },
     });
     this.internal = proposerOf(this.raft);
-    host.useNames?.(this.knownName);
   }
 
   /** The settings in force. Read a shared one at each use. */
@@ -276,11 +265,11 @@ export class LocalNode {
   }
 
   nameOf(id: NodeId): string {
-    return this.state(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
+    return namesIn(this.machine)(id);
   }
 
   /** A removed member keeps its name, with a mark if its replacement has the same. */
-  readonly knownName: NameOf = (id) => {
+  knownName(id: NodeId): string | undefined {
     const table = this.state(MEMBER_TABLE);
     const name = table.get(id)?.name;
     // A member that has not registered yet is called as in the tables.
@@ -290,11 +279,6 @@ export class LocalNode {
     const isReplaced = this.raftRuns && table.values().some((one) => one.id !== id && one.name === name) &&
       !this.raft.status().members.some((one) => one.id === id);
     return isReplaced ? `${name} (former)` : name;
-  };
-
-  /** Puts the members' names into pgraft's own text, or into the sentences of an answer. */
-  named<T>(json: T): T {
-    return withNodeNamesIn(json, this.knownName);
   }
 
   /** @throws {Problem} Until the node has joined. */

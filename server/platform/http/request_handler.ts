@@ -1,4 +1,4 @@
-import { Deadlines, messageOf, systemClock, withNodeNames } from "../../../base/mod.ts";
+import { Deadlines, messageOf, systemClock } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import type { AuditLog } from "../observe/audit.ts";
 import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
@@ -143,10 +143,7 @@ export class RequestHandler {
       const problem = problemOfCall(problemOf(error, isChange), deadline);
       outcome = problem.code;
       if (outcome === "internal") this.#options.onError(error, requestId);
-      // A refusal of a key or of SQL quotes the user's data.
-      const names = route?.isForKeys || path.startsWith("/v1/sql") ? undefined : this.#options.names?.();
-      const detail = withNodeNames(problem.message, (id) => names?.get(id));
-      response = this.#problemResponse({ ...problem, message: detail }, path, requestId);
+      response = this.#problemResponse(problem, path, requestId);
     } finally {
       if (--this.#active === 0) this.#drained?.resolve();
     }

@@ -1,14 +1,5 @@
 import { configureSync, getConfig, type LogRecord, resetSync } from "@logtape/logtape";
-import {
-  type Clock,
-  endOf,
-  logDestructionTo,
-  messageOf,
-  type NameOf,
-  systemClock,
-  withNodeNames,
-  withTimeout,
-} from "../../../base/mod.ts";
+import { type Clock, endOf, logDestructionTo, messageOf, systemClock, withTimeout } from "../../../base/mod.ts";
 import { logger, type LogLevel, ROOT_CATEGORY } from "./logger.ts";
 import { type LogValue, sanitizeLogFields, sanitizeLogText } from "./redact.ts";
 
@@ -53,7 +44,6 @@ export interface Logging {
   /** The last events, oldest first. */
   recent(): readonly RecentLogEvent[];
   setLevel(level: LogLevel): void;
-  useNames(nameOf: NameOf): void;
   /** Ends logging, and resolves when all lines are written or two seconds have passed. */
   dispose(): Promise<void>;
 }
@@ -78,9 +68,7 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
   logDestructionTo((level, message) => logger("data")[level](message));
   const recent: RecentLogEvent[] = [];
   let sequence = 0;
-  let nameOf: NameOf = () => undefined;
-  const lines = (given: LogRecord): void => {
-    const record = namedRecord(given, nameOf);
+  const lines = (record: LogRecord): void => {
     writer.write(lineOf(node, record));
     recent.push({
       sequence: ++sequence,
@@ -110,23 +98,12 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
   return {
     recent: () => recent,
     setLevel,
-    useNames: (given) => nameOf = given,
     dispose: async () => {
       resetSync();
       await writer.close();
       removeEventListener("unload", flush);
     },
   };
-}
-
-/** Other fields may hold a user's data. */
-function namedRecord(record: LogRecord, nameOf: NameOf): LogRecord {
-  const named = <T>(value: T): T | string => typeof value === "string" ? withNodeNames(value, nameOf) : value;
-  const fields = Object.entries(record.properties).map(([key, value]) => [
-    key,
-    ["reason", "why", "detail"].includes(key) ? named(value) : value,
-  ]);
-  return { ...record, rawMessage: named(record.rawMessage), properties: Object.fromEntries(fields) };
 }
 
 function escapeUnit(unit: string): string {

@@ -50,10 +50,12 @@ export class Question<I, O> {
       if (answer !== null) return answer.value;
       throw new Problem(this.#silenceCode, "It took too long; its disk may be stuck");
     } catch (error) {
-      if (error instanceof Problem || !peer) throw refusalOf(id, error);
+      if (error instanceof Problem || !peer) throw refusalOf(node.nameOf(id), error);
       throw new Problem(
         this.#silenceCode,
-        `Node ${id} does not answer at ${peer.address}: start pgraft there, or check the network (${messageOf(error)})`,
+        `${node.nameOf(id)} does not answer at ${peer.address}: start pgraft there, or check the network (${
+          messageOf(error)
+        })`,
       );
     }
   }
@@ -66,7 +68,7 @@ export class Question<I, O> {
   ): Promise<GatheredAnswers<O>> {
     const results = await Promise.all(members.map(async ({ id, name }) => {
       const member = { member_id: id, member: name };
-      if (isLost(id)) return { ...member, why: `Node ${id} does not answer` };
+      if (isLost(id)) return { ...member, why: `${this.#node.nameOf(id)} does not answer` };
       return await this.ask(id, input).then(
         (answer) => ({ ...member, answer }),
         (error) => ({ ...member, why: messageOf(error) }),
@@ -74,7 +76,7 @@ export class Question<I, O> {
     }));
     return {
       answers: results.filter((one) => "answer" in one),
-      missing: this.#node.named(results.filter((one) => "why" in one)),
+      missing: results.filter((one) => "why" in one),
     };
   }
 }
@@ -107,11 +109,14 @@ export class PeriodicQuestion<O> {
   }
 }
 
-function refusalOf(id: number, error: unknown): Problem {
+function refusalOf(name: string, error: unknown): Problem {
   const code = error instanceof Problem ? error.code : "internal";
   // This refusal is between the two nodes, and says nothing about the operator's rights.
   if (code === "forbidden") {
-    return new Problem("conflict", `Node ${id} does not know this node as a member, and may be starting: try again`);
+    return new Problem(
+      "conflict",
+      `${name} does not know this node as a member, and may be starting: try again`,
+    );
   }
-  return new Problem(code === "internal" ? "conflict" : code, `Node ${id}: ${messageOf(error)}`);
+  return new Problem(code === "internal" ? "conflict" : code, `${name}: ${messageOf(error)}`);
 }

@@ -11,7 +11,7 @@ Deno.test("a signal to a starting member is refused, and one to a silent member 
   for (
     const [call, code, text] of [
       [() => Promise.resolve(refusal("forbidden")), "conflict", "may be starting"],
-      [() => Promise.reject(new Error("timeout")), "outcome_unknown", "Node 2 does not answer at b:7"],
+      [() => Promise.reject(new Error("timeout")), "outcome_unknown", "node2 does not answer at b:7"],
     ] as const
   ) {
     const status = { members: [{ id: 2, address: "b:7" }] } as unknown as RaftStatus;

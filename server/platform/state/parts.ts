@@ -1,7 +1,8 @@
+import { type NameOf } from "../../../base/mod.ts";
 import type { Place } from "../../../pg/cluster/mod.ts";
 import type { NodeId } from "../../../raft/mod.ts";
 import type { RunsAs } from "../http/schemas.ts";
-import { MAP_CODEC, valuePart } from "./machine.ts";
+import { MAP_CODEC, type NodeMachine, valuePart } from "./machine.ts";
 
 const DONE = { kind: "done" };
 
@@ -33,6 +34,11 @@ export const MEMBER_TABLE = valuePart<MemberTable, MemberInfo, typeof DONE>({
   codec: MAP_CODEC,
   apply: (table, info) => ({ state: new Map([...table, [info.id, info]]), result: DONE }),
 });
+
+/** A member that has not registered yet has the default name. A removed one keeps its name. */
+export function namesIn(machine: NodeMachine): NameOf {
+  return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
+}
 
 /** Removals under way, which keep nodes from joining, and the secret that applies again if all of them are refused. */
 interface BlockedSecret {

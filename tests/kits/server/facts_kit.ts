@@ -144,6 +144,7 @@ export function factsWith(change: FactsChange = {}): Facts {
   });
   const own = measuredWith({ ...measured && { measured }, ...server && { server } });
   return {
+    nameOf: (id) => `n${id}`,
     ...view,
     members: view.members.map((one) => ({
       ...withMeasurements(one, one.id === 1 ? own : measuredWith()),

@@ -1,6 +1,7 @@
 import { present } from "../../../base/mod.ts";
 import {
   describeRule,
+  EMPTY_STATE,
   type Epoch,
   type GrantCommand,
   holdsLostWal,
@@ -110,7 +111,7 @@ function* applyGrant(world: World, view: View, grant: GrantCommand): Generator<S
   ) {
     if (!next) continue;
     const rule = present(newestRule(next.cluster), "a rule");
-    const text = `the members are ${view.join(", ")}; grant: ${describeRule(rule)}`;
+    const text = `the members are ${view.join(", ")}; grant: ${describeRule(EMPTY_STATE, rule)}`;
     if (!winner.wal.startsWith(world.acknowledged)) {
       const violation = judgeLoss(next, view, grant.epoch);
       if (violation) yield [text, { ...next, violation }];

@@ -1,6 +1,7 @@
 import { present } from "../../../base/mod.ts";
 import {
   describeRule,
+  EMPTY_STATE,
   hasCopy,
   hasLostOwnWal,
   holdsLostWal,
@@ -100,7 +101,7 @@ function* ruleChanges(world: World, server: Server, primary: Primary): Generator
       required: Math.min(rule.required, primary.loaded.required),
     };
     yield [
-      `new rule: ${describeRule(rule)}`,
+      `new rule: ${describeRule(EMPTY_STATE, rule)}`,
       patch(spend(next, "rules"), server, { primary: { ...primary, rule, loaded } }),
     ];
   }

@@ -1,0 +1,16 @@
+import { nodeArgument } from "../../base/mod.ts";
+import type { ClusterState, MemberId } from "./types.ts";
+
+/** What a sentence calls a data member. */
+export function nameOf({ members }: Pick<ClusterState, "members">, id: MemberId): string {
+  return members.get(id)?.name ?? `node ${id}`;
+}
+
+export function nameNodes(state: Pick<ClusterState, "members">, ids: readonly MemberId[]): string {
+  return ids.map((id) => nameOf(state, id)).join(", ");
+}
+
+/** A data member as the argument of a `ctl` command. */
+export function argumentFor({ members }: ClusterState, id: MemberId): string {
+  return nodeArgument(id, members.get(id)?.name);
+}
