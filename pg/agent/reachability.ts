@@ -1,12 +1,21 @@
 import { delayToNextTick, withDeadline } from "../../base/mod.ts";
-import type { DataMember, MemberId } from "../cluster/mod.ts";
-import type { AgentReport } from "../policy/mod.ts";
+import { currentPrimary, type DataMember, type MemberId } from "../cluster/mod.ts";
+import { type AgentReport, MAX_CONNECTION_AGE_MS } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
 
-const INTERVAL_MS = 5000;
-const TIMEOUT_MS = 4000;
-/** One failure may be a restart. */
-const MIN_FAILURES = 2;
+/** A round must end before the last one's connections are too old to be evidence. */
+const INTERVAL_MS = 2500;
+const TIMEOUT_MS = MAX_CONNECTION_AGE_MS - INTERVAL_MS;
+/** A primary's connections prove nothing that those of two standbys to each other do not. */
+const PRIMARY_INTERVAL_MS = 5000;
+/** A shorter failure may be a restart. */
+const MIN_FAILING_MS = 4000;
+
+/** The outcome of the last try, with its time or that of the first failure in a row. */
+interface Link {
+  readonly state: "connected" | "failing" | "unreachable";
+  readonly sinceMs: number;
+}
 
 /**
  * Checks that this member can connect to the standbys of its site. A standby streams even if its own port is blocked or
@@ -14,22 +23,26 @@ const MIN_FAILURES = 2;
  */
 export class Reachability {
   readonly #ctx: Context;
-  /** Consecutive failures, by member. */
-  #failures = new Map<MemberId, number>();
+  #links = new Map<MemberId, Link>();
 
   constructor(ctx: Context) {
     this.#ctx = ctx;
   }
 
   report(): Partial<AgentReport> {
-    const unreachable = [...this.#failures].flatMap(([id, count]) => count >= MIN_FAILURES ? id : []);
-    return unreachable.length > 0 ? { unreachable } : {};
+    const { connected = [], unreachable } = Object.groupBy(this.#links, ([, { state }]) => state);
+    const { nowMs } = this.#ctx;
+    return {
+      connectedMs: Object.fromEntries(connected.map(([id, { sinceMs }]) => [id, Math.round(nowMs - sinceMs)])),
+      ...unreachable && { unreachable: unreachable.map(([id]) => id) },
+    };
   }
 
   async checkUntilStopped(): Promise<void> {
     const ctx = this.#ctx;
     while (true) {
-      await ctx.pause(delayToNextTick(ctx.nowMs, INTERVAL_MS));
+      const isSpare = currentPrimary(ctx.state)?.id === ctx.options.id && this.#links.size > 1;
+      await ctx.pause(delayToNextTick(ctx.nowMs, isSpare ? PRIMARY_INTERVAL_MS : INTERVAL_MS));
       if (ctx.scope.signal.aborted) return;
       const own = ctx.state.members.get(ctx.options.id);
       // No standby streams during a failover, which is when the finding is needed.
@@ -38,17 +51,19 @@ export class Reachability {
         own && id !== own.id && site === own.site &&
         (ctx.ports.reportOf(id)?.state === "streaming" || unreachable.includes(id))
       );
-      this.#failures = new Map(await Promise.all(standbys.map((member) => this.#check(member))));
+      this.#links = new Map(await Promise.all(standbys.map((member) => this.#check(member))));
     }
   }
 
-  async #check(member: DataMember): Promise<[MemberId, number]> {
-    const { clock, scope, machine } = this.#ctx;
+  async #check(member: DataMember): Promise<[MemberId, Link]> {
+    const { clock, scope, machine, nowMs } = this.#ctx;
     try {
       await withDeadline(clock, TIMEOUT_MS, scope.signal, (signal) => machine.ping(member, signal));
-      return [member.id, 0];
+      return [member.id, { state: "connected", sinceMs: nowMs }];
     } catch {
-      return [member.id, (this.#failures.get(member.id) ?? 0) + 1];
+      const before = this.#links.get(member.id);
+      const sinceMs = before && before.state !== "connected" ? before.sinceMs : nowMs;
+      return [member.id, { state: nowMs - sinceMs >= MIN_FAILING_MS ? "unreachable" : "failing", sinceMs }];
     }
   }
 }

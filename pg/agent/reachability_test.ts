@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { Scope, systemClock } from "../../base/mod.ts";
+import { EMPTY_STATE } from "../cluster/mod.ts";
 import type { Context } from "./context.ts";
 import { Reachability } from "./reachability.ts";
 
@@ -10,9 +11,11 @@ async function isReportedAfter(...checks: (readonly [string, boolean])[]): Promi
   const reachability = new Reachability({
     scope,
     clock: systemClock(),
-    nowMs: 0,
+    get nowMs(): number {
+      return 5000 * at;
+    },
     options: { id: 1 },
-    state: { members: new Map([1, 2].map((id) => [id, { id }])) },
+    state: { ...EMPTY_STATE, members: new Map([1, 2].map((id) => [id, { id }])) },
     pause: () => ++at === checks.length && scope.abort(),
     ports: { reportOf: () => ({ state: checks[at]?.[0] }) },
     machine: { ping: () => checks[at]?.[1] ? Promise.resolve() : Promise.reject(new Error("Refused")) },

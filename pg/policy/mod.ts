@@ -20,6 +20,7 @@ export * from "./report.ts";
 export * from "./report_of.ts";
 export * from "./service.ts";
 export * from "./sites.ts";
+export * from "./survival.ts";
 export * from "./upgrade.ts";
 export * from "./view.ts";
 export * from "./zones.ts";

@@ -12,7 +12,7 @@ import {
 import { addConfig, type ClusterState, isInOneZone, nearestTo, withActiveSite } from "../cluster/mod.ts";
 import type { AgentReport, Observations } from "./report.ts";
 import { chooseSiteTarget, nextVoteChange, relayFor } from "./sites.ts";
-import { type PlacedNode, whyZoneLossStops } from "./zones.ts";
+import { type PlacedNode, whyUnfitForZones, whyZoneLossStops } from "./zones.ts";
 
 /** One letter for each node. A capital is a witness, and a dash a node without a zone. */
 function zoned(
@@ -36,6 +36,12 @@ function zoned(
   ];
 }
 
+function zoneVerdict(state: ClusterState, observations: Observations, voters: readonly PlacedNode[]): string | null {
+  const stop = whyZoneLossStops(state, observations, voters);
+  return whyUnfitForZones(state, voters) ??
+    (stop && `without zone ${stop.zone}: ${Object.values(stop.obstacle).join(" ")}`);
+}
+
 function observed({ members }: ClusterState, patches: Record<number, Partial<AgentReport>> = {}): Observations {
   return new Map(
     members.keys().map((id) => [id, alive(id === 1 ? primaryReport({}, patches[id]) : report(id, patches[id]))]),
@@ -55,7 +61,7 @@ for (
       zoned("aabbC", "zone"),
       [rule([2], 1), rule([3, 4], 1)],
       0,
-      /could be missing/,
+      /uncovered/,
     ],
     ["those without a witness", zoned("aabb", "zone"), [], 0, /Add a witness/],
     ["two nodes in one of two zones", zoned("aab", "zone"), [], 0, /zone a has 2 of the 3 votes. Add 2 witnesses/],
@@ -65,7 +71,7 @@ for (
 ) {
   Deno.test(`R45: whyZoneLossStops() judges ${name}`, () =>
     assertMatch(
-      String(whyZoneLossStops({ ...state, rules }, observed(state, { [down]: { state: "stopped" } }), nodes)),
+      String(zoneVerdict({ ...state, rules }, observed(state, { [down]: { state: "stopped" } }), nodes)),
       answer,
     ));
 }
@@ -73,12 +79,12 @@ for (
 Deno.test("R45: a successor that refuses logins does not survive a zone", () => {
   const [state, nodes] = zoned("abc", "zone");
   const seen = observed(state, { 3: { loginsRefused: "No rule" } });
-  assertMatch(String(whyZoneLossStops({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /log in on node 3/);
+  assertMatch(String(zoneVerdict({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /logins_refused 3/);
 });
 
 Deno.test("R45: a zone is judged also while its members have no vote", () => {
   const [state, nodes] = zoned("xxyABC", "node");
-  const why = whyZoneLossStops({ ...state, rules: [rule([2, 3], 1)] }, observed(state), nodes.slice(3));
+  const why = zoneVerdict({ ...state, rules: [rule([2, 3], 1)] }, observed(state), nodes.slice(3));
   assertMatch(String(why), /without zone x/);
 });
 
@@ -156,5 +162,5 @@ Deno.test("R47: the primary's site gets all its votes and the leadership before 
 Deno.test("R45: a successor to which the others can't connect does not survive a zone", () => {
   const [state, nodes] = zoned("abc", "zone");
   const seen = observed(state, { 2: { unreachable: [3] } });
-  assertMatch(String(whyZoneLossStops({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /node 2 can't connect/);
+  assertMatch(String(zoneVerdict({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /unreachable 3/);
 });

@@ -9,11 +9,13 @@ import {
   siteOf,
   zonesOf,
 } from "../../pg/cluster/mod.ts";
-import { type PlacedNode, whyUnfitForZones, whyZoneLossStops } from "../../pg/policy/mod.ts";
+import { type PlacedNode, whyUnfitForZones } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
+import { evidenceOf } from "./responses.ts";
 import type { LayoutJson } from "./schemas.ts";
+import { describeZones } from "./service.ts";
 
 /** Undefined until the member has registered. */
 export function placeOf(ha: Ha, id: MemberId): Place | undefined {
@@ -78,11 +80,12 @@ export function layoutToJson(ha: Ha, isWritable: boolean): LayoutJson | undefine
   const { survive = "node" } = newestConfig(state)?.cluster ?? {};
   const hasZones = survive === "zone" || zonesOf(voters).length > 0;
   if (activeSite(state) === null || !hasZones && names.length < 2) return;
-  const why = isWritable ? whyZoneLossStops(state, ha.reports.observations(), voters) : "it is not writable now";
-  const text = why === null ? "Survives the loss of any one zone" : `Does not survive the loss of every zone: ${why}`;
+  const zones = isWritable
+    ? describeZones(evidenceOf(ha), voters)
+    : { survives: false, text: "Does not survive the loss of every zone: it is not writable now" };
   return {
     survive,
-    zones: hasZones ? { survives: why === null, degraded: isInOneZone(state), text: text } : null,
+    zones: hasZones ? { ...zones, degraded: isInOneZone(state) } : null,
     sites: names.map((name) => {
       const own = nodes.filter((one) => siteOf(one) === name);
       const active = name === activeSite(state);

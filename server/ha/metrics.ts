@@ -1,8 +1,9 @@
 import { type ClusterState, newestGrant } from "../../pg/cluster/mod.ts";
-import type { AgentReport, ServiceCode } from "../../pg/policy/mod.ts";
+import type { AgentReport } from "../../pg/policy/mod.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import type { Ha } from "./ha.ts";
 import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
+import { type ServiceCode } from "./service.ts";
 
 const ROLES = ["primary", "standby", "none"] as const;
 
@@ -96,6 +97,7 @@ export interface ClusterAvailability {
 const NO_SERVICE: Readonly<Record<ServiceCode, number>> = {
   writable: 0,
   unprotected: 0,
+  protection_unknown: 0,
   commits_wait: 0,
   logins_refused: 0,
   wraparound: 0,

@@ -33,12 +33,13 @@ import {
   MAY_HAVE_OWN_WAL,
   whyNotSettled,
   whyUnconfirmed,
-  whyUnreachable,
   wouldStopWrites,
 } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
 import { refuseUnfitLayout, refuseUnfitRemoval } from "./layout.ts";
+import { whyUnreachable } from "./service.ts";
 import { onClusterChange } from "./state.ts";
 
 /** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
@@ -127,7 +128,7 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
   return lagBytes > MAX_TARGET_LAG_BYTES
     ? `${name} is ${lagBytes} bytes behind`
-    : whyUnreachable(ha.state(), ha.reports.observations(), id);
+    : whyUnreachable({ observations: ha.reports.observations(), nameOf: namesIn(ha.node.machine) }, id);
 }
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */

@@ -15,18 +15,16 @@ import {
   type AgentReport,
   type CopyProgress,
   countLocalMembers,
-  describeService,
-  explainMembers,
-  type GroupView,
   type RoleChange,
-  UNCONFIRMED_TEXTS,
   whyUnconfirmed,
-  whyUnreachable,
 } from "../../pg/policy/mod.ts";
+import { type RaftStatus } from "../../raft/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./cluster_config.ts";
+import { explainMembers } from "./explain_members.ts";
 import type { Ha } from "./ha.ts";
 import { memberConfigToJson } from "./member_settings.ts";
 import { describeHookFailure } from "./role_hook.ts";
@@ -44,6 +42,7 @@ import {
   type ServiceJson,
   type TagsJson,
 } from "./schemas.ts";
+import { describeService, type Evidence, UNCONFIRMED_TEXTS, whyUnreachable } from "./service.ts";
 
 /** The open primary for `/v1/cluster`; null if there is none. */
 export function primaryToJson(ha: Ha): ClusterJson["primary"] {
@@ -60,9 +59,17 @@ export function primaryToJson(ha: Ha): ClusterJson["primary"] {
   };
 }
 
+export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.status()): Evidence {
+  const { node } = ha;
+  const voters = members.filter(({ role }) => role !== "learner")
+    .map((member) => ({ id: member.id, isReached: node.isReachable(member) }));
+  const group = { hasLeader: leaderId !== 0, voters };
+  return { state: ha.state(), observations: ha.reports.observations(), group, nameOf: namesIn(node.machine) };
+}
+
 /** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */
-export function serviceToJson(ha: Ha, group: GroupView): ServiceJson {
-  const { code, writable, spareNodes, text, next } = describeService(ha.state(), ha.reports.observations(), group);
+export function serviceToJson(evidence: Evidence): ServiceJson {
+  const { code, writable, spareNodes, text, next } = describeService(evidence);
   return { code, writable, spare_nodes: spareNodes, text, next };
 }
 
@@ -133,7 +140,8 @@ function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPo
   if (report?.trouble) return { trouble: report.trouble, code: report.troubleCode ?? "fault" };
   if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
   return {
-    trouble: whyUnreachable(ha.state(), observations, id) ?? subscriptionTrouble(ha.state(), report),
+    trouble: whyUnreachable({ observations, nameOf: namesIn(ha.node.machine) }, id) ??
+      subscriptionTrouble(ha.state(), report),
     code: "fault",
   };
 }

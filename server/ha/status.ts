@@ -1,6 +1,6 @@
 import { parseByteSize } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import { type AgentReport, countFailoverCandidates, type GroupView } from "../../pg/policy/mod.ts";
+import { type AgentReport, countFailoverCandidates } from "../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../raft/mod.ts";
 import { type Parameter, stringParameter } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
@@ -10,6 +10,7 @@ import type { Ha } from "./ha.ts";
 import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
 import {
   acceptsClients,
+  evidenceOf,
   lagOf,
   REMOVED_SERVICE,
   replayLagOf,
@@ -21,19 +22,6 @@ import type { ServiceJson } from "./schemas.ts";
 import { CLUSTER } from "./state.ts";
 
 const STANDBYS = ["sync", "quorum", "async"] as const;
-
-/** The Raft group, as input for the policy. */
-export function groupOf(node: LocalNode, { leaderId, members }: RaftStatus): GroupView {
-  const voters = members.filter(({ role }) => role !== "learner");
-  return {
-    hasLeader: leaderId !== 0,
-    voters: voters.map((member) => ({
-      id: member.id,
-      name: node.nameOf(member.id),
-      isReached: node.isReachable(member),
-    })),
-  };
-}
 
 /**
  * Describes the service that clients get now, and the operator's next step. Null before the node has joined, and in a
@@ -53,7 +41,7 @@ export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   }
   if (!ha.reports.isStarted) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
-  return serviceToJson(ha, groupOf(ha.node, raft));
+  return serviceToJson(evidenceOf(ha, raft));
 }
 
 /** The values for the metrics of the cluster. */

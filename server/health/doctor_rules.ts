@@ -39,8 +39,10 @@ const HBA_MODEL = "'host DATABASE USER NETWORK scram-sha-256'";
 /** Lasting advice about the setup, and what only the doctor's facts show. It does not count for the cluster's health. */
 export const DOCTOR_RULES: readonly Rule[] = [{
   check: "members",
-  *cluster({ members, service, sync }): Drafts {
+  *cluster({ members, service, sync, paused, candidates }): Drafts {
     if (service?.writable === false || sync?.degraded) return;
+    // The other causes have findings of their own.
+    const isLayoutAtFault = service?.code !== "protection_unknown" && !paused && candidates !== 0;
     if (members.filter(({ raft }) => raft !== "learner").length < MIN_VOTERS) {
       yield warning(
         "few_voters",
@@ -48,7 +50,9 @@ export const DOCTOR_RULES: readonly Rule[] = [{
         "There are fewer than three voters. Add a node or a witness",
         commandsFor(...members).grow,
       );
-    } else if (service?.spare_nodes === 0 && members.every((one) => isServing(one) && !one.trouble)) {
+    } else if (
+      service?.spare_nodes === 0 && isLayoutAtFault && members.every((one) => isServing(one) && !one.trouble)
+    ) {
       yield warning("no_spare", "writes may stop if a node is lost", service.text, EXPLAIN);
     }
   },

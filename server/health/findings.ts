@@ -1,4 +1,3 @@
-import { describeSpare } from "../../pg/policy/mod.ts";
 import {
   type ClusterJson,
   describeLayout,
@@ -8,6 +7,7 @@ import {
   SEVERITIES,
   type SymptomJson,
 } from "../ha/schemas.ts";
+import { describeSpare } from "../ha/service.ts";
 import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
 import { DOCTOR_RULES } from "./doctor_rules.ts";
 import type { Examination } from "./facts.ts";
@@ -161,10 +161,7 @@ export function summarizeCluster({ service, backup, sync, findings, layout }: Cl
     ? "No member has PostgreSQL."
     : sync?.mode === "off"
     ? "A failover may lose commits."
-    : describeSpare(
-      service.spare_nodes,
-      !symptomsOf(findings).some(({ code }) => code === "paused" || code === "no_candidate"),
-    ) + ".";
+    : `${describeSpare(service.code, service.spare_nodes)}.`;
   const places = describeLayout({ layout }).map((one) => `${one}. `).join("");
   if (worst) {
     const text = `${start}, but ${worst.title}.`;

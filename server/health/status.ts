@@ -1,11 +1,11 @@
-import { whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/routes.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
 import { layoutToJson, placeOf } from "../ha/layout.ts";
-import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/responses.ts";
+import { evidenceOf, memberPostgresToJson, primaryToJson, syncToJson } from "../ha/responses.ts";
 import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/schemas.ts";
-import { groupOf, serviceStatusOf } from "../ha/status.ts";
+import { whyNotRestart } from "../ha/service.ts";
+import { serviceStatusOf } from "../ha/status.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
@@ -25,7 +25,7 @@ export function clusterRoutes(ha: Ha, cluster: () => Promise<ClusterJson>): Rout
       const raft = ha.node.status();
       if (node !== null) requireNode(ha.node, node);
 
-      const why = whyNotRestart(ha.state(), ha.reports.observations(), groupOf(ha.node, raft), node);
+      const why = whyNotRestart(evidenceOf(ha, raft), node);
       if (why !== null) throw new Problem("conflict", why);
       return { allowed: true };
     },

@@ -103,7 +103,11 @@ testWithProxies("a streaming standby that the others can't reach is no spare", a
   const [standby] = await bothStandbys(cluster);
   const untilStatus = (text: RegExp): Promise<void> =>
     until(async () => assertMatch((await tryCtl(cluster, "status")).out, text), { what: `status says ${text}` });
+  await untilStatus(/Survives the loss of one node/);
   proxies.cut(standby);
+  const cutAtMs = performance.now();
+  await untilStatus(/It is unknown whether writes go on|Writes may stop if a node is lost/);
+  console.log(`"Survives" was claimed for ${Math.round(performance.now() - cutAtMs)} ms after the port was blocked`);
   await untilStatus(/Writes may stop if a node is lost[^]*can't connect to PostgreSQL on node/);
   assertMatch((await tryCtl(cluster, `switchover ${standby.id} --yes`)).err, /can't connect to PostgreSQL on node/);
   proxies.heal();

@@ -3,6 +3,7 @@ import { isFullyReplicated, loseDirectory, promoteByHand } from "./faults.ts";
 import { committedState, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
 import { createScenarioCluster, finishScenario, forceSimLeader, type SimScenario } from "./scenario_cluster.ts";
+import { CLAIM_SCENARIOS } from "./scenarios_claims.ts";
 import { HARDSHIP_SCENARIOS } from "./scenarios_hardships.ts";
 import { LATER_SCENARIOS } from "./scenarios_later.ts";
 import { PLACE_SCENARIOS } from "./scenarios_places.ts";
@@ -241,6 +242,7 @@ export const SCENARIOS: readonly SimScenario[] = [
   ...LATER_SCENARIOS,
   ...HARDSHIP_SCENARIOS,
   ...PLACE_SCENARIOS,
+  ...CLAIM_SCENARIOS,
 ];
 
 /**

@@ -3,6 +3,18 @@ import type { PgBug } from "./patch.ts";
 /** Bugs that only locks, lag, recycled WAL or a damaged disk reveal. */
 export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
   {
+    name: "pg_survives_without_evidence",
+    wrong: "A successor counts as reachable for as long as no member has objected.",
+    standsFor: "R40",
+    edits: [{
+      file: "pg/policy/survival.ts",
+      old: 'return isKnown ? null : { kind: "unknown", member };',
+      new: "return null;",
+    }],
+    seeds: 1,
+    says: "as was claimed",
+  },
+  {
     name: "pg_slots_before_promotion",
     wrong: "A winner insists on making its slots, which needs SQL, before it promotes.",
     standsFor: "R37",

@@ -52,6 +52,7 @@ export function report(id: MemberId, patch: Partial<AgentReport> = {}): AgentRep
     lostMs: 0,
     primary: null,
     following: { epoch: 1, upstream: 1, streaming: true, silentMs: 10, refused: false, unreachedMs: 0 },
+    connectedMs: { 1: 0, 2: 0, 3: 0, 4: 0, 5: 0 },
     needsClone: false,
     readyForSwitchover: 0,
     config: { version: 0, pendingRestart: [], fault: null },

@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { member, membersById, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
-import type { Observation } from "./report.ts";
+import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
+import type { Observation } from "../../pg/policy/report.ts";
 import { whyNotRestart } from "./service.ts";
 
 interface Case {
@@ -15,10 +15,13 @@ interface Case {
 
 function whyNot({ state, seen = {}, missing = [], node }: Case): string | null {
   const all = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)), ...seen };
-  const voters = [1, 2, 3].map((id) => ({ id, name: `node ${id}`, isReached: !missing.includes(id) }));
+  const voters = [1, 2, 3].map((id) => ({ id, isReached: !missing.includes(id) }));
   const group = { hasLeader: missing.length < 2, voters };
   const { observations } = policyInput(all);
-  return whyNotRestart(state ?? openState(), observations, group, node ?? null);
+  return whyNotRestart(
+    { state: state ?? openState(), observations, group, nameOf: (id) => `node ${id}` },
+    node ?? null,
+  );
 }
 
 const ORDER = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;

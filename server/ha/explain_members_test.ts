@@ -8,8 +8,8 @@ import {
   sealedReport,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import type { Observation } from "./report.ts";
-import { explainMembers } from "./service.ts";
+import type { Observation } from "../../pg/policy/report.ts";
+import { explainMembers } from "./explain_members.ts";
 
 function codes(seen: Readonly<Record<number, Observation>>, state = openState()): string[] {
   return explainMembers(state, policyInput(seen)).map(({ code }) => code);

@@ -9,15 +9,16 @@ import {
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
-import { decide } from "./decide.ts";
-import type { Observation, StandbyView } from "./report.ts";
-import { describeService, type GroupView, type Service, whyUnconfirmed } from "./service.ts";
+import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
+import { decide } from "../../pg/policy/decide.ts";
+import type { Observation, StandbyView } from "../../pg/policy/report.ts";
+import { type GroupView, whyUnconfirmed } from "../../pg/policy/service.ts";
+import { describeService, type Service } from "./service.ts";
 
 /** A group of nodes 1 to `size`, of which the missing ones are not reached. */
 function group(size: number, missing: readonly number[] = []): GroupView {
   const ids = Array.from({ length: size }, (_, at) => at + 1);
-  const voters = ids.map((id) => ({ id, name: `node ${id}`, isReached: !missing.includes(id) }));
+  const voters = ids.map((id) => ({ id, isReached: !missing.includes(id) }));
   const hasLeader = missing.length < size / 2;
   return { hasLeader, voters };
 }
@@ -33,13 +34,21 @@ function serviceOf(
   seen: Readonly<Record<number, Observation>> = HEALTHY,
   view: GroupView = group(3),
 ): Service {
-  return describeService(state, policyInput(seen).observations, view);
+  return describeService({
+    state,
+    observations: policyInput(seen).observations,
+    group: view,
+    nameOf: (id) => `node ${id}`,
+  });
 }
 
 function fiveNodes(...left: readonly number[]): Service {
   const ids = [1, 2, 3, 4, 5];
   const state = openState({ members: membersById(...ids.map((id) => member(id))), rules: [rule([2, 3, 4, 5], 2)] });
-  const seen = { 1: alive(primaryReport({ standbys: streaming(...left) })) };
+  const seen = {
+    1: alive(primaryReport({ standbys: streaming(...left) })),
+    ...Object.fromEntries(left.map((id) => [id, alive(report(id))])),
+  };
   const missing = ids.filter((id) => id !== 1 && !left.includes(id));
   return serviceOf(state, seen, group(5, missing));
 }
@@ -99,7 +108,7 @@ Deno.test("a survivor that commits alone is writable and unprotected", () => {
 Deno.test("two copies and a witness survive the loss of one copy in mode quorum, not in strict", () => {
   const members = membersById(member(1), member(2));
   const rules = [rule([2], 1)];
-  const seen = { 1: alive(primaryReport({ standbys: streaming(2) })) };
+  const seen = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: HEALTHY[2] };
   const spare = (mode: "quorum" | "strict"): number => serviceOf(openState({ members, rules, mode }), seen).spareNodes;
   assertEquals([spare("quorum"), spare("strict")], [1, 0]);
 });
@@ -144,10 +153,34 @@ Deno.test("the primary must not fail while no standby may replace it", () => {
     { ...member(2), maintenance: true },
     { ...member(3), tags: { ...member(3).tags, nofailover: true } },
   );
-  assertEquals(serviceOf(openState({ members })).text, "Writable on node 1. Writes stop if the primary is lost");
+  const { spareNodes, next } = serviceOf(openState({ members }));
+  assertEquals([spareNodes, next], [0, "No standby may become the primary; pgraft ctl explain says why"]);
 });
 
 Deno.test("three copies of which one is being cloned survive no further loss", () => {
-  const seen = { 1: alive(primaryReport({ standbys: streaming(2) })) };
+  const seen = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: HEALTHY[2] };
   assertEquals(serviceOf(openState({ rules: [rule([2], 1)] }), seen).spareNodes, 0);
+});
+
+Deno.test("survival is unknown while a connection between the standbys is missing or old", () => {
+  const cases = [
+    ["it is recent", alive(report(3, { connectedMs: { 2: 4000 } })), "writable"],
+    ["there is none", alive(report(3, { connectedMs: {} })), "protection_unknown"],
+    ["it is old", alive(report(3, { connectedMs: { 2: 5000 } })), "protection_unknown"],
+    ["its report has aged", alive(report(3, { connectedMs: { 2: 4000 } }), { reportMs: 900 }), "protection_unknown"],
+    ["it keeps failing", alive(report(3, { connectedMs: {}, unreachable: [2] })), "unprotected"],
+  ] as const;
+  for (const [name, third, expected] of cases) {
+    const { code, spareNodes } = serviceOf(openState(), { ...HEALTHY, 3: third });
+    assertEquals([code, spareNodes], [expected, expected === "writable" ? 1 : 0], name);
+  }
+});
+
+Deno.test("a standby that may not win does not hinder one that may", () => {
+  const members = membersById(member(1), member(2), { ...member(3), maintenance: true });
+  assertEquals(serviceOf(openState({ members })).spareNodes, 1);
+});
+
+Deno.test("a report of an earlier epoch is no evidence that clients can write", () => {
+  assertEquals(serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport({ epoch: 0 })) }).code, "primary_silent");
 });

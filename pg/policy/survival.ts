@@ -1,0 +1,161 @@
+/**
+ * The claim that writes go on, with every acknowledged commit, after some members are lost. It has no model of a
+ * failover of its own: it shows `decide()` the reports that would follow the loss, and applies its commands.
+ *
+ * @module
+ */
+import {
+  applyCommand,
+  type ClusterState,
+  currentPrimary,
+  failoverDeadlines,
+  type MemberId,
+  newestRule,
+} from "../cluster/mod.ts";
+import { decide } from "./decide.ts";
+import type { AgentReport, Observation, Observations } from "./report.ts";
+import { currentReport, cutOffFrom, hasMajority, isStreaming, type Voter } from "./service.ts";
+
+/** How long a connection to a standby's port counts as evidence that the next would succeed. */
+export const MAX_CONNECTION_AGE_MS = 4500;
+/** The combinations grow quickly, so no more is ever claimed. */
+const MAX_SPARE_NODES = 3;
+/** A failover takes two commands. A pending switchover, upgrade or change of the sync rule may come before them. */
+const MAX_COMMANDS = 8;
+/** The rehearsal looks at the moment when every timeout has passed. */
+const LONG_AGO_MS = 86_400_000;
+const SETTINGS = { ...failoverDeadlines(1000, 1000), maximumLagBytes: 0 };
+const GONE: Observation = {
+  agent: "gone",
+  silentMs: LONG_AGO_MS,
+  absentMs: LONG_AGO_MS,
+  report: null,
+  reportMs: LONG_AGO_MS,
+};
+
+/** Why a loss would stop writes. `unknown` says only that evidence about a successor is missing or old. */
+export type Obstacle =
+  | { readonly kind: "no_majority" | "paused" | "no_successor" | "uncovered" | "commits_wait" }
+  | { readonly kind: "unknown" | "unreachable" | "logins_refused"; readonly member: MemberId }
+  | { readonly kind: "agent_refused"; readonly detail: string };
+
+/** How many nodes may be lost in any combination, and what speaks against one more. */
+export interface Survival {
+  readonly spareNodes: number;
+  readonly obstacle: Obstacle | null;
+}
+
+/** Tries the loss of each node, then of each two, and so on. The cluster must be writable. */
+export function claimSurvival(state: ClusterState, observations: Observations, voters: readonly Voter[]): Survival {
+  const local = state.members.values().filter(({ isRemote }) => !isRemote);
+  const ids = [...new Set([...voters, ...local].map(({ id }) => id))];
+  let losses: MemberId[][] = [[]];
+  for (let spareNodes = 0; spareNodes < MAX_SPARE_NODES; spareNodes++) {
+    losses = losses.flatMap((lost) => ids.filter((id) => id > Math.max(0, ...lost)).map((id) => [...lost, id]));
+    const obstacle = firstOf(losses.flatMap((lost) => whyLossStops(state, observations, voters, lost) ?? []));
+    if (obstacle) return { spareNodes, obstacle };
+  }
+  return { spareNodes: MAX_SPARE_NODES, obstacle: null };
+}
+
+/** A certain obstacle goes before a lack of evidence. */
+function firstOf(obstacles: readonly Obstacle[]): Obstacle | null {
+  return obstacles.find(({ kind }) => kind !== "unknown") ?? obstacles[0] ?? null;
+}
+
+/**
+ * Why writes would stop if some members were lost now; null if the evidence shows that they would go on.
+ *
+ * 1. A majority of the voters must be left.
+ * 2. Only the primary and the standbys with a current report that they stream are counted on. The rest count as lost.
+ * 3. The policy decides until it has granted an epoch, or has nothing more to do. Nobody knows which standby would have
+ *    the most WAL, so a failover is rehearsed once with each of them ahead.
+ * 4. Enough standbys of the sync rule that results must be left, and be known to reach a new primary.
+ */
+export function whyLossStops(
+  state: ClusterState,
+  observations: Observations,
+  voters: readonly Voter[],
+  lost: readonly MemberId[],
+): Obstacle | null {
+  if (!hasMajority(voters, lost)) return { kind: "no_majority" };
+  const primary = currentPrimary(state)?.id ?? 0;
+  const left = [...state.members.keys()].filter((id) =>
+    !lost.includes(id) && (id === primary || isStreaming(observations, id))
+  );
+  if (left.includes(primary)) return whyCommitsWait(rehearse(state, observations, left, primary), left);
+  if (state.paused) return { kind: "paused" };
+  const detail = currentReport(observations, primary)?.agentRefused;
+  if (detail) return { kind: "agent_refused", detail };
+  if (left.length === 0) return { kind: "no_successor" };
+  return firstOf(left.flatMap((ahead) => {
+    const after = rehearse(state, observations, left, ahead);
+    if (after.phase.kind !== "granted") return { kind: after.phase.kind === "open" ? "uncovered" : "no_successor" };
+    if (after.history.at(-1)?.possibleLoss) return { kind: "uncovered" };
+    return whyCommitsWait(after, left) ?? whyWinnerFails(after, observations, left) ?? [];
+  }));
+}
+
+function whyCommitsWait(state: ClusterState, left: readonly MemberId[]): Obstacle | null {
+  const { standbys = [], required = 0 } = newestRule(state) ?? {};
+  return standbys.filter(({ id }) => left.includes(id)).length < required ? { kind: "commits_wait" } : null;
+}
+
+function whyWinnerFails(state: ClusterState, observations: Observations, left: readonly MemberId[]): Obstacle | null {
+  const member = currentPrimary(state)?.id ?? 0;
+  if (currentReport(observations, member)?.loginsRefused !== undefined) return { kind: "logins_refused", member };
+  if (cutOffFrom(observations, member).length > 0) return { kind: "unreachable", member };
+  const connected = [...observations].filter(([id, { reportMs }]) =>
+    (currentReport(observations, id)?.connectedMs?.[member] ?? Infinity) + reportMs <= MAX_CONNECTION_AGE_MS
+  ).map(([id]) => id);
+  // A winner that commits alone still needs an open port for its clients.
+  const isKnown = connected.length > 0 && !whyCommitsWait(state, left.filter((id) => connected.includes(id)));
+  return isKnown ? null : { kind: "unknown", member };
+}
+
+/** The state to which the policy would lead, if only some members were left. */
+function rehearse(before: ClusterState, known: Observations, left: readonly MemberId[], ahead: MemberId): ClusterState {
+  const raftMembers = [...before.members.keys()];
+  let state = before;
+  for (let count = 0; count < MAX_COMMANDS && state.phase.kind !== "granted"; count++) {
+    const observations = new Map<MemberId, Observation>(raftMembers.map((id) => [id, GONE]));
+    for (const id of left) {
+      const now = currentReport(known, id);
+      const report = now && reportAfterLoss(state, now, left, ahead);
+      observations.set(id, { agent: "alive", silentMs: 0, absentMs: 0, reportMs: 0, report });
+    }
+    const { command } = decide(state, {
+      observations,
+      settings: SETTINGS,
+      phaseMs: LONG_AGO_MS,
+      raftMembers,
+      wallMs: 0,
+    });
+    if (!command) break;
+    state = applyCommand(state, command).state;
+  }
+  return state;
+}
+
+/** What a member would report: a primary misses the lost standbys, and a standby misses a lost primary, then seals. */
+function reportAfterLoss(
+  state: ClusterState,
+  report: AgentReport,
+  left: readonly MemberId[],
+  ahead: MemberId,
+): AgentReport {
+  const { phase, members, flushed } = state;
+  const { id, primary, following } = report;
+  if (primary) {
+    const standbys = primary.standbys.filter(({ copy }) => left.includes(copy.id));
+    const absent = [...members.keys()].filter((id) => !left.includes(id)).map((id) => ({ id, ms: LONG_AGO_MS }));
+    return { ...report, primary: { ...primary, standbys, absent } };
+  }
+  if (phase.kind !== "sealing") {
+    const isCut = following !== null && !left.includes(following.upstream);
+    return isCut ? { ...report, following: { ...following, streaming: false, refused: true } } : report;
+  }
+  const isAhead = id === ahead || id === phase.catchUp?.target.id;
+  const position = { epoch: newestRule(state)?.epoch ?? 0, lsn: (flushed?.lsn ?? 0) + Number(isAhead) };
+  return { ...report, state: "sealed", sealed: phase.epoch, position, replayLsn: position.lsn, following: null };
+}
