@@ -266,7 +266,7 @@ export function withProgressBar(text: string): string {
 }
 
 /** The usual remedy for an unreadable file gives it to the caller, which would take it from the node's own user. */
-export function refuseWithoutSudo(io: Io, problem: string, otherWay = ""): void {
-  if (io.isRoot || !/may not (?:read|enter)/.test(problem)) return;
+export function refuseWithoutSudo(io: Io, otherWay = ""): void {
+  if (io.isRoot) return;
   throw commandFailure(`Only root and the node's user may read its configuration: run this with sudo${otherWay}`);
 }

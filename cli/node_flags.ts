@@ -124,9 +124,8 @@ export async function loadLocalConfig(
     withSecrets: false,
   });
   if (loaded.ok) return await withBackupSetup(loaded.config, loaded.sources);
-  const report = formatCheckReport(loaded);
-  refuseWithoutSudo(context.io, report);
-  await context.io.err(report);
+  if (loaded.errors.some(({ isDenied }) => isDenied)) refuseWithoutSudo(context.io);
+  await context.io.err(formatCheckReport(loaded));
   throw usageFailure("Nothing was done");
 }
 

@@ -248,9 +248,15 @@ async function readAccess(io: Io, options: CtlOptions, shortTimeoutMs: number): 
     ...options.cluster !== null && await readNamedCluster(io, options.cluster),
   };
   const token = tokenFile === null ? null : await readSecretFile(tokenFile);
+  let isDenied = false;
+  const read = (path: string): Promise<string | null> =>
+    readCtlConfigFile(io, path).catch((error) => {
+      isDenied = error instanceof Deno.errors.PermissionDenied;
+      throw error;
+    });
   const addresses = api.length > 0 ? api : [{
-    socket: await findApiSocket(config, io.env, (path) => readCtlConfigFile(io, path)).catch((error) => {
-      refuseWithoutSudo(io, messageOf(error), ", or give --api and a token");
+    socket: await findApiSocket(config, io.env, read).catch((error) => {
+      if (isDenied) refuseWithoutSudo(io, ", or give --api and a token");
       throw commandFailure(
         messageOf(error),
         "The configuration is needed to find the local node's socket; otherwise name a node with --api",

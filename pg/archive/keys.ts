@@ -151,7 +151,12 @@ export async function createCatalogEntry(store: ObjectStore, archive: WalArchive
 
 /** What is in the archive is wrong or missing. A target that is away, or a lack of room, is no damage. */
 export class ArchiveDamage extends Error {
-  override readonly name = "ArchiveDamage";
+  override readonly name: string = "ArchiveDamage";
+}
+
+/** An object is intact, but has a key that is no longer trusted. */
+export class ReplacedKey extends ArchiveDamage {
+  override readonly name = "ReplacedKey";
 }
 
 /** The target does not answer now, and another try may work. A refusal, as for wrong credentials, is a plain error. */

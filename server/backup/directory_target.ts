@@ -24,7 +24,7 @@ const TIMEOUT_MS = 60_000;
 const DRAFTS = ".drafts";
 const SLOWEST_BYTES_PER_MS = 64;
 /** What a network file system gives while its server is away: ENOENT, EIO, ENOTCONN, ETIMEDOUT, EHOSTDOWN, ESTALE. */
-const AWAY = /does not answer|\(os error (2|5|107|110|112|116)\)/;
+const AWAY = /\(os error (2|5|107|110|112|116)\)/;
 
 /** It never waits, as it would for ever at a named pipe. */
 function openToRead(path: string, flags: number): Promise<FileHandle> {
@@ -167,13 +167,13 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
         overdue += 1;
         endOf(work).then(() => overdue -= 1);
       }
-      throw new Error("it does not answer");
+      throw new TargetAway("it does not answer");
     } catch (error) {
       signal.throwIfAborted();
       if (error instanceof ArchiveDamage) throw error;
       // The rest names a draft, and would make each failure look new.
       const [why] = messageOf(error).split(" (os error");
-      throw new (AWAY.test(messageOf(error)) ? TargetAway : Error)(
+      throw new (error instanceof TargetAway || AWAY.test(messageOf(error)) ? TargetAway : Error)(
         `The directory ${root} can't be used (${why}): ${adviceFor(error, root)}`,
         { cause: error },
       );

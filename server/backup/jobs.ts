@@ -20,6 +20,7 @@ import {
   planRestore,
   readArchiveContent,
   removeBackupObjects,
+  ReplacedKey,
   type RestorePlan,
   sharedWalEnd,
   takeInventory,
@@ -45,7 +46,6 @@ import { Question } from "../platform/peers/question.ts";
 import type { BackupMember } from "./member.ts";
 import { type KeySnapshot, saveKeySnapshot } from "./saved_keys.ts";
 import { requireScratchDirectory, temporarySiteOf } from "./scratch_directories.ts";
-import { REPLACED_KEY } from "./seal.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
@@ -167,11 +167,11 @@ async function readEveryObject({ member, job, archive, target, signal, onProgres
   const store = target.archive(archive.id);
   const found = await takeInventory(store, archive);
   const keys = [...found.keys, ...found.wal.map(walObjectKey)];
-  const damage = new Map<string, string>();
+  const errors = new Map<string, Error>();
   const advance = startProgress("Reading all objects", keys.length, onProgress);
   for (let at = 0; at < keys.length; at += KEYS_PER_READ) {
-    for (const [key, why] of await target.verify(archive.id, keys.slice(at, at + KEYS_PER_READ), signal)) {
-      damage.set(key, why);
+    for (const [key, error] of await target.verify(archive.id, keys.slice(at, at + KEYS_PER_READ), signal)) {
+      errors.set(key, error);
     }
     advance(KEYS_PER_READ);
   }
@@ -180,8 +180,9 @@ async function readEveryObject({ member, job, archive, target, signal, onProgres
   const after = await takeInventory(store, now);
   const listed = new Set([...after.keys, ...after.wal.map(walObjectKey)]);
   const old = keysWithReplacedKey(now, after);
-  for (const [key, why] of damage) {
-    if (!listed.has(key) || old.has(key) && why.includes(REPLACED_KEY)) damage.delete(key);
+  const damage = new Map<string, string>();
+  for (const [key, error] of errors) {
+    if (listed.has(key) && !(old.has(key) && error instanceof ReplacedKey)) damage.set(key, error.message);
   }
   const damaged = defectsOfDamage(now, after, damage);
   await target.confirm();

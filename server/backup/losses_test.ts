@@ -176,7 +176,11 @@ Deno.test("reading every object finds any damaged one, and says what it costs", 
         [...found.keys, ...found.wal.map(walObjectKey)],
         new AbortController().signal,
       );
-      const [defect, ...more] = defectsOfDamage(ARCHIVE, found, damage);
+      const [defect, ...more] = defectsOfDamage(
+        ARCHIVE,
+        found,
+        new Map([...damage].map(([key, { message }]) => [key, message])),
+      );
       assert(defect?.why.includes(file) && more.length === 0, file);
       assertEquals(defect?.kind === "copy", hasCopy && !file.includes("history"), file);
     });

@@ -8,7 +8,14 @@ import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
 import { constants, crc32, zstdCompressSync, zstdDecompressSync } from "node:zlib";
 import { encodeJson, freeNow, present } from "../../base/mod.ts";
-import { ArchiveDamage, BACKUP_KEYS_FILE, type BackupKey, type Bytes, type ObjectStore } from "../../pg/archive/mod.ts";
+import {
+  ArchiveDamage,
+  BACKUP_KEYS_FILE,
+  type BackupKey,
+  type Bytes,
+  type ObjectStore,
+  ReplacedKey,
+} from "../../pg/archive/mod.ts";
 import { KEY_ID_BYTES } from "./member.ts";
 
 /** The first byte. The key's ID and the nonce follow. */
@@ -62,11 +69,8 @@ function whyUnknown(id: string, isPlain: boolean, isAsked: boolean): string {
   }`;
 }
 
-/** Part of the error for an object that is intact, but has a key which is no longer trusted. */
-export const REPLACED_KEY = "has the replaced key";
-
 function whyOld(id: string, isAsked: boolean): string {
-  return `${REPLACED_KEY} ${id}, and whoever knows that key could have forged it${
+  return `has the replaced key ${id}, and whoever knows that key could have forged it${
     isAsked ? ". If none of them could write to the target, add --old-keys" : ""
   }`;
 }
@@ -111,7 +115,7 @@ export class Sealer {
       throw damagedObject(name, cause);
     });
     if (key !== keys.at(-1) && !waivers?.oldKeys && !OUTLIVES_KEY.test(name)) {
-      throw new ArchiveDamage(`The object ${name} ${whyOld(id, waivers !== null)}`);
+      throw new ReplacedKey(`The object ${name} ${whyOld(id, waivers !== null)}`);
     }
     return isPlain ? plain : new Uint8Array(hidden);
   }

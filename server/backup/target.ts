@@ -44,7 +44,7 @@ export interface BackupTarget {
   /** The objects of one archive. `onStored` gets the size of each new one. */
   archive(id: string, onStored?: (bytes: number) => void): ObjectStore;
   /** Reads and checks objects of an archive. Returns why each damaged or missing one is, by its key. */
-  verify(archive: string, keys: readonly string[], signal: AbortSignal): Promise<Map<string, string>>;
+  verify(archive: string, keys: readonly string[], signal: AbortSignal): Promise<Map<string, ArchiveDamage>>;
   /** Throws unless the marker is still there. An unmounted directory looks empty. */
   confirm(): Promise<void>;
   /** The same target for long work, whose calls wait while it is away. */
@@ -154,14 +154,14 @@ function targetWith(
         patience,
         onStored,
       }),
-    async verify(archive, keys, signal): Promise<Map<string, string>> {
-      const damaged = new Map<string, string>();
+    async verify(archive, keys, signal): Promise<Map<string, ArchiveDamage>> {
+      const damaged = new Map<string, ArchiveDamage>();
       const onProgress = patience?.onProgress ?? (() => {});
       const store = targetWith(marker, { ...access, patience: { signal, onProgress } }, protection).archive(archive);
       await forEachInParallel(keys, lanesOf(store), async (key) => {
         await runDataTask(store, { kind: "check_object", key }, signal).catch((error) => {
           if (!(error instanceof ArchiveDamage)) throw error;
-          damaged.set(key, error.message);
+          damaged.set(key, error);
         });
       });
       return damaged;

@@ -9,7 +9,7 @@ import {
   type Timer,
   withTimeout,
 } from "../../base/mod.ts";
-import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
+import { ArchiveDamage, type Bytes, type ObjectStore, ReplacedKey, TargetAway } from "../../pg/archive/mod.ts";
 import { type BackupProgress, type DelegatingStore, NoRoom, type Patience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -42,7 +42,12 @@ const TASK_TIMEOUT_MS = 2 * 3_600_000;
 const CANCEL_TIMEOUT_MS = 60_000;
 const MAX_STDERR_CHARACTERS = 300;
 const STDERR_TIMEOUT_MS = 1000;
-const KEPT_ERRORS: Readonly<Record<string, new (message: string) => Error>> = { ArchiveDamage, NoRoom, TargetAway };
+const KEPT_ERRORS: Readonly<Record<string, new (message: string) => Error>> = {
+  ArchiveDamage,
+  NoRoom,
+  ReplacedKey,
+  TargetAway,
+};
 const LOG = logger("backup");
 
 type OpenRequest = Extract<WorkerRequest, { type: "open" }>;

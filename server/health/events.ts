@@ -40,7 +40,7 @@ export const RAFT_ROLE_WORDS: Readonly<Record<string, string>> = {
 };
 
 /** The reported state of a member's PostgreSQL. */
-export type ObservedPostgres = Pick<AgentReport, "role" | "state" | "trouble">;
+export type ObservedPostgres = Pick<AgentReport, "role" | "state" | "trouble" | "troubleCode">;
 
 /** One node's view of all state whose changes are events. */
 export interface ObservedState {
@@ -133,10 +133,10 @@ function isSameRaft(one: Leadership | null, other: Leadership | null): boolean {
   );
 }
 
-/** Texts that differ only in numbers count as equal. */
+/** The words of a trouble hold times and positions that change with every report, so only its kind counts. */
 function isSamePostgres(one: ObservedPostgres | undefined, other: ObservedPostgres): boolean {
-  const withoutNumbers = ({ trouble }: ObservedPostgres): unknown => trouble?.replaceAll(/[\dA-F]+/g, "0");
-  return one?.role === other.role && one.state === other.state && withoutNumbers(one) === withoutNumbers(other);
+  const kindOf = ({ trouble, troubleCode }: ObservedPostgres): unknown => trouble === null ? null : troubleCode;
+  return one?.role === other.role && one.state === other.state && kindOf(one) === kindOf(other);
 }
 
 function event(kind: EventDraft["kind"], text: string, fields: EventDraft["fields"]): EventDraft {

@@ -90,8 +90,7 @@ export class Findings {
     for (const { check, cluster, member } of isDoctor ? [...STATUS_RULES, ...DOCTOR_RULES] : STATUS_RULES) {
       const add = ({ causes, ...draft }: Draft, about?: MemberJson): void => {
         const { id = null, name = null } = about ?? {};
-        // Numbers in a title change while the finding stays the same.
-        const key = `${draft.code} ${id} ${draft.title.replaceAll(/\d+/g, "")}`;
+        const key = `${draft.code} ${id} ${draft.severity}`;
         const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
         this.#seen.set(key, { firstMs, lastMs: nowMs });
         found.set({ since_ms: firstMs, ...draft, check, member_id: id, member: name }, causes);

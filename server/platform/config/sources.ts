@@ -57,6 +57,8 @@ export interface ConfigProblem {
   /** Null if the problem is about a missing setting. */
   readonly origin: SettingOrigin | null;
   readonly message: string;
+  /** Whether this user may not read the file. */
+  readonly isDenied?: boolean;
 }
 
 /** Formats the origin of a value. */
@@ -109,7 +111,9 @@ export async function readFileLayer(
   try {
     text = await readFile(path);
   } catch (error) {
-    return failed(`The configuration cannot be read: ${whyUnreadable(path, error)}`);
+    const message = `The configuration cannot be read: ${whyUnreadable(path, error)}`;
+    const isDenied = error instanceof Deno.errors.PermissionDenied;
+    return { assignments: [], errors: [{ origin: at(0), message, ...isDenied && { isDenied } }] };
   }
   if (text === null) return named === null ? { assignments: [] } : failed("There is no such file");
   if (text.length > MAX_FILE_LENGTH) return failed("The file is over 1 MB, too large for a configuration");
