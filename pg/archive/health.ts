@@ -25,6 +25,8 @@ export interface BackupProblem {
 export interface BackupHealth {
   /** Such as `Restorable to 1 s ago, tested 3 days ago`. */
   readonly text: string;
+  /** The first part of that: the claim, without the test. */
+  readonly claim: string;
   readonly problems: readonly BackupProblem[];
 }
 
@@ -185,6 +187,39 @@ function badPageProblems({ badPages }: WalArchive, members: readonly number[], n
   return [problem("backup_bad_page", `a data page is damaged on ${bad.map(nameOf).join(" and ")}`, text)];
 }
 
+type Restorability =
+  | { readonly kind: "contested" | "no_backup" | "test_failed" }
+  | { readonly kind: "restorable" | "unaudited"; readonly ageMs: number };
+
+/**
+ * The claim that the present can be restored, up to the age of the archive's end. It needs an archive that no other
+ * cluster uses, a base backup from which the WAL is whole, no test that found damage, and a recent audit that has seen
+ * the objects in the target.
+ */
+function claimRestorable(archive: WalArchive, policy: BackupPolicy, nowMs: number): Restorability {
+  if (archive.branch.rivals.length > 0) return { kind: "contested" };
+  if (currentBackups(archive).length === 0 || isContested(archive)) return { kind: "no_backup" };
+  if (failedBackupJobs(archive, "test").some(({ isDamage }) => isDamage)) return { kind: "test_failed" };
+  const auditAgeMs = nowMs - (archive.auditedAtMs ?? archive.beganAtMs);
+  if (isOverdue(auditAgeMs, policy.auditIntervalMs)) return { kind: "unaudited", ageMs: auditAgeMs };
+  return { kind: "restorable", ageMs: nowMs - archive.position.atMs };
+}
+
+function describeRestorability(claim: Restorability): string {
+  switch (claim.kind) {
+    case "contested":
+      return "Several clusters use the archive";
+    case "no_backup":
+      return "The present can't be restored";
+    case "test_failed":
+      return "Not known to be restorable: a test restore has failed";
+    case "unaudited":
+      return `Not known to be restorable: the target was last checked ${ago(claim.ageMs)}`;
+    case "restorable":
+      return `Restorable to ${ago(claim.ageMs)}`;
+  }
+}
+
 /** Judges the backups; null if no data member has a target. */
 export function backupHealthOf(
   state: ArchiveState,
@@ -201,6 +236,7 @@ export function backupHealthOf(
   if (!archive) {
     return {
       text: "Nothing is archived",
+      claim: "Nothing is archived",
       problems: problems.length > 0
         ? problems
         : [problem("backup_missing", "nothing is archived", "The primary has not begun to archive")],
@@ -218,12 +254,11 @@ export function backupHealthOf(
   const how = (archive.tested?.isRestored ? "" : " by reading only") +
     (currentBackups(archive).some(({ isTested }) => isTested) ? "" : " but not with these backups");
   const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}${how}` : "not tested yet";
+  const restorability = claimRestorable(archive, policy, nowMs);
+  const claim = describeRestorability(restorability);
   return {
-    text: archive.branch.rivals.length > 0
-      ? "Several clusters use the archive"
-      : currentBackups(archive).length > 0 && !isContested(archive)
-      ? `Restorable to ${ago(nowMs - archive.position.atMs)}, ${tested}`
-      : "The present can't be restored",
+    text: restorability.kind === "restorable" ? `${claim}, ${tested}` : claim,
+    claim,
     problems: [
       ...[branchProblems, walProblems, baseBackupProblems, jobProblems].flatMap((
         find,

@@ -23,8 +23,13 @@ function textsOf(health: BackupHealth | null): string {
 Deno.test("backupHealthOf() says how far a restore reaches", () => {
   assertEquals(healthOf(sampleArchive())?.text, "Restorable to 1 s ago, tested 24 h ago but not with these backups");
   const backups = sampleArchive().backups.map((one) => ({ ...one, isTested: true }));
-  assertEquals(healthOf(sampleArchive({ backups })), { text: "Restorable to 1 s ago, tested 24 h ago", problems: [] });
+  assertEquals(healthOf(sampleArchive({ backups })), {
+    text: "Restorable to 1 s ago, tested 24 h ago",
+    claim: "Restorable to 1 s ago",
+    problems: [],
+  });
   assertEquals(healthOf(sampleArchive({ backups: [] }))?.text, "The present can't be restored");
+  assertMatch(String(healthOf(sampleArchive({ auditedAtMs: backupDay(-9) }))?.text), /^Not known to be restorable/);
   assertEquals(healthOf(null)?.text, "Nothing is archived");
   assertEquals(healthOf(null, {}), null);
 });

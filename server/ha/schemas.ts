@@ -127,7 +127,13 @@ const SERVICE_SCHEMA = described(
 );
 
 export const BACKUP_HEALTH_SCHEMA = described(
-  v.nullable(v.object({ text: v.string(), problems: v.array(v.string()) })),
+  v.nullable(
+    v.object({
+      text: v.string(),
+      claim: described(v.string(), "The text without the last test"),
+      problems: v.array(v.string()),
+    }),
+  ),
   "How far backups protect the cluster; null if no member has a backup target",
 );
 

@@ -149,7 +149,6 @@ export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
 
 /** Says in one sentence whether clients can write, and what is worst. */
 export function summarizeCluster({ service, backup, sync, findings, layout }: ClusterJson): OverviewJson["summary"] {
-  const [restorable = "", tested] = backup?.text.split(", ") ?? [];
   const backups = backup ? `${backup.text}.` : "No backups are set up.";
   if (stopsWrites(findings)) {
     return { level: "down", text: `${service?.text ?? "There is no database yet"}.`, detail: service ? backups : "" };
@@ -168,7 +167,7 @@ export function summarizeCluster({ service, backup, sync, findings, layout }: Cl
   }
   return {
     level: "ok",
-    text: `${start}. ${spare}${backup ? ` ${restorable}.` : ""}`,
-    detail: places + (backup ? `Backups: ${tested}.` : backups),
+    text: `${start}. ${spare}${backup ? ` ${backup.claim}.` : ""}`,
+    detail: places + backups,
   };
 }

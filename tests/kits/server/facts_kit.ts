@@ -130,7 +130,7 @@ export function factsWith(change: FactsChange = {}): Facts {
     service: { code: "writable", writable: true, spare_nodes: 1 },
     primary: { id: 1 },
     sync: { mode: "quorum", standbys: [2, 3], required: 1 },
-    backup: { text: "Restorable to 3 s ago, tested 2 days ago", problems: [] },
+    backup: { text: "Restorable to 3 s ago, tested 2 days ago", claim: "Restorable to 3 s ago", problems: [] },
     members: ids.map((id) => ({
       id,
       name: `n${id}`,
