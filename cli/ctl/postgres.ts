@@ -88,8 +88,8 @@ export function formatMemberNotes(member: MemberJson): string {
   ]).join(", ");
 }
 
-export function describeFinding({ severity, title, text }: FindingJson): string {
-  return `${severity}: ${title}. ${text}`;
+export function describeFinding({ severity, is_work, title, text }: FindingJson): string {
+  return `${is_work ? "work" : severity}: ${title}. ${text}`;
 }
 
 /** A finding's command. Whoever needed sudo to ask needs it for that too. */
@@ -100,7 +100,7 @@ export function remedyLine({ command }: FindingJson, { env }: Io): string {
 /** Each finding with its command. Nothing is wrapped, so that commands can be pasted. */
 export function findingLines(findings: readonly FindingJson[], { paint, io }: CtlSession): string[] {
   return findings.flatMap((one) => [
-    paint(SEVERITY_STYLES[one.severity] ?? "red", escapeLine(describeFinding(one))),
+    paint(SEVERITY_STYLES[one.is_work ? "notice" : one.severity] ?? "red", escapeLine(describeFinding(one))),
     `  ${remedyLine(one, io)}`,
   ]);
 }

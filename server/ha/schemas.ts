@@ -146,6 +146,9 @@ const SYMPTOM_SCHEMA = v.object({
     v.picklist(SEVERITIES),
     "The cluster is healthy exactly if there is no problem. A notice asks for nothing",
   ),
+  is_work: v.optional(
+    described(v.boolean(), "Set if it is part of a bootstrap, a join or a switchover that is on time"),
+  ),
   check: described(v.string(), "The doctor's check that lists it"),
   member_id: described(v.nullable(UINT), "Null for the whole cluster"),
   member: v.nullable(v.string()),

@@ -15,6 +15,7 @@ import { CHECKS, type Draft, type Facts, isServing, type MemberFacts, WRITES_STO
 import type { DoctorJson, OverviewJson } from "./schemas.ts";
 import type { ClusterView } from "./status.ts";
 import { STATUS_RULES } from "./status_rules.ts";
+import { isCausedByWork } from "./work.ts";
 
 /** A hundred abandoned slots must not make a hundred findings. The doctor lists them all. */
 const MAX_PER_RULE_AND_MEMBER = 5;
@@ -64,8 +65,9 @@ export function isStop({ code }: SymptomJson): boolean {
   return code === "read_only" || WRITES_STOP.some(([stop]) => stop === code);
 }
 
+/** Whether writes have stopped, for another reason than work that is on time. */
 export function stopsWrites(findings: readonly FindingJson[]): boolean {
-  return symptomsOf(findings).some(isStop);
+  return symptomsOf(findings).some((one) => isStop(one) && !one.is_work);
 }
 
 /** Adds the findings to a view. The agents write in spite of a read-only default, so only a finding knows of it. */
@@ -93,7 +95,11 @@ export class Findings {
         const key = `${draft.code} ${id} ${draft.severity}`;
         const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
         this.#seen.set(key, { firstMs, lastMs: nowMs });
-        found.set({ since_ms: firstMs, ...draft, check, member_id: id, member: name }, causes);
+        const isWork = facts.work && isCausedByWork(facts.work, facts.members, draft.code, about);
+        found.set(
+          { since_ms: firstMs, ...draft, ...isWork && { is_work: true }, check, member_id: id, member: name },
+          causes,
+        );
       };
       for (const draft of cluster?.(facts) ?? []) add(draft);
       for (const one of facts.members) {
@@ -152,6 +158,9 @@ export function summarizeCluster({ service, backup, sync, findings, layout }: Cl
   const backups = backup ? `${backup.text}.` : "No backups are set up.";
   if (stopsWrites(findings)) {
     return { level: "down", text: `${service?.text ?? "There is no database yet"}.`, detail: service ? backups : "" };
+  }
+  if (symptomsOf(findings).some(isStop)) {
+    return { level: "warning", text: `${service?.text ?? "There is no database yet"}.`, detail: "Work is under way." };
   }
   const worst = findings.find(({ severity }) => severity !== "notice");
   const start = service ? "Writable" : "The key-value store is writable";

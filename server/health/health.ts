@@ -25,6 +25,7 @@ import { type Facts, lacksMeasurement, type MemberFacts } from "./rules.ts";
 import type { DoctorJson } from "./schemas.ts";
 import { clusterToJson, type ClusterView } from "./status.ts";
 import { Webhook } from "./webhook.ts";
+import { workOf } from "./work.ts";
 
 /** Until the node runs, nothing announces a change of its stage. */
 const STARTING_POLL_MS = 500;
@@ -165,6 +166,7 @@ export class Health {
       nowMs: Date.now(),
       nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
       history: ha.state().history,
+      work: workOf(ha.state(), Date.now(), node.uptimeMs),
       candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
       upgrade: activeUpgrade(ha.state()),
       jobs: node.state(SCHEDULE).map(jobToJson),

@@ -17,6 +17,7 @@ import type { RunsAs } from "../platform/http/schemas.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import type { Examination, RoleDefault } from "./facts.ts";
 import type { ClusterView } from "./status.ts";
+import { type Work } from "./work.ts";
 
 export const MB = 1024 ** 2;
 export const BUSY_SHARE = 0.8;
@@ -76,6 +77,7 @@ export interface Facts extends ClusterView {
   readonly history: readonly HistoryRecord[];
   /** How many standbys may be promoted; null with fewer than two data members. */
   readonly candidates: number | null;
+  readonly work?: Work;
   readonly jobs: readonly JobJson[];
   /** The major upgrade that has not ended. */
   readonly upgrade:

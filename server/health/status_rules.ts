@@ -32,6 +32,7 @@ import {
   warning,
   WRITES_STOP,
 } from "./rules.ts";
+import { isComingUp } from "./work.ts";
 
 const DAY_MS = 86_400_000;
 const MAX_SITE_LAG_SECONDS = 30;
@@ -366,16 +367,13 @@ export const STATUS_RULES: readonly Rule[] = [{
         `pgraft ctl nodes start ${nodeArgument(id, name)}`,
       );
     } else if (trouble || !isServing(member) || kind === "data" && role !== "primary" && state !== "streaming") {
-      const isComingUp = trouble
-        ? member.trouble_code === "work"
-        : state !== "stopped" && state !== "failed" && state !== "sealed";
       const how = isServing(member)
-        ? isComingUp ? "is starting" : "is in trouble"
+        ? isComingUp(member) ? "is starting" : "is in trouble"
         : `${state === "failed" ? "has" : "is"} ${state}`;
       yield problem(
         "server",
         `the server of ${name} ${how}`,
-        isComingUp
+        isComingUp(member)
           ? `${trouble ? `${trouble}. ` : ""}That is normal for a while after a join, a start or a failover. ${NO_COPY}`
           : trouble ?? NO_COPY,
         serverLog(member),

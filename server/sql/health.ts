@@ -5,7 +5,7 @@ import type { Health } from "../health/health.ts";
 import { isServing } from "../health/rules.ts";
 import { isoTime } from "./statement.ts";
 
-/** The findings in the words of the extension. The status is critical if clients can't write. */
+/** The findings in the words of the extension. The status is critical if clients can't write, and a warning during work. */
 interface ClusterHealth {
   readonly overall_status: "ok" | "warning" | "error" | "critical";
   readonly healthy_nodes: number;
@@ -19,13 +19,14 @@ export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
   const texts = (severity: FindingJson["severity"]): string[] =>
     findings.filter((one) => one.severity === severity).map(({ title, text }) => `${title}: ${text}`);
   const [errors, warnings] = [texts("problem"), texts("warning")];
-  const troubled = symptomsOf(findings).filter(({ severity }) => severity === "problem").map((one) => one.member_id);
+  const problems = symptomsOf(findings).filter(({ severity }) => severity === "problem");
+  const troubled = problems.map((one) => one.member_id);
   return {
     overall_status: stopsWrites(findings)
       ? "critical"
-      : errors.length > 0
+      : problems.some((one) => !one.is_work)
       ? "error"
-      : warnings.length > 0
+      : errors.length + warnings.length > 0
       ? "warning"
       : "ok",
     healthy_nodes: members.filter((one) => isServing(one) && !troubled.includes(one.id)).length,

@@ -238,7 +238,8 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
  * @param {FindingJson} finding
  */
 function findingCard(overview, finding) {
-  const { code, severity, title, text, command, member_id: id, since_ms: sinceMs } = finding;
+  const { code, title, text, command, member_id: id, since_ms: sinceMs } = finding;
+  const severity = finding.is_work ? "notice" : finding.severity;
   const [time, age] = [timeText(sinceMs), ageText(nodeNowMs() - sinceMs)];
   const help = helpFor(overview, finding);
   // The pause of an upgrade stops writes, but needs nobody.

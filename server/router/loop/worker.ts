@@ -270,7 +270,7 @@ function useSettings(loop: Loop, settings: Pick<RouterSettings, "maxConnections"
   };
   if (loop.index !== 0 || fitting >= settings.maxConnections || former === fitting) return;
   loop.log(
-    "warning",
+    "info",
     `The router takes ${fitting} sessions only, since this process may open ${limit} files: ` +
       "raise its limit (LimitNOFILE, ulimit -n) or lower max_connections in [router]",
   );

@@ -38,6 +38,13 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       );
       return rows.length === 2 || null;
     }, { what: "the former primary's slots reserve WAL, and hold back no vacuum (R41)" });
+    assertEquals(await target.agent.terminate(), 0);
+    // This is the cluster's first step, so the logs hold a start, two switchovers and a stop.
+    const logs = cluster.nodes.map(({ agent }) => agent.output()).join("\n");
+    assertEquals(logs.match(/^.*(?: WARNING | ERROR |health is critical).*$/gm), null);
+    target.restart();
+    await target.agent.ready();
+    await cluster.settled();
   }],
   [
     "the best is switched over to, though somebody has paused all replay (T37)",

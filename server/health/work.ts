@@ -1,0 +1,47 @@
+import type { ClusterState, MemberId } from "../../pg/cluster/mod.ts";
+import type { MemberJson } from "../ha/schemas.ts";
+
+/** How long each kind of work may take before what it causes is shown as a fault. */
+const BOOTSTRAP_MS = 120_000;
+const SWITCHOVER_MS = 30_000;
+/** After a switchover, the standbys need a moment to follow the new primary. */
+const FOLLOW_MS = 10_000;
+
+/** Work that was asked for and is on time. */
+export interface Work {
+  /** Whether it concerns all members, as a bootstrap and a switchover do. */
+  readonly isForAll: boolean;
+  /** The members that get their first copy. */
+  readonly joining: readonly MemberId[];
+}
+
+/** Without a database, this node's uptime stands for the age of the bootstrap. */
+export function workOf({ history, members }: ClusterState, nowMs: number, uptimeMs: number): Work {
+  const joining = [...members.values()].filter(({ incarnation }) => incarnation === null).map(({ id }) => id);
+  const record = history.at(-1);
+  if (!record) return { isForAll: uptimeMs < BOOTSTRAP_MS, joining };
+  const { kind, detectedAtMs, openedAtMs } = record;
+  const ageMs = nowMs - detectedAtMs;
+  const isChanging = nowMs - (openedAtMs ?? nowMs) < FOLLOW_MS;
+  const isForAll = kind === "founding"
+    ? ageMs < BOOTSTRAP_MS && (isChanging || joining.length > 0)
+    : kind === "switchover" && ageMs < SWITCHOVER_MS && isChanging;
+  return { isForAll, joining };
+}
+
+/** Whether a member's PostgreSQL is on its way to serving, and nothing has gone wrong. */
+export function isComingUp({ trouble, trouble_code: code, state }: MemberJson): boolean {
+  return trouble ? code === "work" : state !== "stopped" && state !== "failed" && state !== "sealed";
+}
+
+/** Whether work explains a finding. It never explains a member that is silent or has failed. */
+export function isCausedByWork(
+  { isForAll, joining }: Work,
+  members: readonly MemberJson[],
+  code: string,
+  about?: MemberJson,
+): boolean {
+  if (code === "server" && about && joining.includes(about.id) && isComingUp(about)) return true;
+  const isSound = members.every(({ state, trouble_code }) => state !== "failed" && trouble_code !== "silent");
+  return isForAll && isSound && ["not_writable", "degraded", "no_candidate", "server", "unmeasured"].includes(code);
+}
