@@ -53,9 +53,9 @@ for (
     ["three zones", zoned("abc", "node"), [rule([2, 3], 1)], 0, /^null/],
     ["two members and a witness", zoned("abC", "node"), [rule([2], 1)], 0, /^null/],
     ["two zones of two", zoned("aabbC", "zone"), [rule([3, 4], 1)], 0, /^null/],
-    ["those under the majority rule", zoned("aabbC", "node"), [rule([2, 3, 4], 2)], 0, /set survive=zone/],
-    ["those in mode strict", zoned("aabbC", "zone", "strict"), [rule([3, 4], 1)], 0, /commits would wait/],
-    ["those with a standby down", zoned("aabbC", "zone"), [rule([3, 4], 1)], 2, /without zone b.*missing nodes/],
+    ["those under the majority rule", zoned("aabbC", "node"), [rule([2, 3, 4], 2)], 0, /without zone a: commits_wait/],
+    ["those in mode strict", zoned("aabbC", "zone", "strict"), [rule([3, 4], 1)], 0, /without zone a: commits_wait/],
+    ["those with a standby down", zoned("aabbC", "zone"), [rule([3, 4], 1)], 2, /without zone b: commits_wait/],
     [
       "those before the barrier of a returning zone",
       zoned("aabbC", "zone"),

@@ -10,6 +10,7 @@ import {
   currentPrimary,
   failoverDeadlines,
   type MemberId,
+  newestGrant,
   newestRule,
 } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
@@ -70,7 +71,8 @@ function firstOf(obstacles: readonly Obstacle[]): Obstacle | null {
  * 2. Only the primary and the standbys with a current report that they stream are counted on. The rest count as lost.
  * 3. The policy decides until it has granted an epoch, or has nothing more to do. Nobody knows which standby would have
  *    the most WAL, so a failover is rehearsed once with each of them ahead.
- * 4. Enough standbys of the sync rule that results must be left, and be known to reach a new primary.
+ * 4. Enough standbys of the sync rule that results must be left, and be known to reach a new primary. A winner
+ *    that has to catch up must be known to reach its source.
  */
 export function whyLossStops(
   state: ClusterState,
@@ -92,7 +94,13 @@ export function whyLossStops(
     const after = rehearse(state, observations, left, ahead);
     if (after.phase.kind !== "granted") return { kind: after.phase.kind === "open" ? "uncovered" : "no_successor" };
     if (after.history.at(-1)?.possibleLoss) return { kind: "uncovered" };
-    return whyCommitsWait(after, left) ?? whyWinnerFails(after, observations, left) ?? [];
+    const { winner, startLsn = 0 } = newestGrant(after) ?? {};
+    const hasCaughtUp = winner?.id !== ahead && startLsn > (state.flushed?.lsn ?? 0);
+    // Members try the ports of their own site only.
+    const needsSource = hasCaughtUp && !state.members.get(ahead)?.isRemote;
+    const isSourceKnown = !needsSource || connectedTo(observations, ahead).includes(winner?.id ?? 0);
+    return whyCommitsWait(after, left) ?? whyWinnerFails(after, observations, left) ??
+      (isSourceKnown ? [] : { kind: "unknown", member: ahead });
   }));
 }
 
@@ -105,12 +113,17 @@ function whyWinnerFails(state: ClusterState, observations: Observations, left: r
   const member = currentPrimary(state)?.id ?? 0;
   if (currentReport(observations, member)?.loginsRefused !== undefined) return { kind: "logins_refused", member };
   if (cutOffFrom(observations, member).length > 0) return { kind: "unreachable", member };
-  const connected = [...observations].filter(([id, { reportMs }]) =>
-    (currentReport(observations, id)?.connectedMs?.[member] ?? Infinity) + reportMs <= MAX_CONNECTION_AGE_MS
-  ).map(([id]) => id);
+  const connected = connectedTo(observations, member);
   // A winner that commits alone still needs an open port for its clients.
   const isKnown = connected.length > 0 && !whyCommitsWait(state, left.filter((id) => connected.includes(id)));
   return isKnown ? null : { kind: "unknown", member };
+}
+
+/** The members that have lately connected to a standby's PostgreSQL. */
+function connectedTo(observations: Observations, member: MemberId): MemberId[] {
+  return [...observations].filter(([id, { reportMs }]) =>
+    (currentReport(observations, id)?.connectedMs?.[member] ?? Infinity) + reportMs <= MAX_CONNECTION_AGE_MS
+  ).map(([id]) => id);
 }
 
 /** The state to which the policy would lead, if only some members were left. */

@@ -115,12 +115,11 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
     case "no_majority": {
       const missing = voters.filter(({ isReached }) => !isReached).map(({ id }) => nameOf(id));
       const names = missing.join(", ");
-      const count = `${voters.length - missing.length} of ${voters.length} nodes are reached`;
       return [
         "no_majority",
-        `Not writable: ${count} and ${majorityOf(voters)} are needed; ${names} ${
-          missing.length === 1 ? "is" : "are"
-        } missing`,
+        `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ${
+          majorityOf(voters)
+        } are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
         `Start ${names}, or mend the network between the nodes; where they are lost for good: pgraft recover (docs/operations.md)`,
       ];
     }

@@ -176,9 +176,18 @@ Deno.test("survival is unknown while a connection between the standbys is missin
   }
 });
 
-Deno.test("a standby that may not win does not hinder one that may", () => {
+Deno.test("a standby that may not win does not hinder one that may, and can take WAL from it", () => {
   const members = membersById(member(1), member(2), { ...member(3), maintenance: true });
   assertEquals(serviceOf(openState({ members })).spareNodes, 1);
+  const lacksSource = { ...HEALTHY, 2: alive(report(2, { connectedMs: {} })) };
+  assertEquals(serviceOf(openState({ members }), lacksSource).code, "protection_unknown");
+});
+
+Deno.test("a second site does not lessen what the first survives", () => {
+  const members = membersById(member(1), member(2), member(3), member(4, { site: "far", isRemote: true }));
+  const near = (id: number, other: number): Observation => alive(report(id, { connectedMs: { [other]: 0 } }));
+  const seen = { ...HEALTHY, 2: near(2, 3), 3: near(3, 2), 4: alive(report(4, { connectedMs: {} })) };
+  assertEquals(serviceOf(openState({ members }), seen).spareNodes, 1);
 });
 
 Deno.test("a report of an earlier epoch is no evidence that clients can write", () => {

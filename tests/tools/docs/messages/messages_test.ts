@@ -28,8 +28,8 @@ const PASSED_ON: ReadonlySet<string> = new Set([
   "this.fault",
   'server.isEndKnown ? "Sealed" : READING_WAL',
   "server.unanswered",
-  "shutOutBy(grant.winner.id)",
-  "shutOutBy(source)",
+  "shutOutBy(state, grant.winner.id)",
+  "shutOutBy(state, source)",
   "unanswered",
   "unrenewed",
 ]);
