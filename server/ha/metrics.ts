@@ -3,7 +3,7 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import type { Ha } from "./ha.ts";
 import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
-import { type ServiceCode } from "./service.ts";
+import type { ServiceCode } from "./service.ts";
 
 const ROLES = ["primary", "standby", "none"] as const;
 

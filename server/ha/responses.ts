@@ -18,7 +18,7 @@ import {
   type RoleChange,
   whyUnconfirmed,
 } from "../../pg/policy/mod.ts";
-import { type RaftStatus } from "../../raft/mod.ts";
+import type { RaftStatus } from "../../raft/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";

@@ -242,7 +242,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
 }, {
   check: "slots",
   *member(member, facts): Drafts {
-    const { id, name, server } = member;
+    const { name, server } = member;
     if (!server) return;
     const primary = memberOf(facts, facts.primary?.id);
     for (const slot of primary?.server?.slots ?? []) {

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
-import { type NameOf } from "../../base/mod.ts";
+import type { NameOf } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import {
   type ClusterPhase,

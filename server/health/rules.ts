@@ -17,7 +17,7 @@ import type { RunsAs } from "../platform/http/schemas.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import type { Examination, RoleDefault } from "./facts.ts";
 import type { ClusterView } from "./status.ts";
-import { type Work } from "./work.ts";
+import type { Work } from "./work.ts";
 
 export const MB = 1024 ** 2;
 export const BUSY_SHARE = 0.8;

@@ -1,4 +1,4 @@
-import { type NameOf } from "../../../base/mod.ts";
+import type { NameOf } from "../../../base/mod.ts";
 import type { Place } from "../../../pg/cluster/mod.ts";
 import type { NodeId } from "../../../raft/mod.ts";
 import type { RunsAs } from "../http/schemas.ts";
