@@ -48,7 +48,7 @@ Deno.test("a name that no node or more than one has is refused with the names th
   }
 });
 
-Deno.test("ctl's sentences use the names that come with an answer, unless they quote such words of the user", async () => {
+Deno.test("ctl's sentences use the names that come with an answer, and leave the words of the user alone", async () => {
   const named: FakeResponder = () =>
     Response.json({ leader_id: 5, term: 1, name: "node 5" }, { headers: { [NAMES_HEADER]: '[[5,"node2"]]' } });
   assertStringIncludes((await ctl(["transfer"], named)).out, "node2 leads");

@@ -32,7 +32,7 @@ function observed(): { world: World; journal: EventJournal; recorder: EventRecor
   const journal = new EventJournal();
   const node = {
     journal,
-    named: <T>(json: T): T => json,
+    machine: { get: () => new Map() },
     stage: "running",
     waitingFor: null,
     isDiskFull: false,
