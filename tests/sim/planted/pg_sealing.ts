@@ -33,8 +33,8 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
       },
       {
         file: "pg/agent/agent.ts",
-        old: "await ports.confirm();",
-        new: "",
+        old: `#standing: LocalView["standing"] = "unconfirmed";`,
+        new: `#standing: LocalView["standing"] = "confirmed";`,
       },
     ],
     seeds: 100,
