@@ -65,11 +65,15 @@ function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
     : idle("Waiting for a leader");
 }
 
-/** Writes are down during a pledge and before a promotion. Their effect is certain, so no observation follows them. */
+/**
+ * The step after one whose effect is certain, where an observation between them would cost too much: writes are down
+ * before a promotion, and a primary that must stop still takes commits (R12, R33).
+ */
 function planAhead(state: ClusterState, view: LocalView, step: AgentStep): AgentStep | null {
   const { saved, server, rendered } = view;
-  if (step.kind === "pledge") {
-    const next = nextStep(state, { ...view, saved: { ...saved, pledge: step.epoch } });
+  if (step.kind === "pledge" || step.kind === "own") {
+    const patch = step.kind === "pledge" ? { pledge: step.epoch } : { epoch: step.epoch };
+    const next = nextStep(state, { ...view, saved: { ...saved, ...patch } });
     return next.kind === "stop" ? next : null;
   }
   if (step.kind !== "set_rule" || !step.rule || server.kind !== "standby") return null;

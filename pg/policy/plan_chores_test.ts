@@ -7,7 +7,13 @@ import {
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { STOPPED } from "../../tests/kits/pg/policy/plan_kit.ts";
-import { cutStandby, primaryTestView, standby, testView } from "../../tests/kits/pg/policy/policy_kit.ts";
+import {
+  cutStandby,
+  primaryServer,
+  primaryTestView,
+  standby,
+  testView,
+} from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, patchMember } from "../cluster/mod.ts";
 import { present } from "../../base/mod.ts";
 import { plan } from "./plan.ts";
@@ -47,6 +53,10 @@ Deno.test("a pledge and the preparation of a promotion share their observation w
     testView(2, { saved: { pledge: 2, upstream: null }, server: cutStandby({ endLsn: 100, replayDone }) });
   assertEquals(stepsOf(granted, winner(true)), ["set_rule", "promote"]);
   assertEquals(stepsOf(granted, winner(false)), ["set_rule"]);
+});
+
+Deno.test("a server that was promoted without a grant is marked and stopped on one observation (R33)", () => {
+  assertEquals(stepsOf(openState(), testView(2, { server: primaryServer({ timeline: 3 }) })), ["own", "stop"]);
 });
 
 Deno.test("replaced data is deleted only while its successor streams, and no job runs (R29)", () => {
