@@ -52,8 +52,10 @@ function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
 function verdictLines({ service, findings, has_quorum: hasQuorum }: ClusterJson, session: CtlSession): string[] {
   const { text, writable, next } = service ??
     { text: hasQuorum ? "The key-value store is writable" : "Not writable: no leader is known", writable: hasQuorum };
-  const isWell = !next && findings.every(({ severity }) => severity === "notice");
-  const verdict = !writable ? "" : isWell ? "All is well. " : "Needs attention. ";
+  const pressing = findings.filter(({ severity }) => severity !== "notice");
+  const isWell = !next && pressing.length === 0;
+  const isWork = pressing.length > 0 && pressing.every(({ is_work }) => is_work);
+  const verdict = isWork ? "Work is under way. " : !writable ? "" : isWell ? "All is well. " : "Needs attention. ";
   return [
     session.paint(!writable ? "red" : isWell ? "green" : "yellow", escapeLine(verdict + text)),
     ...next ? [escapeLine(`Next: ${next}`)] : [],
