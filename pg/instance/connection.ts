@@ -375,7 +375,8 @@ export type RunSql = <T>(text: string, ...params: string[]) => Promise<T[]>;
 
 function refusalOf(error: unknown): InstanceError {
   const code = nativeCodeOf(error);
-  return new InstanceError("query_failed", `PostgreSQL refused: ${messageOf(error)} (SQLSTATE ${code})`, code);
+  const words = messageOf(error);
+  return new InstanceError("query_failed", `PostgreSQL refused: ${words} (SQLSTATE ${code})`, code, words);
 }
 
 function lockedError(sqlState: string | null): InstanceError {

@@ -30,9 +30,12 @@ export class InstanceError extends Error {
   readonly code: InstanceErrorCode;
   /** The SQLSTATE, if PostgreSQL returned one. */
   readonly sqlState: string | null;
+  /** PostgreSQL's own words, or else the message. */
+  readonly serverMessage: string;
 
-  constructor(code: InstanceErrorCode, message: string, sqlState: string | null = null) {
+  constructor(code: InstanceErrorCode, message: string, sqlState: string | null = null, serverMessage = message) {
     super(message);
+    this.serverMessage = serverMessage;
     this.code = code;
     this.sqlState = sqlState;
   }

@@ -10,7 +10,7 @@ import {
 } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import { type NamedHbaRule, newestConfig } from "../../pg/cluster/mod.ts";
-import { type Instance, librariesOf, OWNED_NAMES } from "../../pg/instance/mod.ts";
+import { type Instance, InstanceError, librariesOf, OWNED_NAMES } from "../../pg/instance/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import { findNearestSetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -150,7 +150,7 @@ export class MemberSettings {
       for (const library of libraries) await session.run(`load ${quoteLiteral(library)}`, [], QUERY.timeoutMs);
       return null;
     } catch (error) {
-      return messageOf(error).replace(/^PostgreSQL refused: /, "");
+      return error instanceof InstanceError ? error.serverMessage : messageOf(error);
     } finally {
       await session.end();
     }

@@ -220,7 +220,7 @@ function sqlStateOf(error: unknown): string {
 
 function failureBy(error: unknown, { index }: SqlOperation): SqlAttemptResult {
   const sqlState = sqlStateOf(error);
-  const text = messageOf(error).replace(/^PostgreSQL refused: /, "").replace(` (SQLSTATE ${sqlState})`, "");
+  const text = error instanceof InstanceError ? error.serverMessage : messageOf(error);
   return failed(sqlState || QUERY_CANCELED, errorWithoutValues(text) || `Operation ${index} failed`);
 }
 
