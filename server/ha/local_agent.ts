@@ -79,6 +79,8 @@ export class LocalAgent {
   async start({ routerReport, checkRemoval, ...services }: AgentServices): Promise<void> {
     const [node, local, reports, sendReport] = [this.#node, this.#local, this.#reports, this.#sendReport];
     if (!local) return;
+    // This node may lead before its own agent has reported, and must wait for that copy as for any other (R38).
+    reports.presence(node.id, true);
     const { id, raft, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
     const state = (): ClusterState => node.state(CLUSTER);
     const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);

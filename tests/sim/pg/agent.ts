@@ -64,6 +64,7 @@ export function startSimAgent(sim: PgSim, node: SimPgNode): void {
     electionTimeoutMs: ELECTION_TIMEOUT_MS,
   });
   reports.start();
+  if (!node.isWitness) reports.presence(node.id, true);
   const agent: SimAgent = node.agent = {
     reports,
     present: new Map(),
