@@ -222,7 +222,7 @@ export function checkFailover(ha: Ha, { target, allowDataLoss }: FailoverRequest
   const state = ha.state();
   const { phase } = state;
   if (phase.kind === "unformed" || phase.kind === "founding") throw new Problem("conflict", "There is no database yet");
-  if (target !== null) memberOf(state, target);
+  if (target !== null) memberOf(ha, target);
   // A target that can't win is refused before anything stops (R32).
   const why = target === null ? null : whyCannotWin(ha, target, allowDataLoss);
   if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target ?? 0)} can't take over: ${why}`);
@@ -344,7 +344,7 @@ function refuseWriteStop(ha: Ha, id: MemberId, change: Parameters<typeof wouldSt
 
 export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>, allowDowntime = false): Promise<Tags> {
   await ha.confirm();
-  const member = memberOf(ha.state(), id);
+  const member = memberOf(ha, id);
   const tags = { ...NO_TAGS, ...member.tags, ...change };
   refuseUnfitLayout(ha, patchMember(ha.state(), id, { ...member, tags }));
   if (!allowDowntime) refuseWriteStop(ha, id, { tags }, ALLOW_DOWNTIME);
@@ -453,14 +453,14 @@ export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Pro
   const isChecked = (kind === "restart" || kind === "reinit") && !request.allowDowntime;
   const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastOrder } };
   await proposeRequest(ha, { type: "order", id, kind, inPlace, ...options, atMs: Date.now() });
-  return memberOf(ha.state(), id).order?.number ?? 0;
+  return memberOf(ha, id).order?.number ?? 0;
 }
 
 /** Throws what {@linkcode requestMemberTask} would refuse now. */
 export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
   const { id, kind, inPlace = false, allowDowntime, discards } = request;
   const state = ha.state();
-  if (memberOf(state, id).stopped) {
+  if (memberOf(ha, id).stopped) {
     throw new Problem(
       "conflict",
       `An operator has stopped ${ha.node.nameOf(id)}; run pgraft ctl nodes start ${argumentFor(state, id)} first`,
@@ -503,7 +503,7 @@ function checkDiscard(ha: Ha, id: MemberId): void {
 /** Turns a member's maintenance mode on or off. A primary switches over first. */
 export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean): Promise<void> {
   await ha.confirm();
-  memberOf(ha.state(), id);
+  memberOf(ha, id);
   if (maintenance && isPrimary(ha.state(), id)) await switchOver(ha, null);
   await proposeRequest(ha, { type: "maintenance", id, maintenance });
 }
@@ -511,7 +511,7 @@ export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean)
 /** Throws unless the cluster takes writes without a member's PostgreSQL. */
 export function checkMemberStop(ha: Ha, id: MemberId): void {
   const state = ha.state();
-  memberOf(state, id);
+  memberOf(ha, id);
   requireLiveAgent(ha, id);
   const why = whyNotSettled(state, ha.reports.observations(), id);
   if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} can't be stopped now. ${why}`);
@@ -527,10 +527,10 @@ export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
   await proposeRequest(ha, { type: "maintenance", id, maintenance: true, stopped: true });
 }
 
-export function memberOf({ members }: ClusterState, id: MemberId): DataMember {
-  const member = members.get(id);
+export function memberOf(ha: Ha, id: MemberId): DataMember {
+  const member = ha.state().members.get(id);
   if (member) return member;
-  throw new Problem("not_found", `Node ${id} is no data member`);
+  throw new Problem("not_found", `${ha.node.knownName(id) ?? `Node ${id}`} is no data member`);
 }
 
 function isPrimary(state: ClusterState, id: MemberId): boolean {
