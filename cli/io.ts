@@ -233,36 +233,19 @@ export function quoteShell(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }
 
-const BAR_CHARACTERS = 20;
-const PROGRESS_END = /, (\d+) %(, [^,]+ left)?$/;
-
-/** What tells a progress text from the one before it: a line is printed for each 10 %. */
-export function progressStep(text: string): string {
-  return text.replace(/\d %(, [^,]+ left)?$/, "");
-}
-
 /** Prints the progress of long work on standard error, in order. The work goes on if the terminal has closed. */
 export class ProgressPrinter {
   /** Resolves when all lines so far are printed. */
   printed: Promise<unknown> = Promise.resolve();
-  #step = "";
+  #last = "";
 
-  constructor(private readonly io: Io, private readonly format = (text: string) => text) {}
+  constructor(private readonly io: Io) {}
 
   readonly print = (text: string): void => {
-    const step = progressStep(text);
-    if (step === this.#step) return;
-    this.#step = step;
-    this.printed = this.printed.then(() => this.io.err(formatLines(this.format(text)))).catch(nullIfSystemError);
+    if (text === this.#last) return;
+    this.#last = text;
+    this.printed = this.printed.then(() => this.io.err(formatLines(text))).catch(nullIfSystemError);
   };
-}
-
-/** Draws a bar into a text such as `Copying, 42 %, 3 min left`. */
-export function withProgressBar(text: string): string {
-  return text.replace(PROGRESS_END, (_all, percent, left = "") => {
-    const bar = "#".repeat(Math.floor(Number(percent) * BAR_CHARACTERS / 100)).padEnd(BAR_CHARACTERS, "-");
-    return ` [${bar}] ${percent} %${left}`;
-  });
 }
 
 /** The usual remedy for an unreadable file gives it to the caller, which would take it from the node's own user. */

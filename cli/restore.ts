@@ -18,15 +18,7 @@ import {
 import { timeOfDay } from "./ctl/schedule.ts";
 import { CONFIRM_OPTIONS } from "./ctl/session.ts";
 import { MACHINE_TYPE } from "./init.ts";
-import {
-  CommandFailure,
-  EXIT,
-  formatLines,
-  listenForInterrupt,
-  ProgressPrinter,
-  TERMINAL_SIGNALS,
-  withProgressBar,
-} from "./io.ts";
+import { CommandFailure, EXIT, formatLines, listenForInterrupt, ProgressPrinter, TERMINAL_SIGNALS } from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS, resolveSecretFlags } from "./node_flags.ts";
 import { type NodeRequest, restoreNode } from "./restore_node.ts";
 
@@ -79,7 +71,7 @@ async function restore(
   const { io } = context;
   const server = await import("../server/mod.ts");
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
-  const progress = new ProgressPrinter(io, withProgressBar);
+  const progress = new ProgressPrinter(io);
   const print = (text: string): Promise<void> => progress.printed.then(() => io.out(formatLines(text)));
   const options = {
     to: to(io.now()),

@@ -2,7 +2,7 @@ import { formatRoundedBytes } from "../../base/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
 import type { BackupJson, BackupsJson } from "../../server/backup/schemas.ts";
 import { type CliCommand, flagOption, optionalArgument, type Outcome, requiredArgument, textType } from "../command.ts";
-import { commandFailure, escapeLine, readExactText, withProgressBar } from "../io.ts";
+import { commandFailure, escapeLine, readExactText } from "../io.ts";
 import { formatCell, formatUtc, tableLines } from "./output.ts";
 import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "./session.ts";
 import { followWork, formatElapsed, waitTimeoutOption } from "./status.ts";
@@ -25,7 +25,7 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
       }
       return job.state === "done" || job.state === "failed"
         ? { text: "", result: job }
-        : { text: job.text && `${session.nameOf(job.member_id)}: ${withProgressBar(job.text)}`, result: null };
+        : { text: job.text && `${session.nameOf(job.member_id)}: ${job.text}`, result: null };
     },
   });
   const where = ended.member_id === 0 ? "" : ` on ${session.nameOf(ended.member_id)}`;

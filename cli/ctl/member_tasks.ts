@@ -37,6 +37,8 @@ export function isMemberServing(member: MemberJson): boolean {
   return member.state === "streaming" || member.state === "running" && isPrimary(member);
 }
 
+const PROGRESS_STEP_PERCENT = 10;
+
 /** Prints a member's states until it meets a condition. */
 export function followMember(
   session: CtlSession,
@@ -48,7 +50,10 @@ export function followMember(
     hint: "pgraft ctl status shows how far it is",
     look: async () => {
       const member = await fetchDataMember(session, node);
-      return { text: `${session.nameOf(node)}: ${formatMemberState(member)}`, result: isDone(member) ? member : null };
+      return {
+        text: `${session.nameOf(node)}: ${formatMemberState(member, PROGRESS_STEP_PERCENT)}`,
+        result: isDone(member) ? member : null,
+      };
     },
   });
 }

@@ -97,7 +97,7 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
   assertEquals(code, 0);
   assertEquals(
     err.replace(/pgraft: Waited .*\n$/, ""),
-    ["cloning 25 %", "cloning 75 %", "streaming"].map((state) => `pgraft: node 2: ${state}\n`).join(""),
+    ["cloning 20 %", "cloning 70 %", "streaming"].map((state) => `pgraft: node 2: ${state}\n`).join(""),
   );
 });
 

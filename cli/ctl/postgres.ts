@@ -40,11 +40,11 @@ export function stateCell(member: MemberJson): TableCell {
   return style === undefined ? text : { text, style };
 }
 
-/** Formats a member's state, with the progress of a running clone. */
-export function formatMemberState({ state, copy }: Pick<MemberJson, "state" | "copy">): string {
+/** Formats a member's state, with the progress of a running clone in steps of so many percent. */
+export function formatMemberState({ state, copy }: Pick<MemberJson, "state" | "copy">, step = 1): string {
   if (!copy || copy.total_bytes === 0) return state;
   const share = copy.done_bytes / copy.total_bytes;
-  return `${state} ${Math.min(100, Math.floor(share * 100))} %`;
+  return `${state} ${Math.min(100, Math.floor(share * 100 / step) * step)} %`;
 }
 
 function lagText(member: MemberJson): string {

@@ -2,7 +2,7 @@ import { describeQuorum, formatHostPort, pollUntil, systemClock } from "../../ba
 import { type ClusterJson, describeLayout, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
 import type { StatusJson } from "../../server/platform/http/schemas.ts";
 import { type CliCommand, flagOption, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
-import { CommandFailure, compact, escapeLine, EXIT, progressStep } from "../io.ts";
+import { CommandFailure, compact, escapeLine, EXIT } from "../io.ts";
 import { formatCell, type TableCell, tableLinesWithout } from "./output.ts";
 import { findingLines, formatMemberNotes, postgresCells, stateCell } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
@@ -179,10 +179,8 @@ export async function followWork<T>(session: CtlSession, { name, hint, look }: C
       if (!(error instanceof CommandFailure) || error.exitCode !== EXIT.noLeader) throw error;
       return { text: "Waiting for a leader", result: null };
     });
-    // Print one line per 10 % of a clone or a backup.
-    const step = progressStep(text);
-    if (step !== printed && text !== "") await session.note(text);
-    printed = step;
+    if (text !== printed && text !== "") await session.note(text);
+    printed = text;
     return result;
   }, { clock, timeoutMs, everyMs: POLL_MS, signal }).catch((error) => {
     if (signal.aborted) return null;

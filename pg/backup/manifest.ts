@@ -111,13 +111,15 @@ export function decodePart(part: Uint8Array): Piece[] {
   return pieces.map(([path, offset, length]) => ({ path, offset, data: part.subarray(at, at += length) }));
 }
 
-/** Formats a share for {@linkcode BackupProgress}. */
+/** Formats a share for {@linkcode BackupProgress}, in steps of 10 %, because each new text is a line on a terminal. */
 export function percentOf(done: number, total: number): string {
-  return `${Math.floor(100 * Math.max(0, done) / Math.max(1, done, total))} %`;
+  return `${10 * Math.floor(10 * Math.max(0, done) / Math.max(1, done, total))} %`;
 }
 
 /** An earlier estimate would mostly measure the start. */
 const ESTIMATE_AFTER_MS = 3000;
+/** Within a step of 10 %, the estimate is renewed this often. */
+const ESTIMATE_INTERVAL_MS = 60_000;
 
 function formatTimeLeft(ms: number): string {
   const minutes = Math.round(ms / 60_000);
@@ -125,7 +127,7 @@ function formatTimeLeft(ms: number): string {
   return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h ${minutes % 60} min`;
 }
 
-/** Reports work like `Copying, 42 %, 3 min left`. The returned function takes each amount that is done. */
+/** Reports work like `Copying, 40 %, 3 min left`. The returned function takes each amount that is done. */
 export function startProgress(
   what: string,
   total: number,
@@ -134,13 +136,17 @@ export function startProgress(
 ): (amount: number) => void {
   const startMs = CLOCK.nowMs();
   let done = doneBefore;
+  let last = { share: "", atMs: 0 };
   const advance = (amount: number): void => {
     done += amount;
     const elapsedMs = CLOCK.nowMs() - startMs;
+    const share = percentOf(done, total);
+    if (share === last.share && elapsedMs - last.atMs < ESTIMATE_INTERVAL_MS) return;
+    last = { share, atMs: elapsedMs };
     const left = elapsedMs >= ESTIMATE_AFTER_MS && done > doneBefore && done < total
       ? `, ${formatTimeLeft(elapsedMs * (total - done) / (done - doneBefore))} left`
       : "";
-    onProgress(`${what}, ${percentOf(done, total)}${left}`);
+    onProgress(`${what}, ${share}${left}`);
   };
   advance(0);
   return advance;
