@@ -119,13 +119,6 @@ interface RamdConfig {
   readonly daemonize: boolean;
 }
 
-/** Line numbers refer to the translated text, not to the user's file, so drop them. */
-function withoutLine({ origin, message }: ConfigProblem): ConfigProblem {
-  if (origin?.kind !== "file") return { origin, message };
-  const place = new RegExp(`${RegExp.escape(origin.path)}:\\d+`, "g");
-  return { origin: { ...origin, line: 0 }, message: message.replaceAll(place, () => origin.path) };
-}
-
 /** Loads a node's configuration from a file with ramd's keys. As in ramd, an unknown key is only a warning. */
 async function loadRamdConfig(path: string, args: readonly string[], env: Environment): Promise<RamdConfig> {
   const text = await readFileIfThere(path);
@@ -143,9 +136,10 @@ async function loadRamdConfig(path: string, args: readonly string[], env: Enviro
     args: ["--config", path, ...args],
     env,
     readFile: async (wanted) => wanted === path ? formatImported(imported) : await readFileIfThere(wanted),
+    isTranslated: true,
   });
   const warnings: ConfigProblem[] = [
-    ...loaded.warnings.map(withoutLine),
+    ...loaded.warnings,
     ...imported.notes.map((note) => ({
       origin: { kind: "file", path, line: 0 } as const,
       message: `Ignoring ${note}`,
@@ -155,7 +149,7 @@ async function loadRamdConfig(path: string, args: readonly string[], env: Enviro
   const isDaemon = BOOLEAN_TYPE.parse(daemonize || "false");
   if (!isDaemon.ok) throw new Error(`daemonize in ${path} must be true or false`);
   return {
-    loaded: loaded.ok ? { ...loaded, warnings } : { ok: false, errors: loaded.errors.map(withoutLine), warnings },
+    loaded: { ...loaded, warnings },
     pidFile: pidFile || null,
     daemonize: isDaemon.value,
   };

@@ -83,7 +83,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
       yield warning(
         "old_pgraft",
         `pgraft on ${name} is behind`,
-        `It runs pgraft ${version}, and another member ${newestAgent}. Install that, then`,
+        `It runs pgraft ${version}, and another member ${newestAgent}. Install that, then:`,
         commandsFor({ name, runs }).restart,
       );
     }
@@ -93,14 +93,14 @@ export const DOCTOR_RULES: readonly Rule[] = [{
       yield problem(
         "unsafe_postgresql",
         `PostgreSQL on ${name} has a known defect`,
-        `PostgreSQL ${server} can lose acknowledged commits at its start. Install ${fixedIn} or later, then`,
+        `PostgreSQL ${server} can lose acknowledged commits at its start. Install ${fixedIn} or later, then:`,
         `pgraft ctl restart ${nodeArgument(id, name)}`,
       );
     } else if (server !== newest) {
       yield warning(
         "old_postgresql",
         `PostgreSQL on ${name} is behind`,
-        `It runs PostgreSQL ${server}, and another member ${newest}. Install that, then`,
+        `It runs PostgreSQL ${server}, and another member ${newest}. Install that, then:`,
         `pgraft ctl restart ${nodeArgument(id, name)}`,
       );
     }
@@ -235,7 +235,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
     yield warning(
       "no_tls",
       `other machines reach ${name} without TLS`,
-      `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/security.md, then`,
+      `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/security.md, then:`,
       commandsFor({ name, runs }).restart,
     );
   },
@@ -286,7 +286,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
     yield warning(
       "trust_loopback",
       `${name} trusts its machine`,
-      "Every program there may operate the cluster. Remove trust_loopback from [api], then",
+      "Every program there may operate the cluster. Remove trust_loopback from [api], then:",
       commandsFor({ name, runs }).restart,
     );
   },

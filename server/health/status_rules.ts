@@ -257,7 +257,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       "the keys have nearly reached their quota",
       `At the quota, writes of keys are refused. They take ${formatRoundedBytes(bytes)} of ${
         formatRoundedBytes(quotaBytes)
-      }. Delete some, or`,
+      }. Delete some, or:`,
       "pgraft ctl config set kv_quota=SIZE",
     );
   },
@@ -312,7 +312,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         yield warning(
           "slot",
           title,
-          `${danger}. The slot ${name} ${keeps}, more than half of what it may. Let its reader catch up, or`,
+          `${danger}. The slot ${name} ${keeps}, more than half of what it may. Let its reader catch up, or:`,
           KEEP_SIZE,
           readers.flatMap((one) => [...outageOf(one), ["lag", one.id]]),
         );
@@ -356,7 +356,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         "upgrade_kept",
         `${name} is kept on PostgreSQL ${facts.upgrade.formerMajor}`,
         "It confirms no commits, serves no reads and can't take over. pgraft ctl upgrade rollback returns to it, " +
-          "and discards all commits since the upgrade. Do that, or",
+          "and discards all commits since the upgrade. Do that, or:",
         FINISH,
       );
     } else if (member.isKeptStopped && state === "stopped") {

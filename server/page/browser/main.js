@@ -122,7 +122,7 @@ function wholePage(overview) {
   const { level, text, detail } = headlineOf(overview);
   const { dialog, route } = state;
   // A screen reader announces a change, but not the seconds that count up.
-  const announced = text.replace(/ Restorable to .*/, "");
+  const announced = level === "ok" && overview.cluster.service?.text || text;
   return [
     topBar(overview),
     h(

@@ -249,8 +249,7 @@ function findingCard(overview, finding) {
     { key: `${code} ${id}`, "data-code": code },
     tag("h3", capitalized(title)),
     tag("small", code === "failover" ? `At ${time}, ${age} ago` : `${urgency} since ${time}, for ${age}`),
-    // A text may end in words that introduce its command.
-    tag("p", /, (or|then)$|for good$/.test(text) ? `${text}:` : asSentence(text)),
+    tag("p", asSentence(text)),
     severity !== "notice" && [tag("small", `Run ${placeOf(overview, finding)}:`), commandBox(command)],
     help && tag("div.row", help),
   );

@@ -52,15 +52,18 @@ function compareProblems({ origin: a }: ConfigProblem, { origin: b }: ConfigProb
 }
 
 /** Reads the configuration of a node: flags over environment over file over defaults. */
-export async function loadConfiguration({ args, env, readFile, defaultFile }: {
+export async function loadConfiguration({ args, env, readFile, defaultFile, isTranslated }: {
   /** The arguments after the command, without flags of the command itself. */
   readonly args: readonly string[];
   readonly env: Environment;
   readonly readFile: ConfigFileReader;
   readonly defaultFile?: string;
+  /** Whether `readFile` translates another program's file, whose lines are not those of the result. */
+  readonly isTranslated?: boolean;
 }): Promise<LoadConfigResult> {
   const flags = readFlagLayer(args);
-  const file = await readFileLayer(flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null), readFile, defaultFile);
+  const named = flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null);
+  const file = await readFileLayer(named, readFile, defaultFile, isTranslated);
   const values = new SettingValues([file, readEnvironmentLayer(env), flags]);
   for (const { name, section, row, flag, variable } of KNOWN_SETTINGS) {
     if (row.derived !== undefined) continue;

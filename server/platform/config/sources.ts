@@ -98,14 +98,15 @@ export interface ConfigLayer {
   readonly warnings?: readonly ConfigProblem[];
 }
 
-/** Reads the file that the user named, or else the default file if it exists. */
+/** Reads the file that the user named, or else the default file if it exists. A translated one has no line numbers. */
 export async function readFileLayer(
   named: string | null,
   readFile: ConfigFileReader,
   defaultFile = DEFAULT_CONFIG_FILE,
+  isTranslated = false,
 ): Promise<ConfigLayer> {
   const path = named ?? defaultFile;
-  const at = (line: number): SettingOrigin => ({ kind: "file", path, line });
+  const at = (line: number): SettingOrigin => ({ kind: "file", path, line: isTranslated ? 0 : line });
   const failed = (message: string): ConfigLayer => ({ assignments: [], errors: [{ origin: at(0), message }] });
   let text: string | null;
   try {

@@ -42,7 +42,8 @@ async function checkPostgresCertificate({ postgresql }: NodeConfig): Promise<voi
   checkCertificateName({ section: "postgresql", cert }, own, { host: advertise.host, setting: "postgresql.advertise" });
   if (!EDDSA_SIGNATURE.test(own.raw.subarray(-125).toString("hex"))) return;
   throw new TlsError(
-    `postgresql.tls_cert: the certificate in ${cert} is signed with EdDSA, which allows no channel binding; use an authority with an ECDSA or RSA key`,
+    "postgresql.tls_cert",
+    `the certificate in ${cert} is signed with EdDSA, which allows no channel binding; use an authority with an ECDSA or RSA key`,
   );
 }
 
@@ -56,8 +57,7 @@ export async function certificateProblems(config: NodeConfig): Promise<{ setting
       if (wanted) await verifyTls(wanted.files, await readTlsFiles(wanted.files), wanted.use, new Date());
     } catch (error) {
       if (!(error instanceof TlsError)) throw error;
-      const { message } = error;
-      problems.push({ setting: message.slice(0, message.indexOf(":")), message });
+      problems.push({ setting: error.setting, message: error.message });
     }
   }
   return problems;

@@ -57,6 +57,11 @@ interface TlsMaterial {
 /** A certificate or key is unusable. The message gives the remedy. */
 export class TlsError extends Error {
   override readonly name = "TlsError";
+
+  /** `setting` names the file at fault, such as `api.tls_cert`. */
+  constructor(readonly setting: string, text: string, options?: ErrorOptions) {
+    super(`${setting}: ${text}`, options);
+  }
 }
 
 /**
@@ -83,12 +88,14 @@ async function readCertificates(name: string, path: string): Promise<string> {
     if (parseCertificates(text).length > 0) return text;
   } catch (error) {
     throw new TlsError(
-      `${name}: the certificate in ${path} can't be read (${messageOf(error)}); put a whole PEM certificate there`,
+      name,
+      `the certificate in ${path} can't be read (${messageOf(error)}); put a whole PEM certificate there`,
       { cause: error },
     );
   }
   throw new TlsError(
-    `${name}: the file ${path} holds no PEM certificate; name one that begins with -----BEGIN CERTIFICATE-----`,
+    name,
+    `the file ${path} holds no PEM certificate; name one that begins with -----BEGIN CERTIFICATE-----`,
   );
 }
 
@@ -98,22 +105,24 @@ async function readKey(name: string, path: string): Promise<string> {
   if ((mode & WORLD_MODE) !== 0) {
     const shown = (mode & 0o777).toString(8).padStart(3, "0");
     throw new TlsError(
-      `${name}: the key ${path} has mode ${shown}, so everybody on this machine can use it; run chmod 640 ${path}`,
+      name,
+      `the key ${path} has mode ${shown}, so everybody on this machine can use it; run chmod 640 ${path}`,
     );
   }
   if (ENCRYPTED_KEY.test(text)) {
     throw new TlsError(
-      `${name}: the key in ${path} is under a passphrase, which nobody can type when the node starts; write it without one: openssl pkey -in ${path} -out NEW`,
+      name,
+      `the key in ${path} is under a passphrase, which nobody can type when the node starts; write it without one: openssl pkey -in ${path} -out NEW`,
     );
   }
   if (!PRIVATE_KEY.test(text)) {
-    throw new TlsError(`${name}: the file ${path} holds no PEM private key; name the one that belongs to tls_cert`);
+    throw new TlsError(name, `the file ${path} holds no PEM private key; name the one that belongs to tls_cert`);
   }
   try {
     createPrivateKey(text);
     return text;
   } catch (error) {
-    throw new TlsError(`${name}: the key in ${path} can't be read; put a whole PEM key there`, { cause: error });
+    throw new TlsError(name, `the key in ${path} can't be read; put a whole PEM key there`, { cause: error });
   }
 }
 
@@ -125,9 +134,9 @@ async function readText(name: string, path: string): Promise<string> {
     const why = error instanceof Deno.errors.PermissionDenied
       ? `can't be read; ${explainReadPermission(path)}`
       : `can't be read (${messageOf(error)}); correct the path`;
-    throw new TlsError(`${name}: the file ${path} ${why}`, { cause: error });
+    throw new TlsError(name, `the file ${path} ${why}`, { cause: error });
   }
-  throw new TlsError(`${name}: the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`);
+  throw new TlsError(name, `the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`);
 }
 
 /** How a certificate is used. */
@@ -153,7 +162,8 @@ export async function verifyTls(
   if (!own.checkPrivateKey(createPrivateKey(material.key))) {
     const { section, cert, key } = files;
     throw new TlsError(
-      `${section}.tls_key: the key in ${key} is not that of the first certificate in ${cert}; name the two that were made together`,
+      `${section}.tls_key`,
+      `the key in ${key} is not that of the first certificate in ${cert}; name the two that were made together`,
     );
   }
   checkDates(files, own, now);
@@ -175,12 +185,14 @@ function formatUtc(date: Date): string {
 }
 
 function checkDates({ section, cert }: TlsFiles, own: X509Certificate, now: Date): void {
-  const what = `${section}.tls_cert: the certificate of ${subjectOf(own)} in ${cert}`;
+  const setting = `${section}.tls_cert`;
+  const what = `the certificate of ${subjectOf(own)} in ${cert}`;
   const ends = new Date(own.validTo);
-  if (ends <= now) throw new TlsError(`${what} expired on ${formatUtc(ends)}; put a renewed one in its place`);
+  if (ends <= now) throw new TlsError(setting, `${what} expired on ${formatUtc(ends)}; put a renewed one in its place`);
   const begins = new Date(own.validFrom);
   if (begins <= now) return;
   throw new TlsError(
+    setting,
     `${what} is not valid before ${formatUtc(begins)}; correct the clock of this machine, or issue one anew`,
   );
 }
@@ -204,7 +216,8 @@ function checkChain(
       const ends = new Date(authority.validTo);
       if (ends > now) return;
       throw new TlsError(
-        `${section}.tls_ca: the authority ${subjectOf(authority)} in ${ca} expired on ${
+        `${section}.tls_ca`,
+        `the authority ${subjectOf(authority)} in ${ca} expired on ${
           formatUtc(ends)
         }; add its successor, and issue the certificates anew`,
       );
@@ -215,7 +228,8 @@ function checkChain(
   }
   const issuer = last.issuer.replaceAll("\n", ", ");
   throw new TlsError(
-    `${section}.tls_cert: the certificate of ${
+    `${section}.tls_cert`,
+    `the certificate of ${
       subjectOf(own)
     } in ${cert} is not trusted: its issuer ${issuer} is not in ${ca}, which holds ${
       authorities.map(subjectOf).join(" and ")
@@ -238,7 +252,8 @@ export function checkCertificateName(
   const names = own.subjectAltName ?? "";
   const whom = names === "" ? "has no subject alternative names" : `is for ${names.replaceAll("IP Address:", "IP:")}`;
   throw new TlsError(
-    `${section}.tls_cert: the certificate in ${cert} ${whom}, and others reach this node as ${host} (${setting}); issue one for ${
+    `${section}.tls_cert`,
+    `the certificate in ${cert} ${whom}, and others reach this node as ${host} (${setting}); issue one for ${
       isIp ? "IP" : "DNS"
     }:${host}, or correct ${setting}`,
   );
@@ -253,7 +268,8 @@ function checkPurpose({ section, cert }: TlsFiles, own: X509Certificate, isCalle
   ];
   if (missing.length === 0) return;
   throw new TlsError(
-    `${section}.tls_cert: the certificate in ${cert} may not be used for ${
+    `${section}.tls_cert`,
+    `the certificate in ${cert} may not be used for ${
       missing.join(" and ")
     }; issue one whose extendedKeyUsage allows it, or that has none`,
   );
@@ -325,7 +341,8 @@ async function testHandshake(
     await Promise.all([connect(), greeted.promise]);
   } catch (error) {
     throw new TlsError(
-      `${section}.tls_cert: the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${
+      `${section}.tls_cert`,
+      `the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${
         messageOf(error)
       }); issue one anew, with a key and a signature that TLS 1.2 takes`,
       { cause: error },
