@@ -49,7 +49,7 @@ async function main(size: number): Promise<number> {
     values.push(value ?? NaN);
   }
   print(`Read on each node, with nothing missed: ${values.join(", ")}`);
-  await Promise.all(servers.map((server) => server.stop({ handOver: false })));
+  await Promise.all(servers.map((server) => server.stop({ transferLeadership: false })));
   return values.every((value) => value === EXPECTED) ? 0 : 1;
 }
 

@@ -357,7 +357,7 @@ export class Agent {
           rule: step.rule.number,
         });
       case "checkpoint":
-        return scope.spawn(() => primary.checkpointFor(step.handover));
+        return scope.spawn(() => primary.checkpointFor(step.switchover));
       case "checkpoint_timeline":
         return ctx.startOnce(step.kind, () => primary.checkpointTimeline());
       case "stop_stuck":

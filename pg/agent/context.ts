@@ -268,7 +268,7 @@ export class Reports {
     this.send(last.report, last.madeAtMs);
   }
 
-  /** Tells the others that this agent shuts down, so that no primary hands over to it. */
+  /** Tells the others that this agent shuts down, so that no primary switches over to it. */
   agentStops(): void {
     this.#isStopping = true;
     this.repeat(0);

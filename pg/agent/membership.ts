@@ -132,7 +132,7 @@ export class MemberDuties {
   async leave(onStop: "keep" | "stop"): Promise<void> {
     const { server, ports, log, clock, options: { id } } = this.#ctx;
     if (server?.kind !== "primary") return;
-    const leaving = onStop === "keep" ? ports.propose({ type: "away", id, away: true }) : handOver(this.#ctx);
+    const leaving = onStop === "keep" ? ports.propose({ type: "away", id, away: true }) : switchOver(this.#ctx);
     await withTimeout<unknown>(
       leaving.catch((error) => log("info", `Could not announce the shutdown: ${messageOf(error)}`)),
       { clock, timeoutMs: LEAVE_TIMEOUT_MS + (onStop === "keep" ? 0 : PREPARE_TIMEOUT_MS) },
@@ -161,7 +161,7 @@ function hasSuccessor(ports: AgentPorts): boolean {
       staying.length > (zoneSidesOf(state, currentPrimary(state)?.id ?? 0) ? 1 : requiredStandbyCount(state)));
 }
 
-async function handOver({ ports, clock, options: { id } }: Context): Promise<void> {
+async function switchOver({ ports, clock, options: { id } }: Context): Promise<void> {
   if (!hasSuccessor(ports)) return;
   await pause(clock, OTHERS_STOP_MS);
   const { phase } = ports.state();
@@ -171,11 +171,11 @@ async function handOver({ ports, clock, options: { id } }: Context): Promise<voi
   const until = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
     pollUntil(() => holds() || null, { clock, timeoutMs, everyMs: LEAVE_POLL_MS });
   const isOver = (): boolean => newestEpoch(ports.state()) > epoch;
-  await ports.propose({ type: "handover", epoch, target: null });
+  await ports.propose({ type: "switchover", epoch, target: null });
   await until(PREPARE_TIMEOUT_MS, () => isOver() || !hasSuccessor(ports));
   if (!isOver() && !hasSuccessor(ports)) {
-    const number = ports.state().lastHandover;
-    return void await ports.propose({ type: "drop_handover", epoch, number });
+    const number = ports.state().lastSwitchover;
+    return void await ports.propose({ type: "cancel_switchover", epoch, number });
   }
   // The node stops in any case, so a slow checkpoint or target can't delay the switchover any longer.
   if (!isOver()) {

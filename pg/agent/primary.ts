@@ -351,18 +351,18 @@ export class Primary {
    * Runs the checkpoint before a switchover (R32) in the background. Meanwhile the loop may have to apply a sync rule
    * or fence the primary (R6, R28, R30). If it fails, the switchover is cancelled while the primary still serves.
    */
-  async checkpointFor(handover: number): Promise<void> {
+  async checkpointFor(switchover: number): Promise<void> {
     const { pg, ports, store, log, warn, waker } = this.#ctx;
-    this.#checkpointingFor = handover;
+    this.#checkpointingFor = switchover;
     try {
       // The checkpoint only shortens the shutdown, so a server that is locked or full does without.
       await pg.checkpoint({ timeoutMs: SWITCHOVER_TIMEOUT_MS }).catch((error) =>
         hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || Promise.reject(error)
       );
-      this.#checkpointed = handover;
+      this.#checkpointed = switchover;
     } catch (error) {
       log("warning", `Cancelling the switchover after a failed checkpoint: ${messageOf(error)}`);
-      await ports.propose({ type: "drop_handover", epoch: store.saved.epoch, number: handover }).catch(warn);
+      await ports.propose({ type: "cancel_switchover", epoch: store.saved.epoch, number: switchover }).catch(warn);
     }
     this.#checkpointingFor = 0;
     waker.wake();

@@ -68,8 +68,8 @@ export class Slots {
    */
   async #hurry({ phase }: ClusterState, { server }: LocalView, names: readonly string[]): Promise<void> {
     const { nowMs, pg } = this.#ctx;
-    const handover = phase.kind === "open" ? phase.handover?.number : null;
-    const unsettledMs = this.#unsettled.unchangedMs(`${names.join(",")} ${handover}`, nowMs);
+    const switchover = phase.kind === "open" ? phase.switchover?.number : null;
+    const unsettledMs = this.#unsettled.unchangedMs(`${names.join(",")} ${switchover}`, nowMs);
     if (names.length === 0 || unsettledMs >= HURRY_MS || nowMs - this.#hurriedAtMs < HURRY_INTERVAL_MS) return;
     this.#hurriedAtMs = nowMs;
     const { slotSyncPid } = this.#observer.logical;

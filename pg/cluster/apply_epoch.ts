@@ -287,7 +287,7 @@ export function openEpoch(state: ClusterState, command: OpenedCommand): Transiti
   if (!rule || rule.number !== command.rule || rule.epoch !== epoch) return `Rule ${command.rule} is not in force`;
   // The barrier's commit lies beyond the fork, so a disk that drops the whole epoch is noticed from now on (R38).
   const flushed = rules.every(({ required }) => required > 0) ? { epoch, lsn: granted.startLsn + 1, atMs: 0 } : null;
-  return amendRecord({ ...state, rules, flushed, phase: { kind: "open", epoch, handover: null } }, epoch, {
+  return amendRecord({ ...state, rules, flushed, phase: { kind: "open", epoch, switchover: null } }, epoch, {
     barrierAtMs: command.barrierAtMs,
     openedAtMs: command.atMs,
     gapMs: command.gapMs,
@@ -299,14 +299,14 @@ export function prepareSwitchover(state: ClusterState, command: PrepareSwitchove
   const { phase } = state;
   const { epoch, target } = command;
   if (phase.kind !== "open" || phase.epoch !== epoch) return "The primary has changed meanwhile";
-  if (phase.handover) return "A switchover is under way already";
-  const number = state.lastHandover + 1;
-  return { ...state, lastHandover: number, phase: { ...phase, handover: { number, target } } };
+  if (phase.switchover) return "A switchover is under way already";
+  const number = state.lastSwitchover + 1;
+  return { ...state, lastSwitchover: number, phase: { ...phase, switchover: { number, target } } };
 }
 
 /** Cancels a switchover whose attempt has not begun. */
 export function cancelSwitchover(state: ClusterState, command: CancelSwitchoverCommand): Transition {
   const { phase } = state;
-  if (phase.kind !== "open" || phase.handover?.number !== command.number) return "That switchover is over";
-  return { ...state, phase: { ...phase, handover: null } };
+  if (phase.kind !== "open" || phase.switchover?.number !== command.number) return "That switchover is over";
+  return { ...state, phase: { ...phase, switchover: null } };
 }

@@ -82,7 +82,7 @@ Deno.test("an attempt retires the rules of an epoch that never opened, and no ot
   const next = (state: ClusterState, kind: "granted" | "open"): number[] =>
     applyAccepted(state, attemptCommand({ epoch: 3, expected: { kind, epoch: 2 } })).rules.map(({ number }) => number);
   assertEquals(next(grantedState(), "granted"), [1]);
-  const phase = { kind: "open", epoch: 2, handover: null } as const;
+  const phase = { kind: "open", epoch: 2, switchover: null } as const;
   assertEquals(next(grantedState({ phase }), "open"), [1, 2]);
 });
 
@@ -185,7 +185,7 @@ const OPENED = { type: "opened", epoch: 2, winner: copy(2), rule: 2, barrierAtMs
 Deno.test("an epoch opens only after its promotion, and retires the rules older than the barrier's (R20)", () => {
   const command = OPENED;
   const state = applyAccepted(grantedState(), command);
-  assertEquals(state.phase, { kind: "open", epoch: 2, handover: null });
+  assertEquals(state.phase, { kind: "open", epoch: 2, switchover: null });
   assertEquals(state.rules.map(({ number }) => number), [2]);
   assertMatch(applyRefused(state, command), /open already/);
   assertMatch(applyRefused(applyAccepted(sealingState(), grantCommand()), command), /has not promoted/);
@@ -207,17 +207,17 @@ Deno.test("an opening keeps a rule that was proposed after its barrier (R18)", (
 });
 
 Deno.test("a switchover is prepared once, in the epoch in which it was requested (R32)", () => {
-  const ask = { type: "handover", epoch: 1, target: 2 } as const;
+  const ask = { type: "switchover", epoch: 1, target: 2 } as const;
   const state = applyAccepted(openState(), ask);
-  assertEquals(state.phase, { kind: "open", epoch: 1, handover: { number: 1, target: 2 } });
+  assertEquals(state.phase, { kind: "open", epoch: 1, switchover: { number: 1, target: 2 } });
   assertMatch(applyRefused(state, ask), /under way/);
   assertMatch(applyRefused(openState(), { ...ask, epoch: 2 }), /changed meanwhile/);
   assertMatch(applyRefused(grantedState(), { ...ask, epoch: 2 }), /changed/);
-  const drop = { type: "drop_handover", epoch: 1, number: 1 } as const;
+  const drop = { type: "cancel_switchover", epoch: 1, number: 1 } as const;
   assertMatch(applyRefused(state, { ...drop, number: 2 }), /is over/);
   assertMatch(applyRefused(openState(), drop), /is over/);
   const again = applyAccepted(state, drop, ask);
-  assertEquals(again.lastHandover, 2);
+  assertEquals(again.lastSwitchover, 2);
 });
 
 Deno.test("a primary must switch over before maintenance", () => {

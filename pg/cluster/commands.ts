@@ -264,14 +264,14 @@ export interface PauseCommand {
 
 /** Prepares a switchover while the primary keeps serving (R32). */
 export interface PrepareSwitchoverCommand {
-  readonly type: "handover";
+  readonly type: "switchover";
   readonly epoch: Epoch;
   readonly target: MemberId | null;
 }
 
 /** Cancels a switchover that could not be prepared. The primary never stopped. */
 export interface CancelSwitchoverCommand {
-  readonly type: "drop_handover";
+  readonly type: "cancel_switchover";
   readonly epoch: Epoch;
   readonly number: number;
 }

@@ -75,9 +75,9 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
       return { ...state, mode: command.mode, seeded: true };
     case "pause":
       return { ...state, paused: command.paused };
-    case "handover":
+    case "switchover":
       return prepareSwitchover(state, command);
-    case "drop_handover":
+    case "cancel_switchover":
       return cancelSwitchover(state, command);
     case "configure":
       return applyConfigure(state, command);

@@ -185,7 +185,7 @@ Deno.test("the rules of an epoch that never opened bind no successor (R1, R21)",
   const numbers = (state: ClusterState): number[] => bindingRules(state).map(({ number }) => number);
   assertEquals(numbers(grantedState()), [1]);
   assertEquals(numbers(openState()), [1]);
-  const opened = { kind: "open", epoch: 2, handover: null } as const;
+  const opened = { kind: "open", epoch: 2, switchover: null } as const;
   assertEquals(numbers(grantedState({ phase: opened })), [1, 2]);
 });
 

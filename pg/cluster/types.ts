@@ -322,7 +322,7 @@ export type ClusterPhase =
     readonly kind: "open";
     readonly epoch: Epoch;
     /** A switchover that is being prepared while the old primary still serves. */
-    readonly handover: PendingSwitchover | null;
+    readonly switchover: PendingSwitchover | null;
   };
 
 /** A switchover before its attempt: the primary makes a checkpoint first. */
@@ -485,7 +485,7 @@ export interface ClusterState {
   /** Null while commits wait for no standby. */
   readonly flushed: FlushedPosition | null;
   readonly lastRule: number;
-  readonly lastHandover: number;
+  readonly lastSwitchover: number;
   readonly lastOrder: number;
   /** Oldest first; the last one is in force. */
   readonly configs: readonly ConfigVersion[];
@@ -506,7 +506,7 @@ export const EMPTY_STATE: ClusterState = {
   grants: [],
   flushed: null,
   lastRule: 0,
-  lastHandover: 0,
+  lastSwitchover: 0,
   lastOrder: 0,
   configs: [],
   history: [],

@@ -148,7 +148,7 @@ export function followPhase(state: ClusterState, atMs: number): ClusterState {
       : withStep(state, upgrade, "The routers hold the sessions", time, { stage: "paused" });
   }
   const isSameEpoch = phase.kind === "open" && phase.epoch === epoch;
-  if (isSameEpoch && (phase.handover !== null) === (stage === "holding")) return state;
+  if (isSameEpoch && (phase.switchover !== null) === (stage === "holding")) return state;
   const why = isSameEpoch && stage === "holding"
     ? "The primary's checkpoint, or a standby, was not ready in time"
     : "The primary is being changed";
@@ -182,7 +182,7 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
   if (former && isUncommitted(former)) return "Another upgrade is under way: pgraft ctl upgrade status shows it";
   if (activeUpgrade(state)) return "The last upgrade is not finished: run pgraft ctl upgrade finish first";
   if (number !== (former?.number ?? 0) + 1) return "Another upgrade has begun meanwhile";
-  if (phase.kind !== "open" || phase.handover || !primary) return "The primary is being changed: try again";
+  if (phase.kind !== "open" || phase.switchover || !primary) return "The primary is being changed: try again";
   if (state.paused) return "Failover is paused, and an upgrade relies on it: run pgraft ctl resume first";
   const standbys = [...members.values()].filter((one) => one.id !== primary.id && countsForQuorum(one));
   if (standbys.length < standbysNeeded(state, request)) {
@@ -251,7 +251,7 @@ function recordPrepared(
   if (upgrade.isDryRun) {
     return withStep(state, next, "The rehearsal has passed, and nothing was changed", atMs, { stage: "rehearsed" });
   }
-  const holding = prepareSwitchover(state, { type: "handover", epoch: upgrade.epoch, target: null });
+  const holding = prepareSwitchover(state, { type: "switchover", epoch: upgrade.epoch, target: null });
   if (typeof holding === "string") return holding;
   return withStep(holding, next, "The rehearsal has passed, and the primary makes a checkpoint", atMs, {
     stage: "holding",
@@ -288,7 +288,7 @@ function fail(state: ClusterState, upgrade: Upgrade, why: string, atMs: number):
     });
   }
   return upgrade.stage === "holding" && phase.kind === "open"
-    ? { ...failed, phase: { ...phase, handover: null } }
+    ? { ...failed, phase: { ...phase, switchover: null } }
     : failed;
 }
 

@@ -27,7 +27,7 @@ import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
 const CAUGHT_UP_BYTES = 1 << 20;
 
 /** The time limit of the primary's checkpoint before a switchover, and then of the wait for its target. */
-const HANDOVER_TIMEOUT_MS = 45_000;
+const SWITCHOVER_TIMEOUT_MS = 45_000;
 
 type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
 
@@ -49,10 +49,10 @@ export function decideActiveEpoch(
  * ready, and the routers hold their sessions (R32).
  */
 function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput): ClusterCommand | null {
-  if (phase.kind !== "open" || !phase.handover) return null;
-  const { epoch, handover: { number, target } } = phase;
+  if (phase.kind !== "open" || !phase.switchover) return null;
+  const { epoch, switchover: { number, target } } = phase;
   const isThere = target === null || input.observations.get(target)?.agent === "alive";
-  if (!isThere || input.phaseMs >= HANDOVER_TIMEOUT_MS) return { type: "drop_handover", epoch, number };
+  if (!isThere || input.phaseMs >= SWITCHOVER_TIMEOUT_MS) return { type: "cancel_switchover", epoch, number };
   if (!maySwitchOver(state, input)) return null;
   const from = currentPrimary(state)?.id ?? 0;
   const { upgrade } = state;

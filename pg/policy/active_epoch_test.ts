@@ -189,17 +189,17 @@ Deno.test("mode off requires no standby, and leaving it requires those that have
 });
 
 Deno.test("a switchover begins after the checkpoint, and is dropped when its target is gone (R32)", () => {
-  const state = applyAccepted(openState(), { type: "handover", epoch: 1, target: 3 });
+  const state = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
   assertEquals(commandOf(state), null);
-  assertEquals(commandOf(state, { handover: 9 }), null);
-  assertEquals(commandOf(state, { handover: 1 }), null);
+  assertEquals(commandOf(state, { switchover: 9 }), null);
+  assertEquals(commandOf(state, { switchover: 1 }), null);
   const ready = alive(report(3, { readyForSwitchover: 1 }));
-  const command = commandOf(state, { handover: 1 }, { 3: ready });
+  const command = commandOf(state, { switchover: 1 }, { 3: ready });
   assert(command?.type === "attempt");
   assertEquals(command.attempt, { kind: "planned", target: 3 });
   applyAccepted(state, command);
-  assertEquals(commandOf(state, { handover: 1 }, { 3: unheard("gone", 5) }), {
-    type: "drop_handover",
+  assertEquals(commandOf(state, { switchover: 1 }, { 3: unheard("gone", 5) }), {
+    type: "cancel_switchover",
     epoch: 1,
     number: 1,
   });

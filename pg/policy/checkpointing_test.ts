@@ -7,7 +7,7 @@ import type { RenderedState } from "./view.ts";
 
 /** Epoch 2 of node 2 is open. */
 function opened(): ClusterState {
-  return grantedState({ phase: { kind: "open", epoch: 2, handover: null } });
+  return grantedState({ phase: { kind: "open", epoch: 2, switchover: null } });
 }
 
 function wants(state: ClusterState, hba: RenderedState["hba"], isAwaited: boolean, patch: ViewPatch = {}): boolean {

@@ -96,5 +96,7 @@ export function* planUpkeep(state: ClusterState, view: LocalView): Generator<Age
 /** An operator's task does not disturb a member during a change of primary. */
 export function planTask({ phase, members }: ClusterState, { id, job }: LocalView): AgentStep[] {
   const task = members.get(id)?.order;
-  return task?.outcome === null && !job && phase.kind === "open" && !phase.handover ? [{ kind: "run_task", task }] : [];
+  return task?.outcome === null && !job && phase.kind === "open" && !phase.switchover
+    ? [{ kind: "run_task", task }]
+    : [];
 }

@@ -10,7 +10,7 @@ import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.
 /** Epoch 2 of node 2 is open, and node 1 or 3 looks what it has to do. */
 function followed(patch: Partial<ClusterState> = {}): ClusterState {
   return grantedState({
-    phase: { kind: "open", epoch: 2, handover: null },
+    phase: { kind: "open", epoch: 2, switchover: null },
     rules: [rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) })],
     ...patch,
   });

@@ -119,9 +119,11 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   if (barrier) return planPause(view) ?? barrier;
   if (phase.kind === "granted") return { kind: "announce_opening", epoch, rule: rule.number };
   if (view.rendered.hba !== "open") return { kind: "open" };
-  const { handover } = phase;
-  const isDone = handover === null || view.checkpointed === handover.number;
-  if (!isDone && view.checkpointingFor !== handover.number) return { kind: "checkpoint", handover: handover.number };
+  const { switchover } = phase;
+  const isDone = switchover === null || view.checkpointed === switchover.number;
+  if (!isDone && view.checkpointingFor !== switchover.number) {
+    return { kind: "checkpoint", switchover: switchover.number };
+  }
   if (server.unanswered) return idle(server.unanswered);
   return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
 }

@@ -117,8 +117,8 @@ Deno.test("a close that an earlier agent began is completed, and opening needs a
 });
 
 Deno.test("a switchover's checkpoint is made once, while the primary keeps serving (R32)", () => {
-  const state = applyAccepted(openState(), { type: "handover", epoch: 1, target: 2 });
-  assertEquals(nextStep(state, primaryTestView()), { kind: "checkpoint", handover: 1 });
+  const state = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 2 });
+  assertEquals(nextStep(state, primaryTestView()), { kind: "checkpoint", switchover: 1 });
   assertEquals(nextStepKind(state, primaryTestView({ checkpointed: 1 })), "idle");
   // Beside it, a rule is followed and a lonely primary closes itself (R6, R28).
   const during = primaryTestView({ checkpointingFor: 1 });

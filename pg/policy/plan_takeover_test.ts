@@ -38,7 +38,7 @@ Deno.test("a standby seals, wins, and is closed and has replayed before it promo
     "announce_opening",
     "open",
   ]);
-  assertEquals(state.phase, { kind: "open", epoch: 2, handover: null });
+  assertEquals(state.phase, { kind: "open", epoch: 2, switchover: null });
   assertEquals(state.rules.map(({ number }) => number), [2]);
 });
 

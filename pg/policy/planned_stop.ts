@@ -19,12 +19,12 @@ export interface PlannedStop {
 
 /** Returns the stop that the replicated state or a standby's agent announces; null for none. */
 export function plannedStopOf(state: ClusterState, observations: Observations = new Map()): PlannedStop | null {
-  const { phase, members, lastHandover } = state;
-  const switchover = { id: `switchover ${lastHandover}`, members: [...members.keys()] };
+  const { phase, members, lastSwitchover } = state;
+  const switchover = { id: `switchover ${lastSwitchover}`, members: [...members.keys()] };
   if (phase.kind === "sealing") return ["planned", "upgrade"].includes(phase.attempt.kind) ? switchover : null;
   if (phase.kind !== "open") return null;
-  if (phase.handover) {
-    const { target } = phase.handover;
+  if (phase.switchover) {
+    const { target } = phase.switchover;
     const primary = currentPrimary(state)?.id ?? 0;
     return target === null ? switchover : { ...switchover, members: [primary, target] };
   }
@@ -49,8 +49,8 @@ export function isStopPrepared(state: ClusterState, observations: Observations):
   const { phase } = state;
   if (phase.kind !== "open") return false;
   const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
-  return phase.handover === null ||
-    primary?.primary?.epoch === phase.epoch && primary.primary.handover === phase.handover.number;
+  return phase.switchover === null ||
+    primary?.primary?.epoch === phase.epoch && primary.primary.switchover === phase.switchover.number;
 }
 
 /**
@@ -62,9 +62,9 @@ export function isStopPrepared(state: ClusterState, observations: Observations):
  */
 export function isTargetReady(state: ClusterState, observations: Observations, preparedMs: number): boolean {
   const { phase, members } = state;
-  if (phase.kind !== "open" || !phase.handover) return true;
+  if (phase.kind !== "open" || !phase.switchover) return true;
   if (state.upgrade?.stage === "holding") return areStandbysReady(state, observations);
-  const { number, target } = phase.handover;
+  const { number, target } = phase.switchover;
   const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
   const leastLsn = preparedMs >= TARGET_PATIENCE_MS ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
   return liveReports(observations).some((report) => {

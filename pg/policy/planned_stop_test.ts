@@ -5,7 +5,7 @@ import { decide } from "./decide.ts";
 import { plannedStopOf } from "./planned_stop.ts";
 import type { AgentReport, RouterReport } from "./report.ts";
 
-const HANDOVER = applyAccepted(openState(), { type: "handover", epoch: 1, target: 3 });
+const SWITCHOVER = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
 const HELD: RouterReport = { stop: "switchover 1", stage: "held", patienceMs: 6000 };
 const AHEAD_LSN = 1_000_000;
 
@@ -24,17 +24,17 @@ for (const [when, patch, phaseMs, begins] of CASES) {
   Deno.test(`a switchover ${begins ? "begins" : "waits"} when ${when} (R32, R36)`, () => {
     const ready = { readyForSwitchover: 1, replayLsn: AHEAD_LSN, router: HELD };
     const input = policyInput({
-      1: alive(primaryReport({ handover: 1 }, ready)),
+      1: alive(primaryReport({ switchover: 1 }, ready)),
       2: unheard("gone", 5, report(2, { router: { ...HELD, stage: "waiting" } })),
       3: alive(report(3, { ...ready, ...patch })),
     }, { phaseMs });
-    assertEquals(decide(HANDOVER, input).command?.type === "attempt", begins);
+    assertEquals(decide(SWITCHOVER, input).command?.type === "attempt", begins);
   });
 }
 
 Deno.test("plannedStopOf() names the members that a switchover or a restart concerns", () => {
   assertEquals(plannedStopOf(openState()), null);
-  assertEquals(plannedStopOf(HANDOVER), { id: "switchover 1", members: [1, 3] });
+  assertEquals(plannedStopOf(SWITCHOVER), { id: "switchover 1", members: [1, 3] });
   const order = { type: "order", id: 2, inPlace: false, atMs: 0 } as const;
   const after = (kind: "restart" | "reload"): unknown => plannedStopOf(applyAccepted(openState(), { ...order, kind }));
   assertEquals(after("restart"), { id: "stop 1", members: [2] });

@@ -49,7 +49,7 @@ export interface PrimaryReport {
   /** Whether the primary has run a checkpoint since its promotion (T17). */
   readonly hasCheckpoint: boolean;
   /** The number of the switchover whose checkpoint is done; 0 for none. */
-  readonly handover: number;
+  readonly switchover: number;
   /** Sessions that wait for standbys. */
   readonly syncWaiters: number;
   /** The fingerprints of the accepted member passwords. */

@@ -68,7 +68,7 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     following: followReport(view, step),
     ...isAdopting(state, view) ? { adopts: true } : {},
     needsClone: step.kind === "await_leave",
-    readyForSwitchover: phase.kind === "open" && hasNothingToDo(view, step) ? phase.handover?.number ?? 0 : 0,
+    readyForSwitchover: phase.kind === "open" && hasNothingToDo(view, step) ? phase.switchover?.number ?? 0 : 0,
     ...step.kind === "await_checkpoint" ? { awaitsCheckpoint: true } : {},
     config: { ...view.config, fault: redactParameterValues(state, view.config.fault) },
     trouble: redactParameterValues(state, trouble.text),
@@ -225,7 +225,7 @@ function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport 
     absent,
     open: rendered.hba === "open" && phase.kind === "open",
     hasCheckpoint: checkpointEpoch === saved.epoch,
-    handover: checkpointed,
+    switchover: checkpointed,
     syncWaiters,
     admitted: acceptedFingerprints(view),
   };

@@ -70,7 +70,7 @@ Deno.test("a copy that is being rewound or cloned seals only for epochs that it 
   const seal = (patch: ViewPatch): unknown => {
     const view = testView(3, { server: cutStandby(), ...patch, saved: { pledge: 3, upstream: null, ...patch.saved } });
     const state = applyAccepted(
-      grantedState({ phase: { kind: "open", epoch: 2, handover: null } }),
+      grantedState({ phase: { kind: "open", epoch: 2, switchover: null } }),
       attemptCommand({ epoch: 3, expected: { kind: "open", epoch: 2 } }),
     );
     const { sealed, position, incarnation, followed } = reportOf(state, view);

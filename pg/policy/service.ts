@@ -174,7 +174,7 @@ export function whyNotSettled(state: ClusterState, observations: Observations, n
 function whyUnderWay({ phase, members, upgrade }: ClusterState): string | null {
   if (upgrade && isUncommitted(upgrade)) return "A major upgrade is under way";
   if (phase.kind !== "open" && members.size > 0) return "No primary is open";
-  return phase.kind === "open" && phase.handover !== null ? "A switchover is under way" : null;
+  return phase.kind === "open" && phase.switchover !== null ? "A switchover is under way" : null;
 }
 
 function whyBusy(state: ClusterState, { id, order, leaving }: DataMember): string | null {

@@ -7,11 +7,11 @@ import type { Decision, Observation } from "./report.ts";
 
 /** Decides on a switchover whose checkpoint is done. The primary has the slot `s`, and so have the `holders`. */
 function decideSwitchover(target: number | null, holders: readonly number[], phaseMs: number): Decision {
-  const state = openState({ phase: { kind: "open", epoch: 1, handover: { number: 1, target } } });
+  const state = openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target } } });
   const slots = { logicalSlots: ["s"] };
   const ready = (id: number): Observation =>
     alive(report(id, { readyForSwitchover: 1, ...holders.includes(id) && slots }));
-  const seen = { 1: alive(primaryReport({ handover: 1 }, slots)), 2: ready(2), 3: ready(3) };
+  const seen = { 1: alive(primaryReport({ switchover: 1 }, slots)), 2: ready(2), 3: ready(3) };
   return decide(state, policyInput(seen, { phaseMs }));
 }
 

@@ -446,7 +446,7 @@ export type AgentStep =
   | { readonly kind: "announce_opening"; readonly epoch: Epoch; readonly rule: number }
   /** Retires the sync rules before this one (R18). */
   | { readonly kind: "retire_rules"; readonly epoch: Epoch; readonly rule: SyncRule }
-  | { readonly kind: "checkpoint"; readonly handover: number }
+  | { readonly kind: "checkpoint"; readonly switchover: number }
   /** Rewinds a diverged copy to the primary's history, as a job (R29). */
   | { readonly kind: "rewind"; readonly epoch: Epoch; readonly source: MemberId; readonly lost: DivergedWal }
   /** Clones a new copy, as a job (R4). */

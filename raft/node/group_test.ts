@@ -127,7 +127,7 @@ Deno.test("a leader that dies is replaced, and comes back without losing anythin
     const rest = others(group, leader).map(({ id }) => id);
     await putAll(leader, keysOf("before", 20));
 
-    await leader.server.stop({ handOver: false });
+    await leader.server.stop({ transferLeadership: false });
     const next = await groupLeader(group, rest);
     await putAll(next, keysOf("without", 20));
     const back = await restartGroupNode(group, leader.id);

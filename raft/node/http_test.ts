@@ -37,13 +37,13 @@ Deno.test("three nodes over HTTP elect a leader, replicate, and lose their leade
     const { leaderId } = server.status();
     const leader = present(nodes[leaderId - 1], `node ${leaderId}`);
 
-    await leader.server.stop({ handOver: false });
+    await leader.server.stop({ transferLeadership: false });
 
     for (const node of nodes.filter(({ id }) => id !== leaderId)) {
       await assertGoesOn(node);
     }
   } finally {
-    for (const { server } of nodes) await server.stop({ handOver: false });
+    for (const { server } of nodes) await server.stop({ transferLeadership: false });
   }
 });
 

@@ -231,7 +231,7 @@ Deno.test("stop() ends every call that waits, and refuses every later one", asyn
       server.transferLeadership(0, { timeoutMs }),
     ].map(raftError);
 
-    await server.stop({ handOver: false });
+    await server.stop({ transferLeadership: false });
 
     for (const error of await Promise.all(waiting)) {
       assertEquals(error.code, "stopped");

@@ -243,8 +243,10 @@ class Server implements RaftServer {
     loop.wake();
   }
 
-  async stop({ handOver = true, timeoutMs = this.#coreOptions.electionTimeoutMs }: StopOptions = {}): Promise<void> {
-    if (handOver && this.#phase.kind === "running" && this.#phase.driver.core.role === "leader") {
+  async stop(
+    { transferLeadership = true, timeoutMs = this.#coreOptions.electionTimeoutMs }: StopOptions = {},
+  ): Promise<void> {
+    if (transferLeadership && this.#phase.kind === "running" && this.#phase.driver.core.role === "leader") {
       // Stop even if the transfer fails.
       await this.transferLeadership(0, { timeoutMs }).catch(nullIf(RaftError));
     }
@@ -736,13 +738,13 @@ export async function startSingleMemberCluster(
           const staying = former.members.filter((one) => one.id !== id && followers.includes(one.id));
           return await keepAsSnapshot(raft, draft, store, stored, staying);
         }
-        await raft.stop({ handOver: false });
+        await raft.stop({ transferLeadership: false });
         const { hardState, entries } = await draft.open(stored.identity);
         const made = entries.filter(({ index }) => index >= first.index);
         await store.append({ hardState, entries: made });
       },
       close: async () => {
-        await raft.stop({ handOver: false });
+        await raft.stop({ transferLeadership: false });
         await store.close();
       },
     };
@@ -767,7 +769,7 @@ async function keepAsSnapshot(
   raft.takeSnapshot();
   const isTaken = (): Promise<true | null> => Promise.resolve(raft.status().snapshotIndex >= appliedIndex || null);
   await pollUntil(isTaken, { clock: systemClock(), ...SNAPSHOT_WAIT });
-  await raft.stop({ handOver: false });
+  await raft.stop({ transferLeadership: false });
   const { snapshot } = await draft.open(identity);
   check(snapshot !== null && snapshot.index >= appliedIndex, "The snapshot took too long; try again");
   const [index, term] = [snapshot.index + LEAP.entries, snapshot.term + LEAP.terms];

@@ -72,7 +72,7 @@ export interface StopOptions {
    *
    * @default {true}
    */
-  readonly handOver?: boolean;
+  readonly transferLeadership?: boolean;
   /**
    * The timeout of the leadership transfer.
    *

@@ -99,7 +99,7 @@ function progressOf(copy: ServingCopy, names: readonly string[], flushedLsn: Lsn
  * 3. Offers the next files: it fetches each from the backlog if pg_wal lacks it, and writes its `.ready` file.
  * 4. Commits the oldest file that is still ready or owed as the progress, for the next primary.
  */
-export class CommandHandover {
+export class ArchiveCommand {
   readonly #member: BackupMember;
   readonly #backlog: Pick<WalBacklog, "read">;
   #epoch = 0;

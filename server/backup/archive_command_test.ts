@@ -6,7 +6,7 @@ import { historyFileName, walSegmentName } from "../../pg/instance/mod.ts";
 import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
-import { CommandHandover } from "./archive_command.ts";
+import { ArchiveCommand } from "./archive_command.ts";
 import { type WalBacklog, walFileOf } from "./backlog.ts";
 import { BackupMember, type ServingCopy } from "./member.ts";
 
@@ -76,12 +76,12 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
     const name = walFileOf(copy, range);
     return Promise.resolve(world.missing.has(name) ? null : new TextEncoder().encode(name));
   };
-  const handover = new CommandHandover(await memberIn(root, world), { read });
+  const archiveCommand = new ArchiveCommand(await memberIn(root, world), { read });
   return {
     world,
     path,
     round: async () => {
-      await handover.run(COPY);
+      await archiveCommand.run(COPY);
       return (await listNames(status(""))).flatMap((name) => /(.*)\.ready$/.exec(name)?.[1] ?? []).sort();
     },
     mark: async (...names) => {

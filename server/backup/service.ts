@@ -5,7 +5,7 @@ import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { openEpochOf } from "../ha/state.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { CommandHandover } from "./archive_command.ts";
+import { ArchiveCommand } from "./archive_command.ts";
 import type { Archiving } from "./archiving.ts";
 import { WalBacklog } from "./backlog.ts";
 import { BackupMember, type Step } from "./member.ts";
@@ -40,7 +40,7 @@ export class BackupService {
   constructor(ha: Ha, local: LocalPostgres, exportKeys: () => Promise<KeySnapshot>) {
     const member = this.#member = new BackupMember(ha, local);
     const backlog = this.#backlog = new WalBacklog(member);
-    const handover = new CommandHandover(member, backlog);
+    const archiveCommand = new ArchiveCommand(member, backlog);
     this.#exportKeys = exportKeys;
     const scope = this.#scope = new Scope(ha.node.signal);
     scope.defer(async () => (await this.#archiving)?.close());
@@ -50,7 +50,7 @@ export class BackupService {
     });
     this.#start({
       backlog: member.step("any", (copy) => backlog.keep(copy)),
-      archive_command: member.step("primary", (copy) => handover.run(copy)),
+      archive_command: member.step("primary", (copy) => archiveCommand.run(copy)),
       load: async () => {
         if (this.#hasHadTarget()) await this.#load();
       },

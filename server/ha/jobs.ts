@@ -202,8 +202,8 @@ async function takeStep(ha: Ha): Promise<void> {
   try {
     // All other members serve. If commits need every one of them, no later time would be better.
     if (step.kind === "restart") await requestMemberTask(asLeader, { ...step, allowDowntime: true });
-    else if (step.kind === "handover") {
-      await proposeRequest(asLeader, { type: "handover", epoch: job.epoch, target: step.target });
+    else if (step.kind === "switch_site") {
+      await proposeRequest(asLeader, { type: "switchover", epoch: job.epoch, target: step.target });
       await waitForNewPrimary(asLeader, job.epoch, null);
     } else await switchOver(asLeader, step.target, step.from ?? undefined);
   } catch (error) {
@@ -230,7 +230,7 @@ type JobStep =
   | { readonly kind: "wait"; readonly why: string }
   | { readonly kind: "update"; readonly progress: Partial<JobProgress> }
   | Extract<JobAction, { kind: "switchover" }>
-  | { readonly kind: "handover"; readonly target: number }
+  | { readonly kind: "switch_site"; readonly target: number }
   | { readonly kind: "restart"; readonly id: number; readonly inPlace: boolean };
 
 /** Returns the job to work on. Only one runs at a time. */
@@ -300,7 +300,7 @@ function continueSwitchover(
   { state }: JobView,
 ): JobStep {
   const { phase, history } = state;
-  if (phase.kind !== "open" || phase.handover) return { kind: "wait", why: "The primary is changing" };
+  if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
   if (phase.epoch === job.epoch) return action;
   const primary = currentPrimary(state)?.id ?? 0;
   const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
@@ -312,7 +312,7 @@ function continueSwitchover(
 /** The grant moves the sync rule, and the votes follow by themselves. So there is no step to undo (R47). */
 function continueSiteSwitch(job: ScheduledJob, site: string, { state, observations, nodes }: JobView): JobStep {
   const { phase } = state;
-  if (phase.kind !== "open" || phase.handover) return { kind: "wait", why: "The primary is changing" };
+  if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
   const primary = currentPrimary(state)?.id ?? 0;
   if (activeSite(state) === site) {
     const change = nextVoteChange(state, nodes, primary);
@@ -329,7 +329,7 @@ function continueSiteSwitch(job: ScheduledJob, site: string, { state, observatio
     return end("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);
   }
   const target = chooseSiteTarget(state, observations, nodes, site);
-  return typeof target === "string" ? end("failed", target) : { kind: "handover", target };
+  return typeof target === "string" ? end("failed", target) : { kind: "switch_site", target };
 }
 
 function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {

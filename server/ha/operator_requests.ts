@@ -66,7 +66,7 @@ export interface PrimaryChangeResult {
 export async function switchOver(ha: Ha, target: MemberId | null, from?: MemberId): Promise<PrimaryChangeResult> {
   await ha.confirm();
   const epoch = checkSwitchover(ha, target, from);
-  await proposeRequest(ha, { type: "handover", epoch, target });
+  await proposeRequest(ha, { type: "switchover", epoch, target });
   const result = await waitForNewPrimary(ha, epoch, target);
   refuseSamePrimary(ha.state(), epoch, result);
   return result;
@@ -91,7 +91,7 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   if (phase.kind !== "open") {
     throw new Problem("conflict", "There is no open primary to switch over from; see /v1/explain");
   }
-  if (phase.handover) throw new Problem("conflict", "A switchover is under way already");
+  if (phase.switchover) throw new Problem("conflict", "A switchover is under way already");
   // The command names the epoch, so this also holds when it is applied.
   const primary = currentPrimary(state)?.id;
   if (from !== undefined && from !== primary) {
@@ -304,7 +304,7 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
   const state = await waitForClusterState(
     ha,
     CHANGE_TIMEOUT_MS,
-    ({ phase }) => phase.kind === "open" && (phase.epoch > since || phase.handover === null),
+    ({ phase }) => phase.kind === "open" && (phase.epoch > since || phase.switchover === null),
   );
   const { phase } = state;
   const primary = currentPrimary(state)?.id ?? 0;

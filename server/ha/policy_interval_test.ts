@@ -2,8 +2,8 @@ import { assertEquals } from "@std/assert";
 import type { ClusterPhase } from "../../pg/cluster/mod.ts";
 import { POLICY_FAST_POLL_MS, POLICY_IDLE_POLL_MS, POLICY_SLOW_POLL_MS, policyPollIntervalMs } from "./policy_loop.ts";
 
-const OPEN: ClusterPhase = { kind: "open", epoch: 1, handover: null };
-const HANDOVER: ClusterPhase = { kind: "open", epoch: 1, handover: { number: 1, target: null } };
+const OPEN: ClusterPhase = { kind: "open", epoch: 1, switchover: null };
+const SWITCHOVER: ClusterPhase = { kind: "open", epoch: 1, switchover: { number: 1, target: null } };
 const SEALING: ClusterPhase = { kind: "sealing", epoch: 2, attempt: { kind: "automatic" }, catchUp: null };
 
 /** Node 1 was just heard; node 2 for as long ago as is said, or never. */
@@ -23,7 +23,7 @@ for (
     ["rarely at who is away", POLICY_IDLE_POLL_MS, paceMs(OPEN, 60_000, 900, true)],
     ["often while an epoch begins", POLICY_FAST_POLL_MS, paceMs(SEALING, 0, 10)],
     ["less often when none begins", POLICY_SLOW_POLL_MS, paceMs(SEALING, 3000, 10)],
-    ["often at a switchover", POLICY_FAST_POLL_MS, paceMs(HANDOVER, 0, 10)],
+    ["often at a switchover", POLICY_FAST_POLL_MS, paceMs(SWITCHOVER, 0, 10)],
   ] as const
 ) {
   Deno.test(`a leader looks ${title}`, () => assertEquals(pace, expected));

@@ -81,10 +81,10 @@ export class PolicyLoop {
     const state = this.#node.state(CLUSTER);
     const { phase } = state;
     // A pending switchover has its own deadline, so it counts as a separate phase here.
-    const handover = phase.kind === "open" ? phase.handover?.number ?? 0 : 0;
+    const switchover = phase.kind === "open" ? phase.switchover?.number ?? 0 : 0;
     const epoch = "epoch" in phase ? phase.epoch : 0;
     const observations = this.#reports.observations();
-    const name = `${phase.kind} ${epoch} ${handover} ${isStopPrepared(state, observations)}`;
+    const name = `${phase.kind} ${epoch} ${switchover} ${isStopPrepared(state, observations)}`;
     const nowMs = clock.nowMs();
     if (name !== this.#phase.name) this.#phase = { name, sinceMs: nowMs };
     // A replacement leaves Raft for a moment. Forgetting the member then would lower k until its clone is done (R6).
@@ -174,7 +174,7 @@ function logDecision(command: ClusterCommand, why: string): void {
       return LOG.info(`Choosing the next primary: ${why}`);
     case "catch_up":
       return LOG.info(`Preparing the next primary: ${why}`);
-    case "drop_handover":
+    case "cancel_switchover":
       return LOG.info("Giving up the switchover: its target is gone, or was not ready in time");
     default:
       return LOG.debug(`Proposing ${command.type}: ${why}`);
@@ -193,7 +193,7 @@ export function policyPollIntervalMs(
   observations: ReadonlyMap<MemberId, Pick<Observation, "silentMs">>,
   phaseMs: number,
 ): number {
-  if (phase.kind !== "open" || phase.handover) return phaseMs < ALERT_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
+  if (phase.kind !== "open" || phase.switchover) return phaseMs < ALERT_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
   const unheardMs = [...members].filter(([, { away }]) => !away).map(([id]) =>
     observations.get(id)?.silentMs ?? Infinity
   ).filter((silentMs) => silentMs >= REPORT_OVERDUE_MS);

@@ -69,7 +69,7 @@ const cases: Array<[string, Case, string | null]> = [
   ["a removal", { state: withThird({ leaving: true }) }, "node 3 is being removed"],
   [
     "a switchover",
-    { state: openState({ phase: { kind: "open", epoch: 1, handover: { number: 1, target: 2 } } }) },
+    { state: openState({ phase: { kind: "open", epoch: 1, switchover: { number: 1, target: 2 } } }) },
     "A switchover is under way",
   ],
 ];

@@ -14,7 +14,7 @@ function report(role: AgentReport["role"], open: boolean | null = null): AgentRe
     absent: [],
     open,
     hasCheckpoint: true,
-    handover: 0,
+    switchover: 0,
     syncWaiters: 0,
     confirmedLsn: 0,
     admitted: [],

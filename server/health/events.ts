@@ -307,10 +307,10 @@ function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
       return say(`Epoch ${epoch} is granted; its primary promotes`);
     case "open":
       return say(
-        phase.handover
+        phase.switchover
           ? `A switchover from the primary of epoch ${epoch} is prepared`
           : `The primary of epoch ${epoch} is open for clients`,
-        { handover: phase.handover !== null },
+        { switchover: phase.switchover !== null },
       );
   }
 }

@@ -47,7 +47,7 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", () =
       absent: [],
       open,
       hasCheckpoint: true,
-      handover: 0,
+      switchover: 0,
       syncWaiters: 0,
       confirmedLsn: 0,
       admitted: [],

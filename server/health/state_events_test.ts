@@ -114,7 +114,7 @@ const CASES: readonly Case[] = [
   },
   {
     name: "a sealing",
-    from: cluster({ phase: { kind: "open", epoch: 3, handover: null } }),
+    from: cluster({ phase: { kind: "open", epoch: 3, switchover: null } }),
     to: cluster({ phase: { kind: "sealing", epoch: 4, attempt: { kind: "automatic" }, catchUp: null } }),
     want: ["phase: Every member seals for epoch 4, because the primary is lost", "primary: No primary is open"],
   },
@@ -122,7 +122,7 @@ const CASES: readonly Case[] = [
     name: "a new primary that is open",
     from: cluster({ phase: { kind: "granted", epoch: 4 }, history: [RECORD] }),
     to: cluster({
-      phase: { kind: "open", epoch: 4, handover: null },
+      phase: { kind: "open", epoch: 4, switchover: null },
       grants: [GRANT],
       ...members(MEMBER),
       history: [{ ...RECORD, openedAtMs: 1100 }],

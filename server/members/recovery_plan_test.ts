@@ -44,7 +44,7 @@ function stateIn(phase: ClusterPhase): ClusterState {
   };
 }
 
-const OPEN = stateIn({ kind: "open", epoch: 1, handover: null });
+const OPEN = stateIn({ kind: "open", epoch: 1, switchover: null });
 
 function survey(change: Partial<RecoverySurvey> = {}): RecoverySurvey {
   const members = [1, 2, 3].map((id) => ({ id, address: `n${id}:7400`, role: "voter" as const }));

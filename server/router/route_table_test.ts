@@ -35,7 +35,7 @@ const PHASES: readonly (readonly [string, ClusterPhase, unknown[]])[] = [
   ["the epoch is open", openPhase(4), [4, 1, [2, 3], 1, [2, 3]]],
   [
     "a switchover is being prepared",
-    { kind: "open", epoch: 4, handover: { number: 1, target: 2 } },
+    { kind: "open", epoch: 4, switchover: { number: 1, target: 2 } },
     [4, 1, [2, 3], 1, [2, 3]],
   ],
   ["the next attempt was begun", sealingPhase(5), [0, 0, [], 0, [1, 2, 3]]],

@@ -50,7 +50,7 @@ async function holdOne(
   const session = await establishSession(scene);
   const primary = routedPrimaryReport(1, 1);
   scene.know({
-    phase: { kind: "open", epoch: 1, handover: { number: 0, target: 2 } },
+    phase: { kind: "open", epoch: 1, switchover: { number: 0, target: 2 } },
     seen: reportsByMember([1, primary], [2, routedStandbyReport(2, 1)]),
   });
   await answer(session.server, ["position", "", formatLsn(lsn), ""]);

@@ -48,7 +48,7 @@ export async function openMemoryNode(): Promise<MemoryNode> {
       }),
     [Symbol.asyncDispose]: async () => {
       await node.scope.close();
-      await raft.stop({ handOver: false });
+      await raft.stop({ transferLeadership: false });
     },
   };
 }

@@ -67,7 +67,7 @@ function makeNode(demo: ExampleGroup, id: NodeId): ExampleNode {
 
 /** Stops a node without a leadership transfer, like a crash. */
 export async function killExampleNode({ server }: ExampleNode): Promise<void> {
-  await server.stop({ handOver: false });
+  await server.stop({ transferLeadership: false });
 }
 
 /** Restarts a node with an empty state machine and its previous log. */

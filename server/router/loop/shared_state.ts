@@ -24,7 +24,7 @@ const WAKE_FD = BUSY_SINCE + MAX_LOOPS;
 /** An iteration of a loop takes milliseconds. One that has not ended after this time hangs. */
 const HUNG_S = 4;
 
-/** The capacity of each loop's handover queue. A slot has the socket, the port kind and the address. */
+/** The capacity of each loop's queue of accepted clients. A slot has the socket, the port kind and the address. */
 const RING_SLOTS = 64;
 const SLOT_WORDS = 2 + MAX_ADDRESS_BYTES / 4;
 

@@ -15,7 +15,7 @@ const WINNER = { id: 1, incarnation: 1 };
 function stateOf(port: number): ClusterState {
   return {
     ...EMPTY_STATE,
-    phase: { kind: "open", epoch: 1, handover: null },
+    phase: { kind: "open", epoch: 1, switchover: null },
     members: new Map([[1, {
       id: 1,
       host: HOST,
@@ -63,7 +63,7 @@ const SEEN: Observations = new Map([[1, {
       absent: [],
       open: true,
       hasCheckpoint: true,
-      handover: 0,
+      switchover: 0,
       syncWaiters: 0,
       confirmedLsn: 0,
       admitted: [],

@@ -294,8 +294,8 @@ function runPolicy({ sim, node, agent, clock }: Scheduler, last: { name: string;
   const { phase } = state;
   const observations = agent.reports.observations();
   // A pending switchover has its own deadline, so it counts as a separate phase.
-  const handover = phase.kind === "open" ? phase.handover?.number ?? 0 : 0;
-  const name = `${phase.kind} ${newestEpoch(state)} ${handover} ${isStopPrepared(state, observations)}`;
+  const switchover = phase.kind === "open" ? phase.switchover?.number ?? 0 : 0;
+  const name = `${phase.kind} ${newestEpoch(state)} ${switchover} ${isStopPrepared(state, observations)}`;
   if (name !== last.name) Object.assign(last, { name, sinceMs: clock.nowMs() });
   const { command, findings } = decide(state, {
     observations,

@@ -365,7 +365,7 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
     if (phase.kind !== "open") return;
     const { epoch } = phase;
     const target = chance(sim.world, 0.5) ? anyData(sim)?.id ?? null : null;
-    proposeAsOperator(sim, { type: "handover", epoch, target });
+    proposeAsOperator(sim, { type: "switchover", epoch, target });
   }],
   ["tags", 3, (sim) => {
     const node = anyData(sim);

@@ -55,11 +55,11 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       forceSimLeader(cluster, b);
       await cluster.wait(200);
       const epoch = cluster.openEpoch();
-      cluster.propose({ type: "handover", epoch, target: b.id });
+      cluster.propose({ type: "switchover", epoch, target: b.id });
       await cluster.until("a switchover", () => cluster.openEpoch() > epoch);
       await cluster.wait(300);
       const next = cluster.openEpoch();
-      cluster.propose({ type: "handover", epoch: next, target: first.id });
+      cluster.propose({ type: "switchover", epoch: next, target: first.id });
       await cluster.until("and back", () => cluster.openEpoch() > next);
       a.disk.conninfo = { upstream: first.id, name: nameBefore(a, epoch) };
       startSimServer(cluster.sim, a);

@@ -19,7 +19,7 @@ async function switchTo(cluster: ScenarioCluster, id: number): Promise<SimPgNode
   const node = cluster.node(id);
   if (cluster.primary() === node) return node;
   const epoch = cluster.openEpoch();
-  cluster.propose({ type: "handover", epoch, target: id });
+  cluster.propose({ type: "switchover", epoch, target: id });
   await cluster.until(
     `node ${id} is the primary`,
     () => cluster.openEpoch() > epoch && cluster.primary() === node && isFullyReplicated(cluster.sim),
@@ -227,7 +227,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
     shape: THREE,
     play: async (cluster) => {
       const old = cluster.primary();
-      cluster.propose({ type: "handover", epoch: cluster.openEpoch(), target: null });
+      cluster.propose({ type: "switchover", epoch: cluster.openEpoch(), target: null });
       await cluster.until("the attempt", () => committedState(cluster.sim).phase.kind === "sealing");
       cluster.crashAgent(old);
       await cluster.until("the next epoch", () => cluster.openEpoch() > 1);
@@ -407,7 +407,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const epoch = cluster.openEpoch();
       const old = cluster.primary();
       const { incarnation } = old.saved;
-      cluster.propose({ type: "handover", epoch, target: a.id });
+      cluster.propose({ type: "switchover", epoch, target: a.id });
       await cluster.until("the next epoch", () => cluster.openEpoch() > epoch, 4000);
       cluster.expect(cluster.primary() === a, "Another than the target won");
       await cluster.wait(1500);
@@ -424,7 +424,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const [a] = cluster.standbys();
       if (!a) return;
       const epoch = cluster.openEpoch();
-      cluster.propose({ type: "handover", epoch, target: a.id });
+      cluster.propose({ type: "switchover", epoch, target: a.id });
       await cluster.until("the attempt", () => committedState(cluster.sim).phase.kind === "sealing", 4000);
       cluster.kill(a);
       await cluster.until("somebody opens", () => cluster.openEpoch() > epoch, 8000);

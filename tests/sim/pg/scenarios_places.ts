@@ -44,7 +44,7 @@ async function heal(cluster: ScenarioCluster): Promise<void> {
 async function switchUntil(cluster: ScenarioCluster, step: "sealing" | "granted" | "open"): Promise<SimPgNode[]> {
   const { other } = sidesOf(cluster);
   const epoch = cluster.openEpoch();
-  cluster.propose({ type: "handover", epoch, target: other[0]?.id ?? 0 });
+  cluster.propose({ type: "switchover", epoch, target: other[0]?.id ?? 0 });
   await cluster.until(step, () => committedState(cluster.sim).phase.kind === step && cluster.openEpoch() !== epoch);
   return other;
 }
@@ -155,7 +155,7 @@ export const PLACE_SCENARIOS: readonly SimScenario[] = [
       await upgrade(cluster, true);
       await cluster.wait(3000);
       const target = sidesOf(cluster).other.find(({ proc }) => proc)?.id ?? 0;
-      cluster.propose({ type: "handover", epoch: cluster.openEpoch(), target });
+      cluster.propose({ type: "switchover", epoch: cluster.openEpoch(), target });
       await cluster.wait(5000);
       endSimUpgrade(cluster.sim, "rollback");
       await cluster.until("it is rolled back", () => committedState(cluster.sim).upgrade?.stage === "rolled_back");

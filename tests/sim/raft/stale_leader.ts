@@ -51,7 +51,7 @@ function byTransfer(takeover: Takeover, leftTries: number = CATCH_UP_TRIES): voi
     scheduleFault(nemesis, 1, () => byTransfer(takeover, leftTries - 1));
     return;
   }
-  handOver(leader, successor);
+  transferLeadership(leader, successor);
   scheduleFault(nemesis, randomBetween(world, 0, 2), () => {
     partitionSimNode(cluster, leader, "in");
     startBackgroundReads(cluster);
@@ -71,7 +71,7 @@ function byLateTransfer({ nemesis, leader, successor }: Takeover): void {
   const { network } = cluster;
   const { tardyRatio } = network;
   network.tardyRatio = 1;
-  handOver(leader, successor);
+  transferLeadership(leader, successor);
   scheduleFault(nemesis, 1, () => network.tardyRatio = tardyRatio);
   for (const startMs of [1100, 2100, 3100, 4100, 5100]) {
     scheduleFault(nemesis, startMs, () => {
@@ -148,7 +148,7 @@ function campaignRepeatedly(nemesis: Nemesis, successor: SimNode): void {
   }
 }
 
-function handOver(leader: SimNode, successor: SimNode): void {
+function transferLeadership(leader: SimNode, successor: SimNode): void {
   if (!leader.driver) return;
   leader.driver.enqueue({ kind: "transfer", target: successor.id });
 }

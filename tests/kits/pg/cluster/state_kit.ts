@@ -83,7 +83,7 @@ export function openState(patch: Partial<ClusterState> = {}): ClusterState {
     ...EMPTY_STATE,
     systemId: "7000",
     members: membersById(member(1), member(2), member(3)),
-    phase: { kind: "open", epoch: 1, handover: null },
+    phase: { kind: "open", epoch: 1, switchover: null },
     rules: [rule([2, 3], 1)],
     grants: [grantAt(1)],
     lastRule: 1,

@@ -80,7 +80,7 @@ export function primaryReport(patch: Partial<PrimaryReport> = {}, others: Partia
       absent: [],
       open: true,
       hasCheckpoint: true,
-      handover: 0,
+      switchover: 0,
       syncWaiters: 0,
       admitted: [],
       ...patch,

@@ -95,7 +95,7 @@ export function serversOf({ nodes }: TestGroup): Map<NodeId, RaftServer> {
 /** Stops every node without a leadership transfer. */
 export async function stopGroup({ nodes }: TestGroup): Promise<void> {
   const servers = [...nodes.values()].map(({ server }) => server);
-  await Promise.all(servers.map((server) => server.stop({ handOver: false })));
+  await Promise.all(servers.map((server) => server.stop({ transferLeadership: false })));
 }
 
 /** Recreates a node on its previous store and starts it. */

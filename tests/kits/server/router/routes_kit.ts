@@ -52,7 +52,7 @@ export function routedState(
 }
 
 export function openPhase(epoch: Epoch): ClusterPhase {
-  return { kind: "open", epoch, handover: null };
+  return { kind: "open", epoch, switchover: null };
 }
 
 /** The phase of a failover attempt for an epoch. */
@@ -98,7 +98,7 @@ export function routedPrimaryReport(id: MemberId, epoch: Epoch, open = true): Ob
       absent: [],
       open,
       hasCheckpoint: true,
-      handover: 0,
+      switchover: 0,
       syncWaiters: 0,
       confirmedLsn: 0,
       admitted: [],
