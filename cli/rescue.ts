@@ -48,7 +48,7 @@ const COPY_OPTIONS = {
 };
 
 const ABOUT_COPY = "Run it on a data member's machine that has room for a second copy. " +
-  "The copy has only a socket, and Ctrl-C removes it. pgraft restore founds a new cluster instead.";
+  "The copy has only a socket, and Ctrl-C removes it. pgraft restore bootstraps a new cluster instead.";
 
 interface RescueRequest extends Values<typeof COPY_OPTIONS> {
   readonly to: RestoreTarget;

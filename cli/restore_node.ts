@@ -19,7 +19,7 @@ const KEPT_CONFIGURATION = [
   "Backups go to the target in this node's configuration, if it names one: check that with pgraft ctl backup list",
 ];
 
-/** What the operator says about the node that `pgraft restore` founds a cluster on. */
+/** What the operator says about the node that `pgraft restore` bootstraps a cluster on. */
 export interface NodeRequest {
   readonly dir: string | null;
   readonly address: string | null;
@@ -53,7 +53,7 @@ export async function restoreNode(
     const tokens = ifEmpty || config.cluster.members.length > 1 ? [] : await server.firstJoinTokens(config);
     const next = tokens.length > 0
       ? formatNextSteps({ config, configFile, tokens }, io).trimEnd()
-      : `Start ${config.node.name}, and it founds the cluster. Start the others with empty directories, and they join`;
+      : `Start ${config.node.name}, and it bootstraps the cluster. Start the others with empty directories, and they join`;
     return [...lines, ...notes, next].join("\n");
   };
   if (hasFile || hasId && dir === null) {

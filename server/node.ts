@@ -40,7 +40,7 @@ import { USED_JOIN_TOKENS } from "./members/join_token.ts";
 import { ForkNotice, LOST_SITE } from "./members/lost_site.ts";
 import { Members } from "./members/members.ts";
 import { OwnMembership, tryToRenewCertificate } from "./members/membership.ts";
-import { commitRestored, configAfterRestore, forgetRestoreOnceFounded } from "./members/restored.ts";
+import { commitRestored, configAfterRestore, forgetRestoreOnceBootstrapped } from "./members/restored.ts";
 import { membershipRoutes } from "./members/routes.ts";
 import { pageRoutes } from "./page/routes.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
@@ -236,7 +236,7 @@ export class Node {
     node.background.spawn(() => node.confirmOnce());
     await startMember({ ha: this.#ha, routing: this.#routing, sql: this.sql, onStop: () => this.#onStop }, member);
     await this.membership.register();
-    await forgetRestoreOnceFounded(node);
+    await forgetRestoreOnceBootstrapped(node);
   }
 
   /** Logs and counts what changes in the group, and passes it on. */

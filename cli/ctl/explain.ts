@@ -13,7 +13,7 @@ const MAX_LIMIT = 100;
 /** What the phases mean. */
 const PHASE_DESCRIPTIONS: ReadonlyMap<string, string> = new Map([
   ["unformed", "there is no database yet"],
-  ["founding", "a member creates the database"],
+  ["bootstrapping", "a member creates the database"],
   ["sealing", "all members seal, then one is chosen"],
   ["granted", "the chosen member promotes and commits its barrier"],
   ["open", "a primary was chosen and opened"],

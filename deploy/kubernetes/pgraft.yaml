@@ -167,7 +167,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: db-nodes
-  podManagementPolicy: Parallel # The founders wait for each other.
+  podManagementPolicy: Parallel # The initial members wait for each other.
   minReadySeconds: 5
   selector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node } }
   template:

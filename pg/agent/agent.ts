@@ -235,7 +235,7 @@ export class Agent {
     ctx.options.onStep?.(step);
     await this.#execute(step, view);
     if (!isWaiting(step)) ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
-    else if (ctx.job || this.#jobs.isFoundingFailed || view.openFailure) return;
+    else if (ctx.job || this.#jobs.isBootstrapFailed || view.openFailure) return;
     // A job's outcome is known only when it ends.
     if (!IS_JOB.has(step.kind)) ctx.failures.stepSucceeded();
   }
@@ -304,8 +304,8 @@ export class Agent {
         return await this.#upgrading.swap(step.epoch);
       case "use_programs":
         return await this.#upgrading.usePrograms(step.programs);
-      case "announce_founding":
-        return await jobs.announceFounding(step.attempt);
+      case "announce_bootstrap":
+        return await jobs.announceBootstrap(step.attempt);
       case "move_aside":
         return await jobs.moveAside(step.why);
       case "fetch_wal":
@@ -608,6 +608,6 @@ function cascadeOf({ options: { id }, ports, state }: Context): MemberId | null 
 
 /** Whether adoption of the existing database is configured or has begun. */
 function isAdoptable({ options, saved }: Context, data: DataView): boolean {
-  if (data.kind !== "present" || saved.founding > 0) return false;
+  if (data.kind !== "present" || saved.bootstrapAttempt > 0) return false;
   return saved.adopted === data.systemId || (options.adopt && saved.adopted === "" && saved.incarnation === null);
 }

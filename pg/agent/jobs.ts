@@ -40,8 +40,8 @@ const RETRY = { firstMs: 100, maxMs: 5000 };
 const COSTLY_RETRY = { firstMs: 1000, maxMs: 600_000 };
 /** How long a rewind may take. */
 const REWIND_TIMEOUT_MS = 3_600_000;
-/** How long a failed founder reports its failure and is skipped, unless it is the only candidate. */
-const FOUNDING_FAILED_MS = 30_000;
+/** How long a failed bootstrap node reports its failure and is skipped, unless it is the only candidate. */
+const BOOTSTRAP_FAILED_MS = 30_000;
 
 /** After so many tries that brought a copy no further, it is cloned. */
 const MAX_FETCHES_IN_VAIN = 10;
@@ -146,9 +146,9 @@ export class Jobs {
     return this.#failed.retryAtMs;
   }
 
-  get isFoundingFailed(): boolean {
+  get isBootstrapFailed(): boolean {
     const { failures, state, nowMs } = this.#ctx;
-    return failures.count > 0 && state.phase.kind === "founding" && nowMs < this.retryAtMs + FOUNDING_FAILED_MS;
+    return failures.count > 0 && state.phase.kind === "bootstrapping" && nowMs < this.retryAtMs + BOOTSTRAP_FAILED_MS;
   }
 
   /** Runs a job in the background. After a failure the next job is delayed. */
@@ -213,7 +213,7 @@ export class Jobs {
     await store.update({ incarnation, upstream: null, ...patch });
   }
 
-  async #initialize(founding: number, signal: AbortSignal): Promise<void> {
+  async #initialize(bootstrapAttempt: number, signal: AbortSignal): Promise<void> {
     const { pg, log, store, options } = this.#ctx;
     if (options.adopt) {
       throw new Error("This node has no database to adopt: give adopt in [cluster] the same value on all nodes");
@@ -221,10 +221,10 @@ export class Jobs {
     log("info", "Making a new database with initdb");
     const firstContent = await options.firstContent();
     // After a crash, this marks the directory as this node's unfinished work.
-    await store.update({ incarnation: null, founding });
-    await pg.founding.initialize({ firstContent, signal });
+    await store.update({ incarnation: null, bootstrapAttempt });
+    await pg.bootstrap.initialize({ firstContent, signal });
     // The data starts epoch 1, if that is granted.
-    await this.#nameCopy({ epoch: 1, founding });
+    await this.#nameCopy({ epoch: 1, bootstrapAttempt });
   }
 
   /** Adopts the existing database in place. */
@@ -236,12 +236,12 @@ export class Jobs {
     const resumes = store.saved.adopted === data.systemId;
     // Record the adoption first, so that it resumes after a crash.
     await store.update({ incarnation: null, adopted: data.systemId });
-    await pg.founding.adopt({ resumes });
+    await pg.bootstrap.adopt({ resumes });
     await this.#nameCopy({ epoch: 1 });
   }
 
-  /** Proposes the new database as the cluster's. Only one founder is accepted (R34). */
-  async announceFounding(attempt: number): Promise<void> {
+  /** Proposes the new database as the cluster's. Only one bootstrap node is accepted (R34). */
+  async announceBootstrap(attempt: number): Promise<void> {
     const { pg, ports, log, store, saved: { incarnation }, options: { id, parameters, cluster, hba } } = this.#ctx;
     const data = await pg.data.inspect();
     if (data.kind !== "present" || incarnation === null) {
@@ -253,7 +253,7 @@ export class Jobs {
     const own = Object.fromEntries([...parameters].map(([name, value]) => [name.toLowerCase(), value]));
     const result = await ports.propose({
       type: "found",
-      founder: id,
+      bootstrapNode: id,
       attempt,
       systemId,
       incarnation,
@@ -265,7 +265,7 @@ export class Jobs {
       isAdopted,
       atMs: ports.wallMs(),
     });
-    if (result.kind === "done") log("info", `Founded the database ${systemId}`);
+    if (result.kind === "done") log("info", `Created the database ${systemId}`);
   }
 
   /** Keeps a directory that is not the cluster's under another name (R34). */
@@ -273,7 +273,7 @@ export class Jobs {
     const { pg, log, ports, store } = this.#ctx;
     const path = await pg.data.moveAside(`aside-${ports.wallMs()}`);
     log("warning", `${why}; the data directory is kept as ${path}`);
-    await store.update({ ...NO_COPY, rewound: 0, founding: 0 });
+    await store.update({ ...NO_COPY, rewound: 0, bootstrapAttempt: 0 });
   }
 
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
@@ -310,7 +310,7 @@ export class Jobs {
       copyFromArchive: (staging) => ports.copyFromArchive(epoch, staging, signal),
       openBackup: (signal) => ports.openBackup(from, signal),
     });
-    await this.#nameCopy({ epoch, rewound: 0, founding: 0 });
+    await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0 });
     this.#requested = null;
     log("info", `Cloned from ${nameOf(this.#ctx.state, from)}`);
   }

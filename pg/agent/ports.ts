@@ -29,10 +29,10 @@ import type {
   Timeline,
 } from "../cluster/mod.ts";
 import type {
+  Bootstrap,
   BootstrapContent,
   ConfigFiles,
   DataDir,
-  Founding,
   Instance,
   InstanceLog,
   MajorUpgrade,
@@ -130,7 +130,7 @@ export interface Postgres extends
     | "status"
     | "sessions"
     | "logins"
-    | "founding"
+    | "bootstrap"
     | "rejoin"
     | "upgrade"
     | "serverLog"
@@ -176,7 +176,7 @@ export interface Postgres extends
   readonly status: Public<Status>;
   readonly sessions: Public<Sessions>;
   readonly logins: Public<MemberLogins>;
-  readonly founding: Pick<Founding, "initialize" | "adopt">;
+  readonly bootstrap: Pick<Bootstrap, "initialize" | "adopt">;
   readonly rejoin: Public<Rejoin>;
   readonly upgrade: Omit<MajorUpgrade, "send" | "whyNoWayBack">;
   readonly serverLog: Pick<ServerLog, "rotate">;
@@ -230,7 +230,7 @@ export interface AgentOptions {
   readonly mode: SyncMode;
   /** The cluster's other settings from that file; used only at bootstrap. */
   readonly cluster: Omit<ClusterSettings, "synchronousMode">;
-  /** This node's own parameters for PostgreSQL; they count at the founding only. */
+  /** This node's own parameters for PostgreSQL; they count at the bootstrap only. */
   readonly parameters: ReadonlyMap<string, string>;
   /** The pg_hba rules of this node's file. They count until the cluster has its own. */
   readonly hba: readonly NamedHbaRule[];

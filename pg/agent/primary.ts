@@ -328,7 +328,7 @@ export class Primary {
     const record = state.history.find((one) => one.epoch === epoch);
     const gapMs = record ? Math.max(0, Math.round(atMs - record.lostAtMs)) : 0;
     // After a stop of all nodes, the leader counts only from its own start.
-    const isGapKnown = record && record.kind !== "founding" && nowMs - this.#ctx.servedAtMs <= gapMs + UNSEEN_GAP_MS;
+    const isGapKnown = record && record.kind !== "bootstrap" && nowMs - this.#ctx.servedAtMs <= gapMs + UNSEEN_GAP_MS;
     const proposed = ports.propose({
       type: "opened",
       epoch,

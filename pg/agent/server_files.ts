@@ -335,7 +335,7 @@ export class ClusterParameters {
   }
 }
 
-/** The pg_hba rules of the cluster, or those of this node's file before the cluster is founded. */
+/** The pg_hba rules of the cluster, or those of this node's file before the cluster is bootstrapped. */
 function wantedRules({ state, options }: Context): HbaRuleSet {
   const config = newestConfig(state);
   return { version: config?.version ?? 0, rules: config?.hba ?? options.hba };

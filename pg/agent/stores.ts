@@ -82,8 +82,8 @@ export async function loadDurableState(directory: string): Promise<DurableState>
 
 /** Whether an agent has managed the data directory before, so that its content is pgraft's. */
 export async function isManaged(directory: string): Promise<boolean> {
-  const { incarnation, founding, pledge, adopted } = await loadDurableState(directory);
-  return incarnation !== null || founding > 0 || pledge > 0 || adopted !== "";
+  const { incarnation, bootstrapAttempt, pledge, adopted } = await loadDurableState(directory);
+  return incarnation !== null || bootstrapAttempt > 0 || pledge > 0 || adopted !== "";
 }
 /**
  * Makes a standby's data the copy of a node that has never run. It holds exactly the WAL from which the adopted primary
@@ -96,7 +96,7 @@ export async function keepAdoptedStandby(
   end: ShutdownCheckpoint,
 ): Promise<void> {
   if (await isManaged(directory)) return;
-  await instance.founding.adoptStandby(end, { isDryRun: false });
+  await instance.bootstrap.adoptStandby(end, { isDryRun: false });
   const incarnation = randomIdentity(systemRandom());
   await instance.data.writeMark(String(incarnation));
   await createDurableState(directory, { incarnation, epoch: 1 });

@@ -33,8 +33,11 @@ Deno.test("what an agent saves comes back, and nothing at first (R12)", async ()
   });
 });
 
-Deno.test("a directory is pgraft's own once an agent has pledged, founded or cloned there", async () => {
-  const cases = [[{}, false], [{ pledge: 1 }, true], [{ incarnation: 5 }, true], [{ founding: 1 }, true]] as const;
+Deno.test("a directory is pgraft's own once an agent has pledged, bootstrapped or cloned there", async () => {
+  const cases = [[{}, false], [{ pledge: 1 }, true], [{ incarnation: 5 }, true], [
+    { bootstrapAttempt: 1 },
+    true,
+  ]] as const;
   for (const [patch, expected] of cases) {
     await withDirectory(async (directory) => {
       await (await open(directory)).update(patch);

@@ -310,7 +310,7 @@ export async function surveyBranch(store: ObjectStore, archive: string, own: Bra
 /**
  * The archives that a cluster has begun since one that it knows, oldest first. Those of its copies are left out.
  *
- * @param later The identities with its founding that are newer than that one, oldest first.
+ * @param later The identities with its bootstrap that are newer than that one, oldest first.
  */
 export function archivesAfter(known: WalArchive | null, later: readonly StoredIdentity[]): StoredIdentity[] {
   /** By archive, the cluster's branch there; null in a copy's. */

@@ -123,7 +123,7 @@ export function findLackedKey({ id, parts }: BaseBackup, present: ReadonlySet<st
 }
 
 export function storedIdentityOf(archive: WalArchive): StoredIdentity {
-  const { id, cluster, target, marker, systemId, major, follows, origin, segmentBytes, foundedAtMs, beganAtMs } =
+  const { id, cluster, target, marker, systemId, major, follows, origin, segmentBytes, bootstrappedAtMs, beganAtMs } =
     archive;
   return {
     id,
@@ -135,7 +135,7 @@ export function storedIdentityOf(archive: WalArchive): StoredIdentity {
     follows,
     ...origin && { origin },
     segmentBytes,
-    foundedAtMs,
+    bootstrappedAtMs,
     beganAtMs,
   };
 }

@@ -126,12 +126,12 @@ export interface ArchiveIdentity {
   readonly major: number;
   /** The IDs of the archives that its cluster has left at major upgrades and their rollbacks. */
   readonly follows: readonly string[];
-  /** The archive that its cluster has just left, and its branch there. A copy has the founding of its original. */
+  /** The archive that its cluster has just left, and its branch there. A copy has the bootstrap of its original. */
   readonly origin?: { readonly archive: string; readonly branch: string };
   readonly segmentBytes: number;
   readonly firstLsn: Lsn;
-  /** Of its cluster. A restore founds a new one. */
-  readonly foundedAtMs: number;
+  /** Of its cluster. A restore bootstraps a new one. */
+  readonly bootstrappedAtMs: number;
   readonly beganAtMs: number;
 }
 

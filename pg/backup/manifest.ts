@@ -14,7 +14,7 @@ export interface BackupManifest extends BackupListing {
   readonly databases: Readonly<Record<string, string>>;
   /** By directory name, so that one database can be restored alone. */
   readonly databaseNames: Readonly<Record<string, string>>;
-  /** The cluster's parameters and pg_hba rules, for the cluster that is founded from it. */
+  /** The cluster's parameters and pg_hba rules, for the cluster that is bootstrapped from it. */
   readonly config: Pick<ConfigVersion, "parameters" | "hba"> | null;
   /** The text of `backup_label`. */
   readonly label: string;

@@ -1,8 +1,8 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import {
+  bootstrapCommand,
+  bootstrappedState,
   configureCommand,
-  foundCommand,
-  foundedState,
   registeredState,
 } from "../../tests/kits/pg/cluster/command_kit.ts";
 import { applyAccepted, applyRefused } from "../../tests/kits/pg/cluster/state_kit.ts";
@@ -11,9 +11,9 @@ import { EMPTY_STATE, MAX_CONFIGS } from "./types.ts";
 
 Deno.test("a configuration change applies only to the version that it is based on", () => {
   assertMatch(applyRefused(EMPTY_STATE, configureCommand(0, "1MB")), /no database/);
-  const founded = foundedState();
-  assertEquals(newestConfig(founded)?.version, 1);
-  const changed = applyAccepted(founded, configureCommand(1, "2MB"));
+  const bootstrapped = bootstrappedState();
+  assertEquals(newestConfig(bootstrapped)?.version, 1);
+  const changed = applyAccepted(bootstrapped, configureCommand(1, "2MB"));
   assertEquals(newestConfig(changed), {
     version: 2,
     parameters: { work_mem: "2MB" },
@@ -28,25 +28,25 @@ Deno.test("a configuration change applies only to the version that it is based o
 
 Deno.test("a configuration version puts its cluster settings in force", () => {
   const found1 = {
-    ...foundCommand(1, 1),
+    ...bootstrapCommand(1, 1),
     cluster: { maximumLagBytes: 500, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
   } as const;
-  const appointed = { type: "appoint", founder: 1, after: 0 } as const;
-  const founded = applyAccepted(registeredState(), appointed, found1);
-  assertEquals(newestConfig(founded)?.cluster, {
+  const appointed = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
+  const bootstrapped = applyAccepted(registeredState(), appointed, found1);
+  assertEquals(newestConfig(bootstrapped)?.cluster, {
     synchronousMode: "quorum",
     maximumLagBytes: 500,
     stallTimeoutMs: 5000,
     kvQuotaBytes: 1 << 26,
   });
-  assertEquals(founded.maximumLagBytes, 500);
+  assertEquals(bootstrapped.maximumLagBytes, 500);
   const cluster = {
     synchronousMode: "off",
     maximumLagBytes: 900,
     stallTimeoutMs: 5000,
     kvQuotaBytes: 1 << 26,
   } as const;
-  const changed = applyAccepted(founded, {
+  const changed = applyAccepted(bootstrapped, {
     type: "configure",
     after: 1,
     parameters: {},
@@ -61,7 +61,7 @@ Deno.test("a configuration version puts its cluster settings in force", () => {
 });
 
 Deno.test("versions of the configuration are bounded, and newer ones stay", () => {
-  let state = foundedState();
+  let state = bootstrappedState();
   for (let after = 1; after <= MAX_CONFIGS; after += 1) {
     state = applyAccepted(state, configureCommand(after, `${after}MB`));
   }

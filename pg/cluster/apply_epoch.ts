@@ -41,43 +41,43 @@ import {
   type Transition,
 } from "./types.ts";
 
-/** Appoints the founder, the member that creates the database. */
-export function appointFounder(state: ClusterState, command: AppointCommand): Transition {
+/** Appoints the bootstrap node, the member that creates the database. */
+export function appointBootstrapNode(state: ClusterState, command: AppointCommand): Transition {
   const { phase } = state;
-  const attempts = phase.kind === "founding" ? phase.attempt : 0;
-  if (phase.kind !== "unformed" && phase.kind !== "founding") return "There is a database already";
-  if (attempts !== command.after) return "Another founder was appointed";
-  if (!state.members.has(command.founder)) return "The founder is no member";
-  const { founder } = command;
-  return { ...state, phase: { kind: "founding", founder, attempt: attempts + 1 } };
+  const attempts = phase.kind === "bootstrapping" ? phase.attempt : 0;
+  if (phase.kind !== "unformed" && phase.kind !== "bootstrapping") return "There is a database already";
+  if (attempts !== command.after) return "Another bootstrap node was appointed";
+  if (!state.members.has(command.bootstrapNode)) return "The bootstrap node is no member";
+  const { bootstrapNode } = command;
+  return { ...state, phase: { kind: "bootstrapping", bootstrapNode, attempt: attempts + 1 } };
 }
 
-/** Accepts the founder's database. Only one initdb counts, even if other members have run one too (R34). */
+/** Accepts the bootstrap node's database. Only one initdb counts, even if other members have run one too (R34). */
 export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCommand): Transition {
   const { phase } = state;
-  const { founder, incarnation, atMs } = command;
-  if (phase.kind !== "founding" || phase.founder !== founder || phase.attempt !== command.attempt) {
-    return "Another founder was appointed";
+  const { bootstrapNode, incarnation, atMs } = command;
+  if (phase.kind !== "bootstrapping" || phase.bootstrapNode !== bootstrapNode || phase.attempt !== command.attempt) {
+    return "Another bootstrap node was appointed";
   }
-  const member = state.members.get(founder);
-  if (!member) return "The founder is no member";
-  const winner: Copy = { id: founder, incarnation };
+  const member = state.members.get(bootstrapNode);
+  if (!member) return "The bootstrap node is no member";
+  const winner: Copy = { id: bootstrapNode, incarnation };
   // All members registered before the first opening count, so no commit is ever on one disk only.
   const members = new Map([...state.members].map(([id, one]) => [id, { ...one, counted: true }]));
-  members.set(founder, { ...member, incarnation, counted: true });
+  members.set(bootstrapNode, { ...member, incarnation, counted: true });
   const { parameters, cluster, hba, timeline } = command;
   const next: ClusterState = {
     ...addConfig(state, {
       parameters,
       hba,
       cluster: { synchronousMode: state.mode, ...cluster },
-      author: nameOf(state, founder),
-      comment: command.comment ?? "What its configuration file said at the founding",
+      author: nameOf(state, bootstrapNode),
+      comment: command.comment ?? "What its configuration file said at the bootstrap",
       atMs,
     }),
     members,
     systemId: command.systemId,
-    foundedAtMs: atMs,
+    bootstrappedAtMs: atMs,
   };
   const granted = startEpoch(next, {
     epoch: 1,
@@ -90,14 +90,14 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
   }, { standbys: [], required: requiredStandbyCount(withActiveSite(next, siteOf(member))) });
   return beginRecord(granted, {
     epoch: 1,
-    kind: "founding",
-    reason: "founding",
+    kind: "bootstrap",
+    reason: "bootstrap",
     detail: "The cluster has no database yet",
     from: 0,
     lostAtMs: atMs,
     detectedAtMs: atMs,
   }, {
-    to: founder,
+    to: bootstrapNode,
     timeline,
     grantedAtMs: atMs,
     why: command.isAdopted ? "It has the database that is adopted" : "It has made the database",
@@ -125,7 +125,7 @@ function startEpoch(
 export function applyAttempt(state: ClusterState, command: AttemptCommand): Transition {
   const { phase } = state;
   const { epoch, expected } = command;
-  if (phase.kind === "unformed" || phase.kind === "founding") return "There is no database yet";
+  if (phase.kind === "unformed" || phase.kind === "bootstrapping") return "There is no database yet";
   if (phase.kind !== expected.kind || phase.epoch !== expected.epoch) {
     return `The cluster is ${phase.kind} in epoch ${phase.epoch} by now`;
   }

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { present } from "../../base/mod.ts";
-import { attemptCommand, foundCommand, registeredState } from "../../tests/kits/pg/cluster/command_kit.ts";
+import { attemptCommand, bootstrapCommand, registeredState } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -17,42 +17,46 @@ import { holdsLostWal } from "./lineage.ts";
 import { currentPrimary, newestEpoch, newestGrant } from "./rules.ts";
 import type { ClusterState } from "./types.ts";
 
-Deno.test("one founder at a time is appointed, by compare-and-set (R34)", () => {
-  const first = { type: "appoint", founder: 1, after: 0 } as const;
+Deno.test("one bootstrap node at a time is appointed, by compare-and-set (R34)", () => {
+  const first = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
   const state = applyAccepted(registeredState(), first);
-  assertEquals(state.phase, { kind: "founding", founder: 1, attempt: 1 });
-  assertMatch(applyRefused(state, { ...first, founder: 2 }), /Another founder/);
-  const second = applyAccepted(state, { ...first, founder: 2, after: 1 });
-  assertEquals(second.phase, { kind: "founding", founder: 2, attempt: 2 });
-  assertMatch(applyRefused(registeredState(), { ...first, founder: 9 }), /no member/);
+  assertEquals(state.phase, { kind: "bootstrapping", bootstrapNode: 1, attempt: 1 });
+  assertMatch(applyRefused(state, { ...first, bootstrapNode: 2 }), /Another bootstrapNode/);
+  const second = applyAccepted(state, { ...first, bootstrapNode: 2, after: 1 });
+  assertEquals(second.phase, { kind: "bootstrapping", bootstrapNode: 2, attempt: 2 });
+  assertMatch(applyRefused(registeredState(), { ...first, bootstrapNode: 9 }), /no member/);
   assertMatch(applyRefused(openState(), first), /database already/);
 });
 
-Deno.test("a founder that was replaced meanwhile cannot bootstrap (R34)", () => {
-  const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, {
+Deno.test("a bootstrap node that was replaced meanwhile cannot bootstrap (R34)", () => {
+  const state = applyAccepted(registeredState(), { type: "appoint", bootstrapNode: 1, after: 0 }, {
     type: "appoint",
-    founder: 2,
+    bootstrapNode: 2,
     after: 1,
   });
-  assertMatch(applyRefused(state, foundCommand(1, 1)), /Another founder/);
-  assertMatch(applyRefused(state, foundCommand(2, 1)), /Another founder/);
-  assertMatch(applyRefused(registeredState(), foundCommand(1, 0)), /Another founder/);
-  const granted = applyAccepted(state, foundCommand(2, 2));
-  assertMatch(applyRefused(granted, foundCommand(2, 2)), /Another founder/);
+  assertMatch(applyRefused(state, bootstrapCommand(1, 1)), /Another bootstrapNode/);
+  assertMatch(applyRefused(state, bootstrapCommand(2, 1)), /Another bootstrapNode/);
+  assertMatch(applyRefused(registeredState(), bootstrapCommand(1, 0)), /Another bootstrapNode/);
+  const granted = applyAccepted(state, bootstrapCommand(2, 2));
+  assertMatch(applyRefused(granted, bootstrapCommand(2, 2)), /Another bootstrapNode/);
 });
 
 Deno.test("the bootstrap grants epoch 1 under a rule that lets nobody commit alone (R6, R17)", () => {
-  const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, foundCommand(1, 1));
+  const state = applyAccepted(
+    registeredState(),
+    { type: "appoint", bootstrapNode: 1, after: 0 },
+    bootstrapCommand(1, 1),
+  );
   assertEquals(state.phase, { kind: "granted", epoch: 1 });
   assertEquals(state.rules, [rule([], 1)]);
   assertEquals(state.grants, [grantAt(1, { promoted: false, timeline: 2, parent: 0, proof: "none" })]);
   assertEquals([...state.members.values()].map((one) => one.counted), [true, true, true]);
-  assertEquals(state.history.map(({ kind, to }) => [kind, to]), [["founding", 1]]);
+  assertEquals(state.history.map(({ kind, to }) => [kind, to]), [["bootstrap", 1]]);
 });
 
 Deno.test("an adopted database gets a timeline above all that it knows (R17)", () => {
-  const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, {
-    ...foundCommand(1, 1),
+  const state = applyAccepted(registeredState(), { type: "appoint", bootstrapNode: 1, after: 0 }, {
+    ...bootstrapCommand(1, 1),
     timeline: 8,
     isAdopted: true,
   });

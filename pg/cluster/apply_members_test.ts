@@ -18,7 +18,7 @@ Deno.test("a member that registers anew keeps its copy, tags and count", () => {
   assertEquals(after.mode, "quorum");
 });
 
-Deno.test("the founders' files set the mode until it was set or there is a database", () => {
+Deno.test("the initial members' files set the mode until it was set or there is a database", () => {
   assertEquals(applyAccepted(EMPTY_STATE, registerCommand(1, "off")).mode, "off");
   const set = applyAccepted(EMPTY_STATE, { type: "mode", mode: "strict" });
   assertEquals(applyAccepted(set, registerCommand(1, "off")).mode, "strict");

@@ -49,24 +49,24 @@ export interface ExcludeCommand {
 /** Appoints the member that creates the database. */
 export interface AppointCommand {
   readonly type: "appoint";
-  readonly founder: MemberId;
+  readonly bootstrapNode: MemberId;
   /** The number of the previous bootstrap attempt. */
   readonly after: number;
 }
 
-/** The founder has created the database and is granted epoch 1 (R34). */
+/** The bootstrap node has created the database and is granted epoch 1 (R34). */
 export interface BootstrapDatabaseCommand {
   readonly type: "found";
-  readonly founder: MemberId;
+  readonly bootstrapNode: MemberId;
   readonly attempt: number;
   readonly systemId: string;
   readonly incarnation: CopyIncarnation;
-  /** The founder's parameters. They become the first version of the cluster's configuration. */
+  /** The bootstrap node's parameters. They become the first version of the cluster's configuration. */
   readonly parameters: Readonly<Record<string, string>>;
   readonly comment?: string;
-  /** From the founder's configuration file. */
+  /** From the bootstrap node's configuration file. */
   readonly cluster: Omit<ClusterSettings, "synchronousMode">;
-  /** The founder's pg_hba rules. */
+  /** The bootstrap node's pg_hba rules. */
   readonly hba: readonly NamedHbaRule[];
   /** The timeline of epoch 1, above all timelines in the data directory: every primary is promoted (R24). */
   readonly timeline: Timeline;

@@ -3,7 +3,7 @@ import {
   applyAttempt,
   applyBootstrap,
   applyCatchUp,
-  appointFounder,
+  appointBootstrapNode,
   cancelSwitchover,
   forceAttempt,
   grantEpoch,
@@ -48,7 +48,7 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
     case "register":
       return registerMember(state, command);
     case "appoint":
-      return appointFounder(state, command);
+      return appointBootstrapNode(state, command);
     case "found":
       return applyBootstrap(state, command);
     case "upgrade":

@@ -250,7 +250,7 @@ export type EpochEndReason =
   | "switchover"
   | "forced"
   | "upgrade"
-  | "founding";
+  | "bootstrap";
 
 /** The kind of attempt, which determines how the winner is chosen. */
 export type AttemptKind =
@@ -306,8 +306,8 @@ export interface CatchUp {
 export type ClusterPhase =
   /** There is no database yet. */
   | { readonly kind: "unformed" }
-  /** The founder creates the database. */
-  | { readonly kind: "founding"; readonly founder: MemberId; readonly attempt: number }
+  /** The bootstrap node creates the database. */
+  | { readonly kind: "bootstrapping"; readonly bootstrapNode: MemberId; readonly attempt: number }
   /** Every data member seals for `epoch` (R11). */
   | {
     readonly kind: "sealing";
@@ -343,7 +343,7 @@ export interface SealedAt {
 /** One change of primary. Times are Unix milliseconds, by the clock of the node that proposed the step. */
 export interface HistoryRecord {
   readonly epoch: Epoch;
-  readonly kind: "founding" | "failover" | "switchover" | "forced" | "restart";
+  readonly kind: "bootstrap" | "failover" | "switchover" | "forced" | "restart";
   readonly reason: EpochEndReason;
   /** The reason as text. */
   readonly detail: string;
@@ -469,7 +469,7 @@ export interface ClusterState {
   /** The latest major upgrade or rehearsal. */
   readonly upgrade?: Upgrade;
   /** It tells a restored cluster from its original, which has the same name and system identifier. */
-  readonly foundedAtMs?: number;
+  readonly bootstrappedAtMs?: number;
   readonly mode: SyncMode;
   /** See {@linkcode ClusterSettings}; null before there is a database. */
   readonly maximumLagBytes: number | null;

@@ -17,7 +17,7 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
     const standby = await kit.standby("b", primary);
     const { instance, dataDir } = standby;
     const refuses = (end: ShutdownCheckpoint, why: string): Promise<unknown> =>
-      assertRejects(() => instance.founding.adoptStandby(end, { isDryRun: false }), InstanceError, why);
+      assertRejects(() => instance.bootstrap.adoptStandby(end, { isDryRun: false }), InstanceError, why);
 
     await primary.instance.query("checkpoint");
     await writeRow(primary, 1);
@@ -49,7 +49,7 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
     await refuses(end, "knows 9");
     await Deno.remove(stray);
 
-    await instance.founding.adoptStandby(end, { isDryRun: false });
+    await instance.bootstrap.adoptStandby(end, { isDryRun: false });
     await instance.start();
     assertEquals(await readRows(standby), [1, 2]);
     await instance.promote({ timeoutMs: LIMIT_MS });

@@ -15,7 +15,7 @@ import {
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { surveyAdoption } from "./adoption_survey.ts";
 import { InstanceError } from "./errors.ts";
-import { runSingle } from "./founding.ts";
+import { runSingle } from "./bootstrap.ts";
 import { runCommand } from "./processes.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
@@ -92,14 +92,14 @@ longTest(
           /no data checksums/,
         ]
       ) assertMatch(words, part);
-      await instance.founding.adopt({ resumes: false });
+      await instance.bootstrap.adopt({ resumes: false });
       assertMatch(made.log.join("\n"), /Everybody may create in the schema public of the database "postgres"/);
       assertMatch(made.log.join("\n"), /of the database "--work_mem=none"/);
       // As after a crash in the middle.
       await Deno.remove(join(dataDir, "standby.signal"));
       await startByHand(made);
       await instance.stop("immediate");
-      await instance.founding.adopt({ resumes: true });
+      await instance.bootstrap.adopt({ resumes: true });
       const kept = (name: string): Promise<string> => Deno.readTextFile(join(dataDir, `${name}.before-pgraft`));
       assertEquals(await kept("pg_hba.conf"), OWN_HBA);
       assertMatch(await kept("postgresql.conf"), /synchronous_standby_names/);
@@ -176,7 +176,7 @@ Deno.test("a database that cannot be adopted is not touched, and the reason says
         await prepare(made);
         const before = await contentsOf(made.dataDir);
         assertMatch(await problemsOf(made), words);
-        const error = await assertRejects(() => made.instance.founding.adopt({ resumes: false }), InstanceError);
+        const error = await assertRejects(() => made.instance.bootstrap.adopt({ resumes: false }), InstanceError);
         assertMatch(error.message, words);
         if (name !== "a server that runs") {
           assertEquals(await contentsOf(made.dataDir), before);
@@ -191,10 +191,10 @@ longTest("an adoption needs a superuser that may log in, and otherwise changes n
   withKit(async (kit) => {
     const made = await foreign(kit, "a");
     const other = await kit.make("a", { superuser: "nobody_here" });
-    const error = await assertRejects(() => other.instance.founding.adopt({ resumes: false }), InstanceError);
+    const error = await assertRejects(() => other.instance.bootstrap.adopt({ resumes: false }), InstanceError);
     assertMatch(error.message, /no superuser "nobody_here".*set superuser/);
     assertEquals(await Deno.readTextFile(join(made.dataDir, "pg_hba.conf")), OWN_HBA);
-    await made.instance.founding.adopt({ resumes: false });
+    await made.instance.bootstrap.adopt({ resumes: false });
     await untilInstance("it is ready", () => pathExists(join(made.dataDir, "standby.signal")));
   }));
 
@@ -202,7 +202,7 @@ Deno.test("a database without a postgresql.conf is adopted, as Debian makes them
   withKit(async (kit) => {
     const { dataDir, instance } = await foreign(kit, "a");
     await Deno.remove(join(dataDir, "postgresql.conf"));
-    await instance.founding.adopt({ resumes: false });
+    await instance.bootstrap.adopt({ resumes: false });
     await instance.files.render(STANDALONE);
     await instance.start();
   }));

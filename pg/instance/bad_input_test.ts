@@ -70,7 +70,7 @@ Deno.test("initialize() and start() refuse a directory with something else in it
     await refuses("unreadable_data", /is empty: initialize or clone/, () => instance.start());
     await Deno.writeTextFile(`${dataDir}/letter.txt`, "dear");
     const words = /holds files but no PostgreSQL data: choose an empty/;
-    await refuses("foreign_data", words, () => instance.founding.initialize());
+    await refuses("foreign_data", words, () => instance.bootstrap.initialize());
     await refuses("unreadable_data", words, () => instance.start());
     assertEquals(await Deno.readTextFile(`${dataDir}/letter.txt`), "dear");
   }));
@@ -82,7 +82,7 @@ Deno.test("inspect() says why data cannot be used", () =>
       const state = await instance.data.inspect();
       return state.kind === "unusable" ? state.reason : state.kind;
     };
-    await refuses("foreign_data", /holds the data of cluster \d+: adopt/, () => instance.founding.initialize());
+    await refuses("foreign_data", /holds the data of cluster \d+: adopt/, () => instance.bootstrap.initialize());
     const control = await Deno.readFile(`${dataDir}/global/pg_control`);
     await Deno.writeFile(`${dataDir}/global/pg_control`, control.with(40, 77));
     assert(/pg_control.*checksum is wrong: clone/.test(await why()), await why());
@@ -161,7 +161,7 @@ Deno.test("initialize() says that the disk is full, and leaves nothing", () =>
     const dir = await programs(kit, { initdb: 'echo "could not write: No space left on device" >&2; exit 1' });
     const binaries = { ...await findBinaries(null), dir };
     const { instance } = await kit.make("a", { binaries });
-    await refuses("disk_full", /no space left: free some/, () => instance.founding.initialize());
+    await refuses("disk_full", /no space left: free some/, () => instance.bootstrap.initialize());
     const names = (await Array.fromAsync(Deno.readDir(kit.root))).map(({ name }) => name);
     assertEquals(names.toSorted(), ["a.run", "bin"]);
   }));
@@ -169,7 +169,7 @@ Deno.test("initialize() says that the disk is full, and leaves nothing", () =>
 Deno.test("initialize() that fails at the role says why, without the password", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { replicationUser: "pg_mine" });
-    await refuses("command_failed", /role "pg_mine" failed.*reserved/, () => instance.founding.initialize());
+    await refuses("command_failed", /role "pg_mine" failed.*reserved/, () => instance.bootstrap.initialize());
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 

@@ -12,7 +12,7 @@ import {
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "./errors.ts";
-import { NO_CONTENT } from "./founding.ts";
+import { NO_CONTENT } from "./bootstrap.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
@@ -41,7 +41,7 @@ Deno.test("a new database has the requested user, database and SQL before any cl
         "all",
       ]]),
     });
-    await made.instance.founding.initialize({
+    await made.instance.bootstrap.initialize({
       firstContent: {
         ...NO_CONTENT,
         locale: "C",
@@ -93,7 +93,7 @@ longTest(
         ] as const
       ) {
         const error = await assertRejects(
-          () => made.instance.founding.initialize({ firstContent: { ...content, sql: { path: "/setup.sql", text } } }),
+          () => made.instance.bootstrap.initialize({ firstContent: { ...content, sql: { path: "/setup.sql", text } } }),
           InstanceError,
         );
         assertMatch(error.message, words);
@@ -107,23 +107,23 @@ longTest(
       assert(seen.every((titles) => !titles.includes(staging)));
       const taken = await assertRejects(
         () =>
-          made.instance.founding.initialize({
+          made.instance.bootstrap.initialize({
             firstContent: { ...content, user: { name: "postgres", password: null } },
           }),
         InstanceError,
       );
       assertMatch(taken.message, /first_user "postgres" failed: .*exists/);
-      await made.instance.founding.initialize({ firstContent: content });
+      await made.instance.bootstrap.initialize({ firstContent: content });
       assertEquals((await made.instance.data.inspect()).kind, "present");
     }),
 );
 
 longTest(
-  "a server that a killed founder left in the staging directory is stopped before that is removed",
+  "a server that a killed bootstrap node left in the staging directory is stopped before that is removed",
   () =>
     withKit(async (kit) => {
       const made = await kit.make("a");
-      const slow = made.instance.founding.initialize({
+      const slow = made.instance.bootstrap.initialize({
         firstContent: { ...NO_CONTENT, sql: { path: "/slow.sql", text: "select pg_sleep(3600)" } },
       }).catch(() => {});
       const staging = `${made.dataDir}.pgraft-new`;
@@ -131,7 +131,7 @@ longTest(
       const left = pidsIn(staging);
       assert(left.length > 0);
       kit.defer(() => slow);
-      await made.instance.founding.initialize();
+      await made.instance.bootstrap.initialize();
       await slow;
       assertEquals(pidsIn(staging), []);
       assertEquals(allProcessTitles().includes(staging), false);

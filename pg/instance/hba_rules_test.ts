@@ -64,7 +64,7 @@ Deno.test("an error about a rule shows no password that it contains", () => {
 Deno.test("no database is made to which nobody could log in", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { hbaRules: [GOOD, BAD] });
-    await assertRejects(() => instance.founding.initialize(), Error, "so it is not made: correct the rule");
+    await assertRejects(() => instance.bootstrap.initialize(), Error, "so it is not made: correct the rule");
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 

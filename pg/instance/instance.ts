@@ -24,7 +24,7 @@ import { requireLsn } from "./copying.ts";
 import { DataDir, type InstanceOptions, writeStandbySignal } from "./data_dir.ts";
 import { replaceIfChanged, writeDurably } from "./disk.ts";
 import { hasCode, InstanceError } from "./errors.ts";
-import { Founding } from "./founding.ts";
+import { Bootstrap } from "./bootstrap.ts";
 import { withoutPasswords } from "./hba.ts";
 import { MemberLogins } from "./logins.ts";
 import { hasReacted, Processes, ServerLog, socketIn } from "./postmaster.ts";
@@ -146,7 +146,7 @@ export class Instance {
   readonly status: Status;
   readonly sessions: Sessions;
   readonly logins: MemberLogins;
-  readonly founding: Founding;
+  readonly bootstrap: Bootstrap;
   readonly rejoin: Rejoin;
   readonly upgrade: MajorUpgrade;
   readonly #connections: Connections;
@@ -170,9 +170,9 @@ export class Instance {
     this.status = new Status(data, processes, files, connections);
     this.sessions = new Sessions(data, processes, connections, this.serverLog);
     this.logins = new MemberLogins(data.options, connections);
-    this.founding = new Founding(data, this.wal, processes, files);
+    this.bootstrap = new Bootstrap(data, this.wal, processes, files);
     this.rejoin = new Rejoin(data, processes, files);
-    this.upgrade = new MajorUpgrade(data, connections, this.founding, this.wal);
+    this.upgrade = new MajorUpgrade(data, connections, this.bootstrap, this.wal);
   }
 
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */

@@ -24,7 +24,7 @@ Deno.test("initialize() makes a cluster that starts as a closed standby (R25)", 
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.make("a");
     assertEquals(await instance.data.inspect(), { kind: "empty" });
-    const { systemId } = await instance.founding.initialize({});
+    const { systemId } = await instance.bootstrap.initialize({});
     const state = await instance.data.inspect();
     assert(state.kind === "present");
     assertEquals([state.systemId, state.controlState, state.timeline], [systemId, "shut down", 1]);

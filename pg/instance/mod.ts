@@ -16,7 +16,7 @@ export * from "./data_dir.ts";
 export * from "./disk.ts";
 export * from "./eject.ts";
 export * from "./errors.ts";
-export * from "./founding.ts";
+export * from "./bootstrap.ts";
 export * from "./hba.ts";
 export * from "./instance.ts";
 export * from "./logins.ts";

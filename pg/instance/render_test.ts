@@ -13,7 +13,7 @@ import {
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
-import { NO_CONTENT } from "./founding.ts";
+import { NO_CONTENT } from "./bootstrap.ts";
 
 async function exists(path: string): Promise<boolean> {
   const names = await Array.fromAsync(Deno.readDir(dirname(path)));
@@ -135,7 +135,7 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
     const watch = setInterval(() => seen.push(allProcessTitles()), 5);
     try {
       const { instance } = await kit.make("c");
-      await instance.founding.initialize({
+      await instance.bootstrap.initialize({
         firstContent: {
           ...NO_CONTENT,
           superuserPassword: PASSWORD,

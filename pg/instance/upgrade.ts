@@ -29,7 +29,7 @@ import { CONTROL_FILE, listBackup, totalBytesOf } from "./copying.ts";
 import { type DataDir, dataMajor, writeStandbySignal } from "./data_dir.ts";
 import { locationsOf, makePrivate, parseMountPoints, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError, sqlStateOf } from "./errors.ts";
-import type { Founding } from "./founding.ts";
+import type { Bootstrap } from "./bootstrap.ts";
 import {
   CLOCK,
   commandFailed,
@@ -163,7 +163,7 @@ export interface Preparation {
 export class MajorUpgrade {
   readonly #data: DataDir;
   readonly #connections: Connections;
-  readonly #founding: Founding;
+  readonly #bootstrap: Bootstrap;
   readonly #wal: Wal;
   readonly #staging: string;
   readonly #newDir: string;
@@ -179,11 +179,11 @@ export class MajorUpgrade {
   #names: Contents["relation"] = new Map();
   #files: StagedFiles = { isStaged: false, linked: null, hasFormer: false };
 
-  constructor(data: DataDir, connections: Connections, founding: Founding, wal: Wal) {
+  constructor(data: DataDir, connections: Connections, bootstrap: Bootstrap, wal: Wal) {
     this.#wal = wal;
     this.#data = data;
     this.#connections = connections;
-    this.#founding = founding;
+    this.#bootstrap = bootstrap;
     this.#staging = `${data.path}.pgraft-upgrade`;
     this.#newDir = join(this.#staging, "new");
     this.#copyDir = join(this.#staging, "copy");
@@ -626,7 +626,7 @@ export class MajorUpgrade {
     open: () => AsyncIterable<Uint8Array>,
     request: UpgradeRequest,
   ): Promise<void> {
-    const why = await this.#founding.whyNotAt(end);
+    const why = await this.#bootstrap.whyNotAt(end);
     if (why !== null) throw new Error(`It can't prove that it has all of the primary's data: ${why}`);
     await this.discard();
     await makePrivate(this.#newDir);

@@ -151,7 +151,7 @@ Deno.test("a standby that dies while the rule goes back to it stops no writes (R
   assertEquals(proposed(again, absent), null);
 });
 
-Deno.test("one of two founders continues alone if the other dies before it has a copy (R6)", () => {
+Deno.test("one of two initial members continues alone if the other dies before it has a copy (R6)", () => {
   const state = openState({
     phase: { kind: "granted", epoch: 1 },
     members: membersById(member(1), member(2, { incarnation: null })),

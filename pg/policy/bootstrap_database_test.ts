@@ -6,12 +6,12 @@ import { decide } from "./decide.ts";
 import type { AgentReport, Observation } from "./report.ts";
 
 /** Three members that have registered; an attempt of node 1, where one is asked for. */
-function state(attempt = 0, founder = 1): ClusterState {
+function state(attempt = 0, bootstrapNode = 1): ClusterState {
   const fresh = { incarnation: null, counted: false };
   return {
     ...EMPTY_STATE,
     members: membersById(member(1, fresh), member(2, fresh), member(3, fresh)),
-    phase: attempt === 0 ? { kind: "unformed" } : { kind: "founding", founder, attempt },
+    phase: attempt === 0 ? { kind: "unformed" } : { kind: "bootstrapping", bootstrapNode, attempt },
   };
 }
 
@@ -36,7 +36,7 @@ function appointed(
   phaseMs = 10_000,
 ): readonly [number, number] | null {
   const { command } = decide(of, policyInput(seen, { phaseMs }));
-  return command?.type === "appoint" ? [command.founder, command.after] : null;
+  return command?.type === "appoint" ? [command.bootstrapNode, command.after] : null;
 }
 
 Deno.test("the lowest member with an empty directory makes the database (R34)", () => {
@@ -62,7 +62,7 @@ Deno.test("of two sites that start together, main makes the database (R34)", () 
   assertEquals(appointed({ 1: empty(1) }, sites, 5000), [1, 0]);
 });
 
-Deno.test("a founder that is lost is replaced, one that works is not (R34)", () => {
+Deno.test("a bootstrap node that is lost is replaced, one that works is not (R34)", () => {
   const rest = { 2: empty(2), 3: empty(3) };
   const of = state(4);
   const busy = empty(1, { state: "starting" });
@@ -77,7 +77,7 @@ Deno.test("a founder that is lost is replaced, one that works is not (R34)", () 
   assertEquals(appointed(rest, of, 2000), [2, 4]);
 });
 
-Deno.test("a founder whose attempt failed is appointed again if no other member is left (R34)", () => {
+Deno.test("a bootstrap node whose attempt failed is appointed again if no other member is left (R34)", () => {
   const made = empty(1, { incarnation: 10 });
   const of = state(2, 2);
   assertEquals(appointed({ 1: made, 2: unheard("gone", 5) }, of), [1, 2]);
@@ -94,10 +94,10 @@ function adopter(seen: Readonly<Record<number, Observation>>, of = state(), phas
   const input = policyInput(seen, { phaseMs });
   const settings = { ...input.settings, adopts: true };
   const { command } = decide(of, { ...input, settings });
-  return command?.type === "appoint" ? command.founder : null;
+  return command?.type === "appoint" ? command.bootstrapNode : null;
 }
 
-Deno.test("the member whose database is adopted is the founder, and nobody creates another (R34)", () => {
+Deno.test("the member whose database is adopted is the bootstrap node, and nobody creates another (R34)", () => {
   assertEquals(adopter(adopting(2)), 2);
   assertEquals(adopter(adopting()), null);
   // Also where the leader was not told.

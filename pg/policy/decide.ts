@@ -19,9 +19,9 @@ import { decideUpgrade } from "./upgrade.ts";
 const LOOP_LOSSES = 20;
 const LOOP_WINDOW_MS = 60_000;
 const LOOP_PAUSE_MS = 5000;
-/** How long the leader waits for all members to report before it appoints a founder. */
+/** How long the leader waits for all members to report before it appoints a bootstrap node. */
 const GATHER_MS = 500;
-/** How long a founder in another site waits for one in the site main. */
+/** How long a bootstrap node in another site waits for one in the site main. */
 const SITE_GATHER_MS = 5000;
 /** The same wait for an adoption. It is longer, so that a second existing database is not overlooked. */
 const ADOPTION_GATHER_MS = 5000;
@@ -39,7 +39,7 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
   }
   switch (phase.kind) {
     case "unformed":
-    case "founding":
+    case "bootstrapping":
       return decideDatabaseBootstrap(state, input);
     case "sealing":
       // A pause stops automatic attempts, but not those that an operator requested (R33).
@@ -107,41 +107,43 @@ function decideWithPrimary(
 function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decision {
   if (isAdopting(input)) return decideAdoption(state, input);
   const { phase } = state;
-  const able = ableFounders(state, input);
-  if (phase.kind === "founding") {
-    const { founder, attempt } = phase;
-    const seen = input.observations.get(founder);
+  const able = bootstrapCandidates(state, input);
+  if (phase.kind === "bootstrapping") {
+    const { bootstrapNode, attempt } = phase;
+    const seen = input.observations.get(bootstrapNode);
     const isLost = seen?.agent === "gone" || seen?.report?.state === "failed" ||
       (seen?.silentMs ?? input.phaseMs) >= 2 * input.settings.silenceMs;
-    if (!isLost) return founding(`${nameOf(state, founder)} makes the database`);
-    const next = able.find((id) => id !== founder);
-    if (next === undefined) return founding(`Waiting for ${nameOf(state, founder)}`);
+    if (!isLost) return bootstrapping(`${nameOf(state, bootstrapNode)} makes the database`);
+    const next = able.find((id) => id !== bootstrapNode);
+    if (next === undefined) return bootstrapping(`Waiting for ${nameOf(state, bootstrapNode)}`);
     return {
-      command: { type: "appoint", founder: next, after: attempt },
-      findings: founding(`${nameOf(state, founder)} is lost before it made the database`).findings,
+      command: { type: "appoint", bootstrapNode: next, after: attempt },
+      findings: bootstrapping(`${nameOf(state, bootstrapNode)} is lost before it made the database`).findings,
     };
   }
   const inMain = able.find((id) => siteOf(state.members.get(id)) === DEFAULT_SITE);
   const first = inMain ?? able[0];
   const isUnheard = input.raftMembers.some((id) => input.observations.get(id)?.agent !== "alive");
-  if (first === undefined) return founding("No data member with an empty directory has registered yet");
-  if (isUnheard && input.phaseMs < GATHER_MS) return founding("Waiting for the members to report");
-  // The founder's site gets the primary and the votes, so the fastest node must not decide that.
+  if (first === undefined) return bootstrapping("No data member with an empty directory has registered yet");
+  if (isUnheard && input.phaseMs < GATHER_MS) return bootstrapping("Waiting for the members to report");
+  // The bootstrap node's site gets the primary and the votes, so the fastest node must not decide that.
   const mayBeOvertaken = inMain === undefined && able.length < input.raftMembers.length;
-  if (mayBeOvertaken && input.phaseMs < SITE_GATHER_MS) return founding("Waiting for the members to report");
+  if (mayBeOvertaken && input.phaseMs < SITE_GATHER_MS) return bootstrapping("Waiting for the members to report");
   return appoint(first);
 }
 
 /** If a database is to be adopted, no member creates one, even if the member that has it fails. */
 function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
-  if (phase.kind === "founding") return founding(`${nameOf(state, phase.founder)} has its database adopted`);
+  if (phase.kind === "bootstrapping") {
+    return bootstrapping(`${nameOf(state, phase.bootstrapNode)} has its database adopted`);
+  }
   const withDatabase = [...input.observations]
     .filter(([, { report }]) => report?.adopts === true)
     .map(([id]) => id)
     .sort((a, b) => a - b);
   if (withDatabase.length > 1) {
-    return founding(
+    return bootstrapping(
       `${nameNodes(state, withDatabase)} have a database each, and one can be adopted: move the others away`,
     );
   }
@@ -149,27 +151,29 @@ function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
     const seen = input.observations.get(id);
     return seen?.agent !== "alive" || seen.report === null;
   });
-  if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) return founding("Waiting for the members to report");
-  const [founder] = ableFounders(state, input).filter((id) => withDatabase.includes(id));
-  return founder === undefined ? founding("Waiting for the member whose database is adopted") : appoint(founder);
+  if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) return bootstrapping("Waiting for the members to report");
+  const [bootstrapNode] = bootstrapCandidates(state, input).filter((id) => withDatabase.includes(id));
+  return bootstrapNode === undefined
+    ? bootstrapping("Waiting for the member whose database is adopted")
+    : appoint(bootstrapNode);
 }
 
 function isAdopting({ settings, observations }: PolicyInput): boolean {
   return settings.adopts === true || [...observations.values()].some(({ report }) => report?.adopts === true);
 }
 
-/** The possible founders: registered, alive, and with no foreign database in the way. */
-function ableFounders({ members }: ClusterState, { observations }: PolicyInput): MemberId[] {
+/** The possible bootstrap nodes: registered, alive, and with no foreign database in the way. */
+function bootstrapCandidates({ members }: ClusterState, { observations }: PolicyInput): MemberId[] {
   return [...members.keys()].sort((a, b) => a - b).filter((id) => {
     const seen = observations.get(id);
     return seen?.agent === "alive" && seen.report?.state === "stopped";
   });
 }
 
-function appoint(founder: MemberId): Decision {
-  return { command: { type: "appoint", founder, after: 0 }, findings: [] };
+function appoint(bootstrapNode: MemberId): Decision {
+  return { command: { type: "appoint", bootstrapNode, after: 0 }, findings: [] };
 }
 
-function founding(text: string): Decision {
-  return { command: null, findings: [{ member: null, code: "founding", text }] };
+function bootstrapping(text: string): Decision {
+  return { command: null, findings: [{ member: null, code: "bootstrap", text }] };
 }

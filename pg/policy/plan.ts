@@ -93,7 +93,7 @@ function planAhead(state: ClusterState, view: LocalView, step: AgentStep): Agent
 export function nextStep(state: ClusterState, view: LocalView): AgentStep {
   const { phase } = state;
   if (phase.kind === "unformed") return idle("Waiting for a member to make the database");
-  if (phase.kind === "founding") return planFounding(state, phase, view);
+  if (phase.kind === "bootstrapping") return planBootstrap(state, phase, view);
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
   if (view.job) return underWay(view.job.kind);
   const overriding = planUpgrade(state, view) ?? planForeignData(state, view);
@@ -142,26 +142,26 @@ function planStopped(state: ClusterState, { id, server }: LocalView): AgentStep 
   return { kind: "stop", mode: "fast", why };
 }
 
-function planFounding(
+function planBootstrap(
   state: ClusterState,
-  phase: Extract<ClusterPhase, { kind: "founding" }>,
+  phase: Extract<ClusterPhase, { kind: "bootstrapping" }>,
   { id, data, saved, job, adopts }: LocalView,
 ): AgentStep {
-  const { founder, attempt } = phase;
+  const { bootstrapNode, attempt } = phase;
   if (job) return underWay(job.kind);
-  if (founder !== id) return idle(`${nameOf(state, founder)} makes the database`);
+  if (bootstrapNode !== id) return idle(`${nameOf(state, bootstrapNode)} makes the database`);
   switch (data.kind) {
     case "empty":
       return { kind: "initialize", attempt };
     case "present":
       if (adopts) {
         const isAdopted = saved.adopted === data.systemId && saved.incarnation !== null;
-        return isAdopted ? { kind: "announce_founding", attempt } : { kind: "adopt", attempt };
+        return isAdopted ? { kind: "announce_bootstrap", attempt } : { kind: "adopt", attempt };
       }
-      if (saved.founding === 0) return idle("The data directory holds a database that pgraft did not make");
+      if (saved.bootstrapAttempt === 0) return idle("The data directory holds a database that pgraft did not make");
       return saved.incarnation === null
         ? { kind: "move_aside", why: "The creation of the database was interrupted" }
-        : { kind: "announce_founding", attempt };
+        : { kind: "announce_bootstrap", attempt };
     case "unusable":
       return idle(data.why);
   }
@@ -171,7 +171,7 @@ function planFounding(
 function planForeignData(state: ClusterState, view: LocalView): AgentStep | null {
   const { data, server, saved } = view;
   if (data.kind !== "present" || data.systemId === state.systemId) return null;
-  if (saved.founding === 0) {
+  if (saved.bootstrapAttempt === 0) {
     return idle(
       `The data directory is of another cluster (system identifier ${data.systemId}, ` +
         `this one has ${state.systemId})`,

@@ -80,10 +80,10 @@ Deno.test("where the list may have been empty a commit is seen waiting before th
 });
 
 Deno.test("a rule with too few standbys waits, and commits with it (R5, R20)", () => {
-  const founding = openState({ phase: { kind: "granted", epoch: 1 }, rules: [rule([], 1)] });
+  const bootstrap = openState({ phase: { kind: "granted", epoch: 1 }, rules: [rule([], 1)] });
   const view = primaryTestView({ rendered: { hba: "closed", rule: 1 }, barrier: 0 });
-  assertEquals(nextStepKind(founding, view), "idle");
-  assertEquals(nextStepKind(founding, { ...view, rendered: { hba: "closed", rule: 0, upstream: null } }), "set_rule");
+  assertEquals(nextStepKind(bootstrap, view), "idle");
+  assertEquals(nextStepKind(bootstrap, { ...view, rendered: { hba: "closed", rule: 0, upstream: null } }), "set_rule");
 });
 
 Deno.test("a changed rule is applied and passes a barrier before the others are retired (R18)", () => {

@@ -121,7 +121,7 @@ function isAdopting({ systemId }: ClusterState, view: LocalView): boolean {
 function isForeignDatabase(state: ClusterState, view: LocalView): boolean {
   const { systemId } = state;
   const { data, saved } = view;
-  return !isAdopting(state, view) && data.kind === "present" && saved.founding === 0 &&
+  return !isAdopting(state, view) && data.kind === "present" && saved.bootstrapAttempt === 0 &&
     (saved.incarnation === null || data.systemId !== systemId);
 }
 

@@ -31,7 +31,7 @@ export interface GroupView {
 /** Whether clients can write. Each other kind names the first piece of evidence that is missing, or that says no. */
 export type Writability =
   | { readonly kind: "no_majority" | "electing" | "upgrading" | "no_usable_data" | "choosing" }
-  | { readonly kind: "no_database"; readonly founder: MemberId | null }
+  | { readonly kind: "no_database"; readonly bootstrapNode: MemberId | null }
   | {
     readonly kind:
       | "writable"
@@ -60,8 +60,8 @@ export type Writability =
 export function claimWritable(state: ClusterState, observations: Observations, group: GroupView): Writability {
   if (!group.hasLeader) return { kind: hasMajority(group.voters, []) ? "electing" : "no_majority" };
   const { phase, upgrade } = state;
-  if (phase.kind === "unformed") return { kind: "no_database", founder: null };
-  if (phase.kind === "founding") return { kind: "no_database", founder: phase.founder };
+  if (phase.kind === "unformed") return { kind: "no_database", bootstrapNode: null };
+  if (phase.kind === "bootstrapping") return { kind: "no_database", bootstrapNode: phase.bootstrapNode };
   if (phase.kind === "sealing") {
     if (upgrade?.stage === "paused" || upgrade?.stage === "committed") return { kind: "upgrading" };
     const isEmpty = state.members.keys().map((id) => currentReport(observations, id))

@@ -122,7 +122,7 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
   return { kind: "use_programs", programs };
 }
 
-/** An empty member may have several versions, and have begun with another than a founder or a restore has chosen. */
+/** An empty member may have several versions, and have begun with another than a bootstrap node or a restore has chosen. */
 function programsToClone(state: ClusterState, { data, job }: LocalView): Programs | undefined {
   const major = parseInt(state.members.get(currentPrimary(state)?.id ?? 0)?.version ?? "", 10);
   return data.kind === "empty" && !job && major > 0 ? { major, binDir: null } : undefined;

@@ -41,7 +41,7 @@ export interface DurableState {
   /** The timeline to which this node was last about to promote; absent for none. */
   readonly promotesTo?: Timeline;
   /** The bootstrap attempt in which this node created the data directory; 0 if it did not. */
-  readonly founding: number;
+  readonly bootstrapAttempt: number;
   /** The system identifier of the database that this node adopted or began to adopt; empty for none. */
   readonly adopted: string;
   /** For a lost site's copy without a position: it has left the cluster's history here at the latest (R48). */
@@ -56,7 +56,7 @@ export const EMPTY_DURABLE_STATE: DurableState = {
   followed: 0,
   upstream: null,
   rewound: 0,
-  founding: 0,
+  bootstrapAttempt: 0,
   adopted: "",
 };
 
@@ -386,7 +386,7 @@ export type AgentStep =
   /** Proposes a command to the Raft log. */
   | { readonly kind: "propose"; readonly command: ClusterCommand }
   /** Proposes the new database as the cluster's. */
-  | { readonly kind: "announce_founding"; readonly attempt: number }
+  | { readonly kind: "announce_bootstrap"; readonly attempt: number }
   /** Renames a data directory that does not belong to the cluster. */
   | { readonly kind: "move_aside"; readonly why: string }
   /** Closes PostgreSQL to clients and stops all its processes (R12, R22, R23, R26). */

@@ -91,7 +91,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       operation: "pgraft_init",
-      doc: "True once the cluster is founded and this node takes part. The nodes found it by themselves.",
+      doc: "True once the cluster is bootstrapped and this node takes part. The nodes bootstrap it by themselves.",
     },
     {
       name: "pgraft_get_nodes",
@@ -153,7 +153,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_worker_state",
       returns: "text",
-      doc: "`INITIALIZING` while the node founds or joins, `RUNNING`, `STOPPING`, or `ERROR` once it was removed.",
+      doc: "`INITIALIZING` while the node bootstraps or joins, `RUNNING`, `STOPPING`, or `ERROR` once it was removed.",
     },
     {
       name: "pgraft_get_applied_index",

@@ -43,7 +43,7 @@ const ROWS: readonly ViewRow[] = [
     columns: "cluster_name text, cluster_id text, state text, waiting_for text, num_nodes integer, voters integer, " +
       "reachable_nodes integer, has_quorum boolean",
     doc:
-      "How far this node is as a member (`founding`, `joining`, `running`, `removed`), what it waits for, and what there is of the group.",
+      "How far this node is as a member (`bootstrapping`, `joining`, `running`, `removed`), what it waits for, and what there is of the group.",
   },
   {
     name: "election_activity",

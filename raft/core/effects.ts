@@ -26,7 +26,7 @@ export type CoreInput =
   /** Requests leadership for this node. */
   | { readonly kind: "campaign" }
   /** The cluster was just bootstrapped, so it cannot have a leader yet. */
-  | { readonly kind: "founded" }
+  | { readonly kind: "bootstrapped" }
   /** All batches up to `seq` are durable. */
   | { readonly kind: "persisted"; readonly seq: number }
   | { readonly kind: "peer_gone"; readonly peer: NodeId }

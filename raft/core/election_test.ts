@@ -173,7 +173,7 @@ Deno.test("the only voter leads at once, unless there may be others yet", () => 
 Deno.test("a new group has a leader long before the timeout, even if members come late", () => {
   const cluster = startCores("1 2 3");
   cluster.lose = () => true;
-  for (const id of [1, 2, 3]) stepCore(cluster, id, { kind: "founded" });
+  for (const id of [1, 2, 3]) stepCore(cluster, id, { kind: "bootstrapped" });
   elapse(cluster, 100);
   assertEquals(cluster.leaders.size, 0);
   healCluster(cluster);
@@ -240,11 +240,11 @@ Deno.test("a member that comes back after a long time does not depose the leader
 });
 
 Deno.test("a member of a lower term wins where its log is the best", () => {
-  const founding = testConfiguration("1 2 3");
-  const ahead: TestDisk = testDisk(founding, [1]);
+  const initial = testConfiguration("1 2 3");
+  const ahead: TestDisk = testDisk(initial, [1]);
   ahead.hardState = { term: 9, votedFor: 3, commit: 1 };
-  const disks = { 1: testDisk(founding, [1, 2]), 3: ahead };
-  const cluster = startCores(founding, {}, disks);
+  const disks = { 1: testDisk(initial, [1, 2]), 3: ahead };
+  const cluster = startCores(initial, {}, disks);
   crash(cluster, 2);
   elapse(cluster, 6000);
   assertEquals(coreAt(cluster, 1).role, "leader");
@@ -254,8 +254,8 @@ Deno.test("a data member wins before a witness, and the witness where no data me
   const cluster = startCores("1w 2 3");
   elapse(cluster, 2000);
   assert(coreAt(cluster, 1).role !== "leader");
-  const founding = testConfiguration("1w 2 3");
-  const better = startCores(founding, {}, { 1: testDisk(founding, [1, 2]) });
+  const initial = testConfiguration("1w 2 3");
+  const better = startCores(initial, {}, { 1: testDisk(initial, [1, 2]) });
   crash(better, 3);
   elapse(better, 6000);
   assertEquals([...better.leaders.values()][0], 1);

@@ -22,18 +22,18 @@ import { configurationOf } from "./state.ts";
 
 /** Members 1 to 3, of which 3 was wiped and came back; 2 has slept through that. */
 function clusterWithReincarnation(): TestCluster {
-  const founding = testConfiguration("1 2 3");
-  const members = founding.members.map((member) => member.id === 3 ? { ...member, incarnation: 31 } : member);
+  const initial = testConfiguration("1 2 3");
+  const members = initial.members.map((member) => member.id === 3 ? { ...member, incarnation: 31 } : member);
   const informed = (): TestDisk => {
-    const disk = testDisk(founding, [1, 1]);
+    const disk = testDisk(initial, [1, 1]);
     disk.entries.push(
       configurationEntry(4, 2, testConfiguration("1 2")),
-      configurationEntry(5, 2, { ...founding, members }),
+      configurationEntry(5, 2, { ...initial, members }),
     );
     disk.hardState = { term: 2, votedFor: 0, commit: 5 };
     return disk;
   };
-  const cluster = startCores(founding, {}, { 1: informed() });
+  const cluster = startCores(initial, {}, { 1: informed() });
   addNode(cluster, 3, informed(), 31);
   return cluster;
 }

@@ -169,9 +169,9 @@ Deno.test("a group that lost power at once keeps everything it had committed", (
 });
 
 Deno.test("a node that held a longer tail before its crash accepts the group's", () => {
-  const founding = testConfiguration("1 2 3");
-  const disks = { 1: testDisk(founding, [2, 2, 2]), 2: testDisk(founding, [3]) };
-  const cluster = startCores(founding, {}, disks);
+  const initial = testConfiguration("1 2 3");
+  const disks = { 1: testDisk(initial, [2, 2, 2]), 2: testDisk(initial, [3]) };
+  const cluster = startCores(initial, {}, disks);
   electNode(cluster, 2);
   elapse(cluster, 300);
   assertEquals(termsOf(coreAt(cluster, 1)), [1, 3, 4]);

@@ -29,11 +29,11 @@ import type { Message } from "./messages.ts";
 import { nextDeadlineMs } from "./step.ts";
 import { COMMIT_NOTIFY_DELAY_MS, type Entry, type Term } from "./types.ts";
 
-const FOUNDING = testConfiguration("1 2 3");
+const INITIAL = testConfiguration("1 2 3");
 
-/** Member 1 whose log holds the founding entry and then entries of these terms. */
+/** Member 1 whose log holds the initial entry and then entries of these terms. */
 function follower(terms: readonly Term[]): TestCluster {
-  return startCores(FOUNDING, {}, { 1: testDisk(FOUNDING, terms) });
+  return startCores(INITIAL, {}, { 1: testDisk(INITIAL, terms) });
 }
 
 /** An append of leader 2 in term 9 to member 1. */
@@ -111,8 +111,8 @@ Deno.test("a leader's heartbeat names no commit beyond what the member is known 
 });
 
 Deno.test("an older term's entry commits with one of the leader's own term only (figure 8)", () => {
-  const disks = { 1: testDisk(FOUNDING, [2]), 2: testDisk(FOUNDING, [2]) };
-  const cluster = startCores(FOUNDING, { maxAppendEntries: 1 }, disks);
+  const disks = { 1: testDisk(INITIAL, [2]), 2: testDisk(INITIAL, [2]) };
+  const cluster = startCores(INITIAL, { maxAppendEntries: 1 }, disks);
   crash(cluster, 3);
   cluster.lose = (each) => each.kind === "append" && each.entries.some(({ term }) => term > 2);
   const leader = electNode(cluster, 1);
@@ -135,8 +135,8 @@ Deno.test("a leader finds the divergence with one probe per term, not per entry"
     ["terms take turns", [2, 4, 6, 8, 10], [2, 3, 5, 7, 9], 7],
   ];
   for (const [why, leading, following, bound] of table) {
-    const disks: Record<number, TestDisk> = { 1: testDisk(FOUNDING, leading), 2: testDisk(FOUNDING, following) };
-    const cluster = startCores(FOUNDING, {}, disks);
+    const disks: Record<number, TestDisk> = { 1: testDisk(INITIAL, leading), 2: testDisk(INITIAL, following) };
+    const cluster = startCores(INITIAL, {}, disks);
     crash(cluster, 3);
     const leader = electNode(cluster, 1);
     elapse(cluster, 50);
@@ -261,7 +261,7 @@ Deno.test("what learners hold commits nothing", () => {
 });
 
 Deno.test("an append from before the compacted log is answered with what is committed", () => {
-  const disk = testDisk(FOUNDING, [2, 2, 2]);
+  const disk = testDisk(INITIAL, [2, 2, 2]);
   const compacted: TestDisk = {
     ...disk,
     hardState: { term: 2, votedFor: 0, commit: 3 },
@@ -269,7 +269,7 @@ Deno.test("an append from before the compacted log is answered with what is comm
     baseIndex: 2,
     baseTerm: 2,
   };
-  const cluster = startCores(FOUNDING, {}, { 1: compacted });
+  const cluster = startCores(INITIAL, {}, { 1: compacted });
   deliverOne(cluster, append([1, 1], [2, 2]));
   assertEquals(answersOf(cluster), ["ok 3"]);
   deliverOne(cluster, append([2, 2], [2, 2]));

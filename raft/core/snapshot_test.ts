@@ -136,10 +136,10 @@ Deno.test("a receiver that restarts begins anew, a leader that restarts is serve
 });
 
 Deno.test("a snapshot that is not ahead of the commit index is answered, not installed", () => {
-  const founding = testConfiguration("1 2 3");
-  const disk = testDisk(founding, [1, 1, 1, 1, 1, 1, 1, 1, 1]);
+  const initial = testConfiguration("1 2 3");
+  const disk = testDisk(initial, [1, 1, 1, 1, 1, 1, 1, 1, 1]);
   disk.hardState = { term: 1, votedFor: 0, commit: 9 };
-  const cluster = startCores(founding, {}, { 2: disk });
+  const cluster = startCores(initial, {}, { 2: disk });
   deliverOne(cluster, chunk(1, 2, 0));
   const answers = cluster.sent.filter(({ kind }) => kind === "snapshot_response");
   assertEquals(answers.map((each) => each.kind === "snapshot_response" && each.done), [true]);
@@ -147,11 +147,11 @@ Deno.test("a snapshot that is not ahead of the commit index is answered, not ins
 });
 
 Deno.test("the log continues after a snapshot that it matches, and is reset otherwise", () => {
-  const founding = testConfiguration("1 2 3");
+  const initial = testConfiguration("1 2 3");
   const table: [string, number, boolean, number][] = [["matching", 1, true, 11], ["of another term", 2, false, 9]];
   for (const [why, term, keepLog, last] of table) {
-    const disk = testDisk(founding, Array.from({ length: 10 }, () => term));
-    const cluster = startCores(founding, {}, { 2: disk });
+    const disk = testDisk(initial, Array.from({ length: 10 }, () => term));
+    const cluster = startCores(initial, {}, { 2: disk });
     deliverOne(cluster, chunk(1, 3, 0));
     deliverOne(cluster, chunk(1, 3, 4));
     const { core } = coreNode(cluster, 2);

@@ -71,7 +71,7 @@ export function step(core: Core, nowMs: number, input: CoreInput): void {
       return;
     case "campaign":
       return onCampaign(core);
-    case "founded":
+    case "bootstrapped":
       return scheduleFastElection(core);
     case "peer_gone":
       return onPeerGone(core, input.peer);

@@ -287,11 +287,11 @@ Deno.test("createRaftServer() refuses a configuration that does not fit together
   }
 });
 
-Deno.test("bootstrap() refuses founding members that would never make a group", async () => {
+Deno.test("bootstrap() refuses initial members that would never make a group", async () => {
   const learner = { ...member(1), role: "learner" } as const;
   const table: readonly (readonly [readonly NewMember[], RegExp])[] = [
     [[], /Node 1 is not among/],
-    [[member(2)], /Node 1 is not among the founding members; add it/],
+    [[member(2)], /Node 1 is not among the initial members; add it/],
     [[member(1), member(1)], /Member id 1 is given twice/],
     [[member(1, 0)], /initialize\(\) returns/],
     [[learner], /make one a voter/],
@@ -310,9 +310,9 @@ Deno.test("calls in the wrong order are refused, and say what comes first", asyn
   await assertRefused(server.proposeOperation(put("k")), "bad_call", /start/);
   await assertRefused(server.bootstrap([member(1)]), "bad_call", /Call bootstrap/);
   const { identity } = await server.initialize();
-  const founders = [member(1, identity.incarnation)];
-  await server.bootstrap(founders);
-  await assertRefused(server.bootstrap(founders), "bad_call", /cluster already/);
+  const initialMembers = [member(1, identity.incarnation)];
+  await server.bootstrap(initialMembers);
+  await assertRefused(server.bootstrap(initialMembers), "bad_call", /cluster already/);
   await server.start();
   await assertRefused(server.start(), "bad_call", /started before/);
   await assertRefused(server.initialize(), "bad_call", /before/);

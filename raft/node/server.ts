@@ -143,7 +143,7 @@ export function createRaftServer(options: RaftServerOptions): RaftServer {
 type Phase =
   | { readonly kind: "new" }
   | { readonly kind: "opening"; readonly stored: Promise<StoredLog> }
-  | { readonly kind: "open"; readonly stored: StoredLog; readonly isFounder: boolean }
+  | { readonly kind: "open"; readonly stored: StoredLog; readonly hasBootstrapped: boolean }
   | { readonly kind: "running"; readonly driver: Driver; readonly loop: Loop; readonly transport: RaftTransport }
   | { readonly kind: "stopped"; readonly reason: RaftError; readonly driver: Driver | null };
 
@@ -178,7 +178,7 @@ class Server implements RaftServer {
       throw error;
     });
     check(this.#phase === opening, "The node was stopped while it opened its store", "stopped");
-    this.#phase = { kind: "open", stored, isFounder: false };
+    this.#phase = { kind: "open", stored, hasBootstrapped: false };
     return { identity: stored.identity, isEmpty: isEmpty(stored) };
   }
 
@@ -191,11 +191,11 @@ class Server implements RaftServer {
     );
     const batch = {
       hardState: { term: 1, votedFor: 0, commit: 1 },
-      entries: [foundingEntry(members, this.#options.id)],
+      entries: [bootstrapEntry(members, this.#options.id)],
     };
     await this.#options.store.append(batch);
     if (this.#phase !== phase) return;
-    this.#phase = { kind: "open", stored: { ...phase.stored, ...batch }, isFounder: true };
+    this.#phase = { kind: "open", stored: { ...phase.stored, ...batch }, hasBootstrapped: true };
   }
 
   async start(): Promise<void> {
@@ -239,7 +239,7 @@ class Server implements RaftServer {
       gone: (peer) => driver.enqueue({ kind: "peer_gone", peer }),
       present: (peer) => driver.enqueue({ kind: "peer_present", peer }),
     });
-    if (phase.isFounder) driver.enqueue({ kind: "founded" });
+    if (phase.hasBootstrapped) driver.enqueue({ kind: "bootstrapped" });
     loop.wake();
   }
 
@@ -633,16 +633,16 @@ function checkOperation({ kind, data }: RaftOperation, maxBytes: number): void {
 }
 
 /** All initial members write the same first entry, so it needs no election. */
-function foundingEntry(founders: readonly NewMember[], own: NodeId): Entry {
+function bootstrapEntry(initialMembers: readonly NewMember[], own: NodeId): Entry {
   const ids = new Set<NodeId>();
-  const members = founders.map(({ id, incarnation, role = "voter", address, key }): Member => {
+  const members = initialMembers.map(({ id, incarnation, role = "voter", address, key }): Member => {
     checkMember({ id, incarnation }, "bad_call");
     check(!ids.has(id), `Member id ${id} is given twice; ids are unique`);
     ids.add(id);
     return { id, incarnation, role, promoteTo: null, address, ...key !== undefined && { key } };
   }).sort((a, b) => a.id - b.id);
-  check(ids.has(own), `Node ${own} is not among the founding members; add it`);
-  check(members.some(({ role }) => role !== "learner"), "No founding member votes; make one a voter");
+  check(ids.has(own), `Node ${own} is not among the initial members; add it`);
+  check(members.some(({ role }) => role !== "learner"), "No initial member votes; make one a voter");
   return { index: 1, term: 1, kind: "configuration", data: encodeConfiguration({ members }) };
 }
 

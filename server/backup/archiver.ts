@@ -72,7 +72,7 @@ async function beginArchive(
     major: member.local.binaries.major,
     follows: member.state().former.map(({ id }) => id),
     segmentBytes,
-    foundedAtMs: member.ha.state().foundedAtMs ?? 0,
+    bootstrappedAtMs: member.ha.state().bootstrappedAtMs ?? 0,
     beganAtMs,
     firstLsn: lsn - lsn % segmentBytes,
   };

@@ -145,7 +145,9 @@ function offers(candidates: readonly Candidate[], isChoice = false): string {
   return candidates.flatMap(({ id, content }) =>
     [
       ...describeRestorable(content),
-      ...isChoice ? [`its cluster was founded at ${new Date(content.identity.foundedAtMs).toISOString()}`] : [],
+      ...isChoice
+        ? [`its cluster was bootstrapped at ${new Date(content.identity.bootstrappedAtMs).toISOString()}`]
+        : [],
       ...content.refused.slice(-1).map(({ why }) => why),
     ].map((line) => `\n  archive ${id}: ${line}`)
   ).join("");
@@ -165,7 +167,7 @@ function describeTarget(to: RestoreTarget): string {
 }
 
 /**
- * Finds the way to a state in a target. A target has one archive for each founding and each major version.
+ * Finds the way to a state in a target. A target has one archive for each bootstrap and each major version.
  *
  * @param keys Those that prove its objects, oldest first.
  * @throws {Error} If no archive has that state, or several have. It says what would work.
@@ -216,7 +218,7 @@ export async function findRestorePlan(
     throw new Error(`Not all archives can be read. Choose one with --archive:${offers(fitting, true)}${unreadLines}`);
   }
   // Nothing in the target tells a cluster that was lost from one that is idle, or whose archive is damaged.
-  const original = identities.find(({ foundedAtMs }) => foundedAtMs < content.identity.foundedAtMs);
+  const original = identities.find(({ bootstrappedAtMs }) => bootstrappedAtMs < content.identity.bootstrappedAtMs);
   if (original && from === null && !choice.branch) {
     throw new Error(
       `Only the archive ${id} has ${

@@ -265,16 +265,16 @@ Deno.test("a scheduled test restores a second after an incremental backup of the
     assertEquals(planRandomSecond(content, { ...archive, missing }, 0.5)?.backup.id, "3");
   }));
 
-Deno.test("the archive of a cluster that was founded later, as in a rehearsal, is never chosen without a word", () =>
+Deno.test("the archive of a cluster that was bootstrapped later, as in a rehearsal, is never chosen without a word", () =>
   withArchive(async ({ root, target, find }) => {
     const backup = sampleBackup(12, { timeline: 3 });
     const history = [{ timeline: 3, beginLsn: 0 }];
-    const rehearsal = sampleArchive({ id: "b", foundedAtMs: backupDay(11), history, backups: [backup] });
+    const rehearsal = sampleArchive({ id: "b", bootstrappedAtMs: backupDay(11), history, backups: [backup] });
     const store = target.archive("b");
     await addSampleBackup(store, rehearsal, backup);
     const wal = { folder: "wal", timeline: 3, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(14) } as const;
     await store.create(walObjectKey(wal), new Uint8Array(SEGMENT));
-    const asks = /Choose one with --archive:[^]*archive b: .*founded at 2027-01-14/;
+    const asks = /Choose one with --archive:[^]*archive b: .*bootstrapped at 2027-01-14/;
     assertMatch(await find(LATEST), asks);
     assertMatch(await find({ kind: "time", atMs: backupDay(10) }), WHOLE);
     // The first cluster may have been idle.

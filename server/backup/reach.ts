@@ -95,7 +95,7 @@ async function findNewestArchive(
   machine: NodeMachine,
 ): Promise<StoredIdentity | null> {
   const known = archiveOfDatabase(machine);
-  const { systemId, foundedAtMs = 0 } = machine.get(CLUSTER);
+  const { systemId, bootstrappedAtMs = 0 } = machine.get(CLUSTER);
   const target = openForRestore(access, protection);
   const ids = await listArchives(target);
   if (!known && ids.length === 0 && !await openTarget(access, protection)) {
@@ -105,9 +105,9 @@ async function findNewestArchive(
   for (const id of ids.filter((id) => id > (known?.id ?? ""))) {
     // Without an archive that can be replayed, one with an unknown key is likely to be this cluster's.
     const identity = await readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch((error) =>
-      known || id < compactTime(foundedAtMs) ? nullIfDamaged(error) : Promise.reject(error)
+      known || id < compactTime(bootstrappedAtMs) ? nullIfDamaged(error) : Promise.reject(error)
     );
-    if (identity?.foundedAtMs === foundedAtMs) later.push(identity);
+    if (identity?.bootstrappedAtMs === bootstrappedAtMs) later.push(identity);
   }
   return archivesAfter(known, later).findLast((one) => one.systemId === systemId) ?? (known && storedIdentityOf(known));
 }

@@ -36,14 +36,14 @@ import { temporarySiteOf } from "./scratch_directories.ts";
 import { accessTarget } from "./target.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
-const FOUNDER_POLL_MS = 500;
-const FOUNDER_WAIT_MS = 7 * 86_400_000;
+const FIRST_NODE_POLL_MS = 500;
+const FIRST_NODE_WAIT_MS = 7 * 86_400_000;
 const NOT_RESTORED =
   "Not restored: the members, the replicated log, scheduled jobs, Raft's timing, the archive_* parameters, and the schedule and retention of backups";
 
 /** Options of {@linkcode restoreLocalNode} and {@linkcode previewRestore}. */
 export interface RestoreOptions extends RestoreChoice {
-  /** Whether this node founds the cluster, whatever its ID. */
+  /** Whether this node bootstraps the cluster, whatever its ID. */
   readonly isHere: boolean;
   readonly isDryRun: boolean;
   readonly signal: AbortSignal;
@@ -118,7 +118,7 @@ async function refuseUsedNode(config: NodeConfig): Promise<void> {
   const { node, postgresql } = config;
   if (!await hasData(config)) return;
   throw new Error(
-    `Node ${node.id} has data, and a restore founds a new cluster. Use pgraft ctl rescue to look at the past beside it, ` +
+    `Node ${node.id} has data, and a restore bootstraps a new cluster. Use pgraft ctl rescue to look at the past beside it, ` +
       `or stop all members and move ${node.dataDir} and ${postgresql.dataDir} away on each`,
   );
 }
@@ -143,10 +143,10 @@ async function findRunningDatabase({ cluster, postgresql }: NodeConfig): Promise
 /** By default PostgreSQL outlives its node, and would go on taking writes that nobody archives. */
 async function refuseRunningMembers(
   { cluster, postgresql: { advertise } }: NodeConfig,
-  isFounder: boolean,
+  isFirst: boolean,
 ): Promise<void> {
   const others = cluster.members.flatMap(({ address }) => [address, { host: address.host, port: advertise.port }]);
-  const address = await findListening([advertise, ...isFounder ? others : []]);
+  const address = await findListening([advertise, ...isFirst ? others : []]);
   if (address === null) return;
   throw new Error(
     `A node or its PostgreSQL runs at ${
@@ -156,14 +156,14 @@ async function refuseRunningMembers(
 }
 
 /** The node that restores would take this one for a member of the former cluster, so it must be the first to run. */
-async function waitForFounder(
+async function waitForFirstNode(
   { cluster: { members } }: NodeConfig,
   { signal, onProgress }: RestoreOptions,
 ): Promise<void> {
   const [first] = members;
   if (!first) return;
   onProgress(`Waiting until node ${first.id} has restored the database`);
-  const limits = { clock: systemClock(), everyMs: FOUNDER_POLL_MS, timeoutMs: FOUNDER_WAIT_MS, signal };
+  const limits = { clock: systemClock(), everyMs: FIRST_NODE_POLL_MS, timeoutMs: FIRST_NODE_WAIT_MS, signal };
   if (await pollUntil(() => findListening(members.map(({ address }) => address)), limits)) return;
   throw new Error(`Node ${first.id} has not started: see its log`);
 }
@@ -233,7 +233,7 @@ async function refuseLostEncryption(
 }
 
 /** Options of {@linkcode restoreLocalNode}. */
-export interface FoundingOptions extends RestoreOptions {
+export interface BootstrapOptions extends RestoreOptions {
   /** Whether the command runs before each start of each node, as in a container. */
   readonly isIfEmpty: boolean;
   /** The names of the settings that were given as flags. */
@@ -244,7 +244,7 @@ export interface FoundingOptions extends RestoreOptions {
 export interface RestoreOutcome {
   /** One sentence for each line. */
   readonly lines: readonly string[];
-  /** Whether the node founds a cluster at its next start. */
+  /** Whether the node bootstraps a cluster at its next start. */
   readonly isRestored: boolean;
 }
 
@@ -252,24 +252,24 @@ export interface RestoreOutcome {
  * Restores the first member of a new cluster. On the other members it only checks that they are empty, so the same
  * command on all of them makes one cluster.
  */
-export async function restoreLocalNode(config: NodeConfig, founding: FoundingOptions): Promise<RestoreOutcome> {
-  const { isIfEmpty, flags, ...options } = founding;
+export async function restoreLocalNode(config: NodeConfig, given: BootstrapOptions): Promise<RestoreOutcome> {
+  const { isIfEmpty, flags, ...options } = given;
   const { node, cluster: { members: [first] }, postgresql } = config;
   const skipped = (...lines: string[]): RestoreOutcome => ({ lines, isRestored: false });
   if (isIfEmpty && await hasData(config)) return skipped(`Node ${node.id} has data, so nothing is restored`);
   await refuseUsedNode(config);
   const running = isIfEmpty ? await findRunningDatabase(config) : null;
   if (running !== null) return skipped(`The cluster runs on ${running}, so ${node.name} restores nothing, and joins`);
-  const isFounder = options.isHere || first?.id === node.id;
-  await refuseRunningMembers(config, isFounder);
-  if (!isFounder && isIfEmpty) {
-    await waitForFounder(config, options);
+  const isFirst = options.isHere || first?.id === node.id;
+  await refuseRunningMembers(config, isFirst);
+  if (!isFirst && isIfEmpty) {
+    await waitForFirstNode(config, options);
     return skipped(`Node ${node.id} restores nothing itself, and joins`);
   }
-  if (!isFounder) {
-    const founder = first ? `node ${first.id}` : "the node that has members in [cluster]";
+  if (!isFirst) {
+    const firstNode = first ? `node ${first.id}` : "the node that has members in [cluster]";
     return skipped(
-      `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${founder}; this node clones it when both are started. If that node is a witness or gone, add --here on one node`,
+      `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${firstNode}; this node clones it when both are started. If that node is a witness or gone, add --here on one node`,
     );
   }
   using stack = new DisposableStack();

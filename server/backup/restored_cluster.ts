@@ -46,7 +46,7 @@ function* notesOn(
 }
 
 /**
- * The archive wins over the node's file, which still has what the cluster was founded with, such as a pg_hba rule that
+ * The archive wins over the node's file, which still has what the cluster was bootstrapped with, such as a pg_hba rule that
  * was removed since. Only flags win over the archive.
  */
 export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredCluster; notes: string[] } {

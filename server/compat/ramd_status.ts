@@ -348,7 +348,7 @@ function countChanges(changes: Changes, history: readonly HistoryRecord[]): void
   for (const { epoch, kind, from, to, openedAtMs } of history) {
     if (epoch <= changes.epoch || openedAtMs === null) continue;
     changes.epoch = epoch;
-    if (kind === "founding" || from === to) continue;
+    if (kind === "bootstrap" || from === to) continue;
     changes.all += 1;
     if (kind === "switchover") changes.planned += 1;
   }

@@ -221,7 +221,9 @@ export async function failOver(
 export function checkFailover(ha: Ha, { target, allowDataLoss }: FailoverRequest): void {
   const state = ha.state();
   const { phase } = state;
-  if (phase.kind === "unformed" || phase.kind === "founding") throw new Problem("conflict", "There is no database yet");
+  if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
+    throw new Problem("conflict", "There is no database yet");
+  }
   if (target !== null) memberOf(ha, target);
   // A target that can't win is refused before anything stops (R32).
   const why = target === null ? null : whyCannotWin(ha, target, allowDataLoss);

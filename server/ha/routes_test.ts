@@ -13,7 +13,11 @@ Deno.test("a node explains itself while there is no database, and has no history
       rules: [],
       flushed: null,
       next: null,
-      findings: [{ member: null, code: "founding", text: "No data member with an empty directory has registered yet" }],
+      findings: [{
+        member: null,
+        code: "bootstrap",
+        text: "No data member with an empty directory has registered yet",
+      }],
       members: [],
     }]);
     const history = await ask("GET", "/v1/failover/history");

@@ -254,7 +254,7 @@ export type ExplanationJson = JsonOf<typeof FINDING>;
 
 export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster state", {
   service: SERVICE_SCHEMA,
-  phase: v.picklist(["unformed", "founding", "sealing", "granted", "open"]),
+  phase: v.picklist(["unformed", "bootstrapping", "sealing", "granted", "open"]),
   epoch: UINT,
   paused: v.boolean(),
   mode: SYNC_MODE_SCHEMA,
@@ -274,7 +274,7 @@ export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
 export const HISTORY_RECORD_SCHEMA = v.object({
   epoch: UINT,
   kind: described(
-    v.picklist(["founding", "failover", "switchover", "forced", "restart"]),
+    v.picklist(["bootstrap", "failover", "switchover", "forced", "restart"]),
     "After a restart the old primary is the primary again",
   ),
   reason: v.string(),

@@ -124,7 +124,10 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
       ];
     }
     case "no_database":
-      return ["no_database", `There is no database yet${claim.founder ? `: ${nameOf(claim.founder)} makes it` : ""}`];
+      return [
+        "no_database",
+        `There is no database yet${claim.bootstrapNode ? `: ${nameOf(claim.bootstrapNode)} makes it` : ""}`,
+      ];
     case "upgrading":
       return [
         "no_primary",

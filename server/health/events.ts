@@ -285,9 +285,9 @@ function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
   switch (phase.kind) {
     case "unformed":
       return say("There is no database yet");
-    case "founding": {
-      const { founder, attempt } = phase;
-      return say(`${nameOf(founder)} makes the database, attempt ${attempt}`, { founder, attempt });
+    case "bootstrapping": {
+      const { bootstrapNode, attempt } = phase;
+      return say(`${nameOf(bootstrapNode)} makes the database, attempt ${attempt}`, { bootstrapNode, attempt });
     }
     case "sealing": {
       const { attempt: { kind }, catchUp } = phase;

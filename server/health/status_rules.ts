@@ -50,7 +50,7 @@ const EXPIRY_WARNING_DAYS = 14;
 const MAX_XID_AGE = 1_000_000_000;
 /** Whoever comes to work learns of the night's failover. */
 const FAILOVER_SHOWN_MS = DAY_MS;
-const PLANNED_REASONS = ["founding", "switchover", "requested", "restart", "upgrade"];
+const PLANNED_REASONS = ["bootstrap", "switchover", "requested", "restart", "upgrade"];
 const NO_COPY = "It is no copy to count on until it streams";
 const HISTORY = "pgraft ctl history";
 const FINISH = "pgraft ctl upgrade finish";

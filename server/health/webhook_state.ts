@@ -138,7 +138,7 @@ export function newsOfChange(record: HistoryRecord, nameOf: (id: number) => stri
   const { epoch, kind, reason, detail, possibleLoss } = record;
   const [from, to] = [record.from === 0 ? null : nameOf(record.from), nameOf(record.to)];
   const what = from === null || record.from === record.to
-    ? `${to} is the primary after a ${kind === "founding" ? "founding" : "restart"}`
+    ? `${to} is the primary after a ${kind === "bootstrap" ? "bootstrap" : "restart"}`
     : `${to} is the primary after a ${kind === "forced" ? "forced failover" : kind} from ${from}`;
   const loss = possibleLoss ? `Commits may be missing, because ${possibleLoss}` : "No acknowledged commit was lost";
   const change = { epoch, kind, reason, from, to, possible_loss: possibleLoss };

@@ -23,7 +23,7 @@ export function workOf({ history, members }: ClusterState, nowMs: number, uptime
   const { kind, detectedAtMs, openedAtMs } = record;
   const ageMs = nowMs - detectedAtMs;
   const isChanging = nowMs - (openedAtMs ?? nowMs) < FOLLOW_MS;
-  const isForAll = kind === "founding"
+  const isForAll = kind === "bootstrap"
     ? ageMs < BOOTSTRAP_MS && (isChanging || joining.length > 0)
     : kind === "switchover" && ageMs < SWITCHOVER_MS && isChanging;
   return { isForAll, joining };

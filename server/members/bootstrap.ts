@@ -5,11 +5,11 @@ import type { Incarnation, NodeId } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeIntroduction } from "./join_token.ts";
 
-/** Lists the founding members. It is kept beside the log for founders that ask later. */
-const FILE = "founding.json";
+/** Lists the initial members. It is kept beside the log for initial members that ask later. */
+const FILE = "bootstrap.json";
 
-/** A founding member with the identity of its data directory. */
-export interface Founder {
+/** An initial member with the identity of its data directory. */
+export interface InitialMember {
   readonly id: NodeId;
   readonly incarnation: Incarnation;
   /** The `host:port` for the first Raft configuration. */
@@ -18,8 +18,8 @@ export interface Founder {
   readonly key: string;
 }
 
-/** A founding member as a node's configuration names it. */
-export type BootstrapPeer = Pick<Founder, "id" | "address">;
+/** An initial member as a node's configuration names it. */
+export type BootstrapPeer = Pick<InitialMember, "id" | "address">;
 
 /** A member's response to a bootstrap query. */
 export interface BootstrapResponse extends NodeIntroduction {
@@ -30,15 +30,15 @@ export interface BootstrapResponse extends NodeIntroduction {
    * The bootstrap id that the member agrees to; empty until it knows all incarnations. A bootstrapped member returns
    * the id of its bootstrap.
    */
-  readonly foundingId: string;
-  /** The founding members; null while the member's directory is empty. */
-  readonly founded: readonly Founder[] | null;
+  readonly bootstrapId: string;
+  /** The initial members; null while the member's directory is empty. */
+  readonly bootstrapped: readonly InitialMember[] | null;
 }
 
 /** What a node with an empty directory does next. */
 export type BootstrapDecision =
   /** All members agree, or one has already bootstrapped with this node's incarnation. */
-  | { readonly kind: "found"; readonly founders: readonly Founder[] }
+  | { readonly kind: "bootstrap"; readonly initialMembers: readonly InitialMember[] }
   /** The cluster exists and does not know this directory: the member's disk was wiped. */
   | { readonly kind: "wiped" }
   /** Some members have not responded, or report another bootstrap id. */
@@ -46,62 +46,62 @@ export type BootstrapDecision =
 
 /**
  * Computes the bootstrap id, which is equal on nodes that know the same incarnations at the same addresses. Each
- * founder writes the first log entry without a vote, so the entries must be byte-identical.
+ * initial member writes the first log entry without a vote, so the entries must be byte-identical.
  */
-export function bootstrapIdOf(clusterId: string, founders: readonly Founder[]): string {
-  const sorted = [...founders].sort((a, b) => a.id - b.id);
+export function bootstrapIdOf(clusterId: string, initialMembers: readonly InitialMember[]): string {
+  const sorted = [...initialMembers].sort((a, b) => a.id - b.id);
   const parts = sorted.map(({ id, incarnation, address, key }) => `${id}:${incarnation}@${address}#${key}`);
   const text = JSON.stringify([clusterId, ...parts]);
   return createHash("sha256").update(text).digest("hex").slice(0, 32);
 }
 
 /**
- * Decides whether an empty node may bootstrap the cluster (R34 in docs/rules.md). Every founding member must have
+ * Decides whether an empty node may bootstrap the cluster (R34 in docs/rules.md). Every initial member must have
  * answered "empty" with the same bootstrap id, or one that had all those answers must have bootstrapped already.
  *
- * @param members All founding members, as this node's configuration has them.
+ * @param members All initial members, as this node's configuration has them.
  * @param answers The other members' responses; null for no response.
  */
 export function decideRaftBootstrap(
   clusterId: string,
-  own: Founder,
+  own: InitialMember,
   members: readonly BootstrapPeer[],
   answers: ReadonlyMap<NodeId, BootstrapResponse | null>,
 ): BootstrapDecision {
   for (const answer of answers.values()) {
-    const founders = answer?.founded;
-    if (!founders) continue;
-    const knowsMe = founders.some(({ id, incarnation }) => id === own.id && incarnation === own.incarnation);
-    return knowsMe ? { kind: "found", founders } : { kind: "wiped" };
+    const initialMembers = answer?.bootstrapped;
+    if (!initialMembers) continue;
+    const knowsMe = initialMembers.some(({ id, incarnation }) => id === own.id && incarnation === own.incarnation);
+    return knowsMe ? { kind: "bootstrap", initialMembers } : { kind: "wiped" };
   }
   const others = members.filter(({ id }) => id !== own.id);
   const silent = idsOf(others.filter(({ id }) => !answers.get(id)));
   if (silent.length > 0) return { kind: "wait", silent, disagreeing: [] };
-  const founders = foundersOf(own, others, answers);
-  const foundingId = bootstrapIdOf(clusterId, founders);
-  const disagreeing = idsOf(others.filter(({ id }) => answers.get(id)?.foundingId !== foundingId));
+  const initialMembers = initialMembersOf(own, others, answers);
+  const bootstrapId = bootstrapIdOf(clusterId, initialMembers);
+  const disagreeing = idsOf(others.filter(({ id }) => answers.get(id)?.bootstrapId !== bootstrapId));
   if (disagreeing.length > 0) return { kind: "wait", silent, disagreeing };
-  return { kind: "found", founders };
+  return { kind: "bootstrap", initialMembers };
 }
 
 function idsOf(members: readonly BootstrapPeer[]): NodeId[] {
   return members.map(({ id }) => id);
 }
 
-/** Lists the founders that have responded. */
-export function foundersOf(
-  own: Founder,
+/** Lists the initial members that have responded. */
+export function initialMembersOf(
+  own: InitialMember,
   others: readonly BootstrapPeer[],
   answers: ReadonlyMap<NodeId, BootstrapResponse | null>,
-): Founder[] {
-  const founders = [own];
+): InitialMember[] {
+  const initialMembers = [own];
   for (const { id, address } of others) {
     const answer = answers.get(id);
     if (!answer) continue;
     const { incarnation, key } = answer;
-    founders.push({ id, address, incarnation, key });
+    initialMembers.push({ id, address, incarnation, key });
   }
-  return founders.sort((a, b) => a.id - b.id);
+  return initialMembers.sort((a, b) => a.id - b.id);
 }
 
 /** A node that bootstrapped alone and lost its disk would serve an empty database beside the real one. */
@@ -109,7 +109,7 @@ export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Prom
   const { bootstrapFile, members } = cluster;
   if (bootstrapFile === null || members.length !== 1) return;
   if (await pathExists(bootstrapFile)) return;
-  const hasBootstrapped = await loadFounders(node.dataDir) !== null &&
+  const hasBootstrapped = await loadInitialMembers(node.dataDir) !== null &&
     (await listNames(join(node.dataDir, "raft"))).length > 0;
   if (hasBootstrapped) return;
   throw new Error(
@@ -125,13 +125,13 @@ export async function removeBootstrapFile({ cluster: { bootstrapFile } }: NodeCo
   await syncPath(dirname(bootstrapFile));
 }
 
-/** Reads the founding members; null if this directory took no part in the bootstrap. */
-export async function loadFounders(directory: string): Promise<readonly Founder[] | null> {
+/** Reads the initial members; null if this directory took no part in the bootstrap. */
+export async function loadInitialMembers(directory: string): Promise<readonly InitialMember[] | null> {
   const text = await readTextFileIfExists(join(directory, FILE));
   return text === null ? null : JSON.parse(text);
 }
 
-/** Writes the founding members durably. Call it before the first log entry is written. */
-export async function saveFounders(directory: string, founders: readonly Founder[]): Promise<void> {
-  await writePrivateFile(join(directory, FILE), JSON.stringify(founders));
+/** Writes the initial members durably. Call it before the first log entry is written. */
+export async function saveInitialMembers(directory: string, initialMembers: readonly InitialMember[]): Promise<void> {
+  await writePrivateFile(join(directory, FILE), JSON.stringify(initialMembers));
 }

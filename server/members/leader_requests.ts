@@ -4,13 +4,13 @@ import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
 import { type CallDeadline, requireTimeLeft } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { Founder } from "./bootstrap.ts";
+import type { InitialMember } from "./bootstrap.ts";
 import { addressObjection } from "./join_token.ts";
 
 /** A change of members or leadership that an operator asks for. */
 export type LeaderOperation =
   | { readonly kind: "transfer"; readonly target: number }
-  | Founder & {
+  | InitialMember & {
     readonly kind: "add";
     readonly role: "voter" | "witness" | "learner";
     readonly expectedIndex: number | null;
@@ -22,7 +22,7 @@ export type LeaderOperation =
 const MEMBERSHIP_TIMEOUT_MS = 10_000;
 
 /** A node's request to join the cluster. */
-export interface JoinRequest extends Founder {
+export interface JoinRequest extends InitialMember {
   readonly kind: "join";
   readonly place?: Place;
   /** Set by the leader for a node of another site. */

@@ -103,7 +103,7 @@ const MEMBER_FILES = [
   "run",
   "raft",
   "member_keys.json",
-  "founding.json",
+  "bootstrap.json",
   AUTO_TLS_DIRECTORY,
   JOIN_SECRET_FILE,
   AUDIT_FILE,
@@ -195,7 +195,7 @@ export async function resetLocalNode(
   await refuseEjectedDatabase(config);
   // After a wrong secret, the copy waits for its rewind already.
   const isRetry = rewind &&
-    ["founding", "joining"].includes((await queryLocalNode(config, STATUS_RESPONSE, "/v1/status"))?.state ?? "");
+    ["bootstrapping", "joining"].includes((await queryLocalNode(config, STATUS_RESPONSE, "/v1/status"))?.state ?? "");
   if (!isRetry) await refuseRejoin(config, force);
   if (!isRetry && rewind) await requireFork(config);
   const wasRunning = await signalNode(dataDir, "suspend");
@@ -210,14 +210,14 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
   const { node: { id, name, dataDir }, cluster } = config;
   if (cluster.join.length === 0 && cluster.members.every((member) => member.id === id)) {
     throw new Error(
-      `${name} knows no other node, and would found a new cluster: replace members in [cluster] by join`,
+      `${name} knows no other node, and would bootstrap a new cluster: replace members in [cluster] by join`,
     );
   }
   if (await wasRemoved(dataDir) || await hasFile(dataDir, EJECTED_FILE)) return;
   const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
   const isNew = status === null
     ? !await hasFile(dataDir, "raft")
-    : status.state === "founding" || status.state === "joining";
+    : status.state === "bootstrapping" || status.state === "joining";
   // A new node may hold a database that waits to be adopted.
   if (isNew && !await hasFile(config.postgresql.dataDir, "PG_VERSION")) return;
   if (status?.raft?.leader_id) {

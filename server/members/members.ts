@@ -71,7 +71,7 @@ interface MembershipCall extends WithDeadline, NodeIntroduction {
 export class Members {
   readonly node: LocalNode;
   /** This node's answer to bootstrap queries. */
-  bootstrapState: BootstrapResponse = { incarnation: 0, key: "", foundingId: "", founded: null };
+  bootstrapState: BootstrapResponse = { incarnation: 0, key: "", bootstrapId: "", bootstrapped: null };
   readonly #queryBootstrap: RemoteCall<null, BootstrapResponse>;
   readonly #request: RemoteCall<MembershipCall, MemberList | null>;
   readonly #rotateKey: RemoteCall<WithDeadline, void>;
@@ -83,10 +83,10 @@ export class Members {
   constructor(readonly ha: Ha) {
     const node = this.node = ha.node;
     const { peers } = node;
-    this.#queryBootstrap = peers.define("founding", (_input: null) => ({
+    this.#queryBootstrap = peers.define("bootstrap", (_input: null) => ({
       ...this.bootstrapState,
-      // A member that joined later knows no founders, but it knows that the cluster exists (R34).
-      founded: this.bootstrapState.founded ?? (node.hasJoined ? [] : null),
+      // A member that joined later knows no initial members, but it knows that the cluster exists (R34).
+      bootstrapped: this.bootstrapState.bootstrapped ?? (node.hasJoined ? [] : null),
       name: node.name,
       nowMs: Date.now(),
     }), { isForNewcomers: true });

@@ -24,17 +24,17 @@ import {
   type BootstrapPeer,
   type BootstrapResponse,
   decideRaftBootstrap,
-  type Founder,
-  foundersOf,
-  loadFounders,
+  type InitialMember,
+  initialMembersOf,
+  loadInitialMembers,
   removeBootstrapFile,
-  saveFounders,
+  saveInitialMembers,
 } from "./bootstrap.ts";
 import { clockObjection, nameObjection } from "./join_token.ts";
 import type { Members } from "./members.ts";
 import { keepAuthority, makeOwnCertificate } from "./secret.ts";
 
-/** How often an empty node polls the other founding members. */
+/** How often an empty node polls the other initial members. */
 const ASK_INTERVAL_MS = 150;
 
 /** How often a joining node repeats its request. */
@@ -90,9 +90,9 @@ export class OwnMembership {
     node.incarnation = incarnation;
     this.#isEmpty = isEmpty;
     this.#bootstrapName = cluster.adopt ? `${clusterId}, adopting` : clusterId;
-    const founded = isEmpty ? null : await loadFounders(dataDir) ?? [];
+    const bootstrapped = isEmpty ? null : await loadInitialMembers(dataDir) ?? [];
     await node.peers.loadKeys();
-    this.#publishBootstrap(founded ? bootstrapIdOf(clusterId, founded) : "", founded);
+    this.#publishBootstrap(bootstrapped ? bootstrapIdOf(clusterId, bootstrapped) : "", bootstrapped);
     const path = join(dataDir, REMOVAL_FILE);
     // After the node was emptied by hand, a stale record would let `pgraft wipe` delete the member that it becomes.
     if (isEmpty) await removeIfThere(path);
@@ -103,7 +103,7 @@ export class OwnMembership {
       node.peers.silence();
       this.#enterRemoved();
     } else {
-      node.stage = isEmpty ? "founding" : "starting";
+      node.stage = isEmpty ? "bootstrapping" : "starting";
       node.waitingFor = isEmpty ? "The node has just started" : "The node is reading its Raft log";
     }
     await this.#members.listen();
@@ -129,7 +129,7 @@ export class OwnMembership {
       LOG.info("Joining a cluster", { cluster: node.clusterName });
       const addresses = [
         ...config.cluster.join.map(formatHostPort),
-        ...this.#otherFounders().map(({ address }) => address),
+        ...this.#otherInitialMembers().map(({ address }) => address),
       ];
       for (let at = 0; !signal.aborted && !this.#isListed(); at++) {
         const address = addresses[at % addresses.length];
@@ -229,42 +229,45 @@ export class OwnMembership {
     return raft.status().members.some((one) => one.id === id && one.incarnation === incarnation);
   }
 
-  #founders(): BootstrapPeer[] {
+  #initialMembers(): BootstrapPeer[] {
     return this.#node.config.cluster.members.map(({ id, address }) => ({ id, address: formatHostPort(address) }));
   }
 
-  #otherFounders(): BootstrapPeer[] {
-    return this.#founders().filter(({ id }) => id !== this.#node.id);
+  #otherInitialMembers(): BootstrapPeer[] {
+    return this.#initialMembers().filter(({ id }) => id !== this.#node.id);
   }
 
-  #publishBootstrap(foundingId: string, founded: readonly Founder[] | null): void {
+  #publishBootstrap(bootstrapId: string, bootstrapped: readonly InitialMember[] | null): void {
     const { incarnation, peers } = this.#node;
-    this.#members.bootstrapState = { incarnation, key: peers.publicKey, foundingId, founded };
+    this.#members.bootstrapState = { incarnation, key: peers.publicKey, bootstrapId, bootstrapped };
   }
 
   /**
-   * Bootstraps with the other founders if all are empty (R34), or finds that the cluster exists. False if the node
+   * Bootstraps with the other initial members if all are empty (R34), or finds that the cluster exists. False if the node
    * stops.
    */
   async #bootstrap(): Promise<boolean> {
     const { config, raft, clock, signal } = this.#node;
-    const [name, listed] = [this.#bootstrapName, this.#founders()];
+    const [name, listed] = [this.#bootstrapName, this.#initialMembers()];
     const { kind: _, place: _place, ...own } = this.#members.joinRequest();
     if (listed.length === 0) return true;
     while (!signal.aborted) {
       const refusals = new Map<NodeId, string>();
-      const answers = await this.#queryFounders(refusals);
+      const answers = await this.#queryInitialMembers(refusals);
       const decision = decideRaftBootstrap(name, own, listed, answers);
       if (decision.kind === "wiped") return true;
-      if (decision.kind === "found") {
-        await saveFounders(config.node.dataDir, decision.founders);
-        await raft.bootstrap(decision.founders);
-        this.#publishBootstrap(bootstrapIdOf(name, decision.founders), decision.founders);
+      if (decision.kind === "bootstrap") {
+        await saveInitialMembers(config.node.dataDir, decision.initialMembers);
+        await raft.bootstrap(decision.initialMembers);
+        this.#publishBootstrap(bootstrapIdOf(name, decision.initialMembers), decision.initialMembers);
         this.#node.waitingFor = null;
         return true;
       }
-      const founders = foundersOf(own, this.#otherFounders(), answers);
-      this.#publishBootstrap(founders.length === answers.size + 1 ? bootstrapIdOf(name, founders) : "", null);
+      const initialMembers = initialMembersOf(own, this.#otherInitialMembers(), answers);
+      this.#publishBootstrap(
+        initialMembers.length === answers.size + 1 ? bootstrapIdOf(name, initialMembers) : "",
+        null,
+      );
       this.#progress(describeWait(decision, refusals));
       await pause(clock, ASK_INTERVAL_MS, signal);
     }
@@ -272,10 +275,10 @@ export class OwnMembership {
   }
 
   /** Collects the reasons of refusals in `refusals`. */
-  async #queryFounders(refusals: Map<NodeId, string>): Promise<Map<NodeId, BootstrapResponse | null>> {
+  async #queryInitialMembers(refusals: Map<NodeId, string>): Promise<Map<NodeId, BootstrapResponse | null>> {
     return new Map(
       await Promise.all(
-        this.#otherFounders().map(async (member) => {
+        this.#otherInitialMembers().map(async (member) => {
           try {
             const answer = await this.#members.queryBootstrap(member);
             const objection = objectionTo(member.id, answer, this.#node.name);
@@ -319,7 +322,7 @@ export class OwnMembership {
     const { raft, peers } = this.#node;
     if (raft.leadership().leaderId !== 0) return;
     await Promise.all(
-      this.#otherFounders().map(async ({ id, address }) => {
+      this.#otherInitialMembers().map(async ({ id, address }) => {
         const member = peers.membership.memberOf(id);
         if (!member || address === (peers.movedTo(id) ?? member.address)) return;
         try {
@@ -368,8 +371,8 @@ export async function tryToRenewCertificate(config: NodeConfig): Promise<string 
 }
 
 /** Once the peer has bootstrapped, this node is a member or asks to join. */
-function objectionTo(id: NodeId, { founded, name, nowMs }: BootstrapResponse, ownName: string): string | null {
-  if (founded !== null || nowMs === undefined) return null;
+function objectionTo(id: NodeId, { bootstrapped, name, nowMs }: BootstrapResponse, ownName: string): string | null {
+  if (bootstrapped !== null || nowMs === undefined) return null;
   return nameObjection(ownName, [{ id, name }]) ?? clockObjection(Date.now() - nowMs, id);
 }
 
@@ -380,10 +383,10 @@ function describeWait(
   if (silent.length > 0) {
     const why = [...refusals.values()].map((refusal) => `; ${refusal}`);
     const who = silent.join(", ");
-    return `Waiting for node ${who} to found the cluster${why.join("")}`;
+    return `Waiting for node ${who} to bootstrap the cluster${why.join("")}`;
   }
   const who = disagreeing.join(", ");
-  return `Waiting for node ${who} to agree on the founding: it has not heard ` +
+  return `Waiting for node ${who} to agree on the bootstrap: it has not heard ` +
     "from all yet, or cluster.members or cluster.adopt differs there";
 }
 

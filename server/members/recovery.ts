@@ -382,7 +382,7 @@ export function whyNotRecover(survey: RecoverySurvey): string | null {
   // A cluster without PostgreSQL has only its key-value store and its log.
   if (state.members.size === 0) return null;
   const { phase } = state;
-  if (phase.kind === "unformed" || phase.kind === "founding") {
+  if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
     return "The cluster has no database yet: found it anew, with empty directories";
   }
   if (copyOf(state, id) === null) return `${nameOf(id)} has no copy of the database: recover a node that has one`;
@@ -452,7 +452,7 @@ export function recoveryCommands(survey: RecoverySurvey, atMs: number): ClusterC
   const { phase, members } = state;
   const own = members.get(id);
   if (own === undefined || phase.kind === "unformed") return [];
-  if (phase.kind === "founding") return [];
+  if (phase.kind === "bootstrapping") return [];
   const commands: ClusterCommand[] = [
     phase.kind === "sealing" && !site
       ? { type: "force", epoch: phase.epoch, target: id, ...archive && { archive }, atMs }

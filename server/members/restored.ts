@@ -1,5 +1,5 @@
 /**
- * What `pgraft restore` leaves in a node's directory, and how the node founds a cluster from it.
+ * What `pgraft restore` leaves in a node's directory, and how the node bootstraps a cluster from it.
  *
  * @module
  */
@@ -17,7 +17,7 @@ import type { StatePart } from "../platform/state/machine.ts";
 export const RESTORED_FILE = "restored.json";
 /** The commands for the key-value store. It exists until they and the tokens are committed. */
 export const RESTORED_KEYS_FILE = "restored_keys";
-const FOUNDING_WAIT_MS = 60_000;
+const BOOTSTRAP_WAIT_MS = 60_000;
 const LENGTH_BYTES = 4;
 
 /** What a restored cluster begins with. */
@@ -83,8 +83,8 @@ export async function commitRestored(node: LocalNode, kv: StatePart<unknown, Uin
   const restored = await readRestored(node.config);
   if (restored === null || !node.raftRuns || !await pathExists(path)) return;
   node.waitingFor = "The node is loading the restored tokens and keys";
-  await node.waitFor(() => node.raft.leadership().leaderId !== 0, FOUNDING_WAIT_MS);
-  const options = { timeoutMs: FOUNDING_WAIT_MS };
+  await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
+  const options = { timeoutMs: BOOTSTRAP_WAIT_MS };
   for (const token of restored.tokens) await node.internal.propose(TOKENS, { type: "create", token }, options);
   for (const command of splitCommands(await Deno.readFile(path))) await node.internal.propose(kv, command, options);
   await Deno.remove(path);
@@ -92,11 +92,11 @@ export async function commitRestored(node: LocalNode, kv: StatePart<unknown, Uin
 }
 
 /** Removes the mark, so that a node which later loses its Raft log joins instead of bootstrapping again. */
-export async function forgetRestoreOnceFounded(node: LocalNode): Promise<void> {
+export async function forgetRestoreOnceBootstrapped(node: LocalNode): Promise<void> {
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_FILE);
   if (!await pathExists(path)) return;
-  while (!await node.waitFor(() => openEpochOf(node.machine) !== 0, FOUNDING_WAIT_MS)) if (node.signal.aborted) return;
+  while (!await node.waitFor(() => openEpochOf(node.machine) !== 0, BOOTSTRAP_WAIT_MS)) if (node.signal.aborted) return;
   await Deno.remove(path);
   await syncPath(dataDir);
 }

@@ -36,7 +36,7 @@ const NOT_JOINED = "The node has not joined the cluster yet";
 const LOG = logger("node");
 
 /** The stage of a node's life cycle. */
-export type NodeStage = "founding" | "joining" | "starting" | "running" | "removed";
+export type NodeStage = "bootstrapping" | "joining" | "starting" | "running" | "removed";
 
 /** The result of reading the configuration file again. The node's log says why it failed. */
 export type ReloadOutcome =

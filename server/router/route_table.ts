@@ -216,7 +216,7 @@ function loginShareOf({ configs, members }: ClusterState): number {
 function whyClosed({ phase }: ClusterState): string {
   switch (phase.kind) {
     case "unformed":
-    case "founding":
+    case "bootstrapping":
       return "The database is being made";
     case "sealing":
       return `The primary is lost or being changed; epoch ${phase.epoch} begins`;

@@ -40,7 +40,7 @@ const SYNC_WAITERS_TIMEOUT_MS = 1000;
 /** How long the CA file of PostgreSQL is cached. */
 const CA_CACHE_MS = 5000;
 /** The phases of an epoch, in order. */
-const PHASES = ["unformed", "founding", "sealing", "granted", "open"];
+const PHASES = ["unformed", "bootstrapping", "sealing", "granted", "open"];
 /** Anybody can send cancel requests. Spaced this far apart, their lookups share one connection to each member. */
 const CANCEL_LOOKUP_INTERVAL_MS = 15;
 /** A lookup that would have to wait longer for its turn is dropped. */

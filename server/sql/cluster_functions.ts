@@ -38,7 +38,7 @@ function leads(context: BridgeContext): boolean {
 function workerState({ node }: BridgeContext): string {
   if (node.signal.aborted) return "STOPPING";
   switch (node.stage) {
-    case "founding":
+    case "bootstrapping":
     case "joining":
     case "starting":
       return "INITIALIZING";

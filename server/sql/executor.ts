@@ -143,7 +143,7 @@ export class SqlExecutor {
     }
     await removeOperationRole(own);
     // A cluster that is restored or loaded from a dump numbers its operations from the start.
-    const clusterId = String(this.#ha.state().foundedAtMs);
+    const clusterId = String(this.#ha.state().bootstrappedAtMs);
     const [row] = await own<{ isSuper: boolean | null; applied: boolean }>(READINESS, [index, role, clusterId]);
     const { isSuper, applied } = present(row, "PostgreSQL's answer");
     if (applied) return DONE;

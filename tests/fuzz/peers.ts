@@ -139,7 +139,7 @@ const TARGETS = [
   MESSAGE_PATH,
   STREAM_PATH,
   `${CALL_PATH}membership`,
-  `${CALL_PATH}founding`,
+  `${CALL_PATH}bootstrap`,
   `${CALL_PATH}sync_waiters`,
   `${DOWNLOAD_PATH}backup`,
   CHALLENGE_PATH,

@@ -29,8 +29,8 @@ labels: {{ include "pgraft.selector" . }}
   valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
 {{- end }}
 
-{{/* The founders as a list with commas: (list . "https://%s:8008"). It stays the same from three pods on. */}}
-{{- define "pgraft.founders" -}}
+{{/* The initial members as a list with commas: (list . "https://%s:8008"). It stays the same from three pods on. */}}
+{{- define "pgraft.initialMembers" -}}
 {{- $ := first . }}{{ $format := last . }}{{ $name := $.Release.Name }}
 {{- range until (min 3 $.Values.replicas | int) }}
 {{- if . }},{{ end }}{{ printf $format (printf "%s-%d.%s-nodes.$(NAMESPACE).svc.%s" $name . $name $.Values.clusterDomain) }}

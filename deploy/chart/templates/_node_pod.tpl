@@ -17,7 +17,7 @@ containers:
     env:
       {{- include "pgraft.namespaceVariable" . | nindent 6 }}
       - { name: PGRAFT_CLUSTER_NAME, value: {{ .Release.Name }} }
-      - { name: PGRAFT_NODES, value: {{ include "pgraft.founders" (list . "%s") | quote }} }
+      - { name: PGRAFT_NODES, value: {{ include "pgraft.initialMembers" (list . "%s") | quote }} }
       - { name: PGRAFT_REJOIN, value: "true" }
       - { name: PGRAFT_SECRET_FILE, value: /run/secrets/pgraft/secret }
       - { name: POSTGRES_PASSWORD_FILE, value: /run/secrets/pgraft/superuser-password }

@@ -29,7 +29,7 @@ spec:
           env:
             {{- include "pgraft.namespaceVariable" $ | nindent 12 }}
             - { name: USER, value: chart }
-            - { name: PGRAFT_API, value: {{ include "pgraft.founders" (list $ "https://%s:8008") | quote }} }
+            - { name: PGRAFT_API, value: {{ include "pgraft.initialMembers" (list $ "https://%s:8008") | quote }} }
             - { name: PGRAFT_TOKEN_FILE, value: /run/secrets/pgraft/admin-token }
             - { name: PGRAFT_CA_FILE, value: /run/secrets/pgraft/ca.crt }
             - name: WANTED

@@ -13,7 +13,7 @@ metadata:
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ .Release.Name }}-nodes
-  podManagementPolicy: Parallel # The founders wait for each other.
+  podManagementPolicy: Parallel # The initial members wait for each other.
   minReadySeconds: 5
   selector: { matchLabels: {{ include "pgraft.selector" (list . "node") }} }
   template:

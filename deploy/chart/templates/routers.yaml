@@ -23,7 +23,7 @@ spec:
           args:
             - pgraft
             - router
-            - --api={{ include "pgraft.founders" (list . "https://%s:8008") }}
+            - --api={{ include "pgraft.initialMembers" (list . "https://%s:8008") }}
             - --token-file=/run/secrets/pgraft/route-token
             - --ca-file=/run/secrets/pgraft/ca.crt
             - --read-write=0.0.0.0:7432

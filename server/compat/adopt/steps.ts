@@ -173,7 +173,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: (input: StepInput<N>) => Promise
       REPLAY_TIMEOUT_MS,
     );
     await shutDown(local, instance);
-    await instance.founding.adoptStandby(end, { isDryRun: true });
+    await instance.bootstrap.adoptStandby(end, { isDryRun: true });
   }),
   // The primary's record is written first and removed last, and only by an attempt that rolled back.
   decide: (input) => withRecord(input, async (record) => record === null ? "back" : await decideOnce(input.wanted)),

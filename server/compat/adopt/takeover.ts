@@ -305,7 +305,7 @@ export class Takeover {
   async #goForward({ id, primary, standbys }: TakeoverPlan, end: ShutdownCheckpoint): Promise<void> {
     await this.#say("Starting pgraft on each member: this is the last step, with no way back");
     try {
-      // The cluster is founded only when all nodes run (R34), so no standby can come too late for epoch 1.
+      // The cluster is bootstrapped only when all nodes run (R34), so no standby can come too late for epoch 1.
       await fromAllMembers([
         this.#ask(primary, "start", { id }),
         ...standbys.map(async (one) => {

@@ -46,16 +46,16 @@ function checkTimes(values: SettingValues): void {
 
 function checkFormation(values: SettingValues): void {
   const { members, join } = CLUSTER_SETTINGS;
-  const founders = values.get(members)?.length;
+  const initialMembers = values.get(members)?.length;
   const peers = values.get(join)?.length;
-  if (founders && peers) {
+  if (initialMembers && peers) {
     refusePair(
       values,
       join,
       members,
-      "; allowed: one of them, members for a node that founds the cluster, join for one that comes later",
+      "; allowed: one of them, members for a node that bootstraps the cluster, join for one that comes later",
     );
-  } else if (founders === 0 && peers === 0) {
+  } else if (initialMembers === 0 && peers === 0) {
     values.refuse(
       null,
       "Neither cluster.members nor cluster.join is set; set members in [cluster] to " +
@@ -114,9 +114,9 @@ function checkAdvertised(values: SettingValues): void {
 function checkSecret(values: SettingValues): void {
   const { secretFile, members, join } = CLUSTER_SETTINGS;
   const joins = Boolean(values.get(join)?.length);
-  const founders = values.get(members)?.length ?? 0;
+  const initialMembers = values.get(members)?.length ?? 0;
   // `checkFormation` reports when both or neither of members and join are set.
-  if (values.get(secretFile) !== null || joins === founders > 0 || founders === 1) return;
+  if (values.get(secretFile) !== null || joins === initialMembers > 0 || initialMembers === 1) return;
   const [culprit, missing] = values.isDefault(secretFile)
     ? [joins ? join : members, `cluster.secret_file is not set, nor is there ${secretFile.default}`]
     : [secretFile, values.describe(secretFile)];

@@ -96,7 +96,7 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
     '--http-port: http_port (api.listen) is "127.0.0.1:70000"; allowed: host:port, with IPv6 in brackets and a port from 1 to 65535',
   ]],
   [["--cluster-join=10.0.0.1:7400"], [
-    "--cluster-join: cluster.join is 10.0.0.1:7400 (--cluster-join) and cluster.members is 1@127.0.0.1:7400 (--cluster-members); allowed: one of them, members for a node that founds the cluster, join for one that comes later",
+    "--cluster-join: cluster.join is 10.0.0.1:7400 (--cluster-join) and cluster.members is 1@127.0.0.1:7400 (--cluster-members); allowed: one of them, members for a node that bootstraps the cluster, join for one that comes later",
   ]],
   [["--raft-advertise=127.0.0.1:7401"], [
     "--raft-advertise: raft.advertise is 127.0.0.1:7401 (--raft-advertise), but cluster.members has 1@127.0.0.1:7400; allowed: the same address in both",
@@ -194,7 +194,7 @@ const FROM_SCRATCH: readonly (readonly [string[], string[]])[] = [
   [["--node-id=4", "--raft-listen=127.0.0.1:2", "--cluster-members=1@a:2, 2@b:2", "--cluster-secret-file=/s"], [
     "--cluster-members: cluster.members is 1@a:2, 2@b:2 (--cluster-members) without this node, node.id is 4 (--node-id); add it, or set cluster.join instead",
   ]],
-  // Who founds alone makes the secret.
+  // Who bootstraps alone makes the secret.
   [["--node-id=1", "--cluster-members=1@a:7400"], []],
   [["--node-id=1", "--cluster-members=1@127.0.0.1:7400, 2@127.0.0.1:7401"], [
     "--cluster-members: Nodes authenticate with a shared secret, and cluster.secret_file is not set, nor is there /etc/pgraft/secret; make one for all of them: openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft",

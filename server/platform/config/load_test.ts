@@ -97,12 +97,12 @@ Deno.test("loadConfiguration() takes its file from --config, PGRAFT_CONFIG or th
 
 Deno.test("loadConfiguration() makes addresses and directories from what is known", async () => {
   const secret = { "/etc/pgraft/secret": "" };
-  const founding = ["--node-id=2", "--cluster-members=1@a:7400, 2@b:7401"];
+  const bootstrap = ["--node-id=2", "--cluster-members=1@a:7400, 2@b:7401"];
   const joining = ["--node-id=2", "--cluster-join=a:7400", "--raft-listen=10.0.0.2:7400"];
   const table: readonly (readonly [string[], string[]])[] = [
-    [founding, ["b:7401", "127.0.0.1:8008", "b:5432", "/var/lib/pgraft/pg"]],
-    [[...founding, "--api-listen=0.0.0.0:8"], ["b:7401", "b:8", "b:5432", "/var/lib/pgraft/pg"]],
-    [[...founding, "--api-advertise=c:2"], ["b:7401", "c:2", "b:5432", "/var/lib/pgraft/pg"]],
+    [bootstrap, ["b:7401", "127.0.0.1:8008", "b:5432", "/var/lib/pgraft/pg"]],
+    [[...bootstrap, "--api-listen=0.0.0.0:8"], ["b:7401", "b:8", "b:5432", "/var/lib/pgraft/pg"]],
+    [[...bootstrap, "--api-advertise=c:2"], ["b:7401", "c:2", "b:5432", "/var/lib/pgraft/pg"]],
     [joining, ["10.0.0.2:7400", "127.0.0.1:8008", "10.0.0.2:5432", "/var/lib/pgraft/pg"]],
     [[...joining, "--hostname=n2"], ["n2:7400", "127.0.0.1:8008", "n2:5432", "/var/lib/pgraft/pg"]],
     [[...joining, "--node-data-dir=/srv/"], ["10.0.0.2:7400", "127.0.0.1:8008", "10.0.0.2:5432", "/srv/pg"]],

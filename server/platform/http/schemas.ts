@@ -6,7 +6,7 @@ export const UINT = v.pipe(v.number(), v.integer(), v.minValue(0));
 export const RUNS_AS = v.picklist(["systemd", "container", "kubernetes", "hand"]);
 /** What starts a node. Advice must fit it. */
 export type RunsAs = JsonOf<typeof RUNS_AS>;
-const STAGE = v.picklist(["founding", "joining", "starting", "running", "removed"]);
+const STAGE = v.picklist(["bootstrapping", "joining", "starting", "running", "removed"]);
 /** The fields that all kinds of events in a node's journal have. */
 export const JOURNAL_EVENT = v.object({ node: UINT, at_ms: v.number(), text: v.string() });
 

@@ -226,7 +226,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
 }
 
 /** The first node of `pgraft init` knows no other one. `pgraft rejoin` needs them. */
-async function nameOthersToFounder(cluster: PgCluster): Promise<void> {
+async function nameOthersToFirstNode(cluster: PgCluster): Promise<void> {
   const { agent } = cluster.node(1);
   const others = cluster.nodes.slice(1).map((node) => node.agent.raft);
   const text = await Deno.readTextFile(agent.configFile);
@@ -238,7 +238,7 @@ async function nameOthersToFounder(cluster: PgCluster): Promise<void> {
 
 /** Members that change their password, stop, are removed, or are lost. */
 export const REMOVAL_STEPS: readonly ClusterStep[] = [
-  ["the first node is told of the others", nameOthersToFounder],
+  ["the first node is told of the others", nameOthersToFirstNode],
   ...stepsUnderLoad([...PASSWORDS, STOPPED, REMOVED, REMOVED_WHILE_DOWN]),
   [
     "two of three nodes are lost for good: the third goes on with all it has, and the cluster is made whole",

@@ -160,7 +160,7 @@ Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leave
     const other = otherThan(cluster, leader);
     okValue(await leader.client.put("a", "1"));
 
-    // A node that was late at the founding may have asked in this term already.
+    // A node that was late at the bootstrap may have asked in this term already.
     const asked = `asking for an election, no leader term=${before?.term}`;
     await until(
       async () =>

@@ -126,18 +126,18 @@ longTest(
         assertEquals(await joiner.terminate(), 0);
       }
 
-      // A founding member hears the same.
+      // An initial member hears the same.
       await two.kill();
       const members = cluster.nodes.slice(0, 3).map(({ id, raft }) => `${id}@${raft}`).join(",");
-      const founder = cluster.add(2, {
+      const firstNode = cluster.add(2, {
         "cluster-members": members,
         "cluster-secret-file": secret,
         "node-data-dir": `${two.directory}-fresh`,
         "raft-listen": two.raft,
       });
-      await untilWritten(founder, /Waiting for node 1, 3 to found the cluster; .*the secrets of the two differ/);
-      assertEquals((await getStatus(founder)).state, "founding");
-      assertEquals(await founder.terminate(), 0);
+      await untilWritten(firstNode, /Waiting for node 1, 3 to bootstrap the cluster; .*the secrets of the two differ/);
+      assertEquals((await getStatus(firstNode)).state, "bootstrapping");
+      assertEquals(await firstNode.terminate(), 0);
 
       const foreign = cluster.add(2, {
         "cluster-join": one.raft,
@@ -158,7 +158,7 @@ longTest(
     }),
 );
 
-Deno.test("founders without a secret refuse to start, also on one machine, and say how to make one", async () => {
+Deno.test("initial members without a secret refuse to start, also on one machine, and say how to make one", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-open-" });
   try {
     await using process = startProcess({

@@ -31,7 +31,7 @@ async function askUnauthenticated(
   return new TextDecoder().decode(buffer.subarray(0, length));
 }
 
-Deno.test("a node that founds alone makes a secret, and is open to nobody on its machine without it", () =>
+Deno.test("a node that bootstraps alone makes a secret, and is open to nobody on its machine without it", () =>
   withCluster({ size: 1, flags: { "cluster-secret-file": "" } }, async (cluster) => {
     const [node] = cluster.nodes;
     if (!node) throw new Error("There is no node");
@@ -45,7 +45,7 @@ Deno.test("a node that founds alone makes a secret, and is open to nobody on its
       const what of [
         "POST /raft/v1/feed/backup",
         "POST /raft/v1/call/order",
-        "POST /raft/v1/call/founding",
+        "POST /raft/v1/call/bootstrap",
         "POST /raft/v1/message",
         "GET /raft/v1/stream",
       ]

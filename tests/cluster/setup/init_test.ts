@@ -42,7 +42,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
   const first = docBlock("docs/init.md#first", { "--address 10.0.0.1": one.flags, ...NO_SERVICE });
   const printed = await run(`umask 077\n${first}`);
   const [second = "", third = ""] = joinTokensIn(printed);
-  const founder = serve(one);
+  const firstNode = serve(one);
 
   await t.step("only the node's user and root can read the secrets", async () => {
     for (const name of ["secret", "ca.key", "node.key", "first_user.password"]) {
@@ -86,7 +86,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
 
   await t.step("the first node does not found a second cluster on an empty disk", async () => {
     await run(`pgraft stop --postgres --config ${one.config}`);
-    assert((await founder.ended).success);
+    assert((await firstNode.ended).success);
     await run(`rm -r ${one.directory}/data/*`);
     assertMatch(await run(`exec pgraft serve --config ${one.config}`, 1), /would found a second one/);
   });

@@ -215,7 +215,7 @@ export async function startPgCluster(options: PgClusterOptions = {}): Promise<Pg
     );
     return made;
   } catch (error) {
-    const text = `No database was founded\n${made.output()}`;
+    const text = `No database was bootstrapped\n${made.output()}`;
     await made[Symbol.asyncDispose]();
     throw new Error(text, { cause: error });
   }

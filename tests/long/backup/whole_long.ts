@@ -48,7 +48,7 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
     `pgraft init ${old.flags} --cluster-name shop --postgresql-superuser boss --backup-target ${target.path} ` +
       "--backup-encrypt --backup-interval 0 --backup-test-interval 0 --set 'postgresql.hba.door=host all all all trust'",
   );
-  const founder = serve(old);
+  const firstNode = serve(old);
   await run(`cp ${old.directory}/first_user.password password`);
   await eventually(
     "it writes",
@@ -70,7 +70,7 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
   await untilRecorded(6);
   await run(`cp ${old.directory}/data/backup_keys .; cp ${old.directory}/secret old_secret`);
   await run(`pgraft stop --postgres --config ${old.config}`);
-  await founder.ended;
+  await firstNode.ended;
   await Deno.remove(old.directory, { recursive: true });
 
   await t.step("a wrong key or time leaves the machine empty", async () => {
@@ -139,7 +139,7 @@ Deno.test(needing("the guide to backups works on a cluster made by init:", "mini
   let member = shell.machine("old");
   await shell.run(`pgraft init ${member.flags} --postgresql-first-database shop`);
   await shell.run(`cp ${member.directory}/first_user.password password`);
-  const founder = shell.serve(member);
+  const firstNode = shell.serve(member);
   const localized = (script: string): string =>
     Object.entries({
       "/mnt/backups/shop": target.path,
@@ -163,7 +163,7 @@ Deno.test(needing("the guide to backups works on a cluster made by init:", "mini
     nodeFlags: `${shell.machine("unverified").settings} --address 127.0.0.1 --dir ${root}/unverified`,
     async destroy(): Promise<void> {
       await shell.run(`pgraft stop --postgres --config ${member.config}`);
-      await founder.ended;
+      await firstNode.ended;
       await Deno.remove(member.directory, { recursive: true });
     },
     async comeBack(line): Promise<void> {
@@ -197,7 +197,7 @@ Deno.test(
       `printf 'aws_access_key_id = %s\\naws_secret_access_key = %s\\n' ${s3.accessKeyId} ${s3.secretAccessKey} >credentials`,
     );
     await run(`chmod 600 credentials; pgraft init ${old.flags}`);
-    const founder = serve(old);
+    const firstNode = serve(old);
     await eventually("it writes", () => ctl(old, "query 'create table if not exists ledger as select 7 as n'"));
     await ctl(old, `backup setup ${place} ${flags.replaceAll("--backup-", "--").replace("-file", "")} --yes`);
     await eventually("it has a backup", () => ctl(old, "backup list"), /Restorable/);
@@ -212,7 +212,7 @@ Deno.test(
     await run(
       `install -m 666 -o nobody ${old.directory}/data/backup_keys .; pgraft stop --postgres --config ${old.config}`,
     );
-    await founder.ended;
+    await firstNode.ended;
 
     const printed = await run(`${restore.replace("s3://backups/shop", place)} ${one.flags} ${flags}`);
     await run("rm credentials backup_keys");

@@ -16,7 +16,7 @@ const SLEEPERS = `pgraft ctl query "select 'count', count(*) from pg_stat_activi
 interface Cluster {
   readonly one: InitMachine;
   readonly two: InitMachine;
-  readonly founder: ManagedProcess;
+  readonly firstNode: ManagedProcess;
   /** These run on the second machine. */
   run(script: string, code?: number): Promise<string>;
   ctl(words: string, code?: number): Promise<string>;
@@ -40,7 +40,7 @@ async function startCluster(shell: InitShell): Promise<Cluster> {
   const tokens = joinTokensIn(
     await run(`pgraft init ${one.flags} --raft-election-timeout 5s --postgresql-superuser boss`),
   );
-  const founder = serve(one);
+  const firstNode = serve(one);
   await eventually(`pgraft ctl --config ${one.config} query 'select 7'`, /7/);
   const binDir = await makeInstallation(join(root, "other"));
   await run("find other -name 'cube.control' -delete -o -name _int.so -delete");
@@ -50,13 +50,13 @@ async function startCluster(shell: InitShell): Promise<Cluster> {
   serve(three);
   await eventually("pgraft ctl list", /streaming[^]*streaming/);
 
-  return { one, two, founder, run, ctl, eventually };
+  return { one, two, firstNode, run, ctl, eventually };
 }
 
 Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) => {
   await using shell = await openInitShell();
   const { root } = shell;
-  const { one, two, founder, run, ctl, eventually } = await startCluster(shell);
+  const { one, two, firstNode, run, ctl, eventually } = await startCluster(shell);
 
   await t.step("a standby's operator is the superuser on the primary, and nobody else is", async () => {
     assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
@@ -122,11 +122,11 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
   await t.step("each form connects while the first host, which was the primary, is silent or dead", async () => {
     assertMatch(await run(AS_SHOP + docBlock("docs/connect.md#read")), /\n [tf]\n/);
     if (!(await ctl("leader")).includes("Primary: node1")) await ctl("switchover 1 --yes");
-    founder.signal("SIGSTOP");
+    firstNode.signal("SIGSTOP");
     await eventually("pgraft ctl leader", /Primary: node[23]/);
     assertMatch(await run(docBlock("docs/connect.md#psql")), /shop[^]*shop/);
-    founder.signal("SIGKILL");
-    await founder.ended;
+    firstNode.signal("SIGKILL");
+    await firstNode.ended;
     await run(`pgraft stop --postgres --config ${one.config}`);
     await eventually("pgraft ctl query 'select pg_is_in_recovery()'", /\nf/);
     assertMatch(await ctl("extension add pg_trgm", 1), /not known whether every member/);

@@ -37,15 +37,15 @@ Deno.test({
           await node.ready();
         });
 
-        await t.step("keeps founders from founding", async () => {
+        await t.step("keeps initial members from bootstrapping", async () => {
           const addresses = allocatePorts(2).map((port) => `127.0.0.1:${port}`);
           const members = addresses.map((address, at) => `${at + 3}@${address}`).join();
-          const founders = addresses.map((address, at) =>
+          const initialMembers = addresses.map((address, at) =>
             cluster.add(at + 3, { "cluster-members": members, "raft-listen": address, "node-name": "db" })
           );
-          for (const node of founders) {
+          for (const node of initialMembers) {
             await untilWritten(node, /has the name db already/);
-            assertEquals((await getStatus(node)).state, "founding");
+            assertEquals((await getStatus(node)).state, "bootstrapping");
           }
         });
       })),

@@ -10,7 +10,7 @@ import {
 } from "../../kits/postgres/scenario_kit.ts";
 
 /** The initial `max_connections`. Each scenario lowers it by ten. */
-const FOUNDED_WITH = 150;
+const AT_BOOTSTRAP = 150;
 
 /** Lowers `max_connections`, which standbys must match, and starts the switchover that applies it. */
 async function lower({ before: { primary } }: FaultUnderLoad, connections: number): Promise<() => Promise<unknown>> {
@@ -52,7 +52,7 @@ const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(([moment, holds], a
     async (scenario) => {
       const standbys = await scenario.cluster.standbys();
       const marks = new Map(standbys.map((node) => [node, outputOf(node).length]));
-      const changed = await lower(scenario, FOUNDED_WITH - 10 * (at * DEATHS.length + nth + 1));
+      const changed = await lower(scenario, AT_BOOTSTRAP - 10 * (at * DEATHS.length + nth + 1));
       const winner = await until(
         () => standbys.find((node) => holds(node, outputOf(node).slice(marks.get(node)))) ?? null,
         { what: `a winner ${moment}` },
@@ -68,7 +68,7 @@ const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(([moment, holds], a
 const LAST: PgTestScenario = [
   "in the end everybody has less",
   async (scenario) => {
-    const wanted = FOUNDED_WITH - 50 - 10 * SCENARIOS.length;
+    const wanted = AT_BOOTSTRAP - 50 - 10 * SCENARIOS.length;
     await (await lower(scenario, wanted))();
     const { cluster } = scenario;
     const { primary } = await cluster.settled();
@@ -78,6 +78,6 @@ const LAST: PgTestScenario = [
 
 Deno.test("no acknowledged row is lost while the limits that standbys must match are lowered:", (t) =>
   withPgCluster(
-    { parameters: { max_connections: String(FOUNDED_WITH) } },
+    { parameters: { max_connections: String(AT_BOOTSTRAP) } },
     (cluster) => runScenarios(t, cluster, [...SCENARIOS, LAST]),
   ));

@@ -72,7 +72,7 @@ async function dryRun(cluster: PgCluster, node: PgNode, user: string): Promise<{
 
 Deno.test("a database that was there becomes the first primary, whoever is killed meanwhile", () =>
   withPgCluster({
-    // The members start together and must find the one that has data; with pgraft init the first node founds alone.
+    // The members start together and must find the one that has data; with pgraft init the first node bootstraps alone.
     isHandWritten: true,
     // Without TLS PostgreSQL remarks upon this rule, which must not keep anybody from sealing.
     hba: ["hostssl all all 10.0.0.0/8 reject"],
@@ -91,8 +91,8 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     }
     const view = await cluster.view();
     assertEquals(view.primary?.timeline, 3);
-    const [founding] = await cluster.history();
-    assertMatch(founding?.why ?? "", /database that is adopted/);
+    const [bootstrap] = await cluster.history();
+    assertMatch(bootstrap?.why ?? "", /database that is adopted/);
     assertMatch(
       await Deno.readTextFile(`${adopter.dataDir}/postgresql.conf.before-pgraft`),
       /synchronous_commit = off/,
@@ -106,7 +106,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
 
 Deno.test("of two databases none is adopted or touched, and a dry run says what an adoption would change", () =>
   withPgCluster({
-    // Only a hand-written list of members lets two databases meet before the founding.
+    // Only a hand-written list of members lets two databases meet before the bootstrap.
     isHandWritten: true,
     settle: false,
     size: 2,
@@ -123,7 +123,7 @@ Deno.test("of two databases none is adopted or touched, and a dry run says what 
     await until(async () => {
       const { findings } = await cluster.explain();
       return findings.some(({ text }) => /node1, node2 have a database each.*move the others away/.test(text)) || null;
-    }, { what: "explain says why nothing is founded" });
+    }, { what: "explain says why nothing is bootstrapped" });
     const { code, text } = await dryRun(cluster, first, "boss");
     assertEquals(code, 0, text);
     assertMatch(text, /can be adopted.*\n- Database \d+ becomes the first/);

@@ -37,7 +37,7 @@ async function assertHookHoldsNothingUp(cluster: PgCluster, first: PgNode, root:
   }, { what: "status shows how the command ended" });
 }
 
-Deno.test("the first user, database and SQL are made once, by the founder, a failure is a sentence in status, and a command that hangs holds up no failover", async () => {
+Deno.test("the first user, database and SQL are made once, by the first node, a failure is a sentence in status, and a command that hangs holds up no failover", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-first-" });
   try {
     const password = join(root, "password");
@@ -55,7 +55,7 @@ Deno.test("the first user, database and SQL are made once, by the founder, a fai
     };
     await giveToNodes(root);
     await withPgCluster(
-      // Hand-written, because pgraft init --join waits for the database, whose founding fails here at first.
+      // Hand-written, because pgraft init --join waits for the database, whose bootstrap fails here at first.
       { isHandWritten: true, size: 2, flags, settle: false },
       async (cluster) => {
         await until(async () => {
@@ -98,7 +98,7 @@ for (
     "select pg_sleep(600)",
   ]] as const
 ) {
-  Deno.test(`a founder that is stopped during its first ${flag} leaves no process behind`, async () => {
+  Deno.test(`a first node that is stopped during its first ${flag} leaves no process behind`, async () => {
     const root = await Deno.makeTempDir({ prefix: "pgraft-first-" });
     try {
       await Deno.writeTextFile(join(root, "slow"), text, { mode: 0o755 });

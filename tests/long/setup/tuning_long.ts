@@ -27,14 +27,14 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
 
   const printed = await run(docBlock("docs/tuning.md#init", { "--address 10.0.0.1": flags(one, "2GB"), "8GB": "2GB" }));
   const [token = ""] = joinTokensIn(printed);
-  const founder = serve(one);
+  const firstNode = serve(one);
 
   await t.step("init shows what and why, and the first start has it", async () => {
     assertMatch(printed, /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +a quarter/);
     assertNotMatch(printed, / work_mem/);
     await eventually(() => query("select count(*) > 0 as seen from public.pg_stat_statements"), /\bt(rue)?\b/);
     assertMatch(await query("select current_setting('shared_buffers') || current_setting('work_mem')"), /512MB32MB/);
-    assertMatch(founder.output(), /shared_buffers = 512MB +a quarter/);
+    assertMatch(firstNode.output(), /shared_buffers = 512MB +a quarter/);
     assertNotMatch(await ctl("config show"), /restart/);
     assertMatch(await block("docs/tuning.md#propose"), /work_mem = 32MB stays.*\nThere is nothing to change/);
     assertMatch(await ctl("doctor || true"), /backups +warning/);

@@ -88,7 +88,7 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
       systemId: "1",
       major: 15,
       follows: [],
-      foundedAtMs: 0,
+      bootstrappedAtMs: 0,
       beganAtMs: 0,
     },
     segmentBytes: SIM_SEGMENT_BYTES,

@@ -167,7 +167,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
           return [];
         }),
     },
-    founding: { initialize: () => scheduler.act([50, 400], () => initializeSimData(sim, node)), adopt: notModelled },
+    bootstrap: { initialize: () => scheduler.act([50, 400], () => initializeSimData(sim, node)), adopt: notModelled },
     rejoin: {
       clone: (options) => cloneSimData(scheduler, options),
       rewind: ({ source }) => rewindSimData(scheduler, source.port),

@@ -313,7 +313,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       file: "pg/cluster/rules.ts",
       old: `  return phase.kind === "granted"
     ?`,
-      new: `  return phase.kind === "founding"
+      new: `  return phase.kind === "bootstrapping"
     ?`,
     }],
     seeds: 600,

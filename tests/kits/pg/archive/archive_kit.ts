@@ -80,7 +80,7 @@ export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
     follows: [],
     segmentBytes: 4096,
     firstLsn: 0,
-    foundedAtMs: backupDay(0),
+    bootstrappedAtMs: backupDay(0),
     beganAtMs: backupDay(0),
     epoch: 2,
     history: [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 8 }],

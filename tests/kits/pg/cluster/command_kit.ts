@@ -14,13 +14,13 @@ export function registerCommand(id: number, mode: "quorum" | "off" = "quorum"): 
 }
 
 /** A command by which the bootstrap node reports that it has created the database. */
-export function foundCommand(founder: number, attempt: number): BootstrapDatabaseCommand {
+export function bootstrapCommand(bootstrapNode: number, attempt: number): BootstrapDatabaseCommand {
   return {
     type: "found",
-    founder,
+    bootstrapNode,
     attempt,
     systemId: "7000",
-    incarnation: founder * 10,
+    incarnation: bootstrapNode * 10,
     parameters: {},
     cluster: { maximumLagBytes: 1000, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
     hba: [],
@@ -51,9 +51,9 @@ export function registeredState(): ClusterState {
 }
 
 /** The state right after bootstrap, with the first configuration version. */
-export function foundedState(): ClusterState {
-  const appointed = { type: "appoint", founder: 1, after: 0 } as const;
-  return applyAccepted(registeredState(), appointed, foundCommand(1, 1));
+export function bootstrappedState(): ClusterState {
+  const appointed = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
+  return applyAccepted(registeredState(), appointed, bootstrapCommand(1, 1));
 }
 
 /** A command that sets `work_mem`. `after` must be the latest configuration version. */

@@ -112,7 +112,7 @@ async function makeTemplate(): Promise<string> {
   addEventListener("unload", () => Deno.removeSync(root, { recursive: true }));
   await Deno.chmod(root, 0o755);
   const made = await kitIn(await Deno.realPath(root), []).make("data");
-  await made.instance.founding.initialize({ firstContent: { ...NO_CONTENT, initdbOptions: ["--wal-segsize=1"] } });
+  await made.instance.bootstrap.initialize({ firstContent: { ...NO_CONTENT, initdbOptions: ["--wal-segsize=1"] } });
   await made.instance.close();
   // A killed server then leaves nothing in /dev/shm.
   await Deno.writeTextFile(join(made.dataDir, "postgresql.conf"), "dynamic_shared_memory_type = mmap\n", {

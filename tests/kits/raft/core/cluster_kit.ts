@@ -91,9 +91,9 @@ export function startCores(
     leaders: new Map(),
     committed: new Map(),
   };
-  const founding = typeof members === "string" ? testConfiguration(members) : members;
-  for (const { id, incarnation } of founding.members) {
-    addNode(cluster, id, disks[id] ?? testDisk(founding), incarnation);
+  const initial = typeof members === "string" ? testConfiguration(members) : members;
+  for (const { id, incarnation } of initial.members) {
+    addNode(cluster, id, disks[id] ?? testDisk(initial), incarnation);
   }
   return cluster;
 }

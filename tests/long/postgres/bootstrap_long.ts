@@ -21,16 +21,16 @@ function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {
 for (
   const [when, pattern] of [
     ["makes the database", /Making a new database/],
-    ["has made the database", /Founded the database/],
+    ["has made the database", /Created the database/],
     ["promotes it", /Promoted to timeline/],
   ] as const
 ) {
-  Deno.test(`one database is founded when a node dies that ${when}`, () =>
-    // Hand-written, so that three members could found it; with pgraft init the first node founds alone.
+  Deno.test(`one database is bootstrapped when a node dies that ${when}`, () =>
+    // Hand-written, so that three members could bootstrap it; with pgraft init the first node bootstraps alone.
     withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
-      const founder = await until(() => whoSaid(cluster, pattern), { what: `a node writes ${pattern}` });
-      await founder.kill();
-      founder.restart();
+      const firstNode = await until(() => whoSaid(cluster, pattern), { what: `a node writes ${pattern}` });
+      await firstNode.kill();
+      firstNode.restart();
       await cluster.settled();
       const ids = new Set<string>();
       for (const node of cluster.nodes) {

@@ -104,7 +104,7 @@ export const NO_CONTENT: BootstrapContent = {
 };
 
 /** Creates a cluster's first database, or adopts an existing one. */
-export class Founding {
+export class Bootstrap {
   readonly #data: DataDir;
   readonly #wal: Wal;
   readonly #processes: Processes;
@@ -466,7 +466,7 @@ async function runIn(
     connect_timeout: 5,
     backoff: () => 0.01,
     onnotice: () => {},
-    connection: { application_name: "pgraft_founding" },
+    connection: { application_name: "pgraft_bootstrap" },
   });
   try {
     const result = await settleWithin<unknown>(timeoutMs, sql.unsafe(text).simple());
