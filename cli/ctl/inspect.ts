@@ -171,13 +171,13 @@ function consequences({ kind, target }: SessionRequest): readonly string[] {
 }
 
 /** Describes the request's effect, in lines that are safe to print. */
-function describeSessionRequest(order: SessionRequest): string[] {
-  const { kind, target: { pid, member, user, statement } } = order;
+function describeSessionRequest(request: SessionRequest): string[] {
+  const { kind, target: { pid, member, user, statement } } = request;
   const verb = kind === "cancel" ? "Cancel the statement of" : "Terminate";
   return [
     `${verb} session ${pid} of ${user ?? "autovacuum"} on ${member}`,
     ...statement ? [`  ${statement.replaceAll(/\s+/g, " ")}`] : [],
-    ...consequences(order),
+    ...consequences(request),
   ].map((line) => fitColumns(line, PLAIN_COLUMNS));
 }
 
@@ -221,14 +221,14 @@ function signalCommand(kind: SessionRequest["kind"], summary: string, about: str
       pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl session list shows it"),
     },
     run: async ({ options, args: { node, pid } }, session) => {
-      const order = { kind, target: await findSession(session, node, pid) };
-      const plan = describeSessionRequest(order);
+      const request = { kind, target: await findSession(session, node, pid) };
+      const plan = describeSessionRequest(request);
       if (options.dryRun) {
-        await session.print({ dry_run: true, plan, session: order.target }, plan);
+        await session.print({ dry_run: true, plan, session: request.target }, plan);
         return EXIT.ok;
       }
       await session.mayProceed(options, plan);
-      const { body, lines } = await sendSessionRequest(session, order);
+      const { body, lines } = await sendSessionRequest(session, request);
       await session.printSuccess(body, lines);
       return body.ended ? EXIT.ok : EXIT.unknown;
     },

@@ -36,7 +36,7 @@ const THREE: readonly Member[] = [{ id: 1, role: "primary", pending: ["shared_bu
   pending: ["shared_buffers"],
 }, { id: 3 }];
 
-async function orders(
+async function runTasks(
   line: readonly string[],
   members = THREE,
 ): Promise<{ code: number; paths: string[]; out: string }> {
@@ -75,7 +75,7 @@ Deno.test("reload, reinit and maintenance ask the node that is named", async () 
     [["maintenance", "2", "on"], "PUT /v1/nodes/2/maintenance"],
   ];
   for (const [line, path] of cases) {
-    const { code, paths } = await orders(line);
+    const { code, paths } = await runTasks(line);
     assertEquals([code, paths], [0, [path]]);
   }
 });
@@ -119,7 +119,7 @@ const wrong: string[][] = [
 
 for (const line of wrong) {
   Deno.test(`ctl ${line.join(" ")} exits 2 and asks for nothing`, async () => {
-    const { code, paths } = await orders(line);
+    const { code, paths } = await runTasks(line);
     assertEquals([code, paths], [2, []]);
   });
 }

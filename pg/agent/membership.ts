@@ -72,7 +72,7 @@ export class MemberDuties {
   async runTask(task: MemberTask): Promise<void> {
     const { ports, state, options: { id } } = this.#ctx;
     // The step before this one may have taken long.
-    if (state.members.get(id)?.order !== task) return;
+    if (state.members.get(id)?.task !== task) return;
     const { number } = task;
     const outcome = this.startedTask === number ? this.#isDone(task) && DONE : await this.#begin(task);
     if (outcome) await ports.propose({ type: "fulfil", id, number, outcome });

@@ -329,11 +329,11 @@ export class Observer {
       const why = kind === "stopped" && found.kind === "present" ? await pg.data.whyNotMounted() : null;
       if (why !== null) {
         // A clone into the mount point would be hidden by the older files when their disk is back.
-        const order = ports.state().members.get(this.#ctx.options.id)?.order;
+        const task = ports.state().members.get(this.#ctx.options.id)?.task;
         return {
           kind: "unusable",
           why,
-          ...(order?.kind !== "reinit" || order.outcome !== null) && { barsClone: true },
+          ...(task?.kind !== "reinit" || task.outcome !== null) && { barsClone: true },
         };
       }
       const data = dataOf(found, isRunning);

@@ -68,11 +68,11 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
     case "maintenance":
       if (command.maintenance && isPrimary) return "It is the primary; switch over first";
       return applyMaintenance(state, member, command);
-    case "order":
+    case "task":
       return applyAssignTask(state, member, command);
     case "fulfil":
-      if (member.order?.number !== command.number) return "A newer task has replaced this one";
-      return change({ order: { ...member.order, outcome: command.outcome } });
+      if (member.task?.number !== command.number) return "A newer task has replaced this one";
+      return change({ task: { ...member.task, outcome: command.outcome } });
   }
 }
 
@@ -120,11 +120,11 @@ function applyAssignTask(state: ClusterState, member: DataMember, command: Assig
   if (state.upgrade?.kept?.id === id) {
     return "That node is the way back from the upgrade: run pgraft ctl upgrade finish first";
   }
-  const other = state.members.values().find(({ order }) =>
-    order && order.number > checkedAfter && (order.kind === "restart" || order.kind === "reinit")
+  const other = state.members.values().find(({ task }) =>
+    task && task.number > checkedAfter && (task.kind === "restart" || task.kind === "reinit")
   );
-  if (other) return `${nameOf(state, other.id)} was told to ${other.order?.kind} at the same moment: try again`;
-  const number = state.lastOrder + 1;
+  if (other) return `${nameOf(state, other.id)} was told to ${other.task?.kind} at the same moment: try again`;
+  const number = state.lastTask + 1;
   const next = { number, kind, inPlace, ...discards && { discards }, atMs, outcome: null };
-  return { ...patchMember(state, id, { ...member, order: next }), lastOrder: number };
+  return { ...patchMember(state, id, { ...member, task: next }), lastTask: number };
 }

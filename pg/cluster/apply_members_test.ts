@@ -78,7 +78,7 @@ Deno.test("commands about a member are refused if it does not exist", () => {
     { type: "away", id: 9, away: true },
     { type: "tags", id: 9, tags: member(1).tags },
     { type: "maintenance", id: 9, maintenance: true },
-    { type: "order", id: 9, kind: "reload", inPlace: false, atMs: 0 },
+    { type: "task", id: 9, kind: "reload", inPlace: false, atMs: 0 },
   ];
   for (const command of commands) {
     assertMatch(applyRefused(openState(), command), /not a member/);
@@ -89,7 +89,7 @@ Deno.test("commands about a member are refused if it does not exist", () => {
 });
 
 Deno.test("of two tasks that were each found to leave enough standbys, the second is refused", () => {
-  const reinit = { type: "order", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
+  const reinit = { type: "task", kind: "reinit", inPlace: false, atMs: 5, checkedAfter: 0 } as const;
   const first = applyAccepted(openState(), { ...reinit, id: 2 });
   assertMatch(applyRefused(first, { ...reinit, id: 3 }), /same moment/);
   applyAccepted(first, { ...reinit, id: 3, checkedAfter: 1 });
@@ -97,8 +97,8 @@ Deno.test("of two tasks that were each found to leave enough standbys, the secon
 });
 
 Deno.test("a member has one task at a time, and an outcome belongs to its task", () => {
-  const order = (kind: "restart" | "reload"): ClusterCommand => ({
-    type: "order",
+  const task = (kind: "restart" | "reload"): ClusterCommand => ({
+    type: "task",
     id: 2,
     kind,
     inPlace: false,
@@ -106,10 +106,10 @@ Deno.test("a member has one task at a time, and an outcome belongs to its task",
   });
   const outcome = { done: true, why: "" };
   const fulfil = (number: number): ClusterCommand => ({ type: "fulfil", id: 2, number, outcome });
-  const asked = applyAccepted(openState(), order("restart"), order("reload"));
-  const { order: given } = asked.members.get(2) ?? {};
+  const asked = applyAccepted(openState(), task("restart"), task("reload"));
+  const { task: given } = asked.members.get(2) ?? {};
   assertEquals(given, { number: 2, kind: "reload", inPlace: false, atMs: 5, outcome: null });
   assertMatch(applyRefused(asked, fulfil(1)), /newer task/);
   const carriedOut = applyAccepted(asked, fulfil(2));
-  assertEquals(carriedOut.members.get(2)?.order?.outcome, outcome);
+  assertEquals(carriedOut.members.get(2)?.task?.outcome, outcome);
 });

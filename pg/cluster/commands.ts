@@ -294,7 +294,7 @@ export interface MaintenanceCommand {
 
 /** An operator requests a task on a member. */
 export interface AssignTaskCommand {
-  readonly type: "order";
+  readonly type: "task";
   readonly id: MemberId;
   readonly kind: TaskKind;
   readonly inPlace: boolean;

@@ -99,7 +99,7 @@ export interface DataMember extends Place {
   /** An operator keeps its PostgreSQL stopped. Only set during maintenance. */
   readonly stopped?: true;
   /** The latest task that an operator requested; null for none. */
-  readonly order: MemberTask | null;
+  readonly task: MemberTask | null;
 }
 
 /** A task that an operator requests on one member. The member's agent runs it when idle. */
@@ -136,7 +136,7 @@ export const NEW_MEMBER: Omit<DataMember, "id" | "host" | "port" | "version" | "
   excluded: false,
   away: false,
   maintenance: false,
-  order: null,
+  task: null,
 };
 
 /** The cluster-wide settings other than PostgreSQL's parameters. */
@@ -486,7 +486,7 @@ export interface ClusterState {
   readonly flushed: FlushedPosition | null;
   readonly lastRule: number;
   readonly lastSwitchover: number;
-  readonly lastOrder: number;
+  readonly lastTask: number;
   /** Oldest first; the last one is in force. */
   readonly configs: readonly ConfigVersion[];
   /** Oldest first. */
@@ -507,7 +507,7 @@ export const EMPTY_STATE: ClusterState = {
   flushed: null,
   lastRule: 0,
   lastSwitchover: 0,
-  lastOrder: 0,
+  lastTask: 0,
   configs: [],
   history: [],
 };

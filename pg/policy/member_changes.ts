@@ -91,6 +91,6 @@ function canCommit(state: ClusterState, observations: Observations): boolean {
 }
 
 /** A standby still streams for a moment after it was told to stop, restart or clone. */
-function isGoingDown({ stopped, order }: DataMember): boolean {
-  return stopped === true || order?.outcome === null && (order.kind === "restart" || order.kind === "reinit");
+function isGoingDown({ stopped, task }: DataMember): boolean {
+  return stopped === true || task?.outcome === null && (task.kind === "restart" || task.kind === "reinit");
 }

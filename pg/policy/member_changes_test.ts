@@ -47,7 +47,7 @@ const NOSYNC = { tags: { ...NO_TAGS, nosync: true } };
 const THREE = openState();
 const STRICT = openState({ mode: "strict" });
 const PAIR = openState({ members: membersById(member(1), member(2)) });
-const CLONING = applyAccepted(THREE, { type: "order", id: 3, kind: "reinit", inPlace: false, atMs: 0 });
+const CLONING = applyAccepted(THREE, { type: "task", id: 3, kind: "reinit", inPlace: false, atMs: 0 });
 
 /** Nodes 1 and 2 are in one zone, and node 3 is in another. */
 function zoned(mode: "quorum" | "strict"): ClusterState {

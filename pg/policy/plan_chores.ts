@@ -40,7 +40,7 @@ export function isStuck(state: ClusterState, { saved, server, source }: LocalVie
 export function* planFirst(state: ClusterState, view: LocalView): Generator<AgentStep> {
   const { id, server, job, stall } = view;
   const member = state.members.get(id);
-  const task = member?.order;
+  const task = member?.task;
   const isOverruled = task?.kind === "reinit" && task.outcome === null && task.number !== view.startedTask;
   if (job && stall && isJobStale(state, job, stall.ms, stall.isSourceLost || isOverruled)) yield { kind: "abort_job" };
   const upgradeChore = planUpgradeChore(state, view);
@@ -87,15 +87,15 @@ export function* planUpkeep(state: ClusterState, view: LocalView): Generator<Age
   if (!view.hasOldHost || !isAnswering || job || !isOpen && phase.kind !== "granted") return;
   if (server.kind === "standby" || !isOpen) {
     yield { kind: "stop", mode: "fast", why: "It was started with another host than listen in [postgresql] has" };
-  } else if (state.members.get(id)?.order?.outcome !== null) {
+  } else if (state.members.get(id)?.task?.outcome !== null) {
     // As a task, the restart of a primary is not taken for a failure.
-    yield { kind: "propose", command: { type: "order", id, kind: "restart", inPlace: true, atMs: 0 } };
+    yield { kind: "propose", command: { type: "task", id, kind: "restart", inPlace: true, atMs: 0 } };
   }
 }
 
 /** An operator's task does not disturb a member during a change of primary. */
 export function planTask({ phase, members }: ClusterState, { id, job }: LocalView): AgentStep[] {
-  const task = members.get(id)?.order;
+  const task = members.get(id)?.task;
   return task?.outcome === null && !job && phase.kind === "open" && !phase.switchover
     ? [{ kind: "run_task", task }]
     : [];

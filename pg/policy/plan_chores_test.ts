@@ -82,9 +82,9 @@ Deno.test("a replay that was paused by hand is resumed only without a stream (T3
 });
 
 Deno.test("an operator's task comes last, and waits for the end of a change of primary", () => {
-  const order = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
+  const task = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
   const ordered = (state: ClusterState): ClusterState =>
-    patchMember(state, 3, { ...present(state.members.get(3), "node 3"), order });
+    patchMember(state, 3, { ...present(state.members.get(3), "node 3"), task });
   assertEquals(kindsOf(ordered(openState()), testView(3)).at(-1), "run_task");
   assertEquals(kindsOf(ordered(grantedState()), testView(3)).includes("run_task"), false);
 });

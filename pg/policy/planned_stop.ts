@@ -28,10 +28,10 @@ export function plannedStopOf(state: ClusterState, observations: Observations = 
     const primary = currentPrimary(state)?.id ?? 0;
     return target === null ? switchover : { ...switchover, members: [primary, target] };
   }
-  const restarting = [...members.values()].filter(({ order }) => order?.kind === "restart" && order.outcome === null);
+  const restarting = [...members.values()].filter(({ task }) => task?.kind === "restart" && task.outcome === null);
   const stops = new Map([
     ...liveReports(observations).flatMap(({ id, serverStop }) => serverStop ? [[id, serverStop] as const] : []),
-    ...restarting.map(({ id, order }) => [id, `${order?.number}`] as const),
+    ...restarting.map(({ id, task }) => [id, `${task?.number}`] as const),
   ]);
   return stops.size === 0 ? null : { id: `stop ${[...stops.values()].toSorted()}`, members: [...stops.keys()] };
 }

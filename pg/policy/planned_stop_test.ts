@@ -35,8 +35,8 @@ for (const [when, patch, phaseMs, begins] of CASES) {
 Deno.test("plannedStopOf() names the members that a switchover or a restart concerns", () => {
   assertEquals(plannedStopOf(openState()), null);
   assertEquals(plannedStopOf(SWITCHOVER), { id: "switchover 1", members: [1, 3] });
-  const order = { type: "order", id: 2, inPlace: false, atMs: 0 } as const;
-  const after = (kind: "restart" | "reload"): unknown => plannedStopOf(applyAccepted(openState(), { ...order, kind }));
+  const task = { type: "task", id: 2, inPlace: false, atMs: 0 } as const;
+  const after = (kind: "restart" | "reload"): unknown => plannedStopOf(applyAccepted(openState(), { ...task, kind }));
   assertEquals(after("restart"), { id: "stop 1", members: [2] });
   assertEquals(after("reload"), null);
 });

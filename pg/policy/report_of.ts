@@ -197,7 +197,7 @@ function serverFailureOf(state: ClusterState, epoch: number, view: LocalView): P
   const { id, server, saved, isShutDownByHand } = view;
   if (server.kind === "primary") return server.failing && { epoch, ...server.failing };
   if (server.kind === "hung") return { epoch, reason: "postmaster_gone", detail: server.detail };
-  const task = members.get(id)?.order;
+  const task = members.get(id)?.task;
   if (task?.kind === "restart" && task.inPlace && task.outcome === null) {
     const detail = `An operator asked for a restart of ${nameOf(state, id)}`;
     return { epoch, reason: "restart", detail };

@@ -177,9 +177,9 @@ function whyUnderWay({ phase, members, upgrade }: ClusterState): string | null {
   return phase.kind === "open" && phase.switchover !== null ? "A switchover is under way" : null;
 }
 
-function whyBusy(state: ClusterState, { id, order, leaving }: DataMember): string | null {
+function whyBusy(state: ClusterState, { id, task, leaving }: DataMember): string | null {
   if (leaving) return `${nameOf(state, id)} is being removed`;
-  return order !== null && order.outcome === null ? `${nameOf(state, id)} has not finished its ${order.kind}` : null;
+  return task !== null && task.outcome === null ? `${nameOf(state, id)} has not finished its ${task.kind}` : null;
 }
 
 function whyNotServing(state: ClusterState, { id, away }: DataMember, observations: Observations): string | null {

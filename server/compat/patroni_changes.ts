@@ -269,7 +269,7 @@ function notDone(error: unknown): never {
 /** A new task would replace one that is in progress. */
 async function requireIdle(ha: Ha, id: number): Promise<void> {
   await ha.confirm();
-  const task = ha.state().members.get(id)?.order;
+  const task = ha.state().members.get(id)?.task;
   // A reload may be replaced: a restart and a clone read the configuration too.
   if (!task || task.outcome !== null || task.kind === "reload") return;
   throw new Problem("conflict", `${task.kind} already in progress; wait for its end`);
@@ -343,11 +343,11 @@ function versionNumberOf(text: string): number {
 
 async function waitForRestart(ha: Ha, id: number, number: number): Promise<TaskOutcome> {
   const isOver = ({ members }: ClusterState): boolean => {
-    const task = members.get(id)?.order;
+    const task = members.get(id)?.task;
     return task?.number !== number || task.outcome !== null;
   };
   const state = await waitForClusterState(ha, RESTART_TIMEOUT_MS, isOver);
-  const task = state.members.get(id)?.order;
+  const task = state.members.get(id)?.task;
   if (task?.number === number && task.outcome) return task.outcome;
   throw new Problem(
     "outcome_unknown",

@@ -37,7 +37,7 @@ function config(more: Partial<AgentReport["config"]>): Partial<AgentReport> {
   return { config: { ...report(2).config, ...more } };
 }
 
-const ASKED = applyAccepted(openState(), { type: "order", id: 2, kind: "restart", inPlace: false, atMs: 0 });
+const ASKED = applyAccepted(openState(), { type: "task", id: 2, kind: "restart", inPlace: false, atMs: 0 });
 const answered = (done: boolean): ClusterState =>
   applyAccepted(ASKED, { type: "fulfil", id: 2, number: 1, outcome: { done, why: "" } });
 const running = (queue: number[], more = {}): ScheduledJob => job(ALL, { state: "running", queue, ...more });

@@ -271,7 +271,7 @@ function end(state: "done" | "failed", text: string): JobStep {
 }
 
 function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
-  return { kind: "update", progress: { ...progress, state: "running", afterTask: state.lastOrder } };
+  return { kind: "update", progress: { ...progress, state: "running", afterTask: state.lastTask } };
 }
 
 function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
@@ -336,16 +336,16 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   const { state, observations } = view;
   const [id, ...queue] = job.queue;
   if (id === undefined) return endPass(job, action, view);
-  const order = state.members.get(id)?.order;
-  if (!order || order.number <= job.afterTask) {
+  const task = state.members.get(id)?.task;
+  if (!task || task.number <= job.afterTask) {
     if (state.paused && job.atMs !== null) return end("failed", "The cluster was paused meanwhile");
     if (action.role === "standby" && currentPrimary(state)?.id === id) return advance({ queue }, view);
     const why = whyNotSettled(state, observations, id);
     return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
   }
-  if (order.kind !== "restart") return end("failed", `${nameOf(state, id)} was asked for a ${order.kind} meanwhile`);
-  if (order.outcome === null) return { kind: "wait", why: `${nameOf(state, id)} restarts` };
-  if (!order.outcome.done) return end("failed", `${nameOf(state, id)} refuses: ${order.outcome.why}`);
+  if (task.kind !== "restart") return end("failed", `${nameOf(state, id)} was asked for a ${task.kind} meanwhile`);
+  if (task.outcome === null) return { kind: "wait", why: `${nameOf(state, id)} restarts` };
+  if (!task.outcome.done) return end("failed", `${nameOf(state, id)} refuses: ${task.outcome.why}`);
   const why = whyNotSettled(state, observations, null);
   if (why !== null) return { kind: "wait", why };
   const fault = observations.get(id)?.report?.config.fault;

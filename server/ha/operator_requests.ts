@@ -114,7 +114,7 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   if (why !== null) return why;
   const name = ha.node.nameOf(id);
   // It streams until its clone begins, and would then miss the last WAL.
-  const task = state.members.get(id)?.order;
+  const task = state.members.get(id)?.task;
   if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
   const report = ha.reports.report(id);
   if (!report?.following?.streaming || whyUnconfirmed(ha.reports.observations(), id) === "stalled") {
@@ -453,9 +453,9 @@ export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Pro
   checkMemberTask(ha, request);
   if (kind === "restart" && !inPlace && isPrimary(ha.state(), id)) await switchOver(ha, null);
   const isChecked = (kind === "restart" || kind === "reinit") && !request.allowDowntime;
-  const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastOrder } };
-  await proposeRequest(ha, { type: "order", id, kind, inPlace, ...options, atMs: Date.now() });
-  return memberOf(ha, id).order?.number ?? 0;
+  const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastTask } };
+  await proposeRequest(ha, { type: "task", id, kind, inPlace, ...options, atMs: Date.now() });
+  return memberOf(ha, id).task?.number ?? 0;
 }
 
 /** Throws what {@linkcode requestMemberTask} would refuse now. */
@@ -469,7 +469,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
     );
   }
   requireLiveAgent(ha, id);
-  const next = applyCommand(state, { type: "order", id, kind, inPlace, atMs: Date.now() }).result;
+  const next = applyCommand(state, { type: "task", id, kind, inPlace, atMs: Date.now() }).result;
   if (next.kind === "refused") throw new Problem("conflict", next.why);
   if (kind !== "restart" && kind !== "reinit") return;
   if (isPrimary(state, id)) {

@@ -121,7 +121,7 @@ export function memberPostgresToJson(
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
     leaving: member.leaving,
-    order: member.order ? orderToJson(member.order) : null,
+    order: member.task ? taskToJson(member.task) : null,
     config: memberConfigToJson(report?.config),
     role_change: roleChangeToJson(report?.roleChange),
     tags: tagsToJson(member.tags),
@@ -179,7 +179,7 @@ function copyToJson(copy: CopyProgress | undefined): MemberPostgresJson["copy"] 
   return { done_bytes: doneBytes, total_bytes: totalBytes };
 }
 
-export function orderToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
+export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
   return {
     number,
     kind,

@@ -24,9 +24,9 @@ function whyNot({ state, seen = {}, missing = [], node }: Case): string | null {
   );
 }
 
-const ORDER = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
+const TASK = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
 
-const DONE = { ...ORDER, outcome: { done: true, why: "" } };
+const DONE = { ...TASK, outcome: { done: true, why: "" } };
 
 function withThird(patch: Parameters<typeof member>[1]): ClusterState {
   return openState({ members: membersById(member(1), member(2), member(3, patch)) });
@@ -64,8 +64,8 @@ const cases: Array<[string, Case, string | null]> = [
   ],
   ["the missing voter itself", { missing: [3], node: 3 }, null],
   ["a failover", { state: sealingState() }, "Not writable: the next primary is being chosen"],
-  ["work on a member", { state: withThird({ order: ORDER }), node: 3 }, "node 3 has not finished its restart"],
-  ["work that is done", { state: withThird({ order: DONE }) }, null],
+  ["work on a member", { state: withThird({ task: TASK }), node: 3 }, "node 3 has not finished its restart"],
+  ["work that is done", { state: withThird({ task: DONE }) }, null],
   ["a removal", { state: withThird({ leaving: true }) }, "node 3 is being removed"],
   [
     "a switchover",

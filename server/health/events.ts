@@ -12,7 +12,7 @@ import {
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { Leadership, MemberStatus } from "../../raft/mod.ts";
 import { diffParameters, flattenConfigVersion } from "../ha/cluster_config.ts";
-import { orderToJson, tagsToJson } from "../ha/responses.ts";
+import { tagsToJson, taskToJson } from "../ha/responses.ts";
 import { AGENT_IS_SILENT } from "../ha/schemas.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
@@ -328,7 +328,7 @@ function* dataMemberEvents(nameOf: NameOf, id: number, was?: DataMember, is?: Da
     event("data_member", `${nameOf(id)} ${text}`, { id, change });
   if (!is) return yield say("gone", "is no member any more");
   if (!was) yield say("there", "is a member with PostgreSQL");
-  const { away, maintenance, order } = is;
+  const { away, maintenance, task } = is;
   if ((was?.away ?? false) !== away) {
     yield away
       ? say("away", "was stopped and left its PostgreSQL running")
@@ -342,12 +342,12 @@ function* dataMemberEvents(nameOf: NameOf, id: number, was?: DataMember, is?: Da
   if ((was?.maintenance ?? false) !== maintenance) {
     yield event("maintenance", `${nameOf(id)} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
   }
-  if (!order || was?.order === order) return;
-  const { number, kind, state, why } = orderToJson(order);
-  yield event("order", `The ${kind} of ${nameOf(id)} is ${state}${why && `: ${why}`}`, {
+  if (!task || was?.task === task) return;
+  const { number, kind, state, why } = taskToJson(task);
+  yield event("task", `The ${kind} of ${nameOf(id)} is ${state}${why && `: ${why}`}`, {
     id,
     number,
-    order: kind,
+    task: kind,
     state,
     why,
   });

@@ -147,7 +147,7 @@ const CASES: readonly Case[] = [
       away: true,
       maintenance: true,
       tags: { ...MEMBER.tags, nosync: true },
-      order: {
+      task: {
         number: 1,
         kind: "restart",
         inPlace: false,
@@ -159,7 +159,7 @@ const CASES: readonly Case[] = [
       "data_member: node 2 was stopped and left its PostgreSQL running",
       "tags: The tags of node 2 changed",
       "maintenance: node 2 is under maintenance",
-      "order: The restart of node 2 is refused: It is the primary",
+      "task: The restart of node 2 is refused: It is the primary",
     ],
   },
   {

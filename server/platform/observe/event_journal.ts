@@ -17,7 +17,7 @@ export const EVENT_KINDS = [
   "data_member",
   "tags",
   "maintenance",
-  "order",
+  "task",
   "config",
   "postgres",
   "log_level",

@@ -29,7 +29,7 @@ function stateOf(port: number): ClusterState {
       verifier: "",
       away: false,
       maintenance: false,
-      order: null,
+      task: null,
     }]]),
     grants: [{ epoch: 1, winner: WINNER, timeline: 2, parent: 0, startLsn: 0, promoted: true, proof: "standbys" }],
   };

@@ -93,7 +93,7 @@ async function reasonOf(asked: Promise<unknown>): Promise<string> {
   }
 }
 
-/** What a member answers to everything that can be asked of it: a copy, an order, who the members are, a stream. */
+/** What a member answers to everything that can be asked of it: a copy, a request, who the members are, a stream. */
 async function answersTo(
   impostor: HttpTransport,
   refusals: string[],
@@ -109,14 +109,14 @@ async function answersTo(
     const answer = await impostor.call({ id, address }, name, body, { timeoutMs: 5000 });
     return JSON.parse(new TextDecoder().decode(answer)).code;
   };
-  const order = { kind: "remove", id: 2, force: true };
+  const request = { kind: "remove", id: 2, force: true };
   const join = { kind: "join", id: ownId, incarnation, address: "127.0.0.1:7777", key: "k" };
   impostor.setPeers(new Map([[id, address]]));
   const stream = until(() => refusals[0] ?? null, { what: "it is refused" });
   return [
     await reasonOf(feed()),
-    await reasonOf(call("order", { order, mayForward: true })),
-    await reasonOf(call("order", { order: join, mayForward: true })),
+    await reasonOf(call("membership", { request, mayForward: true })),
+    await reasonOf(call("membership", { request: join, mayForward: true })),
     await reasonOf(call("members", {})),
     await stream,
   ];

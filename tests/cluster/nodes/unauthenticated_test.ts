@@ -44,7 +44,7 @@ Deno.test("a node that bootstraps alone makes a secret, and is open to nobody on
     for (
       const what of [
         "POST /raft/v1/feed/backup",
-        "POST /raft/v1/call/order",
+        "POST /raft/v1/call/membership",
         "POST /raft/v1/call/bootstrap",
         "POST /raft/v1/message",
         "GET /raft/v1/stream",

@@ -43,7 +43,7 @@ function tag(name: string, ...values: [unknown, ...unknown[]]): Operation {
   };
 }
 
-function order(kind: string, body: unknown = {}): Operation {
+function task(kind: string, body: unknown = {}): Operation {
   return (random) => ({ method: "POST", path: `/v1/nodes/${nodeOf(random)}/${kind}`, body });
 }
 
@@ -88,12 +88,12 @@ export const OPERATOR_ACTIONS: readonly [Operation, ...Operation[]] = [
   plain("/v1/switchover"),
   (random) => plain("/v1/switchover", { target: nodeOf(random) })(random),
   plain("/v1/failover"),
-  order("restart"),
-  order("restart", { in_place: true }),
-  order("reload"),
-  order("reinit"),
-  order("password"),
-  order("key"),
+  task("restart"),
+  task("restart", { in_place: true }),
+  task("reload"),
+  task("reinit"),
+  task("password"),
+  task("key"),
   (random) => {
     const value = pickOption(random, ["1", "2", "3"]);
     const sets = { "key a": value };

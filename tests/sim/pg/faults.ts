@@ -187,7 +187,7 @@ export function promoteByHand(sim: PgSim, node: SimPgNode): void {
 
 /** An operator's request to restart a node where it is. */
 export function restartOf({ world }: PgSim, { id }: SimPgNode): ClusterCommand {
-  return { type: "order", id, kind: "restart", inPlace: true, atMs: Math.round(world.nowMs) };
+  return { type: "task", id, kind: "restart", inPlace: true, atMs: Math.round(world.nowMs) };
 }
 
 const FAULTS: readonly (readonly [string, number, Fault])[] = [

@@ -37,7 +37,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const standbys = cluster.standbys();
       for (const { id } of standbys) {
         cluster.propose({
-          type: "order",
+          type: "task",
           id,
           kind: "reinit",
           inPlace: false,
@@ -81,8 +81,8 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       if (!a || !b) return;
       const { sim } = cluster;
       startPgSimClients(sim, MANY_CLIENTS);
-      const order = { type: "tags", id: b.id } as const;
-      cluster.propose({ ...order, tags: { ...NO_TAGS, nosync: true } });
+      const task = { type: "tags", id: b.id } as const;
+      cluster.propose({ ...task, tags: { ...NO_TAGS, nosync: true } });
       const rules = (): number => committedState(sim).rules.length;
       await cluster.until("a second rule", () => rules() > 1);
       const late = [...old.proc?.senders ?? []].find(({ standby }) => standby === b);

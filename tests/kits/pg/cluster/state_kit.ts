@@ -36,7 +36,7 @@ export function member(
     verifier: `verifier of ${id}`,
     away: false,
     maintenance: false,
-    order: null,
+    task: null,
     ...patch,
     tags: { ...NO_TAGS, ...tags },
   };

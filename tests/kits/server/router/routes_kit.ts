@@ -24,7 +24,7 @@ export function routedMember(id: MemberId, patch: Partial<DataMember> = {}): Dat
     verifier: "",
     away: false,
     maintenance: false,
-    order: null,
+    task: null,
     ...patch,
   };
 }
