@@ -30,7 +30,7 @@ import {
   writeDurably,
 } from "../instance/mod.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
-import { requireRestoreRoom, unpackBackup, type UnpackSite } from "./unpack.ts";
+import { requireRestoreRoom, unpackBackup, type UnpackDestination } from "./unpack.ts";
 
 const MAX_OPEN_FILES = 8;
 const READ_BYTES = 256 * 1024;
@@ -60,7 +60,7 @@ function rangesOf(history: WalHistory, fromLsn: Lsn, toLsn: Lsn): WalRange[] {
  * Writes the WAL up to the plan's stop, and zeros after it. A recovery target would not do: PostgreSQL fails at a time
  * that no commit follows.
  */
-async function writeWal(plan: RestorePlan, site: UnpackSite): Promise<ExportedBackup> {
+async function writeWal(plan: RestorePlan, destination: UnpackDestination): Promise<ExportedBackup> {
   const { backup, stretch, stop, wal } = plan;
   const { history, segmentBytes } = wal;
   const { startLsn } = backup;
@@ -72,12 +72,12 @@ async function writeWal(plan: RestorePlan, site: UnpackSite): Promise<ExportedBa
   });
   const newLocations: string[] = [];
   const write = (name: string, bytes: Uint8Array): Promise<void> =>
-    writeDurably(join(site.dataDir, "pg_wal", name), bytes);
+    writeDurably(join(destination.dataDir, "pg_wal", name), bytes);
   for (let segment = segmentOf(startLsn, segmentBytes); segment * segmentBytes < endLsn; segment++) {
     const firstLsn = segment * segmentBytes;
-    site.signal.throwIfAborted();
-    site.onProgress(`Writing WAL, ${percentOf(firstLsn - startLsn, endLsn - startLsn)}`);
-    await requireRestoreRoom(site, 0);
+    destination.signal.throwIfAborted();
+    destination.onProgress(`Writing WAL, ${percentOf(firstLsn - startLsn, endLsn - startLsn)}`);
+    await requireRestoreRoom(destination, 0);
     const { bytes, damage, endLsn: readLsn } = await wal.readUpToDamage(segment, endLsn);
     for (const { kind, lsn, text } of scanner.scan(bytes, firstLsn, readLsn)) {
       if (kind !== "create_tablespace" || text === "" || lsn < startLsn || lsn >= endLsn) continue;
@@ -86,7 +86,7 @@ async function writeWal(plan: RestorePlan, site: UnpackSite): Promise<ExportedBa
     }
     if (damage && readLsn < endLsn) {
       if (!plan.mayEndEarly || stop.kind !== "latest" || readLsn < backup.endLsn) throw damage;
-      site.onProgress(`The WAL ends early. ${damage.message}`);
+      destination.onProgress(`The WAL ends early. ${damage.message}`);
       endLsn = readLsn;
     }
     // As in PostgreSQL's own pg_wal, each timeline has a file of the segment in which it ends.
@@ -136,7 +136,7 @@ async function writeSettings(dataDir: string, timeline: number | null): Promise<
 }
 
 /** Makes a file durable, and returns its line in `backup_manifest`. */
-async function sealFile(dataDir: string, path: string, buffer: Uint8Array): Promise<string> {
+async function syncAndDescribeFile(dataDir: string, path: string, buffer: Uint8Array): Promise<string> {
   using file = await Deno.open(join(dataDir, path));
   const hash = createHash("sha256");
   for (let length = buffer.length; length === buffer.length;) {
@@ -164,14 +164,18 @@ function formatStockManifest(files: readonly string[], ranges: readonly WalRange
   return `${text}"Manifest-Checksum": "${createHash("sha256").update(text).digest("hex")}"}\n`;
 }
 
-async function writeExport(plan: RestorePlan, manifest: BackupManifest, site: UnpackSite): Promise<ExportedBackup> {
-  const { dataDir, signal } = site;
+async function writeExport(
+  plan: RestorePlan,
+  manifest: BackupManifest,
+  destination: UnpackDestination,
+): Promise<ExportedBackup> {
+  const { dataDir, signal } = destination;
   const { backup, wal: { history } } = plan;
-  await unpackBackup(plan, manifest, site);
+  await unpackBackup(plan, manifest, destination);
   // If this process is killed, PostgreSQL must not start on a part of the WAL.
   const control = join(dataDir, "global", "pg_control");
   await renameDurably(control, `${control}.unfinished`);
-  const exported = await writeWal(plan, site);
+  const exported = await writeWal(plan, destination);
   const timelines = rangesOf(history, backup.startLsn, exported.endLsn).map(({ timeline }) => timeline);
   await writeSettings(dataDir, timelines.length > 1 ? Math.max(...timelines) : null);
   await renameDurably(`${control}.unfinished`, control);
@@ -180,9 +184,9 @@ async function writeExport(plan: RestorePlan, manifest: BackupManifest, site: Un
   const spare: Uint8Array[] = [];
   await forEachInParallel(paths, MAX_OPEN_FILES, async (path) => {
     signal.throwIfAborted();
-    site.onProgress(`Writing the manifest, ${percentOf(lines.length, paths.length)}`);
+    destination.onProgress(`Writing the manifest, ${percentOf(lines.length, paths.length)}`);
     const buffer = spare.pop() ?? new Uint8Array(READ_BYTES);
-    lines.push(await sealFile(dataDir, path, buffer));
+    lines.push(await syncAndDescribeFile(dataDir, path, buffer));
     spare.push(buffer);
   });
   const folders = ["..", ...manifest.directories, ...manifest.tablespaces.map(({ path }) => path)];
@@ -231,14 +235,14 @@ export async function checkExportDirectories(manifest: BackupManifest, dataDir: 
 export async function exportBackup(
   plan: RestorePlan,
   manifest: BackupManifest,
-  site: UnpackSite,
+  destination: UnpackDestination,
 ): Promise<ExportedBackup> {
-  await checkExportDirectories(manifest, site.dataDir);
-  await makePrivate(site.dataDir);
+  await checkExportDirectories(manifest, destination.dataDir);
+  await makePrivate(destination.dataDir);
   try {
-    return await writeExport(plan, manifest, site);
+    return await writeExport(plan, manifest, destination);
   } catch (error) {
-    for (const directory of directoriesOf(manifest, site.dataDir)) {
+    for (const directory of directoriesOf(manifest, destination.dataDir)) {
       for (const name of await listNames(directory)) await destroyPath(join(directory, name), { kind: "scratch" });
     }
     throw error;

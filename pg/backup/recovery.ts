@@ -41,8 +41,14 @@ import {
 import { type BitFlip, flipsToInPlace, hasInPlaceTablespaces, withFlips } from "./in_place.ts";
 import { countUnpacked } from "./journal.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
-import { startTemporaryServer, type TemporaryServerSite } from "./temporary_server.ts";
-import { readPlannedManifest, requireRestoreRoom, type RestoreSite, syncRestoredData, unpackBackup } from "./unpack.ts";
+import { startTemporaryServer, type TemporaryServerOptions } from "./temporary_server.ts";
+import {
+  readPlannedManifest,
+  requireRestoreRoom,
+  type RestoreDestination,
+  syncRestoredData,
+  unpackBackup,
+} from "./unpack.ts";
 
 const STATEMENT_TIMEOUT_MS = 60_000;
 const MAX_STARTS = 5;
@@ -107,21 +113,21 @@ async function redoLsnOf({ backup }: RestorePlan, dataDir: string): Promise<Lsn>
 async function replay(
   plan: RestorePlan,
   superuser: string,
-  site: TemporaryServerSite,
+  destination: TemporaryServerOptions,
   feed: WalFeed,
   stop: RecoveryStop,
 ): Promise<RecoveredState | string> {
-  await using server = await startTemporaryServer(site, {
+  await using server = await startTemporaryServer(destination, {
     ...stopSettings(stop),
     recovery_target_timeline: String(headOfHistory(plan.wal.history).timeline),
     recovery_target_action: "promote",
     // A hot standby stops at each limit that the primary has raised.
     hot_standby: "off",
-    ...site.purpose === "node" && {
+    ...destination.purpose === "node" && {
       // PostgreSQL then makes the result durable, and can go on from its last restartpoint after any interruption.
       fsync: "on",
       checkpoint_completion_target: "0",
-      shared_buffers: site.parameters.get("shared_buffers") ?? await replayBuffers(plan),
+      shared_buffers: destination.parameters.get("shared_buffers") ?? await replayBuffers(plan),
     },
   }, (name) => feed.provide(name));
   if (!await server.untilReady()) {
@@ -150,20 +156,23 @@ async function replay(
 async function prepareReplay(
   plan: RestorePlan,
   manifest: BackupManifest,
-  site: RestoreSite,
+  destination: RestoreDestination,
   unwanted: BackupManifest["files"],
 ): Promise<void> {
-  await unpackBackup(plan, manifest, site);
+  await unpackBackup(plan, manifest, destination);
   for (const { path, bytes } of unwanted) {
-    using file = await Deno.open(join(site.dataDir, path), { create: true, write: true, mode: 0o600 });
+    using file = await Deno.open(join(destination.dataDir, path), { create: true, write: true, mode: 0o600 });
     await file.truncate(bytes);
   }
   // A copy must not write to the archive of the cluster that it came from, whatever `ALTER SYSTEM` has set there.
-  const auto = join(site.dataDir, "postgresql.auto.conf");
+  const auto = join(destination.dataDir, "postgresql.auto.conf");
   await Deno.writeTextFile(auto, (await Deno.readTextFile(auto)).replaceAll(/^\s*archive_.*/gim, ""));
   // PostgreSQL syncs all files too, but only logs a failure.
-  if (site.purpose === "node") await syncRestoredData(site);
-  await writeDurably(join(site.dataDir, SIGNAL_FILE), site.purpose === "node" ? identityOfReplay(plan) : "");
+  if (destination.purpose === "node") await syncRestoredData(destination);
+  await writeDurably(
+    join(destination.dataDir, SIGNAL_FILE),
+    destination.purpose === "node" ? identityOfReplay(plan) : "",
+  );
 }
 
 /**
@@ -175,20 +184,22 @@ async function prepareReplay(
 export async function restoreDatabase(
   plan: RestorePlan,
   manifest: BackupManifest,
-  site: TemporaryServerSite,
+  destination: TemporaryServerOptions,
   unwanted: BackupManifest["files"] = [],
 ): Promise<RecoveredState> {
   // After a restart of the machine, the former server's PID may be another process's.
-  if (await isReplaying(plan, site.dataDir)) await removeIfThere(join(site.dataDir, "postmaster.pid"));
-  else await prepareReplay(plan, manifest, site, unwanted);
-  const redoLsn = await redoLsnOf(plan, site.dataDir);
-  await using feed = new WalFeed(plan, site, redoLsn);
+  if (await isReplaying(plan, destination.dataDir)) await removeIfThere(join(destination.dataDir, "postmaster.pid"));
+  else await prepareReplay(plan, manifest, destination, unwanted);
+  const redoLsn = await redoLsnOf(plan, destination.dataDir);
+  await using feed = new WalFeed(plan, destination, redoLsn);
   let { stop } = plan;
   for (let starts = 1;; starts++) {
-    const result = await replay(plan, manifest.superuser, site, feed, stop);
+    const result = await replay(plan, manifest.superuser, destination, feed, stop);
     if (typeof result !== "string") {
       if (result.atMs === null && redoLsn > plan.backup.endLsn) {
-        site.onProgress("Warning: this run has replayed no commit, so check the restored configuration and tokens");
+        destination.onProgress(
+          "Warning: this run has replayed no commit, so check the restored configuration and tokens",
+        );
       }
       return result;
     }
@@ -198,7 +209,7 @@ export async function restoreDatabase(
     const isAtLimit = result.includes("maximum number of prepared transactions");
     if (starts === MAX_STARTS || !isAtEnd && !isAtLimit) {
       // The files may be the cause, so the next run begins anew.
-      await removeIfThere(join(site.dataDir, SIGNAL_FILE));
+      await removeIfThere(join(destination.dataDir, SIGNAL_FILE));
       throw new ArchiveDamage(`PostgreSQL could not recover backup ${plan.backup.id}: ${result}`);
     }
     if (isAtEnd) stop = { kind: "latest" };
@@ -209,29 +220,31 @@ export async function restoreDatabase(
 export async function installRestore(
   data: Instance["data"],
   plan: RestorePlan,
-  site: Pick<RestoreSite, "onProgress">,
+  destination: Pick<RestoreDestination, "onProgress">,
   fill: (dataDir: string) => Promise<RecoveredState>,
 ): Promise<RecoveredState> {
   const canGoOn = async (): Promise<boolean> =>
     await countUnpacked(plan, data.staging) > 0 || await isReplaying(plan, data.staging);
   // The server of a run that was killed may still be at work.
   await killProcessesIn(data.staging);
-  if (await canGoOn()) site.onProgress(`Going on with the files that an earlier restore has left in ${data.staging}`);
+  if (await canGoOn()) {
+    destination.onProgress(`Going on with the files that an earlier restore has left in ${data.staging}`);
+  }
   try {
     return await data.install(fill, canGoOn);
   } catch (error) {
     if (await canGoOn()) {
-      site.onProgress(`The unpacked files stay in ${data.staging}, and the same command goes on there`);
+      destination.onProgress(`The unpacked files stay in ${data.staging}, and the same command goes on there`);
     }
     throw error;
   }
 }
 
 /** Writes a backup with the archived WAL after it, so that a standby needs no `restore_command`. */
-export async function restoreForStandby(plan: RestorePlan, site: RestoreSite): Promise<void> {
+export async function restoreForStandby(plan: RestorePlan, destination: RestoreDestination): Promise<void> {
   const { backup, stretch, wal: { history, segmentBytes } } = plan;
-  await unpackBackup(plan, await readPlannedManifest(plan), site);
-  await using feed = new WalFeed(plan, site, backup.startLsn);
+  await unpackBackup(plan, await readPlannedManifest(plan), destination);
+  await using feed = new WalFeed(plan, destination, backup.startLsn);
   const segments = numbersBetween(segmentOf(backup.startLsn, segmentBytes), Math.ceil(stretch.endLsn / segmentBytes));
   const names = [
     ...history.map(({ timeline }) => historyFileName(timeline)),
@@ -239,10 +252,10 @@ export async function restoreForStandby(plan: RestorePlan, site: RestoreSite): P
   ];
   for (const name of names) {
     const bytes = await feed.provide(name);
-    if (bytes) await Deno.writeFile(join(site.dataDir, "pg_wal", name), bytes, { mode: 0o600 });
+    if (bytes) await Deno.writeFile(join(destination.dataDir, "pg_wal", name), bytes, { mode: 0o600 });
   }
   feed.requireNothingWithheld();
-  await syncRestoredData(site);
+  await syncRestoredData(destination);
 }
 
 function nameInHistory({ wal: { history, segmentBytes } }: RestorePlan, segment: number): string {
@@ -252,7 +265,7 @@ function nameInHistory({ wal: { history, segmentBytes } }: RestorePlan, segment:
 /** Gives archived WAL to a recovery. */
 class WalFeed {
   readonly #plan: RestorePlan;
-  readonly #site: RestoreSite;
+  readonly #destination: RestoreDestination;
   readonly #scope = new Scope();
   readonly #downloads = new Map<number, Promise<SegmentRead>>();
   readonly #scanner = createWalScanner();
@@ -262,9 +275,9 @@ class WalFeed {
   /** The segment in which a damaged object ends the WAL. That matters only if recovery needs more. */
   #cut: SegmentRead | null = null;
 
-  constructor(plan: RestorePlan, site: RestoreSite, redoLsn: Lsn) {
+  constructor(plan: RestorePlan, destination: RestoreDestination, redoLsn: Lsn) {
     this.#plan = plan;
-    this.#site = site;
+    this.#destination = destination;
     this.#unscanned = segmentOf(redoLsn, plan.wal.segmentBytes);
   }
 
@@ -296,8 +309,8 @@ class WalFeed {
     }
     const usableBytes = (this.#withheld?.lsn ?? this.#cut?.endLsn ?? endLsn) - segmentLsn;
     if (usableBytes <= 0) return null;
-    await requireRestoreRoom(this.#site, 0);
-    this.#site.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
+    await requireRestoreRoom(this.#destination, 0);
+    this.#destination.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
     return withFlips((await this.#read(segment)).bytes, segmentLsn, this.#flips).fill(0, usableBytes);
   }
 
@@ -326,12 +339,12 @@ class WalFeed {
   async #mayReplay(record: NotableWalRecord): Promise<boolean> {
     const { kind, text: location } = record;
     if (kind !== "create_tablespace" || location === "") return true;
-    if (this.#site.purpose === "temporary") {
-      if (!location.startsWith("/") || !hasInPlaceTablespaces(this.#site.binaries)) return false;
+    if (this.#destination.purpose === "temporary") {
+      if (!location.startsWith("/") || !hasInPlaceTablespaces(this.#destination.binaries)) return false;
       this.#flips.push(...flipsToInPlace(record, this.#plan.wal.segmentBytes));
       return true;
     }
-    if ((await locationsOf(this.#site.dataDir)).includes(location)) return true;
+    if ((await locationsOf(this.#destination.dataDir)).includes(location)) return true;
     if ((await listNames(location)).length > 0) return false;
     // If this fails, PostgreSQL names the directory, and only if recovery comes so far.
     await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(nullIfSystemError);
@@ -345,7 +358,7 @@ class WalFeed {
       const { endLsn, atMs, damage } = this.#cut;
       if (stop.kind === "time" ? stop.atMs <= atMs : stop.kind === "lsn" && stop.lsn <= endLsn) return;
       const what = `The WAL ends at ${formatLsn(endLsn)}. ${messageOf(damage)}`;
-      if (stop.kind === "latest" && mayEndEarly) return this.#site.onProgress(what);
+      if (stop.kind === "latest" && mayEndEarly) return this.#destination.onProgress(what);
       throw new ArchiveDamage(`${what}. To restore all before that, use --to latest --allow-short`);
     }
     if (!this.#withheld) return;

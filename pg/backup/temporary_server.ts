@@ -22,7 +22,7 @@ import {
   spawnCommand,
 } from "../instance/mod.ts";
 import { hasInPlaceTablespaces } from "./in_place.ts";
-import type { RestoreSite } from "./unpack.ts";
+import type { RestoreDestination } from "./unpack.ts";
 
 const POLL_MS = 50;
 const STOP_TIMEOUT_MS = 3_600_000;
@@ -61,7 +61,7 @@ const SETTINGS: Readonly<Record<string, string>> = {
 };
 
 /** Where a restored copy runs. */
-export interface TemporaryServerSite extends RestoreSite {
+export interface TemporaryServerOptions extends RestoreDestination {
   /** A directory that only this OS user can enter. Whoever reaches the socket is trusted. */
   readonly socketDir: string;
   /** It only names the socket. */
@@ -109,7 +109,7 @@ async function readErrors(child: Deno.ChildProcess): Promise<string> {
 }
 
 async function launch(
-  { binaries, dataDir, socketDir, port, parameters, purpose }: TemporaryServerSite,
+  { binaries, dataDir, socketDir, port, parameters, purpose }: TemporaryServerOptions,
   settings: Readonly<Record<string, string>>,
 ): Promise<Deno.ChildProcess> {
   const hbaFile = join(socketDir, `restore_${port}_hba.conf`);
@@ -135,12 +135,12 @@ async function launch(
 
 /** Starts PostgreSQL on a restored copy. With `provide`, it gets its WAL from there. */
 export async function startTemporaryServer(
-  site: TemporaryServerSite,
+  destination: TemporaryServerOptions,
   settings: Readonly<Record<string, string>>,
   provide: ProvideWalFile | null,
 ): Promise<TemporaryServer> {
-  const { dataDir, socketDir, port, signal } = site;
-  const child = await launch(site, { ...settings, restore_command: provide ? RESTORE_COMMAND : "" });
+  const { dataDir, socketDir, port, signal } = destination;
+  const child = await launch(destination, { ...settings, restore_command: provide ? RESTORE_COMMAND : "" });
   const failures: unknown[] = [];
   const answering = answerRequests(child, dataDir, provide ?? (() => Promise.resolve(null))).catch((error) =>
     failures.push(error)
@@ -164,7 +164,7 @@ export async function startTemporaryServer(
       new Connections({
         socketPath: socketIn(socketDir, port),
         superuser,
-        major: () => site.binaries.major,
+        major: () => destination.binaries.major,
         dataDir,
         log: () => {},
       }).open({

@@ -24,7 +24,7 @@ const RESERVE_BYTES = { node: 256 * MB, temporary: 1024 * MB };
 const SYNC_TIMEOUT_MS = 86_400_000;
 
 /** Where a backup is restored. */
-export interface RestoreSite {
+export interface RestoreDestination {
   readonly binaries: Binaries;
   readonly dataDir: string;
   /** A temporary copy has its tablespaces within its directory, and is not made durable. */
@@ -34,7 +34,7 @@ export interface RestoreSite {
 }
 
 /** Where files are only written, which needs no PostgreSQL. */
-export type UnpackSite = Omit<RestoreSite, "binaries"> & Partial<RestoreSite>;
+export type UnpackDestination = Omit<RestoreDestination, "binaries"> & Partial<RestoreDestination>;
 
 /** A restore does not fit on its disk. */
 export class NoRoom extends Error {
@@ -42,7 +42,10 @@ export class NoRoom extends Error {
 }
 
 /** Throws unless a directory's disk has room for so many bytes, and a reserve. */
-export async function requireRestoreRoom({ dataDir: directory, purpose }: UnpackSite, bytes: number): Promise<void> {
+export async function requireRestoreRoom(
+  { dataDir: directory, purpose }: UnpackDestination,
+  bytes: number,
+): Promise<void> {
   const freeBytes = await freeBytesAt(directory);
   if (freeBytes >= bytes + RESERVE_BYTES[purpose]) return;
   throw new NoRoom(
@@ -58,9 +61,12 @@ export function readPlannedManifest({ store, backup }: RestorePlan): Promise<Bac
   return readManifest(store, backup);
 }
 
-/** Throws if a backup can't be restored at a site. It changes nothing. */
-export async function checkRestoreSite({ major, files }: BackupManifest, site: UnpackSite): Promise<void> {
-  const { binaries, purpose } = site;
+/** Throws if a backup can't be restored at a destination. It changes nothing. */
+export async function checkDestination(
+  { major, files }: BackupManifest,
+  destination: UnpackDestination,
+): Promise<void> {
+  const { binaries, purpose } = destination;
   if (binaries && major !== binaries.major) {
     throw new Error(
       `The backup is of PostgreSQL ${major}, and ${binaries.dir} has ${binaries.version}: install ${major}, and name it with bin_dir in [postgresql]`,
@@ -69,10 +75,13 @@ export async function checkRestoreSite({ major, files }: BackupManifest, site: U
   const bytesHere = (all: BackupManifest["files"]): number =>
     totalBytesOf(all.filter(({ path }) => purpose === "temporary" || !path.startsWith("pg_tblspc/")));
   // What an earlier restore has left is either used or removed.
-  await requireRestoreRoom(site, bytesHere(files) - bytesHere((await listBackup(site.dataDir)).files));
+  await requireRestoreRoom(destination, bytesHere(files) - bytesHere((await listBackup(destination.dataDir)).files));
 }
 
-async function placeTablespace({ dataDir, purpose }: UnpackSite, { path, location }: Tablespace): Promise<string> {
+async function placeTablespace(
+  { dataDir, purpose }: UnpackDestination,
+  { path, location }: Tablespace,
+): Promise<string> {
   if (purpose === "node" && isAbsolute(location)) return await makeLocation(location, dataDir);
   const inside = join("..", "pgraft_tablespaces", basename(path));
   await makePrivate(join(dataDir, "pg_tblspc", inside));
@@ -91,13 +100,17 @@ async function requireWholeFiles(dataDir: string, { files }: BackupManifest): Pr
  * Writes the files of a plan's backup, with its `backup_label`. The directory must be empty, unless
  * {@linkcode countUnpacked} finds parts in it.
  */
-export async function unpackBackup(plan: RestorePlan, manifest: BackupManifest, site: UnpackSite): Promise<void> {
+export async function unpackBackup(
+  plan: RestorePlan,
+  manifest: BackupManifest,
+  destination: UnpackDestination,
+): Promise<void> {
   const { store, chain } = plan;
-  const { dataDir, signal } = site;
-  await checkRestoreSite(manifest, site);
-  const isDurable = site.purpose === "node";
+  const { dataDir, signal } = destination;
+  await checkDestination(manifest, destination);
+  const isDurable = destination.purpose === "node";
   const kept = await countUnpacked(plan, dataDir);
-  if (kept === 0) await makeDirectories(dataDir, manifest, (tablespace) => placeTablespace(site, tablespace));
+  if (kept === 0) await makeDirectories(dataDir, manifest, (tablespace) => placeTablespace(destination, tablespace));
   const journal = isDurable ? new UnpackJournal(plan, dataDir, kept, manifest.directories) : null;
   const sizes = new Map(manifest.files.map(({ path, bytes }) => [path, bytes]));
   const layers = [];
@@ -107,12 +120,17 @@ export async function unpackBackup(plan: RestorePlan, manifest: BackupManifest, 
     const shrunk = files.filter(({ path, bytes }) => (sizes.get(path) ?? 0) < bytes);
     layers.push({ id: backup.id, parts, shrunk: shrunk.map(({ path }) => ({ path, bytes: sizes.get(path) ?? 0 })) });
   }
-  const advance = startProgress("Unpacking", layers.reduce((sum, { parts }) => sum + parts, 0), site.onProgress, kept);
+  const advance = startProgress(
+    "Unpacking",
+    layers.reduce((sum, { parts }) => sum + parts, 0),
+    destination.onProgress,
+    kept,
+  );
   let first = 0;
   try {
     for (const { id, parts, shrunk } of layers) {
       await forEachInParallel(numbersBetween(Math.max(0, kept - first), parts), lanesOf(store), async (number) => {
-        await requireRestoreRoom(site, 0);
+        await requireRestoreRoom(destination, 0);
         const key = backupKeys(id).part(number);
         const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
         advance(1);
@@ -133,7 +151,7 @@ export async function unpackBackup(plan: RestorePlan, manifest: BackupManifest, 
 }
 
 /** Makes a restored directory durable, with its tablespaces. */
-export async function syncRestoredData({ binaries, dataDir, signal }: RestoreSite): Promise<void> {
+export async function syncRestoredData({ binaries, dataDir, signal }: RestoreDestination): Promise<void> {
   const { code, stderr } = await runCommand(join(binaries.dir, "initdb"), ["--sync-only", "-D", dataDir], {
     timeoutMs: SYNC_TIMEOUT_MS,
     signal,
@@ -142,15 +160,15 @@ export async function syncRestoredData({ binaries, dataDir, signal }: RestoreSit
 }
 
 /** Checks every page of a stopped database that has checksums. Returns their number, or throws at a damaged one. */
-export async function verifyPageChecksums({ store }: RestorePlan, site: RestoreSite): Promise<number> {
-  const { dataDir, signal } = site;
+export async function verifyPageChecksums({ store }: RestorePlan, destination: RestoreDestination): Promise<number> {
+  const { dataDir, signal } = destination;
   const files = (await listBackup(dataDir)).files.filter(({ path, bytes }) =>
     bytes > 0 && firstCheckedBlock(path) !== null
   );
-  const advance = startProgress("Checking pages", totalBytesOf(files), site.onProgress);
+  const advance = startProgress("Checking pages", totalBytesOf(files), destination.onProgress);
   let pages = 0;
   await forEachInParallel(files, lanesOf(store), async ({ path, bytes }) => {
-    if (bytes > MB) await requireRestoreRoom(site, 0);
+    if (bytes > MB) await requireRestoreRoom(destination, 0);
     const checked = await runDataTask(store, { kind: "check_pages", dataDir, path }, signal);
     pages += checked;
     advance(bytes);

@@ -39,7 +39,7 @@ interface PostgresConfigProblem {
 }
 
 /** Where a check runs. */
-interface CheckSite {
+interface TrialSetup {
   readonly binaries: Binaries;
   /** The parent of the temporary directory. */
   readonly runDir: string;
@@ -58,9 +58,9 @@ export async function checkPostgresConfig(
   const runDir = await Deno.makeTempDir({ prefix: "pgraft-check-" });
   // If the data directory is unreadable, initdb creates a template.
   const model = await templateDataDir(dataDir, binaries).catch(() => null);
-  const site = { binaries, runDir, model };
+  const setup = { binaries, runDir, model };
   try {
-    const rules = await checkHbaRules(site, hbaRules, dataDir);
+    const rules = await checkHbaRules(setup, hbaRules, dataDir);
     const problems: PostgresConfigProblem[] = [];
     const names = [...parameters.keys()];
     for (const name of names) {
@@ -72,7 +72,7 @@ export async function checkPostgresConfig(
       problems.push({ of: "parameters", name: names.find((one) => why.includes(`"${one}"`)) ?? null, why });
     }
     for (const fault of rules) problems.push({ of: "hba", ...fault });
-    const tlsFault = tls ? await findTlsFault(site, tls).catch(messageOf) : null;
+    const tlsFault = tls ? await findTlsFault(setup, tls).catch(messageOf) : null;
     if (tlsFault !== null) problems.push({ of: "tls_cert", name: null, why: tlsFault });
     return problems;
   } finally {
@@ -80,8 +80,8 @@ export async function checkPostgresConfig(
   }
 }
 
-async function findTlsFault(site: CheckSite, tls: TlsFiles): Promise<string | null> {
-  const said = await runTrialStart(site, { ...await readTls(tls), "pg_hba.conf": "local all all reject\n" }, {
+async function findTlsFault(setup: TrialSetup, tls: TlsFiles): Promise<string | null> {
+  const said = await runTrialStart(setup, { ...await readTls(tls), "pg_hba.conf": "local all all reject\n" }, {
     ssl: "on",
     ssl_cert_file: "cert",
     ssl_key_file: "key",
@@ -137,13 +137,13 @@ export function librariesOf(parameters: Readonly<Record<string, string>>): Recor
  * parameters and the ciphers, and compares limits with each other.
  */
 export async function findStartFault(
-  site: CheckSite,
+  setup: TrialSetup,
   parameters: ReadonlyMap<string, string>,
   tls: TlsFiles | null,
 ): Promise<string | null> {
   const { server, session } = librariesOf(Object.fromEntries(parameters));
-  const given = { parameters, least: new Map(), major: site.binaries.major };
-  const log = await runTrial(site, {
+  const given = { parameters, least: new Map(), major: setup.binaries.major };
+  const log = await runTrial(setup, {
     "pg_hba.conf": "local all all reject\n",
     "postgresql.conf": formatSettings(new Map([...parameters, ...fixedSettings(given)])),
   }, {
@@ -178,7 +178,7 @@ function refusalIn(said: string): string {
  * @throws {InstanceError} When it could not be asked.
  */
 export async function checkHbaRules(
-  site: CheckSite,
+  setup: TrialSetup,
   rules: readonly NamedHbaRule[],
   dataDir: string,
 ): Promise<Omit<PostgresConfigProblem, "of">[]> {
@@ -189,7 +189,7 @@ export async function checkHbaRules(
   }
   // References such as `@file` are relative to the real data directory.
   const lines = rules.map(({ rule }) => `${rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`)}\n`);
-  const said = await runTrialStart(site, { "pg_hba.conf": lines.join("") });
+  const said = await runTrialStart(setup, { "pg_hba.conf": lines.join("") });
   if (said === null) return [];
   const faults = [...said.matchAll(FAULT)].flatMap(([, why = "", line]) =>
     // A hostssl rule without TLS is harmless: it never matches.
@@ -206,11 +206,11 @@ export async function checkHbaRules(
  * @throws {InstanceError} If the trial could not run.
  */
 async function runTrialStart(
-  site: CheckSite,
+  setup: TrialSetup,
   files: Readonly<Record<string, string>>,
   settings: Readonly<Record<string, string>> = {},
 ): Promise<string | null> {
-  const result = await runTrial(site, files, { max_connections: "5", ...settings });
+  const result = await runTrial(setup, files, { max_connections: "5", ...settings });
   if (hasLoadedFiles(result)) return null;
   if (/ FATAL: +(?:could not load|check of private|private key)/.test(result.stderr)) return result.stderr;
   throw commandFailed("Asking PostgreSQL about rules or certificates", result, "Fix the cause; pgraft will retry");
@@ -223,7 +223,7 @@ function hasLoadedFiles({ stderr }: SubprocessResult): boolean {
 
 /** Starts a postmaster that loads its configuration, and then exits for lack of data. */
 function runTrial(
-  { runDir, binaries, model }: CheckSite,
+  { runDir, binaries, model }: TrialSetup,
   files: Readonly<Record<string, string>>,
   settings: Readonly<Record<string, string>>,
 ): Promise<SubprocessResult> {

@@ -255,9 +255,9 @@ export class ConfigFiles {
   /** Returns PostgreSQL's error for invalid parameters; null if they are valid. Needs no server. */
   async checkParameters(parameters: ReadonlyMap<string, string>): Promise<string | null> {
     const { runDir, path, options: { binaries, tls } } = this.#data;
-    const site = { binaries, runDir, model: await templateDataDir(path, binaries) };
+    const setup = { binaries, runDir, model: await templateDataDir(path, binaries) };
     return await findParameterFault(binaries, runDir, parameters) ??
-      await findStartFault(site, parameters, tls ? tlsPaths(this.#options) : null);
+      await findStartFault(setup, parameters, tls ? tlsPaths(this.#options) : null);
   }
 
   /**

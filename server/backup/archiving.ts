@@ -28,7 +28,7 @@ import { offerOwnTarget, takeOfferedTarget } from "./offer.ts";
 import { revokeFence, writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
-import { temporarySiteOf } from "./scratch_directories.ts";
+import { temporaryDestinationOf } from "./scratch_directories.ts";
 import { TargetCheck } from "./target_check.ts";
 
 const LOG = logger("backup");
@@ -127,7 +127,7 @@ export class Archiving {
       async job(): Promise<void> {
         // A scratch directory that can't be used must not keep backups from being made.
         if (!isClean) {
-          await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir).catch((error) =>
+          await removeTemporaryCopy((await temporaryDestinationOf(config, local, "test")).dataDir).catch((error) =>
             LOG.warning("The copy of an earlier test restore could not be removed", { why: messageOf(error) })
           );
         }

@@ -4,7 +4,7 @@ import { messageOf } from "../../base/mod.ts";
 import { type ObjectStore, readObject } from "../../pg/archive/mod.ts";
 import { randomObject } from "../../tests/kits/server/store/mod.ts";
 import { generateBackupKey } from "./member.ts";
-import { type ObjectEncoding, type Protection, Sealer, withEncoding } from "./seal.ts";
+import { Envelopes, type ObjectEncoding, type Protection, withEncoding } from "./envelope.ts";
 
 const BLOCK = 512 * 1024;
 const KEY = generateBackupKey();
@@ -16,7 +16,7 @@ const TEXT = new TextEncoder().encode("a row ".repeat(12));
 function encodingOf(protection: Partial<Protection>): ObjectEncoding {
   return {
     compress: true,
-    sealer: new Sealer(() => ({ keys: [KEY], encrypts: false, waivers: null, ...protection })),
+    envelopes: new Envelopes(() => ({ keys: [KEY], encrypts: false, waivers: null, ...protection })),
   };
 }
 
@@ -35,13 +35,13 @@ function oneObject(stored: Uint8Array<ArrayBuffer> | null = null): ObjectStore {
 
 Deno.test("an object is read as it was stored, whatever compress is by then", async () => {
   const mixed = randomObject(2 * BLOCK + 2).fill(0, BLOCK).subarray(1);
-  for (const { encrypts, sealer, compress } of ENCODINGS) {
+  for (const { encrypts, envelopes, compress } of ENCODINGS) {
     for (const content of [new Uint8Array(), TEXT, new Uint8Array(BLOCK), mixed]) {
       const raw = oneObject();
-      const reader = withEncoding(raw, { sealer, compress: !compress });
+      const reader = withEncoding(raw, { envelopes, compress: !compress });
       assertEquals(await reader.read("a"), null);
       let size = 0;
-      await withEncoding(raw, { sealer, compress }, (bytes) => size = bytes).create("a", content);
+      await withEncoding(raw, { envelopes, compress }, (bytes) => size = bytes).create("a", content);
       assertEquals(Buffer.compare(await readObject(reader, "a"), content), 0);
       const stored = Buffer.from(await readObject(raw, "a"));
       assertEquals(stored.length, size);

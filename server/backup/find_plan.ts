@@ -22,7 +22,7 @@ import {
   type StoredIdentity,
   whyShort,
 } from "../../pg/archive/mod.ts";
-import type { Waivers } from "./seal.ts";
+import type { Waivers } from "./envelope.ts";
 import { type BackupTarget, openForRestore, readEnding, type TargetAccess } from "./target.ts";
 
 /** A plan, and what an operator should know about it. */

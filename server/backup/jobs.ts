@@ -45,7 +45,7 @@ import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { Question } from "../platform/peers/question.ts";
 import type { BackupMember } from "./member.ts";
 import { type KeySnapshot, saveKeySnapshot } from "./saved_keys.ts";
-import { requireScratchDirectory, temporarySiteOf } from "./scratch_directories.ts";
+import { requireScratchDirectory, temporaryDestinationOf } from "./scratch_directories.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
@@ -223,21 +223,21 @@ async function planTest({ member, archive, target }: Work, task: BackupTask & { 
 
 /** Restores a plan, checks its pages, and says so. */
 async function restoreAsTest({ member, signal, onProgress }: Work, plan: RestorePlan): Promise<string> {
-  const site = { ...await temporarySiteOf(member.node.config, member.local, "test"), signal, onProgress };
-  await requireScratchDirectory(site);
+  const destination = { ...await temporaryDestinationOf(member.node.config, member.local, "test"), signal, onProgress };
+  await requireScratchDirectory(destination);
   const manifest = await readPlannedManifest(plan);
   try {
-    const { lsn } = await restoreDatabase(plan, manifest, site);
+    const { lsn } = await restoreDatabase(plan, manifest, destination);
     onProgress("Checking pages");
     const pages = plan.backup.badPage
       ? "it is known to have a bad page"
       : manifest.hasChecksums
-      ? `${await verifyPageChecksums(plan, site)} pages have the right checksum`
+      ? `${await verifyPageChecksums(plan, destination)} pages have the right checksum`
       : "the database has no page checksums";
     const to = plan.stop.kind === "time" ? new Date(plan.stop.atMs).toISOString() : formatLsn(lsn);
     return `Backup ${plan.backup.id} was restored to ${to}, and ${pages}`;
   } finally {
-    await removeTemporaryCopy(site.dataDir);
+    await removeTemporaryCopy(destination.dataDir);
   }
 }
 

@@ -12,7 +12,7 @@ const MB = 1024 ** 2;
 export const MAX_TRANSFER_BYTES = 80 * MB;
 /** With more, a listing fails. */
 export const MAX_NAMES = 2_000_000;
-/** What sealing and a compression that gains nothing may add to an object. */
+/** What the envelope and a compression that gains nothing may add to an object. */
 const OVERHEAD_BYTES = MB;
 const MAX_SHOWN_CHARS = 80;
 const REPORT_INTERVAL_MS = 3_600_000;

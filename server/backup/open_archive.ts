@@ -22,7 +22,7 @@ import { segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan, requireArchives, type RestoreChoice } from "./find_plan.ts";
 import { readGivenKeys, readKeptKeys } from "./member.ts";
-import type { Waivers } from "./seal.ts";
+import type { Waivers } from "./envelope.ts";
 import { accessTarget, openForRestore, type TargetAccess } from "./target.ts";
 
 /** Where the archives and their keys are. */
@@ -204,8 +204,8 @@ export async function exportFromTarget(source: ArchiveSource, options: ExportOpt
       } without its WAL.`,
     ];
   }
-  const site = { dataDir, purpose: "node", signal: source.signal, onProgress } as const;
-  const { endLsn, newLocations } = await exportBackup(plan, manifest, site);
+  const destination = { dataDir, purpose: "node", signal: source.signal, onProgress } as const;
+  const { endLsn, newLocations } = await exportBackup(plan, manifest, destination);
   return [
     `Backup ${backup.id} is in ${dataDir}, with the WAL up to ${formatLsn(endLsn)}${
       options.to ? "" : ", where the backup ends"

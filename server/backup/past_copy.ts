@@ -2,13 +2,13 @@ import { join } from "node:path";
 import { formatLsn, quoteLiteral } from "../../base/mod.ts";
 import { findTableDrops, type RestoreTarget, type TableDrop, withKeys } from "../../pg/archive/mod.ts";
 import {
-  checkRestoreSite,
+  checkDestination,
   databaseOfMainFork,
   readPlannedManifest,
   removeTemporaryCopy,
   restoreDatabase,
   startTemporaryServer,
-  type TemporaryServerSite,
+  type TemporaryServerOptions,
 } from "../../pg/backup/mod.ts";
 import {
   type Binaries,
@@ -23,7 +23,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan, type FoundPlan, type RestoreChoice } from "./find_plan.ts";
 import { readLocalKeys } from "./member.ts";
 import { describeState } from "./restore.ts";
-import { requireScratchDirectory, temporarySiteOf } from "./scratch_directories.ts";
+import { requireScratchDirectory, temporaryDestinationOf } from "./scratch_directories.ts";
 import { accessTarget } from "./target.ts";
 
 /** Each commit that only seemed to drop the table costs a whole restore. */
@@ -97,7 +97,7 @@ export class PastCopy implements AsyncDisposable {
   readonly #held: DisposableStack;
 
   private constructor(
-    readonly site: TemporaryServerSite,
+    readonly destination: TemporaryServerOptions,
     readonly superuser: string,
     options: CopyOptions,
     find: (to: RestoreTarget) => Promise<FoundPlan>,
@@ -127,16 +127,20 @@ export class PastCopy implements AsyncDisposable {
     // Unlike an instance, this writes none of the running node's files.
     const data = await DataDir.open(instanceOptions(config, { binaries, log: (_level, text) => onProgress(text) }));
     const placed = { ...config, backup: { ...backup, scratchDir: dir ?? backup.scratchDir } };
-    const site = { ...await temporarySiteOf(placed, { instance: { data }, binaries }, "preview"), signal, onProgress };
-    const lock = held.use(await Deno.open(join(site.socketDir, "restore.lock"), { create: true, write: true }));
+    const destination = {
+      ...await temporaryDestinationOf(placed, { instance: { data }, binaries }, "preview"),
+      signal,
+      onProgress,
+    };
+    const lock = held.use(await Deno.open(join(destination.socketDir, "restore.lock"), { create: true, write: true }));
     if (!await lock.tryLock(true)) throw new Error("Another restore or preview runs on this node: end it first");
-    await requireScratchDirectory(site);
-    return new PastCopy(site, superuser, options, find, first, held.move());
+    await requireScratchDirectory(destination);
+    return new PastCopy(destination, superuser, options, find, first, held.move());
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     using _held = this.#held;
-    await removeTemporaryCopy(this.site.dataDir);
+    await removeTemporaryCopy(this.destination.dataDir);
   }
 
   /** Leaves a copy that is shut down. Returns its state in words, or null after a dry run. */
@@ -174,7 +178,7 @@ export class PastCopy implements AsyncDisposable {
 
   /** Starts the copy for writing, and shuts it down afterwards. */
   async #whileOpen<T>(run: (queryIn: (database: string) => RunSql) => Promise<T>): Promise<T> {
-    await using server = await startTemporaryServer(this.site, { session_replication_role: "replica" }, null);
+    await using server = await startTemporaryServer(this.destination, { session_replication_role: "replica" }, null);
     if (!await server.untilReady()) throw new Error(`The restored copy does not start: ${await server.ended}`);
     const result = await run((database) => async <R>(text: string, ...params: string[]) => {
       const session = await server.connect(this.superuser, database);
@@ -208,22 +212,22 @@ export class PastCopy implements AsyncDisposable {
     const others = databases.flatMap(([one, name]) => oid && one !== oid && !ALWAYS_RESTORED.includes(name) ? one : []);
     const isNeeded = ({ path }: { readonly path: string }): boolean => !others.includes(databaseOfMainFork(path) ?? "");
     const needed = { ...manifest, files: manifest.files.filter(isNeeded) };
-    await removeTemporaryCopy(this.site.dataDir);
-    await checkRestoreSite(needed, this.site);
+    await removeTemporaryCopy(this.destination.dataDir);
+    await checkDestination(needed, this.destination);
     if (isDryRun) {
       onProgress("Dry run: this can be restored here.");
       return null;
     }
     const text = describeState(
-      await restoreDatabase(plan, needed, this.site, manifest.files.filter((file) => !isNeeded(file))),
+      await restoreDatabase(plan, needed, this.destination, manifest.files.filter((file) => !isNeeded(file))),
       plan,
     );
     if (!database) return text;
     const restoredOid = await this.#whileOpen((queryIn) => removeOtherDatabases(queryIn("postgres"), database));
     if (others.length === 0 || restoredOid === oid) return text;
     onProgress(`${database} was made or renamed after the backup, so all databases are needed`);
-    await removeTemporaryCopy(this.site.dataDir);
-    return describeState(await restoreDatabase(plan, manifest, this.site), plan);
+    await removeTemporaryCopy(this.destination.dataDir);
+    return describeState(await restoreDatabase(plan, manifest, this.destination), plan);
   }
 }
 

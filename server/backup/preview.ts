@@ -4,7 +4,7 @@ import {
   requireRestoreRoom,
   startTemporaryServer,
   type TemporaryServer,
-  type TemporaryServerSite,
+  type TemporaryServerOptions,
 } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type CopyOptions, PastCopy } from "./past_copy.ts";
@@ -22,10 +22,10 @@ export interface OpenPreview {
   readonly text: string;
 }
 
-async function keepOpen(server: TemporaryServer, site: TemporaryServerSite): Promise<void> {
-  const limits = { clock: systemClock(), timeoutMs: ROOM_INTERVAL_MS, signal: site.signal };
-  for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !site.signal.aborted; leftMs -= ROOM_INTERVAL_MS) {
-    await requireRestoreRoom(site, 0);
+async function keepOpen(server: TemporaryServer, destination: TemporaryServerOptions): Promise<void> {
+  const limits = { clock: systemClock(), timeoutMs: ROOM_INTERVAL_MS, signal: destination.signal };
+  for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !destination.signal.aborted; leftMs -= ROOM_INTERVAL_MS) {
+    await requireRestoreRoom(destination, 0);
     const ended = await withTimeout(server.ended, limits);
     if (ended) throw new Error(`The preview's PostgreSQL has ended: ${ended.value}`);
   }
@@ -38,13 +38,17 @@ export async function previewRestore(
   onOpen: (preview: OpenPreview) => Promise<void>,
 ): Promise<void> {
   await using copy = await PastCopy.prepare(config, options);
-  const { site, superuser } = copy;
+  const { destination, superuser } = copy;
   const text = await copy.restore();
   if (text === null) return;
-  await Deno.writeTextFile(join(site.dataDir, "standby.signal"), "");
-  await using server = await startTemporaryServer(site, { hot_standby: "on", wal_retrieve_retry_interval: "1h" }, null);
+  await Deno.writeTextFile(join(destination.dataDir, "standby.signal"), "");
+  await using server = await startTemporaryServer(
+    destination,
+    { hot_standby: "on", wal_retrieve_retry_interval: "1h" },
+    null,
+  );
   if (await server.untilReady()) {
-    await onOpen({ socketDir: site.socketDir, port: site.port, superuser, text });
+    await onOpen({ socketDir: destination.socketDir, port: destination.port, superuser, text });
   }
-  await keepOpen(server, site);
+  await keepOpen(server, destination);
 }

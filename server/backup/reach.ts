@@ -33,7 +33,7 @@ import {
   readLocalKeys,
 } from "./member.ts";
 import { closingKeyOf, readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
-import type { Protection } from "./seal.ts";
+import type { Protection } from "./envelope.ts";
 import { accessTarget, openForRestore, openTarget, type TargetAccess } from "./target.ts";
 
 const MAX_READS = 8;

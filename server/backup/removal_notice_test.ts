@@ -3,17 +3,17 @@ import { newBranch, type ObjectStore } from "../../pg/archive/mod.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { generateBackupKey } from "./member.ts";
 import { readRemovalNotice, writeRemovalNotices } from "./removal_notice.ts";
-import { Sealer, withEncoding } from "./seal.ts";
+import { Envelopes, withEncoding } from "./envelope.ts";
 
 Deno.test("a notice removes only its member, with the cluster's key, and not after a fence was given up (R48)", async () => {
   await using stack = new AsyncDisposableStack();
   const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
   const withNewKey = (): ObjectStore => {
     const keys = [generateBackupKey()];
-    const sealer = new Sealer(() => ({ keys, encrypts: false, waivers: null }));
+    const envelopes = new Envelopes(() => ({ keys, encrypts: false, waivers: null }));
     return withEncoding(createDirectoryStore(directory, new AbortController().signal, () => []), {
       compress: false,
-      sealer,
+      envelopes,
     });
   };
   const [store, member] = [withNewKey(), { id: 1, incarnation: 10 }];

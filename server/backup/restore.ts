@@ -11,13 +11,13 @@ import {
 import { ArchiveDamage, type BackupKey, type RestorePlan, withKeys } from "../../pg/archive/mod.ts";
 import {
   type BackupManifest,
-  checkRestoreSite,
+  checkDestination,
   installRestore,
   readPlannedManifest,
   type RecoveredState,
   removeTemporaryCopy,
   restoreDatabase,
-  type TemporaryServerSite,
+  type TemporaryServerOptions,
 } from "../../pg/backup/mod.ts";
 import { createInstance, type Instance, rememberBinaries } from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
@@ -32,7 +32,7 @@ import { findRestorePlan, type RestoreChoice } from "./find_plan.ts";
 import { keepKeys, readLocalKeys } from "./member.ts";
 import { restoredClusterOf } from "./restored_cluster.ts";
 import { readKeySnapshot } from "./saved_keys.ts";
-import { temporarySiteOf } from "./scratch_directories.ts";
+import { temporaryDestinationOf } from "./scratch_directories.ts";
 import { accessTarget } from "./target.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
@@ -55,7 +55,7 @@ interface Prepared {
   readonly plan: RestorePlan;
   readonly manifest: BackupManifest;
   readonly instance: Instance;
-  readonly site: TemporaryServerSite;
+  readonly destination: TemporaryServerOptions;
 }
 
 /** `stack` takes the target and the node's restore lock. */
@@ -87,13 +87,17 @@ export async function prepare(
   const instance = await createInstance(
     instanceOptions(config, { binaries, log: (_level, message) => onProgress(message) }),
   );
-  const site = { ...await temporarySiteOf(config, { instance, binaries }, "preview"), signal, onProgress };
-  const lock = stack.use(await Deno.open(join(site.socketDir, "restore.lock"), { create: true, write: true }));
+  const destination = {
+    ...await temporaryDestinationOf(config, { instance, binaries }, "preview"),
+    signal,
+    onProgress,
+  };
+  const lock = stack.use(await Deno.open(join(destination.socketDir, "restore.lock"), { create: true, write: true }));
   if (!await lock.tryLock(true)) throw new Error("Another restore or preview runs on this node: end it first");
-  await removeTemporaryCopy(site.dataDir);
+  await removeTemporaryCopy(destination.dataDir);
   // The image sets the version for an empty volume before it knows that of the backup.
   if ((postgresql.version ?? binaries.major) !== binaries.major) await rememberBinaries(instance.data.runDir, binaries);
-  return { keys, plan, manifest, instance, site };
+  return { keys, plan, manifest, instance, destination };
 }
 
 export function describeState(
@@ -195,7 +199,7 @@ function timeOf({ stop }: RestorePlan, { timeline, allowShort }: RestoreChoice):
 
 async function readRestoredCluster(
   config: NodeConfig,
-  { plan, manifest, site }: Prepared,
+  { plan, manifest, destination }: Prepared,
   flags: readonly string[],
   atMs: number,
 ): Promise<ReturnType<typeof restoredClusterOf>> {
@@ -211,7 +215,7 @@ async function readRestoredCluster(
     },
     flags,
   });
-  const misfit = findMisfit(await measureMachine(config, site.binaries), restored.cluster.parameters);
+  const misfit = findMisfit(await measureMachine(config, destination.binaries), restored.cluster.parameters);
   if (misfit === null) return restored;
   const text = `This machine has less than the cluster was set up for: ${misfit.text}`;
   if (misfit.isFatal) throw new Error(`${text}. Mend that, or add --set postgresql.parameters.${misfit.setting}`);
@@ -275,11 +279,11 @@ export async function restoreLocalNode(config: NodeConfig, given: BootstrapOptio
   using stack = new DisposableStack();
   const prepared = await prepare(config, options, stack);
   const { plan, manifest, instance } = prepared;
-  const site = { ...prepared.site, purpose: "node", dataDir: instance.data.staging } as const;
+  const destination = { ...prepared.destination, purpose: "node", dataDir: instance.data.staging } as const;
   if (manifest.superuser !== postgresql.superuser) {
     throw new Error(`The backup's superuser is ${manifest.superuser}: set superuser in [postgresql] to that`);
   }
-  await checkRestoreSite(manifest, site);
+  await checkDestination(manifest, destination);
   await refuseLostEncryption(config, plan, flags);
   const keyValues = await readKeyValues(config, plan);
   const atMs = timeOf(plan, options);
@@ -292,8 +296,8 @@ export async function restoreLocalNode(config: NodeConfig, given: BootstrapOptio
   await refuseUsedNode(config);
   await keepKeys(node.dataDir, prepared.keys);
   await markRestored(config, restored.cluster, keyValues.commands);
-  const reached = await installRestore(instance.data, plan, site, async (dataDir) => {
-    const state = await restoreDatabase(plan, manifest, { ...site, dataDir });
+  const reached = await installRestore(instance.data, plan, destination, async (dataDir) => {
+    const state = await restoreDatabase(plan, manifest, { ...destination, dataDir });
     // Members that still have their data may have been started together with this one.
     if (isIfEmpty) await refuseRunningMembers(config, true);
     if (atMs !== null) return state;

@@ -1,7 +1,7 @@
 import { access, constants } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { currentUserAndGroup, nullIfMissing } from "../../base/mod.ts";
-import { NoRoom, type TemporaryServerSite } from "../../pg/backup/mod.ts";
+import { NoRoom, type TemporaryServerOptions } from "../../pg/backup/mod.ts";
 import type { Binaries, Instance } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 
@@ -9,11 +9,11 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 const SOCKET_NUMBERS = { test: 2, preview: 3 };
 
 /** Where a node keeps a temporary copy: in `scratch_dir`, or else beside its data directory. */
-export async function temporarySiteOf(
+export async function temporaryDestinationOf(
   { cluster, node, backup: { scratchDir }, postgresql: { dataDir, parameters } }: NodeConfig,
   { instance, binaries }: { readonly instance: Pick<Instance, "data">; readonly binaries: Binaries },
   use: "test" | "preview",
-): Promise<Omit<TemporaryServerSite, "signal" | "onProgress">> {
+): Promise<Omit<TemporaryServerOptions, "signal" | "onProgress">> {
   // Several nodes may share a scratch directory. One that is missing fails the restore, and not the node's other work.
   const real = scratchDir === null
     ? await nullIfMissing(Deno.realPath(dataDir)) ?? join(await Deno.realPath(dirname(dataDir)), basename(dataDir))
@@ -29,7 +29,7 @@ export async function temporarySiteOf(
 }
 
 /** It is not made, because a disk that is not mounted would leave the copy on the one below. */
-export async function requireScratchDirectory({ dataDir }: Pick<TemporaryServerSite, "dataDir">): Promise<void> {
+export async function requireScratchDirectory({ dataDir }: Pick<TemporaryServerOptions, "dataDir">): Promise<void> {
   const directory = dirname(dataDir);
   await access(directory, constants.W_OK | constants.X_OK).catch(() => {
     throw new NoRoom(

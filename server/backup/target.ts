@@ -12,7 +12,7 @@ import { type BackupProgress, lanesOf, type Patience, runDataTask, withPatience 
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { withOwnObjects } from "./object_names.ts";
-import { type Protection, Sealer, withEncoding } from "./seal.ts";
+import { Envelopes, type Protection, withEncoding } from "./envelope.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
 const MARKER_KEY = "pgraft-target.json";
@@ -142,13 +142,13 @@ function targetWith(
   const { name, patience, settings: { compress } } = access;
   const raw = patience ? withPatience(access.raw, patience) : access.raw;
   const { id, cluster } = marker;
-  const sealer = new Sealer(protection);
+  const envelopes = new Envelopes(protection);
   return {
     marker: id,
     cluster,
-    store: withEncoding(raw, { compress, sealer }),
+    store: withEncoding(raw, { compress, envelopes }),
     archive: (archive, onStored) =>
-      access.workers.storeFor(storeOfArchive(withEncoding(raw, { compress, sealer }, onStored), archive), {
+      access.workers.storeFor(storeOfArchive(withEncoding(raw, { compress, envelopes }, onStored), archive), {
         archive,
         protection,
         patience,

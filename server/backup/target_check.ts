@@ -25,7 +25,7 @@ import {
 } from "./member.ts";
 import { awaitsOfferedTarget } from "./offer.ts";
 import { readRemovalNotice } from "./removal_notice.ts";
-import type { Protection } from "./seal.ts";
+import type { Protection } from "./envelope.ts";
 import { POLICY_SETTINGS } from "./settings.ts";
 import { currentSetup } from "./setup_state.ts";
 import {

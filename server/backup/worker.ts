@@ -1,7 +1,7 @@
 import { messageOf, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 import { type Bytes, storeOfArchive } from "../../pg/archive/mod.ts";
 import { withPatience } from "../../pg/backup/mod.ts";
-import { Sealer, withEncoding } from "./seal.ts";
+import { Envelopes, withEncoding } from "./envelope.ts";
 import { accessTarget } from "./target.ts";
 import {
   performWorkerTask,
@@ -35,7 +35,7 @@ export async function runBackupWorker(): Promise<void> {
     running.set(id, own);
     const onProgress = (text: string): void => sendFrame(writer, { type: "progress", id, text });
     const raw = isPatient ? withPatience(access.raw, { signal, onProgress }) : access.raw;
-    const encoding = { compress: settings.compress, sealer: new Sealer(() => protection) };
+    const encoding = { compress: settings.compress, envelopes: new Envelopes(() => protection) };
     let storedBytes = 0;
     const store = storeOfArchive(withEncoding(raw, encoding, (size) => storedBytes += size), archive);
     try {

@@ -13,7 +13,7 @@ import { ArchiveDamage, type Bytes, type ObjectStore, ReplacedKey, TargetAway } 
 import { type BackupProgress, type DelegatingStore, NoRoom, type Patience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
-import type { Protection } from "./seal.ts";
+import type { Protection } from "./envelope.ts";
 import {
   performWorkerTask,
   readFrames,

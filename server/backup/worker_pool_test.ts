@@ -8,7 +8,7 @@ import { RUN_PGRAFT } from "../../tests/kits/nodes/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { generateBackupKey } from "./member.ts";
-import { type Protection, Sealer, withEncoding } from "./seal.ts";
+import { Envelopes, type Protection, withEncoding } from "./envelope.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
 const SETTINGS = { compress: true, workers: 1 } as NodeConfig["backup"];
@@ -28,7 +28,7 @@ for (const [who, command] of Object.entries(COMMANDS)) {
     stack.defer(() => pool.ended());
     stack.defer(pool.close);
     let [storedHere, storedThere] = [0, 0];
-    const encoding = { compress: true, sealer: new Sealer(() => PROTECTION) };
+    const encoding = { compress: true, envelopes: new Envelopes(() => PROTECTION) };
     const own = withEncoding(createDirectoryStore(root, signal), encoding, (bytes) => storedHere += bytes);
     const store = pool.storeFor(storeOfArchive(own, "a"), {
       archive: "a",

@@ -8,7 +8,7 @@ import manifest from "../../deno.json" with { type: "json" };
 import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
 import { type DataTask, runDataTask } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import type { Protection } from "./seal.ts";
+import type { Protection } from "./envelope.ts";
 
 /** The hidden command that runs a worker. */
 export const WORKER_COMMAND = "backup-worker";

@@ -10,7 +10,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS } from "../../kits/postgres/backup_kit.ts";
 
 /** Scripts have the guide's paths and names. A site either has those, or replaces them by its own. */
-export interface GuideSite {
+export interface GuideSetup {
   /** Runs a script on a data member. The user `app` owns the database `shop`, and needs no password. */
   onMember(script: string): Promise<string>;
   /** Runs a script as PostgreSQL's user on an empty machine that has the target and `/media/safe`. */
@@ -33,13 +33,13 @@ function eventually(what: string, look: () => Promise<unknown>): Promise<unknown
   return until(look, { what, timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 2000 });
 }
 
-function asApp(site: GuideSite, ...statements: string[]): Promise<string> {
+function asApp(site: GuideSetup, ...statements: string[]): Promise<string> {
   const commands = statements.map((one) => `-c "${one}"`).join(" ");
   return site.onMember(`psql -h db1 -p 7432 -U app shop -XAtq -v ON_ERROR_STOP=1 ${commands}`);
 }
 
 /** Waits until the present can be restored and nothing is wrong. Returns that time. */
-async function untilSound(site: GuideSite): Promise<string> {
+async function untilSound(site: GuideSetup): Promise<string> {
   const nowMs = Date.now();
   await eventually("the archive has the present", async () => {
     const { archive, health, jobs }: BackupsJson = JSON.parse(await site.onMember("pgraft ctl backup list --json"));
@@ -49,7 +49,7 @@ async function untilSound(site: GuideSite): Promise<string> {
   return new Date(nowMs).toISOString();
 }
 
-async function usesABucket(site: GuideSite): Promise<void> {
+async function usesABucket(site: GuideSetup): Promise<void> {
   const { endpoint, region } = site.s3;
   // The test restore of each new archive would only take time.
   const more = `${region} --s3-endpoint ${endpoint} --test-interval 0`;
@@ -69,7 +69,7 @@ async function usesABucket(site: GuideSite): Promise<void> {
   );
 }
 
-async function usesADirectory(site: GuideSite): Promise<void> {
+async function usesADirectory(site: GuideSetup): Promise<void> {
   await site.onMember(docBlock("docs/backup.md#setup"));
   await untilSound(site);
   await site.onMember(docBlock("docs/backup.md#rotate", { rotate: "rotate --yes" }));
@@ -86,7 +86,7 @@ async function usesADirectory(site: GuideSite): Promise<void> {
   );
 }
 
-async function rescuesATable(site: GuideSite): Promise<void> {
+async function rescuesATable(site: GuideSetup): Promise<void> {
   await asApp(site, "create table orders as select generate_series(1, 7) as id");
   for (const block of [docBlock("docs/backup.md#rescue-table"), docBlock("docs/backup.md#rescue")]) {
     const before = await untilSound(site);
@@ -101,7 +101,7 @@ async function rescuesATable(site: GuideSite): Promise<void> {
   }
 }
 
-async function doesWithoutPgraft(site: GuideSite): Promise<void> {
+async function doesWithoutPgraft(site: GuideSetup): Promise<void> {
   const before = await untilSound(site);
   const segment = await asApp(
     site,
@@ -126,7 +126,7 @@ async function doesWithoutPgraft(site: GuideSite): Promise<void> {
   assertMatch(await withArchive(dump), /COMMIT .* rels: /);
 }
 
-async function losesEverything(site: GuideSite): Promise<void> {
+async function losesEverything(site: GuideSetup): Promise<void> {
   await site.destroy();
   const unverified = docBlock("docs/backup.md#unverified", IN_DIRECTORY).trim();
   assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), /forged object is not noticed[^]*--join/);
@@ -137,7 +137,7 @@ async function losesEverything(site: GuideSite): Promise<void> {
 }
 
 /** Begins with a cluster that has no target, and leaves a restored one. */
-export async function followBackupGuide(t: Deno.TestContext, site: GuideSite): Promise<void> {
+export async function followBackupGuide(t: Deno.TestContext, site: GuideSetup): Promise<void> {
   await eventually(
     "the application writes",
     () => asApp(site, "create table if not exists ledger as select generate_series(1, 5) as n"),

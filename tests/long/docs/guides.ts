@@ -2,7 +2,7 @@ import { assertMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
 
 /** A healthy cluster of three, wherever it runs. */
-export interface GuideSite {
+export interface GuideSetup {
   /** What precedes the number in a node's name. */
   readonly prefix: string;
   /** Runs a script on the first node, in a directory that it may write to, and returns its output. */
@@ -15,7 +15,7 @@ do sleep 1; done
 ${UNTIL_CALM}`;
 
 /** Runs the blocks of the guides that need nothing but `pgraft ctl` on a member. */
-export async function followGuides(t: Deno.TestContext, site: GuideSite): Promise<void> {
+export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promise<void> {
   const run = (script: string): Promise<string> => site.run(script.replaceAll(/\bnode(?=\d)/g, site.prefix));
   const follow = async (...references: string[]): Promise<void> => {
     for (const reference of references) await run(`${UNTIL_CALM}\n${docBlock(reference)}`);

@@ -44,7 +44,7 @@ export interface Waivers {
 
 /** How objects are protected. */
 export interface Protection {
-  /** Oldest first. The last seals new objects. */
+  /** Oldest first. The last signs new objects. */
   readonly keys: readonly BackupKey[];
   readonly encrypts: boolean;
   /** Null for what a member reads by itself. */
@@ -75,8 +75,8 @@ function whyOld(id: string, isAsked: boolean): string {
   }`;
 }
 
-/** Seals and opens the objects of one target. */
-export class Sealer {
+/** Signs, encrypts and opens the objects of one target. */
+export class Envelopes {
   readonly #protection: () => Protection;
   readonly #derived = new Map<string, CryptoKey>();
 
@@ -84,15 +84,15 @@ export class Sealer {
     this.#protection = protection;
   }
 
-  async seal(name: string, body: Bytes): Promise<Bytes> {
+  async wrap(name: string, body: Bytes): Promise<Bytes> {
     const { keys, encrypts } = this.#protection();
     const key = present(keys.at(-1), "a backup key");
     const header = crypto.getRandomValues(new Uint8Array(HEADER_BYTES));
     header[0] = encrypts ? MODES.encrypted : MODES.plain;
     header.set(Uint8Array.fromHex(key.id), 1);
     const [plain, hidden] = encrypts ? [EMPTY, body] : [body, EMPTY];
-    const sealed = await crypto.subtle.encrypt(cipherOf(name, header, plain), await this.#derive(key), hidden);
-    return Buffer.concat([header, plain, new Uint8Array(sealed)]);
+    const encrypted = await crypto.subtle.encrypt(cipherOf(name, header, plain), await this.#derive(key), hidden);
+    return Buffer.concat([header, plain, new Uint8Array(encrypted)]);
   }
 
   /** Returns an object's body, or throws why it is not trusted. */
@@ -148,7 +148,7 @@ function cipherOf(name: string, header: Bytes, plain: Bytes): AesGcmParams {
 /** How objects are stored. */
 export interface ObjectEncoding {
   readonly compress: boolean;
-  readonly sealer: Sealer;
+  readonly envelopes: Envelopes;
 }
 
 async function pack(name: string, content: Bytes, compress: boolean): Promise<Bytes> {
@@ -194,23 +194,23 @@ async function unpack(name: string, packed: Bytes): Promise<Bytes> {
   return content;
 }
 
-/** Compresses, checksums and seals the objects of a store. `onStored` gets the size of each. */
+/** Compresses, checksums and signs the objects of a store. `onStored` gets the size of each. */
 export function withEncoding(
   store: ObjectStore,
-  { compress, sealer }: ObjectEncoding,
+  { compress, envelopes }: ObjectEncoding,
   onStored?: (bytes: number) => void,
 ): ObjectStore {
   return {
     list: store.list,
     remove: store.remove,
     async create(name, content): Promise<"created" | "exists"> {
-      const bytes = await sealer.seal(name, await pack(name, content, compress));
+      const bytes = await envelopes.wrap(name, await pack(name, content, compress));
       onStored?.(bytes.length);
       return await store.create(name, bytes);
     },
     async read(name): Promise<Bytes | null> {
       const bytes = await store.read(name);
-      return bytes && await unpack(name, await sealer.open(name, bytes)).catch((cause) => {
+      return bytes && await unpack(name, await envelopes.open(name, bytes)).catch((cause) => {
         throw damagedObject(name, cause);
       });
     },
