@@ -6,7 +6,7 @@ import type { BodyFor } from "../../server/api.ts";
 import type { ClusterJson, ConfigJson } from "../../server/ha/schemas.ts";
 import { tuningComment } from "../../server/ha/tuning.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../server/platform/config/setting_names.ts";
-import { alwaysHasValue } from "../../server/platform/config/shared_settings.ts";
+import { alwaysHasValue, protectsBackups } from "../../server/platform/config/shared_settings.ts";
 import { commandFailure, compact, escapeLine, readExactText, usageFailure } from "../io.ts";
 import { requireUsablePassword } from "./access.ts";
 import { ApiFailure } from "./client.ts";
@@ -82,7 +82,9 @@ export function settingsToSend(
   const current = new Map(settingsAt(config));
   const wanted = new Map<string, string | null>();
   if (parameters) {
-    const former = current.get(APPLIED_NAMES)?.split(" ").filter((name) => !alwaysHasValue(name));
+    const former = current.get(APPLIED_NAMES)?.split(" ").filter((name) =>
+      !alwaysHasValue(name) && !protectsBackups(name)
+    );
     for (const name of former ?? []) wanted.set(name, null);
     const given = Object.entries(parameters).map(([name, value]) => [name.toLowerCase(), value] as const);
     for (const [name, value] of given) wanted.set(name, value);

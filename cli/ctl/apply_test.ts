@@ -39,6 +39,12 @@ for (
     assertEquals<unknown>(Object.fromEntries(settingsToSend(CONFIG, parseWanted(file))), sent));
 }
 
+Deno.test("ctl apply neither ends the encryption nor shortens the retention when their lines leave the file", () => {
+  const cluster = { "backup.encrypt": "true", "backup.keep_for": "90d" };
+  const config = { ...CONFIG, cluster, parameters: { [APPLIED]: Object.keys(cluster).join(" ") } };
+  assertEquals(settingsToSend(config, parseWanted("parameters: {}")), [[APPLIED, null]]);
+});
+
 for (
   const file of [
     "",
