@@ -96,8 +96,7 @@ export class Archiving {
         keptKeys = keys;
       },
       async target(): Promise<void> {
-        if (!hasOffered) await offerOwnTarget(ha.node);
-        hasOffered = true;
+        hasOffered ||= await offerOwnTarget(ha, (archive) => targets.reaches(archive));
         await takeOfferedTarget(ha);
         await targets.run();
       },

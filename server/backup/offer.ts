@@ -6,6 +6,7 @@
  */
 import { join } from "node:path";
 import { readTextFileIfExists } from "../../base/mod.ts";
+import type { WalArchive } from "../../pg/archive/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { changeConfig, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -14,6 +15,7 @@ import { configValue, type NodeConfig } from "../platform/config/node_config.ts"
 import type { SettingTexts } from "../platform/config/report.ts";
 import { BACKUP_TARGET, SHARED_BACKUP_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
+import { ARCHIVE } from "./member.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
 
 /** The shared backup settings that do not have their default. */
@@ -25,12 +27,32 @@ export function changedBackupTexts(config: NodeConfig): SettingTexts {
   }));
 }
 
-/** The credentials that a restore has left go with it. */
-export async function offerOwnTarget(node: LocalNode): Promise<void> {
+/**
+ * Offers the settings of this node's file, with the credentials that a restore has left. Once there is an archive, only
+ * settings that reach it are offered, so that a mistake in one file can't move it.
+ *
+ * @returns False if it must be tried again.
+ */
+export async function offerOwnTarget(ha: Ha, reaches: (archive: WalArchive) => Promise<boolean>): Promise<boolean> {
+  const { node } = ha;
   const { own } = node.settings;
-  if (own.backup.target === null) return;
+  if (own.backup.target === null) return true;
+  if (!node.hasConfirmed) await ha.confirm();
+  const { archive } = node.state(ARCHIVE);
+  if (archive && !await reaches(archive)) return false;
   const credentials = await readTextFileIfExists(join(own.node.dataDir, BACKUP_CREDENTIALS_FILE));
   await node.internal.propose(BACKUP_SETUP, { type: "offer", texts: changedBackupTexts(own), credentials });
+  return true;
+}
+
+/** Where members differ in the schedule or the retention, the safest value counts. So those stay in the files. */
+function agreedOffer(node: LocalNode): SettingTexts {
+  const { offer } = node.state(BACKUP_SETUP);
+  const policies = Object.values(node.state(ARCHIVE).targets).map(({ policy }) => policy);
+  const disputed = SHARED_BACKUP_SETTINGS.filter(({ name, property, row }) =>
+    policies.some((policy) => property in policy && row.type.format(Reflect.get(policy, property)) !== offer[name])
+  );
+  return Object.fromEntries(Object.entries(offer).filter(([name]) => !disputed.some((one) => one.name === name)));
 }
 
 /** Whether this node has no target only because it has not taken the offer yet. */
@@ -48,7 +70,7 @@ export async function takeOfferedTarget(ha: Ha): Promise<void> {
   if (!newest || !awaitsOfferedTarget(node)) return;
   await changeConfig(ha, {
     ...NO_CHANGE,
-    cluster: { ...node.state(BACKUP_SETUP).offer, ...node.settings.shared },
+    cluster: { ...agreedOffer(node), ...node.settings.shared },
     author: node.name,
     comment: "Taken over from the file of a member with a backup target",
     expectedVersion: newest.version,

@@ -120,6 +120,12 @@ export class TargetCheck {
     await member.propose({ type: "target", member: id, report: this.#report });
   }
 
+  /** Whether this member's settings lead to an archive. */
+  async reaches({ marker }: WalArchive): Promise<boolean> {
+    await this.#lookIfDue();
+    return this.#target?.marker === marker;
+  }
+
   /** Returns the target, even if it is full, or throws why this member does not reach the archive's. */
   async require(archive: WalArchive): Promise<BackupTarget> {
     if (this.#report === null || !this.#isCurrent()) await this.#lookIfDue();
