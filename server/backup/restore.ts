@@ -39,7 +39,7 @@ const PROBE_TIMEOUT_MS = 2000;
 const FIRST_NODE_POLL_MS = 500;
 const FIRST_NODE_WAIT_MS = 7 * 86_400_000;
 const NOT_RESTORED =
-  "Not restored: the members, the replicated log, scheduled jobs, Raft's timing, the archive_* parameters, and the schedule and retention of backups";
+  "Not restored: the members, the replicated log, scheduled jobs, Raft's timing, the archive_* parameters, and the settings of backups, such as their schedule and retention";
 
 /** Options of {@linkcode restoreLocalNode} and {@linkcode previewRestore}. */
 export interface RestoreOptions extends RestoreChoice {

@@ -1,5 +1,6 @@
 import type { BackupManifest } from "../../pg/backup/mod.ts";
 import type { ConfigVersion, NamedHbaRule } from "../../pg/cluster/mod.ts";
+import { TIMING_SETTINGS } from "../ha/cluster_config.ts";
 import type { RestoredCluster } from "../members/restored.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../platform/config/settings.ts";
 import { type ClusterPast, withoutArchiving } from "./cluster_records.ts";
@@ -58,11 +59,17 @@ export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredC
   );
   const rules = own.hba.filter(({ name }) => isFlag(`postgresql.hba.${name}`));
   const settings = CLUSTER_PROPERTIES.filter((name) => isFlag(`cluster.${CLUSTER_SETTINGS[name].key}`));
+  const archived = (record ?? newest)?.config.cluster ?? own.cluster;
+  // A copy must not write to the former cluster's target, and its nodes may be in another network.
+  const shared = Object.entries(archived.shared ?? {}).filter(([name]) =>
+    !name.startsWith("backup.") && !TIMING_SETTINGS.includes(name) && !isFlag(name)
+  );
   const cluster = {
     parameters: { archive_mode: "off", ...withoutArchiving(former.parameters), ...Object.fromEntries(parameters) },
     hba: [...new Map([...former.hba, ...rules].map((rule) => [rule.name, rule])).values()],
     cluster: {
-      ...(record ?? newest)?.config.cluster ?? own.cluster,
+      ...archived,
+      shared: Object.fromEntries(shared),
       ...Object.fromEntries(settings.map((name) => [name, own.cluster[name]])),
     },
     tokens: record?.tokens ?? [],

@@ -106,6 +106,7 @@ export class LocalAgent {
         kvQuotaBytes: cluster.kvQuotaBytes,
         survive: cluster.survive,
         preferredZone: cluster.preferredZone,
+        ...cluster.shared && { shared: cluster.shared },
       },
       parameters: postgresql.parameters,
       hba: postgresql.hba,

@@ -1,4 +1,4 @@
-import type { NamedHbaRule } from "../../../pg/cluster/mod.ts";
+import type { ClusterSettings, NamedHbaRule } from "../../../pg/cluster/mod.ts";
 import type { SectionName } from "./setting_names.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
 import type { SettingDefinition } from "./value_types.ts";
@@ -23,6 +23,8 @@ interface FreeValues {
 
 /** The configuration of a node. The router's ports are null if PostgreSQL is not managed. */
 export interface NodeConfig extends TableValues {
+  /** Only a restored node has `shared`, with which it bootstraps its cluster. */
+  readonly cluster: TableValues["cluster"] & Pick<ClusterSettings, "shared">;
   readonly postgresql: TableValues["postgresql"] & FreeValues;
 }
 
