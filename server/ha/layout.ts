@@ -12,8 +12,8 @@ import {
 import { type PlacedNode, whyUnfitForZones } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { evidenceOf } from "./evidence.ts";
 import type { Ha } from "./ha.ts";
-import { evidenceOf } from "./responses.ts";
 import type { LayoutJson } from "./schemas.ts";
 import { describeZones } from "./service.ts";
 

@@ -18,7 +18,6 @@ import {
   type RoleChange,
   whyUnconfirmed,
 } from "../../pg/policy/mod.ts";
-import type { RaftStatus } from "../../raft/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
@@ -57,14 +56,6 @@ export function primaryToJson(ha: Ha): ClusterJson["primary"] {
     timeline: grant.timeline,
     lsn: formatLsn(report?.primary?.flushLsn ?? grant.startLsn),
   };
-}
-
-export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.status()): Evidence {
-  const { node } = ha;
-  const voters = members.filter(({ role }) => role !== "learner")
-    .map((member) => ({ id: member.id, isReached: node.isReachable(member) }));
-  const group = { hasLeader: leaderId !== 0, voters };
-  return { state: ha.state(), observations: ha.reports.observations(), group, nameOf: namesIn(node.machine) };
 }
 
 /** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */

@@ -6,11 +6,11 @@ import { type Parameter, stringParameter } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import { ROLE_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
+import { evidenceOf } from "./evidence.ts";
 import type { Ha } from "./ha.ts";
 import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
 import {
   acceptsClients,
-  evidenceOf,
   lagOf,
   REMOVED_SERVICE,
   replayLagOf,
