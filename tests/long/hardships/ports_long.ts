@@ -107,6 +107,7 @@ testWithProxies("a streaming standby that the others can't reach is no spare", a
   proxies.cut(standby);
   const cutAtMs = performance.now();
   await untilStatus(/It is unknown whether writes go on|Writes may stop if a node is lost/);
+  // deno-lint-ignore no-console
   console.log(`"Survives" was claimed for ${Math.round(performance.now() - cutAtMs)} ms after the port was blocked`);
   await untilStatus(/Writes may stop if a node is lost[^]*can't connect to PostgreSQL on node/);
   assertMatch((await tryCtl(cluster, `switchover ${standby.id} --yes`)).err, /can't connect to PostgreSQL on node/);
