@@ -7,7 +7,6 @@ import {
   openRouterFixture,
   protocolMessage,
   type RouterFixture,
-  type TestConnection,
   TLS_REQUEST_PACKET,
   untilCancelsLookedUp,
 } from "../../tests/kits/server/router/router_kit.ts";
@@ -151,18 +150,20 @@ Deno.test("a cancel request with a key that no thread knows goes once to every s
   assertEquals(scene.servers.map((server) => server.count()), before.map((count, at) => at === 0 ? count : count + 1));
 });
 
-/** Sends a cancel request for each session, all of which wait for standbys. */
-async function holdCancels(scene: RouterFixture, count: number): Promise<TestConnection[]> {
+/** Sends a cancel request for each session, all of which wait for standbys. Returns what each gets until it is closed. */
+async function holdCancels(scene: RouterFixture, count: number): Promise<Promise<string>[]> {
   scene.know({ waits: true });
-  const wires: TestConnection[] = [];
+  const answers: Promise<string>[] = [];
+  let closed = 0;
   for (let at = 0; at < count; at++) {
     const wire = await scene.dial();
     await wire.send(cancelPacket(at + 1, 1001 + at));
-    wires.push(wire);
+    answers.push(wire.rest().finally(() => closed++));
   }
-  await scene.until(({ cancels }) => cancels === count);
+  // The router closes the connection of a request that another thread has held for some seconds.
+  await scene.until(({ cancels }) => cancels + closed >= count);
   await untilCancelsLookedUp(scene);
-  return wires;
+  return answers;
 }
 
 Deno.test("a cancel request of another thread is held while the commit waits, and dropped when the statement is over", async () => {
@@ -179,7 +180,7 @@ Deno.test("a cancel request of another thread is held while the commit waits, an
   const carried = await fakeServerOf(scene, 1).next();
   assertEquals(await carried.take(CANCEL_BYTES), cancelPacket(1, 1001));
   carried[Symbol.dispose]();
-  for (const cancel of cancels) assertEquals(await cancel.rest(), "");
+  for (const cancel of cancels) assertEquals(await cancel, "");
   assertEquals(fakeServerOf(scene, 1).count(), sessions.length + 1);
   assertEquals((await scene.router.stats()).held_cancels, sessions.length);
 });
@@ -189,7 +190,7 @@ Deno.test("a cancel request of another thread is dropped when the epoch is over"
   const sessions = await crowd(scene);
   const cancels = await holdCancels(scene, sessions.length);
   scene.know({ phase: sealingPhase(2) });
-  for (const cancel of cancels) assertEquals(await cancel.rest(), "");
+  for (const cancel of cancels) assertEquals(await cancel, "");
   assertEquals(fakeServerOf(scene, 1).count(), sessions.length);
 });
 
