@@ -21,7 +21,7 @@ Deno.test("one bootstrap node at a time is appointed, by compare-and-set (R34)",
   const first = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
   const state = applyAccepted(registeredState(), first);
   assertEquals(state.phase, { kind: "bootstrapping", bootstrapNode: 1, attempt: 1 });
-  assertMatch(applyRefused(state, { ...first, bootstrapNode: 2 }), /Another bootstrapNode/);
+  assertMatch(applyRefused(state, { ...first, bootstrapNode: 2 }), /Another bootstrap node/);
   const second = applyAccepted(state, { ...first, bootstrapNode: 2, after: 1 });
   assertEquals(second.phase, { kind: "bootstrapping", bootstrapNode: 2, attempt: 2 });
   assertMatch(applyRefused(registeredState(), { ...first, bootstrapNode: 9 }), /no member/);
@@ -34,11 +34,11 @@ Deno.test("a bootstrap node that was replaced meanwhile cannot bootstrap (R34)",
     bootstrapNode: 2,
     after: 1,
   });
-  assertMatch(applyRefused(state, bootstrapCommand(1, 1)), /Another bootstrapNode/);
-  assertMatch(applyRefused(state, bootstrapCommand(2, 1)), /Another bootstrapNode/);
-  assertMatch(applyRefused(registeredState(), bootstrapCommand(1, 0)), /Another bootstrapNode/);
+  assertMatch(applyRefused(state, bootstrapCommand(1, 1)), /Another bootstrap node/);
+  assertMatch(applyRefused(state, bootstrapCommand(2, 1)), /Another bootstrap node/);
+  assertMatch(applyRefused(registeredState(), bootstrapCommand(1, 0)), /Another bootstrap node/);
   const granted = applyAccepted(state, bootstrapCommand(2, 2));
-  assertMatch(applyRefused(granted, bootstrapCommand(2, 2)), /Another bootstrapNode/);
+  assertMatch(applyRefused(granted, bootstrapCommand(2, 2)), /Another bootstrap node/);
 });
 
 Deno.test("the bootstrap grants epoch 1 under a rule that lets nobody commit alone (R6, R17)", () => {
