@@ -189,12 +189,12 @@ function badPageProblems({ badPages }: WalArchive, members: readonly number[], n
 
 type Restorability =
   | { readonly kind: "contested" | "no_backup" | "test_failed" }
-  | { readonly kind: "restorable" | "unaudited"; readonly ageMs: number };
+  | { readonly kind: "restorable" | "unaudited" | "failing"; readonly ageMs: number };
 
 /**
  * The claim that the present can be restored, up to the age of the archive's end. It needs an archive that no other
  * cluster uses, a base backup from which the WAL is whole, no test that found damage, and a recent audit that has seen
- * the objects in the target.
+ * the objects in the target. While archiving fails, the target may be gone with all that the audit has seen.
  */
 function claimRestorable(archive: WalArchive, policy: BackupPolicy, nowMs: number): Restorability {
   if (archive.branch.rivals.length > 0) return { kind: "contested" };
@@ -202,7 +202,7 @@ function claimRestorable(archive: WalArchive, policy: BackupPolicy, nowMs: numbe
   if (failedBackupJobs(archive, "test").some(({ isDamage }) => isDamage)) return { kind: "test_failed" };
   const auditAgeMs = nowMs - (archive.auditedAtMs ?? archive.beganAtMs);
   if (isOverdue(auditAgeMs, policy.auditIntervalMs)) return { kind: "unaudited", ageMs: auditAgeMs };
-  return { kind: "restorable", ageMs: nowMs - archive.position.atMs };
+  return { kind: archive.trouble === null ? "restorable" : "failing", ageMs: nowMs - archive.position.atMs };
 }
 
 function describeRestorability(claim: Restorability): string {
@@ -215,6 +215,8 @@ function describeRestorability(claim: Restorability): string {
       return "Not known to be restorable: a test restore has failed";
     case "unaudited":
       return `Not known to be restorable: the target was last checked ${ago(claim.ageMs)}`;
+    case "failing":
+      return `Not known to be restorable: archiving fails, and the archive ends ${ago(claim.ageMs)}`;
     case "restorable":
       return `Restorable to ${ago(claim.ageMs)}`;
   }

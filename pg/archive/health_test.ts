@@ -80,3 +80,10 @@ Deno.test("a problem has a code and a title that do not depend on the target's w
   const [{ code, title } = {}] = healthOf(sampleArchive({ trouble: "node 2: away" }))?.problems ?? [];
   assertEquals([code, title], ["backup_upload", "WAL is not archived"]);
 });
+
+Deno.test("backupHealthOf() does not call an archive restorable whose target can't be written", () => {
+  assertEquals(
+    healthOf(sampleArchive({ trouble: "The target is empty" }))?.text,
+    "Not known to be restorable: archiving fails, and the archive ends 1 s ago",
+  );
+});
