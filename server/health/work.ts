@@ -21,7 +21,8 @@ export function workOf({ history, members }: ClusterState, nowMs: number, uptime
   const record = history.at(-1);
   if (!record) return { isForAll: uptimeMs < BOOTSTRAP_MS, joining };
   const { kind, detectedAtMs, openedAtMs } = record;
-  const ageMs = nowMs - detectedAtMs;
+  // That time is from the leader's clock, which may be far ahead.
+  const ageMs = Math.abs(nowMs - detectedAtMs);
   const isChanging = nowMs - (openedAtMs ?? nowMs) < FOLLOW_MS;
   const isForAll = kind === "bootstrap"
     ? ageMs < BOOTSTRAP_MS && (isChanging || joining.length > 0)

@@ -16,6 +16,7 @@ Deno.test("only a change that was asked for and is on time is work", () => {
     ["a switchover", after("switchover", null), 5000, true],
     ["a late switchover", after("switchover", null), 60_000, false],
     ["a switchover that is over", after("switchover", 1000), 20_000, false],
+    ["a switchover, by a clock that is far behind", after("switchover", null), -600_000, false],
     ["a failover", after("failover", null), 1000, false],
   ] as const;
   for (const [name, state, nowMs, expected] of cases) {
