@@ -78,7 +78,9 @@ export class AgentReports {
     agent.report = report;
     agent.heardAtMs = this.#node.clock.nowMs();
     agent.goneSinceMs = null;
-    if (report.primary?.open && report.position) this.#recordPosition(report.position, agent.heardAtMs);
+    const { primary, position } = report;
+    // A primary that answers no query goes on committing, and its report repeats the last position that was seen.
+    if (primary?.open && !primary.isBlind && position) this.#recordPosition(position, agent.heardAtMs);
     const { cpuWaitMs = 0 } = report;
     if (cpuWaitMs >= STARVED.fromMs && !isRemote) {
       const ms = Math.min(1000 * Math.round(STARVED.factor * cpuWaitMs / 1000), STARVED.maxMs);

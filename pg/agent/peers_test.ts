@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import { primaryReport } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import type { AgentReport } from "../policy/mod.ts";
 import { AgentReports } from "./peers.ts";
@@ -135,4 +136,15 @@ Deno.test("while a member waits for a processor, silence is tolerated for longer
   assertEquals(reports.starvedMs, 10_000);
   clock.pass(30_000);
   assertEquals(reports.starvedMs, 0);
+});
+
+Deno.test("the position that a primary repeats while it answers no query does not make a standby current", () => {
+  const { clock, watch } = watching();
+  const { primary, position } = primaryReport();
+  assert(primary);
+  watch.record(report(1, { primary, position }));
+  watch.record(report(2, { position }));
+  clock.pass(60_000);
+  watch.record(report(1, { sequence: 2, primary: { ...primary, isBlind: true }, position }));
+  assertEquals(watch.behindMs(2), 60_000);
 });
