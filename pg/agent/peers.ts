@@ -36,6 +36,8 @@ export class AgentReports {
   readonly counts = { all: 0, down: 0 };
   /** Called after each report, and when a process is found up or gone. */
   readonly listeners: (() => void)[] = [];
+  /** The members, witnesses too, whose Raft log waited for space when they were last measured. */
+  fullRaftDisks: readonly MemberId[] = [];
   readonly #node: Pick<AgentOptions, "clock" | "electionTimeoutMs">;
   readonly #agents = new Map<MemberId, AgentRecord>();
   /** The members whose process is connected, and has not reported since. It may connect before this node has started. */

@@ -19,6 +19,8 @@ export interface Voter {
   readonly id: MemberId;
   /** Whether it was in contact within an election timeout. */
   readonly isReached: boolean;
+  /** Whether the writes of its Raft log wait for space. It still answers, but can neither vote nor confirm an entry. */
+  readonly isDiskFull?: boolean;
 }
 
 /** The Raft group, as a node sees it. */

@@ -37,7 +37,8 @@ const GONE: Observation = {
 /** Why a loss would stop writes. `unknown` says only that evidence about a successor is missing or old. */
 export type Obstacle =
   | { readonly kind: "no_majority" | "paused" | "no_successor" | "uncovered" | "commits_wait" }
-  | { readonly kind: "unknown" | "unreachable" | "logins_refused"; readonly member: MemberId }
+  | { readonly kind: "unknown" | "unreachable" | "logins_refused" | "disk_full"; readonly member: MemberId }
+  | { readonly kind: "cut_off"; readonly member: MemberId; readonly from: readonly MemberId[] }
   | { readonly kind: "agent_refused"; readonly detail: string };
 
 /** How many nodes may be lost in any combination, and what speaks against one more. */
@@ -67,12 +68,13 @@ function firstOf(obstacles: readonly Obstacle[]): Obstacle | null {
 /**
  * Why writes would stop if some members were lost now; null if the evidence shows that they would go on.
  *
- * 1. A majority of the voters must be left.
+ * 1. A majority of the voters must be left, with room for their Raft logs.
  * 2. Only the primary and the standbys with a current report that they stream are counted on. The rest count as lost.
  * 3. The policy decides until it has granted an epoch, or has nothing more to do. Nobody knows which standby would have
  *    the most WAL, so a failover is rehearsed once with each of them ahead.
  * 4. Enough standbys of the sync rule that results must be left, and be known to reach a new primary. A winner
  *    that has to catch up must be known to reach its source.
+ * 5. The primary must itself reach a majority. That the node which is asked does so says nothing of the other links.
  */
 export function whyLossStops(
   state: ClusterState,
@@ -81,11 +83,20 @@ export function whyLossStops(
   lost: readonly MemberId[],
 ): Obstacle | null {
   if (!hasMajority(voters, lost)) return { kind: "no_majority" };
+  const full = voters.filter(({ isDiskFull }) => isDiskFull).map(({ id }) => id);
+  const voteless = [...lost, ...full];
+  if (!hasMajority(voters, voteless)) return { kind: "disk_full", member: full[0] ?? 0 };
   const primary = currentPrimary(state)?.id ?? 0;
   const left = [...state.members.keys()].filter((id) =>
     !lost.includes(id) && (id === primary || isStreaming(observations, id))
   );
-  if (left.includes(primary)) return whyCommitsWait(rehearse(state, observations, left, primary), left);
+  const whyCutOff = (member: MemberId): Obstacle | null => {
+    const from = currentReport(observations, member)?.unreachedNodes ?? [];
+    return hasMajority(voters, [...voteless, ...from]) ? null : { kind: "cut_off", member, from };
+  };
+  if (left.includes(primary)) {
+    return whyCommitsWait(rehearse(state, observations, left, primary), left) ?? whyCutOff(primary);
+  }
   if (state.paused) return { kind: "paused" };
   const detail = currentReport(observations, primary)?.agentRefused;
   if (detail) return { kind: "agent_refused", detail };
@@ -99,7 +110,7 @@ export function whyLossStops(
     // Members try the ports of their own site only.
     const needsSource = hasCaughtUp && !state.members.get(ahead)?.isRemote;
     const isSourceKnown = !needsSource || connectedTo(observations, ahead).includes(winner?.id ?? 0);
-    return whyCommitsWait(after, left) ?? whyWinnerFails(after, observations, left) ??
+    return whyCommitsWait(after, left) ?? whyCutOff(winner?.id ?? 0) ?? whyWinnerFails(after, observations, left) ??
       (isSourceKnown ? [] : { kind: "unknown", member: ahead });
   }));
 }

@@ -11,15 +11,13 @@ import {
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { Observations } from "./report.ts";
-import { cutOffFrom, isStreaming } from "./service.ts";
+import { cutOffFrom, isStreaming, type Voter } from "./service.ts";
 import { type Obstacle, whyLossStops } from "./survival.ts";
 
 /** A member of the Raft group, with or without PostgreSQL. */
-export interface PlacedNode extends Place {
-  readonly id: MemberId;
+export interface PlacedNode extends Place, Voter {
   readonly name?: string;
   readonly isVoter: boolean;
-  readonly isReached: boolean;
 }
 
 /** Why a layout can't survive the loss of each zone even when all is up, with the smallest change; null if it can. */

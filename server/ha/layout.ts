@@ -12,7 +12,7 @@ import {
 import { type PlacedNode, whyUnfitForZones } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import { evidenceOf } from "./evidence.ts";
+import { evidenceOf, voterOf } from "./evidence.ts";
 import type { Ha } from "./ha.ts";
 import type { LayoutJson } from "./schemas.ts";
 import { describeZones } from "./service.ts";
@@ -28,9 +28,7 @@ export function placedNodes(ha: Ha): PlacedNode[] {
   return ha.node.status().members.flatMap((member) => {
     const isVoter = member.role !== "learner";
     const place = placeOf(ha, member.id) ?? (isVoter && { site: activeSite(ha.state()) ?? undefined });
-    return place
-      ? [{ ...place, id: member.id, name: ha.node.nameOf(member.id), isVoter, isReached: ha.node.isReachable(member) }]
-      : [];
+    return place ? [{ ...place, ...voterOf(ha, member), name: ha.node.nameOf(member.id), isVoter }] : [];
   });
 }
 

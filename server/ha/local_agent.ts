@@ -144,9 +144,16 @@ export class LocalAgent {
         broadcast(seen): void {
           hook.observe(seen);
           const [roleChange, router] = [hook.last, routerReport()];
-          const report = { ...seen, ...roleChange && { roleChange }, ...router && { router } };
+          const others = node.otherMembers();
+          const unreachedNodes = others.filter((one) => !node.isReachable(one)).map(({ id }) => id);
+          const report = {
+            ...seen,
+            ...roleChange && { roleChange },
+            ...router && { router },
+            ...unreachedNodes.length > 0 && { unreachedNodes },
+          };
           reports.record(report);
-          sendReport(node.otherMembers(), report);
+          sendReport(others, report);
         },
         hasLeader: () => raft.leadership().leaderId !== 0,
         isRemoved: () => node.stage === "removed",

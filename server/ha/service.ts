@@ -264,6 +264,12 @@ function describeObstacle(obstacle: Obstacle, evidence: Evidence, forMoreStandby
       return "acknowledged commits could be missing. Wait until all standbys have caught up";
     case "commits_wait":
       return `commits would wait for a standby. ${forMoreStandbys}`;
+    case "disk_full":
+      return `Make room on the disk of ${nameOf(obstacle.member)}, which can't write its Raft log`;
+    case "cut_off":
+      return `${nameOf(obstacle.member)} does not reach ${
+        obstacle.from.map(nameOf).join(", ")
+      }, and would have no majority. Check the network between them`;
     case "agent_refused":
       return obstacle.detail;
     case "logins_refused":
@@ -309,7 +315,7 @@ function isServing(report: AgentReport | null): boolean {
 export function whyNotRestart(evidence: Evidence, node: MemberId | null): string | null {
   const { state, observations, group: { hasLeader, voters }, nameOf } = evidence;
   if (!hasLeader || state.members.size > 0 && state.phase.kind !== "open") return describeService(evidence).text;
-  const reached = voters.filter(({ isReached }) => isReached);
+  const reached = voters.filter(({ isReached, isDiskFull }) => isReached && !isDiskFull);
   const left = node === null ? reached.length - 1 : reached.filter(({ id }) => id !== node).length;
   if (left >= majorityOf(voters)) return whyNotSettled(state, observations, node);
   const without = node === null ? "one more node" : nameOf(node);

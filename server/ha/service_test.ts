@@ -13,7 +13,7 @@ import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import { decide } from "../../pg/policy/decide.ts";
 import type { Observation, StandbyView } from "../../pg/policy/report.ts";
 import { type GroupView, whyUnconfirmed } from "../../pg/policy/service.ts";
-import { describeService, type Service } from "./service.ts";
+import { describeService, type Service, whyNotRestart } from "./service.ts";
 
 /** A group of nodes 1 to `size`, of which the missing ones are not reached. */
 function group(size: number, missing: readonly number[] = []): GroupView {
@@ -192,4 +192,31 @@ Deno.test("a second site does not lessen what the first survives", () => {
 
 Deno.test("a report of an earlier epoch is no evidence that clients can write", () => {
   assertEquals(serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport({ epoch: 0 })) }).code, "primary_silent");
+});
+
+Deno.test("a loss is not survived if the primary that is left does not reach the witness", () => {
+  const state = openState({ members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
+  const primary = (unreachedNodes: number[]): Observation =>
+    alive(primaryReport({ standbys: streaming(2) }, { unreachedNodes }));
+  const cases = [
+    ["node 2", { 1: primary([]), 2: alive(report(2, { unreachedNodes: [3] })) }],
+    ["node 1", { 1: primary([3]), 2: HEALTHY[2] }],
+  ] as const;
+  for (const [name, seen] of cases) {
+    const { code, spareNodes, next } = serviceOf(state, seen);
+    assertEquals([code, spareNodes], ["unprotected", 0], name);
+    assertStringIncludes(next ?? "", `${name} does not reach node 3`);
+  }
+});
+
+Deno.test("a voter that can't write its Raft log is not counted on for a majority", () => {
+  const voters = group(3).voters.map((one) => ({ ...one, isDiskFull: one.id === 3 }));
+  const view = { hasLeader: true, voters };
+  const { code, spareNodes, next } = serviceOf(openState(), HEALTHY, view);
+  assertEquals([code, spareNodes], ["unprotected", 0]);
+  assertStringIncludes(next ?? "", "Make room on the disk of node 3");
+  const { observations } = policyInput(HEALTHY);
+  const mayRestart = (id: number): boolean =>
+    whyNotRestart({ state: openState(), observations, group: view, nameOf: String }, id) === null;
+  assertEquals([2, 3].map(mayRestart), [false, true]);
 });

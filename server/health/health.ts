@@ -103,6 +103,7 @@ export class Health {
       try {
         const reachable = node.status().members.filter((one) => node.isReachable(one));
         await this.monitor.measure(this.#questions, reachable.map(({ id }) => id), () => clusterToJson(ha));
+        ha.reports.fullRaftDisks = [...this.monitor.vitals].flatMap(([id, one]) => one.isRaftDiskFull ? id : []);
         this.cluster();
       } catch (error) {
         // All nodes judge the same answers, so an error here must not end them.
