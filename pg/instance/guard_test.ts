@@ -1,4 +1,4 @@
-import { assert, assertEquals } from "@std/assert";
+import { assert, assertEquals, assertRejects } from "@std/assert";
 import {
   type InstanceKit,
   LIMIT_MS,
@@ -7,6 +7,7 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { GUARD_TAKEOVER_FILE } from "./postmaster.ts";
 import { titleOf } from "./processes.ts";
 
 const GRACE_MS = 300;
@@ -93,4 +94,14 @@ Deno.test("a guard that was taken over leaves PostgreSQL alone (R8)", () =>
     await guard.release();
     assertEquals(guards(made), 0);
     assert(await made.instance.processes.postmaster() !== null);
+  }));
+
+Deno.test("a guard whose token can't be written does not stay, to miss its heartbeats (R30)", () =>
+  withKit(async (kit) => {
+    const made = await started(kit);
+    const { processes, data } = made.instance;
+    await Deno.mkdir(`${data.runDir}/${GUARD_TAKEOVER_FILE}`);
+    await assertRejects(() => processes.startGuard({ graceMs: GRACE_MS, heartbeatMs: 100 }));
+    await untilInstance("the guard is gone", () => guards(made) === 0 || !processes.isOccupied());
+    assert(processes.isOccupied(), "PostgreSQL was stopped");
   }));

@@ -335,15 +335,21 @@ export class Processes {
     const reader = child.stdout.getReader();
     const ready = await settleWithin(READY_TIMEOUT_MS, reader.read());
     await reader.cancel();
-    if (!ready || ready.value.done) {
-      throw new InstanceError(
-        "command_failed",
-        "The guard did not start, so nobody would stop PostgreSQL if this agent died: check that /bin/sh runs",
-      );
-    }
-    // Write the token last, so that the earlier guard still acts if this agent dies first.
-    await writeDurably(takeover, `${token}\n`);
     const writer = child.stdin.getWriter();
+    try {
+      if (!ready || ready.value.done) {
+        throw new InstanceError(
+          "command_failed",
+          "The guard did not start, so nobody would stop PostgreSQL if this agent died: check that /bin/sh runs",
+        );
+      }
+      // Write the token last, so that the earlier guard still acts if this agent dies first.
+      await writeDurably(takeover, `${token}\n`);
+    } catch (error) {
+      // Nobody would send it heartbeats, or release it.
+      await feed(writer, "release\n");
+      throw error;
+    }
     return {
       // deno-lint-ignore house/owned-work -- The timer must not wait, and release() follows it in the pipe.
       beat: () => void writer.write(new TextEncoder().encode("beat\n")).catch(nullIfClosed),
