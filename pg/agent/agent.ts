@@ -198,8 +198,9 @@ export class Agent {
   /**
    * Observes, plans, and executes the plan. Nothing is decided here, and each plan has an observation of its own.
    *
-   * 1. The first chores and the steps run in order, until one fails.
-   * 2. If one has failed, or there is only waiting to do, the spare chores run. A server that fails at each start never
+   * 1. The first chores run, and then the steps until one fails. No chore's failure keeps or delays a step, which may
+   *    be a fence or a seal.
+   * 2. If a step has failed, or there is only waiting to do, the spare chores run. A server that fails at each start never
    *    comes to wait, and needs the operator's task most.
    * 3. A new phase ends the plan, since it was made for the old one.
    */
@@ -212,18 +213,20 @@ export class Agent {
     const pauseMs = IS_JOB.has(steps[0].kind) ? this.#jobs.retryAtMs - ctx.nowMs : 0;
     const waits = isWaiting(steps[0]) || pauseMs > 0;
     const errors: unknown[] = [];
+    const choreErrors: unknown[] = [];
+    const tend = (chore: AgentStep): Promise<unknown> =>
+      this.#execute(chore, view).catch((error) => choreErrors.push(error));
     await this.#whileReporting(async () => {
+      for (const chore of first) await tend(chore);
       try {
-        for (const chore of first) await this.#execute(chore, view);
         for (const step of steps) if (isCurrent() && pauseMs <= 0) await this.#take(step, view);
         if (!waits) return;
       } catch (error) {
         errors.push(error);
       }
-      for (const chore of spare) {
-        if (isCurrent() && this.#takeTurn(chore)) await this.#execute(chore, view).catch((error) => errors.push(error));
-      }
+      for (const chore of spare) if (isCurrent() && this.#takeTurn(chore)) await tend(chore);
     });
+    if (!ctx.scope.signal.aborted) ctx.failures.choresEnded(choreErrors.map(messageOf));
     if (errors.length > 0) throw errors[0];
     if (waits) await ctx.waker.sleep(Math.min(this.#pollIntervalMs(), pauseMs > 0 ? pauseMs : Infinity));
   }
@@ -549,6 +552,7 @@ export class Agent {
       ...server.kind === "primary" && loginRefusal !== null && { agentRefused: loginRefusal },
       failures: failures.count,
       failure: failures.message,
+      choreFailure: failures.ofChores[0],
       config: this.#parameters.view(this.#rules.fault),
       loginsRefused: this.#observer.probe.whyUnreachable() ?? this.#rules.whyLoginsFail(),
       cascade: cascadeOf(ctx),

@@ -128,6 +128,8 @@ export class Failures {
   count = 0;
   /** The last error. */
   message = "";
+  /** The errors of the last plan's chores. They are not counted, so they delay nothing. */
+  ofChores: readonly string[] = [];
   /** The number of failed starts. A port in use does not count. */
   failedStarts = 0;
   /** What one failed start adds to that. It shrinks with each new copy that did not help, so that clones back off. */
@@ -143,6 +145,11 @@ export class Failures {
     if (message !== this.message) this.#log("warning", logLine);
     this.count += 1;
     this.message = message;
+  }
+
+  choresEnded(errors: readonly string[]): void {
+    for (const message of new Set(errors)) if (!this.ofChores.includes(message)) this.#log("warning", message);
+    this.ofChores = errors;
   }
 
   stepSucceeded(): void {

@@ -256,7 +256,7 @@ function troubleOf(state: ClusterState, view: LocalView, step: AgentStep): { tex
   });
   if (view.failures > 0) return fault(view.failure);
   if (server.kind === "primary" && server.failing) return fault(server.failing.detail);
-  if (step.kind === "idle" && step.isHealthy) return fault(view.agentRefused ?? null);
+  if (step.kind === "idle" && step.isHealthy) return fault(view.agentRefused ?? view.choreFailure ?? null);
   if (view.data.kind === "unusable") return fault(view.data.why);
   switch (step.kind) {
     case "idle":

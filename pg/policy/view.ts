@@ -321,6 +321,8 @@ export interface LocalView {
   /** How often in a row the last kind of step failed. */
   readonly failures: number;
   readonly failure: string;
+  /** Why a chore of the last plan has failed. */
+  readonly choreFailure?: string | undefined;
   readonly openFailure?: OpenFailure;
   /** Whether pgraft's OS user may log in as any role (R22). */
   readonly admitsRepair?: boolean;
