@@ -47,7 +47,7 @@ export function logDestructionTo(sink: DestructionLog | null): void {
  * The one gate for whatever removes, overwrites or rewinds a data directory or WAL, or expels a member. The reason is
  * logged first, so that it is there after a crash. The lint rule `destroy-gate` refuses such calls anywhere but in `act`.
  *
- * @param what The action, as the start of a sentence: `Deleting "/data/pg.old"`.
+ * @param what The action, as the start of a sentence: `Deleting "/data/pg.pgraft-old"`.
  */
 export function destroy<T>(what: string, reason: Expendable, act: () => Promise<T>): Promise<T> {
   log?.(ROUTINE.includes(reason.kind) ? "debug" : "info", `${what}, because ${describe(reason)}`);

@@ -314,13 +314,13 @@ export class DataDir {
   }
 
   /**
-   * Frees the data directory's name for a clone. An existing `.old` predates a clone that never streamed, so it is kept
-   * instead of that clone.
+   * Frees the data directory's name for a clone. An existing `.pgraft-old` predates a clone that never streamed, so it
+   * is kept instead of that clone.
    */
   async setAside(reason: Expendable): Promise<void> {
     const { path } = this;
-    if (await pathExists(`${path}.old`)) await this.vacate(reason);
-    else if (await pathExists(path)) await renameDurably(path, `${path}.old`);
+    if (await pathExists(`${path}.pgraft-old`)) await this.vacate(reason);
+    else if (await pathExists(path)) await renameDurably(path, `${path}.pgraft-old`);
   }
 
   /** Deletes the data directory. It is renamed first, so that a crash leaves no half of it in place. */
@@ -339,7 +339,7 @@ export class DataDir {
 
   /** Removes the old data that a clone set aside. */
   async dropOld(reason: Expendable): Promise<void> {
-    await this.removeCopy(`${this.path}.old`, reason);
+    await this.removeCopy(`${this.path}.pgraft-old`, reason);
     await this.walDisk.reportStrays();
   }
 

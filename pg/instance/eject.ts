@@ -92,8 +92,8 @@ export async function whyUnfinished(path: string): Promise<string | null> {
     return `A rewind of "${path}" did not finish, so its data is part old, part new: ${ANOTHER_COPY}`;
   }
   const isWhole = await pathExists(join(path, CONTROL_FILE));
-  const isSetAside = !await pathExists(path) && await pathExists(`${path}.old`);
-  const rename = isSetAside ? ` and rename "${path}.old" to "${path}"` : "";
+  const isSetAside = !await pathExists(path) && await pathExists(`${path}.pgraft-old`);
+  const rename = isSetAside ? ` and rename "${path}.pgraft-old" to "${path}"` : "";
   const wayOut = (staging: string): string =>
     isWhole || isSetAside
       ? `${ANOTHER_COPY}, or remove "${staging}"${rename} to eject the data from before it`
@@ -134,8 +134,8 @@ export async function surveyEjection(instance: Instance, isBegun: boolean): Prom
   if (unmounted !== null) throw refusal(unmounted);
   const end = await findWalEnd(instance);
   if (!isBegun && (await pathExists(data.file("backup_label")) || (await data.control())?.backupStartLsn)) {
-    const former = await pathExists(`${path}.old`)
-      ? `, or put the data from before it, "${path}.old", in its place`
+    const former = await pathExists(`${path}.pgraft-old`)
+      ? `, or put the data from before it, "${path}.pgraft-old", in its place`
       : "";
     throw refusal(`The copy in "${path}" was cloned or rewound, and is not consistent yet: ${ANOTHER_COPY}${former}`);
   }

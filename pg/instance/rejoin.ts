@@ -43,7 +43,7 @@ export interface CloneOptions extends ReplicationLogin {
   readonly systemId: string | null;
   /** This member's slot on the source, which then keeps the WAL until the copy streams (R41). */
   readonly slotName?: string;
-  /** Awaited before the former data is set aside as `.old`. */
+  /** Awaited before the former data is set aside as `.pgraft-old`. */
   readonly beforeReplacing?: () => Promise<void>;
   /** Tried first. Resolves with whether it has filled the directory with a base backup. */
   readonly copyFromArchive?: (staging: string) => Promise<boolean>;

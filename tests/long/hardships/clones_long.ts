@@ -71,7 +71,7 @@ test("a tablespace on another disk does not count against the room for a clone",
 for (
   const [name, script] of [
     ["half rewound", 'cp -a "$0/global/pg_control" "$0.rewinding"; bulk="$0/base/bulk"'],
-    ["set aside by an interrupted clone", 'mv "$0" "$0.old"; bulk="$0.old/base/bulk"'],
+    ["set aside by an interrupted clone", 'mv "$0" "$0.pgraft-old"; bulk="$0.pgraft-old/base/bulk"'],
   ]
 ) {
   test(`R4: a copy that is ${name} can be discarded`, () =>

@@ -23,7 +23,7 @@ export type KillOrder = {
 /** The steps of the agent's loop, and those within a promotion, a rewind and a clone. */
 const STEP = /Did \w+|Promoted to|A test commit|Rewinding to|Discarding WAL|Rewound to|Cloning from|Cloned from/g;
 /** The renames by which a rewind and a clone change the data directory. */
-const RENAME = /\/pg(?:\.old|\.rewinding)?$/;
+const RENAME = /\/pg(?:\.pgraft-old|\.rewinding)?$/;
 
 const file = new URL(import.meta.url).searchParams.get("file");
 let counted = { order: "", steps: new Set<string>() };
