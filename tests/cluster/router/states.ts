@@ -4,6 +4,7 @@
  * @module
  */
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { IS_LONG_RUN } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
@@ -16,7 +17,7 @@ import {
 } from "../../kits/postgres/session_kit.ts";
 
 interface StateCase {
-  /** Set up by the superuser. With it the case has a database of its own. */
+  /** Set up by the superuser. With it the case has a database of its own, and only the long run has time for most. */
   readonly database?: string;
   /** With it the case has a role of its own. The superuser runs it once the session is open, with that role for `%`. */
   readonly later?: string;
@@ -50,6 +51,8 @@ create function touch(t text, c text) returns void language plpgsql as $$ begin 
 const HELPER = `create function set_context(k text, v text) returns text language sql
   as $$ select set_config('ctx.' || k, v, false) $$`;
 const STAGING = "create unlogged table staging as select 1 as n";
+const OWN_STAGING = `${STAGING}; grant all on staging to app`;
+const DATABASES_OF_SUITE = [HELPER, OWN_STAGING];
 const NAMED = { name: "twice", text: "select 2 * $1::int", values: [21] };
 const STALE = { name: "all", text: "select * from wide" };
 const OF_TENANT = { name: "tenant", text: "insert into only_a values (1)" };
@@ -239,7 +242,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   ],
   "`LISTEN`": [{ session: ["listen news"], ends: /listens for notifications/ }],
   "Unlogged relations with content": [
-    { database: `${STAGING}; grant all on staging to app`, session: [], ends: /unlogged relation.*public.staging/ },
+    { database: OWN_STAGING, session: [], ends: /unlogged relation.*public.staging/ },
     {
       database: `create table parent (n int primary key); insert into parent values (1); grant all on parent to app;
         create unlogged table child (n int references parent); insert into child values (1)`,
@@ -333,7 +336,10 @@ export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void>
   using common = await primary.connect("common");
   await common.query(COMMON);
   const opened = [];
-  for (const [number, one] of Object.values(CASES).flat().entries()) {
+  const cases = Object.values(CASES).flat().filter(({ database }) =>
+    IS_LONG_RUN || database === undefined || DATABASES_OF_SUITE.includes(database)
+  );
+  for (const [number, one] of cases.entries()) {
     const session = stack.use(await openCase(cluster, one, number));
     opened.push({ ...one, session, before: one.same ? await session.value(one.same) : "1" });
   }
