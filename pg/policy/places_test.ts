@@ -2,6 +2,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import {
   alive,
   applyAccepted,
+  copy,
   member,
   membersById,
   openState,
@@ -80,6 +81,13 @@ Deno.test("R45: a successor that refuses logins does not survive a zone", () => 
   const [state, nodes] = zoned("abc", "zone");
   const seen = observed(state, { 3: { loginsRefused: "No rule" } });
   assertMatch(String(zoneVerdict({ ...state, rules: [rule([2, 3], 1)] }, seen, nodes)), /logins_refused 3/);
+});
+
+Deno.test("R45: a standby outside the sync rule counts also while bulk writes keep it some megabytes behind", () => {
+  const [state, nodes] = zoned("aabbC", "zone");
+  const standbys = [2, 3, 4].map((id) => ({ copy: copy(id), streaming: true, flushLsn: 100 }));
+  const seen = observed(state, { 1: primaryReport({ flushLsn: 4 << 20, standbys }) });
+  assertEquals(zoneVerdict({ ...state, rules: [rule([3, 4], 1)] }, seen, nodes), null);
 });
 
 Deno.test("R45: a zone is judged also while its members have no vote", () => {

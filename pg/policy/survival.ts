@@ -171,7 +171,9 @@ function reportAfterLoss(
   const { phase, members, flushed } = state;
   const { id, primary, following } = report;
   if (primary) {
-    const standbys = primary.standbys.filter(({ copy }) => left.includes(copy.id));
+    // A standby that bulk writes keep behind catches up once commits wait.
+    const standbys = primary.standbys.filter(({ copy }) => left.includes(copy.id))
+      .map((standby) => ({ ...standby, flushLsn: primary.flushLsn }));
     const absent = [...members.keys()].filter((id) => !left.includes(id)).map((id) => ({ id, ms: LONG_AGO_MS }));
     return { ...report, primary: { ...primary, standbys, absent } };
   }
