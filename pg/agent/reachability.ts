@@ -51,19 +51,20 @@ export class Reachability {
         own && id !== own.id && site === own.site &&
         (ctx.ports.reportOf(id)?.state === "streaming" || unreachable.includes(id))
       );
-      this.#links = new Map(await Promise.all(standbys.map((member) => this.#check(member))));
+      this.#links = new Map(this.#links.entries().filter(([id]) => standbys.some((one) => one.id === id)));
+      await Promise.all(standbys.map(async (member) => this.#links.set(member.id, await this.#check(member))));
     }
   }
 
-  async #check(member: DataMember): Promise<[MemberId, Link]> {
+  async #check(member: DataMember): Promise<Link> {
     const { clock, scope, machine, nowMs } = this.#ctx;
     try {
       await withDeadline(clock, TIMEOUT_MS, scope.signal, (signal) => machine.ping(member, signal));
-      return [member.id, { state: "connected", sinceMs: nowMs }];
+      return { state: "connected", sinceMs: nowMs };
     } catch {
       const before = this.#links.get(member.id);
       const sinceMs = before && before.state !== "connected" ? before.sinceMs : nowMs;
-      return [member.id, { state: nowMs - sinceMs >= MIN_FAILING_MS ? "unreachable" : "failing", sinceMs }];
+      return { state: nowMs - sinceMs >= MIN_FAILING_MS ? "unreachable" : "failing", sinceMs };
     }
   }
 }

@@ -1,3 +1,4 @@
+import { setImmediate } from "node:timers/promises";
 import { assertEquals } from "@std/assert";
 import { Scope, systemClock } from "../../base/mod.ts";
 import { EMPTY_STATE } from "../cluster/mod.ts";
@@ -30,4 +31,28 @@ Deno.test("a blocked standby stays reported during a failover until it answers, 
   assertEquals(await isReportedAfter(blocked, blocked), true);
   assertEquals(await isReportedAfter(blocked, blocked, ["sealed", false]), true);
   assertEquals(await isReportedAfter(blocked, blocked, ["sealed", true]), false);
+});
+
+Deno.test("a connection is reported while the try of another standby still hangs", async () => {
+  const scope = new Scope();
+  let rounds = 0;
+  let meanwhile = {};
+  const reachability: Reachability = new Reachability({
+    scope,
+    clock: systemClock(),
+    nowMs: 0,
+    options: { id: 1 },
+    state: { ...EMPTY_STATE, members: new Map([1, 2, 3].map((id) => [id, { id }])) },
+    pause: () => ++rounds > 1 && scope.abort(),
+    ports: { reportOf: () => ({ state: "streaming" }) },
+    machine: {
+      async ping({ id }: { readonly id: number }): Promise<void> {
+        if (id === 2) return;
+        await setImmediate();
+        meanwhile = reachability.report();
+      },
+    },
+  } as unknown as Context);
+  await reachability.checkUntilStopped();
+  assertEquals(meanwhile, { connectedMs: { 2: 0 } });
 });
