@@ -7,9 +7,17 @@ import {
   type SlotSettings,
   stallTimeoutMs,
 } from "../cluster/mod.ts";
-import type { Admission, Drift, HbaRuleSet, LoginCheck, RulesFault, UpstreamConnection } from "../instance/mod.ts";
+import {
+  type Admission,
+  type Drift,
+  type HbaRuleSet,
+  InstanceError,
+  type LoginCheck,
+  type RulesFault,
+  type UpstreamConnection,
+} from "../instance/mod.ts";
 import type { AgentReport, LocalView, RenderedState } from "../policy/mod.ts";
-import { BRIEFLY, type Context } from "./context.ts";
+import { BRIEFLY, type Context, Stopwatch } from "./context.ts";
 
 /** The server's configuration: the settings that the agent owns, the users' parameters, and their pg_hba rules. */
 
@@ -20,6 +28,8 @@ const ROLES_FILE = "roles.json";
 const DRIFT_MS = 1000;
 /** The interval between two checks that clients can log in. */
 const CHECK_INTERVAL_MS = 5000;
+/** How long the last login stays evidence while PostgreSQL keeps the checks waiting. One slow check is only load. */
+const MAX_UNANSWERED_MS = 2 * CHECK_INTERVAL_MS;
 /** The delay of the first check after an opening, when the clients that waited need the processor. */
 const FIRST_CHECK_MS = 1000;
 /** How long a question about the configuration may take. */
@@ -346,6 +356,8 @@ class LoginChecker {
   result: LoginCheck = { kind: "ok" };
   /** Why PostgreSQL cannot parse pg_hba.conf; null if it can. */
   parseError: string | null = null;
+  /** Whether the last check has waited in vain, for a lock or for an answer. */
+  isUnanswered = false;
   dueAtMs = -Infinity;
   readonly #ctx: Context;
   /** The password of the role that checks logins; null until this primary has set one. */
@@ -360,6 +372,7 @@ class LoginChecker {
   reset(): void {
     this.parseError = this.#password = null;
     this.result = { kind: "ok" };
+    this.isUnanswered = false;
     this.dueAtMs = this.#ctx.nowMs + FIRST_CHECK_MS;
   }
 
@@ -374,6 +387,7 @@ class LoginChecker {
     try {
       await this.#saveRoles();
       const login = await this.#tryLogin();
+      this.isUnanswered = false;
       const parseError = await pg.status.findRulesFault(BRIEFLY);
       const wasReset = this.dueAtMs !== nextAtMs;
       if (wasReset) return false;
@@ -389,6 +403,7 @@ class LoginChecker {
       this.result = login;
       return mustReload;
     } catch (error) {
+      this.isUnanswered = error instanceof InstanceError && (error.code === "locked" || error.code === "timeout");
       log("debug", `Could not check that clients can log in: ${messageOf(error)}`);
       return false;
     }
@@ -437,6 +452,7 @@ export class ClientRules {
   /** Whether PostgreSQL must still reload the accepted rules. */
   #mustReload = false;
   #refused: RulesFault | null = null;
+  readonly #unanswered = new Stopwatch();
 
   constructor(ctx: Context, files: ServerFiles) {
     this.#ctx = ctx;
@@ -519,7 +535,10 @@ export class ClientRules {
   }
 
   report(): Partial<AgentReport> {
+    const { isAnswering, nowMs } = this.#ctx;
+    const isUnanswered = this.#isOpen() && (!isAnswering || this.#files.loginCheck.isUnanswered);
     return {
+      ...this.#unanswered.trueMs(isUnanswered, nowMs) >= MAX_UNANSWERED_MS && { areLoginsUnknown: true },
       ...this.#inForce && { hbaVersion: this.#inForce.version },
       ...this.#refused && { hbaRefusedVersion: this.#checkedVersion ?? 0 },
       ...this.#files.loginCheck.result.kind === "full" && { isFull: true },

@@ -170,6 +170,8 @@ export interface AgentReport {
   readonly lostMs: number;
   /** Why clients cannot log in although the server is open; absent if they can. It causes no failover. */
   readonly loginsRefused?: string;
+  /** Set while PostgreSQL has long kept the checks that clients can log in waiting, as a lock on a catalog does. */
+  readonly areLoginsUnknown?: true;
   /** Why a primary's agent can't log in anew, with the cure. No successor could open. */
   readonly agentRefused?: string;
   /** Set while all connection slots for clients are taken. Open sessions continue, so the node stays ready. */

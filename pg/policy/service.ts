@@ -43,6 +43,7 @@ export type Writability =
       | "not_serving"
       | "closed"
       | "full"
+      | "logins_unknown"
       | "wraparound";
     readonly primary: MemberId;
   }
@@ -87,7 +88,8 @@ export function claimWritable(state: ClusterState, observations: Observations, g
   if (report.isFull) return { kind: "full", primary };
   if (failure) return { kind: "stalled", primary, detail };
   if (report.primary.lacksIds) return { kind: "wraparound", primary };
-  return streaming < required ? { kind: "commits_wait", primary, required, streaming } : { kind: "writable", primary };
+  if (streaming < required) return { kind: "commits_wait", primary, required, streaming };
+  return { kind: report.areLoginsUnknown ? "logins_unknown" : "writable", primary };
 }
 
 /** A member's report as evidence: null once its agent has been silent for an election timeout. */

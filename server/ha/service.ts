@@ -178,6 +178,12 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
         `Not known to be writable: ${name} is the primary. ${claim.detail}`,
         `Look at the disk and the load of ${name}; pgraft ctl explain says why it is not replaced`,
       ];
+    case "logins_unknown":
+      return [
+        "primary_silent",
+        `Not known to be writable: ${name} is the primary, and keeps the check that clients can log in waiting`,
+        `Look at the load of ${name}, and end any transaction that holds a lock on a system catalog`,
+      ];
     case "closed":
       return [
         "no_primary",

@@ -59,6 +59,23 @@ testUnderLoad("R37: a catalog that is locked for 30 s causes no failover", {}, a
   assertEquals((await cluster.history()).length, 1);
 });
 
+testUnderLoad("a primary is not called writable while a lock keeps all logins waiting", {}, async (scenario) => {
+  const { cluster, before } = scenario;
+  const untilWritable = (isWritable: boolean, when: string): Promise<true> =>
+    until(async () => (await cluster.view()).service?.writable === isWritable || null, {
+      what: `writable is ${isWritable} ${when}`,
+      timeoutMs: 30_000,
+    });
+  // The first stops the agent's queries too, and the second only logins.
+  for (const catalog of ["pg_authid", "pg_db_role_setting"]) {
+    using session = await holdLock(before.primary, `lock table ${catalog}`);
+    await untilWritable(false, `with ${catalog} locked`);
+    await session.query("commit");
+    await untilWritable(true, `after the lock on ${catalog}`);
+  }
+  assertEquals(await cluster.settled(), before);
+});
+
 testUnderLoad("R37: no lock on any catalog that a login reads deposes the primary", {
   flags: { "cluster-stall-timeout": "1s" },
 }, async ({ cluster, before }) => {
