@@ -66,7 +66,7 @@ async function restoredAt(objects: Map<string, Bytes>, atMs: number, flags: stri
 > {
   const past = await readClusterPast(memoryStore(objects), [], atMs);
   const own = { parameters: { work_mem: "1MB" }, hba: [OPEN], cluster: SETTINGS };
-  return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, own, flags });
+  return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, own, encrypts: false, flags });
 }
 
 Deno.test("a restored cluster has the rules, the mode and the tokens of its time, not those of its file", async () => {

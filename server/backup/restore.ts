@@ -213,6 +213,7 @@ async function readRestoredCluster(
       hba,
       cluster: { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes, survive, preferredZone },
     },
+    encrypts: config.backup.encrypt,
     flags,
   });
   const misfit = findMisfit(await measureMachine(config, destination.binaries), restored.cluster.parameters);

@@ -5,6 +5,8 @@ import type { RestoredCluster } from "../members/restored.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../platform/config/settings.ts";
 import { type ClusterPast, withoutArchiving } from "./cluster_records.ts";
 
+const ENCRYPT = "backup.encrypt";
+
 /** What decides about the state that a restored cluster begins with. */
 export interface RestoreSources {
   readonly past: ClusterPast;
@@ -12,6 +14,8 @@ export interface RestoreSources {
   readonly ofBackup: BackupManifest["config"];
   /** This node's own configuration. */
   readonly own: Pick<ConfigVersion, "parameters" | "hba" | "cluster">;
+  /** Whether the command has found `backup.encrypt` on. */
+  readonly encrypts: boolean;
   /** The names of the settings that the command was given as flags. */
   readonly flags: readonly string[];
 }
@@ -51,7 +55,7 @@ function* notesOn(
  * was removed since. Only flags win over the archive.
  */
 export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredCluster; notes: string[] } {
-  const { past: { record, newest }, ofBackup, own, flags } = sources;
+  const { past: { record, newest }, ofBackup, own, encrypts, flags } = sources;
   const isFlag = (name: string): boolean => flags.some((flag) => flag.toLowerCase() === name.toLowerCase());
   const former = record?.config ?? ofBackup ?? own;
   const parameters = Object.entries(own.parameters).filter(([name]) =>
@@ -64,6 +68,8 @@ export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredC
   const shared = Object.entries(archived.shared ?? {}).filter(([name]) =>
     !name.startsWith("backup.") && !TIMING_SETTINGS.includes(name) && !isFlag(name)
   );
+  // A flag, or the node's copy of the former settings, would be forgotten at the start.
+  if (encrypts && (isFlag(ENCRYPT) || newest?.config.cluster.shared?.[ENCRYPT])) shared.push([ENCRYPT, "true"]);
   const cluster = {
     parameters: { archive_mode: "off", ...withoutArchiving(former.parameters), ...Object.fromEntries(parameters) },
     hba: [...new Map([...former.hba, ...rules].map((rule) => [rule.name, rule])).values()],
