@@ -10,13 +10,14 @@ import type { WalArchive } from "../../pg/archive/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { changeConfig, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
+import { CLUSTER } from "../ha/state.ts";
 import { BACKUP_CREDENTIALS_FILE } from "../platform/config/backup_setup.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
 import type { SettingTexts } from "../platform/config/report.ts";
 import { BACKUP_TARGET, SHARED_BACKUP_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { ARCHIVE } from "./member.ts";
-import { BACKUP_SETUP } from "./setup_state.ts";
+import { ARCHIVE, archivingMembers } from "./member.ts";
+import { BACKUP_SETUP, wayOf } from "./setup_state.ts";
 
 /** The shared backup settings that do not have their default. */
 export function changedBackupTexts(config: NodeConfig): SettingTexts {
@@ -41,7 +42,12 @@ export async function offerOwnTarget(ha: Ha, reaches: (archive: WalArchive) => P
   const { archive } = node.state(ARCHIVE);
   if (archive && !await reaches(archive)) return false;
   const credentials = await readTextFileIfExists(join(own.node.dataDir, BACKUP_CREDENTIALS_FILE));
-  await node.internal.propose(BACKUP_SETUP, { type: "offer", texts: changedBackupTexts(own), credentials });
+  await node.internal.propose(BACKUP_SETUP, {
+    type: "offer",
+    member: node.id,
+    texts: changedBackupTexts(own),
+    credentials,
+  });
   return true;
 }
 
@@ -55,10 +61,16 @@ function agreedOffer(node: LocalNode): SettingTexts {
   return Object.fromEntries(Object.entries(offer).filter(([name]) => !disputed.some((one) => one.name === name)));
 }
 
-/** Whether this node has no target only because it has not taken the offer yet. */
+/**
+ * Whether this node has no target only because it has not taken the offer yet. It takes none while another member has
+ * another path or endpoint, since that member may not reach the archive by the offered one.
+ */
 export function awaitsOfferedTarget(node: LocalNode): boolean {
   const { own, shared } = node.settings;
-  return own.backup.target === null && !(BACKUP_TARGET in shared) && BACKUP_TARGET in node.state(BACKUP_SETUP).offer;
+  const state = node.state(BACKUP_SETUP);
+  if (own.backup.target !== null || BACKUP_TARGET in shared || !(BACKUP_TARGET in state.offer)) return false;
+  const way = wayOf(state, {});
+  return archivingMembers(node.state(CLUSTER)).every((id) => id === node.id || (state.ways[id] ?? way) === way);
 }
 
 /** What the cluster has set already stays. */

@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { isDeepStrictEqual } from "node:util";
 import { messageOf, pathExists, pollUntil } from "../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
@@ -20,7 +21,7 @@ import { Question } from "../platform/peers/question.ts";
 import { ARCHIVE, archivingMembers } from "./member.ts";
 import { changedBackupTexts } from "./offer.ts";
 import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "./schemas.ts";
-import { BACKUP_SETUP, currentSetup, setupOf, targetOf } from "./setup_state.ts";
+import { BACKUP_SETUP, currentSetup, setupOf, targetOf, wayOf } from "./setup_state.ts";
 import type { Trial } from "./target_check.ts";
 
 /** A target that needs longer for a few small objects is of no use, and an operator waits. */
@@ -61,6 +62,8 @@ function settingsToJson({ settings: { own } }: LocalNode, { texts, credentials }
 /** A change of the backup settings that the members have checked. */
 interface CheckedSetup {
   readonly setup: BackupSetup;
+  /** What was in force when the check began. */
+  readonly former: BackupSetup;
   /** Empty for no backups. */
   readonly target: string;
   /** Whether the change names the target, even the same. */
@@ -121,32 +124,39 @@ export class BackupSettings {
     if (keys && !isBucket) throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
     const given = keys &&
       `aws_access_key_id = ${keys.access_key_id}\naws_secret_access_key = ${keys.secret_access_key}\n`;
-    const credentials = given === undefined ? currentSetup(node).credentials : given;
+    const former = currentSetup(node);
+    const credentials = given === undefined ? former.credentials : given;
     const setup = { ...setupOf(state, shared), credentials: isBucket ? credentials : null };
     // The schedule and the retention can be changed while the target is away or full.
     const needsTrial = target !== "" && (keys !== undefined || Object.keys(request.cluster).some(leadsToArchive));
     const down = needsTrial
       ? await this.#tryFromMembers(setup)
       : archivingMembers(this.#ha.state()).filter(this.#isDown);
-    return { setup, target, setsTarget: BACKUP_TARGET in request.cluster, down };
+    return { setup, former, target, setsTarget: BACKUP_TARGET in request.cluster, down };
   }
 
   /**
-   * The credentials and the settings are two entries of the log. New credentials go first, for their target alone, so
-   * no member ever takes them to the former target, wherever this is interrupted.
+   * The credentials and the settings are two entries of the log. New credentials go first, for their way alone, so
+   * no member ever takes them to the former target or endpoint, wherever this is interrupted.
    */
   async #commit(
     call: RouteCall,
     change: CheckedConfigChange,
-    { setup, target, setsTarget, down }: CheckedSetup,
+    { setup, former, target, setsTarget, down }: CheckedSetup,
   ): Promise<ConfigVersion> {
     const ha = this.#ha.forCall(call);
     const { node } = ha;
     const { credentials } = setup;
-    const [former, { archive }] = [currentSetup(node), node.state(ARCHIVE)];
+    // The trial takes long, and credentials have no version that would show a change meanwhile.
+    await ha.confirm();
+    if (!isDeepStrictEqual(currentSetup(node), former)) {
+      throw refusal(["Somebody else has just changed the backup settings: see pgraft ctl backup settings"]);
+    }
+    const { archive } = node.state(ARCHIVE);
     const movesCredentials = credentials !== former.credentials || node.state(BACKUP_SETUP).next !== null;
     if (movesCredentials) {
-      const prepare = { type: "prepare", target, credentials, former: former.credentials } as const;
+      const way = wayOf(node.state(BACKUP_SETUP), change.next.cluster.shared ?? {});
+      const prepare = { type: "prepare", way, credentials, former: former.credentials } as const;
       await node.internal.proposeStep(BACKUP_SETUP, prepare, call.deadline);
     }
     const version = await commitConfigChange(ha, change);

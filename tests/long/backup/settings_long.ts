@@ -7,9 +7,10 @@ import {
   untilRestorable,
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
-import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { PATIENT_FLAGS, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
+import { type S3Server, startS3Server } from "../../kits/s3/mod.ts";
 
 async function settingsOf(cluster: PgCluster): Promise<Record<string, string>> {
   return JSON.parse(await runCtl(cluster, "config show --json")).cluster;
@@ -59,3 +60,80 @@ Deno.test("a restored cluster has the former one's settings, but not its target 
     assertEquals(shared, [["router.max_lag", "7MB"]]);
   });
 });
+
+Deno.test("one member's way to the archive is not forced on a member that has another", async () => {
+  await using target = await makeTestTarget();
+  const mount = `${target.root}/mount`;
+  await Deno.symlink(target.root, mount);
+  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-interval": "0", "backup-test-interval": "0" };
+  const flagsOf = (id: number) => ({ "backup-target": id === 1 ? `${mount}/target` : target.path });
+  await withPgCluster({ size: 3, flags, flagsOf }, async (cluster) => {
+    await untilBackups(
+      cluster,
+      "all use the target",
+      ({ archive, health }) => archive && !/node\d/.test(JSON.stringify(health)),
+    );
+    const node = cluster.node(3);
+    const { configFile } = node.agent;
+    await node.killAgent();
+    await Deno.writeTextFile(configFile, (await Deno.readTextFile(configFile)).replace(`target = ${target.path}`, ""));
+    node.restart();
+    await until(
+      async () =>
+        "backup.target" in await settingsOf(cluster) ||
+        (await tryCtl(cluster, "backup list")).out.includes("node3 has reported no backup target") || null,
+      { what: "node3 has decided", timeoutMs: BACKUP_WAIT_MS },
+    );
+    assertEquals((await settingsOf(cluster))["backup.target"], undefined);
+  });
+});
+
+Deno.test("a restored cluster encrypts if only the command knew that it must", async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  await withPgCluster({ size: 1, flags: { ...flags, ...target.encryptedFlags } }, async (cluster) => {
+    await untilRestorable(cluster);
+  });
+  const line = `pgraft restore --to latest --backup-key-file ${target.keyFile} --backup-encrypt`;
+  await withRestoredCluster({ size: 1, flags }, line, async (cluster) => {
+    const { key } = await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
+    assertEquals(key?.encrypts, true);
+  });
+});
+
+async function keepsCredentialsOfNewTarget(cluster: PgCluster): Promise<void> {
+  await using former = await startS3Server();
+  await using next = await startS3Server();
+  const setUp = ({ accessKeyId, secretAccessKey }: S3Server, line: string) =>
+    tryCtl(
+      cluster,
+      `backup setup ${line} --s3-credentials - --yes`,
+      `aws_access_key_id = ${accessKeyId}\naws_secret_access_key = ${secretAccessKey}\n`,
+    );
+  const moveTo = async (s3: S3Server, prefix: string): Promise<void> => {
+    const { code, err } = await setUp(
+      s3,
+      `s3://${s3.bucket}/${prefix} --s3-endpoint ${s3.endpoint} --s3-region ${s3.region}`,
+    );
+    assertEquals(code, 0, err);
+  };
+  await runCtl(cluster, "backup setup --interval 0 --test-interval 0");
+  await moveTo(former, "former");
+  former.setFault("slow");
+  const seen = former.requests.length;
+  const overtaken = setUp(former, "");
+  await until(
+    () => former.requests.slice(seen).some((line) => line.startsWith("PUT") && line.includes("probes")) || null,
+    {
+      what: "the credentials are tried",
+      timeoutMs: BACKUP_WAIT_MS,
+    },
+  );
+  await Promise.all([moveTo(next, "next"), overtaken]);
+  const { code, err } = await tryCtl(cluster, `backup setup s3://${next.bucket}/next --dry-run`);
+  assertEquals(code, 0, err);
+}
+
+testOnCluster("two changes of the backup settings at once", { size: 1 }, [
+  ["credentials for the former target do not replace those of the new one", keepsCredentialsOfNewTarget, "minio"],
+]);
