@@ -355,3 +355,11 @@ Deno.test("probe() says hung of a frozen postmaster, and stop() ends it (R9, R23
     await a.instance.stop("immediate");
     assertEquals(a.instance.processes.isOccupied(), false);
   }));
+
+Deno.test("a probe does not throw when the server is gone and its directory can't be read (R9)", () =>
+  withKit(async (kit) => {
+    const { instance, dataDir } = await kit.initialized("a");
+    const pidFile = `${dataDir}/postmaster.pid`;
+    await Deno.mkdir(pidFile);
+    assertEquals((await instance.status.probe(LIMIT).finally(() => Deno.remove(pidFile))).kind, "gone");
+  }));

@@ -361,7 +361,8 @@ export class Status {
       this.#syncDisks(timeoutMs),
     ]);
     const isRefused = first.kind === "refused" || ping === "refused";
-    if (isRefused && !await this.#processes.postmaster()) {
+    // After a disk has failed, the PID file can't be read. The agent's observation reports that error.
+    if (isRefused && !await this.#processes.postmaster().catch(() => null)) {
       return { kind: "gone", why: `No postmaster runs in "${path}"` };
     }
     // Retry once: `endSessions` also terminates connections that are being opened.
