@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { endOf, Scope } from "../base/mod.ts";
+import { endOf, messageOf, Scope, withTimeout } from "../base/mod.ts";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
@@ -64,6 +64,8 @@ import { SqlServices } from "./sql/services.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
+/** How long a whole stop may take. Stopping PostgreSQL includes a switchover and a fast shutdown. */
+const STOP_TIMEOUTS_MS = { keep: 30_000, stop: 150_000 } as const;
 const LOG = logger("node");
 
 /** The parts of the replicated state. */
@@ -98,10 +100,13 @@ export class Node {
   readonly #forkNotice: ForkNotice;
   /** The first reason to end: an error, or null for a stop. */
   readonly #reason = Promise.withResolvers<Error | null>();
-  /** Resolves with that reason when the node has ended. */
+  /** Resolves with that reason when the node has ended. Rejects if the stop fails or hangs: the process must exit. */
   readonly ended = this.#reason.promise.then(async (error) => {
-    await this.local.scope.close();
-    return error;
+    const { scope, clock } = this.local;
+    const timeoutMs = STOP_TIMEOUTS_MS[this.#onStop];
+    if (await withTimeout(scope.close(), { clock, timeoutMs })) return error;
+    const cause = error ? `. It began with: ${messageOf(error)}` : "";
+    throw new Error(`The stop did not end within ${timeoutMs / 1000} s: check whether a disk hangs${cause}`);
   });
   #onStop: NodeConfig["postgresql"]["onStop"];
 
