@@ -74,7 +74,9 @@ export class MemberDuties {
     // The step before this one may have taken long.
     if (state.members.get(id)?.task !== task) return;
     const { number } = task;
-    const outcome = this.startedTask === number ? this.#isDone(task) && DONE : await this.#begin(task);
+    const outcome = this.startedTask === number
+      ? this.#isDone(task) && DONE
+      : await this.#begin(task).catch((error) => ({ done: false, why: messageOf(error) }));
     if (outcome) await ports.propose({ type: "fulfil", id, number, outcome });
   }
 
