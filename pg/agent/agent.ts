@@ -202,14 +202,16 @@ export class Agent {
    *    be a fence or a seal.
    * 2. If a step has failed, or there is only waiting to do, the spare chores run. A server that fails at each start never
    *    comes to wait, and needs the operator's task most.
-   * 3. A new phase ends the plan, since it was made for the old one.
+   * 3. A new phase ends the plan, since it was made for the old one. So does the agent's stop.
    */
   async #reconcile(): Promise<void> {
     const ctx = this.#ctx;
     const view = await this.#observe();
+    const { signal } = ctx.scope;
+    if (signal.aborted) return;
     const { phase } = ctx.state;
     const { first, steps, spare } = plan(ctx.state, view);
-    const isCurrent = (): boolean => ctx.state.phase === phase;
+    const isCurrent = (): boolean => ctx.state.phase === phase && !signal.aborted;
     const pauseMs = IS_JOB.has(steps[0].kind) ? this.#jobs.retryAtMs - ctx.nowMs : 0;
     const waits = isWaiting(steps[0]) || pauseMs > 0;
     const errors: unknown[] = [];
@@ -226,7 +228,7 @@ export class Agent {
       }
       for (const chore of spare) if (isCurrent() && this.#takeTurn(chore)) await tend(chore);
     });
-    if (!ctx.scope.signal.aborted) ctx.failures.choresEnded(choreErrors.map(messageOf));
+    if (!signal.aborted) ctx.failures.choresEnded(choreErrors.map(messageOf));
     if (errors.length > 0) throw errors[0];
     if (waits) await ctx.waker.sleep(Math.min(this.#pollIntervalMs(), pauseMs > 0 ? pauseMs : Infinity));
   }
