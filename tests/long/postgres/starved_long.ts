@@ -63,7 +63,7 @@ Deno.test("a standby whose replay gets no processor time does not seal below wha
       sendSignal(Number(rows[0]?.[0]), "SIGSTOP");
       await ledger.untilAcknowledged(ROWS);
       await primary.kill();
-      await untilLogged(ahead, /Timed out .* the walreceiver has ended/);
+      await untilLogged(ahead, /Commits will wait for/);
       ahead.thaw();
       await untilFailedOver(scenario);
       primary.restart();
