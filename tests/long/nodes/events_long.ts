@@ -25,7 +25,7 @@ Deno.test("every node reports a lost leader and the next one, and a node that co
         const events = await remembered(node);
         const at = [`leader node${first.id} leads in term`, `leader node${next.id} leads in term`].map((text) =>
           // The first leader is elected before it has published its name.
-          events.findIndex((one) => one.replace("Node ", "node").startsWith(text))
+          events.findIndex((one) => one.replace("node ", "node").startsWith(text))
         );
         const isTold = at.every((place, i) => place > (at[i - 1] ?? -1));
         const isPaused = events.includes("paused Automatic failover is paused");
@@ -36,7 +36,7 @@ Deno.test("every node reports a lost leader and the next one, and a node that co
     await first.ready();
     const told = await until(async () => {
       const events = await remembered(first);
-      return events.some((one) => one.replace("Node ", "node").includes(`node${next.id} leads`)) ? events : null;
+      return events.some((one) => one.replace("node ", "node").includes(`node${next.id} leads`)) ? events : null;
     }, { what: "the node that came back tells who leads" });
     assertEquals(told.filter((one) => one.startsWith("paused")), []);
     // What is committed before it has caught up is nothing new to it: a read of its own comes after that.
