@@ -76,7 +76,7 @@ Deno.test(
 Deno.test("a real cluster accepts the requests of docs/reference/api.md", async () => {
   // Ids, ports, times, salts and indexes differ between runs.
   const request = ({ method, path, body }: ApiExample): string =>
-    `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|[\da-f]{16}|\d+/g, "N");
+    `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|(?<="branch":")\w+|[\da-f]{16}|\d+/g, "N");
   const shown = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
   const sent = await withPgCluster({ extension: true, areServices: true }, recordExamples);
   assertEquals(shown.map(request), sent.map(request));
