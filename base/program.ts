@@ -50,9 +50,8 @@ export function keepProgramReadable(): () => void {
     readableRoot = `file:///proc/self/fd/${directory}/`;
     if (canRead(OWN_URL.replace(PROGRAM_ROOT, readableRoot))) return;
     throw new Error(
-      `The user as which pgraft runs can't read its program, ${
-        fileURLToPath(OWN_URL)
-      }: chmod -R a+rX the program's directory`,
+      `The user as which pgraft runs can't read its program, ${fileURLToPath(OWN_URL)}: ` +
+        "chmod -R a+rX the program's directory",
     );
   };
 }

@@ -92,10 +92,10 @@ async function loadSource(
   if (context.io.isRoot && (hasFile || await pathExists(source.dataDir))) {
     const node = await createConfigLoader(context, args)();
     if (!node.ok) {
+      const problems = node.errors.map(formatConfigProblem).join("; ");
       throw usageFailure(
-        `Root obeys this node's files only as the node's user, and its settings are not valid: ${
-          node.errors.map(formatConfigProblem).join("; ")
-        }. Correct them, or run this as that user, such as with sudo -u postgres`,
+        `Root obeys this node's files only as the node's user, and its settings are not valid: ${problems}. ` +
+          "Correct them, or run this as that user, such as with sudo -u postgres",
       );
     }
     await (await import("../server/mod.ts")).dropRootPrivileges(node, { runs: false });

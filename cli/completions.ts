@@ -105,10 +105,10 @@ function bashScript(model: CompletionModel): string[] {
       model,
       '"${COMP_WORDS[@]:1:COMP_CWORD-1}"',
       "${COMP_WORDS[COMP_CWORD-1]}",
-      (offer) =>
-        `mapfile -t COMPREPLY < <(compgen ${
-          offer === "files" ? "-f" : `-W ${quoteShell(offeredWords(offer))}`
-        } -- "$cur")`,
+      (offer) => {
+        const source = offer === "files" ? "-f" : `-W ${quoteShell(offeredWords(offer))}`;
+        return `mapfile -t COMPREPLY < <(compgen ${source} -- "$cur")`;
+      },
     ),
     ...model.places.map(({ at, candidates }) =>
       `    ${quoteShell(at)}) candidates=${quoteShell(candidates.map(([word]) => word).join(" "))} ;;`

@@ -200,9 +200,8 @@ export function formatNextSteps(
   const joins = tokens.map((token, at) => {
     const name = `node${free[at]}`;
     const where = isLocal
-      ? ` --dir ${commandWord(isService ? `/srv/pgraft/${name}` : join(directory, "..", name))} --address 127.0.0.${
-        free[at]
-      }`
+      ? ` --dir ${commandWord(isService ? `/srv/pgraft/${name}` : join(directory, "..", name))} ` +
+        `--address 127.0.0.${free[at]}`
       : isService
       ? ""
       : ` --dir ${name}`;

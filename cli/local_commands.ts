@@ -144,9 +144,8 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
     const gaps = await server.listImportGaps(imported);
     await io.out(server.formatImported(imported, gaps));
     const lines = [
-      `Settings: ${
-        Object.keys(imported.settings).length
-      }. Not carried over: ${imported.notes.length}, listed at the end.`,
+      `Settings: ${Object.keys(imported.settings).length}. ` +
+      `Not carried over: ${imported.notes.length}, listed at the end.`,
       ...gaps.map((gap) => `To do: ${gap}`),
     ];
     await io.err(formatLines(...lines));

@@ -257,10 +257,9 @@ export class Node {
       const { term, leaderId, role } = now;
       metrics.sawLeader(now);
       if (leaderId !== last.leaderId || role !== last.role) {
+        const leader = leaderId === 0 ? "no leader" : `leader ${this.local.nameOf(leaderId)}`;
         LOG.info(
-          `This node is ${RAFT_ROLE_WORDS[role]}, ${
-            leaderId === 0 ? "no leader" : `leader ${this.local.nameOf(leaderId)}`
-          }`,
+          `This node is ${RAFT_ROLE_WORDS[role]}, ${leader}`,
           {
             term,
           },

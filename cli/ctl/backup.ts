@@ -40,9 +40,8 @@ function* summaryLines(session: CtlSession, { health, warnings, archive, key, jo
   yield `Archive ${archive.id} in ${archive.target}, branch ${archive.branch}, up to ${archive.lsn}`;
   if (archive.audited_at_ms !== null) yield `The target was last audited at ${formatUtc(archive.audited_at_ms)}`;
   if (key) {
-    yield `Objects are ${key.encrypts ? "encrypted" : "proven, not encrypted,"} with the key ${key.id}. ${
-      key.is_kept ? "A copy is confirmed" : "Keep a copy; see pgraft ctl backup key --help"
-    }`;
+    const advice = key.is_kept ? "A copy is confirmed" : "Keep a copy; see pgraft ctl backup key --help";
+    yield `Objects are ${key.encrypts ? "encrypted" : "proven, not encrypted,"} with the key ${key.id}. ${advice}`;
   }
   if (archive.restorable_from_ms !== null) {
     yield `Every second after ${formatUtc(archive.restorable_from_ms)} can be restored`;
@@ -66,9 +65,8 @@ function* formerLines({ former_archives: former }: BackupsJson): Generator<strin
     yield `The former archive ${id} has PostgreSQL ${major} up to ${formatUtc(untilMs)}, and needs its programs`;
     yield `  Look into it with pgraft ctl rescue --archive ${id} --time WHEN; pgraft restore takes --archive too`;
     for (const one of backups.filter((one, at) => at === 0 || one.is_kept)) {
-      yield `  ${one.is_kept ? "It stays for the kept" : "It begins with the"} backup ${one.name ?? one.id} of ${
-        formatUtc(one.ended_at_ms)
-      }`;
+      const opening = one.is_kept ? "It stays for the kept" : "It begins with the";
+      yield `  ${opening} backup ${one.name ?? one.id} of ${formatUtc(one.ended_at_ms)}`;
     }
   }
 }
@@ -84,12 +82,11 @@ function marksOf(backup: BackupJson): string {
 }
 
 function backupLines(session: CtlSession, backup: BackupJson): string[] {
+  const took = formatElapsed(backup.ended_at_ms - backup.started_at_ms);
   return [
     `Backup:    ${backup.id}${backup.name ? `, ${backup.name}` : ""}`,
     `Type:      ${backup.parent ? `incremental, on ${backup.parent}` : "full"}`,
-    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.member_id)}, after ${
-      formatElapsed(backup.ended_at_ms - backup.started_at_ms)
-    }`,
+    `Ended:     ${formatUtc(backup.ended_at_ms)} on ${session.nameOf(backup.member_id)}, after ${took}`,
     `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${formatRoundedBytes(backup.stored_bytes)}`,
     `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
     `Later WAL: ${backup.reaches_present ? "whole, up to the present" : "ends before the present"}`,

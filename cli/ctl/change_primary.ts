@@ -162,10 +162,9 @@ async function switchOver(
   const body = { ...target !== null && { target }, ...from !== null && { from } };
   const job = { kind: "switchover", at_ms: atMs, ...body } as const;
   if (options.dryRun) await session.checkAction(job);
+  const fromPrimary = primary ? ` from ${session.nameOf(primary.id)}` : "";
   const lines = [
-    `${target === null ? "The best standby" : session.nameOf(target)} takes over${
-      primary ? ` from ${session.nameOf(primary.id)}` : ""
-    }.`,
+    `${target === null ? "The best standby" : session.nameOf(target)} takes over${fromPrimary}.`,
     "Sessions move along if they come through a router and can; all others end.",
     ...options.dryRun ? await surveyLines(session) : [],
     ...await moveRiskLines(session, options),

@@ -58,10 +58,9 @@ function lineOf([name, text]: [string, string]): string {
 
 function formatVersionHeader(config: ConfigHeadJson): string {
   const { at_ms: atMs, comment } = config;
+  const note = comment === "" ? "" : `: ${comment}`;
   return escapeLine(
-    `Version ${config.version}, ${new Date(atMs).toISOString()}, by ${formatCell(config.author)}${
-      comment === "" ? "" : `: ${comment}`
-    }`,
+    `Version ${config.version}, ${new Date(atMs).toISOString()}, by ${formatCell(config.author)}${note}`,
   );
 }
 
@@ -246,11 +245,10 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       const config = await fetchConfig(session, null);
       const found = new Map(settingsAt(config)).get(key);
       if (found === undefined) {
-        throw commandFailure(
-          `${quoteInput(key)} is not set; ${
-            isClusterSetting(key) ? "the value in each node's file applies" : "PostgreSQL's default applies"
-          }`,
-        );
+        const fallback = isClusterSetting(key)
+          ? "the value in each node's file applies"
+          : "PostgreSQL's default applies";
+        throw commandFailure(`${quoteInput(key)} is not set; ${fallback}`);
       }
       await session.print({ name: key, value: found }, escapeLine(found));
     },
@@ -259,9 +257,8 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     path: "ctl config set",
     summary: "Set PostgreSQL's parameters, pg_hba rules and pgraft's settings for all nodes",
     about: [
-      `The settings of pgraft are ${
-        SETTABLE_NAMES.join(", ")
-      }. They apply without a restart, and win over the nodes' files.`,
+      `The settings of pgraft are ${SETTABLE_NAMES.join(", ")}. ` +
+      "They apply without a restart, and win over the nodes' files.",
       "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
       "Every member tries the values first. The command returns when they are in force, and says if a restart is needed.",
     ],

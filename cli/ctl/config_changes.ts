@@ -145,14 +145,9 @@ export function diffSettings(
 function positionOf(rules: ConfigJson["hba"], name: string): number {
   const at = rules.findIndex((one) => one.name === name);
   if (at >= 0) return at;
-  throw commandFailure(
-    `There is no rule ${quoteInput(name)}${
-      didYouMean(findNearestWord(
-        name,
-        rules.map((one) => one.name),
-      ))
-    }; pgraft ctl hba list shows them`,
-  );
+  const names = rules.map((one) => one.name);
+  const hint = didYouMean(findNearestWord(name, names));
+  throw commandFailure(`There is no rule ${quoteInput(name)}${hint}; pgraft ctl hba list shows them`);
 }
 
 async function setPaused(session: CtlSession, paused: boolean): Outcome {

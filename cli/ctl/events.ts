@@ -37,9 +37,8 @@ function noteOf(session: CtlSession, event: StreamEvent): string | null {
   if (event.event !== "now") return null;
   const now = parseEventData(NOW_EVENT, event);
   const [leader, primary] = [now.leader_id, now.primary].map((id) => id === 0 ? "none" : session.nameOf(id));
-  return `Following ${
-    session.nameOf(now.node)
-  }, which is ${now.stage}: leader ${leader} in term ${now.term}, primary ${primary}`;
+  return `Following ${session.nameOf(now.node)}, which is ${now.stage}: ` +
+    `leader ${leader} in term ${now.term}, primary ${primary}`;
 }
 
 async function print(session: CtlSession, event: StreamEvent): Promise<void> {

@@ -204,11 +204,8 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       const { discard, allowDowntime } = options;
       const body = { ...discard && { discard }, ...allowDowntime && { allow_downtime: true } };
       if (options.dryRun) await session.checkAction({ kind: "task", node, task: "reinit", ...body });
-      const lines = [
-        `The data of ${session.nameOf(node)} is ${
-          discard ? "deleted, and then " : ""
-        }replaced by a copy of the primary's.`,
-      ];
+      const deleted = discard ? "deleted, and then " : "";
+      const lines = [`The data of ${session.nameOf(node)} is ${deleted}replaced by a copy of the primary's.`];
       if (!await session.mayProceed(options, lines)) return;
       return await runTaskOnNodes(session, [node], "reinit", body);
     },

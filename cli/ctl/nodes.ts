@@ -319,9 +319,8 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       const { force, keepSecret, dryRun } = options;
       if (dryRun) await session.checkAction({ kind: "remove", node: args.id, force });
       const lines = [
-        `${
-          session.nameOf(args.id)
-        } leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
+        `${session.nameOf(args.id)} leaves for good: ` +
+        "its PostgreSQL stops, and it can come back with an empty directory only.",
       ];
       if (!await session.mayProceed(options, lines)) return;
       const body = await session.client.call("DELETE /v1/nodes/:id", { id: args.id, force, keep_secret: keepSecret });

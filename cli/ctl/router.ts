@@ -29,12 +29,10 @@ function routerText(router: RouterJson, paint: Paint): string {
   return [
     stateText(router),
     `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; opening: ${router.opening}; cancel requests: ${router.cancels}`,
-    `Since its start: ${router.accepted} accepted; refused: ${reasonsText(router.refused)}; ended: ${
-      reasonsText(router.ended)
-    }; moved: ${router.moved}`,
-    `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ${
-      formatRoundedBytes(router.bytes_from_servers)
-    } from servers`,
+    `Since its start: ${router.accepted} accepted; refused: ${reasonsText(router.refused)}; ` +
+    `ended: ${reasonsText(router.ended)}; moved: ${router.moved}`,
+    `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ` +
+    `${formatRoundedBytes(router.bytes_from_servers)} from servers`,
     ...rows.length === 0 ? [] : ["", ...tableLines(COLUMNS, rows, paint)],
   ].join("\n");
 }

@@ -161,9 +161,8 @@ function describeInstall(answer: ExtensionJson): string {
     : `Its files are in ${where}`;
   const version = answer.version === null ? "" : ` ${answer.version}`;
   const form = answer.form === "plain" ? " as plain SQL" : "";
-  return `The extension pgraft${version} ${
-    ACTIONS.get(action) ?? action
-  }${form} in the database ${answer.database}\n${put}`;
+  const done = ACTIONS.get(action) ?? action;
+  return `The extension pgraft${version} ${done}${form} in the database ${answer.database}\n${put}`;
 }
 
 /** The directory's owner could replace a new file by a symlink, and root would then chmod the link's target. */

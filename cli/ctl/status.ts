@@ -71,10 +71,9 @@ function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): str
     node.server_log && `PostgreSQL's log ${node.server_log}`,
     node.waiting_for && `waiting for ${node.waiting_for}`,
   ]).filter(Boolean);
+  const quorum = sync ? `: commits wait for ${describeQuorum(sync.required, sync.standbys.map(nameOf))}` : "";
   return compact([
-    `Cluster ${cluster.name}${
-      sync ? `: commits wait for ${describeQuorum(sync.required, sync.standbys.map(nameOf))}` : ""
-    }`,
+    `Cluster ${cluster.name}${quorum}`,
     ...describeLayout(cluster),
     backup && `Backups: ${backup.text}`,
     troubles.length > 0 && `This node, ${node.name}: ${troubles.join(", ")}`,
@@ -82,9 +81,9 @@ function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): str
     isWide && primary && `PostgreSQL: epoch ${primary.epoch}, timeline ${primary.timeline}, mode ${sync?.mode}`,
     isWide && `Raft: leader ${nameOf(cluster.leader_id)}, term ${cluster.term}`,
     isWide &&
-    `Asked ${node.name}: ${node.state}, applied ${formatCell(node.raft?.applied_index)} of ${
-      formatCell(node.raft?.commit_index)
-    }, up ${formatElapsed(node.uptime_ms)}, version ${node.version}`,
+    `Asked ${node.name}: ${node.state}, ` +
+      `applied ${formatCell(node.raft?.applied_index)} of ${formatCell(node.raft?.commit_index)}, ` +
+      `up ${formatElapsed(node.uptime_ms)}, version ${node.version}`,
   ]).map(escapeLine);
 }
 

@@ -65,9 +65,8 @@ export function summaryLines(
     `The cluster runs PostgreSQL ${to}. Clients waited ${formatElapsed(pauseMs)}.`,
     ...notes,
     kept !== null &&
-    `${
-      session.nameOf(kept)
-    } keeps PostgreSQL ${from}, and confirms no commits: pgraft ctl upgrade rollback returns to it.`,
+    `${session.nameOf(kept)} keeps PostgreSQL ${from}, and confirms no commits: ` +
+      "pgraft ctl upgrade rollback returns to it.",
     stage === "open" && "When you trust the new version, pgraft ctl upgrade finish removes the old files.",
   ]);
 }
@@ -118,9 +117,8 @@ async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to:
       dry_run: true,
     });
     const lines = compact([
-      `PostgreSQL ${from} becomes ${major}. pg_upgrade took ${formatElapsed(tookMs)}, so expect clients to wait about ${
-        formatElapsed(pauseMs)
-      }.`,
+      `PostgreSQL ${from} becomes ${major}. ` +
+      `pg_upgrade took ${formatElapsed(tookMs)}, so expect clients to wait about ${formatElapsed(pauseMs)}.`,
       ...await surveyLines(session, true),
       ...notes,
       !options.keepOld && "Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.",
@@ -134,9 +132,8 @@ async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to:
 async function printStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgrade">): Outcome {
   const { upgrade } = body;
   if (!upgrade) return await session.print(body, "There was no major upgrade");
-  const what = `${upgrade.dry_run ? "Rehearsal" : "Upgrade"} from ${upgrade.from} to ${
-    upgrade.to ?? "a newer version"
-  }`;
+  const to = upgrade.to ?? "a newer version";
+  const what = `${upgrade.dry_run ? "Rehearsal" : "Upgrade"} from ${upgrade.from} to ${to}`;
   const head = `${what}, begun by ${upgrade.author} at ${formatUtc(upgrade.steps[0]?.at_ms ?? 0)}`;
   await session.print(body, [head, ...stepLines(upgrade), ...summaryLines(session, upgrade)].map(escapeLines));
 }

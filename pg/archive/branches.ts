@@ -57,19 +57,18 @@ export class BranchConflict extends Error {
   override readonly name = "BranchConflict";
 
   constructor(archive: string, rivals: readonly ArchivedBranch[]) {
+    const list = rivals.map((one) => `\n  ${describeBranch(one)}`).join("");
     super(
-      `Several clusters have used the archive ${archive}, and each has commits of its own. Choose one with --branch:${
-        rivals.map((one) => `\n  ${describeBranch(one)}`).join("")
-      }`,
+      `Several clusters have used the archive ${archive}, and each has commits of its own. ` +
+        `Choose one with --branch:${list}`,
     );
   }
 }
 
 export function describeBranch({ id, parent, beganAtMs, heartbeat }: ArchivedBranch): string {
   const origin = parent === null ? "" : `, which left ${parent} at ${new Date(beganAtMs).toISOString()}`;
-  return `branch ${id}${origin}, last seen ${
-    heartbeat.atMs === 0 ? "at an unknown time" : `at ${new Date(heartbeat.atMs).toISOString()}`
-  }`;
+  const lastSeen = heartbeat.atMs === 0 ? "at an unknown time" : `at ${new Date(heartbeat.atMs).toISOString()}`;
+  return `branch ${id}${origin}, last seen ${lastSeen}`;
 }
 
 /** The ID of the branch that has begun an archive. */

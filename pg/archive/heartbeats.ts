@@ -15,10 +15,8 @@ const LEASE_MS = 2 * HEARTBEAT_INTERVAL_MS;
 const KEPT_HEARTBEATS = 2;
 const MAX_REMOVALS = 4;
 
-export const WAITING_TEXT: string =
-  `This cluster is a new branch. It keeps its WAL, and archives it once no other has written to the archive for ${
-    STILL_MS / 1000
-  } s`;
+export const WAITING_TEXT: string = "This cluster is a new branch. " +
+  `It keeps its WAL, and archives it once no other has written to the archive for ${STILL_MS / 1000} s`;
 
 /** What {@linkcode Heartbeats} needs of its member. */
 export interface HeartbeatPorts {

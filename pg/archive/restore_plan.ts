@@ -240,9 +240,8 @@ async function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "t
   if (own === null) {
     throw new ArchiveDamage(
       `Timeline ${left.timeline} may have been the primary's at that time, but its history is lost. Put the object ` +
-        `${content.identity.id}/${
-          historyKey(left.timeline)
-        } back, or restore without its commits by --timeline ${newest}`,
+        `${content.identity.id}/${historyKey(left.timeline)} back, ` +
+        `or restore without its commits by --timeline ${newest}`,
     );
   }
   // Between the end of its WAL and the next primary, nothing more is to be had.
@@ -344,7 +343,6 @@ export function describeRestorable(content: ArchiveContent): string[] {
 }
 
 export function describeAbandoned({ timeline, forkLsn, endLsn, atMs }: AbandonedTimeline): string {
-  return `the abandoned timeline ${timeline} up to ${new Date(atMs).toISOString()} (${formatLsn(forkLsn)} to ${
-    formatLsn(endLsn)
-  })`;
+  return `the abandoned timeline ${timeline} up to ${new Date(atMs).toISOString()} ` +
+    `(${formatLsn(forkLsn)} to ${formatLsn(endLsn)})`;
 }

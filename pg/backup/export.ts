@@ -106,9 +106,8 @@ async function writeWal(plan: RestorePlan, destination: UnpackDestination): Prom
 async function refuseUsedLocation(location: string, lsn: Lsn): Promise<void> {
   if ((await listNames(location)).length === 0) return;
   throw new Error(
-    `The WAL at ${
-      formatLsn(lsn)
-    } makes a tablespace in ${location}, where another database has its files. Choose a time before that or after the next backup, or export on another machine`,
+    `The WAL at ${formatLsn(lsn)} makes a tablespace in ${location}, where another database has its files. ` +
+      "Choose a time before that or after the next backup, or export on another machine",
   );
 }
 

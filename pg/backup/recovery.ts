@@ -364,9 +364,8 @@ class WalFeed {
     if (!this.#withheld) return;
     const { lsn, text } = this.#withheld;
     throw new Error(
-      `The WAL at ${
-        formatLsn(lsn)
-      } makes a tablespace in ${text}, where another database may have its files. Choose a time before that or after the next backup, or restore a node on which that directory is empty`,
+      `The WAL at ${formatLsn(lsn)} makes a tablespace in ${text}, where another database may have its files. ` +
+        "Choose a time before that or after the next backup, or restore a node on which that directory is empty",
     );
   }
 

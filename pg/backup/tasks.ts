@@ -212,9 +212,8 @@ async function checkPages(dataDir: string, path: string, signal: AbortSignal): P
     for (let at = 0; at + DATA_PAGE_BYTES <= length; at += DATA_PAGE_BYTES, pages++) {
       if (hasValidChecksum(buffer.subarray(at, at + DATA_PAGE_BYTES), firstBlock + pages)) continue;
       throw new ArchiveDamage(
-        `Block ${
-          firstBlock + pages
-        } of ${path} has a wrong checksum. Check the disk of the member that made the backup, clone it anew, and make a full backup`,
+        `Block ${firstBlock + pages} of ${path} has a wrong checksum. ` +
+          "Check the disk of the member that made the backup, clone it anew, and make a full backup",
       );
     }
   }

@@ -48,12 +48,13 @@ export async function requireRestoreRoom(
 ): Promise<void> {
   const freeBytes = await freeBytesAt(directory);
   if (freeBytes >= bytes + RESERVE_BYTES[purpose]) return;
+  const freeMb = Math.floor(freeBytes / MB);
+  const otherwise = purpose === "node"
+    ? "use another machine"
+    : "choose another disk with --dir, or scratch_dir in [backup]";
   throw new NoRoom(
-    `The restore needs ${Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)} MB in ${dirname(directory)}, and ${
-      Math.floor(freeBytes / MB)
-    } MB are free: free some, or ${
-      purpose === "node" ? "use another machine" : "choose another disk with --dir, or scratch_dir in [backup]"
-    }`,
+    `The restore needs ${Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)} MB in ${dirname(directory)}, ` +
+      `and ${freeMb} MB are free: free some, or ${otherwise}`,
   );
 }
 

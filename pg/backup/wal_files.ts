@@ -20,9 +20,8 @@ function requireHistories({ abandoned, wal }: ArchiveContent, wanted: number | n
   const lost = abandoned.find(({ history, timeline }) => !history && (timeline > newest || timeline === wanted));
   if (!lost) return;
   throw new ArchiveDamage(
-    `The archive has WAL of timeline ${lost.timeline}, but ${
-      historyKey(lost.timeline)
-    } is missing or damaged. Put that object back, or use pgraft archive export --to latest --allow-short`,
+    `The archive has WAL of timeline ${lost.timeline}, but ${historyKey(lost.timeline)} is missing or damaged. ` +
+      "Put that object back, or use pgraft archive export --to latest --allow-short",
   );
 }
 
@@ -61,9 +60,8 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
   if (endLsn < firstLsn + wal.segmentBytes) {
     if (endLsn < knownEndLsn(content, wal)) {
       throw new ArchiveDamage(
-        `The archive lacks the WAL at ${
-          formatLsn(endLsn)
-        }, which has expired or is lost, and goes on later. Begin with a later backup, or stop before that position with pgraft archive export --to`,
+        `The archive lacks the WAL at ${formatLsn(endLsn)}, which has expired or is lost, and goes on later. ` +
+          "Begin with a later backup, or stop before that position with pgraft archive export --to",
       );
     }
     requireHistories(content, timeline);

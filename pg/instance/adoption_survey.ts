@@ -137,34 +137,33 @@ async function changesOf(
   const slots = (await listNames(join(dataDir, "pg_replslot"))).filter((name) => !name.startsWith("pgraft_"));
   const locations = await locationsOf(dataDir);
   const before = (name: string): string => former?.get(name) ?? "";
+  const formerAddress = former ? ` (so far ${before("listen_addresses")}:${before("port")})` : "";
   return [
     `Database ${data.systemId} becomes the first primary of cluster ${options.clusterName}, on a new timeline after ${data.timeline}; members without data clone it`,
     former
       ? "postgresql.conf stays and gets an include line at its end; it is kept as postgresql.conf.before-pgraft"
-      : `There is no postgresql.conf in ${basename(dirname(dataDir))}/${
-        basename(dataDir)
-      }: what stands elsewhere, such as in /etc/postgresql, does not count; put what you need into [postgresql.parameters]`,
+      : `There is no postgresql.conf in ${basename(dirname(dataDir))}/${basename(dataDir)}: what stands elsewhere, ` +
+        "such as in /etc/postgresql, does not count; put what you need into [postgresql.parameters]",
     "postgresql.auto.conf gets pgraft's settings at its end, pg_hba.conf and pg_ident.conf are replaced; each is kept as *.before-pgraft",
     rules.length > 0 &&
-    `These rules of pg_hba.conf count no more (${options.hbaRules.length} stand in [postgresql.hba]): ${
-      rules.map(withoutSecrets).join(" | ")
-    }`,
+    `These rules of pg_hba.conf count no more (${options.hbaRules.length} stand in [postgresql.hba]): ` +
+      rules.map(withoutSecrets).join(" | "),
     ...[...settingsOf(options)].map(([name, value]) =>
       former !== null && before(name) !== value && `${name} becomes ${value} (so far ${before(name)})`
     ),
     ...REPLACED.map((name) =>
       !["", "on", "off"].includes(before(name)) && `${name} is pgraft's own from now on (so far ${before(name)})`
     ),
-    `PostgreSQL listens at ${host}:${port}${
-      former ? ` (so far ${before("listen_addresses")}:${before("port")})` : ""
-    } and on a socket in ${options.runDir}; nothing but pgraft may start it, so disable its service`,
+    `PostgreSQL listens at ${host}:${port}${formerAddress} and on a socket in ${options.runDir}; ` +
+    "nothing but pgraft may start it, so disable its service",
     `The role ${options.replicationUser} is made, or may log in no more; ${options.superuser} must be a superuser that may log in`,
     slots.length > 0 &&
     `The slots ${slots.join(", ")} stay here and are not copied; drop those that nobody reads, since they hold log`,
     locations.length > 0 &&
-    `The tablespaces in ${
-      locations.join(", ")
-    } stay; every other member gets them in the same directories, which must be there, or be possible to make for PostgreSQL's user, and have room; where one holds something already, in a directory of its own within`,
+    `The tablespaces in ${locations.join(", ")} stay; ` +
+      "every other member gets them in the same directories, which must be there, " +
+      "or be possible to make for PostgreSQL's user, and have room; " +
+      "where one holds something already, in a directory of its own within",
     !data.hasChecksums &&
     "It has no data checksums, so damage on disk goes unnoticed: pg_checksums --enable, while it is stopped, adds them",
     before("archive_mode") === "on" &&

@@ -479,9 +479,8 @@ async function commentOut(file: string, lines: readonly number[]): Promise<void>
   if (code === 0) return;
   throw new InstanceError(
     "bad_setting",
-    `PostgreSQL takes no setting at all for the sake of line ${
-      lines.join(", ")
-    } of "${file}", which could not be changed (${lastLines(stderr)}): correct it`,
+    `PostgreSQL takes no setting at all for the sake of line ${lines.join(", ")} of "${file}", ` +
+      `which could not be changed (${lastLines(stderr)}): correct it`,
   );
 }
 

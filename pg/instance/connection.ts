@@ -363,9 +363,8 @@ export class Connections {
   #timedOut(timeoutMs: number): InstanceError {
     return new InstanceError(
       "timeout",
-      `PostgreSQL did not answer at "${this.#target.socketPath}" within ${
-        Math.round(timeoutMs)
-      } ms: its disk or the machine may be stuck`,
+      `PostgreSQL did not answer at "${this.#target.socketPath}" within ${Math.round(timeoutMs)} ms: ` +
+        "its disk or the machine may be stuck",
     );
   }
 }

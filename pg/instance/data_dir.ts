@@ -200,9 +200,9 @@ export class DataDir {
       if (location === null) continue;
       const version = `PG_${this.options.binaries.major}_${await readCatalogVersion(path)}`;
       if (await pathExists(this.file(`pg_tblspc/${oid}/${version}`))) continue;
-      return `The tablespace in "${location}" is missing: mount its disk, or rebuild a standby with pgraft ctl nodes reinit. To start without its data, create the directory "${
-        join(location, version)
-      }"`;
+      return `The tablespace in "${location}" is missing: ` +
+        "mount its disk, or rebuild a standby with pgraft ctl nodes reinit. " +
+        `To start without its data, create the directory "${join(location, version)}"`;
     }
     return null;
   }

@@ -125,9 +125,8 @@ export async function surveyEjection(instance: Instance, isBegun: boolean): Prom
   if (running.length > 0 && !running.some(({ title }) => title.includes(RECOVERY_NAME))) {
     throw new InstanceError(
       "not_stopped",
-      `PostgreSQL or another program still runs in "${path}", as process ${
-        running[0]?.pid
-      }: end it, or run pgraft stop --postgres`,
+      `PostgreSQL or another program still runs in "${path}", as process ${running[0]?.pid}: ` +
+        "end it, or run pgraft stop --postgres",
     );
   }
   const unmounted = await data.whyNotMounted();
@@ -309,10 +308,9 @@ async function dropOwnSlots(data: DataDir): Promise<void> {
 export async function describeEjected(data: DataDir): Promise<string[]> {
   const socketDir = plainSocketDir(data);
   const walDir = await linkTarget(data.file("pg_wal"));
+  const socketPlace = socketDir === "." ? data.path : socketDir;
   return [
-    `Its settings are in ${data.file("postgresql.conf")}, and its socket is in ${
-      socketDir === "." ? data.path : socketDir
-    }`,
+    `Its settings are in ${data.file("postgresql.conf")}, and its socket is in ${socketPlace}`,
     ...walDir === null ? [] : [`Its WAL stays in ${walDir}`],
     ...data.options.tls ? ["It has its own copy of the TLS certificate, which pgraft no longer renews"] : [],
   ];

@@ -454,9 +454,8 @@ export class Instance {
       );
     }
     if (after.fault === null) return null;
-    const fault = `PostgreSQL keeps its former pg_hba rules, since the new ones are wrong at ${
-      withoutPasswords(after.fault)
-    }: correct the rule`;
+    const fault = "PostgreSQL keeps its former pg_hba rules, " +
+      `since the new ones are wrong at ${withoutPasswords(after.fault)}: correct the rule`;
     if (of === "settings") return fault;
     throw new InstanceError("bad_setting", fault);
   }

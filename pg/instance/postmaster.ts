@@ -262,9 +262,8 @@ export class Processes {
     const { path } = this.#data;
     throw new InstanceError(
       "stop_failed",
-      `Processes ${
-        pidsIn(path).join(", ")
-      } in "${path}" survive SIGKILL, so the disk hangs: mend it, or reset the machine`,
+      `Processes ${pidsIn(path).join(", ")} in "${path}" survive SIGKILL, so the disk hangs: ` +
+        "mend it, or reset the machine",
     );
   }
 

@@ -46,9 +46,8 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
       'name', application_name, 'state', state, 'flushLsn', flush_lsn::pg_catalog.text,
       'replayLsn', replay_lsn::pg_catalog.text, 'pid', pid)), '[]')
     from pg_catalog.pg_stat_replication where not (${impersonatesMemberSql("$3")})),
-  'replicationRoles', (select coalesce(pg_catalog.json_object_agg(rolname, coalesce(${
-  usableVerifierSql("$3")
-}, '')), '{}')
+  'replicationRoles', (select coalesce(pg_catalog.json_object_agg(rolname,
+    coalesce(${usableVerifierSql("$3")}, '')), '{}')
     from pg_catalog.pg_authid where rolcanlogin and (rolname = $3 or rolname ~ ('^' || $3 || '_[0-9]+$'))),
   'unsafeSubscriptions', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', subname,
       'database', (select datname from pg_catalog.pg_database where oid = subdbid)) order by subname), '[]')

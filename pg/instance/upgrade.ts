@@ -301,10 +301,10 @@ export class MajorUpgrade {
     const rules = lines.map((rule, at) => ({ name: `line ${at + 1}`, rule })).filter(({ rule }) => /^\s*\w/.test(rule));
     const [fault] = await checkHbaRules({ binaries, runDir, model: this.#newDir }, rules, path);
     if (!fault) return;
+    const rule = fault.name ?? "a line";
     throw new Error(
-      `PostgreSQL ${binaries.major} refuses ${
-        fault.name ?? "a line"
-      } of pgraft_hba.conf (${fault.why}): change that rule with pgraft ctl config edit, or install a build that has the method`,
+      `PostgreSQL ${binaries.major} refuses ${rule} of pgraft_hba.conf (${fault.why}): ` +
+        "change that rule with pgraft ctl config edit, or install a build that has the method",
     );
   }
 
@@ -364,10 +364,9 @@ export class MajorUpgrade {
       return names;
     });
     if (late.length === 0) return;
+    const waitSeconds = CONFIRM_WAIT.timeoutMs / 1000;
     throw new Error(
-      `The consumer of the slot ${late.join(", ")} has not confirmed the present within ${
-        CONFIRM_WAIT.timeoutMs / 1000
-      } s, ` +
+      `The consumer of the slot ${late.join(", ")} has not confirmed the present within ${waitSeconds} s, ` +
         "and the pause can't wait for it: let it catch up, or drop the slot",
     );
   }
@@ -415,9 +414,8 @@ export class MajorUpgrade {
     const [needed, free] = [SPARE_BYTES + CATALOG_COPIES * totalBytesOf(catalogs), await data.diskFreeBytes() ?? 0];
     if (free >= needed) return;
     throw new Error(
-      `The upgrade needs ${formatRoundedBytes(needed)} beside "${data.path}", and ${
-        formatRoundedBytes(free)
-      } are free: free some space`,
+      `The upgrade needs ${formatRoundedBytes(needed)} beside "${data.path}", ` +
+        `and ${formatRoundedBytes(free)} are free: free some space`,
     );
   }
 
@@ -460,15 +458,11 @@ export class MajorUpgrade {
     const file = join(this.#staging, "settings");
     const statements = [
       ...[...library].map((name) => `load ${quoteLiteral(name)}`),
-      ...[...extension].map((name) =>
-        `do ${
-          quoteLiteral(
-            `begin if not exists (select from pg_available_extensions where name = ${
-              quoteLiteral(name)
-            }) then raise 'The extension % is not installed', ${quoteLiteral(name)}; end if; end`,
-          )
-        }`
-      ),
+      ...[...extension].map(quoteLiteral).map((name) => {
+        const block = `begin if not exists (select from pg_available_extensions where name = ${name}) ` +
+          `then raise 'The extension % is not installed', ${name}; end if; end`;
+        return `do ${quoteLiteral(block)}`;
+      }),
       `copy (select name, coalesce(boot_val, '') from pg_settings) to ${quoteLiteral(file)}`,
     ];
     const flags = asFlags([
@@ -486,9 +480,8 @@ export class MajorUpgrade {
       `${statements.join("\n")}\n`,
     ).catch((cause) => {
       throw new Error(
-        `${
-          messageOf(cause)
-        }\nInstall that library or extension for PostgreSQL ${binaries.major}, or remove what it refuses with pgraft ctl config set --unset, ALTER ROLE or DROP EXTENSION`,
+        `${messageOf(cause)}\nInstall that library or extension for PostgreSQL ${binaries.major}, ` +
+          "or remove what it refuses with pgraft ctl config set --unset, ALTER ROLE or DROP EXTENSION",
         { cause },
       );
     });
@@ -505,9 +498,8 @@ export class MajorUpgrade {
     const names = await this.#listNames(SUBSCRIPTIONS);
     if (names.length === 0) return;
     throw new Error(
-      `Before PostgreSQL 17, pg_upgrade loses the tables and the position of a subscription: drop ${
-        names.join(", ")
-      }, and subscribe again afterwards`,
+      "Before PostgreSQL 17, pg_upgrade loses the tables and the position of a subscription: " +
+        `drop ${names.join(", ")}, and subscribe again afterwards`,
     );
   }
 
@@ -523,11 +515,8 @@ export class MajorUpgrade {
     const slots = await this.#query<{ name: string; active: boolean }>("postgres", LOGICAL_SLOTS);
     if (slots.length === 0) return [];
     if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) {
-      return [
-        `These logical slots do not come along, and their consumers must begin anew: ${
-          slots.map(({ name }) => name).join(", ")
-        }`,
-      ];
+      const names = slots.map(({ name }) => name).join(", ");
+      return [`These logical slots do not come along, and their consumers must begin anew: ${names}`];
     }
     const idle = slots.find(({ active }) => !active);
     if (idle) {
@@ -708,11 +697,8 @@ export class MajorUpgrade {
     for (const database of await this.#listNames(DATABASES)) {
       await this.#analyzePartitioned(database, signal);
       for (const { name } of await this.#query<{ name: string }>(database, OUTDATED)) {
-        notes.push(
-          `An extension has a newer version: pgraft ctl query -d ${commandWord(database)} ${
-            commandWord(`alter extension ${quoteIdentifier(name)} update`)
-          }`,
-        );
+        const update = commandWord(`alter extension ${quoteIdentifier(name)} update`);
+        notes.push(`An extension has a newer version: pgraft ctl query -d ${commandWord(database)} ${update}`);
       }
     }
     return notes;
@@ -802,10 +788,9 @@ export class MajorUpgrade {
     });
     const path = await findChangedRelation(oldDir, this.#newDir, checkpointLsn);
     if (path === null) return said;
+    const relation = this.#names.get(path) ?? `The relation in ${path}`;
     throw new Error(
-      `${
-        this.#names.get(path) ?? `The relation in ${path}`
-      } was changed during pg_upgrade, so the standbys would differ from the primary. ` +
+      `${relation} was changed during pg_upgrade, so the standbys would differ from the primary. ` +
         "Take the library that does so out of shared_preload_libraries for the upgrade",
     );
   }

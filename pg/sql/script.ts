@@ -64,9 +64,8 @@ function bodyOf(row: SqlFunction): string {
   const { implementation, returns } = row;
   if (implementation.kind === "body") return implementation.body;
   if (implementation.kind === "refuse") {
-    return `RAISE EXCEPTION ${quoteLiteral(implementation.why)} USING ERRCODE = 'feature_not_supported', HINT = ${
-      quoteLiteral(implementation.instead)
-    };`;
+    return `RAISE EXCEPTION ${quoteLiteral(implementation.why)} USING ERRCODE = 'feature_not_supported', ` +
+      `HINT = ${quoteLiteral(implementation.instead)};`;
   }
   const call = callOf(implementation.operation, row.arguments, implementation);
   switch (returns.kind) {

@@ -263,10 +263,10 @@ export class Archiver {
     if (nowMs - missing.sinceMs >= someAway || nowMs - missing.allAskedMs >= allServing) {
       return await declareGap(member, archive, toLsn, "no member that could be reached had that WAL");
     }
+    const minutes = someAway / 60_000;
     throw new Error(
-      `No member gives the WAL after ${formatLsn(archive.position.lsn)}: start any that is down within ${
-        someAway / 60_000
-      } minutes`,
+      `No member gives the WAL after ${formatLsn(archive.position.lsn)}: ` +
+        `start any that is down within ${minutes} minutes`,
     );
   }
 }

@@ -96,9 +96,8 @@ export async function setUpForRestore(
   return {
     config: credentials === null ? restoring : withKeptCredentials(restoring),
     notes: [
-      `Wrote the configuration of ${name}, a new secret and a new certificate authority to ${
-        dirname(configFile)
-      }. Clients that verify the server need its ${INIT_FILES.caCertificates}`,
+      `Wrote the configuration of ${name}, a new secret and a new certificate authority to ${dirname(configFile)}. ` +
+      `Clients that verify the server need its ${INIT_FILES.caCertificates}`,
       name === former
         ? `Backups go on to ${backup.target}, in a new archive`
         : `This cluster makes no backups, because ${backup.target} belongs to ${former}`,

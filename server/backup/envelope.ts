@@ -62,17 +62,15 @@ function damagedObject(name: string, cause?: unknown): Error {
 function whyUnknown(id: string, isPlain: boolean, isAsked: boolean): string {
   const what = `has the unknown key ${id}, so it may be forged`;
   if (!isAsked) return `${what}. Find out who writes to the target`;
-  return `${what}. Give a copy of the members' file ${BACKUP_KEYS_FILE} with --backup-key-file. ${
-    isPlain
-      ? "The object is not encrypted: if that is as you set it up, all copies are lost, and you trust everybody who could write to the target, add --unverified"
-      : "The object is encrypted, and can't be read without that key"
-  }`;
+  const advice = isPlain
+    ? "The object is not encrypted: if that is as you set it up, all copies are lost, and you trust everybody who could write to the target, add --unverified"
+    : "The object is encrypted, and can't be read without that key";
+  return `${what}. Give a copy of the members' file ${BACKUP_KEYS_FILE} with --backup-key-file. ${advice}`;
 }
 
 function whyOld(id: string, isAsked: boolean): string {
-  return `has the replaced key ${id}, and whoever knows that key could have forged it${
-    isAsked ? ". If none of them could write to the target, add --old-keys" : ""
-  }`;
+  const advice = isAsked ? ". If none of them could write to the target, add --old-keys" : "";
+  return `has the replaced key ${id}, and whoever knows that key could have forged it${advice}`;
 }
 
 /** Signs, encrypts and opens the objects of one target. */

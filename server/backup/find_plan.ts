@@ -105,11 +105,9 @@ function findShortfall({ id, content }: Candidate, plan: RestorePlan, choice: Re
   }
   if (known?.archive !== id) return whyShort(content, plan);
   // A running cluster uploads several segments at once, so a hole beyond its position may be closed in a moment.
-  return plan.stretch.endLsn >= known.lsn
-    ? null
-    : `The cluster has archived WAL up to ${formatLsn(known.lsn)}, but the target lacks it after ${
-      formatLsn(plan.stretch.endLsn)
-    }`;
+  if (plan.stretch.endLsn >= known.lsn) return null;
+  return `The cluster has archived WAL up to ${formatLsn(known.lsn)}, ` +
+    `but the target lacks it after ${formatLsn(plan.stretch.endLsn)}`;
 }
 
 /** Says in which later archive the followed branch has gone on with the same database; null for none. */
@@ -200,13 +198,13 @@ export async function findRestorePlan(
   const fitting = candidates.filter(({ id, plan }) => plan !== null && !left.includes(id));
   const chosen = fitting.at(-1);
   if (!chosen?.plan) {
+    const afterBackup = from === null ? "" : ` after a backup ${from}`;
+    const onBranch = choice.branch ? ` on a branch ${choice.branch}` : "";
+    const nothing = choice.branch ? " no such branch; pgraft archive list shows them" : " no finished backup";
+    const found = offers(candidates) + unreadLines || nothing;
+    const hint = left.length > 0 ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : "";
     throw new Error(
-      `${access.name} does not have ${describeTarget(to)}${from === null ? "" : ` after a backup ${from}`}${
-        choice.branch ? ` on a branch ${choice.branch}` : ""
-      }. It has${
-        offers(candidates) + unreadLines ||
-        (choice.branch ? " no such branch; pgraft archive list shows them" : " no finished backup")
-      }${left.length > 0 ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : ""}`,
+      `${access.name} does not have ${describeTarget(to)}${afterBackup}${onBranch}. It has${found}${hint}`,
     );
   }
   // The newest may be that of an empty cluster which was started by mistake, so it is not simply taken.
@@ -221,9 +219,8 @@ export async function findRestorePlan(
   const original = identities.find(({ bootstrappedAtMs }) => bootstrappedAtMs < content.identity.bootstrappedAtMs);
   if (original && from === null && !choice.branch) {
     throw new Error(
-      `Only the archive ${id} has ${
-        describeTarget(to)
-      }, but it may be that of a rehearsal, because the cluster of ${original.id} is older. ` +
+      `Only the archive ${id} has ${describeTarget(to)}, but it may be that of a rehearsal, ` +
+        `because the cluster of ${original.id} is older. ` +
         `Choose one with --archive:${offers(candidates, true)}`,
     );
   }

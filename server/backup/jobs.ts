@@ -207,10 +207,9 @@ async function planTest({ member, archive, target }: Work, task: BackupTask & { 
   }
   for (const { id, manifestDigest } of plan.chain) {
     if (findBackup(now.backups, id)?.manifestDigest === manifestDigest) continue;
+    const key = `${archive.id}/${backupKeys(id).entries[0]}`;
     throw new ArchiveDamage(
-      `The object ${archive.id}/${
-        backupKeys(id).entries[0]
-      } is not in the cluster's catalog, so it may be forged or put back. ` +
+      `The object ${key} is not in the cluster's catalog, so it may be forged or put back. ` +
         "Find out who writes to the target, and make a full backup",
     );
   }

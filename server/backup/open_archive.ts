@@ -199,17 +199,15 @@ export async function exportFromTarget(source: ArchiveSource, options: ExportOpt
   if (options.isDryRun) {
     await checkExportDirectories(manifest, dataDir);
     return [
-      `Dry run: backup ${backup.id} would be written to ${dataDir}, in ${
-        formatRoundedBytes(backup.databaseBytes)
-      } without its WAL.`,
+      `Dry run: backup ${backup.id} would be written to ${dataDir}, ` +
+      `in ${formatRoundedBytes(backup.databaseBytes)} without its WAL.`,
     ];
   }
   const destination = { dataDir, purpose: "node", signal: source.signal, onProgress } as const;
   const { endLsn, newLocations } = await exportBackup(plan, manifest, destination);
+  const where = options.to ? "" : ", where the backup ends";
   return [
-    `Backup ${backup.id} is in ${dataDir}, with the WAL up to ${formatLsn(endLsn)}${
-      options.to ? "" : ", where the backup ends"
-    }.`,
+    `Backup ${backup.id} is in ${dataDir}, with the WAL up to ${formatLsn(endLsn)}${where}.`,
     ...manifest.tablespaces.map(({ location }) => `A tablespace is in ${location}.`),
     ...newLocations.map((location) =>
       `Its WAL makes a tablespace: make the empty directory ${location} before the start.`

@@ -168,10 +168,9 @@ export class PastCopy implements AsyncDisposable {
       }
       onProgress("That was another table");
     }
+    const where = database ? ` in ${database}` : "";
     throw new Error(
-      `The archive has no commit that dropped ${beforeDrop.name}${
-        database ? ` in ${database}` : ""
-      }. Check the name. ` +
+      `The archive has no commit that dropped ${beforeDrop.name}${where}. Check the name. ` +
         "After TRUNCATE, DELETE or DROP DATABASE, give --time",
     );
   }

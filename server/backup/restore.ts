@@ -109,9 +109,8 @@ export function describeState(
   const reachedMs = stop.kind === "lsn" || mayEndEarly
     ? 0
     : Math.min(stretch.atMs, stop.kind === "time" ? stop.atMs : Infinity);
-  return `Restored to ${formatLsn(lsn)}, with all commits up to ${
-    new Date(Math.max(backup.startedAtMs, reachedMs)).toISOString()
-  }`;
+  const upTo = new Date(Math.max(backup.startedAtMs, reachedMs)).toISOString();
+  return `Restored to ${formatLsn(lsn)}, with all commits up to ${upTo}`;
 }
 
 async function hasData({ node, postgresql }: NodeConfig): Promise<boolean> {
@@ -153,9 +152,8 @@ async function refuseRunningMembers(
   const address = await findListening([advertise, ...isFirst ? others : []]);
   if (address === null) return;
   throw new Error(
-    `A node or its PostgreSQL runs at ${
-      formatHostPort(address)
-    }: run pgraft stop --postgres on all members first, or there would be two clusters`,
+    `A node or its PostgreSQL runs at ${formatHostPort(address)}: ` +
+      "run pgraft stop --postgres on all members first, or there would be two clusters",
   );
 }
 

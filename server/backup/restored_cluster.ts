@@ -39,9 +39,8 @@ function* notesOn(
   if (tokens.length > 0) yield `Restored these API tokens: ${names(tokens)}`;
   const revoked = tokens.filter(({ hash }) => !newest?.tokens.some((one) => one.hash === hash));
   if (revoked.length > 0) {
-    yield `These tokens ${
-      newest ? "were" : "may have been"
-    } revoked later, and work again until you run pgraft ctl token revoke: ${names(revoked)}`;
+    const were = newest ? "were" : "may have been";
+    yield `These tokens ${were} revoked later, and work again until you run pgraft ctl token revoke: ${names(revoked)}`;
   }
   const unused = [
     ...Object.entries(own.parameters).filter(([name, value]) => parameters[name] !== value).map(([name]) => name),

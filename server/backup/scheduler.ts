@@ -166,9 +166,8 @@ export class Scheduler {
       await target.confirm();
       await this.#member.propose({ type: "removed", id });
     }
-    const keptFor = `${isContested(archive)} ${oldestNeededLsn(archive)} ${
-      archive.backups.filter(({ isStandalone }) => isStandalone).length
-    }`;
+    const standalones = archive.backups.filter(({ isStandalone }) => isStandalone).length;
+    const keptFor = `${isContested(archive)} ${oldestNeededLsn(archive)} ${standalones}`;
     if (this.#walKeptFor !== keptFor) await removeNeedlessWal(store, archive, "wal");
     this.#walKeptFor = keptFor;
     const nowMs = this.#member.node.clock.nowMs();

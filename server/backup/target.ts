@@ -102,9 +102,8 @@ async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<ty
 
 /** Leaves word in a target that the cluster goes on without one of its archives. */
 export async function writeEnding({ raw }: TargetAccess, archive: string, next: string): Promise<void> {
-  const text = `The cluster left this archive at ${new Date().toISOString()}, and went on ${
-    next === "" ? "without backups" : `in ${next}`
-  }`;
+  const where = next === "" ? "without backups" : `in ${next}`;
+  const text = `The cluster left this archive at ${new Date().toISOString()}, and went on ${where}`;
   await raw.create(`${ENDINGS_FOLDER}/${archive}`, new TextEncoder().encode(text));
 }
 

@@ -134,12 +134,11 @@ export class TargetCheck {
       if (this.#member.isCutOff) await this.#stopIfRemoved(target);
       return target;
     }
+    const name = this.#member.node.nameOf(this.#member.node.id);
     throw new Error(
       this.#report?.kind === "unusable"
         ? this.#report.why
-        : `${
-          this.#member.node.nameOf(this.#member.node.id)
-        } has another target than ${archive.target}: give all members one with pgraft ctl backup setup`,
+        : `${name} has another target than ${archive.target}: give all members one with pgraft ctl backup setup`,
     );
   }
 

@@ -148,9 +148,8 @@ export async function examineDrop(query: InspectQuery, drop: Drop): Promise<stri
     const role = quoteIdentifier(name);
     throw new Problem(
       "conflict",
-      `${
-        commandWord(name)
-      } still owns or may use: ${held}. Hand that over in each database with: pgraft ctl query -d DATABASE ` +
+      `${commandWord(name)} still owns or may use: ${held}. ` +
+        "Hand that over in each database with: pgraft ctl query -d DATABASE " +
         commandWord(`reassign owned by ${role} to NEW_OWNER; drop owned by ${role}`),
     );
   }
@@ -180,10 +179,9 @@ function dropStatement({ kind, name, end_sessions: endsSessions }: Drop): string
   const quoted = quoteIdentifier(name);
   if (kind !== "user") return `drop ${kind} ${quoted}${kind === "database" && endsSessions ? " with (force)" : ""}`;
   // PostgreSQL would let the sessions of a dropped role go on.
-  return `do ${
-    quoteLiteral(`declare gone oid := ${quoteLiteral(quoted)}::pg_catalog.regrole; begin drop role ${quoted};
-      perform pg_catalog.pg_terminate_backend(pid) from pg_catalog.pg_stat_activity where usesysid = gone; end`)
-  }`;
+  const block = `declare gone oid := ${quoteLiteral(quoted)}::pg_catalog.regrole; begin drop role ${quoted};
+      perform pg_catalog.pg_terminate_backend(pid) from pg_catalog.pg_stat_activity where usesysid = gone; end`;
+  return `do ${quoteLiteral(block)}`;
 }
 
 function statementOf(change: CatalogChange): string {

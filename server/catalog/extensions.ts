@@ -158,12 +158,11 @@ export function planExtension(
     }
     const lacking = membersWithout(survey, found);
     if (lacking.length > 0) {
+      const where = lacking.map(nameOf).join(", ");
       throw new Problem(
         "conflict",
-        `The files of ${each} ${found.version} are missing on ${
-          lacking.map(nameOf).join(", ")
-        }, so it would fail there after a ` +
-          "failover: install the same package on every member",
+        `The files of ${each} ${found.version} are missing on ${where}, so it would fail there after a failover: ` +
+          "install the same package on every member",
       );
     }
     if (found.installed === null) created.unshift(each);

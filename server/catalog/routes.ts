@@ -97,11 +97,10 @@ export function catalogRoutes(ha: Ha): Route[] {
       const plan = planExtension(await survey(call, body.database), body, namesIn(ha.node.machine));
       if (isDryRun) return plan;
       if (plan.restart.length > 0) {
+        const libraries = plan.preload.join(", ");
         throw new Problem(
           "conflict",
-          `PostgreSQL on ${plan.restart.map((id) => ha.node.nameOf(id)).join(", ")} has not loaded ${
-            plan.preload.join(", ")
-          }: ` +
+          `PostgreSQL on ${plan.restart.map((id) => ha.node.nameOf(id)).join(", ")} has not loaded ${libraries}: ` +
             "see pgraft ctl config show, and run pgraft ctl extension add again",
         );
       }

@@ -290,11 +290,10 @@ async function askPostgres(ha: Ha, current: ConfigVersion, next: ConfigValues): 
   const [library] = namesIn(parameters).difference(namesIn(current.parameters));
   const [absent] = missing;
   if (!absent || library === undefined && answers.length > 0) return;
+  const subject = library ?? "The change";
   throw new Problem(
     "conflict",
-    `${
-      library ?? "The change"
-    } can't be checked on ${absent.member}. ${absent.why}. Start it, or remove it from the cluster`,
+    `${subject} can't be checked on ${absent.member}. ${absent.why}. Start it, or remove it from the cluster`,
   );
 }
 

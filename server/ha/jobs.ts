@@ -115,11 +115,10 @@ export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null):
   if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
   const other = active.find((job) => job.atMs === atMs || atMs === null && job.state === "running");
   if (!other) return null;
-  return `Job ${other.id}, a ${
-    other.action.kind === "site" ? "switch of site" : other.action.kind
-  } by ${other.author}, ${
-    atMs === null ? "is under way" : "starts at that time"
-  }; wait for it, or cancel it with pgraft ctl job cancel ${other.id}`;
+  const kind = other.action.kind === "site" ? "switch of site" : other.action.kind;
+  const when = atMs === null ? "is under way" : "starts at that time";
+  return `Job ${other.id}, a ${kind} by ${other.author}, ${when}; ` +
+    `wait for it, or cancel it with pgraft ctl job cancel ${other.id}`;
 }
 
 function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number): ScheduleResult {
@@ -316,14 +315,12 @@ function continueSiteSwitch(job: ScheduledJob, site: string, { state, observatio
   const primary = currentPrimary(state)?.id ?? 0;
   if (activeSite(state) === site) {
     const change = nextVoteChange(state, nodes, primary);
-    return change
-      ? {
-        kind: "wait",
-        why: `${nameOf(state, primary)} is the primary, and ${nameOf(state, change.id)} has yet to ${
-          change.kind === "promote" ? "get" : "give up"
-        } its vote`,
-      }
-      : end("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
+    if (!change) return end("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
+    const verb = change.kind === "promote" ? "get" : "give up";
+    return {
+      kind: "wait",
+      why: `${nameOf(state, primary)} is the primary, and ${nameOf(state, change.id)} has yet to ${verb} its vote`,
+    };
   }
   if (phase.epoch !== job.epoch) {
     return end("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);

@@ -420,9 +420,8 @@ async function refuseTakenPort(instance: Instance, { host, port }: HostPort): Pr
     if (!(error instanceof Deno.errors.AddrInUse)) throw error;
     throw new InstanceError(
       "port_taken",
-      `Port ${
-        formatHostPort({ host, port })
-      } is taken by another process: stop that one, or set listen in [postgresql] to HOST:PORT`,
+      `Port ${formatHostPort({ host, port })} is taken by another process: ` +
+        "stop that one, or set listen in [postgresql] to HOST:PORT",
     );
   }
 }
@@ -433,10 +432,10 @@ async function refuseBadDirectory(instance: Instance, dataDir: string): Promise<
   const freeBytes = await instance.data.diskFreeBytes();
   if (freeBytes === null || freeBytes >= MIN_FREE_BYTES) return;
   const mebibytes = Math.round(freeBytes / 1024 / 1024);
+  const neededMebibytes = MIN_FREE_BYTES / 1024 / 1024;
   throw new InstanceError(
     "disk_full",
-    `${dataDir} has ${mebibytes} MB free, and PostgreSQL needs ${
-      MIN_FREE_BYTES / 1024 / 1024
-    } MB to begin with: free some, or choose another directory`,
+    `${dataDir} has ${mebibytes} MB free, and PostgreSQL needs ${neededMebibytes} MB to begin with: ` +
+      "free some, or choose another directory",
   );
 }

@@ -28,13 +28,13 @@ const IN_FORCE_WAIT_MS = 20_000;
 const POLL_MS = 20;
 const QUERY = { timeoutMs: 5000, connection: "waits" } as const;
 
+const MANAGED_NAMES = [...OWNED_NAMES, "sync_replication_slots", "synchronized_standby_slots"];
+
 /** What `ALTER SYSTEM` has set. pgraft's own lines are in that file too. */
 export const ALTERED_SETTINGS = `
 select distinct on (1) pg_catalog.lower(name) as name, setting from pg_catalog.pg_file_settings
 where sourcefile like '%/postgresql.auto.conf' and name not ilike 'pgraft.%'
-  and pg_catalog.lower(name) not in (${
-  [...OWNED_NAMES, "sync_replication_slots", "synchronized_standby_slots"].map(quoteLiteral).join()
-})
+  and pg_catalog.lower(name) not in (${MANAGED_NAMES.map(quoteLiteral).join()})
 order by 1, seqno desc`;
 
 const TRY_VALUE = `

@@ -146,9 +146,8 @@ function subscriptionTrouble({ members }: ClusterState, report: AgentReport | nu
   if (database === undefined || members.size < 2) return null;
   const names = all.filter((one) => one.database === database).map(({ name }) => quoteIdentifier(name));
   const sql = names.map((name) => `alter subscription ${name} set (synchronous_commit = on)`).join("; ");
-  return `The subscription ${
-    names.join(", ")
-  } confirms rows to its publisher before a standby has them, so a failover would lose rows without an error. ` +
+  return `The subscription ${names.join(", ")} confirms rows to its publisher before a standby has them, ` +
+    "so a failover would lose rows without an error. " +
     `Run on this node: pgraft ctl query -d ${commandWord(database)} ${commandWord(sql)}`;
 }
 

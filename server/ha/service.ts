@@ -117,9 +117,8 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
       const names = missing.join(", ");
       return [
         "no_majority",
-        `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ${
-          majorityOf(voters)
-        } are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
+        `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
+        `${majorityOf(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
         `Start ${names}, or mend the network between the nodes; where they are lost for good: pgraft recover (docs/operations.md)`,
       ];
     }
@@ -273,9 +272,8 @@ function describeObstacle(obstacle: Obstacle, evidence: Evidence, forMoreStandby
     case "disk_full":
       return `Make room on the disk of ${nameOf(obstacle.member)}, which can't write its Raft log`;
     case "cut_off":
-      return `${nameOf(obstacle.member)} does not reach ${
-        obstacle.from.map(nameOf).join(", ")
-      }, and would have no majority. Check the network between them`;
+      return `${nameOf(obstacle.member)} does not reach ${obstacle.from.map(nameOf).join(", ")}, ` +
+        "and would have no majority. Check the network between them";
     case "agent_refused":
       return obstacle.detail;
     case "logins_refused":
@@ -283,9 +281,8 @@ function describeObstacle(obstacle: Obstacle, evidence: Evidence, forMoreStandby
     case "unreachable":
     case "unknown":
       return whyUnreachable(evidence, obstacle.member) ??
-        `${
-            nameOf(obstacle.member)
-          } is not known to be reachable: no connection to its PostgreSQL has lately been made. ` +
+        `${nameOf(obstacle.member)} is not known to be reachable: ` +
+          "no connection to its PostgreSQL has lately been made. " +
           "If that lasts, check the firewall";
   }
 }
@@ -325,7 +322,6 @@ export function whyNotRestart(evidence: Evidence, node: MemberId | null): string
   const left = node === null ? reached.length - 1 : reached.filter(({ id }) => id !== node).length;
   if (left >= majorityOf(voters)) return whyNotSettled(state, observations, node);
   const without = node === null ? "one more node" : nameOf(node);
-  return `Without ${without} there would be ${left} of ${voters.length} voting nodes, and ${
-    majorityOf(voters)
-  } are needed`;
+  return `Without ${without} there would be ${left} of ${voters.length} voting nodes, ` +
+    `and ${majorityOf(voters)} are needed`;
 }

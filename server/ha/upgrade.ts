@@ -125,9 +125,8 @@ export function upgradeRoutes(shared: Ha): Route[] {
       if (why !== null) {
         throw new Problem(
           "conflict",
-          `${
-            shared.node.nameOf(kept.id)
-          } was kept as the way back, but ${why}. Mend that, or stay on the new version with pgraft ctl upgrade finish`,
+          `${shared.node.nameOf(kept.id)} was kept as the way back, but ${why}. ` +
+            "Mend that, or stay on the new version with pgraft ctl upgrade finish",
         );
       }
       const discarded = { since_ms: beganAtMs(upgrade, "open"), commits: await countNewCommits(ha) };

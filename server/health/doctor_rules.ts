@@ -146,12 +146,11 @@ export const DOCTOR_RULES: readonly Rule[] = [{
   *member({ name, runs, maxOpenFiles, server }): Drafts {
     const needed = Math.max(MIN_OPEN_FILES, FILES_PER_CONNECTION * (server?.maxConnections ?? 0));
     if (maxOpenFiles && maxOpenFiles < needed) {
+      const limit = runs === "systemd" || !runs ? "LimitNOFILE" : "its limit nofile";
       yield warning(
         "open_files",
         `${name} may run out of files`,
-        `It may open only ${maxOpenFiles} files. Set ${
-          runs === "systemd" || !runs ? "LimitNOFILE" : "its limit nofile"
-        } to ${needed} or more`,
+        `It may open only ${maxOpenFiles} files. Set ${limit} to ${needed} or more`,
         commandsFor({ name, runs }).files,
       );
     }
@@ -262,9 +261,8 @@ export const DOCTOR_RULES: readonly Rule[] = [{
         yield warning(
           "slot_failover",
           title,
-          `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. Set that option of its subscription, or stop its reader and run this ${
-            asSuperuser(member)
-          }`,
+          `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. ` +
+            `Set that option of its subscription, or stop its reader and run this ${asSuperuser(member)}`,
           `psql ${clientOptions(member)} -d ${target} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`,
         );
       }
@@ -331,9 +329,8 @@ export const DOCTOR_RULES: readonly Rule[] = [{
       yield warning(
         "unlogged",
         `${relation} in the database ${database} is unlogged`,
-        `It has ${
-          formatRoundedBytes(bytes)
-        }. A change of primary empties it, and ends the sessions that could use it. Make it logged, or if it is a cache, say so`,
+        `It has ${formatRoundedBytes(bytes)}. A change of primary empties it, ` +
+          "and ends the sessions that could use it. Make it logged, or if it is a cache, say so",
         "pgraft ctl config set pgraft.unlogged_caches=NAMES",
       );
     }

@@ -226,9 +226,8 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
     where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile",
   exists (select from pg_catalog.pg_file_settings
     where applied and pg_catalog.lower(name) = 'client_min_messages' and setting ~* '${ABOVE_WARNING}') as "hidesWarnings",
-  array(select pg_catalog.to_json(one) from (${
-  roleDefaults(`client_min_messages=${ABOVE_WARNING}`)
-}) as one) as "hiddenWarnings",
+  array(select pg_catalog.to_json(one)
+    from (${roleDefaults(`client_min_messages=${ABOVE_WARNING}`)}) as one) as "hiddenWarnings",
   array(select name from (${ALTERED_SETTINGS}) as altered) as altered,
   array(select (pg_catalog.regexp_matches(
     pg_catalog.encode(pg_catalog.pg_read_binary_file('postgresql.auto.conf', 0, 65536, true), 'escape'),

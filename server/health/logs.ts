@@ -136,22 +136,21 @@ const SEVERITY =
 const BEFORE_VALUE =
   /(statement: |\b(?:execute|parse|bind) .{0,200}?: |plan:|changed to |parameter "[^"]*": |command:? (?=")|cron job \d+ ).*/s;
 /** How the server's own LOG lines begin. Extensions and functions write such lines too, with anything in them. */
-const KNOWN_LOG = new RegExp(`^(?:${
-  [
-    "starting (?:PostgreSQL|backup recovery|archive recovery|point-in-time)|listening on|database system ",
-    "received (?:SIGHUP|promote|\\w+ shutdown)|shutting down|aborting any active|issuing SIG|abnormal database",
-    "terminating (?:any other|walsender|walreceiver)|all server processes|restarting|entering standby",
-    "(?:server|startup|checkpointer|archiver|WAL \\w+|background \\w+|client|autovacuum \\w+) .*\\(PID \\d+\\)",
-    "(?:checkpoint|restartpoint)s? (?:starting|complete|are occurring)|redo |consistent recovery|completed backup",
-    "recovery (?:restart point|stopping|has paused|still waiting)|archive (?:recovery|command)|restored log file",
-    "(?:re)?started (?:WAL )?streaming|replication terminated|fetching timeline|(?:selected )?new (?:target )?timeline",
-    'primary server contains|waiting for WAL|last completed transaction|standby "|invalidating obsolete',
-    "invalid (?:record length|magic number|resource manager)|unexpected (?:pageaddr|EOF)|record with incorrect",
-    "could not (?:accept|bind|connect|fork|fsync|open|read|receive|send|write) |incomplete startup packet",
-    "connection (?:received|authenticated|authorized)|disconnection|process \\d+ |automatic (?:vacuum|analyze)",
-    'parameter "|configuration file |duration: |statement: |execute |temporary file: ',
-  ].join("|")
-})`);
+const KNOWN_LOG_STARTS = [
+  "starting (?:PostgreSQL|backup recovery|archive recovery|point-in-time)|listening on|database system ",
+  "received (?:SIGHUP|promote|\\w+ shutdown)|shutting down|aborting any active|issuing SIG|abnormal database",
+  "terminating (?:any other|walsender|walreceiver)|all server processes|restarting|entering standby",
+  "(?:server|startup|checkpointer|archiver|WAL \\w+|background \\w+|client|autovacuum \\w+) .*\\(PID \\d+\\)",
+  "(?:checkpoint|restartpoint)s? (?:starting|complete|are occurring)|redo |consistent recovery|completed backup",
+  "recovery (?:restart point|stopping|has paused|still waiting)|archive (?:recovery|command)|restored log file",
+  "(?:re)?started (?:WAL )?streaming|replication terminated|fetching timeline|(?:selected )?new (?:target )?timeline",
+  'primary server contains|waiting for WAL|last completed transaction|standby "|invalidating obsolete',
+  "invalid (?:record length|magic number|resource manager)|unexpected (?:pageaddr|EOF)|record with incorrect",
+  "could not (?:accept|bind|connect|fork|fsync|open|read|receive|send|write) |incomplete startup packet",
+  "connection (?:received|authenticated|authorized)|disconnection|process \\d+ |automatic (?:vacuum|analyze)",
+  'parameter "|configuration file |duration: |statement: |execute |temporary file: ',
+];
+const KNOWN_LOG = new RegExp(`^(?:${KNOWN_LOG_STARTS.join("|")})`);
 
 /** The parts of a configuration that may hold secrets. */
 interface RedactableConfig {

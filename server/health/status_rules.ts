@@ -167,14 +167,13 @@ export const STATUS_RULES: readonly Rule[] = [{
         );
       } else if (isFull || freeBytes < LOW_DISK_SHARE * sizeBytes) {
         told.add(free);
+        const advice = isFull && freeBytes >= FULL_DISK_BYTES
+          ? "It refuses writes all the same: check its quota and its inodes"
+          : "Enlarge the disk";
         yield (isFull || freeBytes < FULL_DISK_SHARE * sizeBytes ? problem : warning)(
           "disk",
           title,
-          `${text}. ${
-            isFull && freeBytes >= FULL_DISK_BYTES
-              ? "It refuses writes all the same: check its quota and its inodes"
-              : "Enlarge the disk"
-          }, or see what fills it`,
+          `${text}. ${advice}, or see what fills it`,
           `du -xh --max-depth=2 ${commandWord(`${path}/`)}`,
         );
       } else if (path.endsWith("/pg_wal") && freeBytes < (server?.maxWalBytes ?? 0)) {
@@ -202,9 +201,8 @@ export const STATUS_RULES: readonly Rule[] = [{
       yield problem(
         "wraparound",
         "transaction IDs run out",
-        `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; near 2 billion PostgreSQL refuses writes. Run this ${
-          asSuperuser(member)
-        }`,
+        `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; ` +
+          `near 2 billion PostgreSQL refuses writes. Run this ${asSuperuser(member)}`,
         `vacuumdb ${clientOptions(member)} --all`,
       );
     }
@@ -255,9 +253,8 @@ export const STATUS_RULES: readonly Rule[] = [{
     yield warning(
       "kv_quota",
       "the keys have nearly reached their quota",
-      `At the quota, writes of keys are refused. They take ${formatRoundedBytes(bytes)} of ${
-        formatRoundedBytes(quotaBytes)
-      }. Delete some, or:`,
+      "At the quota, writes of keys are refused. " +
+        `They take ${formatRoundedBytes(bytes)} of ${formatRoundedBytes(quotaBytes)}. Delete some, or:`,
       "pgraft ctl config set kv_quota=SIZE",
     );
   },
@@ -303,9 +300,8 @@ export const STATUS_RULES: readonly Rule[] = [{
         yield warning(
           "slot",
           title,
-          `${danger}. Nobody reads the slot ${name}, which ${keeps}. If its reader is gone for good, run this ${
-            asSuperuser(member)
-          }`,
+          `${danger}. Nobody reads the slot ${name}, which ${keeps}. ` +
+            `If its reader is gone for good, run this ${asSuperuser(member)}`,
           drop,
         );
       } else if (slot.retained_bytes > (slot.safe_bytes ?? Infinity)) {
@@ -326,12 +322,12 @@ export const STATUS_RULES: readonly Rule[] = [{
       const days = (expiresAtMs - nowMs) / DAY_MS;
       if (days > EXPIRY_WARNING_DAYS) continue;
       const left = days < 2 ? `${Math.ceil(24 * days)} h` : `${Math.floor(days)} days`;
+      const expires = days > 0 ? "expires" : "expired";
       yield (days > 0 ? warning : problem)(
         days < 1 ? "certificate_ends" : "certificate",
         `a certificate of ${name} ${days > 0 ? `expires in ${left}` : "has expired"}`,
-        `Connections fail after its end. Replace it and its key; that needs no restart. ${path} ${
-          days > 0 ? "expires" : "expired"
-        } at ${new Date(expiresAtMs).toISOString()}`,
+        "Connections fail after its end. Replace it and its key; that needs no restart. " +
+          `${path} ${expires} at ${new Date(expiresAtMs).toISOString()}`,
         `cp NEW_CERTIFICATE ${commandWord(path)}`,
       );
     }
@@ -381,12 +377,11 @@ export const STATUS_RULES: readonly Rule[] = [{
       );
     } else if (failure || lacksMeasurement(member, facts)) {
       // What could not be checked must not count as healthy.
+      const why = failure ?? "No whole measurement has arrived yet";
       yield problem(
         "unmeasured",
         `the state of ${name} is unknown`,
-        `It can't be measured, so a full disk or a lock there may not be shown. ${
-          failure ?? "No whole measurement has arrived yet"
-        }`,
+        `It can't be measured, so a full disk or a lock there may not be shown. ${why}`,
         `pgraft ctl session list ${nodeArgument(id, name)}`,
         [["disk_unknown", id], ["cpu", id], ...fullDiskOf(member), ...id === facts.primary?.id ? WRITES_STOP : []],
       );
@@ -408,11 +403,9 @@ export const STATUS_RULES: readonly Rule[] = [{
       yield warning(
         "alter_system_disabled",
         `PostgreSQL on ${name} could not use a value of ALTER SYSTEM`,
-        `So pgraft has made the line of ${parameter} a comment in postgresql.auto.conf; pgraft ctl logs ${
-          nodeArgument(id, name)
-        } says why. Set a right value with pgraft ctl config set. To remove the comment, run this ${
-          asSuperuser(member)
-        }`,
+        `So pgraft has made the line of ${parameter} a comment in postgresql.auto.conf; ` +
+          `pgraft ctl logs ${nodeArgument(id, name)} says why. Set a right value with pgraft ctl config set. ` +
+          `To remove the comment, run this ${asSuperuser(member)}`,
         `${queryOn(member)} "alter system reset ${parameter}"`,
       );
     }
@@ -469,10 +462,9 @@ export const STATUS_RULES: readonly Rule[] = [{
   *member({ id, name, locks, nowMs = 0 }): Drafts {
     if (!locks) return;
     const { sessions, longestMs, database, holder, holderState } = locks;
+    const activity = holderState ?? "running";
     const who = holder
-      ? `Session ${holder} holds the lock, and is ${
-        holderState ?? "running"
-      }. Terminating it rolls its transaction back`
+      ? `Session ${holder} holds the lock, and is ${activity}. Terminating it rolls its transaction back`
       : "A prepared transaction or the replay holds the lock";
     const waits = sessions === 1 ? "One session waits" : `${sessions} sessions wait`;
     yield {

@@ -30,9 +30,8 @@ export async function refuseEjectedNode(config: NodeConfig): Promise<void> {
   if (stage === null) return;
   if (stage === "begun") throw new Error(`The ejection of ${name} did not finish: run pgraft eject again`);
   throw new Error(
-    `${name} was ejected, and pgraft leaves the database in ${dataDir} alone: disable the node's service. ${
-      describeWayBack(config)
-    }`,
+    `${name} was ejected, and pgraft leaves the database in ${dataDir} alone: disable the node's service. ` +
+      describeWayBack(config),
   );
 }
 

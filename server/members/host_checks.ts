@@ -199,11 +199,10 @@ function tryToListen(setting: string, address: HostPort, mayBeTaken: boolean): v
   } catch (error) {
     if (mayBeTaken && error instanceof Deno.errors.AddrInUse) return;
     const where = formatHostPort(address);
+    const otherPort = where.replace(/\d+$/, "PORT");
     throw new Error(
       error instanceof Deno.errors.AddrInUse
-        ? `Port ${where} is taken by another process: stop that one, or set ${setting} to ${
-          where.replace(/\d+$/, "PORT")
-        }`
+        ? `Port ${where} is taken by another process: stop that one, or set ${setting} to ${otherPort}`
         : `Can't listen at ${where}: ${messageOf(error)}; correct ${setting}`,
       { cause: error },
     );

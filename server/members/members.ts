@@ -270,9 +270,8 @@ export class Members {
       if (error instanceof Problem) throw error;
       throw new Problem(
         "outcome_unknown",
-        `${this.node.nameOf(leaderId)}, the leader, did not answer: ${
-          messageOf(error)
-        }; look at /v1/nodes whether it happened`,
+        `${this.node.nameOf(leaderId)}, the leader, did not answer: ${messageOf(error)}; ` +
+          "look at /v1/nodes whether it happened",
         { cause: error },
       );
     });
@@ -312,18 +311,16 @@ export class Members {
     if (claim && claim.incarnation !== incarnation && newAddress !== address) {
       throw new Problem(
         "conflict",
-        `${
-          this.node.nameOf(id)
-        } has been replaced by the one at ${address}: stop this one, or run pgraft init --replace with a new token`,
+        `${this.node.nameOf(id)} has been replaced by the one at ${address}: ` +
+          "stop this one, or run pgraft init --replace with a new token",
       );
     }
     const objection = await this.replacementObjection(id);
     if (objection !== null) {
       throw new Problem(
         "conflict",
-        `This node has an empty directory. If the disk of ${
-          this.node.nameOf(id)
-        } still exists, mount it and restart pgraft. ${objection}`,
+        "This node has an empty directory. " +
+          `If the disk of ${this.node.nameOf(id)} still exists, mount it and restart pgraft. ${objection}`,
       );
     }
     await this.#markReplaced(id, true);

@@ -200,9 +200,9 @@ export async function openQuorumRecovery(
       if (!hasSites || latest.reach === null) return;
       const why = await latest.announceRemoval(members, null);
       await note(
-        `The backup target ${why === null ? "now tells" : "can't tell"} the lost nodes of their removal${
-          why === null ? "" : `: ${why}`
-        }`,
+        why === null
+          ? "The backup target now tells the lost nodes of their removal"
+          : `The backup target can't tell the lost nodes of their removal: ${why}`,
       );
     },
     [Symbol.asyncDispose]: () => kept.disposeAsync(),
@@ -427,17 +427,15 @@ function describeSiteRecovery(survey: RecoverySurvey, site: SiteSurvey): string[
   const { state, archive, nameOf } = survey;
   const lost = lostMemberIds(survey);
   const running = lost.filter((id) => site.standings.get(id) && copyOf(state, id));
+  const orArchive = archive?.replay ? " or the archive" : "";
   return [
-    `Site ${site.name} would go on with ${site.kept.map(nameOf).join(", ")}, and without ${
-      lost.map(nameOf).join(", ")
-    }`,
+    `Site ${site.name} would go on with ${site.kept.map(nameOf).join(", ")}, ` +
+    `and without ${lost.map(nameOf).join(", ")}`,
     ...survivorsOf(state, site).map(({ id, position }) => `${nameOf(id)} is at ${formatPosition(position)}`),
     ...state.flushed ? [`Commits were acknowledged at least up to ${formatPosition(state.flushed)}`] : [],
     archive?.text ?? "There is no archive",
     `${nameOf(successorOf(survey))} would become the primary`,
-    `Commits that had not reached site ${site.name}${
-      archive?.replay ? " or the archive" : ""
-    } will be missing, although they were acknowledged`,
+    `Commits that had not reached site ${site.name}${orArchive} will be missing, although they were acknowledged`,
     ...running.map((id) => `${nameOf(id)} still answers and may have them, but its copy is not used`),
   ];
 }

@@ -63,9 +63,8 @@ export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig
   if (restored === null) return null;
   if (!await pathExists(join(postgresql.dataDir, "PG_VERSION"))) {
     throw new Error(
-      `The restore has not finished: run pgraft restore again, or delete ${
-        join(node.dataDir, RESTORED_FILE)
-      } to begin with an empty database`,
+      "The restore has not finished: " +
+        `run pgraft restore again, or delete ${join(node.dataDir, RESTORED_FILE)} to begin with an empty database`,
     );
   }
   const members = [{ id: node.id, address: raft.advertise }];

@@ -225,9 +225,8 @@ function refuseNewcomer(
   const others = raft.status().members.filter((one) => one.id !== replacedId);
   const twin = others.find((one) => one.address === request.raftAddress);
   const objection = twin
-    ? `${
-      namesIn(machine)(twin.id)
-    } has the address ${twin.address} already: give another --address, or --replace with its name`
+    ? `${namesIn(machine)(twin.id)} has the address ${twin.address} already: ` +
+      "give another --address, or --replace with its name"
     : newcomerObjection(request, { id, table: machine.get(MEMBER_TABLE), others }) ??
       limitObjection(authority, [...address ? [address.host] : [], ...request.tlsNames ?? []]);
   if (objection !== null) throw new Problem("conflict", objection);

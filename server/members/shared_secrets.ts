@@ -89,6 +89,7 @@ function* sharedFiles({ removed, staying }: RemovalFacts): Iterable<StillKnownJs
 /** Lists what a removed member's machine still knows, and what to do about each if it is not trusted. */
 export function listStillKnown(facts: RemovalFacts): StillKnownJson[] {
   const { silent, hasDatabase, keepsSecret } = facts;
+  const alsoCopied = hasDatabase ? ", the settings and, unless it was a witness, the database" : "";
   return [
     ...keepsSecret ? [{ what: "It has the cluster's secret", change: "Run pgraft ctl secret rotate" }] : [],
     ...sharedFiles(facts),
@@ -108,9 +109,7 @@ export function listStillKnown(facts: RemovalFacts): StillKnownJson[] {
       }]
       : [],
     {
-      what: `It has a copy of the key-value store${
-        hasDatabase ? ", the settings and, unless it was a witness, the database" : ""
-      }`,
+      what: `It has a copy of the key-value store${alsoCopied}`,
       change: "Run pgraft wipe there or erase its disks, and change the passwords that were stored in them",
     },
   ];

@@ -179,9 +179,8 @@ export function whyNotReplicable(sql: string): string | null {
   for (const words of statements) {
     const pattern = REFUSED.find((one) => begins(words, one));
     if (pattern !== undefined) {
-      return `${
-        pattern.replace(" * ", " … ")
-      } can't run in a transaction that pgraft controls; run it on the primary itself`;
+      const statement = pattern.replace(" * ", " … ");
+      return `${statement} can't run in a transaction that pgraft controls; run it on the primary itself`;
     }
     if (words[0] === "CLUSTER" && words.length === 1) {
       return "CLUSTER of all tables can't run in a transaction; name one";

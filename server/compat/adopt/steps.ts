@@ -210,9 +210,8 @@ const MEMBER_STEPS: { readonly [N in StepName]: (input: StepInput<N>) => Promise
     const instance = await instanceOf(config);
     try {
       await instance.query(`select pg_catalog.pg_drop_replication_slot(slot_name) from pg_catalog.pg_replication_slots
-        where slot_type = 'physical' and not active and slot_name in (${
-        slots.join(", ")
-      }) and slot_name !~ '^pgraft_[0-9]+$'`);
+        where slot_type = 'physical' and not active and slot_name in (${slots.join(", ")})
+        and slot_name !~ '^pgraft_[0-9]+$'`);
     } finally {
       await instance.close();
     }

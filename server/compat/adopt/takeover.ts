@@ -47,11 +47,8 @@ function listenProblems({ node, host }: Found, given: SettingTexts): string[] {
   const everywhere = host.includes(":") ? "::" : "0.0.0.0";
   const isKept = then.host === now.host && !isUnspecified(now.host);
   if (then.port === now.port && (isKept || then.host === everywhere)) return [];
-  return [
-    `PostgreSQL would not listen where the members reach it: give --postgresql-listen ${
-      formatHostPort({ ...now, host: everywhere })
-    }`,
-  ];
+  const listen = formatHostPort({ ...now, host: everywhere });
+  return [`PostgreSQL would not listen where the members reach it: give --postgresql-listen ${listen}`];
 }
 
 function problemsOf(one: Found, primary: Found, given: SettingTexts): string[] {
@@ -158,9 +155,8 @@ function formatDraft({ nodes, notes }: TakeoverDraft): string {
   return [
     "Members:",
     ...nodes.map(({ member: { name, host }, config: { settings } }, at) =>
-      `  node ${settings["node.id"]}: ${name} (${host}), ${at === 0 ? "primary" : "standby"}, keeps ${
-        settings["postgresql.data_dir"]
-      }`
+      `  node ${settings["node.id"]}: ${name} (${host}), ${at === 0 ? "primary" : "standby"}, ` +
+      `keeps ${settings["postgresql.data_dir"]}`
     ),
     "Not carried over:",
     ...notes.map((note) => `  ${note}`),

@@ -489,9 +489,8 @@ export function backupAction() {
           `A standby reads the database, or the primary if none can, and stores it in ${archive.target}. Writes go on.`,
           ...last
             ? [
-              `An earlier one took ${spanText(last.ended_at_ms - last.started_at_ms)} and ${
-                sizeText(last.stored_bytes)
-              }.`,
+              `An earlier one took ${spanText(last.ended_at_ms - last.started_at_ms)} and ` +
+              `${sizeText(last.stored_bytes)}.`,
             ]
             : [],
         ],
@@ -539,9 +538,8 @@ export function restoreAction(newestMs) {
       return {
         effects: [
           `The command below restores backup ${base.id}, and replays ${spanText(atMs - base.ended_at_ms)} of WAL.`,
-          `Run it on a member with ${
-            sizeText(base.database_bytes)
-          } to spare. It opens that state read-only, to copy data back from; the cluster is not changed.`,
+          `Run it on a member with ${sizeText(base.database_bytes)} to spare. ` +
+          "It opens that state read-only, to copy data back from; the cluster is not changed.",
           "To go on from that state instead, found a new cluster with pgraft restore.",
           ...archive.test_took_ms === null ? [] : [`The last test restore took ${spanText(archive.test_took_ms)}.`],
         ],

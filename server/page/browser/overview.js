@@ -333,6 +333,12 @@ function databasePanels({ dsn, members }) {
 /** With more findings than this, they take the whole width. */
 const MAX_FINDINGS_BESIDE = 2;
 
+/** @param {number} findingCount */
+function layoutFor(findingCount) {
+  if (findingCount > MAX_FINDINGS_BESIDE) return "stacked";
+  return findingCount > 0 ? "troubled" : "healthy";
+}
+
 /** @type {PageView} The first screen. */
 export const OVERVIEW_VIEW = {
   reads: ({ cluster }) => [
@@ -342,13 +348,7 @@ export const OVERVIEW_VIEW = {
   render: (overview) => [
     state.isDemo && demoPanel(overview),
     tag(
-      `div.columns.${
-        overview.cluster.findings.length > MAX_FINDINGS_BESIDE
-          ? "crowded"
-          : overview.cluster.findings.length > 0
-          ? "troubled"
-          : "calm"
-      }`,
+      `div.columns.${layoutFor(overview.cluster.findings.length)}`,
       clusterPanel(overview),
       attentionPanel(overview),
     ),

@@ -387,21 +387,20 @@ export function changeTitle({ kind, from, to }) {
 function reasonsOf(record) {
   const { from, to, detail, why, sealed, timeline, gave_up: rules, given_up: discarded } = record;
   const ends = sealed.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "no position"}`).join(", ");
-  const tails = discarded.filter(({ commits }) => commits !== 0).map(({ id, bytes, commits }) =>
-    ` To follow, ${nodeName(id)} discarded ${bytes === null ? "WAL" : sizeText(bytes)}${
-      commits === null ? "" : ` with ${countText(commits, "commit")}`
-    } that the new primary lacks.`
-  );
+  const tails = discarded.filter(({ commits }) => commits !== 0).map(({ id, bytes, commits }) => {
+    const size = bytes === null ? "WAL" : sizeText(bytes);
+    const withCommits = commits === null ? "" : ` with ${countText(commits, "commit")}`;
+    return ` To follow, ${nodeName(id)} discarded ${size}${withCommits} that the new primary lacks.`;
+  });
+  const risk = rules.length > 0
+    ? `These sync rules are given up, so commits may be lost: ${rules.join("; ")}.`
+    : record.possible_loss
+    ? `Commits may be lost, because ${record.possible_loss}.`
+    : "The leader waits for as many as the sync rules need.";
   return [
     from ? `${nodeName(from)} is the primary.` : "There is no primary yet.",
     asSentence(detail),
-    `The members stop streaming, and say where their WAL ends${ends && `: ${ends}`}. ${
-      rules.length > 0
-        ? `These sync rules are given up, so commits may be lost: ${rules.join("; ")}.`
-        : record.possible_loss
-        ? `Commits may be lost, because ${record.possible_loss}.`
-        : "The leader waits for as many as the sync rules need."
-    }`,
+    `The members stop streaming, and say where their WAL ends${ends && `: ${ends}`}. ${risk}`,
     to
       ? `${nodeName(to)} is promoted on timeline ${timeline}. ${asSentence(capitalized(why))}`
       : "No winner is chosen.",

@@ -359,9 +359,8 @@ export function deedText({ caller, call, request, outcome }) {
     ? "An operator on the node"
     : caller.replace(/^token (.+?)(-[\da-f]{8})?$/, "$1");
   const end = outcome === "done" ? "" : ` The answer was: ${outcome.replaceAll("_", " ")}.`;
-  return `${who} asked to ${deed.replace("@", () => +what ? nodeName(+what) : what)}${
-    details ? ` (${details})` : ""
-  }.${end}`;
+  const suffix = details ? ` (${details})` : "";
+  return `${who} asked to ${deed.replace("@", () => +what ? nodeName(+what) : what)}${suffix}.${end}`;
 }
 
 function callsOf() {
@@ -483,9 +482,11 @@ function archivePanel({ health, archive, key, jobs }) {
       [
         "Key",
         key &&
-        `${key.id}, ${key.encrypts ? "encrypts" : "proves but does not encrypt"}, ${
-          key.is_kept ? "a copy is confirmed" : "no copy is confirmed"
-        }`,
+        [
+          key.id,
+          key.encrypts ? "encrypts" : "proves but does not encrypt",
+          key.is_kept ? "a copy is confirmed" : "no copy is confirmed",
+        ].join(", "),
       ],
       ["Every second since", time(archive?.restorable_from_ms)],
       ["Archived up to", archive && `${time(archive.archived_at_ms) ?? "its start"}, ${archive.lsn}`],

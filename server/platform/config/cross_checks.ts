@@ -95,9 +95,8 @@ function checkAdvertised(values: SettingValues): void {
   if (wrong) {
     values.refuse(
       CLUSTER_SETTINGS.members,
-      `cluster.members has ${wrong.id}@${formatHostPort(wrong.address)}, ${
-        whyUnreachable(wrong.address)
-      }; allowed: the address at which the peers reach the member`,
+      `cluster.members has ${wrong.id}@${formatHostPort(wrong.address)}, ${whyUnreachable(wrong.address)}; ` +
+        "allowed: the address at which the peers reach the member",
     );
   }
   for (const { advertise: row } of [RAFT_SETTINGS, API_SETTINGS, POSTGRESQL_SETTINGS]) {

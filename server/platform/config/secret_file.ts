@@ -25,21 +25,17 @@ function checkFile(path: string, info: Deno.FileInfo): void {
   const ownUid = Deno.uid();
   const isRoots = info.uid === 0 && ownUid !== 0;
   if (info.uid !== ownUid && !isRoots) {
-    throw new Error(
-      `The secret ${path} belongs to user ${info.uid}, who can change it; ${
-        ownUid === 0
-          ? `run chown root ${path} && chmod 600 ${path}, or run this as that user`
-          : explainReadPermission(path)
-      }`,
-    );
+    const advice = ownUid === 0
+      ? `run chown root ${path} && chmod 600 ${path}, or run this as that user`
+      : explainReadPermission(path);
+    throw new Error(`The secret ${path} belongs to user ${info.uid}, who can change it; ${advice}`);
   }
   const forbidden = isRoots ? ROOTS_OTHERS_MODE : OTHERS_MODE;
   if (info.mode !== null && (info.mode & forbidden) !== 0) {
     const mode = (info.mode & 0o777).toString(8).padStart(3, "0");
+    const safeMode = isRoots ? 640 : 600;
     throw new Error(
-      `The secret ${path} has mode ${mode}, so others than its owner can use it; run chmod ${
-        isRoots ? 640 : 600
-      } ${path}`,
+      `The secret ${path} has mode ${mode}, so others than its owner can use it; run chmod ${safeMode} ${path}`,
     );
   }
 }

@@ -217,9 +217,8 @@ function checkChain(
       if (ends > now) return;
       throw new TlsError(
         `${section}.tls_ca`,
-        `the authority ${subjectOf(authority)} in ${ca} expired on ${
-          formatUtc(ends)
-        }; add its successor, and issue the certificates anew`,
+        `the authority ${subjectOf(authority)} in ${ca} expired on ${formatUtc(ends)}; ` +
+          "add its successor, and issue the certificates anew",
       );
     }
     const next = chain.find((one) => one !== last && isIssuedBy(last, one));
@@ -227,13 +226,11 @@ function checkChain(
     last = next;
   }
   const issuer = last.issuer.replaceAll("\n", ", ");
+  const trusted = authorities.map(subjectOf).join(" and ");
   throw new TlsError(
     `${section}.tls_cert`,
-    `the certificate of ${
-      subjectOf(own)
-    } in ${cert} is not trusted: its issuer ${issuer} is not in ${ca}, which holds ${
-      authorities.map(subjectOf).join(" and ")
-    }; use one that an authority there has signed, or add what is missing to one of the files`,
+    `the certificate of ${subjectOf(own)} in ${cert} is not trusted: its issuer ${issuer} is not in ${ca}, ` +
+      `which holds ${trusted}; use one that an authority there has signed, or add what is missing to one of the files`,
   );
 }
 
@@ -251,11 +248,11 @@ export function checkCertificateName(
   if (isNamed) return;
   const names = own.subjectAltName ?? "";
   const whom = names === "" ? "has no subject alternative names" : `is for ${names.replaceAll("IP Address:", "IP:")}`;
+  const kind = isIp ? "IP" : "DNS";
   throw new TlsError(
     `${section}.tls_cert`,
-    `the certificate in ${cert} ${whom}, and others reach this node as ${host} (${setting}); issue one for ${
-      isIp ? "IP" : "DNS"
-    }:${host}, or correct ${setting}`,
+    `the certificate in ${cert} ${whom}, and others reach this node as ${host} (${setting}); ` +
+      `issue one for ${kind}:${host}, or correct ${setting}`,
   );
 }
 
@@ -269,9 +266,8 @@ function checkPurpose({ section, cert }: TlsFiles, own: X509Certificate, isCalle
   if (missing.length === 0) return;
   throw new TlsError(
     `${section}.tls_cert`,
-    `the certificate in ${cert} may not be used for ${
-      missing.join(" and ")
-    }; issue one whose extendedKeyUsage allows it, or that has none`,
+    `the certificate in ${cert} may not be used for ${missing.join(" and ")}; ` +
+      "issue one whose extendedKeyUsage allows it, or that has none",
   );
 }
 
@@ -342,9 +338,8 @@ async function testHandshake(
   } catch (error) {
     throw new TlsError(
       `${section}.tls_cert`,
-      `the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${
-        messageOf(error)
-      }); issue one anew, with a key and a signature that TLS 1.2 takes`,
+      `the certificate in ${cert} would not be accepted by a client that trusts ${ca} (${messageOf(error)}); ` +
+        "issue one anew, with a key and a signature that TLS 1.2 takes",
       { cause: error },
     );
   } finally {

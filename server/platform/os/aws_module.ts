@@ -9,9 +9,8 @@ export async function importAwsModule<Exports>(): Promise<Exports> {
     return (loaded ??= await import(sideModuleUrl("aws.js"))) as Exports;
   } catch (error) {
     throw new Error(
-      `AWS's credential library can't be loaded (${
-        messageOf(error)
-      }): set s3_credentials_file in [backup], or start pgraft as its own user`,
+      `AWS's credential library can't be loaded (${messageOf(error)}): ` +
+        "set s3_credentials_file in [backup], or start pgraft as its own user",
     );
   }
 }

@@ -86,9 +86,8 @@ export async function createConfiguredDirectory(
     await make();
   } catch (error) {
     throw new Error(
-      `"${path}" can't be this node's directory (${
-        messageOf(error)
-      }): set ${setting} to one that its user may make or write`,
+      `"${path}" can't be this node's directory (${messageOf(error)}): ` +
+        `set ${setting} to one that its user may make or write`,
       { cause: error },
     );
   }

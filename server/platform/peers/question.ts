@@ -53,9 +53,8 @@ export class Question<I, O> {
       if (error instanceof Problem || !peer) throw refusalOf(node.nameOf(id), error);
       throw new Problem(
         this.#silenceCode,
-        `${node.nameOf(id)} does not answer at ${peer.address}: start pgraft there, or check the network (${
-          messageOf(error)
-        })`,
+        `${node.nameOf(id)} does not answer at ${peer.address}: ` +
+          `start pgraft there, or check the network (${messageOf(error)})`,
       );
     }
   }
