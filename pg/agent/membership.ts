@@ -5,6 +5,7 @@ import {
   nameOf,
   newestEpoch,
   requiredStandbyCount,
+  SWITCHOVER,
   type TaskOutcome,
   zoneSidesOf,
 } from "../cluster/mod.ts";
@@ -20,10 +21,6 @@ const DONE: TaskOutcome = { done: true, why: "" };
 const MAX_AGE_MS = 600_000;
 /** How long a copy that is to be discarded has to find the end of its WAL. */
 const FIND_END_MS = 30_000;
-/** How long a shutdown waits for its announcement, and then for the new primary. */
-const LEAVE_TIMEOUT_MS = 1500;
-/** How long a switchover may be prepared. After it no router holds sessions, and a checkpoint can take many seconds. */
-const PREPARE_TIMEOUT_MS = 40_000;
 /** When all nodes are stopped at once, the reports that say so arrive within this time. */
 const OTHERS_STOP_MS = 150;
 
@@ -137,7 +134,7 @@ export class MemberDuties {
     const leaving = onStop === "keep" ? ports.propose({ type: "away", id, away: true }) : switchOver(this.#ctx);
     await withTimeout<unknown>(
       leaving.catch((error) => log("info", `Could not announce the shutdown: ${messageOf(error)}`)),
-      { clock, timeoutMs: LEAVE_TIMEOUT_MS + (onStop === "keep" ? 0 : PREPARE_TIMEOUT_MS) },
+      { clock, timeoutMs: SWITCHOVER.openAtStopMs + (onStop === "keep" ? 0 : SWITCHOVER.prepareAtStopMs) },
     );
   }
 }
@@ -174,7 +171,7 @@ async function switchOver({ ports, clock, options: { id } }: Context): Promise<v
     pollUntil(() => holds() || null, { clock, timeoutMs, everyMs: LEAVE_POLL_MS });
   const isOver = (): boolean => newestEpoch(ports.state()) > epoch;
   await ports.propose({ type: "switchover", epoch, target: null });
-  await until(PREPARE_TIMEOUT_MS, () => isOver() || !hasSuccessor(ports));
+  await until(SWITCHOVER.prepareAtStopMs, () => isOver() || !hasSuccessor(ports));
   if (!isOver() && !hasSuccessor(ports)) {
     const number = ports.state().lastSwitchover;
     return void await ports.propose({ type: "cancel_switchover", epoch, number });
@@ -192,5 +189,5 @@ async function switchOver({ ports, clock, options: { id } }: Context): Promise<v
       atMs: ports.wallMs(),
     });
   }
-  await until(LEAVE_TIMEOUT_MS, () => ports.state().phase.kind === "open");
+  await until(SWITCHOVER.openAtStopMs, () => ports.state().phase.kind === "open");
 }

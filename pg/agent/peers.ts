@@ -1,4 +1,11 @@
-import { type ClusterState, comparePositions, currentPrimary, type MemberId, type Position } from "../cluster/mod.ts";
+import {
+  type ClusterState,
+  comparePositions,
+  currentPrimary,
+  type MemberId,
+  type Position,
+  STARVED_SILENCE,
+} from "../cluster/mod.ts";
 import {
   type AgentReport,
   areSessionsHeld,
@@ -9,9 +16,6 @@ import {
   verifierFingerprint,
 } from "../policy/mod.ts";
 import type { AgentOptions, AgentPorts } from "./ports.ts";
-
-/** A wait for a processor counts from `fromMs` on, and for `forMs`. It gives a multiple of itself, up to `maxMs`. */
-const STARVED = { fromMs: 200, forMs: 30_000, factor: 10, maxMs: 10_000 };
 
 /** How many of the primary's positions are kept. The older they are, the further apart. */
 const MAX_POSITIONS = 256;
@@ -62,7 +66,7 @@ export class AgentReports {
    * failover, faster than the next primary could report it (R39).
    */
   get starvedMs(): number {
-    return this.#node.clock.nowMs() - this.#starved.atMs < STARVED.forMs ? this.#starved.ms : 0;
+    return this.#node.clock.nowMs() - this.#starved.atMs < STARVED_SILENCE.forMs ? this.#starved.ms : 0;
   }
 
   /** An agent that is never heard counts as silent from now on. */
@@ -84,8 +88,8 @@ export class AgentReports {
     // A primary that answers no query goes on committing, and its report repeats the last position that was seen.
     if (primary?.open && !primary.isBlind && position) this.#recordPosition(position, agent.heardAtMs);
     const { cpuWaitMs = 0 } = report;
-    if (cpuWaitMs >= STARVED.fromMs && !isRemote) {
-      const ms = Math.min(1000 * Math.round(STARVED.factor * cpuWaitMs / 1000), STARVED.maxMs);
+    if (cpuWaitMs >= STARVED_SILENCE.fromMs && !isRemote) {
+      const ms = Math.min(1000 * Math.round(STARVED_SILENCE.factor * cpuWaitMs / 1000), STARVED_SILENCE.maxMs);
       this.#starved = { ms: Math.max(ms, this.starvedMs), atMs: agent.heardAtMs };
     }
     this.#starting.delete(report.id);

@@ -11,6 +11,7 @@ import {
   nameOf,
   newestRule,
   PLACEHOLDER_LIST,
+  SWITCHOVER,
   synchronousStandbyNames,
   type SyncRule,
   type Timeline,
@@ -45,8 +46,6 @@ const LOGINS_TIMEOUT_MS = 5000;
 const RESTART_TIMEOUT_MS = 60_000;
 /** How long the checkpoint after a promotion may take. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
-/** How long a checkpoint before a switchover may take. */
-const SWITCHOVER_TIMEOUT_MS = 120_000;
 
 /** How long the clients that reconnect after an opening have the machine to themselves. */
 const CLIENTS_FIRST_MS = 200;
@@ -356,7 +355,7 @@ export class Primary {
     this.#checkpointingFor = switchover;
     try {
       // The checkpoint only shortens the shutdown, so a server that is locked or full does without.
-      await pg.checkpoint({ timeoutMs: SWITCHOVER_TIMEOUT_MS }).catch((error) =>
+      await pg.checkpoint({ timeoutMs: SWITCHOVER.checkpointMs }).catch((error) =>
         hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || Promise.reject(error)
       );
       this.#checkpointed = switchover;

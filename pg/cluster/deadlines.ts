@@ -1,4 +1,4 @@
-/** The deadlines of a failover. */
+/** The deadlines of a failover and of a switchover. */
 import { newestConfig } from "./apply_config.ts";
 import type { ClusterState } from "./types.ts";
 
@@ -7,6 +7,8 @@ export const DEFAULT_STALL_TIMEOUT_MS = 5000;
 /** The longer the queue, the more often a login or a commit waits in it: once for each so much of the wait. */
 const WAIT_STEP_MS = 10;
 const MAX_STARVED_STALLS = 16;
+/** A wait for a processor counts from `fromMs` on, and for `forMs`. It gives a multiple of itself, up to `maxMs`. */
+export const STARVED_SILENCE = { fromMs: 200, forMs: 30_000, factor: 10, maxMs: 10_000 } as const;
 
 export function stallTimeoutMs(state: ClusterState): number {
   return newestConfig(state)?.cluster.stallTimeoutMs ?? DEFAULT_STALL_TIMEOUT_MS;
@@ -46,8 +48,40 @@ export function failoverDeadlines(electionMs: number, stallMs: number) {
     restartMs: Math.max(60_000, stallMs),
     /** One read of WAL from another member or the archive (R16, R43). */
     walFetchMs: Math.max(60_000, stallMs),
+    /** A stopped member delays its start, whose I/O would slow down the seals and the takeover on a shared disk. */
+    startDelayMs: 300,
+    /** A winner has reported that it can't open, has not been replaced, and admits a repair (R22). */
+    repairMs: 1000,
+    /** A standby has reached its new primary and does not stream, and is restarted. */
+    stuckMs: 3000,
+    /** A copy that the newest sync rule omits waits for older rules to be retired, and is then cloned. */
+    retireMs: 5000,
+    /** A rewound copy makes no progress towards consistency, and is cloned. */
+    rewoundStillMs: 60_000,
   };
 }
+
+/** A switchover's waits, in their order (R32). They detect no failure, so they depend on no setting. */
+export const SWITCHOVER = {
+  /** The primary's checkpoint, as a query. */
+  checkpointMs: 120_000,
+  /** The leader waits for that checkpoint, and then as long for the target. */
+  cancelMs: 45_000,
+  /** Under heavy writing the target may never come close to the primary. Afterwards it only has to stream. */
+  catchUpMs: 3000,
+  /** The target copies the failover slots. PostgreSQL's worker pauses for ten seconds after an error. */
+  slotsMs: 20_000,
+  /** Standbys keep streaming while the primary shuts down. The stream ends by itself after the last checkpoint. */
+  shutdownMs: 5000,
+  /** The target and the old primary seal. */
+  sealMs: 2000,
+  /** A slow standby seals or catches up. Then the old primary wins again, which takes a restart. */
+  successorMs: 8000,
+  /** A node that stops waits for the preparation of its own switchover. Afterwards no router holds sessions. */
+  prepareAtStopMs: 40_000,
+  /** It waits for its announcement, and then for the new primary. */
+  openAtStopMs: 1500,
+} as const;
 
 /**
  * The time that a server gets beyond its deadline if its postmaster waits for a processor. The load would follow a

@@ -17,6 +17,7 @@ import {
   newestRule,
   type ProposedRule,
   requiredStandbyCount,
+  SWITCHOVER,
   type ZoneSides,
   zoneSidesOf,
 } from "../cluster/mod.ts";
@@ -25,9 +26,6 @@ import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;
-
-/** The time limit of the primary's checkpoint before a switchover, and then of the wait for its target. */
-const SWITCHOVER_TIMEOUT_MS = 45_000;
 
 type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
 
@@ -52,7 +50,7 @@ function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput)
   if (phase.kind !== "open" || !phase.switchover) return null;
   const { epoch, switchover: { number, target } } = phase;
   const isThere = target === null || input.observations.get(target)?.agent === "alive";
-  if (!isThere || input.phaseMs >= SWITCHOVER_TIMEOUT_MS) return { type: "cancel_switchover", epoch, number };
+  if (!isThere || input.phaseMs >= SWITCHOVER.cancelMs) return { type: "cancel_switchover", epoch, number };
   if (!maySwitchOver(state, input)) return null;
   const from = currentPrimary(state)?.id ?? 0;
   const { upgrade } = state;

@@ -8,8 +8,6 @@ import { hasData, isJobStale, wantsCheckpoint } from "./local_copy.ts";
 import { planUpgradeChore } from "./upgrade.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
-/** How long a standby that has reached its new primary may take to stream. */
-const STUCK_MS = 3000;
 /** How long after a grant a standby is urged to stream. */
 const HURRY_MS = 1000;
 
@@ -22,7 +20,9 @@ export function planRestart(state: ClusterState, view: LocalView): AgentStep | n
     return { kind: "stop", mode: "fast", why: `The primary has higher values of ${server.pausedFor.join(", ")}` };
   }
   const epoch = newestEpoch(state);
-  return stuckMs >= STUCK_MS && restartedEpoch !== epoch && server.replayDone ? { kind: "stop_stuck", epoch } : null;
+  return stuckMs >= view.deadlines.stuckMs && restartedEpoch !== epoch && server.replayDone
+    ? { kind: "stop_stuck", epoch }
+    : null;
 }
 
 /**

@@ -97,19 +97,17 @@ function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, vie
   };
 }
 
-/** How long a stopped member delays its start, so that it does not slow down a takeover on a shared machine or disk. */
-const TAKEOVER_PATIENCE_MS = 300;
-
 /** Whether enough other members have sealed to confirm the barrier. */
-function mayStartLater(state: ClusterState, { phase, grant }: ActiveEpoch, { id, phaseMs }: LocalView): boolean {
-  if (phase.kind !== "granted" || phaseMs >= TAKEOVER_PATIENCE_MS) return false;
+function mayStartLater(
+  state: ClusterState,
+  { phase, grant }: ActiveEpoch,
+  { id, phaseMs, deadlines }: LocalView,
+): boolean {
+  if (phase.kind !== "granted" || phaseMs >= deadlines.startDelayMs) return false;
   const sealed = state.history.find(({ epoch }) => epoch === phase.epoch)?.sealed;
   const others = (sealed ?? []).filter((one) => one.id !== id && one.id !== grant.winner.id && one.position !== null);
   return others.length >= Math.max(1, newestRule(state)?.required ?? Infinity);
 }
-
-/** How long a rewound copy may make no progress towards consistency before it is cloned. */
-const REWOUND_STILL_MS = 60_000;
 
 /**
  * A rewound copy becomes consistent only with WAL from the history that it was rewound to (R29). Until then its data is
@@ -130,7 +128,7 @@ function planStarting(
   }
   const gap = end?.isShort ? planGap(state, active, view, end.lsn, replayLsn ?? 0) : null;
   if (gap) return gap;
-  return end?.isShort && replayLsn !== undefined && noProgressMs >= REWOUND_STILL_MS
+  return end?.isShort && replayLsn !== undefined && noProgressMs >= view.deadlines.rewoundStillMs
     ? planClone(state, active, view)
     : idle("Recovering after the rewind");
 }
@@ -301,9 +299,6 @@ function shutOutBy(state: ClusterState, primary: MemberId): string {
   return `Waiting until ${nameOf(state, primary)} accepts this member's replication role`;
 }
 
-/** How long a copy that the newest sync rule omits waits for older rules to be retired. */
-const LEAVE_PATIENCE_MS = 5000;
-
 /**
  * Whether a sync rule of this epoch names the copy that a clone would discard (R4). There are two exceptions. Before
  * the barrier no commit of this epoch was acknowledged, and this member may be the only one that can confirm the
@@ -318,6 +313,6 @@ function isHeldByRule(state: ClusterState, view: LocalView): boolean {
   const newest = newestRule(state);
   const isLeftOut = newest !== null && !hasCopy(newest.standbys, held);
   if (isLeftOut && newest.standbys.length < newest.required) return false;
-  if (isLeftOut && view.ruleMs >= LEAVE_PATIENCE_MS) return false;
+  if (isLeftOut && view.ruleMs >= view.deadlines.retireMs) return false;
   return rules.some(({ epoch, standbys }) => epoch === phase.epoch && hasCopy(standbys, held));
 }

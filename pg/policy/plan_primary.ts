@@ -16,9 +16,6 @@ import {
 import { isShutDown } from "./plan_sealing.ts";
 import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
-/** A winner that has reported for so long that it can't open has not been replaced, and stays. */
-const HELD_MS = 1000;
-
 /** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
 export function planPrimary(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
   const { server } = view;
@@ -115,7 +112,9 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   const fence = planFence(state, view, server);
   if (fence) return fence;
   const barrier = planBarrier(state, active, rule, view);
-  if (barrier && view.openFailure && view.lostMs >= HELD_MS && !view.admitsRepair) return { kind: "admit_repair" };
+  if (barrier && view.openFailure && view.lostMs >= view.deadlines.repairMs && !view.admitsRepair) {
+    return { kind: "admit_repair" };
+  }
   if (barrier) return planPause(view) ?? barrier;
   if (phase.kind === "granted") return { kind: "announce_opening", epoch, rule: rule.number };
   if (view.rendered.hba !== "open") return { kind: "open" };

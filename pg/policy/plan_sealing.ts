@@ -9,6 +9,7 @@ import {
   newestRule,
   type Position,
   relationTo,
+  SWITCHOVER,
 } from "../cluster/mod.ts";
 import {
   hasData,
@@ -25,12 +26,6 @@ import { FETCH_AHEAD_BYTES } from "./plan_following.ts";
 import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
 
 type Sealing = Extract<ClusterPhase, { kind: "sealing" }>;
-
-/**
- * How long standbys keep streaming while the primary shuts down cleanly (R32). The stream ends by itself after the
- * shutdown checkpoint, and when the primary falls silent.
- */
-const PLANNED_STREAM_MS = 5000;
 
 /**
  * Plans the seal after the pledge: the copy receives no more WAL, and confirms nothing past the position that it
@@ -55,7 +50,7 @@ export function planSealing(state: ClusterState, phase: Sealing, view: LocalView
       if (isSameCopy(phase.catchUp?.target ?? null, localCopy(view))) return { kind: "start" };
       if (isOnPurpose(state, phase) && isShutDown(view)) {
         if (knownEnd(view)) return idle("Sealed after a clean shutdown");
-        if (view.phaseMs < PLANNED_STREAM_MS) return idle(READING_WAL);
+        if (view.phaseMs < SWITCHOVER.shutdownMs) return idle(READING_WAL);
       }
       return mayWait(state, phase, view) ? idle("Delaying crash recovery while the standbys seal") : { kind: "start" };
     case "standby":
@@ -67,13 +62,10 @@ function isOnPurpose({ history }: ClusterState, { attempt: { kind }, epoch }: Se
   return kind === "planned" || kind === "restart" || history.find((one) => one.epoch === epoch)?.reason === "shut_down";
 }
 
-/** How long the old primary lets the others seal before it starts crash recovery, which causes heavy I/O. */
-const PATIENCE_MS = 300;
-
 /** With k >= 1 the standbys suffice and need no recovery. With k = 0 the old primary must start at once (R6). */
-function mayWait(state: ClusterState, { attempt }: Sealing, { phaseMs, saved }: LocalView): boolean {
+function mayWait(state: ClusterState, { attempt }: Sealing, { phaseMs, saved, deadlines }: LocalView): boolean {
   const rule = newestRule(state);
-  return rule !== null && rule.required > 0 && phaseMs < PATIENCE_MS && attempt.kind !== "restart" &&
+  return rule !== null && rule.required > 0 && phaseMs < deadlines.startDelayMs && attempt.kind !== "restart" &&
     saved.upstream === null;
 }
 
@@ -84,7 +76,7 @@ export function isShutDown({ server, data, saved }: LocalView): boolean {
 
 /** Only a switchover lets the primary shut down cleanly. A failover has no time for that. */
 function isOrderly({ attempt }: Sealing, { phaseMs }: LocalView): boolean {
-  return attempt.kind === "planned" && phaseMs < PLANNED_STREAM_MS;
+  return attempt.kind === "planned" && phaseMs < SWITCHOVER.shutdownMs;
 }
 
 function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, server: StandbyServer): AgentStep {

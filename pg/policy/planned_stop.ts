@@ -1,14 +1,10 @@
-import { type ClusterState, currentPrimary, type MemberId, nameOf } from "../cluster/mod.ts";
+import { type ClusterState, currentPrimary, type MemberId, nameOf, SWITCHOVER } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { AgentReport, Observations, PolicyFinding, PolicyInput, RouterReport } from "./report.ts";
 import { areStandbysReady } from "./upgrade.ts";
 
 /** A target may lack this much WAL when a switchover begins. */
 const TARGET_LAG_BYTES = 64 << 10;
-/** Under heavy writing a target may never come that close. After this time it only has to stream. */
-const TARGET_PATIENCE_MS = 3000;
-/** How long a switchover waits for copies of slots. PostgreSQL's worker pauses for ten seconds after an error. */
-export const SLOT_WAIT_MS = 20_000;
 
 /** A switchover or restart, before which the routers hold the sessions that it would end (R36). */
 export interface PlannedStop {
@@ -66,12 +62,12 @@ export function isTargetReady(state: ClusterState, observations: Observations, p
   if (state.upgrade?.stage === "holding") return areStandbysReady(state, observations);
   const { number, target } = phase.switchover;
   const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
-  const leastLsn = preparedMs >= TARGET_PATIENCE_MS ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
+  const leastLsn = preparedMs >= SWITCHOVER.catchUpMs ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
   return liveReports(observations).some((report) => {
     const { id, following, replayLsn, readyForSwitchover } = report;
     const member = members.get(id);
     const isWanted = target === null ? member && isEligible(member) : id === target;
-    const hasSlots = preparedMs >= SLOT_WAIT_MS || lackedSlots(state, observations, id).length === 0;
+    const hasSlots = preparedMs >= SWITCHOVER.slotsMs || lackedSlots(state, observations, id).length === 0;
     return isWanted && hasSlots && !report.isStopping && readyForSwitchover === number &&
       following?.epoch === phase.epoch && following.streaming && replayLsn >= leastLsn;
   });
@@ -90,7 +86,7 @@ export function areRoutersQuiet(observations: Observations, { id }: PlannedStop)
 /** Whether the stop may begin: each router holds its sessions, or has timed out. */
 export function areSessionsHeld(observations: Observations, { id }: PlannedStop, preparedMs: number): boolean {
   const hasSlots = liveReports(observations).some(({ logicalSlots }) => logicalSlots?.length);
-  const targetMs = hasSlots ? SLOT_WAIT_MS : TARGET_PATIENCE_MS;
+  const targetMs = hasSlots ? SWITCHOVER.slotsMs : SWITCHOVER.catchUpMs;
   return liveRouters(observations).every(({ stop, stage, patienceMs }) =>
     stop === id && stage === "held" || preparedMs >= targetMs + patienceMs
   );

@@ -26,6 +26,7 @@ import {
   requiredStandbyCount,
   type SealedAt,
   siteOf,
+  SWITCHOVER,
   type SyncRule,
   type Timeline,
   uncoveredRules,
@@ -49,11 +50,6 @@ import {
   whyNotChosen,
 } from "./choose_winner.ts";
 import type { AgentReport, Decision, PolicyFinding, PolicyInput } from "./report.ts";
-
-/** How long a switchover waits for its target and for the old primary's shutdown (R32). */
-const PLANNED_WAIT_MS = 2000;
-/** How long a switchover waits for a slow standby before the old primary wins again, which takes a restart. */
-const SUCCESSOR_WAIT_MS = 8000;
 
 /**
  * Grants the epoch once every sync rule in force is covered (R2), or explains what is missing.
@@ -230,7 +226,7 @@ function withoutLaggards(
   sealed: readonly SealedMember[],
   { phaseMs }: PolicyInput,
 ): readonly SealedMember[] {
-  const isOver = attempt.kind === "forced" && attempt.target !== null && phaseMs >= SUCCESSOR_WAIT_MS;
+  const isOver = attempt.kind === "forced" && attempt.target !== null && phaseMs >= SWITCHOVER.successorMs;
   return isOver && sealed.some(isReady) ? sealed.filter(isReady) : sealed;
 }
 
@@ -328,7 +324,7 @@ function isTooEarly(
   { phaseMs, observations }: PolicyInput,
 ): boolean {
   const isAsked = attempt.kind === "planned" || attempt.kind === "forced";
-  if (!isAsked || phaseMs >= PLANNED_WAIT_MS) return false;
+  if (!isAsked || phaseMs >= SWITCHOVER.sealMs) return false;
   const old = newestGrant(state)?.winner.id ?? 0;
   const awaited = attempt.kind === "forced" || attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
@@ -346,12 +342,12 @@ function awaitsSuccessor(
   winner: SealedMember,
   { phaseMs, observations }: PolicyInput,
 ): boolean {
-  if (attempt.kind !== "planned" || phaseMs >= SUCCESSOR_WAIT_MS) return false;
+  if (attempt.kind !== "planned" || phaseMs >= SWITCHOVER.successorMs) return false;
   if (!isSameCopy(winner.copy, newestGrant(state)?.winner ?? null)) return false;
   const awaited = attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
     const seen = observations.get(id);
-    return seen?.agent !== "gone" && seen?.report?.role === "standby" && seen.silentMs < PLANNED_WAIT_MS &&
+    return seen?.agent !== "gone" && seen?.report?.role === "standby" && seen.silentMs < SWITCHOVER.sealMs &&
       seen.report.sealed !== epoch;
   });
 }
@@ -366,7 +362,7 @@ function catchUpForTarget(
 ): Decision | null {
   const id = targetOf(phase);
   if (id === null || id === winner.member.id) return null;
-  if (input.phaseMs >= SUCCESSOR_WAIT_MS) return null;
+  if (input.phaseMs >= SWITCHOVER.successorMs) return null;
   const { epoch, catchUp } = phase;
   const text = `${nameOf(state, id)} takes from ${nameOf(state, winner.member.id)} what it lacks`;
   if (catchUp?.target.id === id) {
@@ -395,7 +391,7 @@ function abandonCatchUp(
   const seen = observations.get(catchUp.source.id);
   const silentMs = seen?.silentMs ?? phaseMs;
   const isLost = seen?.agent === "gone" || silentMs >= settings.silenceMs;
-  const isLate = catchUp.isOptional && phaseMs >= SUCCESSOR_WAIT_MS;
+  const isLate = catchUp.isOptional && phaseMs >= SWITCHOVER.successorMs;
   if (!isLost && !isLate) return null;
   const text = `${nameOf(state, catchUp.target.id)} did not get what it lacks from ${nameOf(state, catchUp.source.id)}`;
   return {

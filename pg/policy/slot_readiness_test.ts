@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, policyInput, primaryReport, report, sealedReport } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
-import { SLOT_WAIT_MS } from "./planned_stop.ts";
+import { SWITCHOVER } from "../cluster/mod.ts";
 import type { Decision, Observation } from "./report.ts";
 
 /** Decides on a switchover whose checkpoint is done. The primary has the slot `s`, and so have the `holders`. */
@@ -19,7 +19,7 @@ Deno.test("a switchover waits a bounded time for its target to have the slots (R
   const cases: [number | null, number[], number, string | undefined][] = [
     [2, [2], 0, "attempt"],
     [2, [3], 0, undefined],
-    [2, [3], SLOT_WAIT_MS, "attempt"],
+    [2, [3], SWITCHOVER.slotsMs, "attempt"],
     [null, [3], 0, "attempt"],
     [null, [], 0, undefined],
   ];
