@@ -119,7 +119,7 @@ export class Agent {
     this.#observer = observer;
     this.#reports = parts.reports;
     this.#rules = new ClientRules(ctx, files);
-    this.#reachability = new Reachability(ctx);
+    this.#reachability = new Reachability(ctx, observer.probe);
     const server = this.#server = new ServerControl(parts);
     this.#primary = new Primary(parts, server);
     this.#jobs = new Jobs(ctx, server);

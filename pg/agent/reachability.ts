@@ -23,10 +23,13 @@ interface Link {
  */
 export class Reachability {
   readonly #ctx: Context;
+  readonly #probe: { readonly extraMs: number };
   #links = new Map<MemberId, Link>();
 
-  constructor(ctx: Context) {
+  /** @param probe Tells what a deadline gets on top while this node is short of processor time. */
+  constructor(ctx: Context, probe: { readonly extraMs: number }) {
     this.#ctx = ctx;
+    this.#probe = probe;
   }
 
   report(): Partial<AgentReport> {
@@ -64,7 +67,8 @@ export class Reachability {
     } catch {
       const before = this.#links.get(member.id);
       const sinceMs = before && before.state !== "connected" ? before.sinceMs : nowMs;
-      return { state: nowMs - sinceMs >= MIN_FAILING_MS ? "unreachable" : "failing", sinceMs };
+      // A starved node misses the timeout by its own fault, and must not blame the standby's port.
+      return { state: nowMs - sinceMs >= MIN_FAILING_MS + this.#probe.extraMs ? "unreachable" : "failing", sinceMs };
     }
   }
 }

@@ -6,7 +6,7 @@ import type { Context } from "./context.ts";
 import { Reachability } from "./reachability.ts";
 
 /** Whether node 1 reports node 2 after some checks. Each is node 2's state, and whether its port answers. */
-async function isReportedAfter(...checks: (readonly [string, boolean])[]): Promise<boolean> {
+async function isReportedAfter(checks: readonly (readonly [string, boolean])[], extraMs = 0): Promise<boolean> {
   const scope = new Scope();
   let at = -1;
   const reachability = new Reachability({
@@ -20,17 +20,23 @@ async function isReportedAfter(...checks: (readonly [string, boolean])[]): Promi
     pause: () => ++at === checks.length && scope.abort(),
     ports: { reportOf: () => ({ state: checks[at]?.[0] }) },
     machine: { ping: () => checks[at]?.[1] ? Promise.resolve() : Promise.reject(new Error("Refused")) },
-  } as unknown as Context);
+  } as unknown as Context, { extraMs });
   await reachability.checkUntilStopped();
   return reachability.report().unreachable !== undefined;
 }
 
 Deno.test("a blocked standby stays reported during a failover until it answers, and a stopped one is not", async () => {
   const blocked = ["streaming", false] as const;
-  assertEquals(await isReportedAfter(blocked, ["stopped", false]), false);
-  assertEquals(await isReportedAfter(blocked, blocked), true);
-  assertEquals(await isReportedAfter(blocked, blocked, ["sealed", false]), true);
-  assertEquals(await isReportedAfter(blocked, blocked, ["sealed", true]), false);
+  assertEquals(await isReportedAfter([blocked, ["stopped", false]]), false);
+  assertEquals(await isReportedAfter([blocked, blocked]), true);
+  assertEquals(await isReportedAfter([blocked, blocked, ["sealed", false]]), true);
+  assertEquals(await isReportedAfter([blocked, blocked, ["sealed", true]]), false);
+});
+
+Deno.test("a node that is short of processor time waits that much longer before it blames a standby's port", async () => {
+  const late = ["streaming", false] as const;
+  assertEquals(await isReportedAfter([late, late], 5000), false);
+  assertEquals(await isReportedAfter([late, late, late], 5000), true);
 });
 
 Deno.test("a connection is reported while the try of another standby still hangs", async () => {
@@ -52,7 +58,7 @@ Deno.test("a connection is reported while the try of another standby still hangs
         meanwhile = reachability.report();
       },
     },
-  } as unknown as Context);
+  } as unknown as Context, { extraMs: 0 });
   await reachability.checkUntilStopped();
   assertEquals(meanwhile, { connectedMs: { 2: 0 } });
 });
