@@ -131,9 +131,10 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl backup show": "See the newest" },
     args: { backup: optionalArgument(BACKUP_TYPE, "Its ID or name; by default the newest") },
     run: async ({ args }, session) => {
-      const backup = (await session.client.call("GET /v1/backups")).backups.findLast(({ id, name }) =>
-        [null, id, name].includes(args.backup)
-      );
+      const { backups } = await session.client.call("GET /v1/backups");
+      const backup = args.backup === null
+        ? backups.at(-1)
+        : backups.findLast(({ id, name }) => id === args.backup || name === args.backup);
       if (!backup) throw commandFailure(`There is no such backup; ${LIST_COMMAND} shows them`);
       await session.print(backup, backupLines(session, backup));
     },
@@ -197,11 +198,10 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
     run: async ({ options, args }, session) => {
       const { id } = await session.client.call("DELETE /v1/backups/:backup", { backup: args.backup, dry_run: true });
-      if (
-        !await session.mayProceed(options, [
-          `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,
-        ])
-      ) return;
+      const warning = [
+        `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,
+      ];
+      if (!await session.mayProceed(options, warning)) return;
       const backup = await session.client.call("DELETE /v1/backups/:backup", { backup: id }, LIST_COMMAND);
       await session.printSuccess(backup, escapeLine(`Backup ${id} is deleted`));
     },
@@ -217,11 +217,10 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     options: CONFIRM_OPTIONS,
     args: { branch: requiredArgument(textType("BRANCH"), "This cluster's branch") },
     run: async ({ options, args: { branch } }, session) => {
-      if (
-        !await session.mayProceed(options, [
-          "A restore of the latest state will follow this cluster, and lack the commits of any other.",
-        ])
-      ) return;
+      const warning = [
+        "A restore of the latest state will follow this cluster, and lack the commits of any other.",
+      ];
+      if (!await session.mayProceed(options, warning)) return;
       const chosen = await session.client.call("PUT /v1/backup-branch", { body: { branch } }, LIST_COMMAND);
       await session.printSuccess(
         chosen,
@@ -258,12 +257,11 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl backup key rotate": "Do so after a machine was removed or lost" },
     options: CONFIRM_OPTIONS,
     run: async ({ options }, session) => {
-      if (
-        !await session.mayProceed(options, [
-          "The backup key is replaced, and a backup or test that is under way ends. The next backup is a full one.",
-          "Your copy of backup_keys must be renewed. A restore from an older backup needs --old-keys.",
-        ])
-      ) return;
+      const warning = [
+        "The backup key is replaced, and a backup or test that is under way ends. The next backup is a full one.",
+        "Your copy of backup_keys must be renewed. A restore from an older backup needs --old-keys.",
+      ];
+      if (!await session.mayProceed(options, warning)) return;
       const key = await session.client.call("POST /v1/backup-key", {}, LIST_COMMAND);
       await session.printSuccess(
         key,

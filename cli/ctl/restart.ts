@@ -279,13 +279,12 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
   run: async ({ options }, session) => {
     const [primary] = await session.checkAction({ kind: "drill" });
     const { name } = await session.client.cluster();
-    if (
-      !await session.mayProceed(options, [
-        `PostgreSQL crashes on ${session.nameOf(primary ?? 0)}, the primary of ${name}. All its sessions end.`,
-        "As in any crash, unlogged tables are emptied, and the last commits of sessions",
-        "that have lowered synchronous_commit may be lost.",
-      ])
-    ) return EXIT.ok;
+    const warning = [
+      `PostgreSQL crashes on ${session.nameOf(primary ?? 0)}, the primary of ${name}. All its sessions end.`,
+      "As in any crash, unlogged tables are emptied, and the last commits of sessions",
+      "that have lowered synchronous_commit may be lost.",
+    ];
+    if (!await session.mayProceed(options, warning)) return EXIT.ok;
     const time = formatUtc(session.io.now().getTime());
     const path = options.file ?? `pgraft-drill-${time.replaceAll(":", "")}.txt`;
     using file = await Deno.open(path, { write: true, createNew: true }).catch((error) => {

@@ -195,12 +195,8 @@ export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
       const ids = /^\d/.test(what)
         ? [Number(what)]
         : (await fetchJobs(session)).filter((job) => job.kind === what && !hasEnded(job)).map(({ id }) => id);
-      if (
-        !await session.mayProceed(
-          { yes: true, dryRun },
-          ids.map((id) => `Job ${id} is cancelled unless it has ended.`),
-        )
-      ) return;
+      const warning = ids.map((id) => `Job ${id} is cancelled unless it has ended.`);
+      if (!await session.mayProceed({ yes: true, dryRun }, warning)) return;
       const jobs: JobJson[] = [];
       for (const id of ids) jobs.push(await session.client.call("DELETE /v1/schedule/:id", { id }));
       const lines = jobs.map(({ id, text }) => escapeLine(`Job ${id}: ${text}`));

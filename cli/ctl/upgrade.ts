@@ -180,9 +180,8 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl upgrade finish": "When you trust the new version" },
     options: CONFIRM_OPTIONS,
     run: async ({ options }, session) => {
-      if (
-        !await session.mayProceed(options, ["All members go over to the new version, and remove the old one's files."])
-      ) return;
+      const warning = ["All members go over to the new version, and remove the old one's files."];
+      if (!await session.mayProceed(options, warning)) return;
       const answer = await session.client.call("POST /v1/upgrade/finish", {}, STATUS_LINE);
       const isDone = answer.upgrade?.stage === "finished";
       await session.printSuccess(

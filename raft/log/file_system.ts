@@ -75,12 +75,16 @@ function writeAllAtOnce(file: Deno.FsFile, data: Uint8Array): void {
   while (count < data.length) count += file.writeSync(data.subarray(count));
 }
 
+/** Equals no offset. */
+const UNKNOWN_POSITION = -1;
+
 function denoFile(file: Deno.FsFile, name: string): StoreFile {
-  // Appends are sequential, so most writes need no seek.
+  // Appends are sequential, so most writes need no seek. A seek or a write that fails may leave the file anywhere, so
+  // the position is unknown until it has succeeded, and the call after a failure seeks.
   let position = 0;
   async function moveTo(offset: number): Promise<void> {
     if (offset === position) return;
-    position = -1;
+    position = UNKNOWN_POSITION;
     position = await file.seek(offset, Deno.SeekMode.Start);
   }
   return {
@@ -98,7 +102,7 @@ function denoFile(file: Deno.FsFile, name: string): StoreFile {
     },
     write: async (offset, data) => {
       await moveTo(offset);
-      position = -1;
+      position = UNKNOWN_POSITION;
       try {
         if (data.length <= MAX_DIRECT_BYTES) writeAllAtOnce(file, data);
         else await writeAll(file, data);

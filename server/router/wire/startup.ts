@@ -29,6 +29,8 @@ const RECORD_HEADER_BYTES = 5;
 /** The handshake's type and length, the version and the random value. */
 const HELLO_FIXED_BYTES = 38;
 const SERVER_NAME = 0;
+/** Before the host name stand the length of the list, the name's type and its length (RFC 6066, section 3). */
+const SERVER_NAME_HEADER_BYTES = 2 + 1 + 2;
 const ALPN = 16;
 const PROXY_SIGNATURE = "\r\n\r\n\0\r\nQUIT\n";
 const PROXY_FIXED_BYTES = 16;
@@ -161,7 +163,7 @@ export function readClientHello(bytes: Uint8Array): ClientHello | null {
   }
   const offer = String.fromCharCode(ALPN_PROTOCOL.length) + ALPN_PROTOCOL;
   return {
-    serverName: extensions.get(SERVER_NAME)?.slice(5) ?? "",
+    serverName: extensions.get(SERVER_NAME)?.slice(SERVER_NAME_HEADER_BYTES) ?? "",
     offersPostgres: extensions.get(ALPN)?.includes(offer) ?? false,
   };
 }
