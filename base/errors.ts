@@ -1,3 +1,6 @@
+/** A value, or the reason why there is none. For a failure that the caller expects and handles. */
+export type Result<T> = { readonly ok: true; readonly value: T } | { readonly ok: false; readonly reason: string };
+
 /** Returns the `message` of an `Error`, and any other thrown value as a string. */
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);

@@ -38,6 +38,16 @@ const MAX_ABANDONED = 20;
 /** The file in a data member's directory that holds the keys. */
 export const BACKUP_KEYS_FILE = "backup_keys";
 
+type Refusal = Extract<ArchiveResult, { kind: "refused" }>;
+
+function refused(why: string): Refusal {
+  return { kind: "refused", why };
+}
+
+function isRefusal(next: ArchiveState | WalArchive | Refusal): next is Refusal {
+  return "kind" in next;
+}
+
 /** Applies a committed command. */
 export function applyArchiveCommand(
   state: ArchiveState,
@@ -45,12 +55,11 @@ export function applyArchiveCommand(
   entry: ArchiveEntry,
 ): { readonly state: ArchiveState; readonly result: ArchiveResult } {
   const next = nextState(state, command, entry);
-  return typeof next === "string"
-    ? { state, result: { kind: "refused", why: next } }
-    : { state: next, result: { kind: "done", newestJob: next.archive?.jobs.at(-1) ?? null } };
+  if (isRefusal(next)) return { state, result: next };
+  return { state: next, result: { kind: "done", newestJob: next.archive?.jobs.at(-1) ?? null } };
 }
 
-function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveEntry): ArchiveState | string {
+function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveEntry): ArchiveState | Refusal {
   if (command.type === "target") {
     const { [command.member]: _former, ...others } = state.targets;
     return { ...state, targets: command.report ? { ...others, [command.member]: command.report } : others };
@@ -64,7 +73,7 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     return { ...state, archive, former: former.filter(({ id }) => id !== archive?.id) };
   }
   if (command.type === "keys" || command.type === "keys_kept") return applyKeyChange(state, command, entry);
-  if ("epoch" in command && command.epoch !== entry.openEpoch) return `Epoch ${command.epoch} has ended`;
+  if ("epoch" in command && command.epoch !== entry.openEpoch) return refused(`Epoch ${command.epoch} has ended`);
   if (command.type === "command") return { ...state, command: command.progress };
   if (command.type === "end") {
     return {
@@ -76,7 +85,7 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
   if (command.type === "forget") return { ...state, former: former.filter(({ id }) => id !== command.archive) };
   if (command.type === "expire") {
     const old = former.find(({ id, backups }) => id === command.archive && !backups.some(({ isKept }) => isKept));
-    if (!old) return "That archive is kept, or gone";
+    if (!old) return refused("That archive is kept, or gone");
     return {
       ...state,
       former: former.with(former.indexOf(old), {
@@ -100,11 +109,11 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     const archive = { ...begun, branch: { ...begun.branch, rivals, supersedes } };
     return { ...state, archive, former: former.filter(({ marker }) => marker === archive.marker) };
   }
-  if (state.archive === null) return NOT_BEGUN;
+  if (state.archive === null) return refused(NOT_BEGUN);
   const archive = "epoch" in command
     ? applyPrimaryChange(state.archive, command, command.epoch)
     : applyBackupChange(state.archive, command, entry);
-  return typeof archive === "string" ? archive : { ...state, archive };
+  return isRefusal(archive) ? archive : { ...state, archive };
 }
 
 function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistory): WalArchive {
@@ -133,18 +142,18 @@ function applyPrimaryChange(
   archive: WalArchive,
   change: Exclude<PrimaryArchiveChange, { type: "begin" | "end" | "expire" | "forget" | "command" }>,
   epoch: number,
-): WalArchive | string {
+): WalArchive | Refusal {
   switch (change.type) {
     case "resume":
       return archive.epoch === epoch ? archive : { ...withOwnTimeline(onHistory(archive, change.history)), epoch };
     case "heartbeat":
       return change.archive === archive.id
         ? { ...archive, branch: withHeartbeat(archive, change) }
-        : "The archive has ended";
+        : refused("The archive has ended");
     case "advance":
       return change.archive === archive.id && change.fromLsn === archive.position.lsn
         ? { ...archive, position: change.to, trouble: null }
-        : "The archive has moved on";
+        : refused("The archive has moved on");
     case "gap":
       return withGap(archive, change.toLsn, change.why);
     case "trouble":
@@ -243,32 +252,39 @@ function afterRecovery(stale: WalArchive | null, found: FoundArchive | null): Wa
 }
 
 /** Applies a change of jobs and backups, or returns why it is refused. */
-function applyBackupChange(archive: WalArchive, change: BackupChange, entry: ArchiveEntry): WalArchive | string {
+function applyBackupChange(archive: WalArchive, change: BackupChange, entry: ArchiveEntry): WalArchive | Refusal {
   const { backups, garbage } = archive;
   switch (change.type) {
-    case "request":
-      return whyNoJob(archive, change.task) ?? withNewJob(archive, change.task, change.atMs, entry);
-    case "delete":
-      return whyNotDelete(archive, change.ids) ?? {
+    case "request": {
+      const why = whyNoJob(archive, change.task);
+      return why === null ? withNewJob(archive, change.task, change.atMs, entry) : refused(why);
+    }
+    case "delete": {
+      const why = whyNotDelete(archive, change.ids);
+      if (why !== null) return refused(why);
+      return {
         ...archive,
         backups: backups.filter(({ id }) => !change.ids.includes(id)),
         garbage: [...garbage, ...change.ids.toReversed()],
       };
+    }
     case "trim":
       return withMarks(archive, change.ids, { isStandalone: true });
     case "keep":
       return findBackup(backups, change.id)
         ? withMarks(archive, [change.id], { isKept: change.isKept })
-        : "It is deleted";
+        : refused("It is deleted");
     case "choose":
-      return change.branch === archive.branch.id
-        ? { ...archive, branch: { ...archive.branch, isChosen: true } }
-        : `This cluster is the branch ${archive.branch.id}. Run the command on the cluster that counts, or found one from its branch with pgraft restore --branch`;
+      if (change.branch === archive.branch.id) return { ...archive, branch: { ...archive.branch, isChosen: true } };
+      return refused(
+        `This cluster is the branch ${archive.branch.id}. Run the command on the cluster that counts, ` +
+          "or found one from its branch with pgraft restore --branch",
+      );
     case "removed":
       return { ...archive, garbage: garbage.filter((id) => id !== change.id) };
   }
   const job = activeBackupJob(archive);
-  if (job?.id !== change.id) return `Job ${change.id} has ended`;
+  if (job?.id !== change.id) return refused(`Job ${change.id} has ended`);
   if (change.type === "read") return { ...archive, damaged: change.damaged };
   const { text } = change;
   if (change.type === "progress") return withJob(archive, { ...job, state: "running", text });
@@ -281,8 +297,8 @@ function applyBackupChange(archive: WalArchive, change: BackupChange, entry: Arc
     const tested = { atMs, tookMs: Math.max(0, atMs - job.createdAtMs), isRestored: result.isRestored };
     return withMarks(isOfAll ? { ...done, tested } : done, result.passed, { isTested: true, damage: null });
   }
-  if (job.epoch !== entry.openEpoch) return "The primary has changed";
-  if (!hasWalOf(archive, result.backup)) return "The archive lacks WAL that the backup needs";
+  if (job.epoch !== entry.openEpoch) return refused("The primary has changed");
+  if (!hasWalOf(archive, result.backup)) return refused("The archive lacks WAL that the backup needs");
   return withBadPage({ ...done, backups: [...backups, result.backup] }, job.member, result.backup.badPage);
 }
 
@@ -321,9 +337,9 @@ function assignBackupJob(
   archive: WalArchive,
   { id, member, checkpointLsn, isLastTry = false }: Pick<BackupJob, "id" | "member" | "checkpointLsn" | "isLastTry">,
   epoch: number,
-): WalArchive | string {
+): WalArchive | Refusal {
   const job = activeBackupJob(archive);
-  if (job?.id !== id || job.state !== "waiting") return `Job ${id} does not wait`;
+  if (job?.id !== id || job.state !== "waiting") return refused(`Job ${id} does not wait`);
   return withJob(archive, { ...job, state: "assigned", member, epoch, checkpointLsn, isLastTry });
 }
 
@@ -397,15 +413,15 @@ export function areKeysKept({ keys, keptKeys }: ArchiveState): boolean {
 }
 
 /** Applies a change of the keys, or returns why it is refused. */
-function applyKeyChange(state: ArchiveState, change: KeyChange, entry: ArchiveEntry): ArchiveState | string {
+function applyKeyChange(state: ArchiveState, change: KeyChange, entry: ArchiveEntry): ArchiveState | Refusal {
   if (change.type === "keys_kept") {
     const lacked = state.keys.findLast(({ id }) => !change.ids.includes(id));
     return lacked
-      ? `The copy lacks the key ${lacked.id}: copy ${BACKUP_KEYS_FILE} from a data member's directory again`
+      ? refused(`The copy lacks the key ${lacked.id}: copy ${BACKUP_KEYS_FILE} from a data member's directory again`)
       : { ...state, keptKeys: state.keys.length };
   }
   const keys = withKeys(state.keys, change.keys, change.replaces);
-  if (keys.length > MAX_KEYS) return `There are ${MAX_KEYS} backup keys already`;
+  if (keys.length > MAX_KEYS) return refused(`There are ${MAX_KEYS} backup keys already`);
   if (!state.archive || keys.at(-1) === state.keys.at(-1)) return { ...state, keys };
   const job = activeBackupJob(state.archive);
   const archive = job === null ? state.archive : applyBackupChange(
@@ -413,7 +429,7 @@ function applyKeyChange(state: ArchiveState, change: KeyChange, entry: ArchiveEn
     { type: "fail", id: job.id, text: "The key was changed", atMs: change.atMs },
     entry,
   );
-  if (typeof archive === "string") return archive;
+  if (isRefusal(archive)) return archive;
   const backups = archive.backups.map((one) => ({ ...one, hasOldKey: true as const }));
   return { ...state, keys, archive: { ...archive, backups } };
 }

@@ -131,10 +131,10 @@ export async function copyBaseBackup(
 > {
   const { id, store, dataDir, session, major, superuser, config, parent } = options;
   const control = await readControl(dataDir);
-  if (typeof control === "string") {
-    throw new Error(`The pg_control of ${dataDir} can't be used, ${control}: check the disk`);
+  if (!control.ok) {
+    throw new Error(`The pg_control of ${dataDir} can't be used, ${control.reason}: check the disk`);
   }
-  const { hasChecksums } = control;
+  const { hasChecksums } = control.value;
   const former = parent && await readManifest(store, parent);
   const backup = await startBackup(session, major, `pgraft ${id}`, STATEMENT_TIMEOUT_MS);
   const rows = await session.run<{ oid: string; xmin: string; name: string }>(

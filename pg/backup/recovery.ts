@@ -12,6 +12,7 @@ import {
   readMemoryLimit,
   readTextFileIfExists,
   removeIfThere,
+  type Result,
   Scope,
 } from "../../base/mod.ts";
 import {
@@ -105,18 +106,19 @@ async function isReplaying(plan: RestorePlan, dataDir: string): Promise<boolean>
 
 /** Where the next start of PostgreSQL begins to replay. */
 async function redoLsnOf({ backup }: RestorePlan, dataDir: string): Promise<Lsn> {
-  const control = await pathExists(join(dataDir, "backup_label")) ? "" : await readControl(dataDir);
-  return typeof control === "string" ? backup.startLsn : control.redoLsn;
+  if (await pathExists(join(dataDir, "backup_label"))) return backup.startLsn;
+  const control = await readControl(dataDir);
+  return control.ok ? control.value.redoLsn : backup.startLsn;
 }
 
-/** Returns the errors of a server that gives up. */
+/** Runs PostgreSQL once, up to `stop`. If it gives up, the reason is the errors in its log. */
 async function replay(
   plan: RestorePlan,
   superuser: string,
   destination: TemporaryServerOptions,
   feed: WalFeed,
   stop: RecoveryStop,
-): Promise<RecoveredState | string> {
+): Promise<Result<RecoveredState>> {
   await using server = await startTemporaryServer(destination, {
     ...stopSettings(stop),
     recovery_target_timeline: String(headOfHistory(plan.wal.history).timeline),
@@ -133,7 +135,7 @@ async function replay(
   if (!await server.untilReady()) {
     const errors = await server.ended;
     feed.requireNothingWithheld();
-    return errors;
+    return { ok: false, reason: errors };
   }
   // It enters no other database: any owner can make a login there fail or wait.
   const session = await server.connect(superuser, "postgres");
@@ -150,7 +152,7 @@ async function replay(
     }
   }
   await server.stop();
-  return { lsn, atMs: row?.atMs ?? null };
+  return { ok: true, value: { lsn, atMs: row?.atMs ?? null } };
 }
 
 async function prepareReplay(
@@ -195,22 +197,22 @@ export async function restoreDatabase(
   let { stop } = plan;
   for (let starts = 1;; starts++) {
     const result = await replay(plan, manifest.superuser, destination, feed, stop);
-    if (typeof result !== "string") {
-      if (result.atMs === null && redoLsn > plan.backup.endLsn) {
+    if (result.ok) {
+      if (result.value.atMs === null && redoLsn > plan.backup.endLsn) {
         destination.onProgress(
           "Warning: this run has replayed no commit, so check the restored configuration and tokens",
         );
       }
-      return result;
+      return result.value;
     }
     // The plan has shown that the WAL reaches the stop. So without a record after it, all of the WAL is wanted.
-    const isAtEnd = result.includes("recovery ended before configured recovery target");
+    const isAtEnd = result.reason.includes("recovery ended before configured recovery target");
     // The primary has raised this limit, and the next start reads it from pg_control.
-    const isAtLimit = result.includes("maximum number of prepared transactions");
+    const isAtLimit = result.reason.includes("maximum number of prepared transactions");
     if (starts === MAX_STARTS || !isAtEnd && !isAtLimit) {
       // The files may be the cause, so the next run begins anew.
       await removeIfThere(join(destination.dataDir, SIGNAL_FILE));
-      throw new ArchiveDamage(`PostgreSQL could not recover backup ${plan.backup.id}: ${result}`);
+      throw new ArchiveDamage(`PostgreSQL could not recover backup ${plan.backup.id}: ${result.reason}`);
     }
     if (isAtEnd) stop = { kind: "latest" };
   }

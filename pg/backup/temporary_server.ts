@@ -117,7 +117,7 @@ async function launch(
   await removeIfThere(join(socketDir, `.s.PGSQL.${port}.lock`));
   const control = await readControl(dataDir);
   const all = {
-    ...typeof control !== "string" && Object.fromEntries(control.leastSettings),
+    ...control.ok && Object.fromEntries(control.value.leastSettings),
     ...Object.fromEntries([...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name))),
     ...SETTINGS,
     ...purpose === "temporary" && hasInPlaceTablespaces(binaries) && { allow_in_place_tablespaces: "on" },

@@ -234,14 +234,14 @@ async function beginBackup(
   );
   const backup = await startBackup(session, data.options.binaries.major, "pgraft", CHECKPOINT_TIMEOUT_MS);
   const control = await readControl(data.path);
-  if (typeof control === "string") {
+  if (!control.ok) {
     throw new InstanceError(
       "unreadable_data",
-      `The pg_control of "${data.path}" cannot be used, ${control}: check the disk`,
+      `The pg_control of "${data.path}" cannot be used, ${control.reason}: check the disk`,
     );
   }
-  if (received !== null && received !== control.timeline) throw timelineMismatch(data);
-  return { ...control, ...backup };
+  if (received !== null && received !== control.value.timeline) throw timelineMismatch(data);
+  return { ...control.value, ...backup };
 }
 
 async function* send(data: DataDir, session: DedicatedConnection, isHollow: (path: string) => boolean): Frames {

@@ -147,8 +147,11 @@ export class Bootstrap {
       await writeStandbySignal(staging);
       await syncPath(staging);
       const control = await readControl(staging);
-      if (typeof control !== "string") return { systemId: control.systemId };
-      throw new InstanceError("unreadable_data", `initdb's pg_control cannot be used, ${control}: check the disk`);
+      if (control.ok) return { systemId: control.value.systemId };
+      throw new InstanceError(
+        "unreadable_data",
+        `initdb's pg_control cannot be used, ${control.reason}: check the disk`,
+      );
     });
   }
 

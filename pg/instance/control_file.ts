@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import type { Lsn } from "../../base/mod.ts";
+import type { Lsn, Result } from "../../base/mod.ts";
 
 /** The limits that a standby must at least match, with their offsets in pg_control (T30). */
 const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
@@ -82,18 +82,20 @@ const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
 ]);
 
 /** Parses pg_control, or returns why it is invalid. */
-export function parseControl(bytes: Uint8Array): ControlData | string {
-  if (bytes.length < MIN_BYTES) return `it has ${bytes.length} bytes only`;
+export function parseControl(bytes: Uint8Array): Result<ControlData> {
+  if (bytes.length < MIN_BYTES) return { ok: false, reason: `it has ${bytes.length} bytes only` };
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const version = view.getUint32(8, true);
   const layout = LAYOUTS.get(version);
-  if (layout === undefined) return `it has format ${version}, which is not known`;
+  if (layout === undefined) return { ok: false, reason: `it has format ${version}, which is not known` };
   const { shift, segmentBytesAt, checksumsAt, crcAt } = layout;
-  if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, true)) return "its checksum is wrong";
+  if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, true)) {
+    return { ok: false, reason: "its checksum is wrong" };
+  }
   const controlState = STATES[view.getUint32(16, true)];
-  if (controlState === undefined) return "its state is not known";
+  if (controlState === undefined) return { ok: false, reason: "its state is not known" };
   const lsn = (at: number): Lsn => Number(view.getBigUint64(at, true));
-  return {
+  const value: ControlData = {
     systemId: view.getBigUint64(0, true).toString(),
     controlState,
     timeline: view.getUint32(48, true),
@@ -107,6 +109,7 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
     hasChecksums: view.getUint32(checksumsAt, true) === 1,
     leastSettings: new Map(LEAST_SETTING_OFFSETS.map(([name, at]) => [name, view.getInt32(at + shift, true)])),
   };
+  return { ok: true, value };
 }
 
 /** The number in the name of a server's directory in each tablespace. */
@@ -116,12 +119,11 @@ export async function readCatalogVersion(dataDir: string): Promise<number> {
 }
 
 /** Reads a data directory's pg_control, even while the server runs, or returns why it is invalid. */
-export async function readControl(dataDir: string, name = "pg_control"): Promise<ControlData | string> {
-  let found: ControlData | string = "it was not read";
-  for (let reads = 0; reads < MAX_READS && typeof found === "string"; reads++) {
-    found = parseControl(await Deno.readFile(join(dataDir, "global", name)));
+export async function readControl(dataDir: string, name = "pg_control"): Promise<Result<ControlData>> {
+  for (let reads = 1;; reads++) {
+    const control = parseControl(await Deno.readFile(join(dataDir, "global", name)));
+    if (control.ok || reads >= MAX_READS) return control;
   }
-  return found;
 }
 
 for (let at = 0; at < TABLES.length; at++) {

@@ -219,7 +219,7 @@ export async function* readPieces(
 async function readControlFile(path: string): Promise<Uint8Array> {
   for (let reads = 0; reads < MAX_CONTROL_READS; reads++) {
     const bytes = await Deno.readFile(path);
-    if (typeof parseControl(bytes) !== "string") return bytes;
+    if (parseControl(bytes).ok) return bytes;
   }
   throw new Error(`${path} has a wrong checksum: check the disk`);
 }

@@ -171,7 +171,7 @@ export class DataDir {
   /** Reads pg_control; null if it is invalid. */
   async control(path = this.path): Promise<ControlData | null> {
     const control = await readControl(path);
-    return typeof control === "string" ? null : control;
+    return control.ok ? control.value : null;
   }
 
   /**
@@ -485,9 +485,9 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
       };
     }
     const control = await readControl(dataDir);
-    if (typeof control === "string") {
+    if (!control.ok) {
       return unusable(
-        `The pg_control of "${dataDir}" cannot be used, ${control}: clone the directory anew, or restore a backup`,
+        `The pg_control of "${dataDir}" cannot be used, ${control.reason}: clone the directory anew, or restore a backup`,
       );
     }
     const wal = join(dataDir, "pg_wal");
@@ -499,7 +499,7 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
       return { kind: "unusable", lacksWal: true, reason };
     }
 
-    return { kind: "present", major, ...control };
+    return { kind: "present", major, ...control.value };
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) {
       return unusable(

@@ -315,13 +315,13 @@ async function checkCopy({ staging, options: { binaries } }: DataDir, options: C
     );
   }
   const control = await readControl(staging);
-  if (typeof control === "string") {
-    throw new InstanceError("unreadable_data", `The copied pg_control cannot be used, ${control}: clone again`);
+  if (!control.ok) {
+    throw new InstanceError("unreadable_data", `The copied pg_control cannot be used, ${control.reason}: clone again`);
   }
-  if (options.systemId === null || options.systemId === control.systemId) return;
+  if (options.systemId === null || options.systemId === control.value.systemId) return;
   throw new InstanceError(
     "foreign_data",
-    `The server at ${options.source.host}:${options.source.port} holds cluster ${control.systemId}, expected ${options.systemId}: correct the address`,
+    `The server at ${options.source.host}:${options.source.port} holds cluster ${control.value.systemId}, expected ${options.systemId}: correct the address`,
   );
 }
 

@@ -54,14 +54,14 @@ export async function readChangedRelations(dataDir: string, fromLsn: Lsn): Promi
   // pg_upgrade has renamed it.
   const name = await pathExists(join(dataDir, "global/pg_control")) ? "pg_control" : "pg_control.old";
   const control = await readControl(dataDir, name);
-  if (typeof control === "string") throw new Error(`The old pg_control cannot be used, ${control}`);
+  if (!control.ok) throw new Error(`The old pg_control cannot be used, ${control.reason}`);
   const major = await dataMajor(dataDir) ?? 0;
   const changed = new Set<string>();
-  const reader = new WalReader(dataDir, control.segmentBytes, fromLsn, (record) => {
+  const reader = new WalReader(dataDir, control.value.segmentBytes, fromLsn, (record) => {
     for (const one of relationsOf(record, major)) changed.add(one);
   }, HEAD_BYTES);
   await reader.read(Infinity);
-  if (reader.endLsn > control.checkpointLsn) return changed;
+  if (reader.endLsn > control.value.checkpointLsn) return changed;
   throw new Error(`The old version's WAL can't be read after ${formatLsn(reader.endLsn)}: check the disk`);
 }
 

@@ -64,8 +64,8 @@ export async function findLinked(oldDir: string, newDir: string, paths: readonly
 /** Sends a directory that pg_upgrade has made, and that no server has started on since. */
 export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   const control = await readControl(newDir);
-  if (typeof control === "string") throw new Error(`The new pg_control cannot be used, ${control}`);
-  const { systemId, timeline, checkpointLsn, segmentBytes } = control;
+  if (!control.ok) throw new Error(`The new pg_control cannot be used, ${control.reason}`);
+  const { systemId, timeline, checkpointLsn, segmentBytes } = control.value;
   const { files, ...layout } = await listBackup(newDir);
   const linked = await findLinked(oldDir, newDir, files.map(({ path }) => path));
   const sent = files.filter(({ path }) => !linked.has(relationOf(path) ?? ""));
@@ -132,14 +132,14 @@ export async function receiveUpgrade(
   }
   await writePieces(newDir, receive(), false);
   const control = await readControl(newDir);
-  if (typeof control === "string") throw new BackupFormatError(`The received pg_control cannot be used, ${control}`);
+  if (!control.ok) throw new BackupFormatError(`The received pg_control cannot be used, ${control.reason}`);
   const own = await readControl(oldDir);
   // The linked pages stay its own, and the new pg_control says whether they are verified.
-  if (typeof own === "string" || own.hasChecksums !== control.hasChecksums) {
+  if (!own.ok || own.value.hasChecksums !== control.value.hasChecksums) {
     throw new Error("Its data checksums are not set as on the primary");
   }
   for (const name of await listWalFiles(newDir, /^[0-9A-F]{24}$/)) {
-    await Deno.truncate(join(newDir, "pg_wal", name), control.segmentBytes);
+    await Deno.truncate(join(newDir, "pg_wal", name), control.value.segmentBytes);
   }
   await linkRelations(oldDir, newDir, relations);
 }

@@ -115,8 +115,8 @@ export class BackupMember {
       timeline,
       timeline === 1 ? "" : await Deno.readTextFile(this.walPath(historyFileName(timeline))),
     );
-    if (typeof control === "string" || timeline > 1 && history.length < 2) return null;
-    const { systemId, segmentBytes } = control;
+    if (!control.ok || timeline > 1 && history.length < 2) return null;
+    const { systemId, segmentBytes } = control.value;
     return this.#copy = { role, epoch, history, systemId, segmentBytes };
   }
 

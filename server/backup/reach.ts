@@ -1,4 +1,4 @@
-import { forEachInParallel, messageOf, Scope, systemClock, withTimeout } from "../../base/mod.ts";
+import { forEachInParallel, messageOf, type Result, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 import {
   archivesAfter,
   type BaseBackup,
@@ -68,9 +68,9 @@ async function lookIntoTarget<T>(
   config: NodeConfig,
   machine: NodeMachine,
   read: (access: TargetAccess, protection: () => Protection) => Promise<T>,
-): Promise<T | string> {
+): Promise<Result<T>> {
   const { target } = config.backup;
-  if (target === null) return `node ${config.node.id} has no backup target`;
+  if (target === null) return { ok: false, reason: `node ${config.node.id} has no backup target` };
   await using scope = new Scope();
   const look = async (): Promise<T> => {
     // A node that was down may get a newer key from its files.
@@ -82,9 +82,9 @@ async function lookIntoTarget<T>(
   try {
     // A hung mount heeds no signal.
     const result = await withTimeout(look(), { clock: systemClock(), timeoutMs: REACH_TIMEOUT_MS });
-    return result ? result.value : `${target} does not answer`;
+    return result ? { ok: true, value: result.value } : { ok: false, reason: `${target} does not answer` };
   } catch (error) {
-    return messageOf(error);
+    return { ok: false, reason: messageOf(error) };
   }
 }
 
@@ -137,34 +137,38 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
     const found = { identity, history: reach.history, stretches: reach.stretches, branch, listed, backups };
     return { reach, found, local: await readLocalKeys(config) };
   });
+  const surveyed = read?.ok ? read.value : null;
   return {
-    reach: typeof read === "string" ? read : read?.reach ?? null,
-    announceRemoval: (members, expiresAtMs) =>
-      lookIntoTarget(config, machine, async (access, protection) => {
+    reach: read?.ok === false ? read.reason : surveyed?.reach ?? null,
+    async announceRemoval(members, expiresAtMs): Promise<string | null> {
+      const written = await lookIntoTarget(config, machine, async (access, protection) => {
         const target = openForRestore(access, protection);
         const { archive } = machine.get(ARCHIVE);
         // If those members in fact run, their health then fails, before a cut makes them obey.
         if (archive && expiresAtMs === null) await writeHeartbeat(target.archive(archive.id), archive.branch);
         await writeRemovalNotices(target.store, members, { expiresAtMs }, archive?.branch);
-        return null;
-      }),
-    isClosedAt: async (endLsn) =>
-      await lookIntoTarget(
+      });
+      return written.ok ? null : written.reason;
+    },
+    async isClosedAt(endLsn): Promise<boolean> {
+      const closing = await lookIntoTarget(
         config,
         machine,
         (access, protection) => openForRestore(access, protection).store.read(closingKeyOf(endLsn)),
-      ) instanceof Uint8Array,
+      );
+      return closing.ok && closing.value !== null;
+    },
     async findRemoval(member): Promise<string | null> {
-      if (read === null || typeof read === "string") return null;
+      if (surveyed === null) return null;
       const notice = await lookIntoTarget(
         config,
         machine,
         (access, protection) => readRemovalNotice(openForRestore(access, protection).store, member, known?.branch),
       );
-      return notice === null || typeof notice === "string" ? null : `${removalKeyOf(member)} in the backup target`;
+      return notice.ok && notice.value !== null ? `${removalKeyOf(member)} in the backup target` : null;
     },
     async catchUp(proposer): Promise<void> {
-      const { found = null, local = { kept: [], given: [] } } = typeof read === "string" ? {} : read ?? {};
+      const { found = null, local = { kept: [], given: [] } } = surveyed ?? {};
       // A key that came after them would mark the missed backups as having an old one.
       for (const change of changesForLocalKeys(machine.get(ARCHIVE).keys, local)) {
         await proposer.propose(ARCHIVE, change);
@@ -180,10 +184,11 @@ export async function readArchiveReach(
   machine: NodeMachine,
 ): Promise<ArchiveReach | string | null> {
   const archive = archiveOfDatabase(machine);
-  return archive &&
-    await lookIntoTarget(
-      config,
-      machine,
-      async (access, protection) => (await readReach(access, protection, archive, archive.branch)).reach,
-    );
+  if (!archive) return null;
+  const read = await lookIntoTarget(
+    config,
+    machine,
+    (access, protection) => readReach(access, protection, archive, archive.branch),
+  );
+  return read.ok ? read.value.reach : read.reason;
 }

@@ -236,9 +236,9 @@ async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<str
   const instance = await stopLocalPostgres(config, lines);
   const aside = join(dataDir, suffix);
   await Deno.mkdir(aside, { mode: 0o700 });
-  const prepared = rewind && instance && await prepareRewind(config, instance, join(aside, "pg_wal"));
-  if (typeof prepared === "string") lines.push(`The database is cloned and not rewound, because ${prepared}`);
-  const kept = typeof prepared === "object" && prepared;
+  const prepared = rewind && instance ? await prepareRewind(config, instance, join(aside, "pg_wal")) : null;
+  if (prepared?.ok === false) lines.push(`The database is cloned and not rewound, because ${prepared.reason}`);
+  const kept = prepared?.ok ? prepared.value : null;
   if (kept) lines.push(`The database will be rewound. Its WAL is kept in ${join(aside, "pg_wal")}`);
   else if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
     lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);

@@ -6,6 +6,7 @@ import {
   pause,
   present,
   readTextFileIfExists,
+  type Result,
   writePrivateFile,
 } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
@@ -77,16 +78,19 @@ export async function prepareRewind(
   config: NodeConfig,
   { wal }: Instance,
   aside: string,
-): Promise<Partial<DurableState> | string> {
+): Promise<Result<Partial<DurableState>>> {
   const fork = present(await readFork(config), "the fork");
   const { incarnation, epoch, rewound } = await loadDurableState(join(config.node.dataDir, "ha"));
-  if (await countBeyond(config, wal, fork) === null) return "its WAL does not reach back to the fork";
+  if (await countBeyond(config, wal, fork) === null) {
+    return { ok: false, reason: "its WAL does not reach back to the fork" };
+  }
   const isShort = ((await readWalEnd(config))?.lsn ?? 0) < fork.lsn;
   // Its tables may have changes that its WAL no longer describes (R38).
-  if (isShort && [0, incarnation].includes(fork.writer)) return "its disk may have lost WAL";
+  if (isShort && [0, incarnation].includes(fork.writer)) return { ok: false, reason: "its disk may have lost WAL" };
   await wal.copyTo(aside);
   const isKnown = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
-  return { incarnation, ...isKnown ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn } };
+  const position = isKnown ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn };
+  return { ok: true, value: { incarnation, ...position } };
 }
 
 function forkBefore(state: ClusterState, epoch: Epoch): Fork | null {

@@ -56,8 +56,8 @@ export async function readWalEnd({ node, postgresql }: NodeConfig): Promise<Posi
   if (!postgresql.managed) return null;
   const { epoch } = await loadDurableState(join(node.dataDir, "ha"));
   const control = await readControl(postgresql.dataDir);
-  if (typeof control === "string" || epoch <= 0) return null;
-  const reader = new WalReader(postgresql.dataDir, control.segmentBytes, control.redoLsn);
+  if (!control.ok || epoch <= 0) return null;
+  const reader = new WalReader(postgresql.dataDir, control.value.segmentBytes, control.value.redoLsn);
   await reader.read(Infinity);
   return { epoch, lsn: reader.endLsn };
 }

@@ -290,8 +290,8 @@ Deno.test("a copy in between is refused, and an interrupted ejection can be run 
     }
 
     const control = await readControl(join(snapshot, "pg"));
-    assert(typeof control !== "string");
-    const { timeline, segmentBytes } = control;
+    assert(control.ok);
+    const { timeline, segmentBytes } = control.value;
     await step("cloned, and started without all its WAL", asClone, async () => {
       const label = join(dataDir, "backup_label");
       const lsn = present(

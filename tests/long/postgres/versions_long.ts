@@ -46,19 +46,19 @@ async function agreesWithServer(cluster: PgCluster): Promise<void> {
   await until(async () => {
     for (const node of cluster.nodes) {
       const control = await readControl(node.dataDir);
-      assert(typeof control !== "string", String(control));
+      assert(control.ok, JSON.stringify(control));
       const { rows } = await node.query(
         `select min_recovery_end_lsn - '0/0', min_recovery_end_timeline, bytes_per_wal_segment,
            (data_page_checksum_version = 1)::text, current_setting('wal_log_hints')::bool::text, boot_val, source
          from pg_control_recovery(), pg_control_init(), pg_settings where name = 'max_locks_per_transaction'`,
       );
       const read = [
-        control.minRecoveryLsn,
-        control.minRecoveryTimeline,
-        control.segmentBytes,
-        control.hasChecksums,
-        control.walLogHints,
-        control.leastSettings.get("max_locks_per_transaction"),
+        control.value.minRecoveryLsn,
+        control.value.minRecoveryTimeline,
+        control.value.segmentBytes,
+        control.value.hasChecksums,
+        control.value.walLogHints,
+        control.value.leastSettings.get("max_locks_per_transaction"),
         "default",
       ];
       assertEquals([read.map(String)], rows);
