@@ -226,14 +226,14 @@ class Applying {
     const names = this.#wanted.members;
     if (!names) return [];
     const { members } = await client.cluster();
-    const heir = members.find(({ name, kind }) => names.includes(name) && kind === "data");
+    const successor = members.find(({ name, kind }) => names.includes(name) && kind === "data");
     const leaving = members.filter(({ name }) => !names.includes(name));
-    if (leaving.length > 0 && !heir) {
+    if (leaving.length > 0 && !successor) {
       throw commandFailure("No member with PostgreSQL would remain: correct members in the file");
     }
-    const switchover = heir && leaving.some(({ role }) => role === "primary") && {
-      lines: [`${heir.name} becomes the primary`],
-      run: () => this.#movePrimary(heir.id, names),
+    const switchover = successor && leaving.some(({ role }) => role === "primary") && {
+      lines: [`${successor.name} becomes the primary`],
+      run: () => this.#movePrimary(successor.id, names),
     };
     // Whatever starts the members holds the secret, and would give the old one to the next.
     return compact([

@@ -34,7 +34,7 @@ import {
 
 export const HEARTBEAT_INTERVAL_MS = 15_000;
 /** A new branch archives nothing until no other has written for so long. */
-export const STILL_MS: number = 4 * HEARTBEAT_INTERVAL_MS;
+export const QUIET_PERIOD_MS: number = 4 * HEARTBEAT_INTERVAL_MS;
 /** Of more, the oldest are forgotten. */
 const MAX_BRANCHES = 20;
 const MAX_READS = 8;
@@ -160,7 +160,7 @@ export function withHeartbeat(archive: WalArchive, change: BranchChange): Branch
   if (isChosen && !hasNewRival(former, found)) {
     return { ...own, heartbeat, supersedes: superseding(supersedes, rivals), rivals: [], waiting: null };
   }
-  const isOver = own.waiting === null || change.isStill && !isCopy;
+  const isOver = own.waiting === null || change.isQuiet && !isCopy;
   return { ...own, heartbeat, supersedes, rivals, waiting: isOver ? null : { activity: activity ?? before } };
 }
 

@@ -12,7 +12,7 @@ const CHOSEN: Branch = { ...FIRST, isChosen: true };
 const RECOVERED = branchAfterRecovery(FIRST, "b", 9, { heartbeat: beat("a", 7), supersedes: {}, activity: "then" });
 
 Deno.test("what a primary finds in the archive decides who it is, who its rivals are, and whether it waits (R50)", () => {
-  const table: [what: string, Branch, found: Heartbeat[], activity: string | null, isStill: boolean, then: string][] = [
+  const table: [what: string, Branch, found: Heartbeat[], activity: string | null, isQuiet: boolean, then: string][] = [
     ["its own heartbeat", FIRST, [beat("a", 5)], null, false, "a [] writes"],
     ["a former primary's late one", FIRST, [beat("a", 4, "x")], null, false, "a [] writes"],
     ["a later one of its branch", FIRST, [beat("a", 6)], null, false, "new [a] waits"],
@@ -26,8 +26,8 @@ Deno.test("what a primary finds in the archive decides who it is, who its rivals
     ["an idle parent that lives", RECOVERED, [beat("a", 8)], "now", false, "b [a] waits"],
     ["a parent that has only added WAL", RECOVERED, [beat("a", 7)], "now", true, "b [a] writes"],
   ];
-  for (const [what, branch, found, activity, isStill, then] of table) {
-    const change = { type: "heartbeat", archive: "a", nonce: "new", atMs: 10, found, activity, isStill } as const;
+  for (const [what, branch, found, activity, isQuiet, then] of table) {
+    const change = { type: "heartbeat", archive: "a", nonce: "new", atMs: 10, found, activity, isQuiet } as const;
     const { id, rivals, waiting } = withHeartbeat(sampleArchive({ branch }), change);
     assertEquals(`${id} [${rivals.map(({ branch }) => branch)}] ${waiting ? "waits" : "writes"}`, then, what);
   }

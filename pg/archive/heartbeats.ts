@@ -2,8 +2,8 @@ import {
   hasNewRival,
   HEARTBEAT_INTERVAL_MS,
   newestHeartbeats,
+  QUIET_PERIOD_MS,
   readActivity,
-  STILL_MS,
   writeHeartbeat,
 } from "./branches.ts";
 import { heartbeatKey, listHeartbeats } from "./keys.ts";
@@ -16,7 +16,7 @@ const KEPT_HEARTBEATS = 2;
 const MAX_REMOVALS = 4;
 
 export const WAITING_TEXT: string = "This cluster is a new branch. " +
-  `It keeps its WAL, and archives it once no other has written to the archive for ${STILL_MS / 1000} s`;
+  `It keeps its WAL, and archives it once no other has written to the archive for ${QUIET_PERIOD_MS / 1000} s`;
 
 /** What {@linkcode Heartbeats} needs of its member. */
 export interface HeartbeatPorts {
@@ -46,7 +46,7 @@ export class Heartbeats {
   /** The claim for which a heartbeat is committed, and has to be written. */
   #unwritten = "";
   /** Since when all looks have worked, and found this. */
-  #still: { readonly activity: string; readonly sinceMs: number } | null = null;
+  #quiet: { readonly activity: string; readonly sinceMs: number } | null = null;
   #running: Promise<void> | null = null;
 
   constructor(ports: HeartbeatPorts) {
@@ -107,14 +107,14 @@ export class Heartbeats {
     const { id, epoch } = archive;
     const claim = claimOf(archive);
     const atMs = ports.nowMs();
-    const { all, activity, isStill } = await this.#look(archive);
+    const { all, activity, isQuiet } = await this.#look(archive);
     const found = newestHeartbeats(all);
     const { branch: former } = this.#current(archive);
     const isNews = hasNewRival(former, found);
     if (isNews) this.#looked = this.#written = { claim: "", atMs: 0 };
     // Without a majority nothing commits, and the WAL is still worth archiving.
     else if (this.#looked.claim === claim && former.rivals.length === 0) this.#looked = { claim, atMs };
-    if (isNews || this.#unwritten !== claim || former.isChosen || isStill) {
+    if (isNews || this.#unwritten !== claim || former.isChosen || isQuiet) {
       const nonce = ports.randomId();
       await ports.propose({
         type: "heartbeat",
@@ -124,7 +124,7 @@ export class Heartbeats {
         atMs: ports.wallMs(),
         found,
         activity,
-        isStill,
+        isQuiet,
       });
     }
     this.#unwritten = claim;
@@ -147,19 +147,19 @@ export class Heartbeats {
     throw new Error("Another cluster has just begun to use the archive");
   }
 
-  /** A target that can't be read never counts as still. */
-  async #look(archive: WalArchive): Promise<{ all: Heartbeat[]; activity: string | null; isStill: boolean }> {
+  /** A target that can't be read never counts as quiet. */
+  async #look(archive: WalArchive): Promise<{ all: Heartbeat[]; activity: string | null; isQuiet: boolean }> {
     const ports = this.#ports;
-    const [still, beganMs] = [this.#still, ports.nowMs()];
-    this.#still = null;
+    const [quiet, beganMs] = [this.#quiet, ports.nowMs()];
+    this.#quiet = null;
     const { all, activity } = await ports.withStore(archive, async (store) => {
       const all = await listHeartbeats(store);
       const { id, waiting } = archive.branch;
       const others = newestHeartbeats(all).filter(({ branch }) => branch !== id);
       return { all, activity: waiting ? await readActivity(store, others) : null };
     });
-    if (activity === null) return { all, activity, isStill: false };
-    this.#still = still?.activity === activity ? still : { activity, sinceMs: ports.nowMs() };
-    return { all, activity, isStill: beganMs - this.#still.sinceMs >= STILL_MS };
+    if (activity === null) return { all, activity, isQuiet: false };
+    this.#quiet = quiet?.activity === activity ? quiet : { activity, sinceMs: ports.nowMs() };
+    return { all, activity, isQuiet: beganMs - this.#quiet.sinceMs >= QUIET_PERIOD_MS };
   }
 }

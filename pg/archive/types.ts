@@ -184,7 +184,7 @@ export interface BranchChange extends Pick<Heartbeat, "nonce" | "atMs"> {
   readonly found: readonly Heartbeat[];
   /** Null unless the branch waits. */
   readonly activity: string | null;
-  readonly isStill: boolean;
+  readonly isQuiet: boolean;
 }
 
 /** The branch that `pgraft recover` continues, as the target shows it. */

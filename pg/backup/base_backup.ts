@@ -13,7 +13,7 @@ import {
 } from "../instance/mod.ts";
 import { type BackupManifest, type BackupProgress, createManifest, readManifest, startProgress } from "./manifest.ts";
 import { DATA_PAGE_BYTES, databaseOfMainFork } from "./pages.ts";
-import { type FileRange, lanesOf, MAX_PIECES, PART_BYTES, runDataTask } from "./tasks.ts";
+import { concurrencyOf, type FileRange, MAX_PIECES, PART_BYTES, runDataTask } from "./tasks.ts";
 
 /** Of a file that the parent has, a task reads this many times as much, since it keeps few of the pages. */
 const INCREMENTAL_FACTOR = 16;
@@ -99,7 +99,7 @@ async function storeParts(
   };
   await forEachInParallel(
     planTasks(listed.filter(({ path }) => path !== CONTROL_FILE), known, maxRate),
-    lanesOf(store),
+    concurrencyOf(store),
     copy,
   );
   // On a standby it says how far the WAL must be replayed for all pages that were read before it.

@@ -7,7 +7,7 @@ export * from "./base_backup.ts";
 export * from "./export.ts";
 export * from "./manifest.ts";
 export * from "./pages.ts";
-export * from "./patience.ts";
+export * from "./retries.ts";
 export * from "./recovery.ts";
 export * from "./tasks.ts";
 export * from "./temporary_server.ts";

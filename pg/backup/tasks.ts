@@ -19,7 +19,7 @@ const READ_BYTES = 1024 * 1024;
 const INDEX_BYTES = 1024 * 1024;
 /** Only a file that has grown since it was listed fills a part so far. */
 const MAX_PART_BYTES = 2 * PART_BYTES;
-const OWN_LANES = 4;
+const OWN_CONCURRENCY = 4;
 const FADVISE = { posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32" } } as const;
 const FADV_DONTNEED = 4;
 
@@ -84,12 +84,12 @@ interface TaskResults {
 /** A store that has other processes run the tasks on its objects. */
 export interface DelegatingStore extends ObjectStore {
   /** How many tasks at a time keep them busy. */
-  readonly lanes: number;
+  readonly concurrency: number;
   delegate(task: DataTask, signal: AbortSignal): Promise<unknown>;
 }
 
-export function lanesOf(store: ObjectStore | DelegatingStore): number {
-  return "lanes" in store ? store.lanes : OWN_LANES;
+export function concurrencyOf(store: ObjectStore | DelegatingStore): number {
+  return "concurrency" in store ? store.concurrency : OWN_CONCURRENCY;
 }
 
 /** Runs a task, in another process if the store has one. Once it has settled, it writes no more. */

@@ -16,7 +16,7 @@ import {
 import { countUnpacked, UnpackJournal } from "./journal.ts";
 import { type BackupManifest, type BackupProgress, readManifest, startProgress } from "./manifest.ts";
 import { firstCheckedBlock } from "./pages.ts";
-import { lanesOf, runDataTask } from "./tasks.ts";
+import { concurrencyOf, runDataTask } from "./tasks.ts";
 
 const MB = 1024 * 1024;
 /** A restore ends before less than this is free. A temporary copy shares the disk with a running node. */
@@ -130,13 +130,17 @@ export async function unpackBackup(
   let first = 0;
   try {
     for (const { id, parts, shrunk } of layers) {
-      await forEachInParallel(numbersBetween(Math.max(0, kept - first), parts), lanesOf(store), async (number) => {
-        await requireRestoreRoom(destination, 0);
-        const key = backupKeys(id).part(number);
-        const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
-        advance(1);
-        await journal?.add(first + number, paths);
-      });
+      await forEachInParallel(
+        numbersBetween(Math.max(0, kept - first), parts),
+        concurrencyOf(store),
+        async (number) => {
+          await requireRestoreRoom(destination, 0);
+          const key = backupKeys(id).part(number);
+          const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
+          advance(1);
+          await journal?.add(first + number, paths);
+        },
+      );
       first += parts;
     }
   } catch (error) {
@@ -168,7 +172,7 @@ export async function verifyPageChecksums({ store }: RestorePlan, destination: R
   );
   const advance = startProgress("Checking pages", totalBytesOf(files), destination.onProgress);
   let pages = 0;
-  await forEachInParallel(files, lanesOf(store), async ({ path, bytes }) => {
+  await forEachInParallel(files, concurrencyOf(store), async ({ path, bytes }) => {
     if (bytes > MB) await requireRestoreRoom(destination, 0);
     const checked = await runDataTask(store, { kind: "check_pages", dataDir, path }, signal);
     pages += checked;

@@ -31,13 +31,13 @@ function cureOfLogin(sqlState: string | null, superuser: string): string | null 
 const LOCK_WAIT_MS = 100;
 
 /** The agent reports these errors itself. In the server's log they would repeat twice a second. */
-const IMPATIENT = { lock_timeout: String(LOCK_WAIT_MS), log_min_messages: "fatal" };
+const SHORT_LOCK_WAIT = { lock_timeout: String(LOCK_WAIT_MS), log_min_messages: "fatal" };
 
 /** The probe never waits for standbys (R9). */
 const KEPT_SETTINGS: Readonly<Record<ConnectionName, Settings>> = {
-  control: IMPATIENT,
-  probe: { ...IMPATIENT, synchronous_commit: "local" },
-  work: IMPATIENT,
+  control: SHORT_LOCK_WAIT,
+  probe: { ...SHORT_LOCK_WAIT, synchronous_commit: "local" },
+  work: SHORT_LOCK_WAIT,
   // For queries on behalf of router clients and scrapers, so that they never block the agent.
   waits: {},
 };

@@ -53,7 +53,7 @@ const MISSED_PERIODS = 5;
  * stops all processes in the data directory (R23). With a period, it also does so when no line arrives (R30).
  */
 const GUARD_SCRIPT = `
-token=$1 file=$2 data=$3 grace=$4 patience=$5 period=$6
+token=$1 file=$2 data=$3 grace=$4 quit_steps=$5 period=$6
 taken() { read -r now <"$file" && [ "$now" != "$token" ]; }
 inside() {
   ls -ld /proc/[0-9]*/cwd 2>/dev/null | while read -r line; do
@@ -67,7 +67,7 @@ inside() {
 stop() {
   read -r pid <"$data/postmaster.pid"
   for each in $(inside); do [ "$each" = "$pid" ] && kill -QUIT "$pid"; done
-  steps=$patience
+  steps=$quit_steps
   while [ -n "$(inside)" ] && [ "$steps" -gt 0 ]; do
     sleep 0.1
     steps=$((steps - 1))

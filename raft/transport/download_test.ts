@@ -6,7 +6,7 @@ import { HandshakeRefusedError } from "./protocol.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 
 const PIECE = new Uint8Array(64 * 1024).fill(7);
-const PATIENCE = { idleTimeoutMs: 10_000 };
+const TIMEOUTS = { idleTimeoutMs: 10_000 };
 
 interface Source {
   readonly options: Partial<HttpTransportOptions>;
@@ -42,7 +42,7 @@ async function read(
   a: TransportTestNode | undefined,
   b: TransportTestNode | undefined,
   name = "data",
-  timeouts = PATIENCE,
+  timeouts = TIMEOUTS,
 ): Promise<number> {
   const peer = { id: 2, address: present(b, "node 2").address };
   const { transport } = present(a, "node 1");
@@ -91,7 +91,7 @@ Deno.test("download() applies backpressure to the sender, and ends it with the r
     const { transport } = present(a, "node 1");
     let sinceLast = 0;
     let last = 0;
-    for await (const _piece of transport.download(peer, "data", PATIENCE)) {
+    for await (const _piece of transport.download(peer, "data", TIMEOUTS)) {
       // A slow reader: what is under way is bounded, so the sender comes to a stand.
       await waitFor("the sender waits", () => {
         sinceLast = endless.asked() === last ? sinceLast + 1 : 0;
@@ -110,7 +110,7 @@ Deno.test("download() ends when it is aborted", async () => {
   await withNodes([{}, endless.options], async (a, b) => {
     const ending = new AbortController();
     const peer = { id: 2, address: present(b, "node 2").address };
-    const pieces = present(a, "node 1").transport.download(peer, "data", { ...PATIENCE, signal: ending.signal });
+    const pieces = present(a, "node 1").transport.download(peer, "data", { ...TIMEOUTS, signal: ending.signal });
     await pieces.next();
     ending.abort(new Error("enough"));
     await assertRejects(async () => {

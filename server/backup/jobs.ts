@@ -32,11 +32,11 @@ import {
   copyBaseBackup,
   findLackedPage,
   NoRoom,
-  type Patience,
   readManifest,
   readPlannedManifest,
   removeTemporaryCopy,
   restoreDatabase,
+  type RetryOptions,
   startProgress,
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
@@ -276,11 +276,11 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
   const { member, job: { id, task } } = given;
   const abort = new AbortController();
   let [text, reported] = ["", ""];
-  const patience: Patience = {
+  const retry: RetryOptions = {
     signal: AbortSignal.any([member.node.signal, abort.signal]),
     onProgress: (now) => text = now,
   };
-  const work: Work = { ...given, ...patience, target: given.target.patient(patience) };
+  const work: Work = { ...given, ...retry, target: given.target.retrying(retry) };
   const running = task.kind === "test" ? testRestore(work, task) : makeBackup(work, task);
   const settled = endOf(running);
   while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {

@@ -4,7 +4,7 @@ import { createHash } from "node:crypto";
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import { allocatePorts } from "../../tests/kits/base/ports.ts";
 import { makeAuthority, withCertificates } from "../../tests/kits/certificates/mod.ts";
-import { createPatientClock } from "../../tests/kits/server/store/mod.ts";
+import { createSkippingClock } from "../../tests/kits/server/store/mod.ts";
 import { MAX_TRANSFER_BYTES } from "./object_names.ts";
 import { createS3Store, type S3StoreOptions } from "./s3_target.ts";
 
@@ -24,7 +24,7 @@ function serve(
 function open(
   { addr }: Deno.HttpServer<Deno.NetAddr>,
   changes: Partial<S3StoreOptions> = {},
-  clock = createPatientClock(),
+  clock = createSkippingClock(),
 ): ReturnType<typeof createS3Store> {
   return createS3Store({
     bucket: "b",
@@ -69,7 +69,7 @@ Deno.test("a strange answer is a failure, and only a passing one is retried", as
 });
 
 Deno.test("a silent server fails a small call while a large upload goes on", async () => {
-  const clock = createPatientClock();
+  const clock = createSkippingClock();
   const answer = Promise.withResolvers<void>();
   let requests = 0;
   await using server = serve(async () => {

@@ -8,7 +8,13 @@ import {
   type ObjectStore,
   storeOfArchive,
 } from "../../pg/archive/mod.ts";
-import { type BackupProgress, lanesOf, type Patience, runDataTask, withPatience } from "../../pg/backup/mod.ts";
+import {
+  type BackupProgress,
+  concurrencyOf,
+  type RetryOptions,
+  runDataTask,
+  withRetries,
+} from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { withOwnObjects } from "./object_names.ts";
@@ -31,7 +37,7 @@ export interface TargetAccess extends Disposable {
   /** The objects as they are stored. */
   readonly raw: ObjectStore;
   /** Unless null, calls wait for a target that has gone away. */
-  readonly patience: Patience | null;
+  readonly retry: RetryOptions | null;
   readonly workers: WorkerPool;
 }
 
@@ -48,7 +54,7 @@ export interface BackupTarget {
   /** Throws unless the marker is still there. An unmounted directory looks empty. */
   confirm(): Promise<void>;
   /** The same target for long work, whose calls wait while it is away. */
-  patient(patience: Patience): BackupTarget;
+  retrying(retry: RetryOptions): BackupTarget;
 }
 
 /**
@@ -68,8 +74,8 @@ export async function accessTarget(
   // A wrong address is said at once, and not waited for.
   if (onProgress) await raw.read(MARKER_KEY);
   const owned = stack.move();
-  const patience = onProgress ? { signal, onProgress } : null;
-  return { name, settings, raw, patience, workers, [Symbol.dispose]: () => owned.dispose() };
+  const retry = onProgress ? { signal, onProgress } : null;
+  return { name, settings, raw, retry, workers, [Symbol.dispose]: () => owned.dispose() };
 }
 
 async function openStore(
@@ -138,8 +144,8 @@ function targetWith(
   access: TargetAccess,
   protection: () => Protection,
 ): BackupTarget {
-  const { name, patience, settings: { compress } } = access;
-  const raw = patience ? withPatience(access.raw, patience) : access.raw;
+  const { name, retry, settings: { compress } } = access;
+  const raw = retry ? withRetries(access.raw, retry) : access.raw;
   const { id, cluster } = marker;
   const envelopes = new Envelopes(protection);
   return {
@@ -150,14 +156,14 @@ function targetWith(
       access.workers.storeFor(storeOfArchive(withEncoding(raw, { compress, envelopes }, onStored), archive), {
         archive,
         protection,
-        patience,
+        retry,
         onStored,
       }),
     async verify(archive, keys, signal): Promise<Map<string, ArchiveDamage>> {
       const damaged = new Map<string, ArchiveDamage>();
-      const onProgress = patience?.onProgress ?? (() => {});
-      const store = targetWith(marker, { ...access, patience: { signal, onProgress } }, protection).archive(archive);
-      await forEachInParallel(keys, lanesOf(store), async (key) => {
+      const onProgress = retry?.onProgress ?? (() => {});
+      const store = targetWith(marker, { ...access, retry: { signal, onProgress } }, protection).archive(archive);
+      await forEachInParallel(keys, concurrencyOf(store), async (key) => {
         await runDataTask(store, { kind: "check_object", key }, signal).catch((error) => {
           if (!(error instanceof ArchiveDamage)) throw error;
           damaged.set(key, error);
@@ -168,7 +174,7 @@ function targetWith(
     async confirm(): Promise<void> {
       if ((await readMarker({ ...access, raw }))?.id !== marker.id) throw markerIsGone(name);
     },
-    patient: (patience) => targetWith(marker, { ...access, patience }, protection),
+    retrying: (retry) => targetWith(marker, { ...access, retry }, protection),
   };
 }
 

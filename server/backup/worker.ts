@@ -1,6 +1,6 @@
 import { messageOf, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 import { type Bytes, storeOfArchive } from "../../pg/archive/mod.ts";
-import { withPatience } from "../../pg/backup/mod.ts";
+import { withRetries } from "../../pg/backup/mod.ts";
 import { Envelopes, withEncoding } from "./envelope.ts";
 import { accessTarget } from "./target.ts";
 import {
@@ -29,12 +29,12 @@ export async function runBackupWorker(): Promise<void> {
   sendFrame(writer, { type: "ready", version: WORKER_VERSION });
   const running = new Map<number, Scope>();
 
-  async function run({ id, archive, protection, isPatient, task }: TaskRequest, bytes: Bytes): Promise<void> {
+  async function run({ id, archive, protection, shouldRetry, task }: TaskRequest, bytes: Bytes): Promise<void> {
     await using own = new Scope(scope.signal);
     const { signal } = own;
     running.set(id, own);
     const onProgress = (text: string): void => sendFrame(writer, { type: "progress", id, text });
-    const raw = isPatient ? withPatience(access.raw, { signal, onProgress }) : access.raw;
+    const raw = shouldRetry ? withRetries(access.raw, { signal, onProgress }) : access.raw;
     const encoding = { compress: settings.compress, envelopes: new Envelopes(() => protection) };
     let storedBytes = 0;
     const store = storeOfArchive(withEncoding(raw, encoding, (size) => storedBytes += size), archive);

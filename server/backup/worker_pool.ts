@@ -10,7 +10,7 @@ import {
   withTimeout,
 } from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, ReplacedKey, TargetAway } from "../../pg/archive/mod.ts";
-import { type BackupProgress, type DelegatingStore, NoRoom, type Patience } from "../../pg/backup/mod.ts";
+import { type BackupProgress, type DelegatingStore, NoRoom, type RetryOptions } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { Protection } from "./envelope.ts";
@@ -181,7 +181,7 @@ interface Delegation {
   readonly archive: string;
   readonly protection: () => Protection;
   /** Work that can wait for its target can also wait for a core. */
-  readonly patience: Patience | null;
+  readonly retry: RetryOptions | null;
   readonly onStored: ((bytes: number) => void) | undefined;
 }
 
@@ -217,15 +217,15 @@ export class WorkerPool {
   }
 
   /** Hands the tasks and the large objects of an archive's store to the workers. */
-  storeFor(own: ObjectStore, { archive, protection, patience, onStored }: Delegation): DelegatingStore {
+  storeFor(own: ObjectStore, { archive, protection, retry, onStored }: Delegation): DelegatingStore {
     const run = async (
       task: WorkerTask,
       bytes: Bytes | null,
-      signal = patience?.signal ?? this.#signal,
+      signal = retry?.signal ?? this.#signal,
     ): Promise<unknown> => {
-      const worker = this.#choose(patience ? PRIORITIES.low : PRIORITIES.normal);
-      const request = { type: "run", archive, protection: protection(), isPatient: patience !== null, task } as const;
-      const finished = await worker?.run(request, bytes, signal, patience?.onProgress).catch((error) => {
+      const worker = this.#choose(retry ? PRIORITIES.low : PRIORITIES.normal);
+      const request = { type: "run", archive, protection: protection(), shouldRetry: retry !== null, task } as const;
+      const finished = await worker?.run(request, bytes, signal, retry?.onProgress).catch((error) => {
         signal.throwIfAborted();
         throw error;
       });
@@ -241,7 +241,7 @@ export class WorkerPool {
     };
     return {
       ...own,
-      lanes: TASKS_PER_WORKER * this.#open.settings.workers,
+      concurrency: TASKS_PER_WORKER * this.#open.settings.workers,
       delegate: (task, signal) => run(task, null, signal),
       create: (key, bytes) =>
         bytes.length < MIN_DELEGATED_BYTES

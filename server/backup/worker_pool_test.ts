@@ -33,7 +33,7 @@ for (const [who, command] of Object.entries(COMMANDS)) {
     const store = pool.storeFor(storeOfArchive(own, "a"), {
       archive: "a",
       protection: () => PROTECTION,
-      patience: null,
+      retry: null,
       onStored: (bytes) => storedThere += bytes,
     });
 

@@ -27,7 +27,7 @@ export interface TaskRequest {
   readonly id: number;
   readonly archive: string;
   readonly protection: Protection;
-  readonly isPatient: boolean;
+  readonly shouldRetry: boolean;
   readonly task: WorkerTask;
 }
 

@@ -66,17 +66,22 @@ export class MemberSettings {
     this.#local = local;
     this.#reports = reports;
     this.#agent = agent;
-    const patient = { timeoutMs: CHECK_TIMEOUT_MS };
+    const longTimeout = { timeoutMs: CHECK_TIMEOUT_MS };
     this.#questions = {
-      check: new Question(node, "check_parameters", (next: Parameters) => this.#check(next), patient),
+      check: new Question(node, "check_parameters", (next: Parameters) => this.#check(next), longTimeout),
       rules: new Question(
         node,
         "check_rules",
         (rules: NamedHbaRule[]) => this.#checkRules(rules),
-        patient,
+        longTimeout,
       ),
-      altered: new Question(node, "altered_settings", (_input: null) => this.#altered(), patient),
-      apply: new Question(node, "await_config", (input: [number, string[]]) => this.#awaitVersion(...input), patient),
+      altered: new Question(node, "altered_settings", (_input: null) => this.#altered(), longTimeout),
+      apply: new Question(
+        node,
+        "await_config",
+        (input: [number, string[]]) => this.#awaitVersion(...input),
+        longTimeout,
+      ),
     };
   }
 

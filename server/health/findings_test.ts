@@ -26,7 +26,7 @@ import { findingsToTell } from "./webhook_state.ts";
 
 const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;
-const CALM = "Writable. Survives the loss of one node. Restorable to 3 s ago.";
+const ALL_WELL = "Writable. Survives the loss of one node. Restorable to 3 s ago.";
 const SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 * MB, safe_bytes: null };
 const FULL_DISK = { disks: [{ directory: "", path: "/data", usage: { freeBytes: 0, sizeBytes: 100 * MB } }] };
 
@@ -54,7 +54,7 @@ function clusterWith(change: FactsChange): ClusterJson {
 
 /** The headline, and the first finding's text with its command; null for no finding. */
 const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] = [
-  ["a healthy cluster", {}, CALM, null],
+  ["a healthy cluster", {}, ALL_WELL, null],
   ["no backups", { cluster: { backup: null } }, "Writable. Survives the loss of one node.", null],
   [
     "the mode off",
@@ -98,7 +98,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     "Writable, but commits wait for no standby.",
     /only on the primary's disk/,
   ],
-  ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, CALM, null],
+  ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, ALL_WELL, null],
   [
     "WAL that does not arrive",
     { member: { lag_bytes: 20 * MB } },
@@ -114,7 +114,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   [
     "a standby that has caught up since it was measured",
     { server: { senders: [senderWith(2, 1, 30_000)] } },
-    CALM,
+    ALL_WELL,
     null,
   ],
   [
@@ -208,23 +208,23 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /Consequences: maintenance is on for n2 \$ pgraft ctl nodes start n2$/,
   ],
   ["a pause", { cluster: { paused: true } }, "Writable, but failover is paused.", /pgraft ctl resume/],
-  ["maintenance", { member: { maintenance: true } }, CALM, /pgraft ctl nodes maintenance n2 off/],
+  ["maintenance", { member: { maintenance: true } }, ALL_WELL, /pgraft ctl nodes maintenance n2 off/],
   [
     "a running job",
     { jobs: [sampleOf(JOB_RESPONSE, { kind: "restart", state: "running", text: "Node 2 restarts" })] },
-    CALM,
+    ALL_WELL,
     /Node 2 restarts/,
   ],
   [
     "a failover in the night",
     { history: [failover(5 * HOUR_MS)] },
-    CALM,
+    ALL_WELL,
     /^Gone. Writes paused for at most 0.5 s. By now n2 is back as a standby. No acknowledged commit was lost/,
   ],
   [
     "a failover of last week, and a switchover",
     { history: [failover(170 * HOUR_MS), failover(0, { reason: "switchover" })] },
-    CALM,
+    ALL_WELL,
     null,
   ],
   [
@@ -324,7 +324,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
       measured: { maxOpenFiles: 10, withoutTls: ["api"], weakCommits: [{ role: "app", database: null }] },
       server: { isSlotWalUnlimited: true },
     },
-    CALM,
+    ALL_WELL,
     null,
   ],
 ];
@@ -611,13 +611,13 @@ Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every c
       );
     }
 
-    const isCalm = isHealthy && warnings.length === 0;
-    assertEquals(summarizeCluster(cluster).level === "ok", isCalm, name);
+    const isAllWell = isHealthy && warnings.length === 0;
+    assertEquals(summarizeCluster(cluster).level === "ok", isAllWell, name);
 
     assertEquals(ramdConditionOf(cluster), isHealthy ? "operational" : "degraded", name);
     const sql = rateCluster(cluster);
     assertEquals([sql.overall_status === "ok", sql.errors.length, sql.warnings.length], [
-      isCalm,
+      isAllWell,
       problems.length,
       warnings.length,
     ], name);

@@ -10,7 +10,7 @@ import {
   probePort,
   systemClock,
 } from "../../base/mod.ts";
-import { STILL_MS } from "../../pg/archive/mod.ts";
+import { QUIET_PERIOD_MS } from "../../pg/archive/mod.ts";
 import {
   type ArchiveFinding,
   type ArchiveReach,
@@ -56,9 +56,9 @@ import {
 export const APPLY_TIMEOUT_MS = 60_000;
 /**
  * A primary that is cut off from a site archives every second. It counts as closed if the archive stands still for
- * `stillMs`, and its end is as old as a slow failover or upload may take.
+ * `noProgressMs`, and its end is as old as a slow failover or upload may take.
  */
-const ARCHIVING = { stillMs: 3000, ageMs: 15_000 };
+const ARCHIVING = { noProgressMs: 3000, ageMs: 15_000 };
 /** How long a fence may take, and how long its notice is valid if the recovery is given up. */
 const FENCE = { timeoutMs: 60_000, validMs: 300_000 };
 
@@ -148,8 +148,8 @@ export async function openQuorumRecovery(
     return { ...found, isArchiving };
   };
   const ageMs = Math.max(0, Date.now() - (endOf(last)?.atMs ?? 0));
-  const first = await check(ARCHIVING.stillMs);
-  const leftMs = ARCHIVING.ageMs - ARCHIVING.stillMs - ageMs;
+  const first = await check(ARCHIVING.noProgressMs);
+  const leftMs = ARCHIVING.ageMs - ARCHIVING.noProgressMs - ageMs;
   const { survey, isArchiving } = first.isArchiving || leftMs <= 0 ? first : await check(leftMs);
   const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
   const kept = held.move();
@@ -175,7 +175,7 @@ export async function openQuorumRecovery(
         );
         let wasOpen = isArchiving || latest.isArchiving;
         const closed = await pollUntil(async () => {
-          const now = await check(ARCHIVING.stillMs);
+          const now = await check(ARCHIVING.noProgressMs);
           wasOpen ||= now.isArchiving;
           // An archive also stands still if its primary has only lost the target.
           return !now.isArchiving && (!wasOpen || await now.isClosedAt(endOf(now)?.endLsn ?? 0)) ? now : null;
@@ -209,7 +209,8 @@ export async function openQuorumRecovery(
   };
 }
 
-const NEW_BRANCH = `It archives again once no other cluster has written to the archive for ${STILL_MS / 1000} s. ` +
+const NEW_BRANCH =
+  `It archives again once no other cluster has written to the archive for ${QUIET_PERIOD_MS / 1000} s. ` +
   "If this is a rehearsal, take its right to write to the backup target away first";
 const STILL_ARCHIVING = "The archive grows, so the other site has an open primary, and only the link is cut. " +
   "Mend the link, and nothing is lost. To close that site for good through the backup target, add --fence";

@@ -38,7 +38,7 @@ export interface ClusterRoutesOptions {
 
 /** A stale verifier admits nobody, because the server checks the password too. */
 const VERIFIER_TTL_MS = 10_000;
-const VERIFIER_PATIENCE_MS = 2000;
+const VERIFIER_TIMEOUT_MS = 2000;
 const VERIFIER_RETRY_MS = 100;
 const MAX_VERIFIERS = 1000;
 const RETRY_MS = 10;
@@ -105,7 +105,7 @@ export class ClusterRoutes implements RouteSource {
     const found = await pollUntil(() => agents.verifier(member, user).then((one) => one ?? "", () => null), {
       clock,
       signal,
-      timeoutMs: VERIFIER_PATIENCE_MS,
+      timeoutMs: VERIFIER_TIMEOUT_MS,
       everyMs: VERIFIER_RETRY_MS,
     });
     if (found === null) return null;

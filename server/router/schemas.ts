@@ -12,7 +12,7 @@ const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
 const NAME = v.pipe(v.string(), v.maxLength(200));
 const TEXT = v.pipe(v.string(), v.maxLength(8192));
 /** `quiet_timeout` and `hold_timeout` at their highest, and some slack. */
-const MAX_PATIENCE_MS = 31_000;
+const MAX_TIME_TO_HOLD_MS = 31_000;
 
 const SESSION_ANSWER = v.object({
   /** The primary's sessions by `movable` or the obstacle, whose text completes the phrase "a session that". */
@@ -41,7 +41,7 @@ export const POLL_BODY = v.object({
   report: v.nullable(v.object({
     stop: v.nullable(TEXT),
     stage: v.picklist(["waiting", "quiet", "holding", "held"]),
-    patienceMs: v.pipe(COUNT, v.maxValue(MAX_PATIENCE_MS)),
+    patienceMs: v.pipe(COUNT, v.maxValue(MAX_TIME_TO_HOLD_MS)),
   })),
   answers: v.array(v.object({ id: COUNT, answer: SESSION_ANSWER })),
 });

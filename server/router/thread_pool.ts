@@ -136,7 +136,7 @@ export class ThreadPool {
       if (data.kind === "loaded") worker.postMessage(start);
       else if (data.kind === "ready") ready.resolve(data.ports);
       else if (data.kind === "stopped") finish(data.why);
-      else if (data.kind === "crowded") this.#grow();
+      else if (data.kind === "needs_thread") this.#grow();
       else this.onEvent(data, index);
     };
     worker.onerror = (event): void => {

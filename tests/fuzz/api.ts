@@ -17,7 +17,7 @@ const HOST = "127.0.0.1";
 const ELSEWHERE = "192.0.2.1";
 const MAX_ANSWER_BYTES = 5_000_000;
 /** The caller aborts its request after this time. */
-const PATIENCE_MS = 20;
+const ABORT_AFTER_MS = 20;
 
 /** The kinds of caller, by access right. */
 type Caller = "admin" | "reader" | "unauthenticated";
@@ -169,7 +169,7 @@ async function take(served: Served, input: Bytes): Promise<void> {
   const abort = new AbortController();
   const request = parsed && requestOf(parsed, abort.signal);
   if (!request) return;
-  const timer = setTimeout(() => abort.abort(), PATIENCE_MS);
+  const timer = setTimeout(() => abort.abort(), ABORT_AFTER_MS);
   const { method, url } = request;
   try {
     const response = await inTime(`${method} ${url}`, served.handler(request));

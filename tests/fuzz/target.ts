@@ -62,7 +62,7 @@ export function maxResponseBytesFor(maxBytes: number, input: Uint8Array): number
   return maxBytes + REPEAT_RATIO * input.length;
 }
 
-const PATIENCE_MS = 15_000;
+const TIMEOUT_MS = 15_000;
 const LOOK_MS = 5;
 
 /**
@@ -73,7 +73,7 @@ const LOOK_MS = 5;
  * @throws {FuzzFinding} On timeout.
  */
 export async function untilTarget(what: string, isSo: () => boolean | Promise<boolean>): Promise<void> {
-  const deadlineMs = performance.now() + PATIENCE_MS;
+  const deadlineMs = performance.now() + TIMEOUT_MS;
   while (!await isSo()) {
     must(performance.now() < deadlineMs, `Never so: ${what}`);
     await new Promise((resolve) => setTimeout(resolve, LOOK_MS));
@@ -89,7 +89,7 @@ export async function untilTarget(what: string, isSo: () => boolean | Promise<bo
  */
 export async function inTime<T>(what: string, answer: Promise<T>): Promise<T> {
   const late = Promise.withResolvers<never>();
-  const timer = setTimeout(() => late.reject(new FuzzFinding(`Never came: ${what}`)), PATIENCE_MS);
+  const timer = setTimeout(() => late.reject(new FuzzFinding(`Never came: ${what}`)), TIMEOUT_MS);
   try {
     return await Promise.race([answer, late.promise]);
   } finally {

@@ -261,12 +261,12 @@ function attentionPanel(overview) {
   const { findings } = cluster;
   const { sync, primary, members } = cluster;
   const standbys = sync?.standbys.map(nodeName).join(sync.required === 1 ? " or " : ", ");
-  const isCalm = findings.every(({ severity }) => severity === "notice");
+  const hasOnlyNotices = findings.every(({ severity }) => severity === "notice");
   return panel(
-    isCalm ? "Nothing needs you" : "What needs you",
+    hasOnlyNotices ? "Nothing needs you" : "What needs you",
     null,
     tag("ul.findings", findings.map((finding) => findingCard(overview, finding))),
-    isCalm && factList([
+    hasOnlyNotices && factList([
       ["Primary", primary && nodeName(primary.id)],
       [
         "Commits wait for",
@@ -275,7 +275,7 @@ function attentionPanel(overview) {
       ["PostgreSQL", [...new Set(members.flatMap((one) => one.postgresql_version ?? []))].join(", ")],
       ["Members", countText(members.length)],
     ]),
-    isCalm && quiet("pgraft ctl doctor looks for what may cause trouble later."),
+    hasOnlyNotices && quiet("pgraft ctl doctor looks for what may cause trouble later."),
   );
 }
 

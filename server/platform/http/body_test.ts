@@ -4,10 +4,10 @@ import { Problem } from "./problem.ts";
 import { readBodyText } from "./request_handler.ts";
 import { parseJsonObject } from "./route.ts";
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 
 /** Reads, and leaves no timer behind. */
-async function read(request: Request, timeoutMs = PATIENCE_MS): Promise<string> {
+async function read(request: Request, timeoutMs = TIMEOUT_MS): Promise<string> {
   const deadlines = new Deadlines(systemClock(), timeoutMs);
   try {
     return await readBodyText(request, 5, deadlines);

@@ -25,7 +25,7 @@ export function startSession(loop: Loop, client: HandedClient): void {
     return void loop.libc.call.close(client.fd);
   }
   counters.accepted += 1;
-  loop.isCalm = false;
+  loop.areAllEstablished = false;
   const session: Session = new Session(loop, client, slot, (events) => {
     if (session.stage === "open") onRelayEvents(session, events, false);
     else if (session.script) session.onScriptEvents(session.client, events);

@@ -80,7 +80,7 @@ export function parkSession(session: Session): void {
   session.deadlineMs = session.routingSinceMs + loop.settings.waitTimeoutMs;
   session.client.watch(move.isWanted ? 0 : POLL_EVENT.readable);
   loop.moving.add(session);
-  loop.isCalm = false;
+  loop.areAllEstablished = false;
 }
 
 /** Ends a session that can't outlive a planned stop, with the reason. */

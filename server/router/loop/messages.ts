@@ -130,7 +130,7 @@ export type ThreadEvent =
   /** `why` is null unless it has failed. */
   | { readonly kind: "stopped"; readonly why: string | null }
   /** The number of clients calls for another thread. */
-  | { readonly kind: "crowded" }
+  | { readonly kind: "needs_thread" }
   /** A session needs the primary, and the route lease is due for renewal. */
   | { readonly kind: "renew_lease" }
   | { readonly kind: "reply"; readonly id: number; readonly reply: RouterJson | SessionAnswer }

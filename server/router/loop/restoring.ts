@@ -194,7 +194,7 @@ export function returnReaders(loop: Loop): void {
     const isMisplaced = epoch > 0 || drained.includes(member) ||
       sinceMs < SPREAD_MS && (loads.get(member) ?? 0) > least + 1;
     if (!isMisplaced || session.retryMs > nowMs || knownObstacle(session)) continue;
-    loop.isCalm = false;
+    loop.areAllEstablished = false;
     const target = standbys.find((one) => loads.get(one.member) === least);
     if (!target || left <= 0 || sinceMs < SETTLED_MS || !session.isIdle) continue;
     const search = searchFor(session);

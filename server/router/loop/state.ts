@@ -161,7 +161,7 @@ export class Loop {
   readonly moving = new Set<Session>();
   readonly cancels = new Set<PendingCancel>();
   /** Whether all sessions were established at the last sweep, and no client has arrived since. */
-  isCalm = true;
+  areAllEstablished = true;
   /** Whether a login slot was released since the waiting sessions were last retried. */
   isLoginFree = false;
   /** Whether the router is about to stop, and so lets no transaction begin. */
@@ -529,7 +529,7 @@ export class Session {
   run(stage: SessionStage, script: RouterScript<void>): void {
     this.enter(stage);
     this.script = script;
-    this.loop.isCalm = false;
+    this.loop.areAllEstablished = false;
     this.client.watch(0);
     this.server?.watch(0);
     this.resume();

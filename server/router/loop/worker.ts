@@ -29,7 +29,7 @@ import { Loop, type Session } from "./state.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */
 const SWEEP_MS = 100;
-const CALM_SWEEP_MS = 1000;
+const SLOW_SWEEP_MS = 1000;
 /** The maximum number of accepts in a row, so that other sockets are served too. */
 const MAX_ACCEPTS = 64;
 /** How long accepting pauses when file descriptors run out. */
@@ -132,10 +132,10 @@ class Listeners {
       libc.call.eventfd_write(shared.wakeFd(index), 1n);
     }
     const loops = shared.loops();
-    const isCrowded = clients >= loops * CLIENTS_PER_LOOP && loops < settings.threads;
-    if (!isCrowded || this.#loopsAtLastRequest === loops) return;
+    const needsThread = clients >= loops * CLIENTS_PER_LOOP && loops < settings.threads;
+    if (!needsThread || this.#loopsAtLastRequest === loops) return;
     this.#loopsAtLastRequest = loops;
-    loop.emit({ kind: "crowded" });
+    loop.emit({ kind: "needs_thread" });
   }
 }
 
@@ -218,7 +218,7 @@ function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
   if (watchIntervalMs(loop) < SWEEP_MS) return watchIntervalMs(loop);
   if (pausedUntilMs > 0) return SWEEP_MS;
   if (loop.sessions.size + loop.cancels.size === 0) return -1;
-  return loop.isCalm ? CALM_SWEEP_MS : SWEEP_MS;
+  return loop.areAllEstablished ? SLOW_SWEEP_MS : SWEEP_MS;
 }
 
 function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand): void {
@@ -302,9 +302,9 @@ function configureTls(loop: Loop): void {
 
 /** Enforces all timeouts and retries the waiting sessions. */
 function sweep(loop: Loop, passedMs: number): void {
-  loop.isCalm = loop.cancels.size === 0;
+  loop.areAllEstablished = loop.cancels.size === 0;
   for (const session of [...loop.sessions]) {
-    if (session.hasLogin || session.stage !== "open") loop.isCalm = false;
+    if (session.hasLogin || session.stage !== "open") loop.areAllEstablished = false;
     if (session.hasLogin && isSilentLogin(session, passedMs)) {
       loop.counters.refused.startup_timeout += 1;
       session.abandon("it did not go on with its login while others waited");

@@ -73,8 +73,8 @@ export type FirstPacket =
 export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   if (bytes[0] === TLS_HANDSHAKE) return { kind: "tls" };
   if (bytes.length < 8) {
-    const isOdd = bytes.length >= 2 && (bytes[0] !== 0 || bytes[1] !== 0);
-    return isOdd ? bad("invalid startup packet") : { kind: "partial" };
+    const isLengthTooLarge = bytes.length >= 2 && (bytes[0] !== 0 || bytes[1] !== 0);
+    return isLengthTooLarge ? bad("invalid startup packet") : { kind: "partial" };
   }
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const size = view.getUint32(0);

@@ -1,6 +1,6 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { present, sendSignal } from "../../../base/mod.ts";
-import { IMPATIENT, LEDGER_TABLE, type LedgerRow, startLedger } from "../../kits/postgres/mod.ts";
+import { LEDGER_TABLE, type LedgerRow, SHORT_TIMEOUTS, startLedger } from "../../kits/postgres/mod.ts";
 import { postmasterIn } from "../../kits/postgres/processes.ts";
 import type { PgService } from "./service.ts";
 
@@ -44,7 +44,7 @@ export async function measureComparedRound(
   const primary = await cluster.settled();
   await primary.query(`drop table if exists ${LEDGER_TABLE}; create table ${LEDGER_TABLE} (writer int, number int)`);
   await using ledger = startLedger({
-    ...IMPATIENT,
+    ...SHORT_TIMEOUTS,
     hosts: cluster.nodes.map(({ port }) => ({ host: "127.0.0.1", port })),
     writers: 1,
     everyMs: WRITE_EVERY_MS,

@@ -5,9 +5,9 @@ import { giveToNodes, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import {
   connectPostgres,
-  IMPATIENT,
   LEDGER_TABLE,
   pidsInDirectory,
+  SHORT_TIMEOUTS,
   startLedger,
   type WireConnection,
 } from "../../kits/postgres/mod.ts";
@@ -76,7 +76,7 @@ async function failOverByHand(root: string): Promise<number> {
   await untilTrue(old, "select count(*) = 2 from pg_stat_replication where state = 'streaming'");
   await old.query(`create table ${LEDGER_TABLE} (writer int, number int)`);
   const hosts = ports.map((port) => ({ host: HOST, port }));
-  await using ledger = startLedger({ ...IMPATIENT, hosts, writers: 1, everyMs: 1 });
+  await using ledger = startLedger({ ...SHORT_TIMEOUTS, hosts, writers: 1, everyMs: 1 });
   await ledger.untilAcknowledged(FIRST_ROWS);
   const doomed = pidsInDirectory(join(root, "server0"));
   const startMs = performance.now();

@@ -10,9 +10,9 @@ import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
-  IMPATIENT,
   type Ledger,
   type PgCluster,
+  SHORT_TIMEOUTS,
   startLedger,
   startPgCluster,
 } from "../../kits/postgres/mod.ts";
@@ -83,7 +83,7 @@ const ROWS_AFTER = 200;
 const MAX_LOSSES = 16;
 const LOSSES_WINDOW_MS = 60_000;
 const EPOCH_TIMEOUT_MS = 120_000;
-const CALM_TIMEOUT_MS = 2 * LOSSES_WINDOW_MS;
+const SETTLE_TIMEOUT_MS = 2 * LOSSES_WINDOW_MS;
 const COLUMNS: readonly FigureColumn[] = [
   { title: "class", width: 11, isText: true },
   { title: "leader", width: 6, isText: true },
@@ -100,7 +100,7 @@ const COLUMNS: readonly FigureColumn[] = [
   { title: "way", width: 24, isText: true },
 ];
 
-async function isCalm(cluster: PgCluster): Promise<true | null> {
+async function isSettled(cluster: PgCluster): Promise<true | null> {
   const sinceMs = Date.now() - LOSSES_WINDOW_MS;
   const recent = (await cluster.history()).filter((one) => one.lost_at_ms > sinceMs);
   return recent.length < MAX_LOSSES || null;
@@ -108,9 +108,9 @@ async function isCalm(cluster: PgCluster): Promise<true | null> {
 
 /** Prepares the cluster, so that the round starts during steady writes. */
 async function beginRound(cluster: PgCluster, ledger: Ledger, placement: string): Promise<FailureRound> {
-  await until(() => isCalm(cluster), {
+  await until(() => isSettled(cluster), {
     what: "the losses of the rounds before are long enough ago",
-    timeoutMs: CALM_TIMEOUT_MS,
+    timeoutMs: SETTLE_TIMEOUT_MS,
   });
   const before = await cluster.settled();
   const leader = wantedLeader({ cluster, before }, placement);
@@ -184,7 +184,7 @@ async function runClass(
   const { primary } = await cluster.settled();
   await primary.query("truncate ledger");
   const hosts = router ? cluster.routers() : cluster.hosts();
-  await using ledger = startLedger({ ...IMPATIENT, hosts, writers: 1, everyMs: 1 });
+  await using ledger = startLedger({ ...SHORT_TIMEOUTS, hosts, writers: 1, everyMs: 1 });
   const measured: Measured[] = [];
   for (let at = 0; at < rounds; at++) {
     const round = await beginRound(cluster, ledger, placement);

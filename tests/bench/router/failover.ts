@@ -1,10 +1,10 @@
 import { until } from "../../kits/nodes/mod.ts";
 import {
   checkLedger,
-  IMPATIENT,
   type Ledger,
   type PgCluster,
   type PrimaryEpoch,
+  SHORT_TIMEOUTS,
   startLedger,
 } from "../../kits/postgres/mod.ts";
 import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
@@ -24,7 +24,7 @@ const BAR_MS = 600 + 200;
 const REST_MS = 200;
 /** A long timeout, so that clients stay in the router's waiting room. */
 const CONNECT_MS = 10_000;
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 const COLUMNS: readonly FigureColumn[] = [
   { title: "what happens", width: 22, isText: true },
   { title: "rounds", width: 6 },
@@ -84,7 +84,7 @@ export async function measureFailover(cluster: PgCluster, options: FailoverOptio
   const { rounds, writers } = options;
   await printToTerminal(tableHead(COLUMNS));
   await using ledger = startLedger({
-    ...IMPATIENT,
+    ...SHORT_TIMEOUTS,
     hosts: cluster.routers(),
     writers,
     everyMs: REST_MS,
@@ -146,5 +146,5 @@ async function untilAllWrite(ledger: Ledger, writers: number, sinceMs: number): 
       first.set(row.writer, row.endMs);
     }
     return first.size === writers ? [...first.values()] : null;
-  }, { what: `${writers} clients write`, timeoutMs: PATIENCE_MS });
+  }, { what: `${writers} clients write`, timeoutMs: TIMEOUT_MS });
 }

@@ -8,7 +8,7 @@ import { pause, systemClock } from "../../../base/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { writersOf } from "../../kits/postgres/router_kit.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession } from "../../kits/postgres/session_kit.ts";
 import { frontendMessage, startup } from "../../kits/postgres/wire.ts";
 import { type FigureColumn, formatFigure, quantile, tableHead, tableRow } from "../measure/figures.ts";
@@ -105,7 +105,7 @@ export async function measureStalls(seconds: number, interrupted: Promise<never>
   await using cluster = await startPgCluster({
     areServices: true,
     hba: ["host all app 127.0.0.1/32 scram-sha-256"],
-    flags: { ...PATIENT_FLAGS, "router-threads": "1" },
+    flags: { ...LONG_TIMEOUT_FLAGS, "router-threads": "1" },
     parameters: { log_min_error_statement: "panic" },
   });
   await Promise.race([interrupted, measure(cluster, seconds)]);

@@ -18,7 +18,7 @@ import {
 import { forgeObject, untilKeys } from "../../kits/postgres/forgery_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 import { CONTENT_QUERY, losesTheSite, makesIncrementalBackup } from "./steps.ts";
 
@@ -128,7 +128,7 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
 
 Deno.test("a cluster with a backup target", async (t) => {
   await using target = await makeTestTarget();
-  await withPgCluster({ flags: { ...PATIENT_FLAGS, ...target.flags } }, (cluster) =>
+  await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...target.flags } }, (cluster) =>
     runSteps(t, cluster, [
       ["makes a backup and tests it by itself", testsItsFirstBackup],
       ["stores only changed pages in an incremental backup", makesIncrementalBackup],

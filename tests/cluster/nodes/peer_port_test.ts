@@ -18,7 +18,7 @@ import { CutProxy } from "../../kits/raft/http/proxy_kit.ts";
 import { introduce, startTransportNode, type TransportTestNode } from "../../kits/raft/http/transport_kit.ts";
 
 /** Nothing times out on a starved machine. */
-const PATIENT: Partial<HttpTransportLimits> = {
+const LONG_TIMEOUTS: Partial<HttpTransportLimits> = {
   silenceMs: 60_000,
   stallMs: 60_000,
   openTimeoutMs: 60_000,
@@ -47,7 +47,7 @@ async function start(
   let stats = (): HttpListenerStats | null => null;
   const node = await startTransportNode(id, {
     listen: { host: "127.0.0.1", port },
-    limits: { ...PATIENT, ...limits },
+    limits: { ...LONG_TIMEOUTS, ...limits },
     onCall: (_name, body) => Promise.resolve(body.slice()),
     onDownload: () =>
       Promise.resolve(ReadableStream.from(async function* (): AsyncGenerator<Uint8Array<ArrayBuffer>> {

@@ -103,11 +103,11 @@ function isConnected({ transport }: Peer): boolean {
 
 async function assertTalk(one: Peer, two: Peer): Promise<void> {
   await until(() => (isConnected(one) && isConnected(two)) || null, { what: "both streams stand" });
-  const patience = { timeoutMs: CALL_TIMEOUT_MS };
+  const limit = { timeoutMs: CALL_TIMEOUT_MS };
   const said = new Uint8Array([1, 2, 3]);
   for (const [from, to] of [[one, two], [two, one]] as const) {
     const called = { id: null, address: addressOf(to) };
-    const answer = await from.transport.call(called, "echo", said, patience);
+    const answer = await from.transport.call(called, "echo", said, limit);
     assertEquals([...answer], [1, 2, 3]);
   }
 }

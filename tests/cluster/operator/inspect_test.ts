@@ -16,7 +16,7 @@ import {
   type WireConnection,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 
 /** The operator sits at `near`, a standby, so all that concerns the primary crosses the peer connection. */
@@ -28,7 +28,7 @@ interface Scene {
 }
 
 const STATEMENT_TIMEOUT_MS = 300_000;
-const PATIENCE = { longestPauseMs: 300 };
+const POLLING = { longestPauseMs: 300 };
 
 function socketOf({ near }: Scene): string {
   return join(near.agent.directory, "api.sock");
@@ -46,7 +46,7 @@ function shows(scene: Scene, line: string, ...patterns: (string | RegExp)[]): Pr
       assertMatch(`${out}${err}exit ${code}`, new RegExp(one));
     }
     return out;
-  }, { what: `${line} shows ${patterns}`, ...PATIENCE });
+  }, { what: `${line} shows ${patterns}`, ...POLLING });
 }
 
 function assertFits(text: string): void {
@@ -196,7 +196,7 @@ async function keepsRights(scene: Scene): Promise<void> {
     for (const line of ["logs", "doctor", "report -", `terminate ${primary.id} ${pid} --yes`]) {
       assertMatch((await asReader(line)).err, /forbidden/);
     }
-  }, { what: "a reader sees no statement", ...PATIENCE });
+  }, { what: "a reader sees no statement", ...POLLING });
 }
 
 async function mendsFindings(scene: Scene): Promise<void> {
@@ -263,7 +263,7 @@ async function namesHiddenWarnings(scene: Scene): Promise<void> {
       const named = findings.filter(({ code }) => code === "hidden_warnings");
       assertEquals(named.map(({ title }) => title.split(" from ")[1]), expected);
       return named;
-    }, { what: `health names ${expected}`, ...PATIENCE });
+    }, { what: `health names ${expected}`, ...POLLING });
   const findings = await untilNamed("all sessions", '"Quiet"', 'all in database "template1"');
   for (const { command } of findings) await runWithoutPassword(primary, command);
   await untilNamed();
@@ -327,7 +327,7 @@ function untilProblems(scene: Scene, ...expected: string[]): Promise<FindingJson
     );
     assertEquals(problems.map(({ code, member_id }) => `${code} ${member_id}`), expected);
     return problems;
-  }, { what: `the problems are ${expected}`, ...PATIENCE });
+  }, { what: `the problems are ${expected}`, ...POLLING });
 }
 
 /** The standbys' lost streams and the stop of writes are consequences. The pause has a cause of its own. */
@@ -353,7 +353,7 @@ async function measuresBeforeAnswering(scene: Scene): Promise<void> {
     const { members, findings }: ClusterJson = await (await near.agent.client.fetch("/v1/cluster")).json();
     assert(members.some(({ role, state, trouble }) => role === "primary" && state === "running" && trouble === null));
     return findings.filter(({ member_id }) => member_id === primary.id).map(({ code }) => code);
-  }, { what: "the node has heard of the primary", ...PATIENCE });
+  }, { what: "the node has heard of the primary", ...POLLING });
   // On a busy machine the measurement may come too late, which the answer must then say.
   assert(codes.includes("slot") || codes.includes("unmeasured"), codes.join());
   await primary.query("select pg_drop_replication_slot('unread')");
@@ -377,7 +377,7 @@ async function worksWithOneNode(scene: Scene): Promise<void> {
 }
 
 Deno.test("an operator who looks for trouble through one node", (t) =>
-  withPgCluster({ flags: PATIENT_FLAGS, hba: ["host all nobody 127.0.0.1/32 trust"] }, async (cluster) => {
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS, hba: ["host all nobody 127.0.0.1/32 trust"] }, async (cluster) => {
     const step = (name: string, run: (scene: Scene) => Promise<void>): Promise<boolean> =>
       t.step({
         ...needing(name, "sh"),

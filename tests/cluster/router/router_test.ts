@@ -1,4 +1,4 @@
-import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { CLIENT_STEPS } from "./clients.ts";
 import { ROUTING_STEPS } from "./routing.ts";
@@ -8,7 +8,7 @@ import { TLS_STEPS } from "./tls.ts";
 const OPTIONS = {
   hba: ["hostssl replication postgres 127.0.0.1/32 scram-sha-256"],
   flags: {
-    ...PATIENT_FLAGS,
+    ...LONG_TIMEOUT_FLAGS,
     "router-session-settings": "app.tenant",
     // A busy machine may take long over a short transaction.
     "router-hold-timeout": "2500",

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 const SECRET = "root's own 420d05d7";
 
@@ -64,7 +64,7 @@ Deno.test({
   ignore: Deno.uid() !== 0,
   fn: (t) =>
     withVictim((victim) =>
-      withPgCluster({ size: 1, flags: PATIENT_FLAGS }, async (cluster) => {
+      withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
         const first = await untilStreaming(cluster);
 
         await t.step("all of it runs as that user", async () => {

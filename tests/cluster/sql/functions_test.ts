@@ -3,7 +3,7 @@ import { SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
-import { type ClusterStep, PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { type ClusterStep, LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertFails,
   inKeptSessions,
@@ -336,4 +336,4 @@ const STEPS: readonly ClusterStep[] = [
   ["an agent stops by SQL", stopsAnAgent, ONLY_LONG],
 ];
 
-Deno.test("SQL:", (t) => withSqlCluster({ flags: PATIENT_FLAGS }, (cluster) => runSteps(t, cluster, STEPS)));
+Deno.test("SQL:", (t) => withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, (cluster) => runSteps(t, cluster, STEPS)));

@@ -72,8 +72,8 @@ export interface LedgerOptions {
 /** The table that ledgers write to. It has no unique key, so that duplicate inserts are visible. */
 export const LEDGER_TABLE = "ledger";
 
-/** Timeouts for a benchmark's client, whose patience would count as downtime. */
-export const IMPATIENT = { connectMs: 300, statementMs: 1000 } as const;
+/** Timeouts for a benchmark's client, whose waiting would count as downtime. */
+export const SHORT_TIMEOUTS = { connectMs: 300, statementMs: 1000 } as const;
 
 /** A busy machine must not fail a write. */
 const CONNECT_MS = 3000;

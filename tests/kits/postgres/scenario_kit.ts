@@ -71,7 +71,7 @@ export type PgTestScenario = readonly [
 export type ClusterStep = readonly [name: string, run: (cluster: PgCluster) => Promise<unknown>, ...needs: string[]];
 
 /** With these flags a busy machine does not change the leader or the primary. A crash is still noticed at once. */
-export const PATIENT_FLAGS: Readonly<Record<string, string>> = {
+export const LONG_TIMEOUT_FLAGS: Readonly<Record<string, string>> = {
   "raft-election-timeout": "3s",
   "raft-heartbeat-interval": "300",
 };
@@ -88,7 +88,7 @@ export async function runSteps(t: Deno.TestContext, cluster: PgCluster, steps: r
 
 /** Defines a test whose steps share one cluster. */
 export function testOnCluster(name: string, options: PgClusterOptions, steps: readonly ClusterStep[]): void {
-  const flags = { ...PATIENT_FLAGS, ...options.flags };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...options.flags };
   Deno.test(name, (t) => withPgCluster({ ...options, flags }, (cluster) => runSteps(t, cluster, steps)));
 }
 

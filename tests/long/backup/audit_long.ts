@@ -19,7 +19,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 const FAST_AUDITS = { "backup-audit-interval": "2s", "backup-test-interval": "0" };
 /** So many rounds of the archiver must pass without an upload. */
@@ -142,7 +142,7 @@ async function handsOverAtABadPage(cluster: PgCluster): Promise<void> {
 
 Deno.test("what is said of the backups is a fact about the target:", async (t) => {
   await using target = await makeTestTarget();
-  await withPgCluster({ flags: { ...PATIENT_FLAGS, ...target.flags, ...FAST_AUDITS } }, async (cluster) => {
+  await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...target.flags, ...FAST_AUDITS } }, async (cluster) => {
     await untilRestorable(cluster);
     await t.step("no tail is uploaded while only probes are new", () => uploadsNothingWhileIdle(cluster));
     await t.step("small objects and recent WAL are written again", () => writesSmallObjectsAgain(cluster, target));
@@ -156,7 +156,7 @@ Deno.test("what is said of the backups is a fact about the target:", async (t) =
 
 Deno.test("a restore ends at a damaged tail only if it needs what is after it, and then only on request", async () => {
   await using target = await makeTestTarget();
-  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
   await withPgCluster({ flags, size: 1 }, async (cluster) => {
     await untilRestorable(cluster);
     await onPrimary(cluster, "create table notes as select 1 as id");

@@ -17,7 +17,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
 const WITNESS = 3;
 /** About 1.5 MB that do not compress. */
@@ -126,7 +126,7 @@ Deno.test({ name: "backups on a bad day (needs root):", ignore: !CAN_MOUNT }, as
   await using target = await mountDisk(96);
   await using scratch = await mountDisk(8);
   const flags = {
-    ...PATIENT_FLAGS,
+    ...LONG_TIMEOUT_FLAGS,
     "backup-target": target.path,
     "backup-scratch-dir": scratch.path,
     "backup-interval": "0",

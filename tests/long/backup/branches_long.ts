@@ -19,7 +19,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 
 const ROWS = "3000";
@@ -92,7 +92,7 @@ function withRealCluster(
 ): () => Promise<void> {
   return async () => {
     await using target = await makeTestTarget();
-    const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+    const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
     await withPgCluster({ size, flags }, async (cluster) => {
       await onPrimary(cluster, "create table real (n int)");
       await untilRestorable(cluster);

@@ -25,7 +25,7 @@ import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { type ForgedKind, forgeObject, untilKeys } from "../../kits/postgres/forgery_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { completeMemberTask, PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { completeMemberTask, LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
 /** Returns what a test restore says to a forged object. */
 async function verifyForged(cluster: PgCluster, target: TestTarget, kind: ForgedKind, key: BackupKey): Promise<string> {
@@ -93,7 +93,7 @@ async function warnsUntilConfirmed(cluster: PgCluster, target: TestTarget): Prom
 
 Deno.test("an archive without any set-up", async (t) => {
   await using target = await makeTestTarget();
-  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, (cluster) =>
     runSteps(t, cluster, [
       ["names a forged object, and does not restore it", (cluster) => refusesForgeries(cluster, target)],
@@ -165,7 +165,12 @@ async function keepsItsKey(cluster: PgCluster): Promise<void> {
 
 Deno.test("three members with an archive", async (t) => {
   await using target = await makeTestTarget();
-  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0", "backup-use-for-clones": "true" };
+  const flags = {
+    ...LONG_TIMEOUT_FLAGS,
+    ...target.flags,
+    "backup-test-interval": "0",
+    "backup-use-for-clones": "true",
+  };
   await withPgCluster({ flags, parameters: { wal_keep_size: "0" } }, (cluster) =>
     runSteps(t, cluster, [
       ["clone nothing forged", (cluster) => clonesNothingForged(cluster, target)],

@@ -17,7 +17,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
-import { checkStoreContract, createPatientClock, randomObject } from "../../kits/server/store/mod.ts";
+import { checkStoreContract, createSkippingClock, randomObject } from "../../kits/server/store/mod.ts";
 
 const { signal } = new AbortController();
 
@@ -72,7 +72,7 @@ Deno.test("an SFTP server is a backup target", async (t) => {
   const drafts = join(target.path, "shop/.drafts");
   await Deno.mkdir(drafts, { recursive: true });
   await Deno.writeTextFile(join(drafts, `1000000000000-${crypto.randomUUID()}`), "");
-  await using store = new RcloneStore("vault:shop", signal, createPatientClock());
+  await using store = new RcloneStore("vault:shop", signal, createSkippingClock());
   {
     await using _server = await serveSftp(target, port);
     await checkStoreContract(t, { ...store }, async (key) => {
@@ -84,7 +84,7 @@ Deno.test("an SFTP server is a backup target", async (t) => {
     });
     await t.step("no draft stays, and another process does not replace an object", async () => {
       assertEquals(await listNames(drafts), []);
-      await using other = new RcloneStore("vault:shop", signal, createPatientClock());
+      await using other = new RcloneStore("vault:shop", signal, createSkippingClock());
       assertEquals(await other.create("top", randomObject(5)), "exists");
     });
   }
@@ -112,12 +112,12 @@ Deno.test("a bucket that rclone reaches is a backup target", async (t) => {
     access_key_id: s3.accessKeyId,
     secret_access_key: s3.secretAccessKey,
   });
-  await using store = new RcloneStore(`vault:${s3.bucket}/shop`, signal, createPatientClock());
+  await using store = new RcloneStore(`vault:${s3.bucket}/shop`, signal, createSkippingClock());
   await checkStoreContract(t, store, (key) => s3.request("PUT", `${s3.bucket}/shop/${key}`, {}, "x"));
 });
 
 Deno.test("an unknown remote and a missing rclone are named", async () => {
-  await using store = new RcloneStore("nowhere:shop", signal, createPatientClock());
+  await using store = new RcloneStore("nowhere:shop", signal, createSkippingClock());
   await assertRejects(() => store.read("x"), Error, "didn't find section in config file");
   const path = Deno.env.get("PATH") ?? "";
   await using target = await makeTestTarget();

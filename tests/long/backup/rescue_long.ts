@@ -15,7 +15,7 @@ import {
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
 const ODD = `"Odd ""Schema"""."Größe.*'\\ x"`;
 const SHOP = `
@@ -138,7 +138,7 @@ Deno.test("ctl rescue", async (t) => {
   const [scratch, dir] = [join(target.root, "scratch"), join(target.root, "dir")];
   for (const path of [scratch, dir]) await Deno.mkdir(path);
   await giveToNodes(target.root);
-  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0", "backup-scratch-dir": scratch };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0", "backup-scratch-dir": scratch };
   await withPgCluster({ size: 2, witness: true, flags }, async (cluster) => {
     await onPrimary(cluster, "create database shop", "create database other");
     {

@@ -10,7 +10,7 @@ import { untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
-import { createPatientClock } from "../../kits/server/store/mod.ts";
+import { createSkippingClock } from "../../kits/server/store/mod.ts";
 
 const ROLES = "/latest/meta-data/iam/security-credentials/";
 const SOURCES = ["instance role", "container role", "web identity"] as const;
@@ -90,7 +90,7 @@ for (const source of SOURCES) {
     Date.now = () => now() + minutes * 60_000;
     const role = new AwsRole(
       "eu-west-1",
-      { ...createPatientClock(), nowMs: () => minutes * 60_000 },
+      { ...createSkippingClock(), nowMs: () => minutes * 60_000 },
       new AbortController().signal,
     );
     const at = async (minute: number): Promise<[string, number]> => {

@@ -9,7 +9,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { type S3Server, startS3Server } from "../../kits/s3/mod.ts";
 
 async function settingsOf(cluster: PgCluster): Promise<Record<string, string>> {
@@ -18,7 +18,7 @@ async function settingsOf(cluster: PgCluster): Promise<Record<string, string>> {
 
 Deno.test("one member's file neither moves the cluster's archive nor shortens its retention", async () => {
   await using target = await makeTestTarget();
-  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-interval": "0", "backup-test-interval": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-interval": "0", "backup-test-interval": "0" };
   const flagsOf = (id: number) => ({ "backup-keep-for": id === 1 ? "90d" : "1d" });
   await withPgCluster({ size: 1, flags, flagsOf }, async (cluster) => {
     const untilProblem = (pattern: RegExp) =>
@@ -47,13 +47,16 @@ Deno.test("one member's file neither moves the cluster's archive nor shortens it
 
 Deno.test("a restored cluster has the former one's settings, but not its target or its timing", async () => {
   await using target = await makeTestTarget();
-  await withPgCluster({ size: 1, flags: { ...PATIENT_FLAGS, "backup-key-file": target.keyFile } }, async (cluster) => {
-    await runCtl(cluster, "config set router.max_lag=7MB router.max_waiting=77 raft.election_timeout=9s");
-    await runCtl(cluster, `backup setup ${target.path} --test-interval 0`);
-    await untilRestorable(cluster);
-  });
+  await withPgCluster(
+    { size: 1, flags: { ...LONG_TIMEOUT_FLAGS, "backup-key-file": target.keyFile } },
+    async (cluster) => {
+      await runCtl(cluster, "config set router.max_lag=7MB router.max_waiting=77 raft.election_timeout=9s");
+      await runCtl(cluster, `backup setup ${target.path} --test-interval 0`);
+      await untilRestorable(cluster);
+    },
+  );
   const line = `pgraft restore --to latest --target ${target.path} --router-max-waiting 5`;
-  const flags = { ...PATIENT_FLAGS, "backup-key-file": target.keyFile };
+  const flags = { ...LONG_TIMEOUT_FLAGS, "backup-key-file": target.keyFile };
   await withRestoredCluster({ size: 1, flags }, line, async (cluster) => {
     await cluster.settled();
     const shared = Object.entries(await settingsOf(cluster)).filter(([name]) => name.includes("."));
@@ -65,7 +68,7 @@ Deno.test("one member's way to the archive is not forced on a member that has an
   await using target = await makeTestTarget();
   const mount = `${target.root}/mount`;
   await Deno.symlink(target.root, mount);
-  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-interval": "0", "backup-test-interval": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-interval": "0", "backup-test-interval": "0" };
   const flagsOf = (id: number) => ({ "backup-target": id === 1 ? `${mount}/target` : target.path });
   await withPgCluster({ size: 3, flags, flagsOf }, async (cluster) => {
     await untilBackups(
@@ -90,7 +93,7 @@ Deno.test("one member's way to the archive is not forced on a member that has an
 
 Deno.test("a restored cluster encrypts if only the command knew that it must", async () => {
   await using target = await makeTestTarget();
-  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags: { ...flags, ...target.encryptedFlags } }, async (cluster) => {
     await untilRestorable(cluster);
   });

@@ -17,7 +17,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 
 async function assertRefused(cluster: PgCluster, line: string, said: RegExp, input = ""): Promise<void> {
@@ -143,7 +143,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
 
 Deno.test("backups are set up for the whole cluster", async (t) => {
   await using target = await makeTestTarget();
-  await withPgCluster({ size: 2, flags: PATIENT_FLAGS }, (cluster) =>
+  await withPgCluster({ size: 2, flags: LONG_TIMEOUT_FLAGS }, (cluster) =>
     runSteps(t, cluster, [
       ["a refused setup changes nothing", () => refusesWhatCannotWork(cluster, target)],
       ["one command turns backups on, and local commands find the target", () => setsUp(cluster, target)],
@@ -164,7 +164,7 @@ Deno.test("a directory that the members do not share is refused", async () => {
   const script = 'cd "$(mktemp -d -p "$0")" && chmod 777 . && exec "$@"';
   const command = ["sh", "-c", script, target.root, Deno.execPath(), ...RUN_PGRAFT];
   await withPgCluster(
-    { size: 2, flags: PATIENT_FLAGS, command },
+    { size: 2, flags: LONG_TIMEOUT_FLAGS, command },
     (cluster) => assertRefused(cluster, "/proc/self/cwd", /node\d: It does not see what another member has stored/),
   );
 });
@@ -172,9 +172,15 @@ Deno.test("a directory that the members do not share is refused", async () => {
 Deno.test("a target in the first node's file reaches a node that has none", async () => {
   await using target = await makeTestTarget();
   const flags = { ...target.flags, "backup-test-interval": "0" };
-  await withPgCluster({ size: 2, flags: PATIENT_FLAGS, flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
-    await untilSound(cluster, target.path);
-    assertMatch(await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"), /^target .* the cluster's/m);
-    assertMatch(await runCtl(cluster, "config history"), /Taken over from the file[^]*\+ backup.target = /);
-  });
+  await withPgCluster(
+    { size: 2, flags: LONG_TIMEOUT_FLAGS, flagsOf: (id) => id === 1 ? flags : {} },
+    async (cluster) => {
+      await untilSound(cluster, target.path);
+      assertMatch(
+        await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
+        /^target .* the cluster's/m,
+      );
+      assertMatch(await runCtl(cluster, "config history"), /Taken over from the file[^]*\+ backup.target = /);
+    },
+  );
 });

@@ -61,7 +61,7 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   "power lost": ({ node }) => [`poweroff ${node}`],
   "all restarted": ({ pick }) => [`${pick("kill", "poweroff", "stop")} all`],
   "node cut off": ({ node }) => [`brainsplit ${node}`],
-  // It lasts longer than the cluster's patience.
+  // It lasts longer than the cluster's timeouts.
   "port blocked": ({ node }) => [`block ${node}`, "wait 8s"],
   "split in two": ({ pick }) => [`brainsplit ${pick("primary,standby1", "standby1,standby2")}`],
   "one link cut": ({ pick }) => [`disconnect ${pick("primary", "standby2")} standby1 both`],

@@ -9,16 +9,16 @@ export interface GuideSetup {
   run(script: string): Promise<string>;
 }
 
-const UNTIL_CALM = "until pgraft ctl health && pgraft ctl restart --check 1; do sleep 1; done";
+const UNTIL_HEALTHY = "until pgraft ctl health && pgraft ctl restart --check 1; do sleep 1; done";
 const UNTIL_FIRST_IS_PRIMARY = `until pgraft ctl switchover --leader 1 --dry-run || pgraft ctl switchover 1 --yes
 do sleep 1; done
-${UNTIL_CALM}`;
+${UNTIL_HEALTHY}`;
 
 /** Runs the blocks of the guides that need nothing but `pgraft ctl` on a member. */
 export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promise<void> {
   const run = (script: string): Promise<string> => site.run(script.replaceAll(/\bnode(?=\d)/g, site.prefix));
   const follow = async (...references: string[]): Promise<void> => {
-    for (const reference of references) await run(`${UNTIL_CALM}\n${docBlock(reference)}`);
+    for (const reference of references) await run(`${UNTIL_HEALTHY}\n${docBlock(reference)}`);
   };
   await t.step("looking at the cluster", () =>
     follow(

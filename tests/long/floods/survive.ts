@@ -3,10 +3,10 @@ import type { ClusterNode } from "../../kits/nodes/mod.ts";
 import {
   authorityFileOf,
   checkLedger,
-  IMPATIENT,
   type Ledger,
   type PgCluster,
   type PgClusterOptions,
+  SHORT_TIMEOUTS,
   startLedger,
 } from "../../kits/postgres/mod.ts";
 import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
@@ -38,7 +38,7 @@ export async function surviveAllFloods(t: Deno.TestContext, cluster: PgCluster, 
 async function outlive(cluster: PgCluster, flood: Flood, size: FloodSize): Promise<void> {
   const before = await cluster.settled();
   await before.primary.query("truncate ledger");
-  await using ledger = startLedger({ ...IMPATIENT, hosts: cluster.routers() });
+  await using ledger = startLedger({ ...SHORT_TIMEOUTS, hosts: cluster.routers() });
   await ledger.untilAcknowledged(ROWS);
   const first = ledger.rows().length;
   const port = before.primary.router.readWrite;

@@ -6,7 +6,7 @@ import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 /** Stops the agent, and sees to it that the next one can't write its guard's file. */
 async function stopAndBarGuard({ agent }: PgNode): Promise<void> {
@@ -15,7 +15,7 @@ async function stopAndBarGuard({ agent }: PgNode): Promise<void> {
 }
 
 Deno.test("R29: the operator's own pg.old outlasts a clone", () =>
-  withPgCluster({ size: 2, witness: true, flags: PATIENT_FLAGS }, async (cluster) => {
+  withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     for (const standby of await cluster.standbys()) {
       const own = `${standby.dataDir}.old`;
       await Deno.mkdir(own);
@@ -29,7 +29,7 @@ Deno.test("R29: the operator's own pg.old outlasts a clone", () =>
   }));
 
 Deno.test("a chore that keeps failing is logged once, and the operator's task is done", () =>
-  withPgCluster({ size: 1, flags: PATIENT_FLAGS }, async (cluster) => {
+  withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
     await stopAndBarGuard(primary);
     primary.agent.restart();

@@ -13,7 +13,7 @@ import {
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
 
 const DISK_MB = 200;
 const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
@@ -50,7 +50,7 @@ function untilState(cluster: PgCluster, { id }: PgNode, state: RegExp): Promise<
 }
 
 test("a tablespace on another disk does not count against the room for a clone", () =>
-  withPgCluster({ size: 1, flags: PATIENT_FLAGS }, async (cluster) => {
+  withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const [primary, location] = [cluster.node(1), join(cluster.root, "space")];
     await Deno.mkdir(location);
     await giveToNodes(location);
@@ -75,7 +75,7 @@ for (
   ]
 ) {
   test(`R4: a copy that is ${name} can be discarded`, () =>
-    withPgCluster({ size: 2, witness: true, flags: PATIENT_FLAGS }, async (cluster) => {
+    withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
       const standby = present((await cluster.standbys())[0], "a standby");
       await using _disk = await moveToSmallDisk(standby);
       await standby.kill();
@@ -110,7 +110,7 @@ Deno.test("a clone from a standby that hangs tries another source", () =>
   }));
 
 test("R4: standbys whose disks are full are rebuilt by the command that status names", () =>
-  withPgCluster({ flags: PATIENT_FLAGS }, async (cluster) => {
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const standbys = await bothStandbys(cluster);
     await using _first = await moveToSmallDisk(standbys[0]);
     await using _second = await moveToSmallDisk(standbys[1]);
@@ -149,7 +149,7 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
 
 testUnderLoad(
   "R29: with a bad page on the primary, a member is cloned from a standby",
-  { flags: PATIENT_FLAGS },
+  { flags: LONG_TIMEOUT_FLAGS },
   async ({ cluster, before: { primary } }) => {
     const [cloned, source] = await bothStandbys(cluster);
     await primary.query("create table cold with (autovacuum_enabled = off) as select generate_series(1, 1000)");

@@ -11,7 +11,7 @@ import { askAsClient, assertRefused, ejectAndStart, runScript, startCommandIn } 
 import { bothStandbys, freezeTitled, LONG_STATEMENT_MS, valueOn, writeWal } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, processesNaming, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
 const ROWS = "select count(*) from ledger";
@@ -20,7 +20,7 @@ const TIMELINE = "select timeline_id from pg_control_checkpoint()";
 const SLOTS = "select coalesce(string_agg(slot_name, ','), '') from pg_replication_slots";
 const BARRED = ["host template1 app all reject", "host template1 postgres all reject"];
 const CHECKPOINT_BYTES = 120;
-const ONE = { size: 1, flags: PATIENT_FLAGS };
+const ONE = { size: 1, flags: LONG_TIMEOUT_FLAGS };
 
 /** The names and contents of a node's files. Whoever opens the Raft log after a crash repairs its tail. */
 function fingerprintOf({ agent }: PgNode): Promise<string> {
@@ -104,7 +104,7 @@ Deno.test("a cleanly stopped primary keeps its timeline, unlogged tables, settin
   }));
 
 Deno.test("a standby replays all its WAL, on a new timeline, once all others are off", () =>
-  withPgCluster({ flags: PATIENT_FLAGS, parameters: { wal_level: "logical" } }, async (cluster) => {
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS, parameters: { wal_level: "logical" } }, async (cluster) => {
     const { primary: first } = await cluster.settled();
     const [next, standby] = await bothStandbys(cluster);
     const run = await localCommandOf(standby.agent);
@@ -212,7 +212,7 @@ Deno.test("a crashed primary is ejected at wraparound, and without its Raft log"
 
 Deno.test("the guard of a killed agent leaves the ejected server alone, and nothing is archived into the target", () =>
   withPgCluster(
-    { size: 2, flags: PATIENT_FLAGS, parameters: { archive_mode: "on", archive_command: "false" } },
+    { size: 2, flags: LONG_TIMEOUT_FLAGS, parameters: { archive_mode: "on", archive_command: "false" } },
     async (cluster) => {
       const node = cluster.node(1);
       const run = await localCommandOf(node.agent);

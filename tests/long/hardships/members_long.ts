@@ -5,7 +5,7 @@ import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgNode } from "../../kits/postgres/mod.ts";
-import { type FaultUnderLoad, PATIENT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { type FaultUnderLoad, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 /** Kills a node, and starts it on the empty directory below a mount point. Returns how to boot it with its volume. */
 async function bootWithout(node: PgNode, directory: string): Promise<() => Promise<void>> {
@@ -82,7 +82,7 @@ for (const mode of ["quorum", "strict"]) {
 
 testUnderLoad(
   "R6: in mode strict, the rule never gives up a standby that comes back on an empty directory",
-  { ...PAIR, flags: { ...PATIENT_FLAGS, "cluster-synchronous-mode": "strict" } },
+  { ...PAIR, flags: { ...LONG_TIMEOUT_FLAGS, "cluster-synchronous-mode": "strict" } },
   async ({ cluster }) => {
     if ((await cluster.opened()).primary.id !== 1) await runCtl(cluster, "switchover 1 --yes");
     const { primary } = await cluster.settled();
@@ -118,28 +118,32 @@ testUnderLoad("Mode strict is refused while it would stop writes", PAIR, async (
   await runCtl(cluster, "config set synchronous_mode=strict");
 });
 
-testUnderLoad("A refused removal changes nothing", { flags: PATIENT_FLAGS }, async ({ cluster, ledger, before }) => {
-  const [healthy, dead] = await bothStandbys(cluster);
-  await cluster.lead(before.primary.agent);
-  const look = async (): Promise<unknown> => [await secretOf(before.primary.agent), (await cluster.explain()).rules];
-  const original = await look();
-  await dead.kill();
-  await until(async () => (await tryCtl(cluster, `nodes remove ${healthy.id} --dry-run`)).code === 1 || null, {
-    what: "the leader misses it",
-  });
-  for (const flag of ["--yes", "--dry-run"]) {
-    assertEquals((await tryCtl(cluster, `nodes remove ${healthy.id} ${flag}`)).code, 1);
-    assertEquals((await tryCtl(cluster, `nodes remove 9 ${flag}`)).code, 1);
-    assertEquals(await look(), original);
-  }
-  await ledger.untilAcknowledged(ROWS);
-  dead.restart();
-  await cluster.settled();
-});
+testUnderLoad(
+  "A refused removal changes nothing",
+  { flags: LONG_TIMEOUT_FLAGS },
+  async ({ cluster, ledger, before }) => {
+    const [healthy, dead] = await bothStandbys(cluster);
+    await cluster.lead(before.primary.agent);
+    const look = async (): Promise<unknown> => [await secretOf(before.primary.agent), (await cluster.explain()).rules];
+    const original = await look();
+    await dead.kill();
+    await until(async () => (await tryCtl(cluster, `nodes remove ${healthy.id} --dry-run`)).code === 1 || null, {
+      what: "the leader misses it",
+    });
+    for (const flag of ["--yes", "--dry-run"]) {
+      assertEquals((await tryCtl(cluster, `nodes remove ${healthy.id} ${flag}`)).code, 1);
+      assertEquals((await tryCtl(cluster, `nodes remove 9 ${flag}`)).code, 1);
+      assertEquals(await look(), original);
+    }
+    await ledger.untilAcknowledged(ROWS);
+    dead.restart();
+    await cluster.settled();
+  },
+);
 
 testUnderLoad(
   "Commands that would stop writes are refused, unless the operator allows that",
-  { flags: { ...PATIENT_FLAGS, "cluster-synchronous-mode": "strict" } },
+  { flags: { ...LONG_TIMEOUT_FLAGS, "cluster-synchronous-mode": "strict" } },
   async ({ cluster, before: { primary } }) => {
     const [live, dead] = await bothStandbys(cluster);
     await cluster.lead(primary.agent);
@@ -156,7 +160,7 @@ testUnderLoad(
   },
 );
 
-testUnderLoad("A removal that a later step refuses is taken back", { flags: PATIENT_FLAGS }, async (scenario) => {
+testUnderLoad("A removal that a later step refuses is taken back", { flags: LONG_TIMEOUT_FLAGS }, async (scenario) => {
   const { cluster, before: { primary } } = scenario;
   const [removed, other] = await bothStandbys(cluster);
   await cluster.lead(primary.agent);

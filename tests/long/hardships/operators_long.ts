@@ -8,7 +8,7 @@ import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
 async function pgCtl({ dataDir }: PgNode, ...args: string[]): Promise<void> {
@@ -142,7 +142,7 @@ Deno.test("R23: a data directory that has moved behind a link starts only after 
   }));
 
 Deno.test("a standby that has lost a tablespace waits until an operator has it rebuilt", () =>
-  withPgCluster({ size: 1, flags: PATIENT_FLAGS }, async (cluster) => {
+  withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const location = join(cluster.root, "space");
     await Deno.mkdir(location);
     await giveToNodes(location);

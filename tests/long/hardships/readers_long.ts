@@ -5,7 +5,7 @@ import { bothStandbys, reportGap, testUnderLoad, untilTrouble, valueOn } from ".
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
-const PATIENT_READERS = { parameters: { max_standby_streaming_delay: "-1", max_standby_archive_delay: "-1" } };
+const UNLIMITED_STANDBY_DELAY = { parameters: { max_standby_streaming_delay: "-1", max_standby_archive_delay: "-1" } };
 
 /** What a reader holds, and what the primary then does that conflicts with it. */
 const CONFLICTS = {
@@ -38,7 +38,7 @@ async function blockReplay(
 
 testUnderLoad(
   "R40: a query that blocks a standby's replay does not hold up a failover",
-  PATIENT_READERS,
+  UNLIMITED_STANDBY_DELAY,
   async ({ cluster, ledger }) => {
     for (const [kind, conflict] of Object.entries(CONFLICTS)) {
       for (const count of [1, 2]) {
@@ -56,7 +56,7 @@ testUnderLoad(
 
 testUnderLoad(
   "R40: readers stay until commits wait for their standby, and idle sessions stay even then",
-  PATIENT_READERS,
+  UNLIMITED_STANDBY_DELAY,
   async ({ cluster, ledger, before }) => {
     const standbys = await bothStandbys(cluster);
     const [first] = standbys;

@@ -3,10 +3,10 @@ import { join } from "node:path";
 import { present, removeIfThere } from "../../../base/mod.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 Deno.test("a reload that has failed is not reported as done", () =>
-  withPgCluster({ size: 1, flags: PATIENT_FLAGS }, async (cluster) => {
+  withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
     const pid = present(primary.postmaster(), "a postmaster");
     Deno.kill(pid, "SIGSTOP");
@@ -15,7 +15,7 @@ Deno.test("a reload that has failed is not reported as done", () =>
   }));
 
 Deno.test("a stop ends although a read of the node's directory never returns", () =>
-  withPgCluster({ size: 1, flags: PATIENT_FLAGS }, async (cluster) => {
+  withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
     const { agent } = primary;
     await agent.terminate();

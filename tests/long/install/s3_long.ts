@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { createS3Store, type S3Credentials, type S3StoreOptions } from "../../../server/backup/s3_target.ts";
 import { hasProgram } from "../../kits/programs.ts";
 import { type S3Server, startS3Server } from "../../kits/s3/mod.ts";
-import { assertStored, checkStoreContract, createPatientClock, randomObject } from "../../kits/server/store/mod.ts";
+import { assertStored, checkStoreContract, createSkippingClock, randomObject } from "../../kits/server/store/mod.ts";
 
 type Changes = Partial<S3StoreOptions & S3Credentials>;
 
@@ -15,7 +15,7 @@ function open(server: S3Server, changes: Changes = {}): ReturnType<typeof create
     credentials: () => Promise.resolve({ ...server, ...changes }),
     signal: new AbortController().signal,
     ...changes,
-  }, createPatientClock());
+  }, createSkippingClock());
 }
 
 async function checkFaults(t: Deno.TestContext, server: S3Server): Promise<void> {

@@ -3,7 +3,7 @@ import { type HostPort, parseHostPort, present } from "../../../base/mod.ts";
 import { type ClusterNode, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 
 /** How long a server may take to answer or hang up, before a test stops to look. */
-const PATIENCE_MS = 2000;
+const TIMEOUT_MS = 2000;
 
 function placeOf(address: string): HostPort {
   return present(parseHostPort(address), address);
@@ -18,7 +18,7 @@ async function sendRaw(address: string, bytes: Uint8Array): Promise<string> {
     if (isOpen) connection.close();
     isOpen = false;
   };
-  const timer = setTimeout(close, PATIENCE_MS);
+  const timer = setTimeout(close, TIMEOUT_MS);
   const decoder = new TextDecoder();
   let text = "";
   let sending = Promise.resolve();

@@ -22,7 +22,7 @@ import {
   TEST_PASSWORD,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 
 const HOSTILE = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
@@ -314,7 +314,7 @@ Deno.test({
   async fn(t): Promise<void> {
     await using target = await makeTestTarget();
     await using browser = await startBrowser();
-    await withPgCluster({ flags: { ...PATIENT_FLAGS, ...target.flags } }, async (cluster) => {
+    await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...target.flags } }, async (cluster) => {
       const tab = await openPageOf(browser, cluster.node(1));
       const scene = { cluster, browser, tab };
       await t.step("loads without a complaint, and takes the token out of its address", async () => {

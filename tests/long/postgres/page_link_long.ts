@@ -6,7 +6,7 @@ import { closeDialog, planAction, scriptComplaints, showView } from "../../kits/
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 
 /** Spreads requests over the nodes that run, under another port and a path. */
@@ -34,7 +34,7 @@ Deno.test({
   async fn(t): Promise<void> {
     await using browser = await startBrowser();
     await withPgCluster(
-      { flags: PATIENT_FLAGS, parameters: { shared_preload_libraries: "pg_stat_statements" } },
+      { flags: LONG_TIMEOUT_FLAGS, parameters: { shared_preload_libraries: "pg_stat_statements" } },
       async (cluster) => {
         const { primary, epoch } = await cluster.settled();
         const seen: string[] = [];

@@ -30,7 +30,7 @@ const DAY_MS = 86_400_000;
 const LONG_WAIT_MS = 600_000;
 /** Four fifths of the shortest axis, so that the charts show something. */
 const WARM_SAMPLES = 48;
-const CALM = /^Writable\. Survives the loss of one node\. Restorable to \d+ s ago\.$/;
+const ALL_WELL = /^Writable\. Survives the loss of one node\. Restorable to \d+ s ago\.$/;
 
 interface Scene {
   readonly cluster: PgCluster;
@@ -148,14 +148,14 @@ const TROUBLES: readonly Trouble[] = [{
     primary.restart();
     await cluster.settled();
   },
-  headline: CALM,
+  headline: ALL_WELL,
   card: /failover from node\d to node\d\s+At \d\d:[^]*No acknowledged commit was lost[^]*See what happened/,
 }];
 
 async function isOnFirstScreen(scene: Scene, { name, cause, headline, card }: Trouble): Promise<void> {
   const { tab, cluster } = scene;
   await cluster.settled();
-  await tab.untilText("h1", CALM);
+  await tab.untilText("h1", ALL_WELL);
   await using mend = new AsyncDisposableStack();
   await cause(scene, mend);
   await tab.untilText(".finding:first-child", card);
@@ -165,16 +165,16 @@ async function isOnFirstScreen(scene: Scene, { name, cause, headline, card }: Tr
   await photograph(tab, name.replaceAll(" ", "-"), "screen");
 }
 
-async function photographCalm({ cluster, tab }: Scene): Promise<void> {
+async function photographHealthy({ cluster, tab }: Scene): Promise<void> {
   await untilRestorable(cluster);
   await runCtl(cluster, "config set work_mem=16MB --comment 'Reports sort on disk'");
   await until(async () => {
     const response = await cluster.node(1).agent.client.fetch("/v1/charts");
     return (await response.json()).samples.length >= WARM_SAMPLES || null;
   }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
-  await tab.untilText("h1", CALM);
+  await tab.untilText("h1", ALL_WELL);
   assertMatch(await tab.textOf("[data-chart=writes]"), /peak [1-9]/);
-  await photograph(tab, "calm", "screen");
+  await photograph(tab, "healthy", "screen");
   await planAction(tab, "Switch over");
   await photograph(tab, "switchover", "screen");
   await closeDialog(tab);
@@ -204,7 +204,7 @@ async function walkThrough(t: Deno.TestContext, scene: Scene): Promise<void> {
     const ledger = startLedger({ hosts: [{ host: "127.0.0.1", port: router.readWrite }], writers: 3, everyMs: 40 });
     clients.use(ledger);
   }
-  await t.step("all is well", () => photographCalm(scene));
+  await t.step("all is well", () => photographHealthy(scene));
   for (const trouble of TROUBLES) {
     await t.step(trouble.name, () => isOnFirstScreen(scene, trouble));
   }

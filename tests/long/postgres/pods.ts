@@ -7,7 +7,7 @@ import { WireError } from "../../kits/postgres/wire.ts";
 
 const IS_V1 = existsSync("/sys/fs/cgroup/cpu/cpu.cfs_quota_us");
 const PERIOD_US = 100_000;
-const PATIENCE_MS = 600_000;
+const TIMEOUT_MS = 600_000;
 
 /** Each node's cgroup with a CPU quota, as a pod has. Dispose of them after their processes have ended. */
 export class Pods implements AsyncDisposable {
@@ -71,11 +71,11 @@ export function startBusyClients(cluster: PgCluster, count: number): AsyncDispos
       if (!connection || isStopped) return isStopped || null;
       open.add(connection);
       const sql = "set client_connection_check_interval = '1s'; do $$ begin loop end loop; end $$";
-      await connection.query(sql, PATIENCE_MS).catch((error) => {
+      await connection.query(sql, TIMEOUT_MS).catch((error) => {
         if (!(error instanceof WireError)) throw error;
       }).finally(() => open.delete(connection));
       return isStopped || null;
-    }, { what: "the load ends", timeoutMs: PATIENCE_MS });
+    }, { what: "the load ends", timeoutMs: TIMEOUT_MS });
   });
   return {
     busy: () => open.size,

@@ -10,7 +10,7 @@ import { Pods, startBusyClients } from "./pods.ts";
 const CORES = 0.15;
 const BUSY_BACKENDS = 30;
 const ROWS = 30;
-const PATIENCE_MS = 240_000;
+const TIMEOUT_MS = 240_000;
 
 const IS_POSSIBLE = await Pods.make().then(async (pods) => (await pods?.[Symbol.asyncDispose](), pods !== null));
 
@@ -39,8 +39,8 @@ Deno.test({
       await using load = startBusyClients(cluster, BUSY_BACKENDS);
       using stack = new DisposableStack();
       stack.defer(() => pods.limit(0.5));
-      await until(() => load.busy() === BUSY_BACKENDS || null, { what: "all are busy", timeoutMs: PATIENCE_MS });
-      await ledger.untilAcknowledged(ROWS, PATIENCE_MS);
+      await until(() => load.busy() === BUSY_BACKENDS || null, { what: "all are busy", timeoutMs: TIMEOUT_MS });
+      await ledger.untilAcknowledged(ROWS, TIMEOUT_MS);
       const { text } = await until(async () => {
         const { findings } = okValue(await standby.agent.client.request("GET", "/v1/cluster")) as ClusterJson;
         return symptomsOf(findings).find((one) => one.code === "cpu" && one.member_id === primary.id) ?? null;
@@ -49,9 +49,9 @@ Deno.test({
       assertEquals((await cluster.opened()).epoch, epoch);
 
       primary.freeze();
-      await cluster.opened(epoch, PATIENCE_MS);
+      await cluster.opened(epoch, TIMEOUT_MS);
       await primary.kill();
-      await ledger.untilAcknowledged(2, PATIENCE_MS);
+      await ledger.untilAcknowledged(2, TIMEOUT_MS);
       assertEquals((await cluster.opened()).epoch, epoch + 1);
     }
     primary.restart();

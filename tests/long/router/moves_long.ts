@@ -5,7 +5,7 @@ import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import {
   openTestSession,
   type PgQuery,
@@ -273,7 +273,7 @@ async function movesBesideLongStatement(cluster: PgCluster): Promise<void> {
 }
 
 /** All sessions of a router share one thread. A busy machine may take long over a transaction. */
-const FLAGS = { ...PATIENT_FLAGS, "router-threads": "1", "router-quiet-timeout": "10s" };
+const FLAGS = { ...LONG_TIMEOUT_FLAGS, "router-threads": "1", "router-quiet-timeout": "10s" };
 
 Deno.test("in a switchover:", (t) =>
   withSessionCluster({ flags: FLAGS }, (cluster) =>

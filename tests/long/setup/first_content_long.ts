@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { pidsIn, titleOf } from "../../../pg/instance/processes.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
-import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 /** A command that hangs for a primary as long as its file is there. */
 async function makeHook(root: string): Promise<string> {
@@ -45,7 +45,7 @@ Deno.test("the first user, database and SQL are made once, by the first node, a 
     await Deno.writeTextFile(password, `${TEST_PASSWORD}\n`, { mode: 0o600 });
     await Deno.writeTextFile(sql, "create table goods (id int);\nselect x;\n");
     const flags = {
-      ...PATIENT_FLAGS,
+      ...LONG_TIMEOUT_FLAGS,
       "postgresql-superuser-password-file": password,
       "postgresql-first-user": "app",
       "postgresql-first-user-password-file": password,

@@ -11,10 +11,10 @@ import {
   nullIfDamaged,
   openArchivedWal,
   planRestore,
+  QUIET_PERIOD_MS,
   readArchiveContent,
   type RestorePlan,
   sharedWalEnd,
-  STILL_MS,
   surveyBranch,
   timelineEndLsn,
   type WalHistory,
@@ -117,11 +117,13 @@ export async function simulateSecondWriter(first: ArchiveSim, runFor: RunFor): P
   keepWriting(second);
   let counted = [first, second];
   const check = (): Promise<void> => checkNoneIsLeftOut(counted);
-  if (fate === "loses_target") first.outageUntilMs = world.nowMs + randomBetween(world, STILL_MS, 2 * STILL_MS);
-  if (fate === "goes_on" && chance(world, 0.5)) scheduleArchiveFaults(first, STILL_MS);
+  if (fate === "loses_target") {
+    first.outageUntilMs = world.nowMs + randomBetween(world, QUIET_PERIOD_MS, 2 * QUIET_PERIOD_MS);
+  }
+  if (fate === "goes_on" && chance(world, 0.5)) scheduleArchiveFaults(first, QUIET_PERIOD_MS);
   await runFor(randomBetween(world, 0, 20_000), check);
   if (fate === "ends_soon") end(first);
-  await runFor(2 * STILL_MS, check);
+  await runFor(2 * QUIET_PERIOD_MS, check);
   first.faultRate = first.outageUntilMs = first.missingUntilMs = 0;
   await runFor(2 * MAX_ARCHIVE_FAULT_MS, check);
 

@@ -98,7 +98,7 @@ const HARMLESS_IN: Readonly<Record<string, readonly string[]>> = {
   // Stores that pass a call on, and what the target holds beside backups and WAL.
   "pg/archive/heartbeats.ts": ["heartbeatKey(one)"],
   "pg/archive/keys.ts": ["pathOf(key)"],
-  "pg/backup/patience.ts": ["key"],
+  "pg/backup/retries.ts": ["key"],
   "server/backup/cluster_records.ts": ["key"],
   "server/backup/directory_target.ts": ["drafts + name", "folder + basename(key)"],
   "server/backup/object_names.ts": ["own(key)"],

@@ -29,7 +29,7 @@ import {
 const HOST = "127.0.0.1";
 const DECODER = new TextDecoder();
 /** The timeout for an expected event. Not a performance target. */
-const PATIENCE_MS = 20_000;
+const TIMEOUT_MS = 20_000;
 
 /** A router in front of three fake servers. Node 1 is the primary of epoch 1. */
 export interface RouterFixture extends AsyncDisposable {
@@ -247,7 +247,7 @@ export async function openRouterFixture(
       return wire;
     },
     until: async (holds) => {
-      for (let left = PATIENCE_MS; left > 0; left -= 10) {
+      for (let left = TIMEOUT_MS; left > 0; left -= 10) {
         const stats = await router.stats();
         if (holds(stats)) return stats;
         await new Promise((resolve) => setTimeout(resolve, 10));
@@ -372,7 +372,7 @@ function wireOf(conn: Deno.TcpConn): TestConnection {
 }
 
 async function inTime<T>(work: Promise<T>, what: string): Promise<T> {
-  const result = await withTimeout(work, { clock: systemClock(), timeoutMs: PATIENCE_MS });
+  const result = await withTimeout(work, { clock: systemClock(), timeoutMs: TIMEOUT_MS });
   if (result === null) throw new Error(`Not in time: ${what}`);
   return result.value;
 }

@@ -4,4 +4,4 @@
  * @module
  */
 export { assertStored, checkStoreContract, randomObject } from "./contract.ts";
-export { createPatientClock, type PatientClock } from "./patient_clock.ts";
+export { createSkippingClock, type SkippingClock } from "./skipping_clock.ts";

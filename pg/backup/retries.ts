@@ -7,14 +7,18 @@ import type { BackupProgress } from "./manifest.ts";
 const MAX_WAIT_MINUTES = 15;
 const RETRY_DELAY = { firstMs: 500, maxMs: 5000 };
 
-/** Long work, which would rather wait for its target than begin again. */
-export interface Patience {
+/** For long work, which would rather wait for its target than begin again. */
+export interface RetryOptions {
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
 }
 
 /** Repeats each call of a store while the target is away. A repeated `create` has the same bytes. */
-export function withPatience(store: ObjectStore, { signal, onProgress }: Patience, clock: Clock = CLOCK): ObjectStore {
+export function withRetries(
+  store: ObjectStore,
+  { signal, onProgress }: RetryOptions,
+  clock: Clock = CLOCK,
+): ObjectStore {
   const repeat = async <T>(call: () => Promise<T>): Promise<T> => {
     let endMs: number | null = null;
     for (let failures = 1;; failures++) {

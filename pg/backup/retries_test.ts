@@ -1,7 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import type { Clock, Timer } from "../../base/mod.ts";
 import { ArchiveDamage, type ObjectStore, TargetAway } from "../archive/mod.ts";
-import { withPatience } from "./patience.ts";
+import { withRetries } from "./retries.ts";
 
 Deno.test("a call waits for a target that is away, but not for ever, and not for a refusal", async () => {
   let nowMs = 0;
@@ -22,7 +22,7 @@ Deno.test("a call waits for a target that is away, but not for ever, and not for
       list: () => call(["a"]),
       remove: () => call(undefined),
     };
-    return withPatience(store, { signal: new AbortController().signal, onProgress: () => {} }, clock).list("");
+    return withRetries(store, { signal: new AbortController().signal, onProgress: () => {} }, clock).list("");
   };
   assertEquals(await list(new TargetAway("No answer"), 600_000), ["a"]);
   await assertRejects(() => list(new TargetAway("No answer"), Infinity), TargetAway, "15 minutes. No answer");

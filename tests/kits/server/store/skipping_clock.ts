@@ -3,13 +3,13 @@ import { type Clock, systemClock } from "../../../../base/mod.ts";
 const LONGEST_PAUSE_MS = 1000;
 
 /** A clock that skips the pauses between tries, and reaches a time limit only when told. */
-export interface PatientClock extends Clock {
+export interface SkippingClock extends Clock {
   /** Fires the waiting timers that were set for at most this long. */
   expire(upToMs: number): void;
 }
 
 /** Creates a clock with which the speed of the machine decides nothing. */
-export function createPatientClock(): PatientClock {
+export function createSkippingClock(): SkippingClock {
   const real = systemClock();
   const timers = new Set<{ delayMs: number; run: () => void }>();
   return {
