@@ -149,7 +149,14 @@ export function failedBackupJobs({ jobs }: WalArchive, kind: "backup" | "test"):
   return ended.slice(ended.findLastIndex(({ state }) => state === "done") + 1);
 }
 
-/** Returns the job that is due. */
+/**
+ * Returns the job that is due. None is while another runs, or while WAL can't be archived.
+ *
+ * Time is divided into periods of each interval, and a job is due if its last success was in another period. After
+ * failures it backs off. A backup goes before a test, except that a due test gets its turn after a backup that has
+ * ended in the present period. A backup is incremental, unless there is no sound one to build on, its chain's full
+ * backup is from another period, or backups have failed repeatedly.
+ */
 export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupTask | null {
   if (activeBackupJob(archive) !== null || archive.trouble !== null || archive.branch.waiting) return null;
   // "Not equal", so that one job under a clock that ran ahead does not stop the schedule.

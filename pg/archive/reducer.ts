@@ -59,6 +59,19 @@ export function applyArchiveCommand(
   return { state: next, result: { kind: "done", newestJob: next.archive?.jobs.at(-1) ?? null } };
 }
 
+/**
+ * Returns the state after a command, or its refusal. Commands differ in who may give them:
+ *
+ * - A member's report on its target, a recovery and a change of keys need neither a primary nor an archive.
+ * - A command with an `epoch` is the primary's, and counts only while that epoch is open. So a deposed primary can't
+ *   move the archive's position, or begin or end an archive.
+ * - The others concern jobs and backups, and need an archive. Only `keep` also reaches the backups of a former one.
+ *
+ * The commands that change which archives there are stand here. The cluster writes to at most one. `end` adds that to
+ * `former` if another follows it, `expire` turns a former one's backups into garbage, and `forget` drops it. `begin`
+ * keeps only the former archives that are in the same target. What happens within an archive is left to {@linkcode
+ * applyPrimaryChange} and {@linkcode applyBackupChange}.
+ */
 function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveEntry): ArchiveState | Refusal {
   if (command.type === "target") {
     const { [command.member]: _former, ...others } = state.targets;

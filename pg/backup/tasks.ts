@@ -143,6 +143,17 @@ function keepChanges(part: Part, { path, offset, data }: Piece, knownBytes: numb
   }
 }
 
+/**
+ * Reads the ranges in their order, and stores as one object the pages that the parent backup lacks. A file whose pages
+ * don't tell when they changed is stored whole. The server writes meanwhile, so a page may be torn and a file may grow
+ * or vanish; the replay of the backup's WAL mends that.
+ *
+ * No further range is begun once the part has `PART_BYTES` or `MAX_PIECES`. One that was begun is read to its end,
+ * unless the part reaches `MAX_PART_BYTES`. What is left is returned as `rest`, for the next part. The buffer has room
+ * for that maximum, one more read and the list of pieces.
+ *
+ * A page with a wrong checksum is stored like any other. The first one is reported, and the caller decides.
+ */
 async function storePart(store: ObjectStore, task: StoreTask, signal: AbortSignal): Promise<StoredPart> {
   const { key, dataDir, ranges, sinceLsn, checkedLsn } = task;
   const buffer = SPARE_BUFFERS.pop()?.deref() ?? new Uint8Array(MAX_PART_BYTES + READ_BYTES + INDEX_BYTES);

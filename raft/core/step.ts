@@ -90,6 +90,15 @@ export function step(core: Core, nowMs: number, input: CoreInput): void {
   }
 }
 
+/**
+ * Passes a peer's message through two filters, and then to the handler of its kind. The first drops what is meant for
+ * another node or incarnation, and responses that must not count. The second drops a message of an older term, and
+ * makes this node a follower in a newer one.
+ *
+ * So a handler may assume that the message is of the current term. The exceptions are listed in {@linkcode enterTerm}:
+ * requests for votes, granted pre-votes, forwarded proposals and reads. Only the leader of a term sends appends,
+ * heartbeats and snapshot chunks, so each of those also counts as contact with it.
+ */
 function onMessage(core: Core, message: Message): void {
   if (!hasExpectedIncarnations(core, message) || !enterTerm(core, message)) return;
   switch (message.kind) {

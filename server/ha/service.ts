@@ -103,6 +103,12 @@ export function describeSpare(code: string, spareNodes: number): string {
   return `Survives the loss of ${spareNodes === 1 ? "one node" : `${spareNodes} nodes`}`;
 }
 
+/**
+ * Puts the claim of {@linkcode claimWritable} into words, and decides nothing itself. Several kinds of claim share one
+ * code of the API. The text says no more than is known: "Not writable" needs evidence that no primary is open, a
+ * primary that is silent or slow is "Not known to be writable", and "Reads work" means that only writes are affected.
+ * There is no advice for what ends by itself, such as an election or a promotion.
+ */
 function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceCode, text: string, next?: string] {
   const { group: { voters }, nameOf } = evidence;
   const name = "primary" in claim ? nameOf(claim.primary) : "";

@@ -257,6 +257,15 @@ export async function listenHttp1(options: Http1Options): Promise<HttpListener> 
   return listener;
 }
 
+/**
+ * Passes one HTTP/1 request to the handler, and writes its response. Throughout, it tells the connection table what the
+ * connection costs: that a request is active, how many bytes are unsent, and since when the client has not read. The
+ * table cuts connections by those facts, and a closed socket aborts the request.
+ *
+ * A body that the handler does not take is discarded: at once if the method has none, else after the handler. The
+ * response is written in one of three ways. A short text goes out in one call. A long text goes out in pieces, each
+ * after the socket has drained, and its last byte is kept for `end()`. A stream goes out in pieces too.
+ */
 async function respond(
   { handler, clock }: Http1Options,
   listener: HttpListener,

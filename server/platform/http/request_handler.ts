@@ -81,6 +81,18 @@ export class RequestHandler {
     this.#table = new RouteTable(options.routes);
   }
 
+  /**
+   * Answers one request. An error in the first four steps becomes a problem response.
+   *
+   * 1. Find the route, and check the caller's credential and right. The body is not read before that.
+   * 2. Give a change its deadline. Unless the route is open to all, reserve memory in the caller's share, which may
+   *    wait, and read the body.
+   * 3. Check a named token again, because it may have been revoked meanwhile, and run the route.
+   * 4. Withhold the answer of a read if its token was revoked while it ran. A stream is checked as it goes.
+   * 5. Count the response against the caller's share until it is sent, so that a caller who does not read delays only
+   *    its own requests.
+   * 6. Record the metrics. Audit changes, denials, and the routes that need the right to administer.
+   */
   async handle(request: RouteRequest, source: RequestSource): Promise<Response> {
     const { nowMs, rules, maxBodyBytes, audit, begin, observe } = this.#options;
     const startedAtMs = nowMs();

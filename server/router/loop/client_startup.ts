@@ -98,6 +98,17 @@ function consumeProxyHeader(session: Session): void {
   session.slot = shared.slotOf(from.host);
 }
 
+/**
+ * Acts on what a client has sent before its login. It runs after each read until the packet is complete, and again for
+ * the packet that follows a request for encryption or a TLS handshake.
+ *
+ * 1. Refuse what is malformed or out of order: a request for encryption inside TLS, data behind such a request, or
+ *    anything but a handshake after the router has agreed to TLS.
+ * 2. If the router has certificates, it answers a request for TLS itself. It also completes the handshake, unless that
+ *    is to pass through. The session then waits for its next packet.
+ * 3. A cancel request goes its own way, and all else goes to a server. Only a startup packet makes the session
+ *    readable, which it must be to move. TLS that passes through is relayed unread.
+ */
 function handleFirstPacket(session: Session): void {
   const { loop, held, hasTls } = session;
   const packet = parseFirstPacket(held);

@@ -212,6 +212,18 @@ function isWorking(session: Session): boolean {
   return !isIdle || !!round?.cursors.has(session);
 }
 
+/**
+ * Advances this loop's stage in a planned stop: `waiting` ⇄ `quiet` → `holding` → `held` → `over`. The aim is to hold
+ * clients at a moment when that is short, and when few of them are in a transaction.
+ *
+ * - Once the stop is prepared, the loop is `quiet` while the idle and working sessions have been inspected and no
+ *   transaction is long. A long one takes it back to `waiting`. After `quiet_timeout` it is `quiet` in any case.
+ * - The routing table begins `holding`; see {@linkcode followPlannedStop}. Each session is then held as soon as it is
+ *   idle.
+ * - The loop is `held` when no session is left that is worth waiting for, or after `hold_timeout`. The server may then
+ *   stop, which ends the sessions that are not held.
+ * - If the stop is not over `MAX_HELD_MS` after that timeout, the sessions are released.
+ */
 function advanceStop(
   loop: Loop,
   stop: LoopStop,

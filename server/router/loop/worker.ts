@@ -139,7 +139,20 @@ class Listeners {
   }
 }
 
-/** Runs a loop until it receives `stop`. It blocks its thread in epoll between iterations. */
+/**
+ * Runs a thread's event loop until it receives `stop` or fails. Either way it closes all its sessions, and tells the
+ * main thread. Each iteration has four parts:
+ *
+ * 1. Block in epoll, and run the handlers of the sockets that are ready. If that has freed a login slot, retry the
+ *    sessions that wait for one.
+ * 2. Run the main thread's commands. A blocked thread receives no messages, so the sender also adds 1 to `wakeFd` for
+ *    each. The loop reads that count, and yields to the runtime until so many have arrived. That is its only `await`.
+ * 3. After commands, and at short intervals during a survey, a planned stop or a move, advance those.
+ * 4. At most every `SWEEP_MS`, enforce the deadlines.
+ *
+ * A removed socket is closed only after all events of its iteration are handled. Otherwise a new connection could get
+ * its descriptor, and with it an event that was meant for the old one.
+ */
 async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, handFd }: LoopStart): Promise<void> {
   const commands: ThreadCommand[] = [];
   let onCommand = (): void => {};
