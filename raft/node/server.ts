@@ -9,6 +9,7 @@ import {
   pollUntil,
   type Random,
   randomIdentity,
+  Scope,
   systemClock,
   systemRandom,
   type Timer,
@@ -43,7 +44,6 @@ import {
   RAFT_OPERATION_KINDS,
   type RaftLogStore,
   type RaftOperation,
-  type RaftTransport,
   type SnapshotWriter,
   type StoredLog,
 } from "../ports.ts";
@@ -142,9 +142,9 @@ export function createRaftServer(options: RaftServerOptions): RaftServer {
 
 type Phase =
   | { readonly kind: "new" }
-  | { readonly kind: "opening"; readonly stored: Promise<StoredLog> }
+  | { readonly kind: "opening" }
   | { readonly kind: "open"; readonly stored: StoredLog; readonly hasBootstrapped: boolean }
-  | { readonly kind: "running"; readonly driver: Driver; readonly loop: Loop; readonly transport: RaftTransport }
+  | { readonly kind: "running"; readonly driver: Driver }
   | { readonly kind: "stopped"; readonly reason: RaftError; readonly driver: Driver | null };
 
 /** A driver connected to a store, a transport and a clock, with promises in place of its callbacks. */
@@ -153,8 +153,8 @@ class Server implements RaftServer {
   readonly #clock: Clock;
   readonly #random: Random;
   readonly #listeners = new Set<() => void>();
-  /** Aborts disk retries and pauses when the node stops. */
-  readonly #stopping = new AbortController();
+  /** Its abort ends the loop, the transport and the disk's retries. The store is closed after them, whatever fails. */
+  readonly #scope = new Scope();
   readonly #ended = Promise.withResolvers<RaftError | null>();
   readonly stopped = this.#ended.promise;
   /** Newer than `core.options`, because the core applies a change only in its next turn. */
@@ -167,13 +167,18 @@ class Server implements RaftServer {
     this.#coreOptions = coreOptionsOf(options.cluster);
     this.#clock = options.clock ?? systemClock();
     this.#random = options.random ?? systemRandom();
+    this.#scope.defer(() => this.#listeners.clear());
   }
 
   async initialize(): Promise<{ identity: LogIdentity; isEmpty: boolean }> {
     check(this.#phase.kind === "new", "The node was initialized before");
-    const opening = { kind: "opening", stored: openStore(this.#options, this.#random) } as const;
-    this.#phase = opening;
-    const stored = await opening.stored.catch((error) => {
+    const opened = openStore(this.#options, this.#random).then((stored) => {
+      this.#scope.defer(() => this.#options.store.close());
+      return stored;
+    });
+    const opening = this.#phase = { kind: "opening" };
+    this.#scope.spawn(() => endOf(opened));
+    const stored = await opened.catch((error) => {
       if (this.#phase === opening) this.#phase = { kind: "new" };
       throw error;
     });
@@ -226,14 +231,15 @@ class Server implements RaftServer {
       probe: (peer) => transport.probe(peer),
       setPeers: (peers, at) => transport.setPeers(peers, at),
       wake: () => loop.wake(),
-      // If the shutdown itself fails, `stopped` rejects.
-      fail: () => this.#shutDown(driver.stopped).catch(this.#ended.reject),
+      fail: () => this.#end(driver.stopped),
       changed: () => {
         for (const listener of this.#listeners) listener();
       },
     });
     const loop = new Loop(this.#clock, driver);
-    this.#phase = { kind: "running", driver, loop, transport };
+    this.#phase = { kind: "running", driver };
+    this.#scope.onAbort(() => loop.stop());
+    this.#scope.onAbort(() => transport.stop());
     await transport.start({
       message: (message) => driver.enqueue({ kind: "message", message }),
       gone: (peer) => driver.enqueue({ kind: "peer_gone", peer }),
@@ -250,29 +256,21 @@ class Server implements RaftServer {
       // Stop even if the transfer fails.
       await this.transferLeadership(0, { timeoutMs }).catch(nullIf(RaftError));
     }
-    await this.#shutDown(null);
+    this.#end(null);
+    await this.stopped;
+    await this.#scope.close();
   }
 
-  /** Only the first call's error is kept. */
-  async #shutDown(error: RaftError | null): Promise<void> {
-    const phase = this.#phase;
-    if (phase.kind === "stopped") return void await this.stopped;
+  /** Only the first call's error is kept. A failure of the shutdown itself goes to the callers of `stop()`. */
+  #end(error: RaftError | null): void {
+    if (this.#phase.kind === "stopped") return;
     const reason = error ??
       new RaftError("stopped", "The node was stopped; create a new server on its store, or ask another member");
-    const running = phase.kind === "running" ? phase : null;
-    this.#phase = { kind: "stopped", reason, driver: running?.driver ?? null };
-    this.#stopping.abort();
-    running?.loop.stop();
-    running?.driver.stop(reason);
-    try {
-      await running?.transport.stop();
-    } finally {
-      if (phase.kind === "opening") await endOf(phase.stored);
-      // Release the store's lock even if the transport fails to stop.
-      if (phase.kind !== "new") await this.#options.store.close();
-      this.#listeners.clear();
-      this.#ended.resolve(error);
-    }
+    const driver = this.#phase.kind === "running" ? this.#phase.driver : null;
+    this.#phase = { kind: "stopped", reason, driver };
+    driver?.stop(reason);
+    const closing = this.#scope.close();
+    this.#ended.resolve(endOf(closing).then(() => error));
   }
 
   proposeOperation(
@@ -505,7 +503,7 @@ class Server implements RaftServer {
   }
 
   #pause(ms: number): Promise<void> {
-    return pause(this.#clock, ms, this.#stopping.signal);
+    return pause(this.#clock, ms, this.#scope.signal);
   }
 }
 

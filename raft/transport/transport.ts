@@ -4,9 +4,9 @@ import {
   type HostPort,
   invariant,
   type Random,
+  Scope,
   systemClock,
   systemRandom,
-  type Timer,
   Watchdog,
 } from "../../base/mod.ts";
 import type { Incarnation, Message, NodeId } from "../core/mod.ts";
@@ -104,14 +104,13 @@ export class HttpTransport implements RaftTransport {
   readonly #context: PeerContext;
   readonly #dialer: PeerDialer;
   readonly #client: PeerClient;
+  readonly #scope = new Scope();
   /** Members, and unlisted nodes that call this one. */
   readonly #peers = new Map<NodeId, Peer>();
   #addresses: ReadonlyMap<NodeId, string> = new Map();
   /** Null before the start and after the stop. */
   #events: TransportEvents | null = null;
-  #isStopped = false;
   #listener: PeerListener | null = null;
-  #timer: Timer | null = null;
 
   constructor(options: HttpTransportOptions) {
     const { clusterId, nodeId, incarnation, secret, listen } = options;
@@ -134,11 +133,16 @@ export class HttpTransport implements RaftTransport {
       isServing: () => this.#events !== null,
       peerOf: (id) => this.#peerOf(id),
     }).serve;
+    // The port closes first, so that a peer whose stream ends finds this node gone at once.
+    this.#scope.onAbort(() => this.#listener?.close());
+    this.#scope.onAbort(() =>
+      Promise.all(this.#peers.values().map((peer) => peer.stop())).finally(() => this.#client.close())
+    );
   }
 
   /** Returns the listen address; null before the start, or without `listen`. */
   address(): HostPort | null {
-    return this.#listener?.address ?? null;
+    return this.#events && (this.#listener?.address ?? null);
   }
 
   stats(): ReadonlyMap<NodeId, PeerStats> {
@@ -146,26 +150,20 @@ export class HttpTransport implements RaftTransport {
   }
 
   async start(events: TransportEvents): Promise<void> {
-    invariant(!this.#events && !this.#isStopped, "a transport starts once");
+    invariant(!this.#events && !this.#scope.signal.aborted, "a transport starts once");
     this.#events = events;
     const { listen } = this.#options;
     const listener = listen && await this.#dialer.listen(listen, this.handler);
-    if (this.#isStopped) return await listener?.close();
+    if (this.#scope.signal.aborted) return await listener?.close();
     this.#listener = listener ?? null;
     const { clock, limits } = this.#context;
-    this.#timer = every(clock, limits.pingIntervalMs, () => this.#tick());
+    this.#scope.onAbort(every(clock, limits.pingIntervalMs, () => this.#tick()).cancel);
     this.setPeers(this.#addresses);
   }
 
-  async stop(): Promise<void> {
-    // The port closes first, so that a peer whose stream ends finds this node gone at once.
-    const closing = this.#listener?.close();
-    this.#isStopped = true;
-    this.#events = this.#listener = null;
-    this.#timer?.cancel();
-    await Promise.all(this.#peers.values().map((peer) => peer.stop()));
-    this.#client.close();
-    await closing;
+  stop(): Promise<void> {
+    this.#events = null;
+    return this.#scope.close();
   }
 
   /** This node opens streams only to these peers, once it has started. Its own address is ignored. */
@@ -184,7 +182,7 @@ export class HttpTransport implements RaftTransport {
   }
 
   probe(id: NodeId): void {
-    invariant(this.#events !== null || this.#isStopped, "a transport probes once it has started");
+    invariant(this.#events !== null || this.#scope.signal.aborted, "a transport probes once it has started");
     const peer = this.#peers.get(id);
     if (peer) peer.probe();
     else this.#events?.present(id);
