@@ -155,29 +155,29 @@ export class Agent {
     this.#ctx.waker.wake();
   }
 
-  /** Stops the agent gracefully. `onStop` says whether PostgreSQL keeps running. */
+  /**
+   * Stops the agent gracefully. `onStop` says whether PostgreSQL keeps running. The guard is no resource: if the stop
+   * fails, it must stay to stop PostgreSQL (R8).
+   */
   async stop(onStop: "keep" | "stop"): Promise<void> {
     const { clock, scope, pg, options } = this.#ctx;
+    await using held = new AsyncDisposableStack();
+    held.defer(() => pg.close());
     this.#reports.agentStops();
     await this.#duties.leave(onStop);
     scope.abort();
     // In mode `off`, the guard would take a slow shutdown for a hang (R30).
-    const beats = every(clock, heartbeatIntervalMs(options), () => this.#server.beatGuard());
-    try {
-      // Such a primary can no longer fence itself, so it does not wait for the tasks.
-      if (onStop === "stop" && this.#ctx.state.mode === "off" && this.#ctx.server?.kind === "primary") {
-        await pg.stop("fast");
-      }
-      await withTimeout(scope.close(), { clock, timeoutMs: STOP_TIMEOUT_MS });
-      if (onStop === "stop" && await pg.processes.postmaster()) {
-        await this.#server.awaitHeldReaders();
-        await pg.stop("fast");
-      }
-      await this.#server.releaseGuard();
-    } finally {
-      beats.cancel();
+    held.defer(every(clock, heartbeatIntervalMs(options), () => this.#server.beatGuard()).cancel);
+    // Such a primary can no longer fence itself, so it does not wait for the tasks.
+    if (onStop === "stop" && this.#ctx.state.mode === "off" && this.#ctx.server?.kind === "primary") {
+      await pg.stop("fast");
     }
-    await pg.close();
+    await withTimeout(scope.close(), { clock, timeoutMs: STOP_TIMEOUT_MS });
+    if (onStop === "stop" && await pg.processes.postmaster()) {
+      await this.#server.awaitHeldReaders();
+      await pg.stop("fast");
+    }
+    await this.#server.releaseGuard();
   }
 
   async #run(): Promise<void> {

@@ -181,8 +181,9 @@ export class LocalAgent {
   }
 
   async stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void> {
+    await using hook = this.#running?.hook;
     await this.#running?.agent.stop(onStop);
-    await this.#running?.hook.stop(onStop === "stop");
+    if (onStop === "stop") await hook?.serverStopped();
   }
 }
 

@@ -1,4 +1,4 @@
-import { followText, killGroup, messageOf, withNormalPriority, withTimeout } from "../../base/mod.ts";
+import { followText, killGroup, messageOf, Scope, withNormalPriority, withTimeout } from "../../base/mod.ts";
 import type { InstanceLog } from "../../pg/instance/mod.ts";
 import type { AgentReport, ClientVisibleRole, RoleChange } from "../../pg/policy/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -20,12 +20,12 @@ interface RoleTransition {
  * Runs `on_role_change` in the background, so nothing waits for it. One command runs at a time. Of the changes during a
  * run, only the last counts.
  */
-export class RoleHook {
+export class RoleHook implements AsyncDisposable {
   /** The state of the latest run; null before the first. */
   last: RoleChange | null = null;
   readonly #node: LocalNode;
   readonly #log: InstanceLog;
-  readonly #killing = new AbortController();
+  readonly #scope = new Scope();
   #role: ClientVisibleRole | null = null;
   #next: RoleTransition | null = null;
   #running: Promise<void> | null = null;
@@ -42,14 +42,15 @@ export class RoleHook {
     if (role !== null) this.#request({ role, epoch, timeline: report.timeline });
   }
 
-  /** Stops the hook. If PostgreSQL has stopped too, the command first runs for the role `none`. */
-  async stop(isStopped: boolean): Promise<void> {
-    if (isStopped) {
-      this.#request({ role: "none", epoch: 0, timeline: 0 });
-      if (this.#running) await withTimeout(this.#running, { clock: this.#node.clock, timeoutMs: STOP_TIMEOUT_MS });
-    }
-    this.#killing.abort();
-    await this.#running;
+  /** Runs the command for the role `none`, and waits a while for it. */
+  async serverStopped(): Promise<void> {
+    this.#request({ role: "none", epoch: 0, timeline: 0 });
+    if (this.#running) await withTimeout(this.#running, { clock: this.#node.clock, timeoutMs: STOP_TIMEOUT_MS });
+  }
+
+  /** Kills a running command. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#scope.close();
   }
 
   #request(transition: RoleTransition): void {
@@ -57,7 +58,8 @@ export class RoleHook {
     if (command === null || transition.role === this.#role) return;
     this.#role = transition.role;
     this.#next = transition;
-    this.#running ??= this.#work(command).finally(() => this.#running = null);
+    if (this.#running) return;
+    this.#scope.spawn(() => this.#running = this.#work(command).finally(() => this.#running = null));
   }
 
   async #work(command: string): Promise<void> {
@@ -66,7 +68,7 @@ export class RoleHook {
       this.#next = null;
       const { role } = next;
       const former = this.last?.role ?? "";
-      if (this.#killing.signal.aborted || role === former) continue;
+      if (this.#scope.signal.aborted || role === former) continue;
       const begunMs = clock.nowMs();
       const begun = this.last = { role, atMs: Date.now(), state: "running", exitCode: null, tookMs: 0, said: "" };
       const end = await this.#spawn(command, next, former);
@@ -109,7 +111,7 @@ export class RoleHook {
       return { state: "not_started", exitCode: null, said: messageOf(error) };
     }
     await using stderr = followText(child.stderr, (text) => text.slice(0, MAX_STDERR_BYTES));
-    const { signal } = this.#killing;
+    const { signal } = this.#scope;
     const ended = await withTimeout(child.status, {
       clock,
       signal,

@@ -109,7 +109,7 @@ Deno.test("the command runs once for each role that clients see", () =>
       const { state, exitCode } = await ended(hook, role);
       assertEquals([state, exitCode], ["done", 0]);
     }
-    await hook.stop(true);
+    await hook.serverStopped();
     assertEquals(await kit.written(), ["standby  7 0 4", "primary standby 7 3 4", "none primary 7 3 4"]);
   }));
 
@@ -125,7 +125,7 @@ Deno.test("of the roles that change while the command runs, only the last is pas
     hook.observe(report("primary", true));
     await Deno.writeTextFile(join(kit.directory, "go"), "");
     await ended(hook, "primary");
-    await hook.stop(false);
+    await hook[Symbol.asyncDispose]();
     assertEquals(await kit.written(), ["standby", "primary"]);
   }));
 
@@ -139,7 +139,7 @@ Deno.test("the command's outcome is recorded: an exit, a kill with its children 
     assert(atMs >= beforeMs);
     assertEquals(describeHookFailure({ exitCode, said, atMs, ...rest }), "ended with 3");
     assertMatch(kit.log.join("\n"), /warning: on_role_change .* ended with 3/);
-    await failing.stop(false);
+    await failing[Symbol.asyncDispose]();
 
     const slow = await kit.hook('sleep 3600 & echo "$!" >> out; wait', 200);
     slow.observe(report("standby"));
@@ -149,7 +149,7 @@ Deno.test("the command's outcome is recorded: an exit, a kill with its children 
     await until(() =>
       Deno.readTextFile(`/proc/${pid}/stat`).then((stat) => / Z /.test(stat) ? "gone" : null, () => "gone")
     );
-    await slow.stop(false);
+    await slow[Symbol.asyncDispose]();
 
     const missing = await kit.hook("");
     await Deno.remove(join(kit.directory, "hook"));
@@ -157,7 +157,7 @@ Deno.test("the command's outcome is recorded: an exit, a kill with its children 
     const none = await ended(missing, "standby");
     assertEquals(none.state, "not_started");
     assertMatch(describeHookFailure(none), /could not be run/);
-    await missing.stop(false);
+    await missing[Symbol.asyncDispose]();
   }));
 
 Deno.test("a stop ends the running command, and reports PostgreSQL's stop if that stops too", () =>
@@ -165,12 +165,12 @@ Deno.test("a stop ends the running command, and reports PostgreSQL's stop if tha
     const hook = await kit.hook('echo "$1" >> out; [ "$1" = none ] || sleep 3600');
     hook.observe(report("standby"));
     await until(async () => (await kit.written()).length || null);
-    await hook.stop(false);
+    await hook[Symbol.asyncDispose]();
     assertEquals(hook.last?.exitCode, null);
     const other = await kit.hook('echo "$1" >> out');
     other.observe(report("primary", true));
     await ended(other, "primary");
-    await other.stop(true);
+    await other.serverStopped();
     assertEquals((await kit.written()).slice(-2), ["primary", "none"]);
     assert(other.last?.state === "done");
   }));
@@ -179,5 +179,5 @@ Deno.test("without a command nothing is run", async () => {
   const hook = new RoleHook((await idleNode()).local, () => {});
   hook.observe(report("standby"));
   assertEquals(hook.last, null);
-  await hook.stop(true);
+  await hook.serverStopped();
 });
