@@ -1,4 +1,5 @@
 import { Buffer } from "node:buffer";
+import { endOf } from "./scope.ts";
 
 /** The size of a slab's backing buffers. */
 const SLAB_BYTES = 16 * 1024;
@@ -165,8 +166,15 @@ export function decodeJson<T>(bytes: Uint8Array): T {
 
 /** Ends a stream that is no longer read. A pending `read()` finds its end. */
 export async function cancelReader(reader: ReadableStreamDefaultReader): Promise<void> {
-  // deno-lint-ignore house/owned-work -- It only repeats the stream's error, which read() has thrown if it matters.
-  await reader.cancel().catch(() => {});
+  // It only repeats the stream's error, which read() has thrown if it matters.
+  const cancelled = reader.cancel();
+  await endOf(cancelled);
+}
+
+/** Queues a chunk for a pipe, or with null its end, and does not wait. Any failure closes the pipe. */
+export function queueWrite(writer: WritableStreamDefaultWriter<Uint8Array>, chunk: Uint8Array | null): void {
+  // deno-lint-ignore house/owned-work -- The stream keeps the order and the error, and the other side finds its end.
+  (chunk ? writer.write(chunk) : writer.close()).catch(() => {});
 }
 
 /** Reads a body until its end or an abort. The body is cancelled when the consumer stops iterating. */

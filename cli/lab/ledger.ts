@@ -1,6 +1,6 @@
 /** The ledger of acknowledged rows, which the demo, the stand and the tests keep. */
 import postgres from "postgres";
-import { nullIfClosed, pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
+import { pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 
 /** A writer stops after this many inserts with an unknown outcome. */
 const MAX_DOUBTFUL = 100_000;
@@ -144,7 +144,7 @@ export class LabSession implements Disposable {
 
   /** Also ends a statement in progress. Without a timeout, `end()` may never return. */
   [Symbol.dispose](): void {
-    // deno-lint-ignore house/owned-work -- It closes the socket at once.
-    this.#sql.end({ timeout: 0 }).catch(nullIfClosed);
+    // deno-lint-ignore house/owned-work -- It closes the socket at once, and the session is of no more use.
+    this.#sql.end({ timeout: 0 }).catch(() => {});
   }
 }

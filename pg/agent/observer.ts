@@ -442,8 +442,8 @@ class WriteProbe {
   async probeUntilStopped(): Promise<void> {
     const ctx = this.#ctx;
     while (!ctx.scope.signal.aborted) {
-      if (ctx.server?.kind === "primary") await this.#probe();
-      else if (ctx.nowMs >= this.#pingAtMs) await this.#ping();
+      if (ctx.server?.kind === "primary") await this.#probe().catch(ctx.warn);
+      else if (ctx.nowMs >= this.#pingAtMs) await this.#ping().catch(ctx.warn);
       await ctx.pause(delayToNextTick(ctx.nowMs, PROBE_INTERVAL_MS));
     }
   }

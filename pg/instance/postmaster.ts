@@ -6,6 +6,7 @@ import {
   nullIfClosed,
   nullIfMissing,
   pathExists,
+  queueWrite,
   readCpuWaitMs,
   readProcessStat,
   readTextFileIfExists,
@@ -350,8 +351,7 @@ export class Processes {
       throw error;
     }
     return {
-      // deno-lint-ignore house/owned-work -- The timer must not wait, and release() follows it in the pipe.
-      beat: () => void writer.write(new TextEncoder().encode("beat\n")).catch(nullIfClosed),
+      beat: () => queueWrite(writer, new TextEncoder().encode("beat\n")),
       release: async () => {
         await feed(writer, "release\n");
         await child.status;

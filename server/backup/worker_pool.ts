@@ -4,7 +4,7 @@ import {
   followText,
   messageOf,
   normalNice,
-  nullIfClosed,
+  queueWrite,
   systemClock,
   type Timer,
   withTimeout,
@@ -132,8 +132,7 @@ class WorkerProcess {
   close(): void {
     this.#isOpen = false;
     this.#idle?.cancel();
-    // deno-lint-ignore house/owned-work -- The pool waits for the exit that follows.
-    this.#writer.close().catch(nullIfClosed);
+    queueWrite(this.#writer, null);
   }
 
   kill(): void {

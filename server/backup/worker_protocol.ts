@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { decodeJson, encodeJson, nullIfClosed, present } from "../../base/mod.ts";
+import { decodeJson, encodeJson, present, queueWrite } from "../../base/mod.ts";
 import manifest from "../../deno.json" with { type: "json" };
 import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
 import { type DataTask, runDataTask } from "../../pg/backup/mod.ts";
@@ -51,10 +51,7 @@ export function sendFrame(
 ): void {
   const json = encodeJson(message);
   const prefix = new Uint8Array(Uint32Array.of(json.length, bytes?.length ?? 0).buffer);
-  for (const chunk of [prefix, json, bytes]) {
-    // deno-lint-ignore house/owned-work -- The stream keeps the order, and the other side answers or exits.
-    if (chunk?.length) writer.write(chunk).catch(nullIfClosed);
-  }
+  for (const chunk of [prefix, json, bytes]) if (chunk?.length) queueWrite(writer, chunk);
 }
 
 /** Reads messages until the stream ends. */

@@ -3,6 +3,7 @@ import type { ClusterJson, FindingJson } from "../ha/schemas.ts";
 import { stopsWrites, symptomsOf } from "../health/findings.ts";
 import type { Health } from "../health/health.ts";
 import { isServing } from "../health/rules.ts";
+import { logAtDebug } from "../platform/observe/logger.ts";
 import { isoTime } from "./statement.ts";
 
 /** The findings in the words of the extension. The status is critical if clients can't write, and a warning during work. */
@@ -73,7 +74,9 @@ export class HealthMonitor {
     const { clock, signal } = node;
     while (!signal.aborted) {
       await pause(clock, delayToNextTick(clock.nowMs(), periodMs()), signal);
-      if (node.stage === "running" && !signal.aborted) await this.check();
+      if (node.stage === "running" && !signal.aborted) {
+        await this.check().catch(logAtDebug("The health was not checked"));
+      }
     }
   }
 }

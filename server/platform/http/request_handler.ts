@@ -284,18 +284,13 @@ export function problemOf(error: unknown, isChange: boolean): Problem {
 
 /** @throws {Problem} If the body exceeds the limit of size or of time. */
 export function readBodyText(request: RouteRequest, maxBytes: number, deadlines: Deadlines): Promise<string> {
-  return new Promise((resolve, reject) => {
-    const deadline = deadlines.begin(() =>
-      reject(
-        new Problem(
-          "request_timeout",
-          `The body did not come within ${deadlines.timeoutMs} ms; send it without pauses`,
-        ),
-      )
-    );
-    // deno-lint-ignore house/owned-work -- The caller waits for it, up to the deadline.
-    readUpTo(request, maxBytes).then(resolve, reject).then(deadline.met);
-  });
+  const late = Promise.withResolvers<never>();
+  const { met } = deadlines.begin(() =>
+    late.reject(
+      new Problem("request_timeout", `The body did not come within ${deadlines.timeoutMs} ms; send it without pauses`),
+    )
+  );
+  return Promise.race([readUpTo(request, maxBytes).finally(met), late.promise]);
 }
 
 async function readUpTo(request: RouteRequest, maxBytes: number): Promise<string> {
