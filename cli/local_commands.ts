@@ -1,4 +1,4 @@
-import { messageOf } from "../base/mod.ts";
+import { logDestructionTo, messageOf, Scope } from "../base/mod.ts";
 import {
   type CliCommand,
   type CliContext,
@@ -66,6 +66,9 @@ async function recover(
       await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${[...lost.keys()]}\n`);
       return named === null ? EXIT.usage : EXIT.failure;
     }
+    await using showing = new Scope();
+    logDestructionTo((level, line) => level === "info" && showing.spawn(() => io.err(formatLines(line))));
+    showing.defer(() => logDestructionTo(null));
     await recovery.commit((line) => {
       failure = "Nothing else was done";
       return io.err(formatLines(line));

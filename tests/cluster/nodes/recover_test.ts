@@ -37,6 +37,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     const { code, text } = await run(`recover --lost=${ids}`);
     assertEquals(code, 0, text);
     assertStringIncludes(text, `node${survivor.id} would go on without node${ids.join(", node")}`);
+    assertStringIncludes(text, "Removing the lost nodes from the cluster, because an operator has run pgraft recover");
     assertNotMatch(text, /[0-9a-f]{32}/, "no secret is printed");
     survivor.restart();
     await survivor.ready();
