@@ -323,12 +323,11 @@ export class DataDir {
     else if (await pathExists(path)) await renameDurably(path, `${path}.pgraft-old`);
   }
 
-  /** Deletes the data directory. It is renamed first, so that a crash leaves no half of it in place. */
-  async vacate(reason: Expendable): Promise<void> {
-    const { path } = this;
-    if (!await pathExists(path)) return;
+  /** Deletes the data directory, or a copy beside it. It is renamed first, so that a crash leaves no half in its place. */
+  async vacate(reason: Expendable, copy = this.path): Promise<void> {
     await this.clearDropped();
-    await destroy(`Deleting "${path}"`, reason, () => renameDurably(path, `${path}.pgraft-dropped`));
+    if (!await pathExists(copy)) return;
+    await destroy(`Deleting "${copy}"`, reason, () => renameDurably(copy, `${this.path}.pgraft-dropped`));
     await this.clearDropped();
   }
 
@@ -339,7 +338,7 @@ export class DataDir {
 
   /** Removes the old data that a clone set aside. */
   async dropOld(reason: Expendable): Promise<void> {
-    await this.removeCopy(`${this.path}.pgraft-old`, reason);
+    await this.vacate(reason, `${this.path}.pgraft-old`);
     await this.walDisk.reportStrays();
   }
 
