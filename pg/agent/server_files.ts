@@ -203,6 +203,8 @@ export class ClusterParameters {
   readonly #files: ServerFiles;
   /** The version last written for the server; 0 for this node's own file. */
   #version = 0;
+  /** Whether writing that version has failed halfway. Files may then have changed, and no reload has followed. */
+  #isHalfWritten = false;
   /** The fallback: the parameters of the last successful start; null if unknown. */
   #proven: ProvenConfig | null = null;
   #pendingRestart: readonly string[] = [];
@@ -239,7 +241,7 @@ export class ClusterParameters {
   async reconcile(): Promise<void> {
     const ctx = this.#ctx;
     const newest = newestConfig(ctx.state);
-    if (newest && newest.version !== this.#version) await this.#apply(newest);
+    if (newest && (newest.version !== this.#version || this.#isHalfWritten)) await this.#apply(newest);
     const isDue = (this.#isStale || this.#pendingPrimary.length > 0) &&
       ctx.nowMs - this.#queriedAtMs >= STATUS_INTERVAL_MS;
     if (ctx.isAnswering && isDue) await this.refreshStatus();
@@ -258,12 +260,15 @@ export class ClusterParameters {
         }; see pgraft ctl config show`,
       );
     }
-    const changed = await this.#write(newest);
+    const isRetry = this.#isHalfWritten;
+    this.#isHalfWritten = true;
+    const changed = newest.version !== this.#version && await this.#write(newest);
     this.expireStatus();
-    if (!this.#ctx.isUp) return;
+    const { isUp } = this.#ctx;
     // Some owned settings follow from the configuration.
-    const isRendered = this.#files.isWritten && await this.#files.write();
-    if (!changed && !isRendered) return;
+    const isRendered = isUp && this.#files.isWritten && await this.#files.write();
+    this.#isHalfWritten = false;
+    if (!isUp || !(changed || isRendered || isRetry)) return;
     await pg.reload();
     log("info", `Configuration ${newest.version} is in force`);
   }
