@@ -284,7 +284,7 @@ export class Agent {
       case "await_checkpoint":
         return;
       case "keep":
-        return ctx.failures.alarm(step.why);
+        return ctx.failures.alarm(ports.describeTrouble(step.why));
       case "pledge":
         if (step.epoch > store.saved.pledge) await store.update({ pledge: step.epoch });
         return;

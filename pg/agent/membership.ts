@@ -2,7 +2,6 @@ import { messageOf, pause, pollUntil, withTimeout } from "../../base/mod.ts";
 import {
   currentPrimary,
   type MemberTask,
-  nameOf,
   newestEpoch,
   requiredStandbyCount,
   SWITCHOVER,
@@ -184,7 +183,7 @@ async function switchOver({ ports, clock, options: { id } }: Context): Promise<v
       expected: { kind: "open", epoch },
       attempt: { kind: "planned", target: null },
       reason: "switchover",
-      detail: `${nameOf(ports.state(), id)} is being stopped`,
+      detail: { kind: "stopping", member: id },
       lostAtMs: ports.wallMs(),
       atMs: ports.wallMs(),
     });

@@ -1,5 +1,5 @@
 import { messageOf, pause, present } from "../../base/mod.ts";
-import { type Epoch, nameOf, type Programs, type Upgrade, type UpgradeCommand } from "../cluster/mod.ts";
+import type { Epoch, MemberId, Programs, Upgrade, UpgradeCommand } from "../cluster/mod.ts";
 import { MAX_REMOVALS, redactParameterValues, stageOfWork, type UpgradeView, type UpgradeWork } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
 import type { ServerControl } from "./server.ts";
@@ -46,7 +46,7 @@ export class Upgrading {
         ctx.log("warning", `A step of the major upgrade has failed: ${messageOf(error)}`, { step: work });
         const isRetried = stageOfWork(work) === null && ++this.#failedRemovals < MAX_REMOVALS;
         const why = redactParameterValues(ctx.state, messageOf(error)) ?? "";
-        const outcome = isRetried ? null : failureOf(work, ctx, why);
+        const outcome = isRetried ? null : failureOf(work, ctx.options.id, why);
         const isTold = outcome && await this.#propose(upgrade, outcome).then(() => true, () => false);
         if (!isTold || work === "analyze") await pause(ctx.clock, RETRY_MS, signal);
       }).finally(() => {
@@ -131,10 +131,10 @@ export class Upgrading {
   }
 }
 
-function failureOf(work: UpgradeWork, { state, options: { id } }: Context, why: string): Outcome {
+function failureOf(work: UpgradeWork, id: MemberId, why: string): Outcome {
   if (work === "link") return { step: "left_out", id, why };
-  if (work === "analyze") return { step: "analysis_failed", why };
+  if (work === "analyze") return { step: "analysis_failed", id, why };
   return work === "prepare" || work === "upgrade"
-    ? { step: "fail", why: `On ${nameOf(state, id)}: ${why}` }
+    ? { step: "fail", why: { kind: "error", member: id, text: why } }
     : { step: "removal_failed", id, why };
 }

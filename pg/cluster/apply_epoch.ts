@@ -92,7 +92,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
     epoch: 1,
     kind: "bootstrap",
     reason: "bootstrap",
-    detail: "The cluster has no database yet",
+    detail: { kind: "no_database" },
     from: 0,
     lostAtMs: atMs,
     detectedAtMs: atMs,
@@ -100,7 +100,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
     to: bootstrapNode,
     timeline,
     grantedAtMs: atMs,
-    why: command.isAdopted ? "It has the database that is adopted" : "It has made the database",
+    why: { kind: command.isAdopted ? "adopted" : "created" },
   });
 }
 

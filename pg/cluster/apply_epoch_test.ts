@@ -61,7 +61,7 @@ Deno.test("an adopted database gets a timeline above all that it knows (R17)", (
     isAdopted: true,
   });
   assertEquals(state.grants, [grantAt(1, { promoted: false, timeline: 8, parent: 0, proof: "none" })]);
-  assertEquals(state.history.map(({ timeline, why }) => [timeline, why]), [[8, "It has the database that is adopted"]]);
+  assertEquals(state.history.map(({ timeline, why }) => [timeline, why]), [[8, { kind: "adopted" }]]);
 });
 
 Deno.test("an attempt must follow the phase that it was decided on (R10)", () => {

@@ -88,7 +88,7 @@ function forgetMember(state: ClusterState, { id, incarnation }: DataMember): Tra
 function whyNoCascade({ members }: ClusterState, { id, tags: { cascadeFrom } }: TagsCommand): string | null {
   if (cascadeFrom === null) return null;
   const source = members.get(cascadeFrom);
-  if (!source || cascadeFrom === id) return `It can't stream from node ${cascadeFrom}, which is itself or no member`;
+  if (!source || cascadeFrom === id) return "It can't stream from itself, or from a node that is no member";
   const isChained = source.tags.cascadeFrom !== null ||
     [...members.values()].some(({ tags }) => tags.cascadeFrom === id);
   return isChained

@@ -1,18 +1,21 @@
-import { formatLsn, formatRoundedBytes, type Lsn } from "../../base/mod.ts";
+import type { Lsn } from "../../base/mod.ts";
 import { branchesOf, comparePositions, positionOf, relationTo } from "./lineage.ts";
-import { nameOf } from "./names.ts";
 import { grantOf, newestEpoch } from "./rules.ts";
 import type {
+  ArchiveComparison,
   ArchivedTimelines,
   ArchiveFinding,
   ArchiveReplay,
+  ArchiveVerdict,
   AttemptKind,
   ClusterState,
   Copy,
   Epoch,
   Grant,
   MemberId,
+  MemberPosition,
   Position,
+  ReplayObstacle,
   Timeline,
 } from "./types.ts";
 
@@ -31,12 +34,6 @@ export interface ArchiveReach {
   readonly highestTimeline?: Timeline;
   /** What else the operator must know of the archive. */
   readonly warning?: string;
-}
-
-/** A copy that can be reached. */
-export interface Survivor {
-  readonly id: MemberId;
-  readonly position: Position;
 }
 
 /** The replay that an attempt waits for (R43). */
@@ -90,69 +87,38 @@ function hasOtherTimeline(state: ClusterState, history: ArchivedTimelines): bool
   });
 }
 
-/** What was found, and whether the operator must decide to go on without the archive. */
-interface Comparison extends ArchiveFinding {
-  readonly isRefused: boolean;
-}
-
 function compare(
   state: ClusterState,
-  { history: whole, stretches, timeline, highestTimeline = timeline }: ArchiveReach,
-  survivors: readonly Survivor[],
+  { history: whole, stretches, timeline }: ArchiveReach,
+  survivors: readonly MemberPosition[],
   target: MemberId | null,
-): Comparison {
-  const refuse = (text: string): Comparison => ({
-    text,
-    timeline: highestTimeline,
-    isAhead: true,
-    replay: null,
-    isRefused: true,
-  });
-  const accept = (text: string): Comparison => ({ ...refuse(text), isAhead: false, isRefused: false });
-  if (timeline > (whole.at(-1)?.timeline ?? 0)) {
-    return refuse(`The archive has WAL of timeline ${timeline}, but has lost that timeline's history`);
-  }
+): readonly [ArchiveComparison, ArchiveReplay?] {
+  if (timeline > (whole.at(-1)?.timeline ?? 0)) return [{ kind: "history_lost", timeline }];
   const limitLsn = forkOfLaterPrimary(state, whole);
   const last = stretches.findLast(({ startLsn }) => startLsn < limitLsn);
-  if (!last) return accept("The archive has no WAL to replay");
+  if (!last) return [{ kind: "empty" }];
   const endLsn = Math.min(last.endLsn, limitLsn);
   const history = whole.filter(({ beginLsn }) => beginLsn < endLsn);
   const known = withArchivedTimelines(state, history, newestEpoch(state) + 1);
   const end = archivedEnd(known, { history, endLsn });
-  const reach = `The archive has the commits up to ${new Date(last.atMs).toISOString()} (${formatLsn(endLsn)})`;
-  if (end.epoch === 0 || hasOtherTimeline(state, history)) return refuse(`${reach}, but of another history`);
-  const ahead = survivors.find(({ position }) => comparePositions(position, end) >= 0);
-  if (ahead) return accept(`${reach}, and nothing that ${nameOf(state, ahead.id)} lacks`);
+  const reach = { endLsn, atMs: last.atMs };
+  if (end.epoch === 0 || hasOtherTimeline(state, history)) return [{ kind: "other_history", ...reach }];
+  const holder = survivors.find(({ position }) => comparePositions(position, end) >= 0);
+  if (holder) return [{ kind: "held", survivor: holder, ...reach }];
 
-  const obstacleOf = ({ id, position }: Survivor): string | null => {
-    const relation = relationTo(known, position, end.epoch);
-    if (relation.kind === "unknown") return `${nameOf(state, id)} is too far behind to be compared with it`;
-    if (relation.kind === "diverged") {
-      return `${nameOf(state, id)} has left that history at ${formatLsn(relation.sinceLsn)}, and can't replay the ${
-        formatRoundedBytes(endLsn - relation.sinceLsn)
-      } of WAL after that`;
-    }
-    return last.startLsn <= position.lsn
-      ? null
-      : `it has a hole before ${formatLsn(last.startLsn)}, so ${nameOf(state, id)}, at ${
-        formatLsn(position.lsn)
-      }, can't replay those ${formatRoundedBytes(endLsn - position.lsn)} of WAL`;
-  };
   // A primary that has less than it archived has a damaged disk, so any other copy is better (R38).
-  const rankOf = ({ id, position }: Survivor): number =>
+  const rankOf = ({ id, position }: MemberPosition): number =>
     id === target ? 2 : Number(grantOf(state, position.epoch)?.winner.id !== id);
   const ranked = survivors.toSorted((a, b) => rankOf(b) - rankOf(a) || comparePositions(b.position, a.position));
-  const chosen = ranked.find((one) => obstacleOf(one) === null);
-  if (!chosen) return refuse(`${reach}, but ${ranked.map(obstacleOf).join("; ") || "no node has valid data"}`);
-  return {
-    ...accept(
-      `${reach}, which is ${formatRoundedBytes(endLsn - chosen.position.lsn)} of WAL beyond ${
-        nameOf(state, chosen.id)
-      }`,
-    ),
-    isAhead: true,
-    replay: { member: chosen.id, history, endLsn },
-  };
+  const obstacles: ReplayObstacle[] = [];
+  for (const survivor of ranked) {
+    const relation = relationTo(known, survivor.position, end.epoch);
+    if (relation.kind === "unknown") obstacles.push({ ...survivor, kind: "too_old", lsn: 0 });
+    else if (relation.kind === "diverged") obstacles.push({ ...survivor, kind: "diverged", lsn: relation.sinceLsn });
+    else if (last.startLsn > survivor.position.lsn) obstacles.push({ ...survivor, kind: "hole", lsn: last.startLsn });
+    else return [{ kind: "ahead", survivor, ...reach }, { member: survivor.id, history, endLsn }];
+  }
+  return [{ kind: "unreplayable", obstacles, ...reach }];
 }
 
 /** An operator's wish to force an attempt. */
@@ -170,23 +136,21 @@ interface ForcedRequest {
 export function findInArchive(
   state: ClusterState,
   reach: ArchiveReach | string,
-  survivors: readonly Survivor[],
+  survivors: readonly MemberPosition[],
   { target, skipArchive }: ForcedRequest,
-): ArchiveFinding | string {
-  const { isRefused, ...compared } = typeof reach !== "string" ? compare(state, reach, survivors, target) : {
-    text: `The archive may have commits that are missing here, but it can't be read (${reach})`,
-    timeline: 0,
-    isAhead: false,
-    replay: null,
-    isRefused: true,
-  };
-  const warning = typeof reach === "string" ? undefined : reach.warning;
-  const found = warning ? { ...compared, text: `${warning}. ${compared.text}` } : compared;
-  if (!isRefused && !found.replay) return found;
-  if (skipArchive) return { ...found, text: `${found.text}. With --skip-archive, none is replayed`, replay: null };
-  if (!isRefused) return { ...found, text: `${found.text}. That WAL is replayed first` };
-  const way = typeof reach === "string"
-    ? "Make the target reachable and try again"
-    : "To keep those commits, make a new cluster from the archive with pgraft restore";
-  return `${found.text}. ${way}. To go on without them, add --skip-archive`;
+): ArchiveFinding | { readonly refusal: ArchiveVerdict } {
+  if (typeof reach === "string") {
+    const comparison = { kind: "unreadable", text: reach } as const;
+    return skipArchive
+      ? { verdict: { comparison, outcome: "skipped" }, timeline: 0, isAhead: false, replay: null }
+      : { refusal: { comparison, outcome: "refused" } };
+  }
+  const { warning, highestTimeline: timeline = reach.timeline } = reach;
+  const [comparison, replay = null] = compare(state, reach, survivors, target);
+  const isAhead = comparison.kind !== "empty" && comparison.kind !== "held";
+  const outcome = !isAhead ? "needless" : skipArchive ? "skipped" : replay ? "replayed" : "refused";
+  const verdict: ArchiveVerdict = { comparison, outcome, warning };
+  return outcome === "refused"
+    ? { refusal: verdict }
+    : { verdict, timeline, isAhead, replay: skipArchive ? null : replay };
 }

@@ -11,8 +11,10 @@ import type {
   CopyIncarnation,
   DiscardedWal,
   Epoch,
+  EpochEndDetail,
   EpochEndReason,
   FlushedPosition,
+  HistoryRecord,
   MemberId,
   NamedHbaRule,
   Place,
@@ -23,6 +25,7 @@ import type {
   TaskKind,
   TaskOutcome,
   Timeline,
+  UpgradeFailure,
   UpgradeRequest,
 } from "./types.ts";
 
@@ -91,9 +94,8 @@ export type UpgradeCommand =
     }
     | { readonly step: "stopped"; readonly end: CleanEnd }
     | { readonly step: "linked"; readonly copy: Copy; readonly systemId: string }
-    | { readonly step: "left_out"; readonly id: MemberId; readonly why: string }
-    | { readonly step: "removal_failed"; readonly id: MemberId; readonly why: string }
-    | { readonly step: "fail" | "analysis_failed"; readonly why: string }
+    | { readonly step: "left_out" | "removal_failed" | "analysis_failed"; readonly id: MemberId; readonly why: string }
+    | { readonly step: "fail"; readonly why: UpgradeFailure }
     | { readonly step: "analyzed"; readonly notes: readonly string[] }
     | { readonly step: "commit" | "release" | "finish" | "rollback" }
   );
@@ -106,7 +108,7 @@ export interface AttemptCommand {
   readonly expected: { readonly kind: string; readonly epoch: Epoch };
   readonly attempt: AttemptKind;
   readonly reason: EpochEndReason;
-  readonly detail: string;
+  readonly detail: EpochEndDetail;
   readonly cause?: string;
   readonly lostAtMs: number;
   readonly atMs: number;
@@ -138,7 +140,7 @@ export type Coverage =
   | "forced";
 
 /** Grants an epoch to the winner of an attempt, with its timeline and sync rule (R17). */
-export interface GrantCommand {
+export interface GrantCommand extends Pick<HistoryRecord, "why" | "gaveUp" | "possibleLoss" | "damage"> {
   readonly type: "grant";
   readonly epoch: Epoch;
   readonly winner: Copy;
@@ -149,10 +151,6 @@ export interface GrantCommand {
   readonly required: number;
   readonly coverage: Coverage;
   readonly sealed: readonly SealedAt[];
-  readonly why: string;
-  readonly gaveUp: readonly string[];
-  readonly possibleLoss: string | null;
-  readonly damage: string | null;
   readonly atMs: number;
 }
 

@@ -1,4 +1,4 @@
-import { formatLsn, type Lsn } from "../../base/mod.ts";
+import type { Lsn } from "../../base/mod.ts";
 import { grantOf, isSameCopy, newestGrant } from "./rules.ts";
 import type { ClusterState, Copy, Epoch, Grant, Position, Timeline } from "./types.ts";
 
@@ -92,11 +92,6 @@ export function branchesOf(state: ClusterState, epoch: Epoch, maxEpochs = Infini
     grant = grantOf(state, grant.parent);
   }
   return limits;
-}
-
-/** Formats a position: `epoch 3, 0/3000060`. */
-export function formatPosition({ epoch, lsn }: Position): string {
-  return `epoch ${epoch}, ${formatLsn(lsn)}`;
 }
 
 /** Whether a position lacks WAL that k standbys are known to have flushed (R38). */

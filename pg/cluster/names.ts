@@ -6,10 +6,6 @@ export function nameOf({ members }: Pick<ClusterState, "members">, id: MemberId)
   return members.get(id)?.name ?? `node ${id}`;
 }
 
-export function nameNodes(state: Pick<ClusterState, "members">, ids: readonly MemberId[]): string {
-  return ids.map((id) => nameOf(state, id)).join(", ");
-}
-
 /** A data member as the argument of a `ctl` command. */
 export function argumentFor({ members }: ClusterState, id: MemberId): string {
   return nodeArgument(id, members.get(id)?.name);

@@ -1,5 +1,4 @@
 import { present } from "../../base/mod.ts";
-import { nameNodes, nameOf } from "./names.ts";
 import type { ClusterState, Copy, DataMember, Epoch, Grant, MemberId, SealedAt, SyncRule } from "./types.ts";
 
 /** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
@@ -150,13 +149,6 @@ export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "requi
   const names = rule.standbys.map((copy) => `"${applicationName(copy, rule.epoch)}"`);
   while (names.length < rule.required) names.push(`"${PLACEHOLDER_NAME}${names.length || ""}"`);
   return `ANY ${rule.required} (${names.join(", ")})`;
-}
-
-/** Formats a sync rule: `db1 needs 1 of db2, db3`. */
-export function describeRule(state: ClusterState, rule: SyncRule): string {
-  const names = nameNodes(state, rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b));
-  const of = rule.required === 0 ? "nobody" : `${rule.required} of ${names || "nobody yet"}`;
-  return `${nameOf(state, rule.primary.id)} needs ${of} (epoch ${rule.epoch})`;
 }
 
 /** Whether two copies are the same data directory. */

@@ -252,6 +252,122 @@ export type EpochEndReason =
   | "upgrade"
   | "bootstrap";
 
+/** A member, and where its WAL ends. */
+export interface MemberPosition {
+  readonly id: MemberId;
+  readonly position: Position;
+}
+
+// The reasons that the state keeps. They name members by ID, and become sentences where a person reads them. A `text`
+// is the message of an error.
+
+/** What has ended an epoch. */
+export type EpochEndDetail =
+  | { readonly kind: "no_database" | "failover_requested" | "wal_mismatch" | "shut_down" | "stopped" }
+  | { readonly kind: "error"; readonly text: string }
+  | { readonly kind: "switchover"; readonly target: MemberId | null }
+  | {
+    readonly kind: "stopping" | "data_gone" | "site_switch_stuck" | "restart_requested" | "started_again";
+    readonly member: MemberId;
+  }
+  | { readonly kind: "lost_before_opening" | "wal_stopped"; readonly member: MemberId; readonly isGone: boolean }
+  | { readonly kind: "agent_absent"; readonly member: MemberId; readonly ms: number }
+  | { readonly kind: "hung" | "unreached"; readonly member: MemberId; readonly address: string; readonly ms: number }
+  | { readonly kind: "open_failed"; readonly member: MemberId; readonly text: string }
+  | { readonly kind: "standstill"; readonly member: MemberId; readonly server: string; readonly ms: number }
+  | { readonly kind: "majority_lost"; readonly member: MemberId; readonly site: string | null }
+  | { readonly kind: "upgrade" | "rollback"; readonly oldMajor: number; readonly newMajor: number | null }
+  | { readonly kind: "upgrade_failed"; readonly why: UpgradeFailure };
+
+/** What a sealed member lacks, compared with the winner. */
+export type Shortcoming =
+  | "behind"
+  | "unheard"
+  | "remote"
+  | "ineligible"
+  | "unregistered"
+  | "needs_recovery"
+  | "not_target"
+  | "just_failed"
+  | "stopped"
+  | "unreachable"
+  | "refuses_logins"
+  | "steps_down"
+  | "fewer_slots"
+  | "replay_backlog"
+  | "lower_priority"
+  | "other_zone"
+  | "not_former_primary"
+  | "further_away"
+  | "higher_id"
+  | "no_candidate";
+
+/** Why an epoch went to its winner. */
+export type WinnerReason =
+  | { readonly kind: "created" | "adopted" }
+  | {
+    readonly kind: "highest" | "named";
+    readonly winner: MemberPosition;
+    readonly others: readonly (MemberPosition & { readonly lacks: Shortcoming })[];
+    readonly archive?: ArchiveVerdict | undefined;
+  };
+
+/** Why acknowledged commits may be missing. */
+export type PossibleLoss =
+  | { readonly kind: "mode_off" | "rollback" | "lost_alone" | "forced" }
+  | { readonly kind: "below_flushed"; readonly position: Position; readonly flushed: Position };
+
+/** An old primary whose WAL ends before what it had sent (R38). */
+export interface Damage extends MemberPosition {
+  readonly sent: Position;
+  /** Whether its commits waited for no standby, so that no other copy need have them. */
+  readonly wasAlone: boolean;
+}
+
+/** Why a copy can't replay the archive. With a `hole`, the archive goes on at `lsn`. */
+export interface ReplayObstacle extends MemberPosition {
+  readonly kind: "too_old" | "diverged" | "hole";
+  readonly lsn: Lsn;
+}
+
+/** How the archive compares with the copies that are left (R43). */
+export type ArchiveComparison =
+  | { readonly kind: "empty" }
+  | { readonly kind: "unreadable"; readonly text: string }
+  | { readonly kind: "history_lost"; readonly timeline: Timeline }
+  | { readonly endLsn: Lsn; readonly atMs: number }
+    & (
+      | { readonly kind: "other_history" }
+      | { readonly kind: "held" | "ahead"; readonly survivor: MemberPosition }
+      | { readonly kind: "unreplayable"; readonly obstacles: readonly ReplayObstacle[] }
+    );
+
+/** A comparison, and what follows from it. */
+export interface ArchiveVerdict {
+  readonly comparison: ArchiveComparison;
+  readonly outcome: "needless" | "replayed" | "skipped" | "refused";
+  readonly warning?: string | undefined;
+}
+
+/** Why a major upgrade was given up. */
+export type UpgradeFailure =
+  | { readonly kind: "cancelled" | "not_ready" | "primary_changes" | "too_few_standbys" }
+  | { readonly kind: "member_lost" | "primary_lost" | "checksums_on" | "checksums_off"; readonly member: MemberId }
+  | { readonly kind: "error"; readonly member: MemberId; readonly text: string }
+  | { readonly kind: "other_major"; readonly member: MemberId; readonly major: number; readonly expected: number }
+  | { readonly kind: "pause_too_long"; readonly expectedMs: number; readonly limitMs: number }
+  | { readonly kind: "pause_over"; readonly limitMs: number };
+
+/** What has happened in a major upgrade. */
+export type UpgradeEvent =
+  /** It has reached the stage of that name. */
+  | { readonly kind: Exclude<UpgradeStage, "committed" | "failed"> | "stopped" | "analyzed" }
+  | { readonly kind: "linked" | "released"; readonly member: MemberId }
+  | { readonly kind: "left_out"; readonly member: MemberId; readonly text: string }
+  | { readonly kind: "analysis_failed"; readonly count: number; readonly text: string }
+  | { readonly kind: "committed"; readonly kept: Copy | null }
+  | { readonly kind: "failed"; readonly why: UpgradeFailure };
+
 /** The kind of attempt, which determines how the winner is chosen. */
 export type AttemptKind =
   | { readonly kind: "automatic" }
@@ -282,8 +398,7 @@ export interface ArchiveReplay {
 
 /** What the archive had when an operator forced an attempt (R43). */
 export interface ArchiveFinding {
-  /** For the operator and the history. */
-  readonly text: string;
+  readonly verdict: ArchiveVerdict;
   /** Its highest timeline; 0 if it could not be read. */
   readonly timeline: Timeline;
   /** Whether it is known to have WAL that no reachable member has. */
@@ -345,8 +460,7 @@ export interface HistoryRecord {
   readonly epoch: Epoch;
   readonly kind: "bootstrap" | "failover" | "switchover" | "forced" | "restart";
   readonly reason: EpochEndReason;
-  /** The reason as text. */
-  readonly detail: string;
+  readonly detail: EpochEndDetail;
   /** For `open_failed`: a value that is equal for two winners that failed in the same way. */
   readonly cause?: string;
   /** The old primary; 0 for none. */
@@ -356,14 +470,13 @@ export interface HistoryRecord {
   readonly timeline: Timeline;
   readonly startLsn: Lsn;
   readonly sealed: readonly SealedAt[];
-  /** Why the winner was chosen, as text. */
-  readonly why: string;
-  /** The sync rules that a forced failover abandoned, as text. */
-  readonly gaveUp: readonly string[];
-  /** Why acknowledged commits may have been lost; null if none was. */
-  readonly possibleLoss: string | null;
-  /** Which old primary was found to have lost WAL, as text; null for none (R38). */
-  readonly damage: string | null;
+  /** Null until the epoch is granted. */
+  readonly why: WinnerReason | null;
+  /** The sync rules that a forced failover abandoned. */
+  readonly gaveUp: readonly SyncRule[];
+  /** Null if no acknowledged commit was lost. */
+  readonly possibleLoss: PossibleLoss | null;
+  readonly damage: readonly Damage[];
   readonly lostAtMs: number;
   readonly detectedAtMs: number;
   readonly grantedAtMs: number | null;
@@ -438,8 +551,10 @@ export interface Upgrade extends UpgradeRequest {
   readonly rehearsalMs: number | null;
   /** Whether the data of the members that are prepared has checksums. */
   readonly hasChecksums?: boolean;
-  /** What the operator should know or do. */
+  /** What the rehearsal and the analysis have found for the operator. */
   readonly notes: readonly string[];
+  /** The last error of each member that can't remove what the upgrade has left. */
+  readonly failedRemovals?: Readonly<Record<MemberId, string>>;
   /** Where the old version's WAL ends. */
   readonly end: CleanEnd | null;
   /** The new system identifier, once the primary has the new directory. */
@@ -455,7 +570,7 @@ export interface Upgrade extends UpgradeRequest {
   readonly isAnalyzed: boolean;
   readonly failedAnalyses: number;
   /** What has happened, oldest first. The last says why it ended. Times are Unix milliseconds. */
-  readonly steps: readonly { readonly stage: UpgradeStage; readonly text: string; readonly atMs: number }[];
+  readonly steps: readonly { readonly stage: UpgradeStage; readonly event: UpgradeEvent; readonly atMs: number }[];
 }
 
 /** The replicated state of PostgreSQL. */
@@ -557,10 +672,10 @@ export function beginRecord(state: ClusterState, start: RecordStart, patch: Part
     timeline: 0,
     startLsn: 0,
     sealed: [],
-    why: "",
+    why: null,
     gaveUp: [],
     possibleLoss: null,
-    damage: null,
+    damage: [],
     grantedAtMs: null,
     promotedAtMs: null,
     barrierAtMs: null,

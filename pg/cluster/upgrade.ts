@@ -5,7 +5,6 @@
  */
 import { prepareSwitchover } from "./apply_epoch.ts";
 import type { UpgradeCommand } from "./commands.ts";
-import { nameOf } from "./names.ts";
 import {
   copyOf,
   countsForQuorum,
@@ -26,7 +25,10 @@ import {
   patchMember,
   type Transition,
   type Upgrade,
+  type UpgradeEvent,
+  type UpgradeFailure,
   type UpgradeRequest,
+  type UpgradeStage,
 } from "./types.ts";
 
 /** pg_upgrade begins a new history. */
@@ -34,10 +36,7 @@ const FIRST_TIMELINE = 1;
 
 /** The stop, the standbys' links and the start add about this much to pg_upgrade. */
 const PAUSE_FACTOR = 1.5;
-const MAX_ANALYSES = 3;
-const MAX_NOTES = 1000;
-export const ANALYSIS_ADVICE =
-  "The planner's statistics are incomplete, so queries may be slow. Mend the cause, and run vacuumdb --all --analyze-only";
+export const MAX_ANALYSES = 3;
 
 type Step<Name> = Extract<UpgradeCommand, { step: Name }>;
 
@@ -88,18 +87,19 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
   if (upgrade?.number !== command.number) return "That upgrade is over";
   const { stage } = upgrade;
   const { atMs } = command;
-  const record = (text: string, patch: Partial<Upgrade>): ClusterState => withStep(state, upgrade, text, atMs, patch);
+  const record = (event: UpgradeEvent, patch: Partial<Upgrade>): ClusterState =>
+    withStep(state, upgrade, event, atMs, patch);
   switch (command.step) {
     case "prepared":
       return stage === "preparing" ? recordPrepared(state, upgrade, command) : "The preparation is over";
     case "stopped":
       if (stage !== "paused" || upgrade.end) return "The primary's end is known already, or is not awaited";
-      return record(`${nameOf(state, upgrade.primary.id)} has stopped, and runs pg_upgrade`, { end: command.end });
+      return record({ kind: "stopped" }, { end: command.end });
     case "linked":
       return stage === "paused" ? recordLinked(state, upgrade, command) : "The pause is over";
     case "left_out":
       if (stage !== "paused" || upgrade.leftOut.includes(command.id)) return "The pause is over for that member";
-      return record(`${nameOf(state, command.id)} will be cloned: ${command.why}`, {
+      return record({ kind: "left_out", member: command.id, text: command.why }, {
         leftOut: [...upgrade.leftOut, command.id],
       });
     case "fail":
@@ -110,18 +110,14 @@ export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Tran
       return upgrade.kept ? release(state, upgrade, atMs) : "No member is kept on the old version";
     case "analyzed":
       if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
-      return record("The planner's statistics are complete", {
+      return record({ kind: "analyzed" }, {
         isAnalyzed: true,
         notes: [...upgrade.notes, ...command.notes],
       });
     case "analysis_failed": {
       if (!awaitsAnalysis(upgrade)) return "No statistics are awaited";
-      const failedAnalyses = upgrade.failedAnalyses + 1;
-      const notes = failedAnalyses < MAX_ANALYSES ? upgrade.notes : [...upgrade.notes, ANALYSIS_ADVICE];
-      return record(`Try ${failedAnalyses} of ${MAX_ANALYSES} at the planner's statistics has failed: ${command.why}`, {
-        failedAnalyses,
-        notes,
-      });
+      const count = upgrade.failedAnalyses + 1;
+      return record({ kind: "analysis_failed", count, text: command.why }, { failedAnalyses: count });
     }
     case "finish":
       if (isUncommitted(upgrade)) return "The upgrade is not committed yet";
@@ -140,30 +136,35 @@ export function followPhase(state: ClusterState, atMs: number): ClusterState {
   const time = atMs || (upgrade.steps.at(-1)?.atMs ?? 0);
   if (stage === "committed") {
     if (phase.kind !== "open") return state;
-    return withStep(state, upgrade, `PostgreSQL ${upgrade.to.major} takes clients`, time, { stage: "open" });
+    return enterStage(state, upgrade, "open", time);
   }
   if (phase.kind === "sealing" && phase.attempt.kind === "upgrade") {
-    return stage === "paused"
-      ? state
-      : withStep(state, upgrade, "The routers hold the sessions", time, { stage: "paused" });
+    return stage === "paused" ? state : enterStage(state, upgrade, "paused", time);
   }
   const isSameEpoch = phase.kind === "open" && phase.epoch === epoch;
   if (isSameEpoch && (phase.switchover !== null) === (stage === "holding")) return state;
-  const why = isSameEpoch && stage === "holding"
-    ? "The primary's checkpoint, or a standby, was not ready in time"
-    : "The primary is being changed";
-  return withStep(state, upgrade, why, time, { stage: "failed", notes: [] });
+  const kind = isSameEpoch && stage === "holding" ? "not_ready" : "primary_changes";
+  return withStep(state, upgrade, { kind: "failed", why: { kind } }, time, { stage: "failed", notes: [] });
 }
 
 function withStep(
   state: ClusterState,
   upgrade: Upgrade,
-  text: string,
+  event: UpgradeEvent,
   atMs: number,
   patch: Partial<Upgrade>,
 ): ClusterState {
   const next = { ...upgrade, ...patch };
-  return { ...state, upgrade: { ...next, steps: [...upgrade.steps, { stage: next.stage, text, atMs }] } };
+  return { ...state, upgrade: { ...next, steps: [...upgrade.steps, { stage: next.stage, event, atMs }] } };
+}
+
+function enterStage(
+  state: ClusterState,
+  upgrade: Upgrade,
+  stage: Exclude<UpgradeStage, "committed" | "failed">,
+  atMs: number,
+): ClusterState {
+  return withStep(state, upgrade, { kind: stage }, atMs, { stage });
 }
 
 /** Moves an attempt to the next epoch, so that no report and no timer from before counts. */
@@ -209,7 +210,7 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
     failedAnalyses: 0,
     steps: [],
   };
-  return withStep(state, upgrade, "The members check the new programs, and the primary rehearses", atMs, {});
+  return enterStage(state, upgrade, "preparing", atMs);
 }
 
 function recordPrepared(
@@ -218,19 +219,10 @@ function recordPrepared(
   { id, major, rehearsalMs, hasChecksums = false, notes, atMs }: Step<"prepared">,
 ): Transition {
   if (upgrade.prepared.includes(id)) return "That member is prepared already";
-  if ((upgrade.to.major ?? major) !== major) {
-    return fail(
-      state,
-      upgrade,
-      `${nameOf(state, id)} finds PostgreSQL ${major} in that directory, and another member ${upgrade.to.major}`,
-      atMs,
-    );
-  }
+  const expected = upgrade.to.major ?? major;
+  if (major !== expected) return fail(state, upgrade, { kind: "other_major", member: id, major, expected }, atMs);
   if ((upgrade.hasChecksums ?? hasChecksums) !== hasChecksums) {
-    const why = `Data checksums are ${hasChecksums ? "on" : "off"} on ${
-      nameOf(state, id)
-    }, and not on another member: make them equal with pg_checksums or a clone`;
-    return fail(state, upgrade, why, atMs);
+    return fail(state, upgrade, { kind: hasChecksums ? "checksums_on" : "checksums_off", member: id }, atMs);
   }
   const next: Upgrade = {
     ...upgrade,
@@ -241,31 +233,18 @@ function recordPrepared(
     notes: [...new Set([...upgrade.notes, ...notes])],
   };
   if (!state.members.keys().every((one) => next.prepared.includes(one))) return { ...state, upgrade: next };
-  const pauseMs = expectedPauseMs(next) ?? 0;
-  if (pauseMs > upgrade.maxPauseMs) {
-    const why = `By the rehearsal, clients would wait about ${Math.ceil(pauseMs / 1000)} s, and the limit is ${
-      upgrade.maxPauseMs / 1000
-    } s: allow more with --max-pause`;
-    return fail(state, next, why, atMs);
-  }
-  if (upgrade.isDryRun) {
-    return withStep(state, next, "The rehearsal has passed, and nothing was changed", atMs, { stage: "rehearsed" });
-  }
+  const [expectedMs, limitMs] = [expectedPauseMs(next) ?? 0, upgrade.maxPauseMs];
+  if (expectedMs > limitMs) return fail(state, next, { kind: "pause_too_long", expectedMs, limitMs }, atMs);
+  if (upgrade.isDryRun) return enterStage(state, next, "rehearsed", atMs);
   const holding = prepareSwitchover(state, { type: "switchover", epoch: upgrade.epoch, target: null });
-  if (typeof holding === "string") return holding;
-  return withStep(holding, next, "The rehearsal has passed, and the primary makes a checkpoint", atMs, {
-    stage: "holding",
-  });
+  return typeof holding === "string" ? holding : enterStage(holding, next, "holding", atMs);
 }
 
 /** It comes after the upgrade has ended. */
 function recordFailedRemoval(state: ClusterState, { id, why }: { id: number; why: string }): Transition {
   const { upgrade } = state;
   if (!upgrade) return "There was no upgrade";
-  const note = `${
-    nameOf(state, id)
-  } can't remove what the upgrade has left: ${why}. Mend that, and restart pgraft there`;
-  return { ...state, upgrade: { ...upgrade, notes: [...new Set([...upgrade.notes, note])].slice(-MAX_NOTES) } };
+  return { ...state, upgrade: { ...upgrade, failedRemovals: { ...upgrade.failedRemovals, [id]: why } } };
 }
 
 function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, atMs }: Step<"linked">): Transition {
@@ -273,18 +252,16 @@ function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, a
   if (upgrade.end === null || hasCopy(upgrade.linked, copy)) return "That copy is not awaited";
   if (!isSameCopy(copyOf(state, copy.id), copy)) return "That copy is not registered";
   if (!isPrimary && systemId !== upgrade.systemId) return "That is another database";
-  const text = isPrimary
-    ? "pg_upgrade has finished"
-    : `${nameOf(state, copy.id)} has replayed all, and has linked its files`;
-  return withStep(state, upgrade, text, atMs, { systemId, linked: [...upgrade.linked, copy] });
+  const linked = [...upgrade.linked, copy];
+  return withStep(state, upgrade, { kind: "linked", member: copy.id }, atMs, { systemId, linked });
 }
 
-function fail(state: ClusterState, upgrade: Upgrade, why: string, atMs: number): ClusterState {
+function fail(state: ClusterState, upgrade: Upgrade, why: UpgradeFailure, atMs: number): ClusterState {
   const { phase } = state;
-  const failed = withStep(state, upgrade, why, atMs, { stage: "failed", notes: [] });
+  const failed = withStep(state, upgrade, { kind: "failed", why }, atMs, { stage: "failed", notes: [] });
   if (upgrade.stage === "paused") {
     return withNextAttempt(failed, { kind: "restart", target: upgrade.primary.id }, {
-      detail: `A major upgrade was given up. ${why}`,
+      detail: { kind: "upgrade_failed", why },
     });
   }
   return upgrade.stage === "holding" && phase.kind === "open"
@@ -329,9 +306,7 @@ function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition
   return withStep(
     withNextAttempt(next, { kind: "restart", target: primary.id }, {}),
     upgrade,
-    `The upgrade is committed${
-      kept ? `; ${nameOf(state, kept.id)} stays on PostgreSQL ${upgrade.formerMajor} for now` : ""
-    }`,
+    { kind: "committed", kept },
     atMs,
     { stage: "committed", kept, former: kept && former },
   );
@@ -342,7 +317,7 @@ function release(state: ClusterState, upgrade: Upgrade, atMs: number): ClusterSt
   const { id, incarnation } = upgrade.kept ?? upgrade.primary;
   const member = state.members.get(id);
   const next = member?.incarnation === null ? patchMember(state, id, { ...member, incarnation }) : state;
-  return withStep(next, upgrade, `${nameOf(state, id)} goes over to PostgreSQL ${upgrade.to.major}`, atMs, {
+  return withStep(next, upgrade, { kind: "released", member: id }, atMs, {
     kept: null,
     former: null,
   });
@@ -351,9 +326,7 @@ function release(state: ClusterState, upgrade: Upgrade, atMs: number): ClusterSt
 /** The routers and the statistics still need an upgrade that has not opened, so only its way back ends then. */
 function finish(state: ClusterState, atMs: number): ClusterState {
   const { upgrade } = state;
-  return upgrade?.stage === "open"
-    ? withStep(state, upgrade, "The members remove the old files", atMs, { stage: "finished" })
-    : state;
+  return upgrade?.stage === "open" ? enterStage(state, upgrade, "finished", atMs) : state;
 }
 
 /**
@@ -379,16 +352,15 @@ function rollBack(state: ClusterState, upgrade: Upgrade, atMs: number): Transiti
     flushed: { epoch: upgrade.epoch, lsn: end.checkpointLsn, atMs },
     phase: { kind: "sealing", epoch, attempt: { kind: "restart", target: kept.id }, catchUp: null },
   };
-  const detail = `An operator went back to PostgreSQL ${formerMajor}, and gave up all commits made on ${to.major}`;
   const from = currentPrimary(state)?.id ?? 0;
   const begun = beginRecord(next, {
     epoch,
     kind: "forced",
     reason: "forced",
-    detail,
+    detail: { kind: "rollback", oldMajor: formerMajor, newMajor: to.major },
     from,
     lostAtMs: atMs,
     detectedAtMs: atMs,
   });
-  return withStep(begun, upgrade, detail, atMs, { stage: "rolled_back", kept: null, former: null });
+  return enterStage(begun, { ...upgrade, kept: null, former: null }, "rolled_back", atMs);
 }

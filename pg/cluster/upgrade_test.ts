@@ -50,7 +50,7 @@ Deno.test("a step that is out of turn changes nothing (R44)", () => {
     [linkedState(1), upgradeStep({ step: "commit" }), /Too few standbys/],
     [linkedState(1), upgradeStep({ step: "linked", copy: copy(2, 99), systemId: "8000" }), /not registered/],
     [linkedState(1, 2), upgradeStep({ step: "finish" }), /not committed/],
-    [committedUpgradeState(), upgradeStep({ step: "fail", why: "" }), /is committed/],
+    [committedUpgradeState(), upgradeStep({ step: "fail", why: { kind: "cancelled" } }), /is committed/],
     [
       applyAccepted(committedUpgradeState(), upgradeStep({ step: "release" })),
       upgradeStep({ step: "rollback" }),
@@ -68,7 +68,7 @@ Deno.test("members whose data checksums differ end an upgrade before its pause (
 });
 
 Deno.test("before the commit, a failure brings the old version back (R44)", () => {
-  const cancel = upgradeStep({ step: "fail", why: "Cancelled" });
+  const cancel = upgradeStep({ step: "fail", why: { kind: "cancelled" } });
   const restart = { kind: "sealing", epoch: 3, attempt: { kind: "restart", target: 1 }, catchUp: null } as const;
   const table: [ClusterState, ClusterCommand, ClusterPhase][] = [
     [preparingState(), cancel, openState().phase],

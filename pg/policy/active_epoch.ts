@@ -13,7 +13,6 @@ import {
   isSameCopy,
   isSameRule,
   type MemberId,
-  nameOf,
   newestRule,
   type ProposedRule,
   requiredStandbyCount,
@@ -61,16 +60,14 @@ function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput)
     attempt: { kind: "planned", target },
     reason: "switchover",
     detail: input.observations.get(from)?.report?.isStopping
-      ? `${nameOf(state, from)} is being stopped`
-      : target === null
-      ? "A switchover to the best standby was asked for"
-      : `A switchover to ${nameOf(state, target)} was asked for`,
+      ? { kind: "stopping", member: from }
+      : { kind: "switchover", target },
     lostAtMs: input.wallMs,
     atMs: input.wallMs,
     ...upgrade?.stage === "holding" && {
       attempt: { kind: "upgrade", target: from },
       reason: "upgrade",
-      detail: `PostgreSQL is upgraded from ${upgrade.formerMajor} to ${upgrade.to.major}`,
+      detail: { kind: "upgrade", oldMajor: upgrade.formerMajor, newMajor: upgrade.to.major },
     },
   };
 }
@@ -174,8 +171,7 @@ function wantedRule(
     ? standbys.some((copy) => isLost(copy, primary, input))
     : rule.standbys.some(({ id }) => id === other.id) || isUnheard(other.id, input);
   if (isAlone) {
-    const text = `${nameOf(state, other.id)} is lost; the primary goes on alone`;
-    findings.push({ member: other.id, code: "degraded", text });
+    findings.push({ kind: "degraded", member: other.id });
     return { standbys: [], required: 0 };
   }
   return standbys.length === 0 && rule.required === 0 ? { standbys: [], required: 0 } : { standbys, required };

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import type { Lsn } from "../../base/mod.ts";
+import { describeArchive, describeWinner } from "../../server/ha/history_texts.ts";
 import { applyAccepted, grantAt, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { policyInput } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { membersSealedAt } from "../../tests/kits/pg/policy/sealing_kit.ts";
@@ -26,7 +27,8 @@ function find(
   { skipArchive = false, state = openState() } = {},
 ): ArchiveFinding | string {
   const whole = typeof reach === "string" ? reach : { ...REACH, ...reach };
-  return findInArchive(state, whole, [{ id: 2, position: { epoch: 1, lsn } }], { target: 2, skipArchive });
+  const found = findInArchive(state, whole, [{ id: 2, position: { epoch: 1, lsn } }], { target: 2, skipArchive });
+  return "refusal" in found ? describeArchive(found.refusal, String) : found;
 }
 
 function accepted(found: ArchiveFinding | string): ArchiveFinding {
@@ -89,7 +91,7 @@ Deno.test("the new timeline is above the archive's, and the loss is recorded, wi
     const command = grantAfter(accepted(found), position);
     assert(command?.type === "grant");
     assertEquals([command.timeline, command.parent, command.coverage], [14, position.epoch, "forced"]);
-    assertMatch(command.why, /The archive has the commits up to/);
+    assertMatch(describeWinner(command.why, String), /The archive has the commits up to/);
   }
 });
 

@@ -6,20 +6,20 @@ import {
   type Copy,
   copyOf,
   type Coverage,
+  type Damage,
   type DataMember,
   type EpochEndReason,
-  formatPosition,
   type HistoryRecord,
   isBelowFlushed,
   isSameCopy,
   type MemberId,
-  nameOf,
   nearness,
   newestConfig,
   newestGrant,
   type Position,
   relationTo,
   type SealedAt,
+  type Shortcoming,
   siteOf,
   uncoveredRules,
 } from "../cluster/mod.ts";
@@ -168,33 +168,33 @@ function isEligibleNow({ phase, members }: ClusterState, { isRemote, ...member }
   return isEligible(member) && (!isRemote || target !== undefined && siteOf(target) === siteOf(member));
 }
 
-/** A member with a higher score is preferred. `lacks` says so of the other. */
-type Preference = readonly [lacks: string, score: (one: SealedMember) => number | boolean];
+/** A member with a higher score is preferred. The other has the shortcoming. */
+type Preference = readonly [lacks: Shortcoming, score: (one: SealedMember) => number | boolean];
 
 /** What decides among equal positions, most important first (R16). */
 function preferences(state: ClusterState, phase: SealingPhase): Preference[] {
   const wasPrimary = ({ copy }: SealedMember): boolean => isSameCopy(copy, newestGrant(state)?.winner ?? null);
   return [
-    ["was not the one asked for", ({ member }) => member.id === targetOf(phase)],
-    ["has just failed", ({ member }) => member.id !== failedOf(state, phase)],
-    ["does not run", ({ isRunning }) => isRunning],
-    ["can't be reached by all", ({ isUnreachable }) => !isUnreachable],
-    ["refuses logins", ({ refusesLogins }) => !refusesLogins],
+    ["not_target", ({ member }) => member.id === targetOf(phase)],
+    ["just_failed", ({ member }) => member.id !== failedOf(state, phase)],
+    ["stopped", ({ isRunning }) => isRunning],
+    ["unreachable", ({ isUnreachable }) => !isUnreachable],
+    ["refuses_logins", ({ refusesLogins }) => !refusesLogins],
     // In a switchover, the old primary wins only if no other member can.
-    ["is stepping down", (one) => phase.attempt.kind !== "planned" || !wasPrimary(one)],
-    ["has fewer logical slots", ({ logicalSlots }) => logicalSlots ?? 0],
-    ["has much WAL to replay", ({ position, replayLsn }) => position.lsn - replayLsn <= READY_BYTES],
-    ["has a lower priority", ({ member }) => member.tags.failoverPriority],
+    ["steps_down", (one) => phase.attempt.kind !== "planned" || !wasPrimary(one)],
+    ["fewer_slots", ({ logicalSlots }) => logicalSlots ?? 0],
+    ["replay_backlog", ({ position, replayLsn }) => position.lsn - replayLsn <= READY_BYTES],
+    ["lower_priority", ({ member }) => member.tags.failoverPriority],
     [
-      "is not in the preferred zone",
+      "other_zone",
       ({ member }) => member.zone === (newestConfig(state)?.cluster.preferredZone ?? null),
     ],
-    ["was not the primary", wasPrimary],
+    ["not_former_primary", wasPrimary],
     [
-      "is further from the old primary",
+      "further_away",
       ({ member }) => nearness(member, state.members.get(newestGrant(state)?.winner.id ?? 0)),
     ],
-    ["is as good, and has a higher ID", ({ member }) => -member.id],
+    ["higher_id", ({ member }) => -member.id],
   ];
 }
 
@@ -216,24 +216,16 @@ export function whyNotChosen(
   phase: SealingPhase,
   winner: SealedMember,
   one: SealedMember,
-): string {
-  if (comparePositions(one.position, winner.position) < 0) return "is behind";
-  if (!one.isAlive) return "does not answer";
+): Shortcoming {
+  if (comparePositions(one.position, winner.position) < 0) return "behind";
+  if (!one.isAlive) return "unheard";
   if (!isEligibleNow(state, one.member)) {
-    return one.member.isRemote ? "is in another site" : "has the tag nofailover, is in maintenance or is leaving";
+    return one.member.isRemote ? "remote" : "ineligible";
   }
-  if (!isSameCopy(copyOf(state, one.member.id), one.copy)) return "has a copy that is not registered yet";
-  if (!isReady(one)) return "needs a recovery first";
+  if (!isSameCopy(copyOf(state, one.member.id), one.copy)) return "unregistered";
+  if (!isReady(one)) return "needs_recovery";
   const [lacks] = preferences(state, phase).find(([, score]) => score(one) < score(winner)) ?? [];
-  return lacks ?? "was no candidate";
-}
-
-/** An old primary that has less WAL than it once sent. */
-export interface Damage {
-  readonly primary: SealedMember;
-  readonly text: string;
-  /** Whether its commits waited for no standby, so that no other copy need have them. */
-  readonly wasAlone: boolean;
+  return lacks ?? "no_candidate";
 }
 
 /**
@@ -247,17 +239,11 @@ export function findDamage(state: ClusterState, sealed: readonly SealedMember[])
   const known: Position[] = [...sealed.map(({ position }) => position), ...forks, ...flushed ? [flushed] : []].toSorted(
     (a, b) => comparePositions(b, a),
   );
-  return sealed.flatMap((primary) => {
-    const own = rules.filter((rule) => isSameCopy(rule.primary, primary.copy));
+  return sealed.flatMap(({ copy, position }) => {
+    const own = rules.filter((rule) => isSameCopy(rule.primary, copy));
     const sent = known.find((one) => own.some(({ epoch }) => epoch === one.epoch));
-    if (!sent || comparePositions(primary.position, sent) >= 0) return [];
-    return [{
-      primary,
-      text: `The disk of ${nameOf(state, primary.member.id)} has lost WAL: it ends at ${
-        formatPosition(primary.position)
-      }, but standbys had received it up to ${formatPosition(sent)}`,
-      wasAlone: own.some(({ required }) => required === 0),
-    }];
+    if (!sent || comparePositions(position, sent) >= 0) return [];
+    return { id: copy.id, position, sent, wasAlone: own.some(({ required }) => required === 0) };
   });
 }
 

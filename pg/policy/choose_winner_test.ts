@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { describeWinner } from "../../server/ha/history_texts.ts";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
@@ -102,7 +103,7 @@ Deno.test("a grant says why each other member was not chosen", () => {
   const state = sealingState({ members: membersById(...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} }))) });
   const why = (lsns: Record<number, number>): string => {
     const { command } = decide(state, policyInput(membersSealedAt(lsns), { phaseMs: 10_000 }));
-    return command?.type === "grant" ? command.why : "";
+    return command?.type === "grant" ? describeWinner(command.why, (id) => `node ${id}`) : "";
   };
   assertMatch(why({ 1: 100, 2: 100, 3: 100 }), /^node 3 .*; node 1, .* nofailover.*; node 2, .* has a lower priority$/);
   assertMatch(why({ 2: 100, 3: 99 }), /^node 2 .*; node 3, at epoch 1, 0\/63, is behind$/);

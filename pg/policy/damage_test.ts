@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { describeLoss } from "../../server/ha/history_texts.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -74,7 +75,10 @@ Deno.test("nobody wins below what standbys had flushed, unless it is forced and 
   const forced = flushedTo(86, { kind: "forced", target: null });
   const { command } = decide(forced, policyInput(standbys));
   assert(command?.type === "grant");
-  assertMatch(command.possibleLoss ?? "", /although standbys had flushed WAL up to epoch 1, 0\/56/);
+  assertMatch(
+    command.possibleLoss ? describeLoss(command.possibleLoss) : "",
+    /although standbys had flushed WAL up to epoch 1, 0\/56/,
+  );
   assertEquals(applyAccepted(forced, command).flushed, null);
 });
 

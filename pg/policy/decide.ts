@@ -4,14 +4,12 @@ import {
   currentPrimary,
   DEFAULT_SITE,
   type MemberId,
-  nameNodes,
-  nameOf,
   newestEpoch,
   siteOf,
 } from "../cluster/mod.ts";
 import { decideActiveEpoch } from "./active_epoch.ts";
 import { assessPrimary } from "./primary_failure.ts";
-import type { Decision, PolicyFinding, PolicyInput } from "./report.ts";
+import { type Decision, type PolicyInput, wait } from "./report.ts";
 import { decideSealing } from "./sealing.ts";
 import { decideUpgrade } from "./upgrade.ts";
 
@@ -34,8 +32,7 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
   const command = decideUpgrade(state, input);
   if (command || state.upgrade?.stage === "paused") {
-    const text = command?.step === "fail" ? command.why : state.upgrade?.steps.at(-1)?.text ?? "";
-    return { command, findings: [{ member: null, code: "upgrade", text }] };
+    return { command, findings: [{ kind: "upgrade", failure: command?.step === "fail" ? command.why : null }] };
   }
   switch (phase.kind) {
     case "unformed":
@@ -43,7 +40,9 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
       return decideDatabaseBootstrap(state, input);
     case "sealing":
       // A pause stops automatic attempts, but not those that an operator requested (R33).
-      return state.paused && phase.attempt.kind === "automatic" ? paused() : decideSealing(state, phase, input);
+      return state.paused && phase.attempt.kind === "automatic"
+        ? wait({ kind: "paused" })
+        : decideSealing(state, phase, input);
     case "granted":
     case "open":
       return decideWithPrimary(state, phase, input);
@@ -58,11 +57,6 @@ function isLooping({ history }: ClusterState, { wallMs, phaseMs }: PolicyInput):
   return recent.length >= LOOP_LOSSES && phaseMs < LOOP_PAUSE_MS;
 }
 
-function paused(): Decision {
-  const text = "Failover is paused; pgraft ctl resume lets it go on";
-  return { command: null, findings: [{ member: null, code: "paused", text }] };
-}
-
 function decideWithPrimary(
   state: ClusterState,
   phase: Extract<ClusterPhase, { kind: "granted" | "open" }>,
@@ -71,22 +65,15 @@ function decideWithPrimary(
   const assessment = assessPrimary(state, input);
   if (assessment.kind !== "lost") {
     const { command, findings } = decideActiveEpoch(state, phase, input);
-    const text = assessment.why;
-    const own = { member: null, code: assessment.kind, text };
-    return { command, findings: [own, ...findings] };
+    return { command, findings: [assessment, ...findings] };
   }
   const { reason, detail, cause, lostMs } = assessment;
-  const finding: PolicyFinding = { member: null, code: reason, text: detail };
   const primary = currentPrimary(state)?.id ?? 0;
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
   const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
   const isRestart = reason === "restart" || state.paused && reason === "postmaster_gone";
-  if (state.paused && !(isRestart && hasItsData)) return { command: null, findings: [finding, ...paused().findings] };
-  if (isLooping(state, input)) {
-    const text = "The primary was lost again and again; the next attempt waits";
-    const looping = { member: null, code: "crash_loop", text };
-    return { command: null, findings: [finding, looping] };
-  }
+  if (state.paused && !(isRestart && hasItsData)) return wait(assessment, { kind: "paused" });
+  if (isLooping(state, input)) return wait(assessment, { kind: "crash_loop" });
   return {
     command: {
       type: "attempt",
@@ -99,7 +86,7 @@ function decideWithPrimary(
       lostAtMs: Math.round(input.wallMs - lostMs),
       atMs: input.wallMs,
     },
-    findings: [finding],
+    findings: [assessment],
   };
 }
 
@@ -113,49 +100,41 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
     const seen = input.observations.get(bootstrapNode);
     const isLost = seen?.agent === "gone" || seen?.report?.state === "failed" ||
       (seen?.silentMs ?? input.phaseMs) >= 2 * input.settings.silenceMs;
-    if (!isLost) return bootstrapping(`${nameOf(state, bootstrapNode)} makes the database`);
+    if (!isLost) return wait({ kind: "initializing", member: bootstrapNode });
     const next = able.find((id) => id !== bootstrapNode);
-    if (next === undefined) return bootstrapping(`Waiting for ${nameOf(state, bootstrapNode)}`);
+    if (next === undefined) return wait({ kind: "awaits_bootstrap_node", member: bootstrapNode });
     return {
       command: { type: "appoint", bootstrapNode: next, after: attempt },
-      findings: bootstrapping(`${nameOf(state, bootstrapNode)} is lost before it made the database`).findings,
+      findings: [{ kind: "bootstrap_node_lost", member: bootstrapNode }],
     };
   }
   const inMain = able.find((id) => siteOf(state.members.get(id)) === DEFAULT_SITE);
   const first = inMain ?? able[0];
   const isUnheard = input.raftMembers.some((id) => input.observations.get(id)?.agent !== "alive");
-  if (first === undefined) return bootstrapping("No data member with an empty directory has registered yet");
-  if (isUnheard && input.phaseMs < GATHER_MS) return bootstrapping("Waiting for the members to report");
+  if (first === undefined) return wait({ kind: "no_bootstrap_node" });
+  if (isUnheard && input.phaseMs < GATHER_MS) return wait({ kind: "gathering" });
   // The bootstrap node's site gets the primary and the votes, so the fastest node must not decide that.
   const mayBeOvertaken = inMain === undefined && able.length < input.raftMembers.length;
-  if (mayBeOvertaken && input.phaseMs < SITE_GATHER_MS) return bootstrapping("Waiting for the members to report");
+  if (mayBeOvertaken && input.phaseMs < SITE_GATHER_MS) return wait({ kind: "gathering" });
   return appoint(first);
 }
 
 /** If a database is to be adopted, no member creates one, even if the member that has it fails. */
 function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
-  if (phase.kind === "bootstrapping") {
-    return bootstrapping(`${nameOf(state, phase.bootstrapNode)} has its database adopted`);
-  }
+  if (phase.kind === "bootstrapping") return wait({ kind: "adopting", member: phase.bootstrapNode });
   const withDatabase = [...input.observations]
     .filter(([, { report }]) => report?.adopts === true)
     .map(([id]) => id)
     .sort((a, b) => a - b);
-  if (withDatabase.length > 1) {
-    return bootstrapping(
-      `${nameNodes(state, withDatabase)} have a database each, and one can be adopted: move the others away`,
-    );
-  }
+  if (withDatabase.length > 1) return wait({ kind: "several_databases", members: withDatabase });
   const isUnheard = input.raftMembers.some((id) => {
     const seen = input.observations.get(id);
     return seen?.agent !== "alive" || seen.report === null;
   });
-  if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) return bootstrapping("Waiting for the members to report");
+  if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) return wait({ kind: "gathering" });
   const [bootstrapNode] = bootstrapCandidates(state, input).filter((id) => withDatabase.includes(id));
-  return bootstrapNode === undefined
-    ? bootstrapping("Waiting for the member whose database is adopted")
-    : appoint(bootstrapNode);
+  return bootstrapNode === undefined ? wait({ kind: "awaits_adoption" }) : appoint(bootstrapNode);
 }
 
 function isAdopting({ settings, observations }: PolicyInput): boolean {
@@ -172,8 +151,4 @@ function bootstrapCandidates({ members }: ClusterState, { observations }: Policy
 
 function appoint(bootstrapNode: MemberId): Decision {
   return { command: { type: "appoint", bootstrapNode, after: 0 }, findings: [] };
-}
-
-function bootstrapping(text: string): Decision {
-  return { command: null, findings: [{ member: null, code: "bootstrap", text }] };
 }

@@ -19,13 +19,12 @@ import {
   type Timeline,
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
+import type { Trouble, Wait } from "./report.ts";
 import type { AgentStep, Job, LocalView } from "./view.ts";
 
 /** The step of a primary that serves clients, or of a standby that streams. */
-export const HEALTHY_IDLE: AgentStep = { kind: "idle", isHealthy: true };
+export const HEALTHY_IDLE: AgentStep = { kind: "idle", why: null };
 
-/** The step of a member whose end of WAL is not known yet. */
-export const READING_WAL = "Reading the local WAL to find its end";
 /**
  * The epoch recorded for data that was promoted without a grant. Its timeline number may collide with a granted one.
  */
@@ -59,13 +58,13 @@ export function localEpoch(state: ClusterState, view: LocalView): ActiveEpoch | 
 }
 
 /** The step of a member that must wait, with the reason. */
-export function idle(why: string): AgentStep {
-  return { kind: "idle", isHealthy: false, why };
+export function idle(why: Wait | Trouble): AgentStep {
+  return { kind: "idle", why: typeof why === "string" ? { kind: why } : why };
 }
 
 /** The step of a member that waits for its own job. */
-export function underWay(job: string): AgentStep {
-  return { kind: "idle", isHealthy: false, why: `Under way: ${job}`, code: "work" };
+export function underWay(job: Job["kind"]): AgentStep {
+  return idle({ kind: "job", job });
 }
 
 /** The step that stops a hung server or orphaned processes, with the reason. */

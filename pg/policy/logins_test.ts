@@ -64,5 +64,5 @@ Deno.test("a clone starts once the primary admits this member", () => {
   assertEquals(nextStepKind(state, view), "clone");
   const early = { ...view, isShutOut: true };
   assertEquals(nextStepKind(state, early), "idle");
-  assertEquals(reportOf(state, early).trouble, "Waiting until node 1 accepts this member's replication role");
+  assertEquals(reportOf(state, early).trouble, { kind: "shut_out", member: 1 });
 });

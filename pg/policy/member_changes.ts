@@ -40,13 +40,13 @@ export function whyIrreplaceable(state: ClusterState, id: MemberId, report: Agen
 
 /** Whether a report shows the current primary open and well. */
 export function isOpenPrimary({ phase }: ClusterState, report: AgentReport | null): boolean {
-  return phase.kind === "open" && report?.primary?.epoch === phase.epoch && report.primary.open && !report.lost;
+  return phase.kind === "open" && report?.primary?.epoch === phase.epoch && report.primary.open && !report.failure;
 }
 
 /** Whether the winner is promoted and too few standbys stream for its barrier. It would never open first (R21). */
 function awaitsStandby(state: ClusterState, report: AgentReport | null): boolean {
   const { phase } = state;
-  if (phase.kind !== "granted" || report?.primary?.epoch !== phase.epoch || report.lost) return false;
+  if (phase.kind !== "granted" || report?.primary?.epoch !== phase.epoch || report.failure) return false;
   return report.primary.standbys.filter(({ streaming }) => streaming).length < (newestRule(state)?.required ?? 0);
 }
 

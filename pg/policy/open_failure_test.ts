@@ -4,6 +4,7 @@ import { nextStepKind } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   alive,
   applyAccepted,
+  failed,
   grantedState,
   loginsOf,
   openState,
@@ -22,7 +23,7 @@ import type { Observation } from "./report.ts";
 
 /** Node 1 has opened and crashed. Since then these winners have failed to open, and node 2 is granted. */
 function afterFailures(...failures: readonly (readonly [MemberId, string])[]): ClusterState {
-  const start = { epoch: 1, kind: "failover", detail: "", lostAtMs: 0, detectedAtMs: 0 } as const;
+  const start = { epoch: 1, kind: "failover", detail: { kind: "stopped" }, lostAtMs: 0, detectedAtMs: 0 } as const;
   const opened = beginRecord(grantedState(), { ...start, reason: "open_failed", from: 2, cause: "A" }, {
     openedAtMs: 1,
   });
@@ -33,7 +34,7 @@ function afterFailures(...failures: readonly (readonly [MemberId, string])[]): C
 }
 
 Deno.test("a winner that can't open is replaced only while another may do better (R49)", () => {
-  const failing = alive(report(2, { pledge: 2, lost: "open_failed", lostEpoch: 2, lostCause: "A" }));
+  const failing = alive(report(2, { pledge: 2, ...failed("open_failed", 2, "A") }));
   const kindOf = (state: ClusterState, seen: Record<number, Observation> = {}): string =>
     assessPrimary(state, policyInput({ 1: alive(report(1)), 2: failing, 3: alive(report(3)), ...seen })).kind;
   assertEquals(kindOf(afterFailures()), "lost");

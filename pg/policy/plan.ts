@@ -1,13 +1,4 @@
-import {
-  argumentFor,
-  type ClusterPhase,
-  type ClusterState,
-  type Epoch,
-  grantOf,
-  isSameCopy,
-  nameOf,
-  newestGrant,
-} from "../cluster/mod.ts";
+import { type ClusterPhase, type ClusterState, type Epoch, grantOf, isSameCopy, newestGrant } from "../cluster/mod.ts";
 import { hasData, idle, localCopy, stopBrokenServer, underWay } from "./local_copy.ts";
 import { planFirst, planRestart, planTask, planUpkeep } from "./plan_chores.ts";
 import { planFollowing } from "./plan_following.ts";
@@ -55,14 +46,15 @@ function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
   const { standing, server, rendered } = view;
   if (standing === "removed") {
     // Clients would read stale data here. The data is kept.
-    const why = "This node was removed from the cluster";
-    return server.kind === "stopped" ? idle(why) : { kind: "stop", mode: "fast", why };
+    return server.kind === "stopped"
+      ? idle("removed")
+      : { kind: "stop", mode: "fast", why: "This node was removed from the cluster" };
   }
   if (view.isFirst && mayStartUnconfirmed(state, view)) return { kind: "start" };
   const isOpen = server.kind === "primary" && rendered.hba !== "closed";
   return isOpen && isFenced(state, view)
     ? { kind: "close", why: "no standby confirms commits and there is no Raft leader" }
-    : idle("Waiting for a leader");
+    : idle("no_leader");
 }
 
 /**
@@ -92,21 +84,19 @@ function planAhead(state: ClusterState, view: LocalView, step: AgentStep): Agent
  */
 export function nextStep(state: ClusterState, view: LocalView): AgentStep {
   const { phase } = state;
-  if (phase.kind === "unformed") return idle("Waiting for a member to make the database");
-  if (phase.kind === "bootstrapping") return planBootstrap(state, phase, view);
+  if (phase.kind === "unformed") return idle("no_database");
+  if (phase.kind === "bootstrapping") return planBootstrap(phase, view);
   if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
   if (view.job) return underWay(view.job.kind);
   const overriding = planUpgrade(state, view) ?? planForeignData(state, view);
   if (overriding) return overriding;
   // A grant may have come after the operator's stop. A server that runs as a primary has its own rules (R33).
   const isPrimary = newestGrant(state)?.winner.id === view.id || view.server.kind === "primary";
-  if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(state, view);
+  if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(view);
   if (phase.kind === "sealing") return planSealing(state, phase, view);
-  if (view.saved.pledge > phase.epoch) {
-    return idle("Waiting for news of a change of primary");
-  }
+  if (view.saved.pledge > phase.epoch) return idle("pledged_ahead");
   const grant = grantOf(state, phase.epoch);
-  if (!grant) return idle("The cluster state no longer has the grant of this epoch");
+  if (!grant) return idle("no_grant");
   return isSameCopy(grant.winner, localCopy(view))
     ? planPrimary(state, { phase, grant }, view)
     : planFollowing(state, { phase, grant }, view);
@@ -132,24 +122,20 @@ function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentSt
   return next.kind === "cut_upstream" && view.failures === 0 ? { ...next, pledge: epoch } : { kind: "pledge", epoch };
 }
 
-function planStopped(state: ClusterState, { id, server }: LocalView): AgentStep {
-  const why = `Stopped by an operator until pgraft ctl nodes start ${argumentFor(state, id)}`;
+function planStopped({ server }: LocalView): AgentStep {
   // Processes that remain in the data directory may be the operator's own tools.
-  if (server.kind === "stopped" || server.kind === "leftovers") {
-    return { kind: "idle", isHealthy: false, why, code: "kept_stopped" };
-  }
+  if (server.kind === "stopped" || server.kind === "leftovers") return idle("kept_stopped");
   if (server.kind === "hung") return stopBrokenServer(server);
-  return { kind: "stop", mode: "fast", why };
+  return { kind: "stop", mode: "fast", why: "An operator keeps it stopped" };
 }
 
 function planBootstrap(
-  state: ClusterState,
   phase: Extract<ClusterPhase, { kind: "bootstrapping" }>,
   { id, data, saved, job, adopts }: LocalView,
 ): AgentStep {
   const { bootstrapNode, attempt } = phase;
   if (job) return underWay(job.kind);
-  if (bootstrapNode !== id) return idle(`${nameOf(state, bootstrapNode)} makes the database`);
+  if (bootstrapNode !== id) return idle({ kind: "bootstrap", member: bootstrapNode });
   switch (data.kind) {
     case "empty":
       return { kind: "initialize", attempt };
@@ -158,12 +144,12 @@ function planBootstrap(
         const isAdopted = saved.adopted === data.systemId && saved.incarnation !== null;
         return isAdopted ? { kind: "announce_bootstrap", attempt } : { kind: "adopt", attempt };
       }
-      if (saved.bootstrapAttempt === 0) return idle("The data directory holds a database that pgraft did not make");
+      if (saved.bootstrapAttempt === 0) return idle("unmanaged_data");
       return saved.incarnation === null
         ? { kind: "move_aside", why: "The creation of the database was interrupted" }
         : { kind: "announce_bootstrap", attempt };
     case "unusable":
-      return idle(data.why);
+      return idle({ kind: "error", text: data.why });
   }
 }
 
@@ -171,12 +157,7 @@ function planBootstrap(
 function planForeignData(state: ClusterState, view: LocalView): AgentStep | null {
   const { data, server, saved } = view;
   if (data.kind !== "present" || data.systemId === state.systemId) return null;
-  if (saved.bootstrapAttempt === 0) {
-    return idle(
-      `The data directory is of another cluster (system identifier ${data.systemId}, ` +
-        `this one has ${state.systemId})`,
-    );
-  }
+  if (saved.bootstrapAttempt === 0) return idle({ kind: "foreign_data", systemId: data.systemId });
   const why = "Another member made the database";
   return server.kind === "stopped" ? { kind: "move_aside", why } : { kind: "stop", mode: "fast", why };
 }

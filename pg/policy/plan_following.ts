@@ -1,17 +1,13 @@
 import type { Lsn } from "../../base/mod.ts";
 import {
-  argumentFor,
   type ClusterState,
   type Copy,
   copyOf,
-  formatPosition,
-  grantOf,
   hasCopy,
   hasLostOwnWal,
   holdsLostWal,
   isBeyondBranch,
   mayBeAcknowledged,
-  type MemberId,
   nameOf,
   newestRule,
   relationTo,
@@ -30,10 +26,8 @@ import {
   markDataUngranted,
   planLogins,
   planSlots,
-  READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
-import { nameWithPort } from "./service.ts";
 import type { AgentStep, DivergedWal, LocalView, ServerView, StandbyServer } from "./view.ts";
 
 /** Follows, rewinds or clones, decided by epochs (R29). */
@@ -50,7 +44,7 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
   const awaitsOpening = phase.kind === "granted" && state.members.get(view.id)?.isRemote &&
     view.saved.upstream === null;
   if (awaitsOpening && (server.kind === "stopped" || server.kind === "standby")) {
-    return idle("Waiting for the primary to open");
+    return idle("awaits_opening");
   }
   switch (server.kind) {
     case "starting":
@@ -65,9 +59,7 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
     }
     case "stopped":
       if (isDamaged(view)) return planClone(state, active, view);
-      return mayStartLater(state, active, view)
-        ? idle("Delaying the start while the winner takes over")
-        : { kind: "start" };
+      return mayStartLater(state, active, view) ? idle("start_delayed") : { kind: "start" };
     case "standby":
       return planStandby(state, active, view, server);
   }
@@ -75,7 +67,7 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
 
 /** A copy with WAL that its primary had lost is neither rewound nor cloned. It runs closed, if it can (R38). */
 function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, view: LocalView): AgentStep | null {
-  const { id, server, saved, rendered } = view;
+  const { server, saved, rendered } = view;
   // A copy that does not start has no position, but its WAL may be the only one.
   const position = server.kind === "stopped" && isDamaged(view)
     ? knownPosition(state, { ...view, failedStarts: 0 })
@@ -84,17 +76,7 @@ function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, vie
     : null;
   if (position === null || !holdsLostWal(state, position, epoch)) return null;
   if (server.kind === "standby" && rendered.hba !== "closed") return { kind: "close" };
-  return {
-    kind: "keep",
-    why:
-      `Its WAL reaches ${formatPosition(position)}, beyond what ${
-        nameOf(state, grantOf(state, position.epoch)?.winner.id ?? 0)
-      } had left of the WAL that it wrote. That node's disk has lost writes, and acknowledged commits may exist only here, so this copy is kept as it is. ` +
-      `Save what you need over its local socket, then run pgraft ctl nodes reinit ${argumentFor(state, id)}. ` +
-      `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${
-        argumentFor(state, id)
-      } --allow-data-loss`,
-  };
+  return { kind: "keep", why: { kind: "holds_lost_wal", position } };
 }
 
 /** Whether enough other members have sealed to confirm the barrier. */
@@ -121,7 +103,7 @@ function planStarting(
 ): AgentStep {
   const { saved, rendered, noProgressMs } = view;
   const { phase: { epoch }, grant: { winner } } = active;
-  if (saved.rewound === 0) return end?.isShort ? planClone(state, active, view) : idle("PostgreSQL starts");
+  if (saved.rewound === 0) return end?.isShort ? planClone(state, active, view) : idle("starting");
   if (saved.rewound !== epoch) return planClone(state, active, view);
   if (saved.upstream === null || rendered.upstream === null) {
     return { kind: "recover_from", epoch, upstream: winner.id };
@@ -130,7 +112,7 @@ function planStarting(
   if (gap) return gap;
   return end?.isShort && replayLsn !== undefined && noProgressMs >= view.deadlines.rewoundStillMs
     ? planClone(state, active, view)
-    : idle("Recovering after the rewind");
+    : idle("recovering_rewind");
 }
 
 /** How far WAL from the archive may be ahead of replay. It bounds the disk space. */
@@ -186,7 +168,7 @@ function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, 
   if (isUngrantedTimeline(state, view, server.timeline)) return planClone(state, active, view);
   // A diverged tail that is not replayed yet would go unnoticed, and count as WAL of the new epoch (T12).
   const position = knownPosition(state, view);
-  if (position === null) return idle(READING_WAL);
+  if (position === null) return idle("reading_wal");
   const relation = relationTo(state, position, epoch);
   if (relation.kind === "prefix") {
     const own = { id: view.id, incarnation: saved.incarnation ?? 0 };
@@ -208,7 +190,7 @@ function planStreaming(state: ClusterState, view: LocalView, { unanswered }: Sta
   if (view.isHotStandbyDue && state.phase.kind === "open") {
     return { kind: "stop", mode: "fast", why: "It starts again with hot standby, so that clients can read" };
   }
-  if (unanswered) return idle(unanswered);
+  if (unanswered) return idle({ kind: "error", text: unanswered });
   if (rendered.rule !== 0) return { kind: "set_rule", rule: null };
   // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
   if (rendered.hba !== "open") return { kind: "open" };
@@ -228,13 +210,13 @@ function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalV
     if (access) return access;
   }
   if (server.isReplayBlocked) {
-    return idle("Queries on this standby block its replay, and it streams only when it has replayed all its WAL");
+    return idle("replay_blocked");
   }
-  if (lacksRoomForWal(view)) return idle("Its disk has no room for more WAL");
+  if (lacksRoomForWal(view)) return idle("disk_full");
   return idle(
     replayDone
-      ? `It does not reach PostgreSQL on ${nameWithPort(state, view.saved.upstream?.id ?? 0)}`
-      : `It must replay ${Math.ceil((endLsn - replayLsn) / 2 ** 20)} MB of WAL before it can stream`,
+      ? { kind: "unreached", member: view.saved.upstream?.id ?? 0 }
+      : { kind: "replay_backlog", bytes: endLsn - replayLsn },
   );
 }
 
@@ -262,17 +244,17 @@ function planCopyRegistration(
   const { id, saved: { incarnation } } = view;
   if (incarnation === null || isRegisteredCopy(state, view)) return null;
   const member = state.members.get(id);
-  if (!member) return idle("Waiting to be registered");
+  if (!member) return idle("unregistered");
   const replaces = member.incarnation;
   return { kind: "propose", command: { type: "enter", id, incarnation, replaces, epoch } };
 }
 
 function planRejoin(state: ClusterState, active: ActiveEpoch, view: LocalView, lost: DivergedWal): AgentStep {
   const { phase: { epoch }, grant } = active;
-  if (!grant.promoted) return idle("Waiting for the primary to promote");
+  if (!grant.promoted) return idle("awaits_promotion");
   if (!view.canRewind || view.rewindFailed === epoch) return planClone(state, active, view, lost);
   const source = grant.winner.id;
-  if (view.isShutOut) return idle(shutOutBy(state, source));
+  if (view.isShutOut) return idle({ kind: "shut_out", member: source });
   return view.source === "checkpointed"
     ? { kind: "rewind", epoch, source, lost }
     : { kind: "await_checkpoint", source };
@@ -285,18 +267,15 @@ function planClone(
   lost: DivergedWal | null = null,
 ): AgentStep {
   if (isHeldByRule(state, view)) return { kind: "await_leave" };
-  if (!grant.promoted) return idle("Waiting for the primary to promote");
+  if (!grant.promoted) return idle("awaits_promotion");
+  const source = grant.winner.id;
   // A dead primary cannot be cloned, and as long as this copy is intact it can still be sealed.
-  if (view.source === "unheard") return idle(`Waiting to hear ${nameOf(state, grant.winner.id)}, to clone it`);
+  if (view.source === "unheard") return idle({ kind: "source_unheard", member: source });
   const { data } = view;
-  if (data.kind === "unusable" && data.barsClone) return idle(data.why);
-  if (view.isShutOut) return idle(shutOutBy(state, grant.winner.id));
+  if (data.kind === "unusable" && data.barsClone) return idle({ kind: "error", text: data.why });
+  if (view.isShutOut) return idle({ kind: "shut_out", member: source });
   const discards = view.mayDiscard && kind === "open" && isHeldByEpoch(state, view, epoch);
-  return { kind: "clone", epoch, source: grant.winner.id, lost, ...discards && { discards } };
-}
-
-function shutOutBy(state: ClusterState, primary: MemberId): string {
-  return `Waiting until ${nameOf(state, primary)} accepts this member's replication role`;
+  return { kind: "clone", epoch, source, lost, ...discards && { discards } };
 }
 
 /**

@@ -342,6 +342,6 @@ Deno.test("a standby whose disk is full does not blame its primary for the lost 
     const { following, trouble } = reportOf(openState(), view);
     return [following?.unreachedMs, trouble];
   };
-  assertEquals(reportWith(1 << 30), [9000, "It does not reach PostgreSQL on node 1 (n1:5432)"]);
-  assertEquals(reportWith(1 << 20), [0, "Its disk has no room for more WAL"]);
+  assertEquals(reportWith(1 << 30), [9000, { kind: "unreached", member: 1 }]);
+  assertEquals(reportWith(1 << 20), [0, { kind: "disk_full" }]);
 });

@@ -10,7 +10,6 @@ import {
   planExclusion,
   planLogins,
   planSlots,
-  READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
 import { isShutDown } from "./plan_sealing.ts";
@@ -21,21 +20,17 @@ export function planPrimary(state: ClusterState, active: ActiveEpoch, view: Loca
   const { server } = view;
   switch (server.kind) {
     case "starting":
-      return idle("PostgreSQL starts");
+      return idle("starting");
     case "hung":
     case "leftovers":
       // Once this copy was primary, only an attempt ends its epoch. It then seals like all other copies.
-      return active.grant.promoted
-        ? idle("The primary has failed; waiting for the next epoch")
-        : stopBrokenServer(server);
+      return active.grant.promoted ? idle("primary_failed") : stopBrokenServer(server);
     case "stopped":
       // A former primary restarts during the next attempt (R24). So does one whose disk is an old snapshot.
-      return active.grant.promoted
-        ? idle("PostgreSQL has stopped; waiting for the next epoch")
-        : planStart(state, active, view);
+      return active.grant.promoted ? idle("primary_stopped") : planStart(state, active, view);
     case "standby":
       return active.grant.promoted || isPastTakeover(state, active, view, server)
-        ? idle("The primary has failed; waiting for the next epoch")
+        ? idle("primary_failed")
         : takeOver(state, active, view, server);
     case "primary":
       return planPromoted(state, active, view, server);
@@ -49,7 +44,7 @@ function planStart(state: ClusterState, { grant }: ActiveEpoch, view: LocalView)
     return { kind: "start" };
   }
   const end = knownEnd(view);
-  if (end === null && view.failedStarts === 0) return idle(READING_WAL);
+  if (end === null && view.failedStarts === 0) return idle("reading_wal");
   return end?.lsn === grant.startLsn ? { kind: "start_primary", rule } : { kind: "start" };
 }
 
@@ -75,7 +70,7 @@ export function isPastTakeover(
 function takeOver(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { saved, rendered } = view;
   const rule = newestRule(state);
-  if (!rule) return idle("There is no sync rule");
+  if (!rule) return idle("no_rule");
   if (saved.upstream !== null || server.receiver) return { kind: "cut_upstream" };
   const slots = planSlots(state, view);
   // Slots need SQL, which must not block the promotion (R37). They are also made after it.
@@ -84,7 +79,7 @@ function takeOver(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, 
   if (rendered.hba !== "closed" || server.sessions > 0) {
     return { kind: "close" };
   }
-  if (!server.isEndKnown) return idle(READING_WAL);
+  if (!server.isEndKnown) return idle("reading_wal");
   if (!server.replayDone) return { kind: "unblock_replay" };
   if (saved.epoch !== grant.epoch) return { kind: "own", epoch: grant.epoch };
   return planPause(view) ?? { kind: "promote", timeline: grant.timeline };
@@ -92,7 +87,7 @@ function takeOver(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, 
 
 /** A winner that fails again and again waits longer before each try. */
 function planPause({ openFailure }: LocalView): AgentStep | null {
-  return !openFailure || openFailure.isRetryDue ? null : idle(openFailure.message);
+  return !openFailure || openFailure.isRetryDue ? null : idle({ kind: "error", text: openFailure.message });
 }
 
 function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView, server: PrimaryServer): AgentStep {
@@ -123,16 +118,14 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   if (!isDone && view.checkpointingFor !== switchover.number) {
     return { kind: "checkpoint", switchover: switchover.number };
   }
-  if (server.unanswered) return idle(server.unanswered);
+  if (server.unanswered) return idle({ kind: "error", text: server.unanswered });
   return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
 }
 
 /** An isolated primary closes itself to clients when that costs no writes (R28, R30). */
 function planFence(state: ClusterState, view: LocalView, server: PrimaryServer): AgentStep | null {
   if (!isFenced(state, view)) return null;
-  return view.rendered.hba !== "closed" || server.sessions > 0
-    ? { kind: "close" }
-    : idle("Closed: no leader is known, and no standby acknowledges");
+  return view.rendered.hba !== "closed" || server.sessions > 0 ? { kind: "close" } : idle("fenced");
 }
 
 /** Applies the newest sync rule and proves it with a barrier before anything depends on it (R18, R20). */
@@ -143,7 +136,7 @@ function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule
   if (view.rendered.rule !== rule.number && !seeWaiting) {
     return { kind: "set_rule", rule };
   }
-  if (rule.standbys.length < rule.required) return idle(`Waiting for ${rule.required} standbys that hold commits`);
+  if (rule.standbys.length < rule.required) return idle({ kind: "awaits_standbys", required: rule.required });
   // Commits that were waiting when the primary fenced itself are in its WAL but on no standby. As after a start, it
   // opens only after standbys have flushed a newer commit (R24, R28).
   const { hba } = view.rendered;

@@ -19,7 +19,6 @@ import {
   localCopy,
   localEpoch,
   markDataUngranted,
-  READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
 import { FETCH_AHEAD_BYTES } from "./plan_following.ts";
@@ -32,13 +31,13 @@ type Sealing = Extract<ClusterPhase, { kind: "sealing" }>;
  * reports (R12).
  */
 export function planSealing(state: ClusterState, phase: Sealing, view: LocalView): AgentStep {
-  if (!hasData(state, view)) return idle("No valid data to seal");
+  if (!hasData(state, view)) return idle("no_data");
   const { server } = view;
   switch (server.kind) {
     case "starting":
       // A rewound server streams before it accepts queries. Only stopping it proves that streaming has ended (R12).
       return view.saved.upstream === null
-        ? idle("PostgreSQL starts")
+        ? idle("starting")
         : { kind: "stop", mode: "immediate", why: "The standby must seal, but streams and accepts no queries yet" };
     case "hung":
     case "leftovers":
@@ -49,10 +48,10 @@ export function planSealing(state: ClusterState, phase: Sealing, view: LocalView
     case "stopped":
       if (isSameCopy(phase.catchUp?.target ?? null, localCopy(view))) return { kind: "start" };
       if (isOnPurpose(state, phase) && isShutDown(view)) {
-        if (knownEnd(view)) return idle("Sealed after a clean shutdown");
-        if (view.phaseMs < SWITCHOVER.shutdownMs) return idle(READING_WAL);
+        if (knownEnd(view)) return idle("sealed_shut_down");
+        if (view.phaseMs < SWITCHOVER.shutdownMs) return idle("reading_wal");
       }
-      return mayWait(state, phase, view) ? idle("Delaying crash recovery while the standbys seal") : { kind: "start" };
+      return mayWait(state, phase, view) ? idle("recovery_delayed") : { kind: "start" };
     case "standby":
       return sealStandby(state, phase, view, server);
   }
@@ -84,11 +83,11 @@ function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, serve
   const isCut = saved.upstream === null && !server.receiver;
   const next = isCut && nextWal(state, phase, view);
   if (next) return server.endLsn - server.replayLsn < FETCH_AHEAD_BYTES ? next : { kind: "unblock_replay" };
-  if (isCut) return idle(server.isEndKnown ? "Sealed" : READING_WAL);
+  if (isCut) return idle(server.isEndKnown ? "sealed" : "reading_wal");
   // The old primary's last record should arrive before the standby disconnects. A stream from a standby never ends.
   const isDirect = saved.upstream?.id === newestGrant(state)?.winner.id;
   if (isOrderly(phase, view) && server.streaming && isDirect) {
-    return idle("Waiting for the end of the old primary's log");
+    return idle("awaits_last_wal");
   }
   return { kind: "cut_upstream" };
 }

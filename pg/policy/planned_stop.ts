@@ -1,4 +1,4 @@
-import { type ClusterState, currentPrimary, type MemberId, nameOf, SWITCHOVER } from "../cluster/mod.ts";
+import { type ClusterState, currentPrimary, type MemberId, SWITCHOVER } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { AgentReport, Observations, PolicyFinding, PolicyInput, RouterReport } from "./report.ts";
 import { areStandbysReady } from "./upgrade.ts";
@@ -108,8 +108,7 @@ function successors(state: ClusterState, { observations }: PolicyInput): MemberI
 /** Names the slots that would be lost if a standby took over now. */
 export function findLackedSlots(state: ClusterState, input: PolicyInput): PolicyFinding[] {
   return successors(state, input).flatMap((member) => {
-    const names = lackedSlots(state, input.observations, member).join(", ");
-    const text = `If ${nameOf(state, member)} took over now, these logical slots would be lost: ${names}`;
-    return names === "" ? [] : [{ member, code: "lacks_slots", text }];
+    const slots = lackedSlots(state, input.observations, member);
+    return slots.length === 0 ? [] : { kind: "lacks_slots", member, slots };
   });
 }

@@ -1,3 +1,4 @@
+import { formatHostPort } from "../../base/mod.ts";
 import {
   bindingRules,
   type ClusterState,
@@ -7,7 +8,6 @@ import {
   type EpochEndReason,
   isSameCopy,
   type MemberId,
-  nameOf,
   newestGrant,
   newestRule,
   type SealedAt,
@@ -15,30 +15,16 @@ import {
   uncoveredRules,
 } from "../cluster/mod.ts";
 import { failuresSinceOpening, isEligible } from "./choose_winner.ts";
-import type { Observation, PolicyInput } from "./report.ts";
-import { isStreaming, nameWithPort } from "./service.ts";
+import type { Observation, PolicyInput, PrimaryAssessment } from "./report.ts";
+import { isStreaming } from "./service.ts";
 
 /** The failures in which the primary's machine and its PostgreSQL are alive. */
 const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "disk_hung", "unreachable", "disk_full"];
 
-/** The health of the current primary. */
-type PrimaryAssessment =
-  | { readonly kind: "fine"; readonly why: string }
-  /** Something is wrong, but a failover is premature or would not help. */
-  | { readonly kind: "watch"; readonly why: string }
-  | {
-    readonly kind: "lost";
-    readonly reason: EpochEndReason;
-    readonly detail: string;
-    readonly cause?: string;
-    /** How long ago the primary failed. */
-    readonly lostMs: number;
-  };
-
 /** Assesses the copy that is or is becoming the primary (R7). */
 export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryAssessment {
   const primary = currentPrimary(state);
-  if (!primary) return { kind: "fine", why: "There is no primary" };
+  if (!primary) return { kind: "fine" };
   const seen = input.observations.get(primary.id);
   if (seen?.agent === "alive") return assessAlive(state, primary, seen, input);
   return assessUnheard(state, primary, seen ?? null, input);
@@ -55,45 +41,34 @@ function assessAlive(
   const epoch = phase.kind === "granted" || phase.kind === "open" ? phase.epoch : 0;
   // Check this before the incarnation: an agent with a wiped data directory reports none, but knows that its epoch is
   // over.
-  if (report && report.lost !== null && report.lostEpoch === epoch) {
-    return unlessIrreplaceable(state, primary, input, {
-      kind: "lost",
-      reason: report.lost,
-      detail: report.lostDetail,
-      ...report.lostCause !== undefined && { cause: report.lostCause },
-      lostMs: report.lostMs + reportMs,
-    });
+  if (report?.failure?.epoch === epoch) {
+    const { failure } = report;
+    return unlessIrreplaceable(state, primary, input, { ...failure, kind: "lost", lostMs: failure.lostMs + reportMs });
   }
+  const member = primary.id;
   if (report?.incarnation !== primary.incarnation) {
     // A report from before the grant proves nothing.
     return report && report.pledge >= epoch && report.state !== "starting"
-      ? {
-        kind: "lost",
-        reason: "postmaster_gone",
-        detail: `${nameOf(state, primary.id)} no longer has the primary's data directory`,
-        lostMs: reportMs,
-      }
-      : { kind: "watch", why: `${nameOf(state, primary.id)} has not reported yet` };
+      ? { kind: "lost", reason: "postmaster_gone", detail: { kind: "data_gone", member }, lostMs: reportMs }
+      : { kind: "watch", why: "unreported" };
   }
   if (isSwitchStuck(state, primary, input)) {
-    const detail = `Too few standbys in the site of ${
-      nameOf(state, primary.id)
-    } stream, so the switch of site is given up`;
-    return { kind: "lost", reason: "takeover_failed", detail, lostMs: input.phaseMs };
+    return {
+      kind: "lost",
+      reason: "takeover_failed",
+      detail: { kind: "site_switch_stuck", member },
+      lostMs: input.phaseMs,
+    };
   }
   const lostMs = unreachedMs(state, primary, input);
-  if (lostMs < input.settings.stallMs + starvedMs(input.settings, report.cpuWaitMs)) {
-    return { kind: "fine", why: `${nameOf(state, primary.id)} says that it serves` };
-  }
-  const since = `on ${nameWithPort(state, primary.id)} for ${Math.round(lostMs)} ms`;
+  if (lostMs < input.settings.stallMs + starvedMs(input.settings, report.cpuWaitMs)) return { kind: "fine" };
+  const { host = "", port = 0 } = state.members.get(member) ?? {};
   // If its own agent gets no answer either, the network is not to blame.
   const isHung = report.primary?.isBlind ?? false;
   return unlessIrreplaceable(state, primary, input, {
     kind: "lost",
     reason: isHung ? "postmaster_hung" : "unreachable",
-    detail: isHung
-      ? `Neither its agent nor the standbys have had an answer from PostgreSQL ${since}`
-      : `The standbys have not reached PostgreSQL ${since}`,
+    detail: { kind: isHung ? "hung" : "unreached", member, address: formatHostPort({ host, port }), ms: lostMs },
     lostMs,
   });
 }
@@ -131,16 +106,15 @@ function unlessIrreplaceable(
     );
     const hasFailed = ({ id }: { readonly id: MemberId }): boolean => alike.some(({ from }) => from === id);
     if (hasFailed(primary) || hasSuccessor && successors.every(hasFailed)) {
-      return { kind: "watch", why: `${loss.detail}. Another primary has not helped, so this one stays` };
+      return { kind: "watch", why: "others_failed", failure: loss };
     }
   }
+  const stays: PrimaryAssessment = { kind: "watch", why: "no_successor", failure: loss };
   // Such a winner still seals, and so covers the rules for its successor.
-  if (loss.reason === "open_failed") return hasSuccessor ? loss : { kind: "watch", why: loss.detail };
+  if (loss.reason === "open_failed") return hasSuccessor ? loss : stays;
   if (!ALIVE_REASONS.includes(loss.reason)) return loss;
   // With k = 0 the primary covers its rule itself, once it has stopped. That is a successor only in mode off.
-  return hasSuccessor && couldCoverWithout(state, primary, input)
-    ? loss
-    : { kind: "watch", why: `${loss.detail}, and nobody could take over` };
+  return hasSuccessor && couldCoverWithout(state, primary, input) ? loss : stays;
 }
 
 /**
@@ -169,22 +143,22 @@ function assessUnheard(
   const { settings } = input;
   const silentMs = seen?.silentMs ?? input.phaseMs;
   const isGone = seen?.agent === "gone";
-  const name = nameOf(state, primary.id);
-  const what = isGone ? `The agent of ${name} is gone` : `The agent of ${name} is silent`;
+  const member = primary.id;
+  const watch = { kind: "watch", isGone, silentMs } as const;
   if (!isGone && silentMs < settings.silenceMs) {
-    return { kind: "watch", why: `${what} for ${Math.round(silentMs)} ms` };
+    return { ...watch, why: "too_early" };
   }
   if (!couldCoverWithout(state, primary, input)) {
-    return { kind: "watch", why: `${what}, and nobody could take over without losing commits` };
+    return { ...watch, why: "uncovered" };
   }
   if (state.mode === "off" && silentMs < settings.asyncTakeoverMs) {
-    return { kind: "watch", why: `${what}; mode off waits until it is closed` };
+    return { ...watch, why: "unfenced" };
   }
   if (state.phase.kind === "granted") {
     return {
       kind: "lost",
       reason: isGone ? "node_gone" : "node_silent",
-      detail: `${what} before it had opened`,
+      detail: { kind: "lost_before_opening", member, isGone },
       lostMs: silentMs,
     };
   }
@@ -193,32 +167,31 @@ function assessUnheard(
     return {
       kind: "lost",
       reason: isGone && wal.refused ? "node_gone" : "node_silent",
-      detail: `${what} and its write-ahead log has stopped`,
+      detail: { kind: "wal_stopped", member, isGone },
       lostMs: Math.min(silentMs, wal.silentMs),
     };
   }
   if (state.mode === "off" && wal.kind === "flows") {
     // The primary cannot be fenced and acknowledges commits without standbys (R30).
-    return { kind: "watch", why: `${what}, and its PostgreSQL is still running` };
+    return { ...watch, why: "running" };
   }
   const isAway = state.members.get(primary.id)?.away ?? false;
-  if (isAway) return { kind: "watch", why: `${what}, on purpose` };
+  if (isAway) return { ...watch, why: "away" };
   const absentMs = seen?.absentMs ?? input.phaseMs;
   if (absentMs >= settings.agentGraceMs) {
     return {
       kind: "lost",
       reason: "agent_gone",
-      detail: `The agent of ${name} had not answered for at least ${Math.round(silentMs)} ms`,
+      detail: { kind: "agent_absent", member, ms: silentMs },
       lostMs: silentMs,
     };
   }
-  return { kind: "watch", why: `${what}; its write-ahead log ${wal.kind}` };
+  return { ...watch, why: wal.kind };
 }
 
 type WalState =
   | { readonly kind: "stopped"; readonly refused: boolean; readonly silentMs: number }
-  | { readonly kind: "flows" }
-  | { readonly kind: "is seen by nobody" };
+  | { readonly kind: "flows" | "unseen" };
 
 /** Whether WAL from the primary still arrives at any reachable standby (R7 b). */
 function walState(state: ClusterState, primary: Copy, { observations, settings }: PolicyInput): WalState {
@@ -239,7 +212,7 @@ function walState(state: ClusterState, primary: Copy, { observations, settings }
     refused &&= isCut;
     leastSilentMs = Math.min(leastSilentMs, silentMs);
   }
-  if (asked === 0) return { kind: "is seen by nobody" };
+  if (asked === 0) return { kind: "unseen" };
   return { kind: "stopped", refused, silentMs: leastSilentMs };
 }
 

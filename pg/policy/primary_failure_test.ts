@@ -10,6 +10,7 @@ import {
 import {
   alive,
   commandTypeOf,
+  failed,
   policyInput,
   primaryReport,
   report,
@@ -37,10 +38,10 @@ Deno.test("the primary's own agent reports its failure (R7 a)", () => {
   const told = (patch: Partial<AgentReport>): string =>
     kindOf({ 1: alive(primaryReport({}, patch)), ...standbys(FLOWS) });
   assertEquals(told({}), "fine");
-  assertEquals(told({ lost: "postmaster_gone", lostEpoch: 1 }), "postmaster_gone");
-  assertEquals(told({ lost: "disk_full", lostEpoch: 1 }), "disk_full");
+  assertEquals(told(failed("postmaster_gone", 1)), "postmaster_gone");
+  assertEquals(told(failed("disk_full", 1)), "disk_full");
   // What it told of another epoch says nothing of this one (R10).
-  assertEquals(told({ lost: "postmaster_gone", lostEpoch: 2 }), "fine");
+  assertEquals(told(failed("postmaster_gone", 2)), "fine");
 });
 
 Deno.test("a primary whose directory is gone or replaced is lost, and one that has not reported is not (R7 a)", () => {
@@ -50,7 +51,7 @@ Deno.test("a primary whose directory is gone or replaced is lost, and one that h
   assertEquals(told(report(1, { state: "starting", incarnation: null })), "watch");
   assertEquals(told(report(1, { incarnation: 11 })), "postmaster_gone");
   assertEquals(told(report(1, { incarnation: null })), "postmaster_gone");
-  const empty = report(1, { pledge: 0, incarnation: null, state: "stopped", lost: "postmaster_gone", lostEpoch: 1 });
+  const empty = report(1, { pledge: 0, incarnation: null, state: "stopped", ...failed("postmaster_gone") });
   assertEquals(told(empty), "postmaster_gone");
 });
 
@@ -155,7 +156,7 @@ Deno.test("a lost primary starts one attempt on the next epoch (R10, R11)", () =
     expected: { kind: "open", epoch: 1 },
     attempt: { kind: "automatic" },
     reason: "node_gone",
-    detail: "The agent of node 1 is gone and its write-ahead log has stopped",
+    detail: { kind: "wal_stopped", member: 1, isGone: true },
     lostAtMs: 49_995,
     atMs: 50_000,
   });
@@ -177,14 +178,14 @@ Deno.test("a pause begins no attempt, and says so (R33)", () => {
   const seen = { 1: unheard("gone", 5), ...standbys(REFUSED) };
   const { command, findings } = decide(openState({ paused: true }), policyInput(seen));
   assertEquals(command, null);
-  assertEquals(findings.map(({ code }) => code), ["node_gone", "paused"]);
+  assertEquals(findings.map(({ kind }) => kind), ["lost", "paused"]);
 });
 
 Deno.test("there is no primary to lose while members seal", () => {
   assertEquals(kindOf({}, sealingState()), "fine");
 });
 
-const SLOW = primaryReport({}, { lost: "postmaster_hung", lostEpoch: 1, lostDetail: "It is slow" });
+const SLOW = primaryReport({}, failed("postmaster_hung", 1));
 
 Deno.test("a slow primary is stopped only if somebody can take over (R39)", () => {
   const kindWith = (state: ClusterState, third: Observation): string =>
@@ -217,7 +218,7 @@ Deno.test("during a pause a stopped primary restarts only if it still has its da
     const commandFor = (patch: Partial<AgentReport>): string | undefined =>
       decide(
         openState({ paused: true }),
-        policyInput({ 1: alive(primaryReport({}, { lost, lostEpoch: 1, ...patch })), ...standbys(REFUSED) }, {
+        policyInput({ 1: alive(primaryReport({}, { ...failed(lost), ...patch })), ...standbys(REFUSED) }, {
           phaseMs: 10_000,
         }),
       ).command?.type;

@@ -3,12 +3,18 @@ import type {
   ClusterCommand,
   Copy,
   CopyIncarnation,
+  Damage,
   Epoch,
+  EpochEndDetail,
   EpochEndReason,
   FailoverDeadlines,
   MemberId,
+  MemberPosition,
   Position,
+  SyncRule,
   Timeline,
+  UpgradeFailure,
+  WinnerReason,
 } from "../cluster/mod.ts";
 
 /** The state of a member's PostgreSQL, as the API shows it. */
@@ -128,6 +134,60 @@ export interface RouterReport {
   readonly patienceMs: number;
 }
 
+/** Why a primary cannot continue its epoch. */
+export interface PrimaryFailure {
+  readonly reason: EpochEndReason;
+  readonly detail: EpochEndDetail;
+  /** For `open_failed`: a value that is equal for two winners that failed in the same way. */
+  readonly cause?: string;
+}
+
+/** The waits and the work of a member that need no particulars. */
+export type Wait =
+  | "removed"
+  | "kept_stopped"
+  | "no_leader"
+  | "no_database"
+  | "unregistered"
+  | "pledged_ahead"
+  | "no_grant"
+  | "no_rule"
+  | "unmanaged_data"
+  | "no_data"
+  | "starting"
+  | "reading_wal"
+  | "replaying"
+  | "fetching_wal"
+  | "recovering_rewind"
+  | "replay_blocked"
+  | "disk_full"
+  | "start_delayed"
+  | "recovery_delayed"
+  | "awaits_last_wal"
+  | "awaits_promotion"
+  | "awaits_opening"
+  | "sealed"
+  | "sealed_shut_down"
+  | "primary_failed"
+  | "primary_stopped"
+  | "fenced";
+
+/** A member's problem, or what it waits for. A `member` is the other one that it concerns. */
+export type Trouble =
+  | { readonly kind: Wait }
+  | { readonly kind: "error"; readonly text: string }
+  | { readonly kind: "job"; readonly job: string }
+  | {
+    readonly kind: "bootstrap" | "unreached" | "source_unheard" | "shut_out" | "catching_up" | "awaits_checkpoint";
+    readonly member: MemberId;
+  }
+  | { readonly kind: "foreign_data"; readonly systemId: string }
+  | { readonly kind: "replay_backlog"; readonly bytes: number }
+  | { readonly kind: "awaits_standbys"; readonly required: number }
+  | { readonly kind: "keeps_old_version"; readonly major: number }
+  /** It has WAL that the primary which wrote it had lost (R38). */
+  | { readonly kind: "holds_lost_wal"; readonly position: Position };
+
 /** The state of its PostgreSQL that an agent periodically sends to all members (R10). */
 export interface AgentReport {
   readonly id: MemberId;
@@ -160,14 +220,8 @@ export interface AgentReport {
   /** The highest timeline in the data directory. */
   readonly timeline: Timeline;
   readonly replayLsn: Lsn;
-  /** Why the member failed as the primary of `lostEpoch`; null if it has not. */
-  readonly lost: EpochEndReason | null;
-  readonly lostEpoch: Epoch;
-  readonly lostDetail: string;
-  /** Set with `open_failed`. */
-  readonly lostCause?: string;
-  /** How long ago the primary failed. */
-  readonly lostMs: number;
+  /** Set if the member has failed as a primary, `lostMs` ago. */
+  readonly failure?: PrimaryFailure & { readonly epoch: Epoch; readonly lostMs: number };
   /** Why clients cannot log in although the server is open; absent if they can. It causes no failover. */
   readonly loginsRefused?: string;
   /** Set while PostgreSQL has long kept the checks that clients can log in waiting, as a lock on a catalog does. */
@@ -199,10 +253,10 @@ export interface AgentReport {
   /** The member must be rewound and waits for the primary's checkpoint (T17); otherwise absent. */
   readonly awaitsCheckpoint?: boolean;
   readonly config: ConfigReport;
-  /** The member's problem, or what it waits for, as text; null for none. */
-  readonly trouble: string | null;
-  /** Absent if there is no trouble, or if it is a fault of no other kind. */
-  readonly troubleCode?: TroubleCode;
+  /** Null for none. */
+  readonly trouble: Trouble | null;
+  /** Set while PostgreSQL runs and does not answer. */
+  readonly isUnanswered?: true;
   /** The worst recent delay of the reports on an overloaded machine; absent if they are on time. */
   readonly lateMs?: number;
   /** The agent's or the postmaster's longest recent wait for a processor; absent for none. */
@@ -261,13 +315,58 @@ export interface PolicyInput {
   readonly wallMs: number;
 }
 
-/** One explanation from the policy, as a code and as text. */
-export interface PolicyFinding {
-  /** Null for the cluster as a whole. */
-  readonly member: MemberId | null;
-  readonly code: string;
-  readonly text: string;
-}
+/** The health of the current primary. With `watch`, something is wrong, but a failover is premature or would not help. */
+export type PrimaryAssessment =
+  | { readonly kind: "fine" }
+  | { readonly kind: "watch"; readonly why: "unreported" }
+  /** It has failed, and stays. */
+  | { readonly kind: "watch"; readonly why: "others_failed" | "no_successor"; readonly failure: PrimaryFailure }
+  /** Its agent is gone or silent. */
+  | {
+    readonly kind: "watch";
+    readonly why: "too_early" | "uncovered" | "unfenced" | "running" | "away" | "flows" | "unseen";
+    readonly isGone: boolean;
+    readonly silentMs: number;
+  }
+  | PrimaryFailure & { readonly kind: "lost"; readonly lostMs: number };
+
+/** One explanation from the policy. */
+export type PolicyFinding =
+  | PrimaryAssessment
+  | {
+    readonly kind:
+      | "paused"
+      | "crash_loop"
+      | "no_bootstrap_node"
+      | "gathering"
+      | "awaits_adoption"
+      | "no_data"
+      | "awaits_seals"
+      | "awaits_target"
+      | "best_copy"
+      | "restart";
+  }
+  | {
+    readonly kind:
+      | "initializing"
+      | "adopting"
+      | "awaits_bootstrap_node"
+      | "bootstrap_node_lost"
+      | "degraded"
+      | "recovery"
+      | "highest_unreachable";
+    readonly member: MemberId;
+  }
+  | { readonly kind: "several_databases" | "evidence"; readonly members: readonly MemberId[] }
+  | { readonly kind: "catching_up" | "catch_up_lost"; readonly member: MemberId; readonly source: MemberId }
+  | { readonly kind: "lacks_slots"; readonly member: MemberId; readonly slots: readonly string[] }
+  | { readonly kind: "archive"; readonly member: MemberId; readonly endLsn: Lsn }
+  | { readonly kind: "lag"; readonly member: MemberId; readonly lagBytes: number; readonly allowedBytes: number }
+  | { readonly kind: "uncovered"; readonly missing: readonly MemberId[]; readonly rules: readonly SyncRule[] }
+  | { readonly kind: "wal_lost"; readonly missing: readonly MemberId[]; readonly sealed: readonly MemberPosition[] }
+  | { readonly kind: "chosen"; readonly member: MemberId; readonly why: WinnerReason }
+  | { readonly kind: "damaged"; readonly damage: Damage }
+  | { readonly kind: "upgrade"; readonly failure: UpgradeFailure | null };
 
 /** The command to propose, if any, and the reasons. */
 export interface Decision {
@@ -275,8 +374,7 @@ export interface Decision {
   readonly findings: readonly PolicyFinding[];
 }
 
-/**
- * The kinds of trouble that code tells apart: work that is no fault, a server that an operator keeps stopped, and a
- * server that runs but does not answer.
- */
-export type TroubleCode = "work" | "kept_stopped" | "unanswered";
+/** The decision to wait, and why. */
+export function wait(...findings: PolicyFinding[]): Decision {
+  return { command: null, findings };
+}

@@ -1,12 +1,4 @@
-import {
-  type ClusterState,
-  type EpochEndReason,
-  hasCopy,
-  nameOf,
-  newestRule,
-  type Position,
-  positionOf,
-} from "../cluster/mod.ts";
+import { type ClusterState, hasCopy, newestRule, type Position, positionOf } from "../cluster/mod.ts";
 import {
   acceptedFingerprints,
   hasData,
@@ -18,7 +10,7 @@ import {
 import { nextStep } from "./plan.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
-import type { AgentReport, FollowReport, InstanceState, PrimaryReport, TroubleCode } from "./report.ts";
+import type { AgentReport, FollowReport, InstanceState, PrimaryFailure, PrimaryReport, Trouble } from "./report.ts";
 import { planUpgrade } from "./upgrade.ts";
 import type { AgentStep, LocalView, ServerView } from "./view.ts";
 
@@ -40,9 +32,9 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
   // A member that is about to get its new directory must not be taken for one without data (R44).
   const isOut = phase.kind === "sealing" && !planUpgrade(state, view) &&
     (sealed || (blank && saved.pledge >= phase.epoch));
-  const loss = primaryFailureOf(state, view);
+  const failure = primaryFailureOf(state, view);
   const step = nextStep(state, view);
-  const trouble = troubleOf(state, view, step);
+  const trouble = troubleOf(view, step);
   return {
     id,
     pledge: saved.pledge,
@@ -57,12 +49,9 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     ...saved.epoch > 0 ? { followed: saved.followed } : {},
     timeline: timelineOf(view),
     replayLsn: replayOf(view),
-    lost: loss?.reason ?? null,
-    lostEpoch: loss?.epoch ?? 0,
-    lostDetail: redactParameterValues(state, loss?.detail ?? null) ?? "",
-    ...loss?.cause !== undefined && { lostCause: loss.cause },
+    ...failure && "epoch" in phase &&
+      { failure: { ...failure, epoch: phase.epoch, detail: redacted(state, failure.detail), lostMs: view.lostMs } },
     ...view.agentRefused !== undefined && { agentRefused: view.agentRefused },
-    lostMs: loss ? view.lostMs : 0,
     ...loginsRefusedOf(state, view),
     primary: primaryReport(state, view),
     following: followReport(view, step),
@@ -71,14 +60,14 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     readyForSwitchover: phase.kind === "open" && hasNothingToDo(view, step) ? phase.switchover?.number ?? 0 : 0,
     ...step.kind === "await_checkpoint" ? { awaitsCheckpoint: true } : {},
     config: { ...view.config, fault: redactParameterValues(state, view.config.fault) },
-    trouble: redactParameterValues(state, trouble.text),
-    ...trouble.code && { troubleCode: trouble.code },
+    trouble: trouble && redacted(state, trouble),
+    ...(server.kind === "hung" || "unanswered" in server && server.unanswered !== null) && { isUnanswered: true },
   };
 }
 
 /** A standby that streams can take over without answering a query, but not without its postmaster (R37). */
 function hasNothingToDo({ server, loginsRefused }: LocalView, step: AgentStep): boolean {
-  return step.kind === "idle" && (step.isHealthy || server.kind === "standby" && server.streaming && !loginsRefused);
+  return step.kind === "idle" && (step.why === null || server.kind === "standby" && server.streaming && !loginsRefused);
 }
 
 function loginsRefusedOf(
@@ -149,36 +138,26 @@ function replayOf({ server }: LocalView): number {
   return server.kind === "primary" ? server.flushLsn : 0;
 }
 
-/** Why a primary cannot continue its epoch. */
-interface PrimaryFailure {
-  readonly epoch: number;
-  readonly reason: EpochEndReason;
-  readonly detail: string;
-  readonly cause?: string;
-}
-
 /** Why this node cannot continue as primary; null if it can, or is not the primary (R7 a). */
 export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryFailure | null {
   const active = localEpoch(state, view);
   if (!active) return null;
   const { phase: { kind, epoch }, grant } = active;
-  const { server, noProgressMs } = view;
+  const { id: member, server, noProgressMs } = view;
   const failure = grant.promoted ? serverFailureOf(state, epoch, view) : null;
   if (failure || kind === "open") return failure;
   if (!grant.promoted && server.kind === "standby" && isPastTakeover(state, active, view, server)) {
-    return { epoch, reason: "takeover_failed", detail: "The winner's WAL position no longer matches the grant" };
+    return { reason: "takeover_failed", detail: { kind: "wal_mismatch" } };
   }
-  const { count = 0, sinceMs = 0, cause = "", message } = view.openFailure ?? {};
+  const { count = 0, sinceMs = 0, cause = "", message: text = "" } = view.openFailure ?? {};
   const { slowBarrierMs, stallMs, takeoverStillMs } = view.deadlines;
   const patienceMs = !grant.promoted ? 0 : cause === "timeout" ? slowBarrierMs : stallMs;
   if (count >= MAX_TAKEOVER_FAILURES && sinceMs >= patienceMs) {
-    return { epoch, reason: "open_failed", cause, detail: `${nameOf(state, view.id)} can't open: ${message}` };
+    return { reason: "open_failed", cause, detail: { kind: "open_failed", member, text } };
   }
   if (grant.promoted || noProgressMs < takeoverStillMs) return null;
-  const detail = `The takeover of ${nameOf(state, view.id)} has stood still for ${
-    Math.round(noProgressMs)
-  } ms: ${server.kind}`;
-  return { epoch, reason: "open_failed", cause: "standstill", detail };
+  const detail = { kind: "standstill", member, server: server.kind, ms: noProgressMs } as const;
+  return { reason: "open_failed", cause: "standstill", detail };
 }
 
 /**
@@ -192,23 +171,22 @@ export function awaitsStandbys(state: ClusterState, server: ServerView): boolean
   return holding.length < rule.required;
 }
 
-function serverFailureOf(state: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {
-  const { members } = state;
+function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {
   const { id, server, saved, isShutDownByHand } = view;
-  if (server.kind === "primary") return server.failing && { epoch, ...server.failing };
-  if (server.kind === "hung") return { epoch, reason: "postmaster_gone", detail: server.detail };
+  if (server.kind === "primary") {
+    return server.failing && { reason: server.failing.reason, detail: { kind: "error", text: server.failing.detail } };
+  }
+  if (server.kind === "hung") return { reason: "postmaster_gone", detail: { kind: "error", text: server.detail } };
   const task = members.get(id)?.task;
   if (task?.kind === "restart" && task.inPlace && task.outcome === null) {
-    const detail = `An operator asked for a restart of ${nameOf(state, id)}`;
-    return { epoch, reason: "restart", detail };
+    return { reason: "restart", detail: { kind: "restart_requested", member: id } };
   }
   if (isShutDown(view) && !isShutDownByHand && saved.epoch === epoch) {
-    const detail = `${nameOf(state, id)} has started again after a clean shutdown`;
-    return { epoch, reason: "restart", detail };
+    return { reason: "restart", detail: { kind: "started_again", member: id } };
   }
   return isShutDownByHand && server.kind !== "standby"
-    ? { epoch, reason: "shut_down", detail: "PostgreSQL was shut down by hand" }
-    : { epoch, reason: "postmaster_gone", detail: "PostgreSQL has stopped" };
+    ? { reason: "shut_down", detail: { kind: "shut_down" } }
+    : { reason: "postmaster_gone", detail: { kind: "stopped" } };
 }
 
 function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport | null {
@@ -246,38 +224,38 @@ function followReport(view: LocalView, step: AgentStep): FollowReport | null {
   };
 }
 
-/** Describes the member's problem or what it waits for; null if there is neither. */
-function troubleOf(state: ClusterState, view: LocalView, step: AgentStep): { text: string | null; code?: TroubleCode } {
-  const { server } = view;
-  const isUnanswered = server.kind === "hung" || "unanswered" in server && server.unanswered !== null;
-  const fault = (text: string | null) => ({
-    text,
-    ...text !== null && isUnanswered && { code: "unanswered" as const },
-  });
-  if (view.failures > 0) return fault(view.failure);
-  if (server.kind === "primary" && server.failing) return fault(server.failing.detail);
-  if (step.kind === "idle" && step.isHealthy) return fault(view.agentRefused ?? view.choreFailure ?? null);
-  if (view.data.kind === "unusable") return fault(view.data.why);
+/** The member's problem or what it waits for; null if there is neither. */
+function troubleOf(view: LocalView, step: AgentStep): Trouble | null {
+  const { server, data } = view;
+  const error = (text: string | undefined): Trouble | null => text ? { kind: "error", text } : null;
+  if (view.failures > 0) return error(view.failure);
+  if (server.kind === "primary" && server.failing) return error(server.failing.detail);
+  if (step.kind === "idle" && step.why === null) return error(view.agentRefused ?? view.choreFailure);
+  if (data.kind === "unusable") return error(data.why);
   switch (step.kind) {
     case "idle":
-      return step.code ? { text: step.why, code: step.code } : fault(step.why);
     case "keep":
-      return fault(step.why);
+      return step.why;
     case "unblock_replay":
-      return { text: "It replays its local WAL", code: "work" };
+      return { kind: "replaying" };
     case "fetch_wal":
     case "replay_archive":
-      return { text: "It takes WAL from the archive", code: "work" };
+      return { kind: "fetching_wal" };
     case "catch_up":
-      return { text: `It takes WAL from ${nameOf(state, step.catchUp.source.id)}`, code: "work" };
+      return { kind: "catching_up", member: step.catchUp.source.id };
     case "await_checkpoint":
-      return {
-        text: `The standby must be rewound: waiting for a checkpoint of ${nameOf(state, step.source)}`,
-        code: "work",
-      };
+      return { kind: "awaits_checkpoint", member: step.source };
     default:
-      return { text: null };
+      return null;
   }
+}
+
+/** Redacts the message of an error that a reason carries. */
+function redacted<Reason extends { readonly kind: string; readonly text?: string }>(
+  state: ClusterState,
+  reason: Reason,
+): Reason {
+  return reason.text ? { ...reason, text: redactParameterValues(state, reason.text) } : reason;
 }
 
 /**

@@ -165,9 +165,9 @@ Deno.test("a member reports that it waits to be released by the rules, and what 
   // Of one that streams nothing is to be said.
   assertEquals(reportOf(openState(), testView(2)).trouble, null);
   const waiting = testView(2, { server: standby({ streaming: false }) });
-  assertEquals(reportOf(openState(), waiting).trouble, "It does not reach PostgreSQL on node 1 (n1:5432)");
+  assertEquals(reportOf(openState(), waiting).trouble, { kind: "unreached", member: 1 });
   const failing = testView(2, { failures: 1, failure: "No space left" });
-  assertEquals(reportOf(openState(), failing).trouble, "No space left");
+  assertEquals(reportOf(openState(), failing).trouble, { kind: "error", text: "No space left" });
 });
 
 Deno.test("an epoch that has begun is lost with its server (R7 a, R24)", () => {

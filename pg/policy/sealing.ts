@@ -1,4 +1,3 @@
-import { formatLsn } from "../../base/mod.ts";
 import {
   archivedEnd,
   archiveReplayOf,
@@ -8,20 +7,19 @@ import {
   copyOf,
   countedMembers,
   type Coverage,
+  type Damage,
   type DataMember,
-  describeRule,
   type Epoch,
-  formatPosition,
   hasCopy,
   holdsLostWal,
   isBelowFlushed,
   isRollingBack,
   isSameCopy,
   mayContinueTimeline,
-  nameNodes,
-  nameOf,
+  type MemberPosition,
   newestGrant,
   type Position,
+  type PossibleLoss,
   relationTo,
   requiredStandbyCount,
   type SealedAt,
@@ -30,6 +28,7 @@ import {
   type SyncRule,
   type Timeline,
   uncoveredRules,
+  type WinnerReason,
   withActiveSite,
   zoneSidesOf,
 } from "../cluster/mod.ts";
@@ -37,7 +36,6 @@ import {
   awaitedEvidence,
   canCatchUp,
   chooseWinner,
-  type Damage,
   findDamage,
   isReady,
   mayWin,
@@ -49,7 +47,7 @@ import {
   toSealedAt,
   whyNotChosen,
 } from "./choose_winner.ts";
-import type { AgentReport, Decision, PolicyFinding, PolicyInput } from "./report.ts";
+import { type AgentReport, type Decision, type PolicyFinding, type PolicyInput, wait } from "./report.ts";
 
 /**
  * Grants the epoch once every sync rule in force is covered (R2), or explains what is missing.
@@ -68,7 +66,7 @@ import type { AgentReport, Decision, PolicyFinding, PolicyInput } from "./report
  * 7. Choose among the most advanced. If none of them may win, one that may first catches up.
  */
 export function decideSealing(state: ClusterState, phase: SealingPhase, input: PolicyInput): Decision {
-  const abandoned = abandonCatchUp(state, phase, input);
+  const abandoned = abandonCatchUp(phase, input);
   if (abandoned) return abandoned;
   const isForced = phase.attempt.kind === "forced";
   // An old copy that has begun to change over may be ahead of the kept one, with nothing that a client wrote (R44).
@@ -78,36 +76,24 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   // A forced failover may lose data, so it ignores members that died after their report (R31).
   const all = withoutLaggards(phase, sealedMembers(reports).filter((one) => one.isAlive || !isForced), input);
   const damage = findDamage(state, all);
-  const sound = all.filter((one) => !damage.some(({ primary }) => primary === one));
+  const sound = all.filter((one) => !damage.some(({ id }) => id === one.member.id));
   // With k = 0 no other copy can cover the rule, so waiting would recover nothing.
   const others = [
     ...sealedBlank(reports),
-    ...damage.filter(({ wasAlone }) => wasAlone).map(({ primary }) => toSealedAt(primary)),
+    ...all.filter(({ member }) => damage.some(({ id, wasAlone }) => wasAlone && id === member.id)).map(toSealedAt),
   ];
   // Only an operator makes a damaged copy the primary, and only if no other is left.
   const usable = isForced && sound.length === 0 ? all : sound;
   const covering = [...sound.map(toSealedAt), ...others];
   const uncovered = uncoveredRules(state, covering);
   const isShort = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
-  const archive = judgeArchive(state, phase, usable, input);
-  if (archive.wait) return say("archive", archive.wait);
-  if (lacksTarget(phase, all)) {
-    return say(
-      "best_copy",
-      `Waiting for ${
-        nameOf(state, targetOf(phase) ?? 0)
-      }, which has the best copy. To go on without it: pgraft ctl failover NODE --allow-data-loss`,
-    );
-  }
+  const archive = judgeArchive(state, phase, usable);
+  if (archive.wait) return wait(archive.wait);
+  if (lacksTarget(phase, all)) return wait({ kind: "best_copy" });
   const coverage = coverageOf(state, phase, uncovered, isShort || archive.isLacked, input);
-  if (coverage === null) return waitFor(state, phase, { all, covering, uncovered, damage });
+  if (coverage === null) return waitFor(state, { all, covering, uncovered, damage });
   const awaited = isForced ? [] : awaitedEvidence(state, phase, sound, others, input);
-  if (awaited.length > 0) {
-    return say(
-      "evidence",
-      `Waiting for the end of WAL on ${nameNodes(state, awaited)}, which shows whether the old primary has lost any`,
-    );
-  }
+  if (awaited.length > 0) return wait({ kind: "evidence", members: awaited });
   const choice = { others, coverage, uncovered, damage, input };
   const kept = keptTarget(state, phase, usable);
   if (kept) return grant(state, phase, kept, { ...choice, coverage: "forced", sealed: usable });
@@ -123,8 +109,7 @@ function judgeArchive(
   state: ClusterState,
   { attempt }: SealingPhase,
   sealed: readonly SealedMember[],
-  { observations }: PolicyInput,
-): { readonly wait: string | null; readonly isLacked: boolean } {
+): { readonly wait: PolicyFinding | null; readonly isLacked: boolean } {
   const replay = archiveReplayOf(attempt);
   if (!replay) return { wait: null, isLacked: attempt.kind === "forced" && attempt.archive?.isAhead === true };
   const end = archivedEnd(state, replay);
@@ -133,15 +118,7 @@ function judgeArchive(
   // The archive may end within a record, so the member's seal says that it is done, and not its position.
   const own = sealed.find(({ member }) => member.id === replay.member)?.position;
   const isDone = own && (comparePositions(own, end) >= 0 || relationTo(state, own, end.epoch).kind === "prefix");
-  if (isDone) return { wait: null, isLacked: true };
-  const { position, trouble } = observations.get(replay.member)?.report ?? {};
-  const wait = [
-    `${nameOf(state, replay.member)} replays the archive up to ${formatLsn(end.lsn)}`,
-    ...position ? [`It is at ${formatLsn(position.lsn)}`] : [],
-    ...trouble ? [trouble] : [],
-    "To go on without the rest: pgraft ctl failover --allow-data-loss --skip-archive",
-  ].join(". ");
-  return { wait, isLacked: true };
+  return { wait: isDone ? null : { kind: "archive", member: replay.member, endLsn: end.lsn }, isLacked: true };
 }
 
 /** A leader that has only just started has heard from nobody, and would grant the epoch to its own copy (R48). */
@@ -153,44 +130,23 @@ function lacksTarget({ attempt }: SealingPhase, sealed: readonly SealedMember[])
 function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): Decision {
   const { sealed, coverage, input } = choice;
   const best = mostAdvanced(sealed);
-  if (!best) return say("no_data", "No sealed member has valid data");
+  if (!best) return wait({ kind: "no_data" });
   const lagBytes = coverage === "time" ? lagOf(state, best, input) : 0;
   const allowedBytes = state.maximumLagBytes ?? input.settings.maximumLagBytes;
-  if (lagBytes > allowedBytes) {
-    return say(
-      "lag",
-      `${nameOf(state, best.member.id)} lacks ${lagBytes} bytes of the old primary, ` +
-        `and mode off gives up ${allowedBytes} at most`,
-    );
-  }
-  if (isTooEarly(state, phase, input)) {
-    const text = "Waiting for the reachable members to seal";
-    return say(phase.attempt.kind, text);
-  }
+  if (lagBytes > allowedBytes) return wait({ kind: "lag", member: best.member.id, lagBytes, allowedBytes });
+  if (isTooEarly(state, phase, input)) return wait({ kind: "awaits_seals" });
   const isRestart = awaitsRestart(state, phase, input);
   const able = sealed.filter((one) =>
     isRestart ? one.member.id === targetOf(phase) && one.isAlive : mayWin(state, one, coverage)
   );
   const top = able.filter(({ position }) => comparePositions(position, best.position) === 0);
   const winner = chooseWinner(state, phase, top);
-  if (isRestart && !winner) {
-    return say(
-      "restart",
-      `Waiting for ${nameOf(state, targetOf(phase) ?? 0)} to start again with all of its WAL${
-        state.paused ? "; after pgraft ctl resume, another node may take over" : ""
-      }`,
-    );
-  }
+  if (isRestart && !winner) return wait({ kind: "restart" });
   if (!winner) return catchUpFor(state, phase, able, best, input);
   const forTarget = catchUpForTarget(state, phase, able, winner, input);
   if (forTarget) return forTarget;
-  if (awaitsSuccessor(state, phase, winner, input)) {
-    return say("planned", "Waiting for the switchover's target to seal");
-  }
-  return isReady(winner) ? grant(state, phase, winner, choice) : say(
-    "recovery",
-    `${nameOf(state, winner.member.id)} has WAL that no running member has, and is still in recovery`,
-  );
+  if (awaitsSuccessor(state, phase, winner, input)) return wait({ kind: "awaits_target" });
+  return isReady(winner) ? grant(state, phase, winner, choice) : wait({ kind: "recovery", member: winner.member.id });
 }
 
 /** Whether only the old primary may win: during a pause always, and otherwise while its start may still succeed. */
@@ -364,10 +320,10 @@ function catchUpForTarget(
   if (id === null || id === winner.member.id) return null;
   if (input.phaseMs >= SWITCHOVER.successorMs) return null;
   const { epoch, catchUp } = phase;
-  const text = `${nameOf(state, id)} takes from ${nameOf(state, winner.member.id)} what it lacks`;
+  const finding: PolicyFinding = { kind: "catching_up", member: id, source: winner.member.id };
   if (catchUp?.target.id === id) {
     const isAlive = input.observations.get(id)?.agent === "alive";
-    return isAlive ? say("catching_up", text) : null;
+    return isAlive ? wait(finding) : null;
   }
   const target = able.find(({ member }) => member.id === id);
   if (!target?.isRunning || !canCatchUp(state, target, winner)) return null;
@@ -377,13 +333,12 @@ function catchUpForTarget(
       epoch,
       catchUp: { source: winner.copy, target: target.copy, ...winner.position, isOptional: true },
     },
-    findings: [{ member: id, code: "catching_up", text }],
+    findings: [finding],
   };
 }
 
 /** Cancels a catch-up whose source is dead, or that is optional and late. The target seals again where it is. */
 function abandonCatchUp(
-  state: ClusterState,
   { epoch, catchUp }: SealingPhase,
   { observations, settings, phaseMs }: PolicyInput,
 ): Decision | null {
@@ -393,10 +348,9 @@ function abandonCatchUp(
   const isLost = seen?.agent === "gone" || silentMs >= settings.silenceMs;
   const isLate = catchUp.isOptional && phaseMs >= SWITCHOVER.successorMs;
   if (!isLost && !isLate) return null;
-  const text = `${nameOf(state, catchUp.target.id)} did not get what it lacks from ${nameOf(state, catchUp.source.id)}`;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
-    findings: [{ member: catchUp.target.id, code: "catch_up_lost", text }],
+    findings: [{ kind: "catch_up_lost", member: catchUp.target.id, source: catchUp.source.id }],
   };
 }
 
@@ -410,22 +364,13 @@ function catchUpFor(
 ): Decision {
   const { epoch, catchUp } = phase;
   const able = willing.filter((one) => canCatchUp(state, one, best));
-  if (!best.isAlive || able.length === 0) {
-    const text = `${
-      nameOf(state, best.member.id)
-    } has the highest position, and nobody who may win can get it from there`;
-    return say("highest_unreachable", text);
-  }
   const runner = mostAdvanced(able);
   const target = chooseWinner(
     state,
     phase,
     able.filter(({ position }) => runner !== null && comparePositions(position, runner.position) === 0),
   );
-  if (!target) return say("no_candidate", "No member is eligible as primary");
-  const text = `${nameOf(state, target.member.id)} takes from ${
-    nameOf(state, best.member.id)
-  } what it lacks before it can win`;
+  if (!best.isAlive || !target) return wait({ kind: "highest_unreachable", member: best.member.id });
   // A target is not sealed meanwhile. Switching to another target would let neither finish.
   const isUnderWay = isSameCopy(catchUp?.source ?? null, best.copy) &&
     (isSameCopy(catchUp?.target ?? null, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
@@ -435,7 +380,7 @@ function catchUpFor(
       epoch,
       catchUp: { source: best.copy, target: target.copy, epoch: best.position.epoch, lsn: best.position.lsn },
     },
-    findings: [{ member: target.member.id, code: "catching_up", text }],
+    findings: [{ kind: "catching_up", member: target.member.id, source: best.member.id }],
   };
 }
 
@@ -456,7 +401,7 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
   const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
   // The lost site may still promote in steps of 4. This one adds 2 to the timeline ID, so that none collide (R48).
   const isSiteRecovery = winner.member.isRemote && coverage === "forced";
-  const why = whyChosen(state, phase, winner, sealed) + (archive ? `. ${archive.text}` : "");
+  const why = { ...whyChosen(state, phase, winner, sealed), archive: archive?.verdict };
   return {
     command: {
       type: "grant",
@@ -470,30 +415,27 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
       coverage,
       sealed: [...sealed.map(toSealedAt), ...others],
       why,
-      gaveUp: coverage === "forced" ? uncovered.map((rule) => describeRule(state, rule)) : [],
+      gaveUp: coverage === "forced" ? uncovered : [],
       possibleLoss: possibleLossOf(state, position, choice),
-      damage: damage.map(({ text }) => text).join(". ") || null,
+      damage,
       atMs: input.wallMs,
     },
-    findings: [{ member: copy.id, code: "chosen", text: why }, ...damageFindings(damage)],
+    findings: [{ kind: "chosen", member: copy.id, why }, ...damageFindings(damage)],
   };
 }
 
 function damageFindings(damage: readonly Damage[]): PolicyFinding[] {
-  return damage.map(({ primary, text }) => ({ member: primary.member.id, code: "damaged", text }));
+  return damage.map((damage) => ({ kind: "damaged", damage }));
 }
 
-function possibleLossOf(state: ClusterState, position: Position, { coverage, damage }: Choice): string | null {
-  if (coverage === "time") return "the synchronous mode was off";
+function possibleLossOf(state: ClusterState, position: Position, { coverage, damage }: Choice): PossibleLoss | null {
+  if (coverage === "time") return { kind: "mode_off" };
   if (coverage === "covered") {
-    if (isRollingBack(state)) return "a major upgrade was rolled back";
-    return damage.some(({ wasAlone }) => wasAlone) ? "its disk lost WAL while commits waited for no standby" : null;
+    if (isRollingBack(state)) return { kind: "rollback" };
+    return damage.some(({ wasAlone }) => wasAlone) ? { kind: "lost_alone" } : null;
   }
-  return state.flushed && isBelowFlushed(state, position)
-    ? `it was forced at ${formatPosition(position)}, although standbys had flushed WAL up to ${
-      formatPosition(state.flushed)
-    }`
-    : "it was forced";
+  const { flushed } = state;
+  return flushed && isBelowFlushed(state, position) ? { kind: "below_flushed", position, flushed } : { kind: "forced" };
 }
 
 /**
@@ -554,53 +496,35 @@ function whyChosen(
   phase: SealingPhase,
   winner: SealedMember,
   sealed: readonly SealedMember[],
-): string {
-  const others = sealed.filter((one) => one !== winner).map((one) =>
-    `; ${nameOf(state, one.member.id)}, at ${formatPosition(one.position)}, ${whyNotChosen(state, phase, winner, one)}`
-  );
-  const rest = others.join("") || "; nobody else is sealed";
+): WinnerReason {
   const best = mostAdvanced(sealed) ?? winner;
-  const what = comparePositions(winner.position, best.position) === 0
-    ? "has the highest position"
-    : "was named by an operator";
-  return `${nameOf(state, winner.member.id)} ${what}, ${formatPosition(winner.position)}${rest}`;
+  return {
+    kind: comparePositions(winner.position, best.position) === 0 ? "highest" : "named",
+    winner: toMemberPosition(winner),
+    others: sealed.filter((one) => one !== winner).map((one) => ({
+      ...toMemberPosition(one),
+      lacks: whyNotChosen(state, phase, winner, one),
+    })),
+  };
 }
 
-/** Says what is missing. If waiting may not help, also what each copy holds and what the operator can do. */
+function toMemberPosition({ member: { id }, position }: SealedMember): MemberPosition {
+  return { id, position };
+}
+
+/** Says what is missing. If waiting may not help, also what each copy holds. */
 function waitFor(
-  state: ClusterState,
-  { epoch }: SealingPhase,
+  { members }: ClusterState,
   { all, covering, uncovered, damage }: Pick<Choice, "uncovered" | "damage"> & {
     readonly all: readonly SealedMember[];
     readonly covering: readonly Copy[];
   },
 ): Decision {
-  const { members, flushed } = state;
   const sealed = [...covering, ...all.map(({ copy }) => copy)];
   const missing = [...members.keys()].filter((id) =>
     !hasCopy(sealed, { id, incarnation: members.get(id)?.incarnation ?? 0 })
   );
-  if (uncovered.length > 0 && damage.length === 0) {
-    const rules = uncovered.map((rule) => describeRule(state, rule)).join("; ");
-    return say(
-      "uncovered",
-      `Epoch ${epoch} waits until no acknowledged commit can be missing: ` +
-        `not sealed yet: ${nameNodes(state, missing)}; and what is sealed does not cover ${rules}`,
-    );
-  }
-  const holdings = all.map(({ member, position }) =>
-    `${nameOf(state, member.id)} has WAL up to ${formatPosition(position)}`
-  );
-  const text = [
-    "No copy that is here is known to have every acknowledged commit, so all are kept as they are",
-    ...flushed ? [`Standbys had flushed WAL up to ${formatPosition(flushed)}`] : [],
-    `Now ${holdings.join("; ") || "no node has valid data"}`,
-    ...missing.length > 0 ? [`Start ${nameNodes(state, missing)}, which may have more`] : [],
-    "To go on with the best copy and accept the loss: pgraft ctl failover --allow-data-loss",
-  ].join(". ");
-  return { command: null, findings: [{ member: null, code: "wal_lost", text }, ...damageFindings(damage)] };
-}
-
-function say(code: string, text: string): Decision {
-  return { command: null, findings: [{ member: null, code, text }] };
+  return uncovered.length > 0 && damage.length === 0
+    ? wait({ kind: "uncovered", missing, rules: uncovered })
+    : wait({ kind: "wal_lost", missing, sealed: all.map(toMemberPosition) }, ...damageFindings(damage));
 }

@@ -216,7 +216,7 @@ Deno.test("a forced attempt names the rules that it gives up (R31)", () => {
   const { command } = decide(state, policyInput(membersSealedAt({ 2: 100 })));
   assert(command?.type === "grant");
   assertEquals(command.coverage, "forced");
-  assertEquals(command.gaveUp, ["node 1 needs 1 of node 2, node 3 (epoch 1)"]);
+  assertEquals(command.gaveUp, state.rules);
   const covered = decide(state, policyInput(membersSealedAt({ 2: 100, 3: 90 })));
   assert(covered.command?.type === "grant");
   assertEquals(covered.command.coverage, "covered");

@@ -1,8 +1,8 @@
-import { formatHostPort } from "../../base/mod.ts";
 import {
   type ClusterState,
   currentPrimary,
   type DataMember,
+  type EpochEndDetail,
   isUncommitted,
   type MemberId,
   nameOf,
@@ -47,7 +47,8 @@ export type Writability =
       | "wraparound";
     readonly primary: MemberId;
   }
-  | { readonly kind: "open_failed" | "logins_refused" | "stalled"; readonly primary: MemberId; readonly detail: string }
+  | { readonly kind: "logins_refused"; readonly primary: MemberId; readonly detail: string }
+  | { readonly kind: "open_failed" | "stalled"; readonly primary: MemberId; readonly detail: EpochEndDetail }
   | {
     readonly kind: "commits_wait";
     readonly primary: MemberId;
@@ -73,12 +74,11 @@ export function claimWritable(state: ClusterState, observations: Observations, g
   }
   const primary = currentPrimary(state)?.id ?? 0;
   const report = currentReport(observations, primary);
-  const failure = report?.lostEpoch === phase.epoch ? report.lost : null;
-  const detail = report?.lostDetail ?? "";
+  const failure = report?.failure?.epoch === phase.epoch ? report.failure : null;
   const required = newestRule(state)?.required ?? 0;
   const streaming = confirmingStandbys(state, observations).length;
   if (phase.kind === "granted") {
-    if (failure === "open_failed") return { kind: failure, primary, detail };
+    if (failure?.reason === "open_failed") return { kind: "open_failed", primary, detail: failure.detail };
     return { kind: newestGrant(state)?.promoted && streaming < required ? "awaits_standby" : "promoting", primary };
   }
   if (!report) return { kind: "unheard", primary };
@@ -86,7 +86,7 @@ export function claimWritable(state: ClusterState, observations: Observations, g
   if (!report.primary.open) return { kind: "closed", primary };
   if (report.loginsRefused !== undefined) return { kind: "logins_refused", primary, detail: report.loginsRefused };
   if (report.isFull) return { kind: "full", primary };
-  if (failure) return { kind: "stalled", primary, detail };
+  if (failure) return { kind: "stalled", primary, detail: failure.detail };
   if (report.primary.lacksIds) return { kind: "wraparound", primary };
   if (streaming < required) return { kind: "commits_wait", primary, required, streaming };
   return { kind: report.areLoginsUnknown ? "logins_unknown" : "writable", primary };
@@ -114,13 +114,6 @@ export function confirmingStandbys(state: ClusterState, observations: Observatio
       ? currentReport(observations, id)?.following?.streaming
       : primary?.standbys.some(({ copy, streaming }) => streaming && copy.id === id)
   );
-}
-
-/** Names a member with the address of its PostgreSQL: `node 2 (db2:5432)`. */
-export function nameWithPort(state: ClusterState, id: MemberId): string {
-  const { members } = state;
-  const member = members.get(id);
-  return member ? `${nameOf(state, id)} (${formatHostPort(member)})` : nameOf(state, id);
 }
 
 /** The members that can't connect to a standby that streams. */

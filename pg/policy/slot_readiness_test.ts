@@ -30,10 +30,10 @@ Deno.test("a switchover waits a bounded time for its target to have the slots (R
 
 Deno.test("decide() names the slots that a standby would lose", () => {
   const { findings } = decideSwitchover(2, [3], 0);
-  assertEquals(findings.filter(({ code }) => code === "lacks_slots"), [{
+  assertEquals(findings.filter(({ kind }) => kind === "lacks_slots"), [{
+    kind: "lacks_slots",
     member: 2,
-    code: "lacks_slots",
-    text: "If node 2 took over now, these logical slots would be lost: s",
+    slots: ["s"],
   }]);
 });
 

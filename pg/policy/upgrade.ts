@@ -14,12 +14,12 @@ import {
   isUncommitted,
   linkedStandbys,
   type MemberId,
-  nameOf,
   type Programs,
   requiredStandbyCount,
   standbysNeeded,
   type Upgrade,
   type UpgradeCommand,
+  type UpgradeFailure,
   type UpgradeStage,
 } from "../cluster/mod.ts";
 import { idle, isRegisteredCopy, localCopy, underWay } from "./local_copy.ts";
@@ -48,9 +48,7 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
   };
   if (stage === "preparing" || stage === "holding") {
     const lost = state.members.keys().find(isLost);
-    return lost === undefined
-      ? null
-      : { ...head, step: "fail", why: `${nameOf(state, lost)} does not answer: start it, and try again` };
+    return lost === undefined ? null : { ...head, step: "fail", why: { kind: "member_lost", member: lost } };
   }
   if (stage === "paused") {
     const outcome = judgePause(state, upgrade, isLost, input);
@@ -67,10 +65,10 @@ function judgePause(
   upgrade: Upgrade,
   isLost: (id: MemberId) => boolean,
   { wallMs, phaseMs }: PolicyInput,
-): { step: "commit" } | { step: "fail"; why: string } | null {
+): { step: "commit" } | { step: "fail"; why: UpgradeFailure } | null {
   const { primary, linked, leftOut, systemId, maxPauseMs, steps } = upgrade;
   if (isLost(primary.id)) {
-    return { step: "fail", why: `${nameOf(state, primary.id)}, the primary, was lost during the pause` };
+    return { step: "fail", why: { kind: "primary_lost", member: primary.id } };
   }
   const done = linkedStandbys(state, upgrade).filter(({ id }) => !isLost(id));
   const awaited = [...state.members.values()].filter(({ id }) =>
@@ -78,15 +76,13 @@ function judgePause(
   );
   const needed = standbysNeeded(state, upgrade);
   if (done.length + awaited.filter(countsForQuorum).length < needed) {
-    return { step: "fail", why: "Too few standbys are left that can take the new version without a clone" };
+    return { step: "fail", why: { kind: "too_few_standbys" } };
   }
   const sinceMs = (at: number | undefined): number => wallMs - (at ?? wallMs);
   const isOverdue = Math.max(phaseMs, sinceMs(steps.find(({ stage }) => stage === "paused")?.atMs)) >= maxPauseMs;
   const isPatient = awaited.length > 0 && !isOverdue && sinceMs(steps.at(-1)?.atMs) < LINK_PATIENCE_MS;
   if (systemId !== null && done.length >= needed && !isPatient) return { step: "commit" };
-  return isOverdue
-    ? { step: "fail", why: `The pause has reached its limit of ${maxPauseMs / 1000} s: allow more with --max-pause` }
-    : null;
+  return isOverdue ? { step: "fail", why: { kind: "pause_over", limitMs: maxPauseMs } } : null;
 }
 
 /** Whether every standby streams, so that it gets the primary's last WAL. */
@@ -115,7 +111,7 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
       why: `The cluster runs PostgreSQL ${programs.major}`,
     };
   }
-  if (isKept) return idle(`It keeps PostgreSQL ${own.major} as the way back from the upgrade`);
+  if (isKept) return idle({ kind: "keeps_old_version", major: own.major });
   // A copy that is older than every grant is cloned (R29).
   if (isLinked) return { kind: "swap", epoch: state.grants.find(({ parent }) => parent === 0)?.epoch ?? 0 };
   if (isFormer && own.major > (programs.major ?? 0)) return { kind: "move_aside", why: "The upgrade was rolled back" };

@@ -88,7 +88,7 @@ Deno.test("an agent takes the step that its files and the stage call for (R44)",
 });
 
 Deno.test("a new directory is removed only when it can't be needed (R44)", () => {
-  const failed = applyAccepted(linkedState(1, 2), upgradeStep({ step: "fail", why: "" }));
+  const failed = applyAccepted(linkedState(1, 2), upgradeStep({ step: "fail", why: { kind: "cancelled" } }));
   const table: [ClusterState, id: number, "discard" | null][] = [
     [linkedState(1, 2), 2, null],
     [committedUpgradeState(), 2, null],
@@ -109,5 +109,5 @@ Deno.test("only the kept copy ends a rollback, and the history says that commits
     return command?.type === "grant" ? [command.winner.id, command.possibleLoss] : null;
   };
   assertEquals(grantWith(unheard("gone", 10), 50), null);
-  assertEquals(grantWith(sealedAt(3, 160), 300), [3, "a major upgrade was rolled back"]);
+  assertEquals(grantWith(sealedAt(3, 160), 300), [3, { kind: "rollback" }]);
 });

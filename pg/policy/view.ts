@@ -13,7 +13,7 @@ import type {
   SyncRule,
   Timeline,
 } from "../cluster/mod.ts";
-import type { ConfigReport, StandbyView, TroubleCode } from "./report.ts";
+import type { ConfigReport, StandbyView, Trouble } from "./report.ts";
 
 /** The member and epoch that a standby is configured to stream from. */
 export interface UpstreamMember {
@@ -366,12 +366,12 @@ export interface DivergedWal {
  * them: the next step is always planned from the observed state.
  */
 export type AgentStep =
-  | { readonly kind: "idle"; readonly isHealthy: true }
-  | { readonly kind: "idle"; readonly isHealthy: false; readonly why: string; readonly code?: TroubleCode }
+  /** Without a reason, the member serves. */
+  | { readonly kind: "idle"; readonly why: Trouble | null }
   /** Waits until no sync rule names the copy that will be discarded (R4). */
   | { readonly kind: "await_leave" }
   /** Keeps a copy that has WAL which its primary had lost, until an operator decides (R38). */
-  | { readonly kind: "keep"; readonly why: string }
+  | { readonly kind: "keep"; readonly why: Trouble }
   /** Waits until the primary reports the checkpoint that a rewind needs (T17). */
   | { readonly kind: "await_checkpoint"; readonly source: MemberId }
   /** Writes the pledge with fsync (R12). */

@@ -5,22 +5,24 @@ import {
   copyOf,
   currentPrimary,
   type DataMember,
-  formatPosition,
   isSameCopy,
   type MemberId,
   nameOf,
   newestRule,
 } from "../../pg/cluster/mod.ts";
-import type { Observation, PolicyFinding, PolicyInput } from "../../pg/policy/mod.ts";
+import type { Observation, PolicyInput } from "../../pg/policy/mod.ts";
+import { formatPosition } from "./history_texts.ts";
+import type { Explanation } from "./policy_texts.ts";
+import { troubleTextOf } from "./trouble_texts.ts";
 
 /** Answers for each member: is it the primary, and if not, why not? */
-export function explainMembers(state: ClusterState, input: PolicyInput): PolicyFinding[] {
+export function explainMembers(state: ClusterState, input: PolicyInput): Explanation[] {
   return [...state.members.values()].toSorted((a, b) => a.id - b.id).map((member) =>
     explainMember(state, member, input)
   );
 }
 
-function explainMember(state: ClusterState, member: DataMember, input: PolicyInput): PolicyFinding {
+function explainMember(state: ClusterState, member: DataMember, input: PolicyInput): Explanation {
   const { id } = member;
   const seen = input.observations.get(id) ?? null;
   const primary = currentPrimary(state);
@@ -37,7 +39,7 @@ function explainIneligible(
   state: ClusterState,
   { id, tags, leaving, maintenance, stopped, incarnation, isRemote }: DataMember,
   seen: Observation | null,
-): PolicyFinding | null {
+): Explanation | null {
   const name = nameOf(state, id);
   if (seen === null || seen.agent !== "alive") {
     const what = seen?.agent === "gone" ? "is gone" : "is silent";
@@ -60,12 +62,12 @@ function explainIneligible(
   const { report } = seen;
   if (!report) return say(id, "no_report", `${name} has not reported yet`);
   if (report.incarnation === null || report.position === null) {
-    const why = report.trouble ?? `it is ${report.state}`;
+    const why = troubleTextOf(state, report) ?? `it is ${report.state}`;
     return say(id, "no_data", `${name} can't: it has no valid data (${why})`);
   }
   if (incarnation !== report.incarnation) return say(id, "not_entered", `${name} can't: its copy is not known yet`);
   return state.phase.kind === "sealing" && report.sealed !== state.phase.epoch
-    ? say(id, "not_sealed", `${name} has not sealed yet: ${report.trouble}`)
+    ? say(id, "not_sealed", `${name} has not sealed yet: ${troubleTextOf(state, report)}`)
     : null;
 }
 
@@ -74,7 +76,7 @@ function explainStandby(
   id: MemberId,
   seen: Observation | null,
   { observations }: PolicyInput,
-): PolicyFinding {
+): Explanation {
   const position = seen?.report?.position;
   if (!position) return say(id, "no_data", `${nameOf(state, id)} has no valid data`);
   const ahead = [...observations].find(([other, { report }]) =>
@@ -97,6 +99,6 @@ function explainStandby(
     : say(id, "candidate", `${nameOf(state, id)} is at ${where}; nobody has more`);
 }
 
-function say(member: MemberId, code: string, text: string): PolicyFinding {
+function say(member: MemberId, code: string, text: string): Explanation {
   return { member, code, text };
 }

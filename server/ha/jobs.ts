@@ -1,5 +1,5 @@
 import { messageOf, pause } from "../../base/mod.ts";
-import { activeSite, type ClusterState, currentPrimary, nameNodes, nameOf, newestEpoch } from "../../pg/cluster/mod.ts";
+import { activeSite, type ClusterState, currentPrimary, nameOf, newestEpoch } from "../../pg/cluster/mod.ts";
 import {
   chooseSiteTarget,
   nextVoteChange,
@@ -349,7 +349,11 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   // The other members would fail too.
   if (fault) return end("failed", `${nameOf(state, id)} runs with its former settings: ${fault}`);
   const restarted = [...job.restarted, id];
-  return advance({ queue, restarted, text: `Restarted so far: ${nameNodes(view.state, restarted)}` }, view);
+  return advance({
+    queue,
+    restarted,
+    text: `Restarted so far: ${restarted.map((id) => nameOf(view.state, id)).join(", ")}`,
+  }, view);
 }
 
 function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
@@ -357,7 +361,9 @@ function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobSt
     const nodes = [...new Set(job.restarted)];
     return end(
       "done",
-      nodes.length === 0 ? "No node needed a restart" : `Restarted ${nameNodes(view.state, nodes)}`,
+      nodes.length === 0
+        ? "No node needed a restart"
+        : `Restarted ${nodes.map((id) => nameOf(view.state, id)).join(", ")}`,
     );
   }
   const isStale = [...view.state.members.keys()].some((id) => view.observations.get(id)?.report?.config.isStale);

@@ -9,12 +9,12 @@ import {
   copyOf,
   currentPrimary,
   type DataMember,
-  describeRule,
   type Epoch,
   findInArchive,
   hasLeftRules,
   type HistoryRecord,
   type MemberId,
+  type MemberPosition,
   nameOf,
   newestEpoch,
   newestRule,
@@ -22,7 +22,6 @@ import {
   patchMember,
   relationTo,
   siteOf,
-  type Survivor,
   type Tags,
   type TaskKind,
   uncoveredRules,
@@ -38,6 +37,7 @@ import {
 import { Problem } from "../platform/http/problem.ts";
 import { namesIn } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
+import { describeArchive, describeEpochEnd, describeRule, describeWinner } from "./history_texts.ts";
 import { refuseUnfitLayout, refuseUnfitRemoval } from "./layout.ts";
 import { whyUnreachable } from "./service.ts";
 import { onClusterChange } from "./state.ts";
@@ -80,8 +80,9 @@ export function refuseSamePrimary(
 ): void {
   const [first, ...later] = state.history.filter(({ epoch }) => epoch > since);
   if (first?.from !== primary) return;
-  const why = later.map(({ detail }) => detail).join(". ") || first.why;
-  throw new Problem("conflict", `No standby took over, and ${nameOf(state, primary)} is the primary again: ${why}`);
+  const named = (id: MemberId): string => nameOf(state, id);
+  const why = later.map(({ detail }) => describeEpochEnd(detail, named)).join(". ") || describeWinner(first.why, named);
+  throw new Problem("conflict", `No standby took over, and ${named(primary)} is the primary again: ${why}`);
 }
 
 /** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
@@ -171,14 +172,14 @@ export async function surveyArchive(
 ): Promise<ArchiveFinding | undefined> {
   await ha.confirm();
   checkFailover(ha, { target: request.target, allowDataLoss: true });
-  const survivors = (): Survivor[] =>
+  const survivors = (): MemberPosition[] =>
     [...ha.reports.observations()].flatMap(([id, { agent, report }]) =>
       agent === "alive" && report?.position ? [{ id, position: report.position }] : []
     );
   const reach = await askReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
   if (reach === null) return;
   const found = findInArchive(ha.state(), reach, survivors(), request);
-  if (typeof found === "string") throw new Problem("conflict", found);
+  if ("refusal" in found) throw new Problem("conflict", describeArchive(found.refusal, namesIn(ha.node.machine)));
   return found;
 }
 
@@ -210,7 +211,7 @@ export async function failOver(
     attempt: { kind, target, ...archive && { archive } },
     // The history says "forced" only where commits may be lost.
     reason: allowDataLoss ? "forced" : "requested",
-    detail: "An operator asked for a failover",
+    detail: { kind: "failover_requested" },
     lostAtMs: Date.now(),
     atMs: Date.now(),
   });
@@ -283,12 +284,14 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
   throw new Problem(
     "conflict",
     `Acknowledged commits could be lost: ${missing.map((id) => ha.node.nameOf(id)).join(", ")} can't be sealed, ` +
-      `and what is left does not cover: ${rules.map((rule) => describeRule(state, rule)).join("; ")}. ` +
+      `and what is left does not cover: ${
+        rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))).join("; ")
+      }. ` +
       missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
         `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
       ).join("") +
       "Allow it with allow_data_loss (ctl: --allow-data-loss)",
-    { extra: { missing, rules: rules.map((rule) => describeRule(state, rule)) } },
+    { extra: { missing, rules: rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))) } },
   );
 }
 
@@ -318,7 +321,9 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
   if (target !== null && primary !== target) {
     throw new Problem(
       "conflict",
-      `${ha.node.nameOf(primary)} is the primary now, not ${ha.node.nameOf(target)}: ${record?.why ?? ""}`,
+      `${ha.node.nameOf(primary)} is the primary now, not ${ha.node.nameOf(target)}: ${
+        describeWinner(record?.why, namesIn(ha.node.machine))
+      }`,
     );
   }
   return { primary, epoch: phase.epoch, record };

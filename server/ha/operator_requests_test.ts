@@ -9,10 +9,10 @@ Deno.test("a switchover after which the old primary serves again has failed, and
     epoch: 3,
     expected: { kind: "granted", epoch: 2 },
     reason: "open_failed",
-    detail: "The winner can't open",
+    detail: { kind: "open_failed", member: 2, text: "No room" },
   });
   const state = applyAccepted(openState(), switching, grantCommand(), failing);
 
-  assertThrows(() => refuseSamePrimary(state, 1, { primary: 1 }), Error, "is the primary again: The winner can't open");
+  assertThrows(() => refuseSamePrimary(state, 1, { primary: 1 }), Error, "is the primary again: node 2 can't open");
   refuseSamePrimary(state, 1, { primary: 3 });
 });

@@ -1,4 +1,4 @@
-import { messageOf, Waker } from "../../base/mod.ts";
+import { messageOf, type NameOf, Waker } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import {
   type ClusterCommand,
@@ -12,7 +12,9 @@ import { decide, type Decision, isStopPrepared, type Observation, type PolicyInp
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
+import { describeEpochEnd } from "./history_texts.ts";
+import { explainFinding } from "./policy_texts.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */
@@ -148,11 +150,12 @@ export class PolicyLoop {
   }
 
   async #decide(): Promise<void> {
-    const { command, findings } = this.evaluate().decision;
+    const { input, decision: { command, findings } } = this.evaluate();
     if (!command) return;
-    const why = findings.map(({ text }) => text).join("; ");
+    const state = this.#node.state(CLUSTER);
+    const why = findings.map((one) => explainFinding(state, input.observations, one).text).join("; ");
     const key = `${command.type} ${"epoch" in command ? command.epoch : ""} ${why}`;
-    if (key !== this.#lastLogged) logDecision(command, why);
+    if (key !== this.#lastLogged) logDecision(command, why, namesIn(this.#node.machine));
     this.#lastLogged = key;
     const result = await this.#node.internal.propose(CLUSTER, command, {
       timeoutMs: PROPOSE_TIMEOUT_MS,
@@ -164,11 +167,11 @@ export class PolicyLoop {
 }
 
 /** Only a change of primary that nobody has asked for is a warning. */
-function logDecision(command: ClusterCommand, why: string): void {
+function logDecision(command: ClusterCommand, why: string, nameOf: NameOf): void {
   switch (command.type) {
     case "attempt":
       return ["switchover", "upgrade"].includes(command.reason)
-        ? LOG.info(`Changing the primary: ${command.detail}`)
+        ? LOG.info(`Changing the primary: ${describeEpochEnd(command.detail, nameOf)}`)
         : LOG.warning(`Changing the primary: ${why}`);
     case "grant":
       return LOG.info(`Choosing the next primary: ${why}`);

@@ -4,7 +4,6 @@ import {
   type ConfigVersion,
   currentPrimary,
   type DataMember,
-  describeRule,
   type HistoryRecord,
   type MemberTask,
   newestGrant,
@@ -25,7 +24,9 @@ import { namesIn } from "../platform/state/parts.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./cluster_config.ts";
 import { explainMembers } from "./explain_members.ts";
 import type { Ha } from "./ha.ts";
+import { describeDamage, describeEpochEnd, describeLoss, describeRule, describeWinner } from "./history_texts.ts";
 import { memberConfigToJson } from "./member_settings.ts";
+import { explainFinding } from "./policy_texts.ts";
 import { describeHookFailure } from "./role_hook.ts";
 import {
   AGENT_IS_SILENT,
@@ -42,6 +43,7 @@ import {
   type TagsJson,
 } from "./schemas.ts";
 import { describeService, type Evidence, UNCONFIRMED_TEXTS, whyUnreachable } from "./service.ts";
+import { describeTrouble, troubleCodeOf } from "./trouble_texts.ts";
 
 /** The open primary for `/v1/cluster`; null if there is none. */
 export function primaryToJson(ha: Ha): ClusterJson["primary"] {
@@ -128,7 +130,7 @@ function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPo
       : { trouble: AGENT_IS_SILENT, code: "silent" };
   }
   const { report } = seen;
-  if (report?.trouble) return { trouble: report.trouble, code: report.troubleCode ?? "fault" };
+  if (report?.trouble) return { trouble: describeTrouble(ha.state(), id, report.trouble), code: troubleCodeOf(report) };
   if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
   return {
     trouble: whyUnreachable({ observations, nameOf: namesIn(ha.node.machine) }, id) ??
@@ -263,36 +265,37 @@ export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
     epoch: "epoch" in state.phase ? state.phase.epoch : 0,
     paused: state.paused,
     mode: state.mode,
-    rules: state.rules.map((rule) => describeRule(state, rule)),
+    rules: state.rules.map((rule) => describeRule(rule, namesIn(ha.node.machine))),
     flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next: decision.command?.type ?? null,
-    findings: decision.findings,
+    findings: decision.findings.map((one) => explainFinding(state, input.observations, one)),
     members: explainMembers(state, input),
   };
 }
 
 /** The changes of primary, newest first (`/v1/failover/history`). */
 export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
-  return { history: ha.state().history.toReversed().map(historyRecordToJson) };
+  return { history: ha.state().history.toReversed().map((record) => historyRecordToJson(ha, record)) };
 }
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
-export function historyRecordToJson(record: HistoryRecord): HistoryRecordJson {
+export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
+  const named = namesIn(ha.node.machine);
   const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
   const { barrierAtMs, openedAtMs } = record;
   return {
     epoch: record.epoch,
     kind: record.kind,
     reason: record.reason,
-    detail: record.detail,
+    detail: describeEpochEnd(record.detail, named),
     from: record.from,
     to: record.to,
     timeline: record.timeline,
     start_lsn: formatLsn(record.startLsn),
-    why: record.why,
-    gave_up: record.gaveUp,
-    possible_loss: record.possibleLoss,
-    damage: record.damage,
+    why: describeWinner(record.why, named),
+    gave_up: record.gaveUp.map((rule) => describeRule(rule, named)),
+    possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
+    damage: describeDamage(record.damage, named) || null,
     sealed: record.sealed.map(({ id, position }) => ({
       id,
       epoch: position?.epoch ?? 0,

@@ -7,9 +7,11 @@ import { requireRight } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { Question } from "../platform/peers/question.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import { setSynchronousMode } from "./cluster_config.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
 import type { Ha } from "./ha.ts";
+import { describeArchive } from "./history_texts.ts";
 import {
   type JobAction,
   jobViewOf,
@@ -81,8 +83,10 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       return { service: service(), ...explainToJson(shared) };
     },
     "GET /v1/failover/history": () => historyToJson(shared.joined()),
-    "POST /v1/switchover": async ({ body: { target = null, from } }, call) =>
-      newPrimaryToJson(await switchOver(shared.forCall(call), target, from)),
+    "POST /v1/switchover": async ({ body: { target = null, from } }, call) => {
+      const ha = shared.forCall(call);
+      return newPrimaryToJson(ha, await switchOver(ha, target, from));
+    },
     "POST /v1/failover": async (
       { body: { target = null, allow_data_loss: allowDataLoss, skip_archive: skipArchive } },
       call,
@@ -90,7 +94,7 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       const ha = shared.forCall(call);
       requireMajority(ha);
       const archive = allowDataLoss ? await surveyArchive(ha, askReach, { target, skipArchive }) : undefined;
-      return newPrimaryToJson(await failOver(ha, { target, allowDataLoss, archive }));
+      return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, archive }));
     },
     "POST /v1/pause": (_input, call) => pause(call, true),
     "POST /v1/resume": (_input, call) => pause(call, false),
@@ -137,7 +141,7 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       const nodes = dryRun(ha, body);
       if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
       const archive = await surveyArchive(ha, askReach, { target: body.target, skipArchive: body.skip_archive });
-      return { nodes, ...archive && { archive: archive.text } };
+      return { nodes, ...archive && { archive: describeArchive(archive.verdict, namesIn(node.machine)) } };
     },
     "POST /v1/nodes/:id/stop": async ({ id }, call) => {
       const ha = await shared.confirmedFor(call);
@@ -156,13 +160,13 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       const { id, epoch } = drillTarget(ha);
       await node.internal.beginCall(call.deadline);
       const lsn = await crash.ask(id, epoch);
-      return { ...newPrimaryToJson(await waitForEpochAfter(ha, epoch)), crashed: id, acknowledged_lsn: lsn };
+      return { ...newPrimaryToJson(ha, await waitForEpochAfter(ha, epoch)), crashed: id, acknowledged_lsn: lsn };
     },
   });
 }
 
-function newPrimaryToJson({ primary, epoch, record }: PrimaryChangeResult): NewPrimaryJson {
-  return { primary, epoch, record: record ? historyRecordToJson(record) : null };
+function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResult): NewPrimaryJson {
+  return { primary, epoch, record: record ? historyRecordToJson(ha, record) : null };
 }
 
 /** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */

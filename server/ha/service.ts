@@ -23,6 +23,8 @@ import {
   whyZoneLossStops,
   type Writability,
 } from "../../pg/policy/mod.ts";
+import { describeEpochEnd } from "./history_texts.ts";
+import { troubleTextOf } from "./trouble_texts.ts";
 
 const BRING_BACK = "Bring the missing nodes back";
 
@@ -154,7 +156,7 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
     case "open_failed":
       return [
         "no_primary",
-        `Not writable. ${claim.detail}`,
+        `Not writable. ${describeEpochEnd(claim.detail, nameOf)}`,
         "It opens by itself once that is cured. On its machine, pgraft's OS user can log in as any role over the local socket (docs/troubleshooting.md)",
       ];
     case "promoting":
@@ -180,7 +182,7 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
     case "stalled":
       return [
         "primary_silent",
-        `Not known to be writable: ${name} is the primary. ${claim.detail}`,
+        `Not known to be writable: ${name} is the primary. ${describeEpochEnd(claim.detail, nameOf)}`,
         `Look at the disk and the load of ${name}; pgraft ctl explain says why it is not replaced`,
       ];
     case "logins_unknown":
@@ -231,7 +233,7 @@ function adviceForStandbys({ state, observations, nameOf }: Evidence): string {
   const causes = (newestRule(state)?.standbys ?? []).flatMap(({ id }) => {
     const report = currentReport(observations, id);
     if (!report) return `${nameOf(id)}: its agent does not answer`;
-    if (report.state !== "streaming") return `${nameOf(id)}: ${report.trouble ?? report.state}`;
+    if (report.state !== "streaming") return `${nameOf(id)}: ${troubleTextOf(state, report) ?? report.state}`;
     const unconfirmed = whyUnconfirmed(observations, id);
     return unconfirmed ? `${nameOf(id)}: ${UNCONFIRMED_TEXTS[unconfirmed]}` : [];
   });

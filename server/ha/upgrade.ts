@@ -5,14 +5,17 @@ import {
   currentPrimary,
   expectedPauseMs,
   type Upgrade,
+  type UpgradeFailure,
   type UpgradeStage,
 } from "../../pg/cluster/mod.ts";
 import { whyNotSettled } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
 import type { Ha } from "./ha.ts";
+import { describeUpgradeEvent, upgradeNotes } from "./history_texts.ts";
 import { proposeRequest } from "./operator_requests.ts";
 import { CLUSTER } from "./state.ts";
 import { UPGRADE_API, type UpgradeJson } from "./upgrade_schemas.ts";
@@ -24,7 +27,8 @@ const COUNT_TIMEOUT_MS = 8000;
 export function upgradeToJson({ node }: Ha): UpgradeJson | null {
   const { upgrade } = node.state(CLUSTER);
   if (!upgrade) return null;
-  const { number, stage, formerMajor, to, isDryRun, author, rehearsalMs, kept, isAnalyzed, notes, steps } = upgrade;
+  const { number, stage, formerMajor, to, isDryRun, author, rehearsalMs, kept, isAnalyzed, steps } = upgrade;
+  const nameOf = namesIn(node.machine);
   const [pausedAtMs, openAtMs] = [beganAtMs(upgrade, "paused"), beganAtMs(upgrade, "open")];
   return {
     number,
@@ -39,8 +43,12 @@ export function upgradeToJson({ node }: Ha): UpgradeJson | null {
     kept: kept?.id ?? null,
     analyzed: isAnalyzed,
     analyzing: awaitsAnalysis(upgrade),
-    notes: notes,
-    steps: steps.map(({ stage, text, atMs }) => ({ stage, text: text, at_ms: atMs })),
+    notes: upgradeNotes(upgrade, nameOf),
+    steps: steps.map(({ stage, event, atMs }) => ({
+      stage,
+      text: describeUpgradeEvent(event, upgrade, nameOf),
+      at_ms: atMs,
+    })),
   };
 }
 
@@ -79,7 +87,7 @@ export function upgradeRoutes(shared: Ha): Route[] {
 
   async function take(
     call: RouteCall,
-    outcome: { step: "finish" } | { step: "fail"; why: string },
+    outcome: { step: "finish" } | { step: "fail"; why: UpgradeFailure },
   ): Promise<{ upgrade: UpgradeJson | null }> {
     const ha = await shared.confirmedFor(call);
     await proposeRequest(ha, { type: "upgrade", number: requireUpgrade(ha).number, atMs: Date.now(), ...outcome });
@@ -112,7 +120,7 @@ export function upgradeRoutes(shared: Ha): Route[] {
       });
       return { upgrade: upgradeToJson(ha) };
     },
-    "POST /v1/upgrade/cancel": (_input, call) => take(call, { step: "fail", why: "An operator has cancelled it" }),
+    "POST /v1/upgrade/cancel": (_input, call) => take(call, { step: "fail", why: { kind: "cancelled" } }),
     "POST /v1/upgrade/finish": (_input, call) => take(call, { step: "finish" }),
     "POST /v1/upgrade/rollback": async ({ body }, call) => {
       const ha = await shared.confirmedFor(call);

@@ -12,9 +12,11 @@ import {
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { Leadership, MemberStatus } from "../../raft/mod.ts";
 import { diffParameters, flattenConfigVersion } from "../ha/cluster_config.ts";
+import { describeEpochEnd } from "../ha/history_texts.ts";
 import { tagsToJson, taskToJson } from "../ha/responses.ts";
 import { AGENT_IS_SILENT } from "../ha/schemas.ts";
 import { CLUSTER } from "../ha/state.ts";
+import { type TroubleCode, troubleCodeOf, troubleTextOf } from "../ha/trouble_texts.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
@@ -40,7 +42,10 @@ export const RAFT_ROLE_WORDS: Readonly<Record<string, string>> = {
 };
 
 /** The reported state of a member's PostgreSQL. */
-export type ObservedPostgres = Pick<AgentReport, "role" | "state" | "trouble" | "troubleCode">;
+export interface ObservedPostgres extends Pick<AgentReport, "role" | "state"> {
+  readonly trouble: string | null;
+  readonly troubleCode?: TroubleCode;
+}
 
 /** One node's view of all state whose changes are events. */
 export interface ObservedState {
@@ -106,9 +111,11 @@ export class EventRecorder {
     let hasChanged = false;
     for (const id of seen.cluster.members.keys()) {
       const [former, report] = [seen.postgres.get(id), reports.report(id)];
-      const now: ObservedPostgres | undefined = report && reports.isLost(id)
+      const now: ObservedPostgres | undefined = !report
+        ? former
+        : reports.isLost(id)
         ? { role: "none", state: "stopped", trouble: AGENT_IS_SILENT }
-        : report ?? former;
+        : { ...report, trouble: troubleTextOf(seen.cluster, report), troubleCode: troubleCodeOf(report) };
       if (!now) continue;
       hasChanged ||= !isSamePostgres(former, now);
       postgres.set(id, now);
@@ -247,7 +254,7 @@ function* clusterEvents(nameOf: NameOf, before: ClusterState, after: ClusterStat
       epoch,
       kind,
       reason,
-      detail,
+      detail: describeEpochEnd(detail, nameOf),
       from,
       to,
       took_ms: openedAtMs - lostAtMs,

@@ -36,9 +36,9 @@ function failover(agoMs: number, fields: Partial<HistoryRecord> = {}): HistoryRe
     from: 2,
     to: 1,
     reason: "node_gone",
-    detail: "Gone",
+    detail: { kind: "error", text: "Gone" },
     possibleLoss: null,
-    damage: null,
+    damage: [],
     lostAtMs: atMs,
     grantedAtMs: atMs,
     openedAtMs: atMs,
@@ -231,7 +231,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     "a switchover that was forced, before a harmless restart",
     {
       history: [
-        failover(HOUR_MS, { reason: "switchover", openedAtMs: null, possibleLoss: "it was forced" }),
+        failover(HOUR_MS, { reason: "switchover", openedAtMs: null, possibleLoss: { kind: "forced" } }),
         failover(0, { from: 1 }),
       ],
     },
@@ -369,7 +369,9 @@ function upgradeAt(stage: UpgradeStage, keptId?: number): Pick<FactsChange, "upg
       isAnalyzed: false,
       failedAnalyses: 0,
       kept,
-      steps: [{ stage, text: "A step", atMs: 0 }],
+      steps: [{ stage, event: { kind: "preparing" }, atMs: 0 }],
+      primary: { id: 1, incarnation: 1 },
+      to: { major: 18, binDir: null },
     },
   };
 }

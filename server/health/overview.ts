@@ -87,7 +87,7 @@ function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
     })),
     dsn: dsnOf(node),
     origins: node.memberOrigins(),
-    change: change ? historyRecordToJson(change) : null,
+    change: change ? historyRecordToJson(ha, change) : null,
     sample: monitor.samples.at(-1) ?? null,
   };
 }

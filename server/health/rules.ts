@@ -81,7 +81,10 @@ export interface Facts extends ClusterView {
   readonly jobs: readonly JobJson[];
   /** The major upgrade that has not ended. */
   readonly upgrade:
-    | Pick<Upgrade, "stage" | "isDryRun" | "formerMajor" | "kept" | "steps" | "isAnalyzed" | "failedAnalyses">
+    | Pick<
+      Upgrade,
+      "stage" | "isDryRun" | "primary" | "formerMajor" | "to" | "kept" | "steps" | "isAnalyzed" | "failedAnalyses"
+    >
     | null;
   readonly backupJob: BackupJobJson | null;
   readonly backupProblems: readonly BackupProblem[];

@@ -1,6 +1,13 @@
 import { commandWord, formatRoundedBytes, nodeArgument } from "../../base/mod.ts";
-import { ANALYSIS_ADVICE, slotName } from "../../pg/cluster/mod.ts";
+import { slotName } from "../../pg/cluster/mod.ts";
 import { isFixedAtStart, ownedReason } from "../../pg/instance/mod.ts";
+import {
+  ANALYSIS_ADVICE,
+  describeDamage,
+  describeEpochEnd,
+  describeLastEvent,
+  describeLoss,
+} from "../ha/history_texts.ts";
 import { REMOVED_SERVICE } from "../ha/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
 import { type Disk, senderTo } from "./facts.ts";
@@ -549,7 +556,7 @@ export const STATUS_RULES: readonly Rule[] = [{
     const pause = gapMs === null || kind === "forced"
       ? ""
       : ` Writes paused for at most ${Math.ceil(gapMs / 100) / 10} s.`;
-    const text = `${detail}.${pause}${back}`;
+    const text = `${describeEpochEnd(detail, facts.nameOf)}.${pause}${back}`;
     const draft = possibleLoss === null
       ? notice(
         "failover",
@@ -562,21 +569,25 @@ export const STATUS_RULES: readonly Rule[] = [{
       : warning(
         "failover",
         `the failover to ${after} may have lost commits`,
-        `${text} The last commits of ${before} may be missing, because ${possibleLoss}`,
+        `${text} The last commits of ${before} may be missing, because ${describeLoss(possibleLoss)}`,
         HISTORY,
       );
     yield { ...draft, since_ms: record.lostAtMs };
   },
 }, {
   check: "changes",
-  *cluster({ history, nowMs, jobs }): Drafts {
-    const damaged = history.findLast(({ damage, lostAtMs }) => damage !== null && nowMs - lostAtMs < FAILOVER_SHOWN_MS);
+  *cluster({ history, nowMs, jobs, nameOf }): Drafts {
+    const damaged = history.findLast(({ damage, lostAtMs }) =>
+      damage.length > 0 && nowMs - lostAtMs < FAILOVER_SHOWN_MS
+    );
     if (damaged) {
       yield {
         ...warning(
           "damage",
           "a disk has lost writes",
-          `${damaged.damage}. That copy is replaced by a clone. Check the disk before you trust it again`,
+          `${
+            describeDamage(damaged.damage, nameOf)
+          }. That copy is replaced by a clone. Check the disk before you trust it again`,
           HISTORY,
         ),
         since_ms: damaged.lostAtMs,
@@ -595,9 +606,9 @@ export const STATUS_RULES: readonly Rule[] = [{
   },
 }, {
   check: "changes",
-  *cluster({ upgrade }): Drafts {
+  *cluster({ upgrade, nameOf }): Drafts {
     if (!upgrade) return;
-    const { stage, isDryRun, formerMajor, kept, steps, isAnalyzed, failedAnalyses } = upgrade;
+    const { stage, isDryRun, formerMajor, kept, isAnalyzed, failedAnalyses } = upgrade;
     if (failedAnalyses > 0 && !isAnalyzed) {
       yield warning(
         "upgrade_statistics",
@@ -608,7 +619,7 @@ export const STATUS_RULES: readonly Rule[] = [{
     }
     if (stage !== "open") {
       const title = `a major upgrade is ${isDryRun ? "being rehearsed" : "under way"}`;
-      yield notice("upgrade", title, steps.at(-1)?.text ?? "", "pgraft ctl upgrade status");
+      yield notice("upgrade", title, describeLastEvent(upgrade, nameOf), "pgraft ctl upgrade status");
     } else if (!kept) {
       const text = "They keep the space of tables that you drop or rewrite, until you finish the upgrade";
       yield notice("upgrade_files", `the files of PostgreSQL ${formerMajor} are still on the disks`, text, FINISH);

@@ -1,4 +1,5 @@
 import type { HistoryRecord } from "../../pg/cluster/mod.ts";
+import { describeEpochEnd, describeLoss } from "../ha/history_texts.ts";
 import { type FindingJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import { isStop, symptomsOf } from "./findings.ts";
@@ -135,7 +136,8 @@ export function newsOfFindings(
 }
 
 export function newsOfChange(record: HistoryRecord, nameOf: (id: number) => string): News {
-  const { epoch, kind, reason, detail, possibleLoss } = record;
+  const { epoch, kind, reason, detail } = record;
+  const possibleLoss = record.possibleLoss && describeLoss(record.possibleLoss);
   const [from, to] = [record.from === 0 ? null : nameOf(record.from), nameOf(record.to)];
   const what = from === null || record.from === record.to
     ? `${to} is the primary after a ${kind === "bootstrap" ? "bootstrap" : "restart"}`
@@ -145,7 +147,7 @@ export function newsOfChange(record: HistoryRecord, nameOf: (id: number) => stri
   return {
     event: "primary.changed",
     severity: possibleLoss ? "problem" : kind === "failover" || kind === "forced" ? "warning" : "notice",
-    text: [what, detail, loss].filter(Boolean).join(". ") + ".",
+    text: [what, describeEpochEnd(detail, nameOf), loss].filter(Boolean).join(". ") + ".",
     change,
   };
 }

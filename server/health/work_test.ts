@@ -5,7 +5,15 @@ import { workOf } from "./work.ts";
 
 /** A cluster whose last change of primary began at time 0. */
 function after(kind: HistoryRecord["kind"], openedAtMs: number | null): ClusterState {
-  const start = { epoch: 1, kind, reason: "requested", detail: "", from: 2, lostAtMs: 0, detectedAtMs: 0 } as const;
+  const start = {
+    epoch: 1,
+    kind,
+    reason: "requested",
+    detail: { kind: "stopped" },
+    from: 2,
+    lostAtMs: 0,
+    detectedAtMs: 0,
+  } as const;
   return beginRecord(openState(), start, { openedAtMs });
 }
 

@@ -16,7 +16,6 @@ import {
   type ClusterState,
   comparePositions,
   copyOf,
-  formatPosition,
   isSameCopy,
   newestConfig,
   newestGrant,
@@ -32,6 +31,7 @@ import {
   whyUnfinished,
 } from "../../pg/instance/mod.ts";
 import type { Member } from "../../raft/mod.ts";
+import { formatPosition } from "../ha/history_texts.ts";
 import { findDataBinaries, instanceOptions } from "../ha/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";

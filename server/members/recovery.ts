@@ -19,17 +19,16 @@ import {
   comparePositions,
   copyOf,
   currentPrimary,
-  describeRule,
   findInArchive,
-  formatPosition,
+  type MemberPosition,
   newestEpoch,
   newestGrant,
   positionOf,
-  type Survivor,
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/log/mod.ts";
 import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../raft/mod.ts";
+import { describeArchive, describeRule, formatPosition } from "../ha/history_texts.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/data_directory.ts";
@@ -297,11 +296,11 @@ async function checkRecoverable(
   if (reach === null) return { ...found, survey };
   const survivors = site ? survivorsOf(survey.state, site) : await readLocalCopy(config, survey.state);
   const archive = findInArchive(survey.state, reach, survivors, { target: successorOf(survey), skipArchive });
-  if (typeof archive === "string") throw new Error(archive);
+  if ("refusal" in archive) throw new Error(describeArchive(archive.refusal, survey.nameOf));
   return { ...found, survey: { ...survey, archive } };
 }
 
-async function readLocalCopy(config: NodeConfig, state: ClusterState): Promise<Survivor[]> {
+async function readLocalCopy(config: NodeConfig, state: ClusterState): Promise<MemberPosition[]> {
   const end = await readWalEnd(config);
   return end ? [{ id: config.node.id, position: positionOf(state, end.epoch, end.lsn) }] : [];
 }
@@ -361,7 +360,7 @@ function lostMemberIds(survey: RecoverySurvey): NodeId[] {
 /** The member that becomes the primary: the one with the best copy, once the archive is replayed. */
 function successorOf({ id, state, site, archive }: RecoverySurvey): NodeId {
   if (!site) return id;
-  const isBarred = (one: Survivor): number => {
+  const isBarred = (one: MemberPosition): number => {
     const member = state.members.get(one.id);
     return Number(member?.tags.nofailover || member?.maintenance);
   };
@@ -412,11 +411,11 @@ export function describeRecovery(survey: RecoverySurvey): string[] {
     const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
     lines.push(`It knows epoch ${newestEpoch(state)}; the last primary was ${nameOf(primary?.id ?? 0)}`);
     const sealed = [{ ...copy, position: { epoch: 0, lsn: 0 } }];
-    const missing = uncoveredRules(state, sealed).map((rule) => describeRule(state, rule));
+    const missing = uncoveredRules(state, sealed).map((rule) => describeRule(rule, nameOf));
     if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
     else if (!archive?.isAhead) lines.push("As far as it knows, it has every commit that was acknowledged");
   }
-  if (archive) lines.push(archive.text);
+  if (archive) lines.push(describeArchive(archive.verdict, nameOf));
   if (lostVoters > voters.length / 2) {
     const unless = archive?.replay ? " and did not archive" : "";
     lines.push(`Any writes that ${lost} committed without ${nameOf(id)}${unless} will be discarded`);
@@ -434,7 +433,7 @@ function describeSiteRecovery(survey: RecoverySurvey, site: SiteSurvey): string[
     `and without ${lost.map(nameOf).join(", ")}`,
     ...survivorsOf(state, site).map(({ id, position }) => `${nameOf(id)} is at ${formatPosition(position)}`),
     ...state.flushed ? [`Commits were acknowledged at least up to ${formatPosition(state.flushed)}`] : [],
-    archive?.text ?? "There is no archive",
+    archive ? describeArchive(archive.verdict, nameOf) : "There is no archive",
     `${nameOf(successorOf(survey))} would become the primary`,
     `Commits that had not reached site ${site.name}${orArchive} will be missing, although they were acknowledged`,
     ...running.map((id) => `${nameOf(id)} still answers and may have them, but its copy is not used`),
@@ -446,7 +445,7 @@ function describeSiteRecovery(survey: RecoverySurvey, site: SiteSurvey): string[
  * no lost member (R31). {@linkcode whyNotRecover} must have accepted the survey.
  */
 export function recoveryCommands(survey: RecoverySurvey, atMs: number): ClusterCommand[] {
-  const { state, archive, site, nameOf } = survey;
+  const { state, archive, site } = survey;
   const id = successorOf(survey);
   const { phase, members } = state;
   const own = members.get(id);
@@ -461,7 +460,7 @@ export function recoveryCommands(survey: RecoverySurvey, atMs: number): ClusterC
         expected: { kind: phase.kind, epoch: phase.epoch },
         attempt: { kind: "forced", target: id, ...archive && { archive }, ...site && { awaitsTarget: true } },
         reason: "forced",
-        detail: `The majority was lost, and ${site ? `site ${site.name}` : nameOf(id)} goes on without it`,
+        detail: { kind: "majority_lost", member: id, site: site?.name ?? null },
         lostAtMs: atMs,
         atMs,
       },

@@ -1,7 +1,14 @@
 import { join } from "node:path";
 import { type NameOf, pollUntil, probePort, Scope, systemClock } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
-import { type ClusterState, copyOf, type Position, positionOf, siteOf, type Survivor } from "../../pg/cluster/mod.ts";
+import {
+  type ClusterState,
+  copyOf,
+  type MemberPosition,
+  type Position,
+  positionOf,
+  siteOf,
+} from "../../pg/cluster/mod.ts";
 import { readControl, WalReader } from "../../pg/instance/mod.ts";
 import type { Index, Member, NodeId, SingleMemberCluster, Term } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -129,7 +136,7 @@ export async function openSiteSurvey(
 }
 
 /** The copies of the members that are kept. */
-export function survivorsOf(state: ClusterState, { kept, standings }: SiteSurvey): Survivor[] {
+export function survivorsOf(state: ClusterState, { kept, standings }: SiteSurvey): MemberPosition[] {
   return kept.flatMap((id) => {
     const end = standings.get(id)?.walEnd;
     const hasCopy = end && copyOf(state, id) !== null && !state.members.get(id)?.leaving;

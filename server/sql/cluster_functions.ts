@@ -1,11 +1,13 @@
-import { formatLsn, parseHostPort } from "../../base/mod.ts";
+import { formatLsn, type NameOf, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, type HistoryRecord, newestGrant } from "../../pg/cluster/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
+import { describeEpochEnd, describeWinner } from "../ha/history_texts.ts";
 import { switchOver } from "../ha/operator_requests.ts";
 import { explainToJson, memberPostgresToJson, syncToJson } from "../ha/responses.ts";
 import { notReadyReason } from "../health/routes.ts";
 import { KV, REPLICATED_LOG } from "../kv/state.ts";
 import { waitForNewLeader } from "../members/routes.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import { type BridgeContext, type BridgeOperation, MAX_CONNECTIONS } from "./context.ts";
 import { isoTime, requireBooleanArgument, requireNumberArgument } from "./statement.ts";
 
@@ -197,17 +199,17 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
 };
 
-function recordRow(record: HistoryRecord): Record<string, unknown> {
+function recordRow(record: HistoryRecord, nameOf: NameOf): Record<string, unknown> {
   return {
     epoch: record.epoch,
     kind: record.kind,
     reason: record.reason,
-    detail: record.detail,
+    detail: describeEpochEnd(record.detail, nameOf),
     from_id: record.from,
     to_id: record.to,
     timeline: record.timeline,
     start_lsn: formatLsn(record.startLsn),
-    why: record.why,
+    why: describeWinner(record.why, nameOf),
     lost_at: isoTime(record.lostAtMs),
     detected_at: isoTime(record.detectedAtMs),
     granted_at: isoTime(record.grantedAtMs),
@@ -229,7 +231,8 @@ export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     const { findings, members } = explainToJson(context.ha.joined());
     return [...findings, ...members].map(({ member, code, text }) => ({ member, code, explanation: text }));
   },
-  pgraft_failover_history: (context) => context.ha.joined().state().history.toReversed().map(recordRow),
+  pgraft_failover_history: (context) =>
+    context.ha.joined().state().history.toReversed().map((record) => recordRow(record, namesIn(context.node.machine))),
   replication: (context) => {
     const ha = context.ha.joined();
     const sync = syncToJson(ha)?.standbys;
@@ -396,7 +399,7 @@ export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       id: record.epoch,
       event_type: record.kind,
       node_id: record.to,
-      details: record.why,
+      details: describeWinner(record.why, namesIn(context.node.machine)),
       timestamp: isoTime(record.openedAtMs ?? record.grantedAtMs),
     })),
   watch_status: ({ node, hub }) => {

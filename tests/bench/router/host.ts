@@ -52,10 +52,6 @@ const SEEN: Observations = new Map([[1, {
     position: null,
     timeline: 2,
     replayLsn: 0,
-    lost: null,
-    lostEpoch: 0,
-    lostDetail: "",
-    lostMs: 0,
     primary: {
       epoch: 1,
       flushLsn: 0,

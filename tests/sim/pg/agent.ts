@@ -83,7 +83,7 @@ export function startSimAgent(sim: PgSim, node: SimPgNode): void {
     term: 0,
     proposing: false,
     lagUntilMs: 0,
-    findings: "",
+    findings: [],
   };
   traceLine(world, () => `${node.id} agent starts at ${floor}`);
   const scheduler = new Scheduler(sim, node, agent);
@@ -183,6 +183,7 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     readMemberWal: (catchUp, fromLsn) => scheduler.after([1, 100], () => readSimMemberWal(scheduler, catchUp, fromLsn)),
     keepsUnarchivedWal: () => false,
     wallMs: () => Math.round(sim.world.nowMs),
+    describeTrouble: JSON.stringify,
     configurationLoaded: () => {},
     takeReloadRequest: () => false,
   };
@@ -304,7 +305,7 @@ function runPolicy({ sim, node, agent, clock }: Scheduler, last: { name: string;
     raftMembers: [...sim.consensus.members],
     wallMs: Math.round(sim.world.nowMs),
   });
-  agent.findings = findings.map(({ text }) => text).join("; ");
+  agent.findings = findings;
   if (!command) return;
   agent.proposing = true;
   const { applied } = agent;

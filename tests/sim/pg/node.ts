@@ -7,7 +7,7 @@ import {
   roleName,
 } from "../../../pg/cluster/mod.ts";
 import type { GuardOptions } from "../../../pg/instance/mod.ts";
-import type { AgentStep, DurableState } from "../../../pg/policy/mod.ts";
+import type { AgentStep, DurableState, PolicyFinding } from "../../../pg/policy/mod.ts";
 import type { World } from "../raft/mod.ts";
 import type { PgSimNetwork } from "./net.ts";
 import type { Wal, WalRecord } from "./wal.ts";
@@ -189,7 +189,7 @@ export interface SimAgent {
   proposing: boolean;
   lagUntilMs: number;
   /** The policy's last findings on this node as the leader. */
-  findings: string;
+  findings: readonly PolicyFinding[];
 }
 
 /** A simulated machine. */

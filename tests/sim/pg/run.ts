@@ -222,7 +222,7 @@ function isLeftToAdoption(sim: PgSim): boolean {
   const { phase } = committedState(sim);
   const leader = sim.nodes.get(sim.consensus.leader);
   return sim.counts.has("promotions without a grant") && phase.kind === "sealing" && phase.attempt.kind === "forced" &&
-    leader?.agent?.findings === "No sealed member has valid data";
+    leader?.agent?.findings[0]?.kind === "no_data";
 }
 
 function isComplete(sim: PgSim): boolean {
@@ -252,7 +252,7 @@ function describe(sim: PgSim): string {
   const leader = sim.nodes.get(sim.consensus.leader);
   return [
     JSON.stringify(phase),
-    leader?.agent?.findings ?? "nobody leads",
+    JSON.stringify(leader?.agent?.findings ?? "nobody leads"),
     JSON.stringify(rules),
     JSON.stringify(
       [...members.values()].map(({ id, incarnation, counted, leaving, tags }) =>

@@ -361,14 +361,14 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       await cluster.wait(5000);
       // The operator finds an attempt under way, for which the survivor has sealed already.
       const epoch = cluster.openEpoch();
-      const why = { reason: "node_gone", detail: "", lostAtMs: 0, atMs: 0 } as const;
+      const why = { reason: "node_gone", detail: { kind: "stopped" }, lostAtMs: 0, atMs: 0 } as const;
       const expected = { kind: "open", epoch };
       cluster.propose({ type: "attempt", epoch: epoch + 1, expected, attempt: { kind: "automatic" }, ...why });
       await cluster.until("it seals", () => a.saved.pledge > epoch);
       await cluster.wait(3000);
       const request = { target: null, skipArchive: false };
       const archive = findInArchive(committedState(sim), reach, [{ id: a.id, position }], request);
-      if (typeof archive === "string") return cluster.expect(false, archive);
+      if ("refusal" in archive) return cluster.expect(false, JSON.stringify(archive));
       cluster.propose({ type: "force", epoch: epochs(cluster), target: null, archive, atMs: 0 });
       await cluster.until("it is promoted", () => a.proc?.mode === "primary");
       cluster.expect(hasWalRecord(a.disk.wal, last), "It has given up WAL that the archive has");

@@ -31,7 +31,7 @@ export function endSimUpgrade(sim: PgSim, step: "finish" | "rollback" | "fail"):
   const upgrade = activeUpgrade(committedState(sim));
   if (!upgrade) return;
   const head = { type: "upgrade", number: upgrade.number, atMs: Math.round(sim.world.nowMs) } as const;
-  proposeAsOperator(sim, step === "fail" ? { ...head, step, why: "Cancelled" } : { ...head, step });
+  proposeAsOperator(sim, step === "fail" ? { ...head, step, why: { kind: "cancelled" } } : { ...head, step });
 }
 
 /** Upgrades again and again until `running` is cleared. Most faults closely follow a step of an upgrade. */

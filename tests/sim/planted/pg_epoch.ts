@@ -119,7 +119,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     }, {
       file: "pg/policy/plan_primary.ts",
       old:
-        '      return active.grant.promoted\n        ? idle("PostgreSQL has stopped; waiting for the next epoch")\n        : planStart(state, active, view);',
+        '      return active.grant.promoted\n        ? idle("primary_stopped")\n        : planStart(state, active, view);',
       new: '      return { kind: "start" };',
     }],
     seeds: 200,
@@ -145,7 +145,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       old: `      return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: "immediate", why };
     }`,
-      new: `      return idle(why);
+      new: `      return idle("starting");
     }`,
     }],
     seeds: 50,
@@ -161,7 +161,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
         mode: isOrderly(phase, view) ? "fast" : "immediate",
         why: \`Epoch \${phase.epoch} begins\`,
       };`,
-      new: `      return idle("It is primary");`,
+      new: `      return idle("starting");`,
     }],
     seeds: 50,
   },

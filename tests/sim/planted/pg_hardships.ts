@@ -93,9 +93,9 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R37",
     edits: [{
       file: "pg/policy/report_of.ts",
-      old: "return server.failing && { epoch, ...server.failing };",
+      old: "return server.failing && {",
       new:
-        'return server.unanswered ? { epoch, reason: "postmaster_hung", detail: "" } : server.failing && { epoch, ...server.failing };',
+        'return server.unanswered ? { reason: "postmaster_hung", detail: { kind: "stopped" } } : server.failing && {',
     }],
     seeds: 1,
   },
@@ -127,8 +127,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R38",
     edits: [{
       file: "pg/policy/choose_winner.ts",
-      old: "comparePositions(primary.position, sent) >= 0",
-      new: "primary.position.lsn >= 0",
+      old: "comparePositions(position, sent) >= 0",
+      new: "position.lsn >= 0",
     }],
     seeds: 1,
   },
@@ -231,7 +231,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_unreachable_wins_again",
     wrong: "A primary that no standby reaches wins again with its unconfirmed tail.",
     standsFor: "R16, R40",
-    edits: [{ file: "pg/policy/choose_winner.ts", old: '  "unreachable",\n', new: "" }, {
+    edits: [{ file: "pg/policy/choose_winner.ts", old: '"unreachable", "requested",', new: '"requested",' }, {
       file: "pg/policy/choose_winner.ts",
       old: "[some.filter(isReady), some]",
       new: "[some]",

@@ -28,8 +28,8 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     edits: [
       {
         file: "pg/policy/plan.ts",
-        old: "  if (view.saved.pledge > phase.epoch) {",
-        new: "  if (view.saved.pledge > phase.epoch + 1000) {",
+        old: "  if (view.saved.pledge > phase.epoch)",
+        new: "  if (view.saved.pledge > phase.epoch + 1000)",
       },
       {
         file: "pg/agent/agent.ts",

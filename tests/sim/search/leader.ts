@@ -1,14 +1,7 @@
 import { present } from "../../../base/mod.ts";
-import {
-  describeRule,
-  EMPTY_STATE,
-  type Epoch,
-  type GrantCommand,
-  holdsLostWal,
-  newestRule,
-  positionOf,
-} from "../../../pg/cluster/mod.ts";
+import { type Epoch, type GrantCommand, holdsLostWal, newestRule, positionOf } from "../../../pg/cluster/mod.ts";
 import { decide, type Observation } from "../../../pg/policy/mod.ts";
+import { describeRule } from "../../../server/ha/history_texts.ts";
 import { alive, POLICY_SETTINGS, report, unheard } from "../../kits/pg/policy/policy_kit.ts";
 import { commit, everyRule, patch, type Server, spend, type Step, type World } from "./world.ts";
 
@@ -44,7 +37,7 @@ export function* leaderSteps(world: World, views: readonly View[]): Generator<St
     expected: phase,
     attempt: { kind: "automatic" },
     reason: "node_gone",
-    detail: "",
+    detail: { kind: "stopped" },
     lostAtMs: 0,
     atMs: 0,
   });
@@ -111,7 +104,7 @@ function* applyGrant(world: World, view: View, grant: GrantCommand): Generator<S
   ) {
     if (!next) continue;
     const rule = present(newestRule(next.cluster), "a rule");
-    const text = `the members are ${view.join(", ")}; grant: ${describeRule(EMPTY_STATE, rule)}`;
+    const text = `the members are ${view.join(", ")}; grant: ${describeRule(rule, (id) => `node ${id}`)}`;
     if (!winner.wal.startsWith(world.acknowledged)) {
       const violation = judgeLoss(next, view, grant.epoch);
       if (violation) yield [text, { ...next, violation }];

@@ -1,4 +1,4 @@
-import { describeRule, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
+import { describeRule } from "../../../server/ha/history_texts.ts";
 import { copy, grantAt, member, membersById, openState, rule } from "../../kits/pg/cluster/state_kit.ts";
 import { everyView, leaderSteps } from "./leader.ts";
 import { serverSteps } from "./servers.ts";
@@ -70,6 +70,6 @@ function* starts({ members, start, unsteady: _, ...left }: Bounds): Generator<St
       inherited: "",
       dropped: null,
     };
-    yield [describeRule(EMPTY_STATE, first), world];
+    yield [describeRule(first, (id) => `node ${id}`), world];
   }
 }

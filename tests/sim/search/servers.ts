@@ -1,7 +1,5 @@
 import { present } from "../../../base/mod.ts";
 import {
-  describeRule,
-  EMPTY_STATE,
   hasCopy,
   hasLostOwnWal,
   holdsLostWal,
@@ -12,6 +10,7 @@ import {
   positionOf,
   relationTo,
 } from "../../../pg/cluster/mod.ts";
+import { describeRule } from "../../../server/ha/history_texts.ts";
 import {
   acknowledge,
   commit,
@@ -101,7 +100,7 @@ function* ruleChanges(world: World, server: Server, primary: Primary): Generator
       required: Math.min(rule.required, primary.loaded.required),
     };
     yield [
-      `new rule: ${describeRule(EMPTY_STATE, rule)}`,
+      `new rule: ${describeRule(rule, (id) => `node ${id}`)}`,
       patch(spend(next, "rules"), server, { primary: { ...primary, rule, loaded } }),
     ];
   }

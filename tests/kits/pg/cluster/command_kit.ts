@@ -38,7 +38,7 @@ export function attemptCommand(patch: Partial<AttemptCommand> = {}): AttemptComm
     expected: { kind: "open", epoch: 1 },
     attempt: { kind: "automatic" },
     reason: "node_gone",
-    detail: "gone",
+    detail: { kind: "stopped" },
     lostAtMs: 1,
     atMs: 2,
     ...patch,

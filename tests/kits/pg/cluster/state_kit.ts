@@ -120,10 +120,10 @@ export function grantCommand(patch: Partial<GrantCommand> = {}): GrantCommand {
     required: 1,
     coverage: "covered",
     sealed: [{ ...copy(2), position: { epoch: 1, lsn: 100 } }, { ...copy(3), position: { epoch: 1, lsn: 100 } }],
-    why: "",
+    why: null,
     gaveUp: [],
     possibleLoss: null,
-    damage: null,
+    damage: [],
     atMs: 0,
     ...patch,
   };

@@ -1,4 +1,10 @@
-import { failoverDeadlines, type MemberId, roleName, slotName } from "../../../../pg/cluster/mod.ts";
+import {
+  type EpochEndReason,
+  failoverDeadlines,
+  type MemberId,
+  roleName,
+  slotName,
+} from "../../../../pg/cluster/mod.ts";
 import {
   type AgentReport,
   type DurableState,
@@ -46,10 +52,6 @@ export function report(id: MemberId, patch: Partial<AgentReport> = {}): AgentRep
     position: { epoch: 1, lsn: 100 },
     timeline: 2,
     replayLsn: 100,
-    lost: null,
-    lostEpoch: 0,
-    lostDetail: "",
-    lostMs: 0,
     primary: null,
     following: { epoch: 1, upstream: 1, streaming: true, silentMs: 10, refused: false, unreachedMs: 0 },
     connectedMs: { 1: 0, 2: 0, 3: 0, 4: 0, 5: 0 },
@@ -246,4 +248,9 @@ export function primaryTestView(patch: ViewPatch = {}): LocalView {
 /** The kind of a decision's command. */
 export function commandTypeOf({ command }: { readonly command: { readonly type: string } | null }): string | null {
   return command?.type ?? null;
+}
+
+/** The part of a report that says why the primary of an epoch has failed. */
+export function failed(reason: EpochEndReason, epoch = 1, cause?: string): Pick<AgentReport, "failure"> {
+  return { failure: { reason, epoch, detail: { kind: "stopped" }, lostMs: 0, ...cause && { cause } } };
 }

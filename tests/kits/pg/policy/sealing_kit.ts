@@ -1,6 +1,7 @@
 import { invariant } from "../../../../base/mod.ts";
 import { applyCommand, type ClusterState, type Tags } from "../../../../pg/cluster/mod.ts";
 import { decide, type Observation } from "../../../../pg/policy/mod.ts";
+import { explainFinding } from "../../../../server/ha/policy_texts.ts";
 import { member, membersById, rule, sealingState } from "../cluster/state_kit.ts";
 import { alive, policyInput, sealedReport } from "./policy_kit.ts";
 
@@ -11,7 +12,8 @@ export type SealingOutcome = readonly [string | null, number | null];
 
 /** Runs the policy during a failover attempt and summarizes its decision. */
 export function outcome(seen: ObservedMembers, state = sealingState(), phaseMs = 10_000): SealingOutcome {
-  const { command, findings } = decide(state, policyInput(seen, { phaseMs }));
+  const input = policyInput(seen, { phaseMs });
+  const { command, findings: [finding] } = decide(state, input);
   if (command?.type === "grant") {
     // The state machine must accept the policy's command (R2).
     const { result } = applyCommand(state, command);
@@ -21,7 +23,7 @@ export function outcome(seen: ObservedMembers, state = sealingState(), phaseMs =
   if (command?.type === "catch_up") {
     return ["catch_up", command.catchUp?.target.id ?? null];
   }
-  return [findings[0]?.code ?? null, null];
+  return [finding ? explainFinding(state, input.observations, finding).code : null, null];
 }
 
 /** Builds observations of sealed members from their WAL end positions. */

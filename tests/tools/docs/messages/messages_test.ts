@@ -10,14 +10,11 @@ const MIN_QUOTE_CHARS = 20;
 /** Expressions that pass on a text from elsewhere, mostly a thrown error. Their entries are added by hand. */
 const PASSED_ON: ReadonlySet<string> = new Set([
   "NODE_REMOVED_MESSAGE",
-  "READING_WAL",
   "alarm",
-  "data.why",
   "endOfLife",
   "error",
   "event.message",
   "failure",
-  "openFailure.message",
   "fault",
   "formatConfigProblem(warning)",
   "logLine",
@@ -26,11 +23,7 @@ const PASSED_ON: ReadonlySet<string> = new Set([
   "objection",
   "problem",
   "this.fault",
-  'server.isEndKnown ? "Sealed" : READING_WAL',
-  "server.unanswered",
-  "shutOutBy(state, grant.winner.id)",
-  "shutOutBy(state, source)",
-  "unanswered",
+  "trouble.text",
   "unrenewed",
 ]);
 

@@ -10,8 +10,8 @@ export interface SourceTexts {
   readonly indirect: string[];
 }
 
-/** Calls whose first argument is reported. `idle` gives a member's trouble. */
-const REPORTING_CALL = /(?:^|\.)warn$|\.(?:warning|error|fatal)$|^LOG\[|^idle$/;
+/** Calls whose first argument is reported. */
+const REPORTING_CALL = /(?:^|\.)warn$|\.(?:warning|error|fatal)$|^LOG\[/;
 const GRAVE_LEVEL = /^(?:warning|error|fatal)$/;
 /** The tables whose keys or items reach operators as codes. */
 const CODE_TABLES: readonly string[] = ["PROBLEM_STATUS", "CLIENT_REFUSAL_REASONS", "HANDSHAKE_REFUSALS"];
@@ -92,6 +92,10 @@ export function findSourceTexts(code: string): SourceTexts {
       if (name === "recordFailure") return report(args.at(-1));
       const at = /\blog\w*$/.test(name) ? args.findIndex(isGrave) : -1;
       if (at >= 0) report(args[at + 1]);
+    },
+    // A member's trouble is reported too.
+    'FunctionDeclaration[id.name="describeTrouble"] ReturnStatement'({ argument }: Deno.lint.ReturnStatement): void {
+      report(argument ?? undefined);
     },
     ObjectExpression(node): void {
       const fields = propertiesOf(node);
