@@ -24,7 +24,7 @@ import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } from "./member.ts";
-import { offerOwnTarget, takeOfferedTarget } from "./offer.ts";
+import { offerOwnTarget, takeOffer } from "./offer.ts";
 import { revokeFence, writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
@@ -97,7 +97,7 @@ export class Archiving {
       },
       async target(): Promise<void> {
         hasOffered ||= await offerOwnTarget(ha, (archive) => targets.reaches(archive));
-        await takeOfferedTarget(ha);
+        await takeOffer(ha);
         await targets.run();
       },
       removal: () => this.#seekRemoval(),

@@ -14,7 +14,7 @@ import { CLUSTER } from "../ha/state.ts";
 import { BACKUP_CREDENTIALS_FILE } from "../platform/config/backup_setup.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
 import type { SettingTexts } from "../platform/config/report.ts";
-import { BACKUP_TARGET, SHARED_BACKUP_SETTINGS } from "../platform/config/shared_settings.ts";
+import { BACKUP_TARGET, leadsToArchive, SHARED_BACKUP_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { ARCHIVE, archivingMembers } from "./member.ts";
 import { BACKUP_SETUP, wayOf } from "./setup_state.ts";
@@ -51,35 +51,50 @@ export async function offerOwnTarget(ha: Ha, reaches: (archive: WalArchive) => P
   return true;
 }
 
-/** Where members differ in the schedule or the retention, the safest value counts. So those stay in the files. */
+/**
+ * A member with another path or endpoint may not reach the archive by the offered one. Neither may one that has offered
+ * none and reaches the archive all the same.
+ */
+function haveOneWay(node: LocalNode): boolean {
+  const state = node.state(BACKUP_SETUP);
+  const { targets, archive } = node.state(ARCHIVE);
+  return archivingMembers(node.state(CLUSTER)).every((id) => {
+    if (id in state.ways) return id === node.id || state.ways[id] === wayOf(state, {});
+    const report = targets[id];
+    return report?.kind !== "usable" || report.marker !== archive?.marker;
+  });
+}
+
+/** What members differ in stays in their files. Of the schedule and the retention, the safest value then counts. */
 function agreedOffer(node: LocalNode): SettingTexts {
   const { offer } = node.state(BACKUP_SETUP);
   const policies = Object.values(node.state(ARCHIVE).targets).map(({ policy }) => policy);
   const disputed = SHARED_BACKUP_SETTINGS.filter(({ name, property, row }) =>
-    policies.some((policy) => property in policy && row.type.format(Reflect.get(policy, property)) !== offer[name])
+    leadsToArchive(name)
+      ? !haveOneWay(node)
+      : policies.some((policy) => property in policy && row.type.format(Reflect.get(policy, property)) !== offer[name])
   );
   return Object.fromEntries(Object.entries(offer).filter(([name]) => !disputed.some((one) => one.name === name)));
 }
 
 /**
- * Whether this node has no target only because it has not taken the offer yet. It takes none while another member has
- * another path or endpoint, since that member may not reach the archive by the offered one.
+ * Whether this node has yet to take the offer. It does so also if the cluster names the target already, since the
+ * endpoint, the encryption and the retention may still be only in another member's file.
  */
-export function awaitsOfferedTarget(node: LocalNode): boolean {
+export function awaitsOffer(node: LocalNode): boolean {
   const { own, shared } = node.settings;
-  const state = node.state(BACKUP_SETUP);
-  if (own.backup.target !== null || BACKUP_TARGET in shared || !(BACKUP_TARGET in state.offer)) return false;
-  const way = wayOf(state, {});
-  return archivingMembers(node.state(CLUSTER)).every((id) => id === node.id || (state.ways[id] ?? way) === way);
+  const { offer, isOfferTaken } = node.state(BACKUP_SETUP);
+  if (own.backup.target !== null || isOfferTaken || !(BACKUP_TARGET in offer)) return false;
+  return BACKUP_TARGET in shared || haveOneWay(node);
 }
 
 /** What the cluster has set already stays. */
-export async function takeOfferedTarget(ha: Ha): Promise<void> {
+export async function takeOffer(ha: Ha): Promise<void> {
   const { node } = ha;
-  if (!awaitsOfferedTarget(node)) return;
+  if (!awaitsOffer(node)) return;
   await ha.confirm();
   const newest = newestConfig(ha.state());
-  if (!newest || !awaitsOfferedTarget(node)) return;
+  if (!newest || !awaitsOffer(node)) return;
   await changeConfig(ha, {
     ...NO_CHANGE,
     cluster: { ...agreedOffer(node), ...node.settings.shared },
@@ -87,4 +102,5 @@ export async function takeOfferedTarget(ha: Ha): Promise<void> {
     comment: "Taken over from the file of a member with a backup target",
     expectedVersion: newest.version,
   });
+  await node.internal.propose(BACKUP_SETUP, { type: "taken" });
 }

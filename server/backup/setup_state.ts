@@ -16,6 +16,8 @@ export interface SetupState {
    * target makes it a version of the configuration.
    */
   readonly offer: SettingTexts;
+  /** Whether a member has done so. It happens once, so that a setting which is unset later stays unset. */
+  readonly isOfferTaken?: true;
   /** The way in each member's last offer, by its ID. */
   readonly ways: Readonly<Record<number, string>>;
 }
@@ -27,6 +29,7 @@ type SetupCommand =
     readonly texts: SettingTexts;
     readonly credentials: string | null;
   }
+  | { readonly type: "taken" }
   /** `former` are those in force, which may be the prepared ones of a change that was interrupted. */
   | {
     readonly type: "prepare";
@@ -37,7 +40,6 @@ type SetupCommand =
   | { readonly type: "commit"; readonly credentials: string | null };
 
 export function applySetup(state: SetupState, command: SetupCommand): SetupState {
-  const { credentials } = command;
   switch (command.type) {
     case "offer":
       return {
@@ -45,12 +47,14 @@ export function applySetup(state: SetupState, command: SetupCommand): SetupState
         offer: command.texts,
         ways: { ...state.ways, [command.member]: wayOf({ offer: command.texts }, {}) },
         // Those of a restore count until an operator gives others.
-        ...state.credentials === undefined && credentials && { credentials },
+        ...state.credentials === undefined && command.credentials && { credentials: command.credentials },
       };
+    case "taken":
+      return { ...state, isOfferTaken: true };
     case "prepare":
-      return { ...state, credentials: command.former, next: { way: command.way, credentials } };
+      return { ...state, credentials: command.former, next: { way: command.way, credentials: command.credentials } };
     case "commit":
-      return { ...state, credentials, next: null };
+      return { ...state, credentials: command.credentials, next: null };
   }
 }
 

@@ -23,7 +23,7 @@ import {
   type LocalKeys,
   readLocalKeys,
 } from "./member.ts";
-import { awaitsOfferedTarget } from "./offer.ts";
+import { awaitsOffer } from "./offer.ts";
 import { readRemovalNotice } from "./removal_notice.ts";
 import type { Protection } from "./envelope.ts";
 import { POLICY_SETTINGS } from "./settings.ts";
@@ -116,7 +116,7 @@ export class TargetCheck {
     if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(this.#report)) return;
     // A node that replays its log must not report on settings of the past.
     await member.ha.confirm();
-    if (!this.#isCurrent() || this.#looking || awaitsOfferedTarget(member.node)) return;
+    if (!this.#isCurrent() || this.#looking || awaitsOffer(member.node)) return;
     await member.propose({ type: "target", member: id, report: this.#report });
   }
 

@@ -1,4 +1,5 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
@@ -140,3 +141,23 @@ async function keepsCredentialsOfNewTarget(cluster: PgCluster): Promise<void> {
 testOnCluster("two changes of the backup settings at once", { size: 1 }, [
   ["credentials for the former target do not replace those of the new one", keepsCredentialsOfNewTarget, "minio"],
 ]);
+
+Deno.test("a node that joins gets the rest of a file's settings, after a command has named the target", async () => {
+  await using target = await makeTestTarget();
+  await using next = await makeTestTarget();
+  const flags = { ...target.flags, "backup-encrypt": "true", "backup-keep-for": "90d", "backup-test-interval": "0" };
+  const flagsOf = (id: number) => id === 1 ? flags : {};
+  await withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS, flagsOf }, async (cluster) => {
+    await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
+    await runCtl(cluster, `backup setup ${next.path} --yes`);
+    const join = async (id: number): Promise<string> => {
+      const { agent } = await cluster.add(id);
+      await cluster.settled();
+      await untilBackups(cluster, "it has reported", ({ health }) => health && !/node\d/.test(JSON.stringify(health)));
+      return await runBesideNode(agent, "pgraft ctl backup settings");
+    };
+    assertMatch(await join(2), new RegExp(`^target +${next.path} [^]*^encrypt +true [^]*^keep_for +90d `, "m"));
+    await runCtl(cluster, "config set --unset backup.keep_for");
+    assertMatch(await join(3), /^keep_for +14d /m);
+  });
+});
