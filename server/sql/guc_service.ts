@@ -280,7 +280,11 @@ export class GucService {
       const [before, text] = [former?.get(guc.name), files.get(guc.name)];
       if (text === before) continue;
       this.#refusals.delete(guc);
-      const isWanted = text === undefined ? isInForce(guc, before ?? "", node) : !isInForce(guc, text, node);
+      // The files of other nodes may have another value than this one's.
+      const mayDiffer = guc.kind === "live" && !(guc.setting.name in node.settings.shared);
+      const isWanted = text === undefined
+        ? isInForce(guc, before ?? "", node)
+        : mayDiffer || !isInForce(guc, text, node);
       if (!isWanted) continue;
       const why = text === undefined ? null : whyRefused(guc, text);
       if (why !== null) this.#refuse(guc, text, why);

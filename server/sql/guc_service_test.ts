@@ -113,6 +113,15 @@ Deno.test("a value goes to the cluster's configuration at a reload, and a reset 
   await one.scope.close();
 });
 
+Deno.test("a value that only this node's file has goes to the cluster's configuration too", async () => {
+  const one = await bench();
+  await one.reload();
+  one.files.set("log_level", "info");
+  await one.reload();
+  assertEquals(one.proposed, [{ "log.level": "info" }]);
+  await one.scope.close();
+});
+
 Deno.test("a reset leaves a value that was set elsewhere since", async () => {
   const one = await bench();
   await one.reload();
