@@ -1,12 +1,13 @@
 import { assertEquals } from "@std/assert";
-import { createByteWriter, finishWriter, writeByte, writeBytes, writeU32, writeVarint } from "./bytes.ts";
+import { createByteWriter, finishWriter, writeByte, writeBytes, writeU32 } from "./bytes.ts";
+import { VARINT } from "./formats.ts";
 
 Deno.test("a ByteWriter writes the same bytes wherever its buffer has to grow", () => {
   for (let capacity = 0; capacity < 16; capacity++) {
     const writer = createByteWriter(new Uint8Array(capacity));
     writeU32(writer, 0);
     writeByte(writer, 7);
-    writeVarint(writer, 300);
+    VARINT.write(writer, 300);
     writeU32(writer, 0xfffefdfc);
     writeBytes(writer, Uint8Array.of(8, 9));
     writeU32(writer, 0x01020304, 0);

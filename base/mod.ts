@@ -1,6 +1,6 @@
 /**
  * Basic utilities: assertions, clocks, deadlines, waiting, scopes, random numbers, units, addresses, ports, LSNs, spelling
- * suggestions, small buffers, files, server-sent events, OS users and permissions, thread priority and process
+ * suggestions, small buffers, binary formats, files, server-sent events, OS users and permissions, thread priority and process
  * statistics. This module imports no other module of pgraft.
  *
  * @module
@@ -13,6 +13,7 @@ export * from "./destroy.ts";
 export * from "./errors.ts";
 export * from "./event_stream.ts";
 export * from "./files.ts";
+export * from "./formats.ts";
 export * from "./lsn.ts";
 export * from "./ports.ts";
 export * from "./processes.ts";

@@ -1,5 +1,5 @@
 /** The newest format this program reads and the one it writes. */
-export const FORMAT_VERSION = 3;
+export const FORMAT_VERSION = 4;
 /** The unit that a disk writes atomically: after a torn write each sector is wholly old or wholly new. */
 export const SECTOR_BYTES = 512;
 

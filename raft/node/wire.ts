@@ -1,15 +1,5 @@
 import { Buffer } from "node:buffer";
-import {
-  type ByteWriter,
-  createByteWriter,
-  createVarintReader,
-  readByte,
-  readBytes,
-  reserveBytes,
-  shortLivedBytes,
-  type VarintReader,
-  writeVarint,
-} from "../../base/mod.ts";
+import { BYTES, type Format, reserveBytes, VARINT } from "../../base/mod.ts";
 
 /** Why a machine refused an operation. Every member refuses the same ones. */
 const REFUSAL_REASONS = ["malformed", "invalid", "out_of_range", "full"] as const;
@@ -22,22 +12,15 @@ const PRIME = 0x01000193;
 /** The target size of a snapshot piece; one large record may exceed it. */
 export const PIECE_BYTES = 64 * 1024;
 
-/** Reads a length-prefixed byte string. */
-export function readByteString(reader: VarintReader): ByteString {
-  return bytesToByteString(readBytes(reader));
-}
-
-/** Creates an empty writer. An exact `capacityBytes` saves a copy. */
-export function createVarintWriter(capacityBytes: number): ByteWriter {
-  return createByteWriter(shortLivedBytes(capacityBytes));
-}
-
-/** Writes a length-prefixed byte string. */
-export function writeLengthPrefixed(writer: ByteWriter, value: ByteString): void {
-  writeVarint(writer, value.length);
-  const at = reserveBytes(writer, value.length);
-  writeByteString(value, writer.bytes, at);
-}
+/** A byte string after its length. */
+export const BYTE_STRING: Format<ByteString> = {
+  write(writer, value): void {
+    VARINT.write(writer, value.length);
+    const at = reserveBytes(writer, value.length);
+    writeByteString(value, writer.bytes, at);
+  },
+  read: (reader) => bytesToByteString(BYTES.read(reader)),
+};
 
 /**
  * Bytes as a Latin-1 string, one character per byte. Such strings sort in byte order, work as `Map` keys and with
@@ -105,12 +88,11 @@ export function encodeMachineRefusal(reason: MachineRefusalReason, message: stri
  * @throws {RangeError} If the bytes are not a result of one of these state machines.
  */
 export function decodeMachineRefusal(data: Uint8Array): MachineRefusal | null {
-  const reader = createVarintReader(data);
-  const status = readByte(reader);
-  if (!reader.failed && status === ACCEPTED) return null;
-  const reason = REFUSAL_REASONS[readByte(reader)];
-  if (reader.failed || status !== REFUSED || reason === undefined) throw unreadableResultError();
-  const message = new TextDecoder().decode(data.subarray(reader.at));
+  const [status, code = -1] = data;
+  if (status === ACCEPTED) return null;
+  const reason = REFUSAL_REASONS[code];
+  if (status !== REFUSED || reason === undefined) throw unreadableResultError();
+  const message = new TextDecoder().decode(data.subarray(2));
   return { type: "refused", reason, message };
 }
 

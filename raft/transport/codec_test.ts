@@ -1,16 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
-import { present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
+import { FormatError, present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import { encodeFrames, sampleMessages } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import type { Entry } from "../core/mod.ts";
-import {
-  decodeFrame,
-  encodeFrame,
-  type Frame,
-  FRAME_HEADER_BYTES,
-  FRAME_KINDS,
-  FrameDecoder,
-  FrameError,
-} from "./codec.ts";
+import { decodeFrame, encodeFrame, type Frame, FRAME_HEADER_BYTES, FRAME_KINDS, FrameDecoder } from "./codec.ts";
 
 const MAX_FRAME_BYTES = 64 * 1024;
 
@@ -90,7 +82,7 @@ Deno.test("FrameDecoder keeps no more than a frame's bytes behind an entry", () 
   }
 });
 
-Deno.test("FrameDecoder throws nothing but FrameError for damaged bytes", () => {
+Deno.test("FrameDecoder throws nothing but FormatError for damaged bytes", () => {
   let refused = 0;
   for (let seed = 1; seed <= 1500; seed++) {
     const random = seededRandom(seed);
@@ -101,13 +93,13 @@ Deno.test("FrameDecoder throws nothing but FrameError for damaged bytes", () => 
     }
     const error = thrownBy(() => decodeInPieces(random, bytes, 4000));
     if (error === undefined) continue;
-    assert(error instanceof FrameError, `seed ${seed}: ${String(error)}`);
+    assert(error instanceof FormatError, `seed ${seed}: ${String(error)}`);
     refused += 1;
   }
   assert(refused > 500, `only ${refused} of the damaged streams were refused`);
 });
 
-Deno.test("FrameDecoder throws nothing but FrameError for noise", () => {
+Deno.test("FrameDecoder throws nothing but FormatError for noise", () => {
   for (let seed = 1; seed <= 1000; seed++) {
     const random = seededRandom(seed);
     const content = Uint8Array.from({ length: 1 + randomBelow(random, 200) }, () => randomBelow(random, 256));
@@ -116,14 +108,14 @@ Deno.test("FrameDecoder throws nothing but FrameError for noise", () => {
     new DataView(frame.buffer).setUint32(0, content.length);
     frame.set(content, FRAME_HEADER_BYTES);
     const error = thrownBy(() => decodeInPieces(random, frame, 300));
-    assert(error === undefined || error instanceof FrameError, `seed ${seed}: ${String(error)}`);
+    assert(error === undefined || error instanceof FormatError, `seed ${seed}: ${String(error)}`);
   }
 });
 
 Deno.test("FrameDecoder refuses a frame over the limit at its header", () => {
   const decoder = new FrameDecoder(1000);
   const error = thrownBy(() => decoder.decode(Uint8Array.of(0, 0, 3, 233)));
-  assert(error instanceof FrameError);
+  assert(error instanceof FormatError);
   assert(error.message.includes("1001"));
 });
 
@@ -137,7 +129,7 @@ Deno.test("FrameDecoder takes nothing more after a refusal", () => {
   const decoder = new FrameDecoder(1000);
   const first = thrownBy(() => decoder.decode(Uint8Array.of(0, 0, 0, 1, 99)));
   const ping = encodeFrames([{ kind: "ping", sentAtUs: 1 }]);
-  assert(first instanceof FrameError);
+  assert(first instanceof FormatError);
   assertEquals(thrownBy(() => decoder.decode(ping)), first);
 });
 
@@ -178,7 +170,7 @@ Deno.test("FrameDecoder refuses contents that are no frame", async (t) => {
     await t.step(what, () => {
       const bytes = Uint8Array.of(0, 0, 0, content.length, ...content);
       const decoder = new FrameDecoder(1000);
-      assert(thrownBy(() => decoder.decode(bytes)) instanceof FrameError);
+      assert(thrownBy(() => decoder.decode(bytes)) instanceof FormatError);
     });
   }
 });
@@ -187,7 +179,7 @@ Deno.test("decodeFrame() does not believe a count of entries that cannot fit", (
   const count = [0xff, 0xff, 0xff, 0xff, 0x0f];
   const content = Uint8Array.of(codeOf("append"), ...HEAD, 0, 0, 0, ...count);
   const error = thrownBy(() => decodeFrame(content));
-  assert(error instanceof FrameError && error.message.includes("4294967295"));
+  assert(error instanceof FormatError && error.message.includes("4294967295"));
 });
 
 Deno.test("encodeFrame() refuses appended entries with a gap", () => {

@@ -4,7 +4,7 @@ import type { Authenticator, AuthProof, MemberKeys, Responder, SignedRequest } f
 import { isNodeId } from "./codec.ts";
 
 /** The protocol version. It covers all that peers send each other, including the replicated state. */
-export const WIRE_VERSION = 7;
+export const WIRE_VERSION = 8;
 /** The path that issues challenges. */
 export const CHALLENGE_PATH = "/raft/v1/challenge";
 /** The path that accepts single messages while no stream is established. */

@@ -76,7 +76,7 @@ export class Archiving {
   #copiedEpoch = 0;
   #mayBeFenced = false;
 
-  constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => Promise<KeySnapshot>) {
+  constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
     const { ha, local, node: { config } } = this.#member = member;
     const targets = this.#targets = new TargetCheck(member);
     const heartbeats = createHeartbeats(member, targets);

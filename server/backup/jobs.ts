@@ -65,7 +65,7 @@ interface Work {
   readonly job: BackupJob;
   readonly archive: WalArchive;
   readonly target: BackupTarget;
-  readonly exportKeys: () => Promise<KeySnapshot>;
+  readonly exportKeys: () => KeySnapshot;
   readonly compare: ReturnType<typeof defineComparison>;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
@@ -129,7 +129,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     config: newestConfig(member.ha.state()),
     parent: job.task.kind === "full" ? null : parentForIncremental(archive),
   }).finally(() => session.end());
-  const extras = await saveKeySnapshot(store, id, await work.exportKeys());
+  const extras = await saveKeySnapshot(store, id, work.exportKeys());
   const copiedAtMs = Date.now();
   // This wakes the primary's uploader.
   await member.propose({ type: "progress", id, text: "Copied" });

@@ -32,12 +32,12 @@ const JOB_STEPS = ["tend", "schedule", "job", "upload"];
 export class BackupService {
   readonly #member: BackupMember;
   readonly #backlog: WalBacklog;
-  readonly #exportKeys: () => Promise<KeySnapshot>;
+  readonly #exportKeys: () => KeySnapshot;
   readonly #wakers = new Map<string, Waker>();
   readonly #scope: Scope;
   #archiving: Promise<Archiving> | null = null;
 
-  constructor(ha: Ha, local: LocalPostgres, exportKeys: () => Promise<KeySnapshot>) {
+  constructor(ha: Ha, local: LocalPostgres, exportKeys: () => KeySnapshot) {
     const member = this.#member = new BackupMember(ha, local);
     const backlog = this.#backlog = new WalBacklog(member);
     const archiveCommand = new ArchiveCommand(member, backlog);

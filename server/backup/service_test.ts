@@ -30,7 +30,11 @@ Deno.test("the backup service has timers only while there is something to archiv
   const { servingCopy } = BackupMember.prototype;
   Object.assign(BackupMember.prototype, { servingCopy: () => Promise.resolve(copy) });
   const instance = { data: { socketDir: root } };
-  const service = new BackupService(ha, { instance } as unknown as LocalPostgres, () => Promise.reject());
+  const service = new BackupService(
+    ha,
+    { instance } as unknown as LocalPostgres,
+    () => ({ revision: 0, count: 0, commands: [] }),
+  );
   const timersAfter = async (command: CommandProgress | null, count: number): Promise<void> => {
     state = { ...NO_ARCHIVE, command };
     changed();

@@ -1,10 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
 import { createKvMachine, type KvMachine, type KvRevision } from "./machine.ts";
-import { encodeKvOperation, type KvOperation, type KvRange, prefixRange } from "./operation.ts";
+import { encodeKvOperation, type KvOperation } from "./operation.ts";
 import { MAX_HISTORY_CHANGES } from "./store.ts";
 
-const EVERYTHING: KvRange = { key: "", rangeEnd: "\0" };
+function withPrefix(prefix: string): (key: string) => boolean {
+  return (key) => key.startsWith(prefix);
+}
 
 function apply(machine: KvMachine, operation: KvOperation): void {
   const data = encodeKvOperation(operation);
@@ -17,11 +19,11 @@ function put(machine: KvMachine, key: string, value = ""): void {
 }
 
 /** Follows a store from a revision until there is no more; null when it was told to begin anew. */
-function follow(machine: KvMachine, from: number, range: KvRange = EVERYTHING): KvRevision[] | null {
+function follow(machine: KvMachine, from: number, prefix = ""): KvRevision[] | null {
   const seen: KvRevision[] = [];
   let after = from - 1;
   while (true) {
-    const next = machine.changes({ ...range, after });
+    const next = machine.changes(after, withPrefix(prefix));
     if (next.type === "compacted") return null;
     seen.push(...next.revisions);
     if (next.through === after || next.through === machine.revision()) {
@@ -54,13 +56,13 @@ Deno.test("changes() returns every revision once, whole and in order", () => {
   assertEquals(shown(follow(machine, 1)), all);
   assertEquals(shown(follow(machine, 3)), all.slice(2));
   assertEquals(shown(follow(machine, 7)), []);
-  assertEquals(shown(follow(machine, 1, prefixRange("b"))), [[3, "b=3"], [4, "b=- was 3"], ...all.slice(4)]);
+  assertEquals(shown(follow(machine, 1, "b")), [[3, "b=3"], [4, "b=- was 3"], ...all.slice(4)]);
 });
 
 Deno.test("changes() after a revision that has not come yet are none, and it waits for that one", () => {
   const machine = createKvMachine();
   put(machine, "a");
-  assertEquals(machine.changes({ ...EVERYTHING, after: 5 }), { type: "changes", revisions: [], through: 5 });
+  assertEquals(machine.changes(5, withPrefix("")), { type: "changes", revisions: [], through: 5 });
 });
 
 Deno.test("changes() says so when it has forgotten a revision, and never skips one", () => {
@@ -69,7 +71,7 @@ Deno.test("changes() says so when it has forgotten a revision, and never skips o
   assertEquals(machine.oldestRevision(), 1);
   assertEquals(follow(machine, 1)?.length, MAX_HISTORY_CHANGES);
   put(machine, "a");
-  assertEquals(machine.changes({ ...EVERYTHING, after: 0 }), { type: "compacted", oldest: 2 });
+  assertEquals(machine.changes(0, withPrefix("")), { type: "compacted", oldest: 2 });
   assertEquals(follow(machine, 2)?.length, MAX_HISTORY_CHANGES);
 });
 
@@ -96,12 +98,12 @@ Deno.test("the history is bounded in bytes", () => {
 Deno.test("one answer of changes() is bounded, and the next goes on behind it", () => {
   const machine = createKvMachine();
   for (let n = 0; n < 3000; n++) put(machine, "k");
-  const first = machine.changes({ ...EVERYTHING, after: 0 });
+  const first = machine.changes(0, withPrefix(""));
   assert(first.type === "changes");
   const { length } = first.revisions;
   // So many of the least changes, with what they replace, are 64 KiB.
   assertEquals([length, first.through], [255, 255]);
-  const none = machine.changes({ ...prefixRange("z"), after: 0 });
+  const none = machine.changes(0, withPrefix("z"));
   assertEquals(none, { type: "changes", revisions: [], through: 1024 });
 });
 
@@ -130,40 +132,15 @@ Deno.test("a copy of a store's keys that follows its changes stays the same", ()
       if (randomBelow(random, 4) > 0) put(machine, key, `${step}`);
       else apply(machine, randomBelow(random, 20) === 0 ? { type: "delete_all" } : { type: "delete", key });
       if (randomBelow(random, 10) > 0) continue;
-      const next = machine.changes({ ...EVERYTHING, after });
+      const next = machine.changes(after, withPrefix(""));
       assert(next.type === "changes");
       after = next.through;
       for (const { after } of next.revisions.flatMap((one) => one.changes)) {
         if (after.version === 0) copy.delete(after.key);
         else copy.set(after.key, after.value);
       }
-      const { records } = machine.list(EVERYTHING);
+      const { records } = machine.list("");
       assertEquals([...copy].sort(), records.map(({ key, value }) => [key, value]));
     }
   }
-});
-
-Deno.test("listAt() shows what list() did at that revision", () => {
-  for (let seed = 1; seed <= 5; seed++) {
-    const random = seededRandom(seed);
-    const machine = createKvMachine();
-    const past = new Map<number, string>();
-    const range = { key: "k1", rangeEnd: "k3" };
-    const shown = (revision: number | null, limit: number): string =>
-      JSON.stringify(revision === null ? machine.list(range, { limit }) : machine.listAt(range, revision, { limit }));
-    for (let step = 0; step < 400; step++) {
-      const key = `k${randomBelow(random, 40)}`;
-      if (randomBelow(random, 3) > 0) put(machine, key, `${step}`);
-      else apply(machine, randomBelow(random, 20) === 0 ? { type: "delete_all" } : { type: "delete", key });
-      past.set(machine.revision(), shown(null, 3));
-    }
-    for (const [revision, listing] of past) {
-      assertEquals(shown(revision, 3), listing);
-    }
-  }
-  const machine = createKvMachine();
-  for (let n = 0; n < 5; n++) put(machine, "a", `${n}`);
-  apply(machine, { type: "compact", revision: 3 });
-  assertEquals(machine.listAt(EVERYTHING, 2), null);
-  assertEquals(machine.listAt(EVERYTHING, 3)?.records[0]?.value, "2");
 });

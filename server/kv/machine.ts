@@ -1,24 +1,20 @@
-import { invariant, present } from "../../base/mod.ts";
+import { decodeIfValid, invariant } from "../../base/mod.ts";
 import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore } from "../../raft/mod.ts";
 import {
   type ByteString,
   DIGEST_START,
   digestByteString,
   digestNumber,
-  encodeMachineRefusal,
   type MachineRefusal,
 } from "../../raft/node/mod.ts";
-import { decode, encodeAccepted } from "./codec.ts";
 import {
+  encodeKvResult,
   KV_OPERATION,
-  KV_RESULT,
   type KvOperation,
   type KvOperationOf,
-  type KvRange,
   type KvRecord,
   type KvResult,
 } from "./operation.ts";
-import { type KeySpan, mergeSorted } from "./sorted_keys.ts";
 import { type KvChange, KvStore, recordBytes } from "./store.ts";
 
 /** etcd's error texts. Clients compare them, so they must not change. */
@@ -27,7 +23,6 @@ const REVISION_IN_FUTURE = "etcdserver: mvcc: required revision is a future revi
 
 const DEFAULT_MAX_SIZE_BYTES = 1024 ** 3;
 const DEFAULT_LIST_LIMIT = 1000;
-const ALL_KEYS: KeySpan = { start: "", end: null };
 /** The number of changes scanned per call of `changes`. The last revision is always completed. */
 const MAX_SCANNED_CHANGES = 1024;
 /** The size of the changes per call, not counting the last revision. This much is buffered for a stalled watcher. */
@@ -36,7 +31,7 @@ const MAX_CHANGES_BYTES = 64 * 1024;
 /** Part of a key-value store, in key order. */
 interface KvListing {
   readonly records: readonly KvRecord[];
-  /** How many keys the range has in all. */
+  /** How many keys have the prefix. */
   readonly count: number;
   /** Whether there are more than were returned. */
   readonly more: boolean;
@@ -75,43 +70,31 @@ export class KvMachine implements RaftStateMachine {
   }
 
   get(key: ByteString): KvRecord | null {
-    return this.#store.get(key);
+    return this.#store.records.get(key);
   }
 
-  /** A `limit` of 0 only counts. */
-  list(range: KvRange, options?: { readonly limit?: number; readonly maxBytes?: number }): KvListing {
-    return present(this.listAt(range, this.revision(), options), "the current revision");
-  }
-
-  /** Lists a range at a revision, by undoing the later changes; null if this member's history no longer reaches it. */
-  listAt(range: KvRange, revision: number, { limit = DEFAULT_LIST_LIMIT, maxBytes = Infinity } = {}): KvListing | null {
-    const { history, keys } = this.#store;
-    if (revision < history.floor) return null;
-    const span = spanOf(range);
-    let count = keys.count(span);
-    const old = new Map<ByteString, KvRecord | null>();
-    for (const { after: { key }, before } of history.after(revision)) {
-      if (old.has(key) || !isInSpan(key, span)) continue;
-      old.set(key, before);
-      count += (before ? 1 : 0) - (this.get(key) ? 1 : 0);
-    }
+  /** Lists the keys with a prefix. A `limit` of 0 only counts. */
+  list(prefix: ByteString, { limit = DEFAULT_LIST_LIMIT, maxBytes = Infinity } = {}): KvListing {
+    const count = this.#store.records.count(prefix);
     const records: KvRecord[] = [];
     let bytes = 0;
-    for (const key of mergeSorted(keys.keys(span), [...old.keys()].sort())) {
+    for (const record of this.#store.records.withPrefix(prefix)) {
       if (records.length >= limit || bytes >= maxBytes) break;
-      const record = old.has(key) ? old.get(key) : this.get(key);
-      if (!record) continue;
       records.push(record);
       bytes += recordBytes(record);
     }
     return { records, count, more: records.length < count };
   }
 
-  /** The next changes of a range after a revision, from this member's history. No revision is split. */
-  changes({ after, ...range }: KvRange & { readonly after: number }): KvChanges {
+  /** All records as they are now, whatever is applied while they are read. */
+  capture(): Iterable<KvRecord> {
+    return this.#store.records.capture();
+  }
+
+  /** The next changes of some keys after a revision, from this member's history. No revision is split. */
+  changes(after: number, isWatched: (key: ByteString) => boolean): KvChanges {
     const { history } = this.#store;
     if (after < history.floor) return { type: "compacted", oldest: this.oldestRevision() };
-    const span = spanOf(range);
     const revisions: KvRevision[] = [];
     let through = after;
     let scanned = 0;
@@ -123,7 +106,7 @@ export class KvMachine implements RaftStateMachine {
       }
       through = modRevision;
       scanned += 1;
-      if (!isInSpan(key, span)) continue;
+      if (!isWatched(key)) continue;
       bytes += recordBytes(change.after) + (change.before ? recordBytes(change.before) : 0);
       const last = revisions.at(-1);
       if (last?.revision === modRevision) last.changes.push(change);
@@ -143,7 +126,7 @@ export class KvMachine implements RaftStateMachine {
 
   /** The number of keys. */
   size(): number {
-    return this.#store.keys.size;
+    return this.#store.records.size;
   }
 
   /** What `maxSizeBytes` limits. */
@@ -155,7 +138,7 @@ export class KvMachine implements RaftStateMachine {
   digest(): number {
     const { revision, compacted } = this.#store;
     let digest = [revision, compacted].reduce(digestNumber, DIGEST_START);
-    for (const record of this.#store.records(ALL_KEYS)) {
+    for (const record of this.capture()) {
       const { key, value, createRevision, modRevision, version, createdAtMs, updatedAtMs } = record;
       digest = digestByteString(digestByteString(digest, key), value);
       digest = [createRevision, modRevision, version, createdAtMs, updatedAtMs].reduce(digestNumber, digest);
@@ -168,9 +151,7 @@ export class KvMachine implements RaftStateMachine {
   }
 
   createSnapshot(_index: Index): Iterable<Uint8Array> {
-    const pieces = this.#store.snapshot();
-    pieces.next();
-    return pieces;
+    return this.#store.snapshot();
   }
 
   restoreFromSnapshot(index: Index): SnapshotRestore {
@@ -182,12 +163,10 @@ export class KvMachine implements RaftStateMachine {
 
   applyOperation({ data }: RaftOperation, index: Index): Uint8Array {
     invariant(index > this.#applied, "an operation is applied out of order");
-    const operation = decode(KV_OPERATION, data);
+    const operation = decodeIfValid(KV_OPERATION, data);
     const result = operation ? this.#apply(operation) : refusal("malformed", "These bytes are no key-value operation");
     this.#applied = index;
-    return result.type === "refused"
-      ? encodeMachineRefusal(result.reason, result.message)
-      : encodeAccepted(KV_RESULT, result);
+    return encodeKvResult(result);
   }
 
   #apply(operation: KvOperation): KvResult {
@@ -195,10 +174,12 @@ export class KvMachine implements RaftStateMachine {
     switch (operation.type) {
       case "put":
         return this.#refuseSet(operation) ?? this.#put(operation, next);
-      case "delete":
-        return this.#delete(spanOfKey(operation.key), next);
+      case "delete": {
+        const record = this.get(operation.key);
+        return this.#delete(record ? [record] : [], next);
+      }
       case "delete_all":
-        return this.#delete(ALL_KEYS, next);
+        return this.#delete([...this.capture()], next);
       case "compare_and_set":
         return this.#refuseSet(operation) ?? this.#compareAndSet(operation, next);
       case "compact":
@@ -225,9 +206,9 @@ export class KvMachine implements RaftStateMachine {
     return { type: "put", revision: next, previous: returnPrevious ? before : null };
   }
 
-  #delete(span: KeySpan, next: number): KvResult {
-    const deleted = this.#store.delete(span, next);
-    return { type: "delete", revision: this.revision(), deleted };
+  #delete(records: readonly KvRecord[], next: number): KvResult {
+    this.#store.delete(records, next);
+    return { type: "delete", revision: this.revision(), deleted: records.length };
   }
 
   #compareAndSet({ key, value, expected, atMs = 0 }: KvOperationOf<"compare_and_set">, next: number): KvResult {
@@ -235,7 +216,7 @@ export class KvMachine implements RaftStateMachine {
     const succeeded = expected.type === "value"
       ? before?.value === expected.value
       : (before?.modRevision ?? 0) === expected.modRevision;
-    if (succeeded && value === null) this.#store.delete(spanOfKey(key), next);
+    if (succeeded && value === null && before) this.#store.delete([before], next);
     if (succeeded && value !== null) this.#store.put(key, value, next, atMs);
     return { type: "compare_and_set", revision: this.revision(), succeeded, current: succeeded ? null : before };
   }
@@ -252,16 +233,4 @@ export class KvMachine implements RaftStateMachine {
 
 function refusal(reason: MachineRefusal["reason"], message: string): MachineRefusal {
   return { type: "refused", reason, message };
-}
-
-function spanOfKey(key: ByteString): KeySpan {
-  return { start: key, end: key + "\0" };
-}
-
-function spanOf({ key, rangeEnd }: KvRange): KeySpan {
-  return rangeEnd === "" ? spanOfKey(key) : { start: key, end: rangeEnd === "\0" ? null : rangeEnd };
-}
-
-function isInSpan(key: ByteString, { start, end }: KeySpan): boolean {
-  return key >= start && (end === null || key < end);
 }

@@ -6,22 +6,14 @@ import {
   encodeKvOperation,
   type KvOperation,
   type KvOperationOf,
-  type KvRange,
   type KvRecord,
   type KvResult,
-  prefixRange,
 } from "./operation.ts";
 
 /** A minimal reference model of the key-value store. */
 interface ReferenceKv {
   readonly records: Map<string, KvRecord>;
   revision: number;
-}
-
-/** Whether a key belongs to a range. */
-function inRange(key: string, { key: start, rangeEnd }: KvRange): boolean {
-  if (rangeEnd === "") return key === start;
-  return key >= start && (rangeEnd === "\0" || key < rangeEnd);
 }
 
 /** All records, in order of key. */
@@ -111,10 +103,8 @@ function put(machine: KvMachine, key: string, value: string): KvResult {
   return apply(machine, { type: "put", key, value, returnPrevious: false });
 }
 
-const EVERYTHING: KvRange = { key: "", rangeEnd: "\0" };
-
 function everything(machine: KvMachine): readonly KvRecord[] {
-  return machine.list(EVERYTHING, { limit: 1e9 }).records;
+  return machine.list("", { limit: 1e9 }).records;
 }
 
 function restore(pieces: Iterable<Uint8Array>, index: number): KvMachine {
@@ -148,14 +138,15 @@ Deno.test("createKvMachine() answers and holds what a plain model does", () => {
     assertEquals(machine.size(), model.records.size);
     assertEquals(everything(machine), sortedRecords(model));
     for (let probe = 0; probe < 50; probe++) {
-      const range = { key: randomKey(random, keys), rangeEnd: randomKey(random, keys) };
-      const inside = sortedRecords(model).filter(({ key }) => inRange(key, range));
-      assertEquals(machine.list(range, { limit: 3 }), {
+      const wanted = randomKey(random, keys);
+      const prefix = wanted.slice(0, probe % 5);
+      const inside = sortedRecords(model).filter(({ key }) => key.startsWith(prefix));
+      assertEquals(machine.list(prefix, { limit: 3 }), {
         records: inside.slice(0, 3),
         count: inside.length,
         more: inside.length > 3,
       });
-      assertEquals(machine.get(range.key), model.records.get(range.key) ?? null);
+      assertEquals(machine.get(wanted), model.records.get(wanted) ?? null);
     }
   }
 });
@@ -213,22 +204,6 @@ Deno.test("a restored store continues exactly like the original", () => {
   }
 });
 
-Deno.test("createSnapshot() refuses a second one until the first has ended or was abandoned", () => {
-  const machine = createKvMachine();
-  put(machine, "a", "1");
-  const begin = (): Iterator<Uint8Array> => machine.createSnapshot(1)[Symbol.iterator]();
-  const untouched = begin();
-  assert(throwsMessage(begin).includes("another snapshot"));
-  untouched.return?.();
-  const begun = begin();
-  begun.next();
-  assert(throwsMessage(begin).includes("another snapshot"));
-  begun.return?.();
-  assertEquals(begun.next().done, true);
-  assertEquals([...machine.createSnapshot(1)].length, 2);
-  assertEquals([...machine.createSnapshot(1)].length, 2);
-});
-
 Deno.test("a snapshot stays what it was when another one is restored meanwhile", () => {
   const machine = createKvMachine();
   put(machine, "a", "1");
@@ -250,17 +225,15 @@ Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state 
   const origin = createKvMachine();
   for (let i = 0; i < 100; i++) put(origin, `key${i}`, "x".repeat(1000));
   const pieces = [...origin.createSnapshot(100)];
-  const [header, first, second] = pieces;
-  assert(header && first && second);
+  const [first, second] = pieces;
+  assert(first && second);
   const cases: [string, Uint8Array[], string][] = [
-    ["nothing", [], "-1 keys"],
-    ["the last piece is missing", pieces.slice(0, -1), "of 100 keys"],
-    ["no header", [first], "unexpected type"],
-    ["a second header", [header, header], "unexpected type"],
-    ["a piece twice", [header, first, first], "out of order"],
-    ["swapped pieces", [header, second, first], "out of order"],
-    ["a cut piece", [header, first.slice(0, -1)], "damaged"],
-    ["another format", [new Uint8Array([0, 9, 0, 0, 0])], "header"],
+    ["nothing", [], "ends after 0"],
+    ["the last piece is missing", pieces.slice(0, -1), "ends after"],
+    ["a piece twice", [first, first], "out of order"],
+    ["swapped pieces", [second, first], "out of order"],
+    ["a cut piece", [first.slice(0, -1)], "damaged"],
+    ["another version", [Uint8Array.of(9, ...first.subarray(1))], "another version"],
   ];
   for (const [name, damaged, message] of cases) {
     const machine = createKvMachine();
@@ -321,15 +294,8 @@ Deno.test("applyOperation() refuses what would enlarge a full store, and nothing
 Deno.test("list() ends with the record that reaches maxBytes", () => {
   const machine = createKvMachine();
   for (let i = 0; i < 5; i++) put(machine, `k${i}`, "x".repeat(100_000));
-  const { records, count, more } = machine.list(EVERYTHING, { maxBytes: 250_000 });
+  const { records, count, more } = machine.list("", { maxBytes: 250_000 });
   assertEquals([records.length, count, more], [3, 5, true]);
-});
-
-Deno.test("prefixRange() covers exactly the keys that begin so", () => {
-  const cases: [string, string][] = [["app/", "app0"], ["a\xff", "b"], ["a\xff\xff", "b"], ["\xff", "\0"], ["", "\0"]];
-  for (const [prefix, rangeEnd] of cases) {
-    assertEquals(prefixRange(prefix), { key: prefix, rangeEnd });
-  }
 });
 
 Deno.test("a compaction forgets changes on every member, and is refused as etcd does", () => {

@@ -3,99 +3,99 @@
  *
  * @module
  */
-import type { ByteString, MachineRefusal } from "../../raft/node/mod.ts";
 import {
-  BOOLEAN,
-  BYTE_STRING,
-  decodeResult,
-  encode,
+  decodeIfValid,
+  encodeAs,
+  FLAG,
+  type FormatValue,
   listOf,
-  nullable,
-  NUMBER,
-  OPTIONAL_NUMBER,
-  struct,
-  union,
-  type ValueOf,
-} from "./codec.ts";
-
-/** A key range, as in etcd. */
-export interface KvRange {
-  /** The key, or the first one. */
-  readonly key: ByteString;
-  /** Empty: `key` alone. `"\0"`: every key from `key` on. Else the first key that is left out. */
-  readonly rangeEnd: ByteString;
-}
+  optional,
+  recordOf,
+  unionOf,
+  VARINT,
+} from "../../base/mod.ts";
+import {
+  ACCEPTED,
+  BYTE_STRING,
+  decodeMachineRefusal,
+  encodeMachineRefusal,
+  type MachineRefusal,
+  unreadableResultError,
+} from "../../raft/node/mod.ts";
 
 /** An immutable key with its value and metadata. */
-export type KvRecord = ValueOf<typeof KV_RECORD>;
-export const KV_RECORD = struct({
+export type KvRecord = FormatValue<typeof KV_RECORD>;
+export const KV_RECORD = recordOf({
   key: BYTE_STRING,
   value: BYTE_STRING,
   /** The revision of the key's latest creation. */
-  createRevision: NUMBER,
-  modRevision: NUMBER,
+  createRevision: VARINT,
+  modRevision: VARINT,
   /** The number of puts since the creation, starting at 1. */
-  version: NUMBER,
+  version: VARINT,
   /** Unix times by the proposer's clock; 0 if unknown. */
-  createdAtMs: NUMBER,
-  updatedAtMs: NUMBER,
+  createdAtMs: VARINT,
+  updatedAtMs: VARINT,
 });
 
 /** The condition of a compare-and-set. */
-export type KvExpectation = ValueOf<typeof EXPECTATION>;
-const EXPECTATION = union({
+export type KvExpectation = FormatValue<typeof EXPECTATION>;
+const EXPECTATION = unionOf({
   /** The key was last modified at this revision; 0 means that it does not exist. */
-  mod_revision: { modRevision: NUMBER },
+  mod_revision: { modRevision: VARINT },
   /** The key exists and has this value. */
   value: { value: BYTE_STRING },
 });
 
-export type KvOperation = ValueOf<typeof KV_OPERATION>;
-export const KV_OPERATION = union({
+export type KvOperation = FormatValue<typeof KV_OPERATION>;
+export const KV_OPERATION = unionOf({
   put: {
     key: BYTE_STRING,
     value: BYTE_STRING,
-    returnPrevious: BOOLEAN,
+    returnPrevious: FLAG,
     /** The request's Unix time by the proposer's clock. It only sets the record's timestamps. */
-    atMs: OPTIONAL_NUMBER,
+    atMs: optional(VARINT, undefined),
   },
   delete: { key: BYTE_STRING },
   delete_all: {},
   /** Sets a key if it is as expected; a value of null deletes it. */
-  compare_and_set: { key: BYTE_STRING, expected: EXPECTATION, value: nullable(BYTE_STRING), atMs: OPTIONAL_NUMBER },
+  compare_and_set: {
+    key: BYTE_STRING,
+    expected: EXPECTATION,
+    value: optional(BYTE_STRING, null),
+    atMs: optional(VARINT, undefined),
+  },
   /** Discards the history up to a revision, on all members. */
-  compact: { revision: NUMBER },
+  compact: { revision: VARINT },
   /** Adds the keys of a backup as they were, unless they exist. The history then begins after `revision`. */
-  load: { revision: NUMBER, records: listOf(KV_RECORD) },
+  load: { revision: VARINT, records: listOf(KV_RECORD) },
 });
 
 export type KvOperationOf<T> = Extract<KvOperation, { type: T }>;
 
 /** Each result has the store's revision afterwards. */
-export type KvResult = ValueOf<typeof KV_RESULT> | MachineRefusal;
-export const KV_RESULT = union({
+export type KvResult = FormatValue<typeof KV_RESULT> | MachineRefusal;
+const KV_RESULT = unionOf({
   /** `previous` only if it was requested. */
-  put: { revision: NUMBER, previous: nullable(KV_RECORD) },
-  delete: { revision: NUMBER, deleted: NUMBER },
+  put: { revision: VARINT, previous: optional(KV_RECORD, null) },
+  delete: { revision: VARINT, deleted: VARINT },
   /** `current` is the record that was not as expected. */
-  compare_and_set: { revision: NUMBER, succeeded: BOOLEAN, current: nullable(KV_RECORD) },
-  compact: { revision: NUMBER },
+  compare_and_set: { revision: VARINT, succeeded: FLAG, current: optional(KV_RECORD, null) },
+  compact: { revision: VARINT },
 });
 
 export function encodeKvOperation(operation: KvOperation): Uint8Array {
-  return encode(KV_OPERATION, operation);
+  return encodeAs(KV_OPERATION, operation);
+}
+
+export function encodeKvResult(result: KvResult): Uint8Array {
+  if (result.type === "refused") return encodeMachineRefusal(result.reason, result.message);
+  return encodeAs(KV_RESULT, result, 1).fill(ACCEPTED, 0, 1);
 }
 
 /** @throws {RangeError} If the bytes are not a key-value result. */
 export function decodeKvResult(data: Uint8Array): KvResult {
-  return decodeResult(KV_RESULT, data);
-}
-
-/** The range of the keys with a prefix; all keys for an empty one. */
-export function prefixRange(prefix: ByteString): KvRange {
-  let length = prefix.length;
-  while (length > 0 && prefix.charCodeAt(length - 1) === 0xff) length -= 1;
-  if (length === 0) return { key: prefix, rangeEnd: "\0" };
-  const last = String.fromCharCode(prefix.charCodeAt(length - 1) + 1);
-  return { key: prefix, rangeEnd: prefix.slice(0, length - 1) + last };
+  const result = decodeMachineRefusal(data) ?? decodeIfValid(KV_RESULT, data.subarray(1));
+  if (result === null) throw unreadableResultError();
+  return result;
 }

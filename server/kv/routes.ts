@@ -1,10 +1,9 @@
-import { bytesToByteString, type ByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
+import { type ByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
 import { ASSUMED_BYTES } from "../platform/http/caller_load.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { CallerIdentity } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import type { LogEntry } from "./log_machine.ts";
 import {
   decodeKvResult,
   encodeKvOperation,
@@ -12,8 +11,8 @@ import {
   type KvOperation,
   type KvRecord,
   type KvResult,
-  prefixRange,
 } from "./operation.ts";
+import type { LogEntry } from "./replicated_log.ts";
 import { KV_API, type KvRecordJson, type LogEntryJson } from "./schemas.ts";
 import { appendToLog, KV, REPLICATED_LOG } from "./state.ts";
 
@@ -31,10 +30,9 @@ export function kvRoutes(node: LocalNode): Route[] {
         const key = textToByteString(prefix);
         requireKey(identity, key);
         const kv = node.state(KV);
-        const range = prefixRange(key);
         const { listing, revision } = await node.readAt(
           stale,
-          () => ({ listing: kv.list(range, { limit, maxBytes: MAX_LIST_BYTES }), revision: kv.revision() }),
+          () => ({ listing: kv.list(key, { limit, maxBytes: MAX_LIST_BYTES }), revision: kv.revision() }),
         );
         const { records, count, more } = listing;
         return { kvs: records.map(kvRecordToJson), count, more, revision };
@@ -139,16 +137,10 @@ function logRoutes(node: LocalNode): Route[] {
     "POST /v1/log": async ({ body }, call) => {
       const bytes = parseBytesField("data", body.data, body.data_base64);
       if (bytes === undefined) throw new Problem("bad_request", "data: send data or data_base64");
-      const result = await appendToLog(
-        node,
-        byteStringToBytes(bytes),
-        (data) => node.proposer.proposeOnce(REPLICATED_LOG, data, call),
-      );
-      if (result.type === "refused") throw new Problem("bad_request", result.message);
-      return { index: result.position };
+      return await appendToLog(node, () => node.proposer.proposeOnce(REPLICATED_LOG, bytes, call));
     },
     "GET /v1/log": ({ from, limit, stale }) => {
-      const { log } = node.state(REPLICATED_LOG);
+      const log = node.state(REPLICATED_LOG);
       return node.readAt(stale, () => ({
         entries: log.readRange(from, { limit }).map(entryToJson),
         first_index: log.firstPosition(),
@@ -156,7 +148,7 @@ function logRoutes(node: LocalNode): Route[] {
       }));
     },
     "GET /v1/log/wait": async ({ index, timeout_ms: timeoutMs }, call) => {
-      const { log } = node.state(REPLICATED_LOG);
+      const log = node.state(REPLICATED_LOG);
       const arrived = await node.waitFor(() => log.lastPosition() >= index, timeoutMs, call.request.signal);
       if (arrived) return { index, last_index: log.lastPosition() };
       throw new Problem(
@@ -166,12 +158,12 @@ function logRoutes(node: LocalNode): Route[] {
       );
     },
     "GET /v1/log/:index": async ({ index, stale }) => {
-      const { log } = node.state(REPLICATED_LOG);
-      const { data, first, last } = await node.readAt(
+      const log = node.state(REPLICATED_LOG);
+      const { entry, first, last } = await node.readAt(
         stale,
-        () => ({ data: log.read(index), first: log.firstPosition(), last: log.lastPosition() }),
+        () => ({ entry: log.read(index), first: log.firstPosition(), last: log.lastPosition() }),
       );
-      if (data) return entryToJson({ position: index, data });
+      if (entry) return entryToJson(entry);
       const detail = index < first
         ? `Entry ${index} is no longer kept; the oldest is ${first}`
         : `Entry ${index} does not exist yet; the newest is ${last}`;
@@ -181,7 +173,7 @@ function logRoutes(node: LocalNode): Route[] {
 }
 
 function entryToJson({ position, data }: LogEntry): LogEntryJson {
-  return { index: position, ...bytesToJson("data", bytesToByteString(data)) };
+  return { index: position, ...bytesToJson("data", data) };
 }
 
 /**

@@ -1,18 +1,20 @@
-import { decodeJson, encodeJson } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
+import type { SnapshotRestore } from "../../raft/mod.ts";
+import { bytesToByteString, type ByteString, byteStringToBytes } from "../../raft/node/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { type Codec, joinSections, type NodeMachine, type StatePart } from "../platform/state/machine.ts";
-import { decodeLogResult, encodeLogOperation, LogMachine } from "./log_machine.ts";
+import { type Codec, JSON_CODEC, type NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { createKvMachine, type KvMachine } from "./machine.ts";
+import { ReplicatedLog } from "./replicated_log.ts";
 
 /** The `kv_quota` of a cluster that has no configuration yet. */
 const DEFAULT_QUOTA_BYTES = 64 << 20;
 const MAX_LOG_ENTRIES = 100_000;
-const [TERMS_SECTION, ENTRIES_SECTION] = [0, 1];
 
-/** The machines take and give bytes, and their callers encode them. */
+/** The store takes and gives bytes, and its callers encode them. */
 const BYTES: Codec<Uint8Array> = { encode: (bytes) => bytes, decode: (bytes) => bytes };
+
+type Appended = { readonly index: number };
 
 function quotaOf(machine: NodeMachine): number {
   return newestConfig(machine.get(CLUSTER))?.cluster.kvQuotaBytes ?? DEFAULT_QUOTA_BYTES;
@@ -27,64 +29,38 @@ export const KV: StatePart<KvMachine, Uint8Array, Uint8Array> = {
   create: (machine) => createKvMachine({ maxSizeBytes: () => quotaOf(machine) }),
   apply: (state, data, { index }) => ({ state, result: state.applyOperation({ kind: "custom", data }, index) }),
   snapshot: (kv, index) => kv.createSnapshot(index),
-  restore: (kv, index) => {
-    const restore = kv.restoreFromSnapshot(index);
-    return {
-      piece: (bytes) => restore.piece(bytes),
-      done: () => {
-        restore.done();
-        return kv;
-      },
-    };
-  },
+  restore: (kv, index) => restoringInPlace(kv, kv.restoreFromSnapshot(index)),
 };
 
-/** The replicated log, and the terms in which its entries were committed. */
-export const REPLICATED_LOG: StatePart<
-  { readonly log: LogMachine; readonly terms: TermSpan[] },
-  Uint8Array,
-  Uint8Array
-> = {
+/** The replicated log. A command is the data of an entry. */
+export const REPLICATED_LOG: StatePart<ReplicatedLog, ByteString, Appended> = {
   id: 2,
   name: "log",
-  commands: BYTES,
-  results: BYTES,
-  create: (machine) => ({ log: new LogMachine(MAX_LOG_ENTRIES, () => quotaOf(machine)), terms: [] }),
-  apply: (state, data, { index, term }) => {
-    const { log, terms } = state;
-    const before = log.lastPosition();
-    const result = log.applyOperation({ kind: "wal_entry", data }, index);
-    if (log.lastPosition() > before) noteTerm(terms, log.lastPosition(), term, log.firstPosition());
-    return { state, result };
-  },
-  snapshot: ({ log, terms }, index) =>
-    joinSections([[TERMS_SECTION, [encodeJson(terms)]], [ENTRIES_SECTION, log.createSnapshot(index)]]),
-  restore: ({ log }, index) => {
-    const restore = log.restoreFromSnapshot(index);
-    let terms: TermSpan[] = [];
-    return {
-      piece: (bytes) => {
-        if (bytes[0] === TERMS_SECTION) terms = decodeJson(bytes.subarray(1));
-        else restore.piece(bytes.subarray(1));
-      },
-      done: () => {
-        restore.done();
-        return { log, terms };
-      },
-    };
-  },
+  commands: { encode: byteStringToBytes, decode: bytesToByteString },
+  results: JSON_CODEC,
+  create: (machine) => new ReplicatedLog(MAX_LOG_ENTRIES, () => quotaOf(machine)),
+  apply: (state, data, { term }) => ({ state, result: { index: state.append(data, term) } }),
+  snapshot: (log) => log.snapshot(),
+  restore: (log) => restoringInPlace(log, log.restore()),
 };
 
+/** Those who wait for a change keep the state's object, so a snapshot must not replace it. */
+function restoringInPlace<S>(state: S, restore: SnapshotRestore): ReturnType<StatePart<S>["restore"]> {
+  return {
+    piece: (bytes) => restore.piece(bytes),
+    done: () => {
+      restore.done();
+      return state;
+    },
+  };
+}
+
 /** Appends an entry to the log, and counts it. */
-export async function appendToLog(
-  { activity }: LocalNode,
-  data: Uint8Array,
-  propose: (operation: Uint8Array) => Promise<Uint8Array>,
-): Promise<ReturnType<typeof decodeLogResult>> {
+export async function appendToLog({ activity }: LocalNode, propose: () => Promise<Appended>): Promise<Appended> {
   activity.appending();
-  const result = await propose(encodeLogOperation({ type: "append", data }));
+  const result = await propose();
   activity.committed();
-  return decodeLogResult(result);
+  return result;
 }
 
 export function keyUsageOf({ machine }: LocalNode): { bytes: number; quotaBytes: number } {
@@ -103,37 +79,4 @@ export function defineKvMetrics({ metrics, machine }: LocalNode): void {
     type: "gauge",
     read: quotaOf,
   }]);
-}
-
-/** The first log position that was committed in a term. Spans are kept in order. */
-export interface TermSpan {
-  readonly from: number;
-  readonly term: number;
-}
-
-/**
- * Notes the term of an entry that was appended.
- *
- * @param spans The known spans; updated in place.
- * @param first The oldest retained entry. Earlier spans are dropped.
- *
- * @example Usage
- * ```ts
- * import { noteTerm, termAtPosition, type TermSpan } from "./state.ts";
- *
- * const spans: TermSpan[] = [];
- * noteTerm(spans, 1, 4, 1);
- * noteTerm(spans, 2, 4, 1);
- * noteTerm(spans, 3, 7, 1);
- * if (spans.length !== 2 || termAtPosition(spans, 2) !== 4) throw new Error("Entries 1 and 2 are of term 4");
- * ```
- */
-export function noteTerm(spans: TermSpan[], position: number, term: number, first: number): void {
-  if (spans.at(-1)?.term !== term) spans.push({ from: position, term });
-  while ((spans[1]?.from ?? Infinity) <= first) spans.shift();
-}
-
-/** Returns the term in which an entry was committed; 0 for an entry from before terms were kept. */
-export function termAtPosition(spans: readonly TermSpan[], position: number): number {
-  return spans.findLast(({ from }) => from <= position)?.term ?? 0;
 }

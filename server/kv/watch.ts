@@ -1,6 +1,6 @@
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
 import type { RaftServer } from "../../raft/mod.ts";
-import { textToByteString } from "../../raft/node/mod.ts";
+import { type ByteString, textToByteString } from "../../raft/node/mod.ts";
 import type { CallerLoad } from "../platform/http/caller_load.ts";
 import { integerParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -8,7 +8,6 @@ import { bindRoutes, readParameter, type Route } from "../platform/http/route.ts
 import { followStream, type StreamListener } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { KvRevision } from "./machine.ts";
-import { type KvRange, prefixRange } from "./operation.ts";
 import { kvRecordToJson, requireKey } from "./routes.ts";
 import { KV_API, type KvChangeJson } from "./schemas.ts";
 import { KV } from "./state.ts";
@@ -30,16 +29,14 @@ export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
       if (prefix !== "" && key !== "") {
         throw new Problem("bad_request", "prefix and key exclude each other; send one of them");
       }
-      const range: KvRange = key === ""
-        ? prefixRange(textToByteString(prefix))
-        : { key: textToByteString(key), rangeEnd: "" };
-      requireKey(identity, range.key);
+      const wanted = textToByteString(key || prefix);
+      requireKey(identity, wanted);
       const known = request.headers.get("last-event-id");
       const after = known === null
         ? from === null ? null : from - 1
         : readParameter("Last-Event-ID", LAST_EVENT_ID, known);
       const stream = hub.watch({
-        ...range,
+        isWatched: (one) => key === "" ? one.startsWith(wanted) : one === wanted,
         after: await resolveWatchStart(node, after),
         withPrevious: previous,
         signal: request.signal,
@@ -108,7 +105,8 @@ function compactedEvent(oldest: number): ServerSentEventMessage {
   return { event: "compacted", data };
 }
 
-interface KeyWatchOptions extends KvRange {
+interface KeyWatchOptions {
+  readonly isWatched: (key: ByteString) => boolean;
   /** The last revision that the watcher knows. */
   readonly after: number;
   /** Whether each change includes the record that it replaced. */
@@ -148,7 +146,7 @@ export class WatchHub {
     return [...this.#watchers].map(({ at }) => ({ ...at }));
   }
 
-  watch({ key, rangeEnd, after, withPrevious, signal, load }: KeyWatchOptions): ReadableStream<ServerSentEventMessage> {
+  watch({ isWatched, after, withPrevious, signal, load }: KeyWatchOptions): ReadableStream<ServerSentEventMessage> {
     if (this.#watchers.size >= MAX_WATCHERS) {
       throw new Problem("busy", `${MAX_WATCHERS} watchers are served; end some, or watch another node`, {
         headers: { "retry-after": "1" },
@@ -170,7 +168,7 @@ export class WatchHub {
       // Skips the revisions of other keys until there is a message or the history ends.
       next: (end) => {
         while (true) {
-          const next = kv.changes({ key, rangeEnd, after: at.through });
+          const next = kv.changes(at.through, isWatched);
           if (next.type === "compacted") {
             end(compactedEvent(next.oldest));
             return [];

@@ -63,9 +63,9 @@ function bench(): Bench {
 function watch(
   { hub }: Bench,
   after: number,
-  { key = "", rangeEnd = "\0", signal = new AbortController().signal } = {},
+  { prefix = "", signal = new AbortController().signal } = {},
 ): ReadableStreamDefaultReader<ServerSentEventMessage> {
-  return hub.watch({ key, rangeEnd, after, withPrevious: false, signal }).getReader();
+  return hub.watch({ isWatched: (key) => key.startsWith(prefix), after, withPrevious: false, signal }).getReader();
 }
 
 async function read(reader: ReadableStreamDefaultReader<ServerSentEventMessage>, count: number): Promise<string[]> {
@@ -94,7 +94,7 @@ Deno.test("a watcher gets earlier and later changes, once and in order", async (
 
 Deno.test("a watcher of a range gets only its changes, and others do not make it fall behind", async () => {
   const one = bench();
-  const reader = watch(one, 0, { key: "x", rangeEnd: "" });
+  const reader = watch(one, 0, { prefix: "x" });
   assertEquals(await read(reader, 1), ["progress 0"]);
   const next = read(reader, 1);
   for (let n = 0; n < 20_000; n++) {

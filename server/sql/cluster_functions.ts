@@ -142,7 +142,7 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       state: raftStateName(context),
       term: termOf(context),
       leader_id: knownLeaderId(context),
-      last_log_index: context.node.state(REPLICATED_LOG).log.lastPosition(),
+      last_log_index: context.node.state(REPLICATED_LOG).lastPosition(),
     }),
   pgraft_get_nodes: (context) =>
     nodesOf(context).map(({ id, isLeader, ...at }) => ({ node_id: id, ...at, is_leader: isLeader })),

@@ -1,6 +1,6 @@
-import { byteStringToBytes } from "../../raft/node/mod.ts";
+import { byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
 import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "../kv/operation.ts";
-import { appendToLog, KV, REPLICATED_LOG, termAtPosition } from "../kv/state.ts";
+import { appendToLog, KV, REPLICATED_LOG } from "../kv/state.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { type BridgeContext, type BridgeOperation, proposeOptions } from "./context.ts";
@@ -15,7 +15,6 @@ import {
 } from "./queue.ts";
 import {
   type BridgeArgument,
-  encodeSqlText,
   formatTextOrHex,
   isoTime,
   requireNumberArgument,
@@ -27,8 +26,6 @@ import { redactSqlLiterals } from "./statements.ts";
 
 /** How many keys a list has at most. */
 const MAX_KEYS = 10_000;
-/** All keys. */
-const EVERYTHING = { key: "", rangeEnd: "\0" };
 /** How long an entry is waited for. */
 const COMMIT_WAIT_MS = 5000;
 const INTEGER_MAX = 2 ** 31 - 1;
@@ -51,7 +48,7 @@ async function change(context: BridgeContext, operation: KvOperation, deadline: 
 /** Returns the key argument; null if it is NULL or empty. */
 function keyOf(args: readonly BridgeArgument[]): string | null {
   const key = args[0] ?? null;
-  return key === null || key === "" ? null : encodeSqlText(requireTextArgument(args, 0, "key"));
+  return key === null || key === "" ? null : textToByteString(requireTextArgument(args, 0, "key"));
 }
 
 function stats(context: BridgeContext): Record<string, number> {
@@ -72,7 +69,7 @@ function stats(context: BridgeContext): Record<string, number> {
 
 function listHere({ node }: BridgeContext): unknown {
   node.status();
-  const { records } = node.state(KV).list(EVERYTHING, { limit: MAX_KEYS });
+  const { records } = node.state(KV).list("", { limit: MAX_KEYS });
   return records.map((record) => ({
     key: formatTextOrHex(record.key),
     value: formatTextOrHex(record.value),
@@ -90,7 +87,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_kv_put: async (context, args, end) => {
     const key = keyOf(args);
     if (key === null || (args[1] ?? null) === null) return false;
-    const value = encodeSqlText(requireTextArgument(args, 1, "value"));
+    const value = textToByteString(requireTextArgument(args, 1, "value"));
     const atMs = Date.now();
     const set = { type: "put", key, value, returnPrevious: false, atMs } as const;
     await change(context, set, end);
@@ -120,7 +117,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return await node.read(() => node.state(KV).get(key) !== null);
   },
   pgraft_kv_list_keys: async ({ node }) => {
-    const keys = await node.read(() => node.state(KV).list(EVERYTHING, { limit: MAX_KEYS }).records);
+    const keys = await node.read(() => node.state(KV).list("", { limit: MAX_KEYS }).records);
     return JSON.stringify(keys.map(({ key }) => formatTextOrHex(key)));
   },
   pgraft_kv_get_stats: (context) => [stats(context)],
@@ -169,12 +166,7 @@ async function append(context: BridgeContext, text: string, deadline: CallDeadli
   try {
     node.requireMember();
     const options = proposeOptions(context, deadline);
-    const result = await appendToLog(
-      node,
-      new TextEncoder().encode(text),
-      (data) => node.proposer.propose(REPLICATED_LOG, data, options),
-    );
-    if (result.type === "refused") throw new SqlProblem("22023", result.message);
+    await appendToLog(node, () => node.proposer.propose(REPLICATED_LOG, textToByteString(text), options));
   } catch (error) {
     context.counts.failedAppends += 1;
     throw error;
@@ -183,22 +175,21 @@ async function append(context: BridgeContext, text: string, deadline: CallDeadli
 }
 
 async function readEntry({ node }: BridgeContext, index: number): Promise<Entry> {
-  const { log } = node.state(REPLICATED_LOG);
+  const log = node.state(REPLICATED_LOG);
   const read = await node.read(() => ({
-    data: log.read(index),
-    term: termAtPosition(node.state(REPLICATED_LOG).terms, index),
+    entry: log.read(index),
     first: log.firstPosition(),
     last: log.lastPosition(),
   }));
-  if (!read.data) {
+  if (!read.entry) {
     throw new SqlProblem("P0002", `invalid log index ${index}: entries ${read.first} to ${read.last} are there`);
   }
-  return { index, term: read.term, data: requireText(read.data, `Entry ${index}`) };
+  return { index, term: read.entry.term, data: requireText(byteStringToBytes(read.entry.data), `Entry ${index}`) };
 }
 
 async function committed({ node }: BridgeContext, index: number): Promise<true> {
   node.requireMember();
-  const { log } = node.state(REPLICATED_LOG);
+  const log = node.state(REPLICATED_LOG);
   const never = new AbortController().signal;
   const isThere = await node.waitFor(() => log.lastPosition() >= index, COMMIT_WAIT_MS, never);
   if (isThere) return true;
@@ -226,16 +217,16 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_commit_log: (context, args) => committed(context, positionOf(args)),
   pgraft_get_log: ({ node }) => {
     node.status();
-    const last = node.state(REPLICATED_LOG).log.lastPosition();
+    const last = node.state(REPLICATED_LOG).lastPosition();
     return JSON.stringify({
       last_log_index: last,
-      last_log_term: last === 0 ? 0 : termAtPosition(node.state(REPLICATED_LOG).terms, last),
+      last_log_term: node.state(REPLICATED_LOG).read(last)?.term ?? 0,
       commit_index: last,
     });
   },
   pgraft_log_get_stats: ({ node, counts }) => {
     node.status();
-    const { log } = node.state(REPLICATED_LOG);
+    const log = node.state(REPLICATED_LOG);
     const last = log.lastPosition();
     return [{
       log_size: last - log.firstPosition() + 1,
@@ -250,7 +241,7 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
   pgraft_log_status: ({ node, counts }) => {
     const { commitIndex, lastIndex, appliedIndex } = node.status();
-    const { log } = node.state(REPLICATED_LOG);
+    const log = node.state(REPLICATED_LOG);
     const last = Math.min(log.lastPosition(), INTEGER_MAX);
     return [{
       node_id: node.id,

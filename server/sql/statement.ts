@@ -1,5 +1,5 @@
 import type { ErrorFields } from "../../pg/protocol/mod.ts";
-import { bytesToByteString, byteStringToBytes } from "../../raft/node/mod.ts";
+import { byteStringToBytes } from "../../raft/node/mod.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
 import { problemOf } from "../platform/http/request_handler.ts";
 
@@ -184,11 +184,6 @@ export function requireText(bytes: Uint8Array, what: string): string {
     `${what} is not text: its bytes are no UTF-8, or hold a zero`,
     "Read it over HTTP, in base64.",
   );
-}
-
-/** Encodes text as a UTF-8 byte string for the key-value store. */
-export function encodeSqlText(text: string): string {
-  return bytesToByteString(new TextEncoder().encode(text));
 }
 
 /** Formats Unix milliseconds as an ISO 8601 timestamp for PostgreSQL. Null is passed through. */

@@ -39,7 +39,7 @@ export async function openMemoryNode(): Promise<MemoryNode> {
     state: () =>
       JSON.stringify({
         revision: machine.get(KV).revision(),
-        log: machine.get(REPLICATED_LOG).log.lastPosition(),
+        log: machine.get(REPLICATED_LOG).lastPosition(),
         configuration: raft.status().configuration,
 
         cluster: machine.get(CLUSTER).phase,

@@ -1,5 +1,6 @@
 import {
   encodeJson,
+  FormatError,
   formatHostPort,
   present,
   type Random,
@@ -8,7 +9,7 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { RaftError, type RaftServer } from "../../raft/mod.ts";
-import { encodeFrame, type Frame, FRAME_HEADER_BYTES, FrameDecoder, FrameError } from "../../raft/transport/codec.ts";
+import { encodeFrame, type Frame, FRAME_HEADER_BYTES, FrameDecoder } from "../../raft/transport/codec.ts";
 import {
   Authenticator,
   CALL_PATH,
@@ -103,7 +104,7 @@ function decoded(pieces: readonly Uint8Array[]): string {
     }
     return kinds.join(" ");
   } catch (error) {
-    if (!(error instanceof FrameError)) throw error;
+    if (!(error instanceof FormatError)) throw error;
     return "no frames";
   }
 }

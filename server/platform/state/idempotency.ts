@@ -1,5 +1,7 @@
-import { decodeJson, numbersBetween } from "../../../base/mod.ts";
-import { bytesToByteString, byteStringToBytes, decodeMachineRefusal } from "../../../raft/node/mod.ts";
+import { BYTES, decodeJson, recordOf } from "../../../base/mod.ts";
+import type { SnapshotRestore } from "../../../raft/mod.ts";
+import { BYTE_STRING, bytesToByteString, decodeMachineRefusal } from "../../../raft/node/mod.ts";
+import { ListSnapshot } from "./list_snapshot.ts";
 
 /** The number of idempotency keys retained. The oldest by log position is evicted first. */
 export const MAX_IDEMPOTENCY_KEYS = 100_000;
@@ -17,10 +19,16 @@ export const CANCELLED_FINGERPRINT: Uint8Array = new Uint8Array(16);
 /** The fingerprint of the marker before a membership or leadership change, which bypasses the state machine. */
 export const BEGUN_FINGERPRINT: Uint8Array = new Uint8Array(16).fill(1);
 const OPENING_BRACE = 0x7b;
-const RESULTS_PER_PIECE = 256;
-const HEADER_BYTES = 36;
+/** What a key and a fingerprint take, and more for the time to encode them. */
+const RESULT_OVERHEAD_BYTES = 128;
+const SNAPSHOT = new ListSnapshot<object, StoredResult>(
+  recordOf({}),
+  recordOf({ key: BYTE_STRING, fingerprint: BYTE_STRING, result: BYTES }),
+  ({ result }) => RESULT_OVERHEAD_BYTES + result.length,
+);
 
 interface StoredResult {
+  readonly key: string;
   readonly fingerprint: string;
   readonly result: Uint8Array;
 }
@@ -82,7 +90,7 @@ export class IdempotencyTable {
   }
 
   store({ key, fingerprint }: IdempotencyKey, result: Uint8Array): void {
-    this.#add(key, fingerprint, result);
+    this.#add({ key: bytesToByteString(key), fingerprint: bytesToByteString(fingerprint), result });
     for (const oldest of this.#large) {
       if (this.#largeBytes <= MAX_LARGE_BYTES) break;
       this.#dropLargeResult(oldest);
@@ -95,24 +103,18 @@ export class IdempotencyTable {
 
   /** Captures the table now. The pieces are encoded when they are read. */
   snapshot(): Iterable<Uint8Array> {
-    const answers = [...this.#answers];
-    return numbersBetween(0, answers.length / RESULTS_PER_PIECE).map((n) =>
-      encodePiece(answers.slice(n * RESULTS_PER_PIECE, (n + 1) * RESULTS_PER_PIECE))
-    );
+    return SNAPSHOT.pieces({}, this.#answers.size, [...this.#answers.values()]);
   }
 
-  restore(piece: Uint8Array): void {
-    const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
-    for (let at = 0; at < piece.length;) {
-      const end = at + HEADER_BYTES + view.getUint32(at + 32);
-      this.#add(piece.subarray(at, at + 16), piece.subarray(at + 16, at + 32), piece.slice(at + HEADER_BYTES, end));
-      at = end;
-    }
+  /** Fills a table that is empty. */
+  restore(): SnapshotRestore {
+    // A view would keep its whole piece in memory.
+    return SNAPSHOT.restore((stored) => this.#add({ ...stored, result: stored.result.slice() }), () => {});
   }
 
-  #add(keyBytes: Uint8Array, fingerprint: Uint8Array, result: Uint8Array): void {
-    const key = bytesToByteString(keyBytes);
-    this.#answers.set(key, { fingerprint: bytesToByteString(fingerprint), result });
+  #add(stored: StoredResult): void {
+    const { key, result } = stored;
+    this.#answers.set(key, stored);
     if (result.length <= LARGE_RESULT_BYTES) return;
     this.#large.add(key);
     this.#largeBytes += result.length;
@@ -126,25 +128,9 @@ export class IdempotencyTable {
   }
 }
 
-/** The key-value store and the log return binary results; all other parts return JSON. */
+/** The key-value store returns binary results; all other parts return JSON. */
 function refusalIn(result: Uint8Array): string | null {
   if (result[0] !== OPENING_BRACE) return decodeMachineRefusal(result)?.message ?? null;
   const said = decodeJson<{ kind: string; why: string }>(result);
   return said.kind === "refused" ? said.why : null;
-}
-
-function encodePiece(answers: readonly [string, StoredResult][]): Uint8Array {
-  let size = 0;
-  for (const [, { result }] of answers) size += HEADER_BYTES + result.length;
-  const bytes = new Uint8Array(size);
-  const view = new DataView(bytes.buffer);
-  let at = 0;
-  for (const [key, { fingerprint, result }] of answers) {
-    bytes.set(byteStringToBytes(key), at);
-    bytes.set(byteStringToBytes(fingerprint), at + 16);
-    view.setUint32(at + 32, result.length);
-    bytes.set(result, at + HEADER_BYTES);
-    at += HEADER_BYTES + result.length;
-  }
-  return bytes;
 }

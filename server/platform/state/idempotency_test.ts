@@ -19,7 +19,9 @@ function keyOf(n: number, request = 0): IdempotencyKey {
 
 function restored(pieces: Iterable<Uint8Array>): IdempotencyTable {
   const table = new IdempotencyTable();
-  for (const piece of pieces) table.restore(piece);
+  const restore = table.restore();
+  for (const piece of pieces) restore.piece(piece);
+  restore.done();
   return table;
 }
 

@@ -1,11 +1,10 @@
 import { Buffer } from "node:buffer";
 import { decodeJson, encodeJson, invariant } from "../../../base/mod.ts";
 import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore, Term } from "../../../raft/mod.ts";
+import { PIECE_BYTES } from "../../../raft/node/mod.ts";
 import { decodePartOperation, type PartOperation } from "./envelope.ts";
 import { type ChangeState, IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, IdempotencyTable } from "./idempotency.ts";
 
-/** A piece of a snapshot must fit into one message between nodes. */
-const PIECE_BYTES = 64 << 10;
 /** The section of a snapshot that holds the idempotency keys. The others have the IDs of their parts. */
 const IDEMPOTENCY_SECTION = 0;
 
@@ -14,7 +13,7 @@ export interface Codec<T> {
   decode(bytes: Uint8Array): T;
 }
 
-const JSON_CODEC = { encode: encodeJson, decode: decodeJson };
+export const JSON_CODEC = { encode: encodeJson, decode: decodeJson };
 
 export const MAP_CODEC = {
   encode: (map: ReadonlyMap<unknown, unknown>) => encodeJson([...map]),
@@ -116,14 +115,16 @@ export class NodeMachine implements RaftStateMachine {
 
   restoreFromSnapshot(index: Index): SnapshotRestore {
     const idempotency = new IdempotencyTable();
+    const results = idempotency.restore();
     const restores = new Map(this.#parts.values().map((part) => [part.id, part.restore(this.get(part), index)]));
     return {
       piece: (data) => {
         const [section = 0, piece] = [data[0], data.subarray(1)];
-        if (section === IDEMPOTENCY_SECTION) idempotency.restore(piece);
+        if (section === IDEMPOTENCY_SECTION) results.piece(piece);
         else (restores.get(section) ?? unknownPart(section)).piece(piece);
       },
       done: () => {
+        results.done();
         for (const [id, restore] of restores) this.#states[id] = restore.done();
         this.#idempotency = idempotency;
         this.#applied = index;
@@ -145,23 +146,10 @@ function unknownPart(id: number): never {
 }
 
 /** Chains the pieces of several snapshots, and starts each piece with the number of its section. */
-export function joinSections(sections: readonly (readonly [number, Iterable<Uint8Array>])[]): Iterable<Uint8Array> {
-  const iterators = sections.map(([section, pieces]) => ({ section, pieces: pieces[Symbol.iterator]() }));
-  const iterator: Iterator<Uint8Array> = {
-    next(): IteratorResult<Uint8Array> {
-      for (const { section, pieces } of iterators) {
-        const next = pieces.next();
-        if (!next.done) return { done: false, value: prefixSection(section, next.value) };
-      }
-      return { done: true, value: undefined };
-    },
-    return(): IteratorResult<Uint8Array> {
-      // Each part keeps pre-images until its iterator is ended.
-      for (const { pieces } of iterators) pieces.return?.();
-      return { done: true, value: undefined };
-    },
-  };
-  return { [Symbol.iterator]: () => iterator };
+function* joinSections(sections: readonly (readonly [number, Iterable<Uint8Array>])[]): Generator<Uint8Array> {
+  for (const [section, pieces] of sections) {
+    for (const piece of pieces) yield prefixSection(section, piece);
+  }
 }
 
 function prefixSection(section: number, piece: Uint8Array): Uint8Array {

@@ -6,9 +6,8 @@ import { textToByteString } from "../../../raft/node/mod.ts";
 import { usableTarget } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { ARCHIVE } from "../../backup/member.ts";
 import { CLUSTER } from "../../ha/state.ts";
-import { encodeLogOperation } from "../../kv/log_machine.ts";
 import { encodeKvOperation } from "../../kv/operation.ts";
-import { KV, REPLICATED_LOG, termAtPosition } from "../../kv/state.ts";
+import { KV, REPLICATED_LOG } from "../../kv/state.ts";
 import { STATE_PARTS } from "../../node.ts";
 import { SQL_QUEUE } from "../../sql/queue.ts";
 import { TOKENS } from "../http/tokens.ts";
@@ -39,7 +38,7 @@ function put(key: string, value: string): Uint8Array {
 }
 
 function append(data: string): Uint8Array {
-  return encodeLogOperation({ type: "append", data: new TextEncoder().encode(data) });
+  return new TextEncoder().encode(data);
 }
 
 /** Applies operations one after the other. */
@@ -83,16 +82,15 @@ function keyOf(key: number, request: number): IdempotencyKey {
 
 /** All that a machine knows, to be compared. */
 function contentOf(machine: NodeMachine): unknown {
-  const [kv, { log, terms }] = [machine.get(KV), machine.get(REPLICATED_LOG)];
+  const [kv, log] = [machine.get(KV), machine.get(REPLICATED_LOG)];
   return {
     applied: machine.getLastAppliedIndex(),
     revision: kv.revision(),
     digest: kv.digest(),
-    keys: kv.list({ key: "", rangeEnd: "\0" }).records,
+    keys: kv.list("").records,
     entries: log.readRange(1, { limit: 1000 }),
     members: [...machine.get(MEMBER_TABLE)],
     cluster: machine.get(CLUSTER),
-    terms: [1, 2, 150].map((position) => termAtPosition(terms, position)),
     secret: machine.get(CLUSTER_SECRET),
     sql: machine.get(SQL_QUEUE),
     tokens: [...machine.get(TOKENS)],
@@ -111,7 +109,7 @@ Deno.test("a repeated request is answered as the first time and changes nothing"
   assertEquals(first[0], IDEMPOTENCY_OK);
   assertEquals(again, first);
   assert(plain[0] !== undefined);
-  assertEquals(machine.get(REPLICATED_LOG).log.lastPosition(), 2);
+  assertEquals(machine.get(REPLICATED_LOG).lastPosition(), 2);
 });
 
 Deno.test("a key that came with another request changes nothing and says so", () => {
@@ -164,16 +162,6 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   const known = applierOf(copy)("kv", put("key 7", "before"), keyOf(7, 7));
   assertEquals(known[0], IDEMPOTENCY_OK);
   assertEquals(copy.get(KV).revision(), 200);
-});
-
-Deno.test("a snapshot that is left early lets the next one begin", () => {
-  const machine = new NodeMachine(STATE_PARTS);
-  const apply = applierOf(machine);
-  for (let n = 0; n < 5; n++) apply("kv", put(`key ${n}`, "1"));
-
-  for (const _piece of machine.createSnapshot(5)) break;
-
-  assert([...machine.createSnapshot(5)].length > 0);
 });
 
 Deno.test("a restore replaces what was there, once it is done", () => {

@@ -1,0 +1,89 @@
+import { type FormatValue, present, recordOf, SequenceMap, VARINT } from "../../base/mod.ts";
+import type { SnapshotRestore, Term } from "../../raft/mod.ts";
+import { BYTE_STRING, type ByteString } from "../../raft/node/mod.ts";
+import { ListSnapshot } from "../platform/state/list_snapshot.ts";
+
+/** What an entry counts in a piece of a snapshot, beside its data. */
+const ENTRY_OVERHEAD_BYTES = 64;
+
+/** `term` is the one in which it was committed. */
+export type LogEntry = FormatValue<typeof ENTRY>;
+
+const ENTRY = recordOf({ position: VARINT, term: VARINT, data: BYTE_STRING });
+const SNAPSHOT = new ListSnapshot(recordOf({}), ENTRY, ({ data }) => ENTRY_OVERHEAD_BYTES + data.length);
+
+/** A replicated log. Positions start at 1 and have no gaps; the oldest entries are discarded. */
+export class ReplicatedLog {
+  readonly #retainEntries: number;
+  readonly #retainBytes: () => number;
+  /** By position. */
+  #entries = new SequenceMap<LogEntry>();
+  #sizeBytes = 0;
+
+  /** The limits must depend only on replicated state, or the replicas diverge. The newest entry is always kept. */
+  constructor(retainEntries: number, retainBytes: () => number) {
+    this.#retainEntries = retainEntries;
+    this.#retainBytes = retainBytes;
+  }
+
+  /** Returns null if the entry is not appended yet or was discarded. */
+  read(position: number): LogEntry | null {
+    return this.#entries.get(position) ?? null;
+  }
+
+  /** Reads from `from` on, or from the oldest entry if that is later. The first entry may exceed `maxBytes`. */
+  readRange(from: number, { limit = 1000, maxBytes = 1024 * 1024 } = {}): LogEntry[] {
+    const entries: LogEntry[] = [];
+    let bytes = 0;
+    for (let position = Math.max(from, this.firstPosition()); entries.length < limit; position++) {
+      const entry = this.read(position);
+      if (!entry) break;
+      bytes += entry.data.length;
+      if (entries.length > 0 && bytes > maxBytes) break;
+      entries.push(entry);
+    }
+    return entries;
+  }
+
+  /** One more than the last position when the log is empty. */
+  firstPosition(): number {
+    return this.#entries.lowest ?? 1;
+  }
+
+  /** 0 before the first append. */
+  lastPosition(): number {
+    return this.firstPosition() + this.#entries.size - 1;
+  }
+
+  /** Returns the entry's position. */
+  append(data: ByteString, term: Term): number {
+    const position = this.lastPosition() + 1;
+    this.#add({ position, term, data });
+    const entries = this.#entries;
+    const retainBytes = this.#retainBytes();
+    while (entries.size > 1 && (this.#sizeBytes > retainBytes || entries.size > this.#retainEntries)) {
+      const oldest = present(this.read(this.firstPosition()), "the oldest entry");
+      this.#sizeBytes -= oldest.data.length;
+      entries.delete(oldest.position);
+    }
+    return position;
+  }
+
+  #add(entry: LogEntry): void {
+    this.#entries.set(entry.position, entry);
+    this.#sizeBytes += entry.data.length;
+  }
+
+  snapshot(): Iterable<Uint8Array> {
+    return SNAPSHOT.pieces({}, this.#entries.size, Array.from(this.#entries, ([, entry]) => entry));
+  }
+
+  /** The log stays as it is until the snapshot is complete. */
+  restore(): SnapshotRestore {
+    const log = new ReplicatedLog(this.#retainEntries, this.#retainBytes);
+    return SNAPSHOT.restore((entry) => log.#add(entry), () => {
+      this.#entries = log.#entries;
+      this.#sizeBytes = log.#sizeBytes;
+    });
+  }
+}

@@ -1,0 +1,99 @@
+import { present } from "../../base/mod.ts";
+import type { ByteString } from "../../raft/node/mod.ts";
+
+/** The maximum number of records per block; a full block is split. */
+const BLOCK_RECORDS = 512;
+
+/** Binary search: the first position from `low` to `high` at which `isBefore` no longer holds. */
+export function bisect(low: number, high: number, isBefore: (position: number) => boolean): number {
+  while (low < high) {
+    const middle = Math.floor((low + high) / 2);
+    if (isBefore(middle)) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
+
+/**
+ * Immutable records in the order of their keys, in blocks of a few hundred. An insertion shifts one block instead of a
+ * million records, and nothing is ever rehashed.
+ */
+export class SortedRecords<T extends { readonly key: ByteString }> {
+  size = 0;
+  /** No block is empty. */
+  readonly #blocks: T[][] = [];
+
+  get(key: ByteString): T | null {
+    const { block, offset } = this.#find((one) => one < key);
+    const record = block[offset];
+    return record?.key === key ? record : null;
+  }
+
+  /** Adds a record, or replaces the one with its key. */
+  set(record: T): void {
+    const { index, block, offset } = this.#find((one) => one < record.key);
+    if (block[offset]?.key === record.key) {
+      block[offset] = record;
+      return;
+    }
+    this.size += 1;
+    // Do not split the last block for an append: ascending inserts would leave every block half empty.
+    if (block.length === 0 || offset === BLOCK_RECORDS) {
+      this.#blocks.push([record]);
+      return;
+    }
+    block.splice(offset, 0, record);
+    if (block.length > BLOCK_RECORDS) this.#blocks.splice(index + 1, 0, block.splice(BLOCK_RECORDS / 2));
+  }
+
+  delete(key: ByteString): void {
+    const { index, block, offset } = this.#find((one) => one < key);
+    if (block[offset]?.key !== key) return;
+    this.size -= 1;
+    block.splice(offset, 1);
+    this.#rebalance(index);
+  }
+
+  /** Counts the keys with a prefix, without visiting each. */
+  count(prefix: ByteString): number {
+    return this.#rank((key) => key < prefix || key.startsWith(prefix)) - this.#rank((key) => key < prefix);
+  }
+
+  /** Iterates in order. The records must not change meanwhile. */
+  *withPrefix(prefix: ByteString): Generator<T, void> {
+    for (let { index, offset } = this.#find((key) => key < prefix); index < this.#blocks.length; index++, offset = 0) {
+      for (const record of present(this.#blocks[index], "a block").slice(offset)) {
+        if (!record.key.startsWith(prefix)) return;
+        yield record;
+      }
+    }
+  }
+
+  /** All records as they are now, whatever changes later. It copies only the references, block by block. */
+  capture(): Iterable<T> {
+    return this.#blocks.map((block) => block.slice()).values().flatMap((block) => block);
+  }
+
+  /** Finds the first key that is not before something. If there is none, that is the end of the last block. */
+  #find(isBefore: (key: ByteString) => boolean): { index: number; block: T[]; offset: number } {
+    const blocks = this.#blocks;
+    const index = bisect(0, blocks.length - 1, (at) => isBefore(present(blocks[at]?.at(-1), "a record").key));
+    const block = blocks[index] ?? [];
+    return { index, block, offset: bisect(0, block.length, (at) => isBefore(present(block[at], "a record").key)) };
+  }
+
+  #rank(isBefore: (key: ByteString) => boolean): number {
+    const { index, offset } = this.#find(isBefore);
+    return this.#blocks.slice(0, index).reduce((sum, { length }) => sum + length, offset);
+  }
+
+  /** Drops an empty block, and joins a small one to a neighbour. */
+  #rebalance(index: number): void {
+    const { length } = present(this.#blocks[index], "a block");
+    if (length === 0) return void this.#blocks.splice(index, 1);
+    const left = Math.max(0, index - 1);
+    const [into, from] = this.#blocks.slice(left, left + 2);
+    if (length >= BLOCK_RECORDS / 4 || !into || !from || into.length + from.length > BLOCK_RECORDS / 2) return;
+    this.#blocks.splice(left, 2, [...into, ...from]);
+  }
+}
