@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { nullIfMissing } from "../../base/mod.ts";
+import { nullIfMissing, readFully } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { RecentLogEvent } from "../platform/observe/logging.ts";
@@ -62,13 +62,7 @@ async function readRange(path: string, from: number, length: number): Promise<Ui
   if (file === null || left <= 0) return new Uint8Array();
   const bytes = new Uint8Array(Math.min(length, left));
   await file.seek(from, Deno.SeekMode.Start);
-  let filled = 0;
-  while (filled < bytes.length) {
-    const count = await file.read(bytes.subarray(filled));
-    if (count === null) break;
-    filled += count;
-  }
-  return bytes.subarray(0, filled);
+  return bytes.subarray(0, await readFully(file, bytes));
 }
 
 /** The cursor behind `bytes`, which begin at `from` in their file. */

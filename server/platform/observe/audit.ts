@@ -226,8 +226,6 @@ const SAFE_FIELDS: ReadonlySet<string> = new Set([
   "kind",
   "database",
   "revision",
-  "ID",
-  "TTL",
   "failover_priority",
   "peer",
   "address",

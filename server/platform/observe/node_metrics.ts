@@ -9,6 +9,7 @@ import {
   DELAY_BUCKETS_SECONDS,
   DISK_BUCKETS_SECONDS,
   type Gauge,
+  gaugeOf,
   type Histogram,
   LATENCY_BUCKETS_SECONDS,
   type MetricFamily,
@@ -45,10 +46,6 @@ export type PeersStats = ReadonlyMap<number, PeerStats>;
 
 type Read<S> = CollectedMetric<S>["read"];
 
-function gauge<S>(name: string, help: string, read: Read<S>): CollectedMetric<S> {
-  return { type: "gauge", name, help, read };
-}
-
 function counter<S>(name: string, help: string, read: Read<S>): CollectedMetric<S> {
   return { type: "counter", name, help, read };
 }
@@ -58,7 +55,7 @@ function statusField<K extends string>(
   help: string,
   key: K,
 ): CollectedMetric<Readonly<Record<K, number>>> {
-  return gauge(name, help, (status) => status[key]);
+  return gaugeOf(name, help, (status) => status[key]);
 }
 
 /** A series with one label, or none if the value is unknown. */
@@ -76,26 +73,26 @@ function perPeer(read: (stats: PeerStats) => number | null): Read<PeersStats> {
 
 const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   statusField("pgraft_term", "Raft term", "term"),
-  gauge(
+  gaugeOf(
     "pgraft_role",
     "1 for the role in the Raft group",
     ({ role }) => ROLES.map((one) => ({ labels: { role: one }, value: +(one === role) })),
   ),
-  gauge("pgraft_is_leader", "Whether this node is the Raft leader", ({ role }) => +(role === "leader")),
+  gaugeOf("pgraft_is_leader", "Whether this node is the Raft leader", ({ role }) => +(role === "leader")),
   statusField("pgraft_leader_id", "The Raft leader that this node knows, 0 for none", "leaderId"),
-  gauge("pgraft_has_leader", "Whether this node knows a Raft leader", ({ leaderId }) => +(leaderId !== 0)),
+  gaugeOf("pgraft_has_leader", "Whether this node knows a Raft leader", ({ leaderId }) => +(leaderId !== 0)),
   statusField("pgraft_commit_index", "The last entry that this node knows to be committed", "commitIndex"),
   statusField("pgraft_applied_index", "The last entry that this node has applied", "appliedIndex"),
   statusField("pgraft_last_index", "The last entry of the log", "lastIndex"),
   statusField("pgraft_durable_index", "The last entry that is on this node's disk", "durableIndex"),
   statusField("pgraft_first_index", "The first entry that the log still has", "firstIndex"),
   statusField("pgraft_snapshot_index", "The last entry in the newest snapshot, 0 without one", "snapshotIndex"),
-  gauge("pgraft_log_size", "Entries in the log", ({ firstIndex, lastIndex }) => lastIndex - firstIndex + 1),
+  gaugeOf("pgraft_log_size", "Entries in the log", ({ firstIndex, lastIndex }) => lastIndex - firstIndex + 1),
   statusField("pgraft_log_size_bytes", "Size of the log's entries", "logSizeBytes"),
   statusField("pgraft_queued_writes", "Writes that wait for the disk", "queuedWrites"),
   statusField("pgraft_proposals_pending", "Proposals of this node whose outcome is open", "pendingProposals"),
   statusField("pgraft_reads_pending", "Linearizable reads of this node that wait", "pendingReads"),
-  gauge(
+  gaugeOf(
     "pgraft_members",
     "Members of the Raft group by role",
     ({ members }) =>
@@ -104,22 +101,22 @@ const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
         value: members.filter((member) => member.role === role).length,
       })),
   ),
-  gauge(
+  gaugeOf(
     "pgraft_member_match_index",
     "On the leader: the last entry known to be on the member's disk",
     perMember(({ matchIndex }) => matchIndex),
   ),
-  gauge(
+  gaugeOf(
     "pgraft_member_last_contact_seconds",
     "On the leader: time since the member last answered",
     perMember(({ lastContactMs }) => lastContactMs === null ? null : lastContactMs / 1000),
   ),
-  gauge(
+  gaugeOf(
     "pgraft_member_active",
     "On the leader: whether the member answered lately",
     perMember(({ active }) => active === null ? null : +active),
   ),
-  gauge(
+  gaugeOf(
     "pgraft_member_gone",
     "Whether the member's process is gone, as this node's streams show",
     perMember(({ gone }) => +gone),
@@ -128,7 +125,7 @@ const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
 
 /** The transport may drop a peer's counters. Prometheus treats that as a counter reset. */
 const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
-  gauge(
+  gaugeOf(
     "pgraft_peer_connected",
     "Whether the stream from the peer (in) or to it (out) is established",
     (peers) =>
@@ -137,17 +134,17 @@ const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
         { labels: { peer: `${id}`, direction: "out" }, value: +sending },
       ]),
   ),
-  gauge(
+  gaugeOf(
     "pgraft_peer_round_trip_seconds",
     "The last measured round trip to the peer, through both event loops",
     perPeer(({ rttMs }) => rttMs === null ? null : rttMs / 1000),
   ),
-  gauge(
+  gaugeOf(
     "pgraft_peer_queue_bytes",
     "Size of the messages that wait to be sent to the peer",
     perPeer((one) => one.queuedBytes),
   ),
-  gauge(
+  gaugeOf(
     "pgraft_peer_queue_messages",
     "Messages that wait to be sent to the peer",
     perPeer((one) => one.queuedMessages),
@@ -176,16 +173,20 @@ function countOpenFiles(): number | null {
 
 /** The names that every exporter uses, so that ready-made dashboards find them. */
 const PROCESS_METRICS: readonly CollectedMetric<Deno.MemoryUsage>[] = [
-  gauge("process_resident_memory_bytes", "Resident memory of the process", ({ rss }) => rss),
-  gauge("pgraft_heap_total_bytes", "Memory that the JavaScript heap has taken", ({ heapTotal }) => heapTotal),
-  gauge("pgraft_heap_used_bytes", "Memory of the JavaScript heap that is in use", ({ heapUsed }) => heapUsed),
-  gauge("pgraft_external_memory_bytes", "Memory of buffers outside of the JavaScript heap", ({ external }) => external),
-  gauge("process_open_fds", "Open file descriptors", countOpenFiles),
+  gaugeOf("process_resident_memory_bytes", "Resident memory of the process", ({ rss }) => rss),
+  gaugeOf("pgraft_heap_total_bytes", "Memory that the JavaScript heap has taken", ({ heapTotal }) => heapTotal),
+  gaugeOf("pgraft_heap_used_bytes", "Memory of the JavaScript heap that is in use", ({ heapUsed }) => heapUsed),
+  gaugeOf(
+    "pgraft_external_memory_bytes",
+    "Memory of buffers outside of the JavaScript heap",
+    ({ external }) => external,
+  ),
+  gaugeOf("process_open_fds", "Open file descriptors", countOpenFiles),
   counter("process_cpu_seconds_total", "CPU time that the process has used, user and system", () => {
     const { user, system } = process.cpuUsage();
     return (user + system) / 1e6;
   }),
-  gauge(
+  gaugeOf(
     "process_start_time_seconds",
     "When the process began, in seconds since 1970",
     () => performance.timeOrigin / 1000,
@@ -203,7 +204,7 @@ interface HttpListenerStatus {
 
 export function defineListenerMetrics(collectors: MetricRegistry, servers: () => readonly HttpListenerStatus[]): void {
   collectors.read(servers, [
-    gauge(
+    gaugeOf(
       "pgraft_server_connections",
       "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
       (all) => all.flatMap(({ name, stats }) => sample("server", name, stats && stats.connections)),
@@ -216,7 +217,7 @@ export function defineListenerMetrics(collectors: MetricRegistry, servers: () =>
           Object.entries(stats?.cuts ?? {}).map(([reason, value]) => ({ labels: { server: name, reason }, value }))
         ),
     ),
-    gauge(
+    gaugeOf(
       "pgraft_certificate_expiry_timestamp_seconds",
       "When the certificate in use expires, as a Unix time, by server: api, peers or postgresql",
       (all) => all.flatMap(({ name, expiresAt }) => sample("server", name, expiresAt && expiresAt.getTime() / 1000)),
