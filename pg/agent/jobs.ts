@@ -175,9 +175,8 @@ export class Jobs {
     const { failures, nowMs, options: { id } } = this.#ctx;
     const isCostly = this.progress !== null;
     const message = isCostly
-      ? `${why}. The next source is tried after a pause, or at once after pgraft ctl nodes reinit ${
-        argumentFor(this.#ctx.state, id)
-      }`
+      ? `${why}. The next source is tried after a pause, ` +
+        `or at once after pgraft ctl nodes reinit ${argumentFor(this.#ctx.state, id)}`
       : why;
     failures.record(message, `The ${kind} failed: ${message}`);
     const clones = this.#failed.clones + Number(kind === "clone");
@@ -415,9 +414,8 @@ export class Jobs {
     this.#caughtUp = { catchUp, lsn: wal.endLsn };
     log(
       "info",
-      `Took WAL from ${nameOf(this.#ctx.state, catchUp.source.id)}, up to ${formatLsn(wal.endLsn)} of ${
-        formatLsn(catchUp.lsn)
-      }`,
+      `Took WAL from ${nameOf(this.#ctx.state, catchUp.source.id)}, ` +
+        `up to ${formatLsn(wal.endLsn)} of ${formatLsn(catchUp.lsn)}`,
     );
   }
 

@@ -255,9 +255,8 @@ export class ClusterParameters {
     if (this.#version === 0 && differing.length > 0) {
       log(
         "warning",
-        `[postgresql.parameters] differs from the cluster's configuration, which counts: ${
-          differing.join(", ")
-        }; see pgraft ctl config show`,
+        `[postgresql.parameters] differs from the cluster's configuration, which counts: ${differing.join(", ")}; ` +
+          "see pgraft ctl config show",
       );
     }
     const isRetry = this.#isHalfWritten;

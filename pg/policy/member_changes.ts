@@ -28,14 +28,12 @@ export function whyIrreplaceable(state: ClusterState, id: MemberId, report: Agen
   }
   if (copyOf(state, id) === null) return null;
   if (currentPrimary(state)?.id === id) {
-    return `${
-      nameOf(state, id)
-    } is the primary: run pgraft ctl switchover and stop it, or if it is down, wait for the failover`;
+    return `${nameOf(state, id)} is the primary: ` +
+      "run pgraft ctl switchover and stop it, or if it is down, wait for the failover";
   }
   if (isOpenPrimary(state, report) || awaitsStandby(state, report)) return null;
-  return `No primary is open, and the cluster may need the data of ${
-    nameOf(state, id)
-  }: pgraft ctl explain says what to do first`;
+  return `No primary is open, and the cluster may need the data of ${nameOf(state, id)}: ` +
+    "pgraft ctl explain says what to do first";
 }
 
 /** Whether a report shows the current primary open and well. */

@@ -188,7 +188,6 @@ function whyNotServing(state: ClusterState, { id, away }: DataMember, observatio
   const { primary, state: server } = report;
   if (primary !== null) return primary.open ? report.agentRefused ?? null : `${nameOf(state, id)} is closed to clients`;
   if (server === "streaming") return null;
-  return `PostgreSQL on ${nameOf(state, id)} ${
-    server === "running" ? "does not stream yet" : `${server === "failed" ? "has" : "is"} ${server}`
-  }`;
+  const condition = server === "running" ? "does not stream yet" : `${server === "failed" ? "has" : "is"} ${server}`;
+  return `PostgreSQL on ${nameOf(state, id)} ${condition}`;
 }

@@ -281,12 +281,11 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
   const rules = uncoveredRules(state, copies);
   if (rules.length === 0) return;
   const missing = [...state.members.keys()].filter((id) => !there.includes(id));
+  const uncovered = rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))).join("; ");
   throw new Problem(
     "conflict",
     `Acknowledged commits could be lost: ${missing.map((id) => ha.node.nameOf(id)).join(", ")} can't be sealed, ` +
-      `and what is left does not cover: ${
-        rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))).join("; ")
-      }. ` +
+      `and what is left does not cover: ${uncovered}. ` +
       missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
         `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
       ).join("") +
@@ -319,11 +318,10 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
   }
   const record = state.history.find(({ epoch }) => epoch === phase.epoch) ?? null;
   if (target !== null && primary !== target) {
+    const why = describeWinner(record?.why, namesIn(ha.node.machine));
     throw new Problem(
       "conflict",
-      `${ha.node.nameOf(primary)} is the primary now, not ${ha.node.nameOf(target)}: ${
-        describeWinner(record?.why, namesIn(ha.node.machine))
-      }`,
+      `${ha.node.nameOf(primary)} is the primary now, not ${ha.node.nameOf(target)}: ${why}`,
     );
   }
   return { primary, epoch: phase.epoch, record };

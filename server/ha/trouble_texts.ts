@@ -110,9 +110,8 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Trou
     case "holds_lost_wal": {
       const writer = nameOf(state, grantOf(state, trouble.position.epoch)?.winner.id ?? 0);
       const own = argumentFor(state, id);
-      return `Its WAL reaches ${
-        formatPosition(trouble.position)
-      }, beyond what ${writer} had left of the WAL that it wrote. ` +
+      return `Its WAL reaches ${formatPosition(trouble.position)}, ` +
+        `beyond what ${writer} had left of the WAL that it wrote. ` +
         "That node's disk has lost writes, and acknowledged commits may exist only here, so this copy is kept as it is. " +
         `Save what you need over its local socket, then run pgraft ctl nodes reinit ${own}. ` +
         `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${own} --allow-data-loss`;

@@ -585,9 +585,8 @@ export const STATUS_RULES: readonly Rule[] = [{
         ...warning(
           "damage",
           "a disk has lost writes",
-          `${
-            describeDamage(damaged.damage, nameOf)
-          }. That copy is replaced by a clone. Check the disk before you trust it again`,
+          `${describeDamage(damaged.damage, nameOf)}. That copy is replaced by a clone. ` +
+            "Check the disk before you trust it again",
           HISTORY,
         ),
         since_ms: damaged.lostAtMs,
