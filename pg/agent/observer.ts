@@ -194,7 +194,7 @@ export class Observer {
       error.code === "no_connection" && this.probe.failing === null && this.probe.silentMs === 0;
     if (!outside || outside.state === "stopping" || isRefused) return { kind: "starting" };
     this.#watchExit(pid);
-    if (outside.state === "primary") return await this.#blindPrimary(error.message);
+    if (outside.state === "primary") return await this.#unresponsivePrimary(error.message);
     const { nowMs } = this.#ctx;
     this.#hungSinceMs = error.code === "timeout" ? this.#hungSinceMs ?? nowMs - OBSERVE_TIMEOUT_MS : null;
     const silentMs = Math.round(Math.max(nowMs - (this.#hungSinceMs ?? nowMs), this.probe.silentMs));
@@ -243,7 +243,7 @@ export class Observer {
   }
 
   /** A primary that answers no query is alive until its write probe says otherwise (R9). */
-  async #blindPrimary(unanswered: string): Promise<PrimaryServer> {
+  async #unresponsivePrimary(unanswered: string): Promise<PrimaryServer> {
     const { server, pg } = this.#ctx;
     const last = server?.kind === "primary" ? server : {
       flushLsn: 0,

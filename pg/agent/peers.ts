@@ -86,7 +86,7 @@ export class AgentReports {
     agent.goneSinceMs = null;
     const { primary, position } = report;
     // A primary that answers no query goes on committing, and its report repeats the last position that was seen.
-    if (primary?.open && !primary.isBlind && position) this.#recordPosition(position, agent.heardAtMs);
+    if (primary?.open && !primary.isUnresponsive && position) this.#recordPosition(position, agent.heardAtMs);
     const { cpuWaitMs = 0 } = report;
     if (cpuWaitMs >= STARVED_SILENCE.fromMs && !isRemote) {
       const ms = Math.min(1000 * Math.round(STARVED_SILENCE.factor * cpuWaitMs / 1000), STARVED_SILENCE.maxMs);

@@ -141,6 +141,6 @@ Deno.test("the position that a primary repeats while it answers no query does no
   watch.record(report(1, { primary, position }));
   watch.record(report(2, { position }));
   clock.pass(60_000);
-  watch.record(report(1, { sequence: 2, primary: { ...primary, isBlind: true }, position }));
+  watch.record(report(1, { sequence: 2, primary: { ...primary, isUnresponsive: true }, position }));
   assertEquals(watch.behindMs(2), 60_000);
 });

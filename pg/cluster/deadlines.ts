@@ -39,7 +39,7 @@ export function failoverDeadlines(electionMs: number, stallMs: number) {
     /** One try to promote. */
     promotionMs: Math.max(10_000, stallMs),
     /** A winner makes no progress in replay or startup, as on a hung disk, and another is chosen. */
-    takeoverStillMs: Math.max(15_000, stallMs),
+    takeoverNoProgressMs: Math.max(15_000, stallMs),
     /** The barrier times out although enough standbys stream. */
     slowBarrierMs: Math.max(60_000, stallMs),
     /** A member whose agent is up has not sealed, and the old primary wins without it (R38). */
@@ -57,7 +57,7 @@ export function failoverDeadlines(electionMs: number, stallMs: number) {
     /** A copy that the newest sync rule omits waits for older rules to be retired, and is then cloned. */
     retireMs: 5000,
     /** A rewound copy makes no progress towards consistency, and is cloned. */
-    rewoundStillMs: 60_000,
+    rewoundNoProgressMs: 60_000,
   };
 }
 

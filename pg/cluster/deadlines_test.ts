@@ -11,7 +11,7 @@ Deno.test("at any setting, a primary has closed itself before the others take ov
 Deno.test("no step of a takeover gets less time than a slow primary (R39)", () => {
   for (const stallMs of [1000, 5000, 600_000]) {
     const all = failoverDeadlines(1000, stallMs);
-    const steps = [all.promotionMs, all.takeoverStillMs, all.slowBarrierMs, all.restartMs, all.walFetchMs];
+    const steps = [all.promotionMs, all.takeoverNoProgressMs, all.slowBarrierMs, all.restartMs, all.walFetchMs];
     assert(Math.min(...steps) >= stallMs);
   }
 });

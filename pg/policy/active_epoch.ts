@@ -113,7 +113,7 @@ function ruleChange(
   const primary = reportOfPrimary(state, input);
   if (!rule || rule.epoch !== epoch || !primary) return null;
   // One change at a time, unless the running change cannot finish.
-  if (isRuleChanging(state) && !primary.isBlind && isMet(rule, primary)) return null;
+  if (isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary)) return null;
   const newcomer = newcomerOf(state, primary);
   if (newcomer) return { type: "count", id: newcomer.id };
   const wanted = wantedRule(state, rule, primary, input, findings);
@@ -145,7 +145,7 @@ function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
 }
 
 function isCaughtUp(primary: PrimaryReport, copy: Copy): boolean {
-  return !primary.isBlind &&
+  return !primary.isUnresponsive &&
     primary.standbys.some((standby) =>
       standby.copy.id === copy.id && standby.copy.incarnation === copy.incarnation && standby.streaming &&
       primary.flushLsn - standby.flushLsn <= CAUGHT_UP_BYTES
@@ -196,7 +196,7 @@ function wantedZoneRule(
       return !isSilent && !isLost(copy, primary, input);
     }
     if (isUnheard(copy.id, input)) return false;
-    return primary.isBlind
+    return primary.isUnresponsive
       ? input.observations.get(copy.id)?.report?.following?.streaming === true
       : isCaughtUp(primary, copy);
   };
@@ -249,7 +249,7 @@ function isUnheard(id: MemberId, { observations, settings, phaseMs }: PolicyInpu
 function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean {
   const { observations, settings } = input;
   // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
-  if (primary.isBlind) {
+  if (primary.isUnresponsive) {
     const following = observations.get(copy.id)?.report?.following;
     return isUnheard(copy.id, input) || !following || following.unreachedMs >= settings.silenceMs;
   }

@@ -31,7 +31,7 @@ export const HEALTHY_IDLE: AgentStep = { kind: "idle", why: null };
 export const UNGRANTED: Epoch = -1;
 const MARK_CHARS = 12;
 /** How long a clone or rewind from a doubtful source may make no progress. */
-const STALE_JOB_PATIENCE_MS = 10_000;
+const STALE_JOB_TIMEOUT_MS = 10_000;
 /** With less, tables can't grow. The write probe does not notice, because WAL segments are reused. */
 const FULL_BELOW_BYTES = 1 << 20;
 /** With less, a WAL receiver can't create its next segment. */
@@ -257,7 +257,7 @@ export function isJobStale(
 ): boolean {
   const isCopy = kind === "clone" || kind === "rewind";
   const hasPrimary = phase.kind === "granted" || phase.kind === "open";
-  return isCopy && hasPrimary && (epoch < phase.epoch || isDoubted) && noProgressMs >= STALE_JOB_PATIENCE_MS;
+  return isCopy && hasPrimary && (epoch < phase.epoch || isDoubted) && noProgressMs >= STALE_JOB_TIMEOUT_MS;
 }
 
 /**

@@ -110,7 +110,7 @@ function planStarting(
   }
   const gap = end?.isShort ? planGap(state, active, view, end.lsn, replayLsn ?? 0) : null;
   if (gap) return gap;
-  return end?.isShort && replayLsn !== undefined && noProgressMs >= view.deadlines.rewoundStillMs
+  return end?.isShort && replayLsn !== undefined && noProgressMs >= view.deadlines.rewoundNoProgressMs
     ? planClone(state, active, view)
     : idle("recovering_rewind");
 }

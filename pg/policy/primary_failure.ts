@@ -64,7 +64,7 @@ function assessAlive(
   if (lostMs < input.settings.stallMs + starvedMs(input.settings, report.cpuWaitMs)) return { kind: "fine" };
   const { host = "", port = 0 } = state.members.get(member) ?? {};
   // If its own agent gets no answer either, the network is not to blame.
-  const isHung = report.primary?.isBlind ?? false;
+  const isHung = report.primary?.isUnresponsive ?? false;
   return unlessIrreplaceable(state, primary, input, {
     kind: "lost",
     reason: isHung ? "postmaster_hung" : "unreachable",

@@ -93,8 +93,8 @@ Deno.test("a primary whose agent stays gone is lost after the grace period, alth
   const returning = { ...unheard("gone", 9000), absentMs: 2999 };
   assertEquals(kindOf({ ...seen(0), 1: returning }), "watch");
   // Seen by nobody, the log tells nothing.
-  const blind = { 1: unheard("gone", 2999), ...standbys(null) };
-  assertEquals(kindOf(blind), "watch");
+  const unanswered = { 1: unheard("gone", 2999), ...standbys(null) };
+  assertEquals(kindOf(unanswered), "watch");
 });
 
 Deno.test("a primary whose agent was stopped on purpose is lost only when its WAL stops (R8)", () => {

@@ -43,7 +43,7 @@ export interface PrimaryReport {
   /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
   readonly confirmedLsn: Lsn;
   /** Set while PostgreSQL answers no query. The data on the standbys is then stale. */
-  readonly isBlind?: true;
+  readonly isUnresponsive?: true;
   /** Set while PostgreSQL assigns no transaction IDs, because of wraparound. */
   readonly lacksIds?: true;
   readonly standbys: readonly StandbyView[];

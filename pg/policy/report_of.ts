@@ -150,12 +150,12 @@ export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryF
     return { reason: "takeover_failed", detail: { kind: "wal_mismatch" } };
   }
   const { count = 0, sinceMs = 0, cause = "", message: text = "" } = view.openFailure ?? {};
-  const { slowBarrierMs, stallMs, takeoverStillMs } = view.deadlines;
-  const patienceMs = !grant.promoted ? 0 : cause === "timeout" ? slowBarrierMs : stallMs;
-  if (count >= MAX_TAKEOVER_FAILURES && sinceMs >= patienceMs) {
+  const { slowBarrierMs, stallMs, takeoverNoProgressMs } = view.deadlines;
+  const graceMs = !grant.promoted ? 0 : cause === "timeout" ? slowBarrierMs : stallMs;
+  if (count >= MAX_TAKEOVER_FAILURES && sinceMs >= graceMs) {
     return { reason: "open_failed", cause, detail: { kind: "open_failed", member, text } };
   }
-  if (grant.promoted || noProgressMs < takeoverStillMs) return null;
+  if (grant.promoted || noProgressMs < takeoverNoProgressMs) return null;
   const detail = { kind: "standstill", member, server: server.kind, ms: noProgressMs } as const;
   return { reason: "open_failed", cause: "standstill", detail };
 }
@@ -197,7 +197,7 @@ function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport 
     epoch: saved.epoch,
     flushLsn,
     confirmedLsn,
-    ...server.unanswered !== null && { isBlind: true },
+    ...server.unanswered !== null && { isUnresponsive: true },
     ...server.lacksIds && { lacksIds: true },
     standbys,
     absent,

@@ -110,7 +110,7 @@ export function hasMajority(
 export function confirmingStandbys(state: ClusterState, observations: Observations): MemberId[] {
   const primary = currentReport(observations, currentPrimary(state)?.id ?? 0)?.primary;
   return (newestRule(state)?.standbys ?? []).map(({ id }) => id).filter((id) =>
-    primary?.isBlind
+    primary?.isUnresponsive
       ? currentReport(observations, id)?.following?.streaming
       : primary?.standbys.some(({ copy, streaming }) => streaming && copy.id === id)
   );

@@ -102,8 +102,8 @@ export function nextVoteChange(state: ClusterState, nodes: readonly PlacedNode[]
   const learners = local.filter(({ isVoter }) => !isVoter);
   const learner = learners.find(({ isReached }) => isReached) ?? learners[0];
   if (learner) return { kind: "promote", id: learner.id };
-  const heir = local.find(({ isReached }) => isReached);
-  if (heir && remote.some(({ id }) => id === leader)) return { kind: "transfer", id: heir.id };
+  const successor = local.find(({ isReached }) => isReached);
+  if (successor && remote.some(({ id }) => id === leader)) return { kind: "transfer", id: successor.id };
   const voters = remote.filter(({ isVoter }) => isVoter);
   const voter = voters.find(({ isReached }) => !isReached) ?? voters[0];
   return voter ? { kind: "demote", id: voter.id } : null;

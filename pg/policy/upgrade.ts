@@ -27,9 +27,9 @@ import type { Observations, PolicyInput } from "./report.ts";
 import type { AgentStep, LocalView, UpgradeView, UpgradeWork } from "./view.ts";
 
 /** How long the commit waits for the other standbys once it has enough. They are cloned if they miss it. */
-const LINK_PATIENCE_MS = 15_000;
+const LINK_WAIT_MS = 15_000;
 /** How long the new primary may take to open before the kept member is needed more than the way back. */
-const OPENING_PATIENCE_MS = 15_000;
+const OPENING_TIMEOUT_MS = 15_000;
 /** pg_upgrade keeps the machines busy, and a member that is given up too soon costs a clone or the whole pause. */
 const SILENT_TIMEOUTS = 3;
 /** After so many failed removals, the files stay until the next upgrade, or a restart of the agent. */
@@ -56,7 +56,7 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
   }
   const upgraded = [...state.members.values()].filter((one) => one.incarnation !== null && countsForQuorum(one));
   const canOpen = upgraded.filter(({ id }) => !isLost(id)).length > requiredStandbyCount(state);
-  const isNeeded = stage === "open" || !canOpen || input.phaseMs >= OPENING_PATIENCE_MS;
+  const isNeeded = stage === "open" || !canOpen || input.phaseMs >= OPENING_TIMEOUT_MS;
   return kept && !keepsOld && isNeeded ? { ...head, step: "release" } : null;
 }
 
@@ -80,8 +80,8 @@ function judgePause(
   }
   const sinceMs = (at: number | undefined): number => wallMs - (at ?? wallMs);
   const isOverdue = Math.max(phaseMs, sinceMs(steps.find(({ stage }) => stage === "paused")?.atMs)) >= maxPauseMs;
-  const isPatient = awaited.length > 0 && !isOverdue && sinceMs(steps.at(-1)?.atMs) < LINK_PATIENCE_MS;
-  if (systemId !== null && done.length >= needed && !isPatient) return { step: "commit" };
+  const waitsForOthers = awaited.length > 0 && !isOverdue && sinceMs(steps.at(-1)?.atMs) < LINK_WAIT_MS;
+  if (systemId !== null && done.length >= needed && !waitsForOthers) return { step: "commit" };
   return isOverdue ? { step: "fail", why: { kind: "pause_over", limitMs: maxPauseMs } } : null;
 }
 

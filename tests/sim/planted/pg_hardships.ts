@@ -100,13 +100,13 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     seeds: 1,
   },
   {
-    name: "pg_blind_primary_believed",
+    name: "pg_unresponsive_primary_believed",
     wrong: "What a primary last said of its only standby is believed while a catalog is locked.",
     standsFor: "R6, R37",
     edits: [{
       file: "pg/policy/active_epoch.ts",
-      old: "  if (primary.isBlind) {",
-      new: "  if (primary.isBlind === undefined && false) {",
+      old: "  if (primary.isUnresponsive) {",
+      new: "  if (primary.isUnresponsive === undefined && false) {",
     }],
     seeds: 1,
   },
