@@ -1,4 +1,4 @@
-import type { Lsn } from "../../base/mod.ts";
+import type { Lsn, Result } from "../../base/mod.ts";
 import { branchesOf, comparePositions, positionOf, relationTo } from "./lineage.ts";
 import { grantOf, newestEpoch } from "./rules.ts";
 import type {
@@ -131,22 +131,22 @@ interface ForcedRequest {
  * Compares the archive with the surviving copies (R43). Returns a refusal if it may have commits that can't be
  * replayed, and the operator has not given them up.
  *
- * @param reach What the target holds, or why it can't be read.
+ * @param read What the target holds, or why it can't be read.
  */
 export function findInArchive(
   state: ClusterState,
-  reach: ArchiveReach | string,
+  read: Result<ArchiveReach>,
   survivors: readonly MemberPosition[],
   { target, skipArchive }: ForcedRequest,
 ): ArchiveFinding | { readonly refusal: ArchiveVerdict } {
-  if (typeof reach === "string") {
-    const comparison = { kind: "unreadable", text: reach } as const;
+  if (!read.ok) {
+    const comparison = { kind: "unreadable", text: read.reason } as const;
     return skipArchive
       ? { verdict: { comparison, outcome: "skipped" }, timeline: 0, isAhead: false, replay: null }
       : { refusal: { comparison, outcome: "refused" } };
   }
-  const { warning, highestTimeline: timeline = reach.timeline } = reach;
-  const [comparison, replay = null] = compare(state, reach, survivors, target);
+  const { warning, highestTimeline: timeline = read.value.timeline } = read.value;
+  const [comparison, replay = null] = compare(state, read.value, survivors, target);
   const isAhead = comparison.kind !== "empty" && comparison.kind !== "held";
   const outcome = !isAhead ? "needless" : skipArchive ? "skipped" : replay ? "replayed" : "refused";
   const verdict: ArchiveVerdict = { comparison, outcome, warning };

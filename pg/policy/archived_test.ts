@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import type { Lsn } from "../../base/mod.ts";
+import type { Lsn, Result } from "../../base/mod.ts";
 import { describeArchive, describeWinner } from "../../server/ha/history_texts.ts";
 import { applyAccepted, grantAt, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { policyInput } from "../../tests/kits/pg/policy/policy_kit.ts";
@@ -26,7 +26,9 @@ function find(
   lsn: Lsn,
   { skipArchive = false, state = openState() } = {},
 ): ArchiveFinding | string {
-  const whole = typeof reach === "string" ? reach : { ...REACH, ...reach };
+  const whole: Result<ArchiveReach> = typeof reach === "string"
+    ? { ok: false, reason: reach }
+    : { ok: true, value: { ...REACH, ...reach } };
   const found = findInArchive(state, whole, [{ id: 2, position: { epoch: 1, lsn } }], { target: 2, skipArchive });
   return "refusal" in found ? describeArchive(found.refusal, String) : found;
 }

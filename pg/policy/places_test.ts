@@ -150,8 +150,10 @@ for (
     ["does not begin while the site is behind", { 1: { replayLsn: 1 << 30 } }, 0, /behind/],
   ] as const
 ) {
-  Deno.test(`R47: a switch of site ${name}`, () =>
-    assertMatch(String(chooseSiteTarget(SITES, observed(SITES, patches), group([1, 2], down), "west")), answer));
+  Deno.test(`R47: a switch of site ${name}`, () => {
+    const target = chooseSiteTarget(SITES, observed(SITES, patches), group([1, 2], down), "west");
+    assertMatch(target.ok ? String(target.value) : target.reason, answer);
+  });
 }
 
 Deno.test("R47: the primary's site gets all its votes and the leadership before the other loses a vote", () => {

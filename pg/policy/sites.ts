@@ -1,3 +1,4 @@
+import type { Result } from "../../base/mod.ts";
 import {
   activeSite,
   type ClusterState,
@@ -50,7 +51,24 @@ export function chooseSiteTarget(
   observations: Observations,
   nodes: readonly PlacedNode[],
   site: string,
-): MemberId | string {
+): Result<MemberId> {
+  const reason = whyNoSiteSwitch(state, observations, nodes, site);
+  if (reason !== null) return { ok: false, reason };
+  const able = countedMembers(withActiveSite(state, site)).filter(isEligible).map(({ id }) => id);
+  const primary = currentPrimary(state)?.id ?? 0;
+  // A clean shutdown sends its last WAL only to the standbys that stream from it (T25).
+  const value = able.find((id) => observations.get(id)?.report?.following?.upstream === primary) ?? able[0];
+  return value === undefined
+    ? { ok: false, reason: `No member of site ${site} may become the primary; see their tags` }
+    : { ok: true, value };
+}
+
+function whyNoSiteSwitch(
+  state: ClusterState,
+  observations: Observations,
+  nodes: readonly PlacedNode[],
+  site: string,
+): string | null {
   const there = nodes.filter((one) => siteOf(one) === site);
   if (there.length === 0) return `There is no site ${site}, only ${[...new Set(nodes.map(siteOf))].join(" and ")}`;
   if (site === activeSite(state)) return `The primary is in site ${site} already`;
@@ -73,13 +91,9 @@ export function chooseSiteTarget(
   const behind = counted.find(({ id }) =>
     (reportOf(primary)?.replayLsn ?? 0) - (reportOf(id)?.replayLsn ?? 0) > MAX_LAG_BYTES
   );
-  if (behind) {
-    return `${nameOf(state, behind.id)} of site ${site} is more than 16 MB behind; wait until it has caught up`;
-  }
-  const able = counted.filter(isEligible).map(({ id }) => id);
-  // A clean shutdown sends its last WAL only to the standbys that stream from it (T25).
-  return able.find((id) => reportOf(id)?.following?.upstream === primary) ?? able[0] ??
-    `No member of site ${site} may become the primary; see their tags`;
+  return behind
+    ? `${nameOf(state, behind.id)} of site ${site} is more than 16 MB behind; wait until it has caught up`
+    : null;
 }
 
 /** One change of the Raft group. */

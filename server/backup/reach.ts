@@ -139,7 +139,7 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
   });
   const surveyed = read?.ok ? read.value : null;
   return {
-    reach: read?.ok === false ? read.reason : surveyed?.reach ?? null,
+    reach: read?.ok === false ? read : surveyed && { ok: true, value: surveyed.reach },
     async announceRemoval(members, expiresAtMs): Promise<string | null> {
       const written = await lookIntoTarget(config, machine, async (access, protection) => {
         const target = openForRestore(access, protection);
@@ -182,7 +182,7 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
 export async function readArchiveReach(
   config: NodeConfig,
   machine: NodeMachine,
-): Promise<ArchiveReach | string | null> {
+): Promise<Result<ArchiveReach> | null> {
   const archive = archiveOfDatabase(machine);
   if (!archive) return null;
   const read = await lookIntoTarget(
@@ -190,5 +190,5 @@ export async function readArchiveReach(
     machine,
     (access, protection) => readReach(access, protection, archive, archive.branch),
   );
-  return read.ok ? read.value.reach : read.reason;
+  return read.ok ? { ok: true, value: read.value.reach } : read;
 }

@@ -271,5 +271,7 @@ export function defineReachQuestion(node: LocalNode): AskArchiveReach {
     const { readArchiveReach } = await import("./reach.ts");
     return await readArchiveReach(configForBackups(node), node.machine);
   }, { timeoutMs: REACH_TIMEOUT_MS + 2000 });
-  return async (id) => node.state(ARCHIVE).archive && await question.ask(id, null).catch(messageOf);
+  return async (id) =>
+    node.state(ARCHIVE).archive &&
+    await question.ask(id, null).catch((error) => ({ ok: false, reason: messageOf(error) }));
 }

@@ -326,7 +326,7 @@ function continueSiteSwitch(job: ScheduledJob, site: string, { state, observatio
     return end("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);
   }
   const target = chooseSiteTarget(state, observations, nodes, site);
-  return typeof target === "string" ? end("failed", target) : { kind: "switch_site", target };
+  return target.ok ? { kind: "switch_site", target: target.value } : end("failed", target.reason);
 }
 
 function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {

@@ -1,4 +1,4 @@
-import { invariant, present, sendSignal, waitForChange } from "../../base/mod.ts";
+import { invariant, present, type Result, sendSignal, waitForChange } from "../../base/mod.ts";
 import {
   applyCommand,
   type ArchiveFinding,
@@ -158,7 +158,7 @@ interface FailoverRequest {
 }
 
 /** Has a member read how far the archive reaches. Returns why it can't, or null without an archive. */
-export type AskArchiveReach = (id: MemberId) => Promise<ArchiveReach | string | null>;
+export type AskArchiveReach = (id: MemberId) => Promise<Result<ArchiveReach> | null>;
 
 /**
  * Compares the archive with the members that can be reached, for a forced failover (R43).

@@ -265,7 +265,7 @@ function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
   }
   if (action.kind === "site") {
     const target = chooseSiteTarget(state, observations, view.nodes, action.site);
-    if (typeof target === "string") refuse(target);
+    if (!target.ok) refuse(target.reason);
     return primaryIds(ha);
   }
   const unknown = action.nodes?.find((id) => !state.members.has(id));

@@ -8,6 +8,7 @@ import {
   pause,
   pollUntil,
   probePort,
+  type Result,
   systemClock,
 } from "../../base/mod.ts";
 import { QUIET_PERIOD_MS } from "../../pg/archive/mod.ts";
@@ -83,7 +84,7 @@ interface QuorumRecovery extends AsyncDisposable {
 /** What the backup target has, and does for a recovery. That feature is above this one. */
 interface ArchiveSurvey {
   /** Why it can't be read, or null if there is no archive. */
-  readonly reach: ArchiveReach | string | null;
+  readonly reach: Result<ArchiveReach> | null;
   /** Leaves word for the lost members. Returns why it could not, or null. */
   announceRemoval(members: readonly Member[], expiresAtMs: number | null): Promise<string | null>;
   /** Whether a fenced primary has confirmed that its WAL ends there. */
@@ -217,7 +218,7 @@ const STILL_ARCHIVING = "The archive grows, so the other site has an open primar
 type Recoverable = ArchiveSurvey & { readonly survey: RecoverySurvey };
 
 function endOf(survey: ArchiveSurvey | null): ArchiveReach["stretches"][number] | null {
-  return typeof survey?.reach === "string" ? null : survey?.reach?.stretches.at(-1) ?? null;
+  return survey?.reach?.ok ? survey.reach.value.stretches.at(-1) ?? null : null;
 }
 
 async function refuseRemoved({ node }: NodeConfig, notice?: string | null): Promise<void> {

@@ -367,7 +367,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       await cluster.until("it seals", () => a.saved.pledge > epoch);
       await cluster.wait(3000);
       const request = { target: null, skipArchive: false };
-      const archive = findInArchive(committedState(sim), reach, [{ id: a.id, position }], request);
+      const archive = findInArchive(committedState(sim), { ok: true, value: reach }, [{ id: a.id, position }], request);
       if ("refusal" in archive) return cluster.expect(false, JSON.stringify(archive));
       cluster.propose({ type: "force", epoch: epochs(cluster), target: null, archive, atMs: 0 });
       await cluster.until("it is promoted", () => a.proc?.mode === "primary");
