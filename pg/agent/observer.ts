@@ -318,6 +318,15 @@ export class Observer {
     });
   }
 
+  /**
+   * Says what the data directory holds, and whether that is this member's copy. The last answer stands while a server
+   * runs on known data, and while a job may be changing the directory.
+   *
+   * A database is the member's own if its mark equals the saved incarnation. Without that mark, one with the cluster's
+   * system identifier is another copy, which a clone may replace. Any other is foreign, and bars a clone. So does a
+   * tablespace that is not mounted, until an operator asks for a rebuild. A member that has no incarnation yet reports
+   * a usable database as it is, and the plan decides on it.
+   */
   async observeData({ kind }: ServerView): Promise<DataView> {
     const { job, view, saved, pg, ports } = this.#ctx;
     const isRunning = kind === "standby" || kind === "primary";

@@ -33,7 +33,16 @@ export function registerMember(
   return state.seeded || state.systemId !== null ? next : { ...next, mode: seed };
 }
 
-/** Applies a command about one registered member. */
+/**
+ * Applies a command about one registered member. Most set a flag. These make up a member's life:
+ *
+ * - `enter` registers a new copy of the data (R4), and `count` includes the member in the quorum once it has caught up.
+ * - A removal has three steps (R18). `leave` asks for a sync rule without the member. `exclude` records that the
+ *   primary has taken its access away, and `forget` drops it. Both are refused while a rule names its copy, which may
+ *   hold commits that no other standby has. `stay` takes a removal back, unless the member has left the Raft group.
+ *
+ * The primary can't change its copy, leave, or enter maintenance.
+ */
 export function changeMember(state: ClusterState, command: MemberCommand): Transition {
   const { id } = command;
   const member = state.members.get(id);

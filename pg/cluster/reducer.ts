@@ -43,6 +43,13 @@ export function applyCommand(state: ClusterState, command: ClusterCommand): Appl
   };
 }
 
+/**
+ * Passes a command to the function that checks and applies it. The cluster begins with `register`, `appoint` and
+ * `found`. Each change of primary then takes the same path: `attempt` begins a new epoch, in which the members seal;
+ * `grant` names the winner; `promoted` and `opened` record its progress. `switchover` prepares a planned attempt, and
+ * `catch_up` and `force` help one that can't choose a winner. Within an epoch, the sync rule changes by `propose_rule`
+ * and then `retire_rules` (R18).
+ */
 function changeOf(state: ClusterState, command: ClusterCommand): Transition {
   switch (command.type) {
     case "register":

@@ -80,6 +80,16 @@ export function linkedStandbys({ members }: ClusterState, { linked, primary }: U
   });
 }
 
+/**
+ * Applies one step of a major upgrade (R44), whose stages are `preparing` → `holding` → `paused` → `committed` → `open`
+ * → `finished`. The last member's `prepared` begins `holding`, or ends a dry run as `rehearsed`. {@linkcode
+ * followPhase} enters `paused` and `open`, because those follow from the phase. In the pause the primary's end is
+ * recorded first, then its new directory, and then those of the standbys.
+ *
+ * `commit` divides the upgrade in two. Before it, `fail` brings the old version back with all its data. After it the
+ * only way back is `rollback` to the kept copy, until `release` or `finish` gives that up. A step that is late or out
+ * of order is refused by the upgrade's number or by its stage.
+ */
 export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Transition {
   if (command.step === "begin") return begin(state, command);
   if (command.step === "removal_failed") return recordFailedRemoval(state, command);

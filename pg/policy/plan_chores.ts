@@ -37,6 +37,11 @@ export function isStuck(state: ClusterState, { saved, server, source }: LocalVie
   return server.ignoresHistory === true || server.hasInvalidWal === true && !server.refused && source !== "unheard";
 }
 
+/**
+ * The chores that go before every step, because a step may depend on them or wait for ever without them. They don't
+ * exclude each other, and come in three groups: those that need no server, such as aborting a stale job or ending
+ * orphans; noting that a server runs; and those that need its answers.
+ */
 export function* planFirst(state: ClusterState, view: LocalView): Generator<AgentStep> {
   const { id, server, job, stall } = view;
   const member = state.members.get(id);

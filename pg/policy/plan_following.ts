@@ -30,7 +30,14 @@ import {
 } from "./local_copy.ts";
 import type { AgentStep, DivergedWal, LocalView, ServerView, StandbyServer } from "./view.ts";
 
-/** Follows, rewinds or clones, decided by epochs (R29). */
+/**
+ * The next step of a member that is not the epoch's winner. Epochs decide whether it follows, rewinds or clones (R29).
+ *
+ * A member without data clones, and so does one that must replace its copy, once the epoch is open. A copy that may
+ * have the only trace of acknowledged commits is kept as it is (R38). For any other, the steps lead to a running
+ * standby: a broken server or a primary is stopped, and a stopped one is started, or cloned if it is damaged.
+ * {@linkcode planStandby} then compares its history with the epoch's.
+ */
 export function planFollowing(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
   if (!hasData(state, view)) return planClone(state, active, view);
   const { phase } = active;

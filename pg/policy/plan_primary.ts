@@ -90,6 +90,17 @@ function planPause({ openFailure }: LocalView): AgentStep | null {
   return !openFailure || openFailure.isRetryDue ? null : idle({ kind: "error", text: openFailure.message });
 }
 
+/**
+ * The next step of a winner whose PostgreSQL runs as a primary. It is the first of these that is not done, so the same
+ * order serves a takeover, a change of the sync rule, and an agent that has restarted:
+ *
+ * 1. Stop a server that this epoch's grant has not promoted (R33).
+ * 2. Announce the promotion, and create the standbys' roles and slots.
+ * 3. Stay closed while fenced (R28).
+ * 4. Apply the newest sync rule, and prove it with a barrier (R18, R20).
+ * 5. Announce the opening. Clients are admitted only after that has been committed.
+ * 6. Make the checkpoint of a switchover, and exclude the members that leave.
+ */
 function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView, server: PrimaryServer): AgentStep {
   const { phase, grant } = active;
   const { epoch } = phase;
