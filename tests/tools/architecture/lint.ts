@@ -489,6 +489,20 @@ function ownedWork(path: string, report: Report): Deno.lint.LintVisitor {
   };
 }
 
+/** The formatter breaks a long template inside its placeholders, which tears the sentence apart. */
+function wholePlaceholders(path: string, report: Report, text: string): Deno.lint.LintVisitor {
+  if (!isProduct(path)) return {};
+  return {
+    TemplateLiteral({ expressions }): void {
+      for (const one of expressions) {
+        const opening = text.lastIndexOf("${", one.range[0] - 1);
+        if (text[opening + 2] !== "\n") continue;
+        report(one, "This placeholder is broken across lines: name the value first, or split the sentence");
+      }
+    },
+  };
+}
+
 function lengths(path: string, report: Report, text: string): Deno.lint.LintVisitor {
   if (path.endsWith("_test.ts") || path.startsWith("tests/kits/")) return {};
   const functions: Node[] = [];
@@ -544,6 +558,7 @@ const plugin: Deno.lint.Plugin = {
     "destroy-gate": rule(destroyGate),
     "sql-schemas": rule(sqlSchemas),
     "owned-work": rule(ownedWork),
+    "whole-placeholders": rule(wholePlaceholders),
     lengths: rule(lengths),
   },
 };

@@ -8,6 +8,7 @@ const UNGATED = "may destroy the only good copy: call it in destroy(), or use de
 const ONLY = "Only server/platform/os/user.ts and server/platform/os/root_files.ts may use";
 const HIDES = "This hides every error: handle the expected one, or log it";
 const DETACHED = "Nobody waits for this: await it, or spawn it in a Scope";
+const BROKEN = "This placeholder is broken across lines: name the value first, or split the sentence";
 
 /** By rule: a file, its text, and the violations in it. */
 const CASES: Readonly<Record<string, readonly (readonly [string, string, ...string[]])[]>> = {
@@ -120,6 +121,13 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ["pg/a.ts", "const size = await a().catch(() => null); await a().catch(warn); await endOf(work);"],
     ["pg/a.ts", "scope.spawn(() => a().catch(warn)); ended.then(b); a(() => void list.push(b));"],
     ["pg/a_test.ts", "a().catch(() => {});"],
+  ],
+  "whole-placeholders": [
+    ["pg/a.ts", "`Node ${a} has ${\n  b(c)\n} left`;", BROKEN],
+    ["pg/a.ts", "`Nöde … ${\n  (a ?? b).c\n} of ${d}`;", BROKEN],
+    ["pg/a.ts", "`${\n  `${a}`\n}`;", BROKEN],
+    ["pg/a.ts", "`select ${a}\n  from ${b(c)}` +\n  `${d}`;"],
+    ["pg/a_test.ts", "`${\n  a\n}`;"],
   ],
   lengths: [
     ["pg/a.ts", calls(1000), "1001 lines, more than 1000"],
