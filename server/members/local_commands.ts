@@ -12,7 +12,7 @@ import {
 import { createDurableState } from "../../pg/agent/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
-import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
+import { findDataBinaries, instanceOptions } from "../ha/local_postgres.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
 import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../platform/config/backup_setup.ts";
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
@@ -68,7 +68,7 @@ export function queryLocalCluster(config: NodeConfig): Promise<ClusterJson | nul
 /** Stops the PostgreSQL of a node that does not run. Returns the instance, or null for a witness. */
 async function stopLocalPostgres(config: NodeConfig, warnings: string[]): Promise<Instance | null> {
   if (!config.postgresql.managed) return null;
-  const binaries = await resolveNodeBinaries(config, () => Promise.resolve());
+  const binaries = await findDataBinaries(config, () => Promise.resolve());
   const instance = await createInstance(
     instanceOptions(config, { binaries, log: (_level, message) => warnings.push(message) }),
   );
