@@ -44,7 +44,7 @@ function* summaryLines(session: CtlSession, { health, warnings, archive, key, jo
     yield `Objects are ${key.encrypts ? "encrypted" : "proven, not encrypted,"} with the key ${key.id}. ${advice}`;
   }
   if (archive.restorable_from_ms !== null) {
-    yield `Every second after ${formatUtc(archive.restorable_from_ms)} can be restored`;
+    yield `The backups and their WAL reach back to ${formatUtc(archive.restorable_from_ms)}`;
   }
   yield* archive.gaps.map((gap) =>
     `Gap after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.why}`

@@ -58,7 +58,10 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
     timeline: UINT,
     lsn: described(v.string(), "How far WAL is archived"),
     archived_at_ms: described(v.nullable(v.number()), "All commits before this time are archived"),
-    restorable_from_ms: described(v.nullable(v.number()), "Every second since then can be restored"),
+    restorable_from_ms: described(
+      v.nullable(v.number()),
+      "How far back the backups and their WAL reach; `health` judges them",
+    ),
     tested_at_ms: described(v.nullable(v.number()), "The last test restore that passed"),
     test_took_ms: v.nullable(v.number()),
     audited_at_ms: described(v.nullable(v.number()), "When the target was last compared with the catalog"),

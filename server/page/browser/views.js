@@ -488,7 +488,7 @@ function archivePanel({ health, archive, key, jobs }) {
           key.is_kept ? "a copy is confirmed" : "no copy is confirmed",
         ].join(", "),
       ],
-      ["Every second since", time(archive?.restorable_from_ms)],
+      ["Reaches back to", time(archive?.restorable_from_ms)],
       ["Archived up to", archive && `${time(archive.archived_at_ms) ?? "its start"}, ${archive.lsn}`],
       [
         "Gaps",
