@@ -67,12 +67,12 @@ groups:
           description: "Run the command that `pgraft ctl health` gives. If the job does not scrape that member, add it."
 
       - alert: PgraftNoSpareNode
-        expr: max by (job) (pgraft_cluster_service{code="unprotected"} and on (job, instance) pgraft_is_leader == 1) == 1
+        expr: max by (job) (pgraft_cluster_service{code=~"unprotected|protection_unknown"} and on (job, instance) pgraft_is_leader == 1) == 1
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: One more failure may stop writes"
+          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: One more failure may stop writes, or the evidence against that is missing"
           description: "Bring back the nodes that `pgraft ctl status` shows as missing, and restart no other. A cluster of two needs a witness."
 
       - alert: PgraftNoFailoverCandidate

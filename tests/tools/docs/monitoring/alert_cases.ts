@@ -64,6 +64,11 @@ export const ALERT_CASES: readonly AlertCase[] = [
     quiet: [{ 'pgraft_cluster_service{code="unprotected"}': 0 }, { pgraft_is_leader: 0 }],
   },
   {
+    alert: "PgraftNoSpareNode",
+    fires: { 'pgraft_cluster_service{code="protection_unknown"}': 1, pgraft_is_leader: 1 },
+    quiet: [{ 'pgraft_cluster_service{code="protection_unknown"}': 0 }],
+  },
+  {
     alert: "PgraftPrimaryChanged",
     fires: { pgraft_postgresql_epoch: "1+0x115 2+0x" },
     quiet: [{ pgraft_postgresql_epoch: "1+0x100 2+0x" }, { pgraft_postgresql_epoch: "0+0x115 1+0x" }],

@@ -98,9 +98,10 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftNoSpareNode",
     severity: "warning",
-    expr: 'max by (job) (pgraft_cluster_service{code="unprotected"} and on (job, instance) pgraft_is_leader == 1) == 1',
+    expr:
+      'max by (job) (pgraft_cluster_service{code=~"unprotected|protection_unknown"} and on (job, instance) pgraft_is_leader == 1) == 1',
     after: "2m",
-    summary: "One more failure may stop writes",
+    summary: "One more failure may stop writes, or the evidence against that is missing",
     advice:
       "Bring back the nodes that `pgraft ctl status` shows as missing, and restart no other. A cluster of two needs a witness.",
   },
