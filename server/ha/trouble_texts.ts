@@ -11,7 +11,15 @@ import { formatPosition } from "./history_texts.ts";
 /** Work that is no fault, a server that an operator keeps stopped, one that runs and does not answer, or another fault. */
 export type TroubleCode = "work" | "kept_stopped" | "unanswered" | "fault";
 
-const WORK: readonly Trouble["kind"][] = ["job", "replaying", "fetching_wal", "catching_up", "awaits_checkpoint"];
+const WORK: readonly Trouble["kind"][] = [
+  "job",
+  "starting",
+  "replaying",
+  "replay_backlog",
+  "fetching_wal",
+  "catching_up",
+  "awaits_checkpoint",
+];
 
 export function troubleCodeOf({ trouble, isUnanswered }: AgentReport): TroubleCode {
   if (trouble?.kind === "kept_stopped") return "kept_stopped";

@@ -52,7 +52,10 @@ function groupByCause(causesOf: ReadonlyMap<SymptomJson, Draft["causes"]>): Find
     const [{ severity } = root] = [root, ...consequences].sort(worstFirst);
     const titles = consequences.map((one) => isStop(one) ? `${one.title} (see ${one.command})` : one.title);
     const text = titles.length === 0 ? root.text : `${root.text}. Consequences: ${titles.join("; ")}`;
-    return { ...root, severity, text, consequences };
+    const { is_work: isWork, ...rest } = root;
+    // A join has no time limit, so it does not excuse a stop of writes.
+    const isExcused = isWork && !consequences.some(isUnplannedStop);
+    return { ...rest, ...isExcused && { is_work: true }, severity, text, consequences };
   }).sort(worstFirst);
 }
 
@@ -65,9 +68,13 @@ export function isStop({ code }: SymptomJson): boolean {
   return code === "read_only" || WRITES_STOP.some(([stop]) => stop === code);
 }
 
+function isUnplannedStop(symptom: SymptomJson): boolean {
+  return isStop(symptom) && !symptom.is_work;
+}
+
 /** Whether writes have stopped, for another reason than work that is on time. */
 export function stopsWrites(findings: readonly FindingJson[]): boolean {
-  return symptomsOf(findings).some((one) => isStop(one) && !one.is_work);
+  return symptomsOf(findings).some(isUnplannedStop);
 }
 
 /** Adds the findings to a view. The agents write in spite of a read-only default, so only a finding knows of it. */

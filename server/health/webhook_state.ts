@@ -95,10 +95,17 @@ function keyOf({ code, member }: ToldFinding): string {
   return `${code} ${member}`;
 }
 
-/** The findings that deserve a message. Of the consequences, that is only a stop of writes. */
+/** The findings that deserve a message. Of the consequences, that is only a stop of writes. Work is a notice. */
 export function findingsToTell(findings: readonly FindingJson[]): ToldFinding[] {
   return symptomsOf(findings).filter((one) => "consequences" in one ? !UNTOLD_CODES.includes(one.code) : isStop(one))
-    .map(({ code, severity, member, title, text, command }) => ({ code, severity, member, title, text, command }));
+    .map(({ code, severity, is_work, member, title, text, command }) => ({
+      code,
+      severity: is_work ? "notice" : severity,
+      member,
+      title,
+      text,
+      command,
+    }));
 }
 
 /**

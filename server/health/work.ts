@@ -1,4 +1,4 @@
-import type { ClusterState, MemberId } from "../../pg/cluster/mod.ts";
+import { type ClusterState, countsForQuorum, type DataMember, type MemberId } from "../../pg/cluster/mod.ts";
 import type { MemberJson } from "../ha/schemas.ts";
 
 /** How long each kind of work may take before what it causes is shown as a fault. */
@@ -11,13 +11,13 @@ const FOLLOW_MS = 10_000;
 export interface Work {
   /** Whether it concerns all members, as a bootstrap and a switchover do. */
   readonly isForAll: boolean;
-  /** The members that get their first copy. */
+  /** The members that get their first copy, or catch up after that. */
   readonly joining: readonly MemberId[];
 }
 
 /** Without a database, this node's uptime stands for the age of the bootstrap. */
 export function workOf({ history, members }: ClusterState, nowMs: number, uptimeMs: number): Work {
-  const joining = [...members.values()].filter(({ incarnation }) => incarnation === null).map(({ id }) => id);
+  const joining = [...members.values()].filter(isJoining).map(({ id }) => id);
   const record = history.at(-1);
   if (!record) return { isForAll: uptimeMs < BOOTSTRAP_MS, joining };
   const { kind, detectedAtMs, openedAtMs } = record;
@@ -28,6 +28,10 @@ export function workOf({ history, members }: ClusterState, nowMs: number, uptime
     ? ageMs < BOOTSTRAP_MS && (isChanging || joining.length > 0)
     : kind === "switchover" && ageMs < SWITCHOVER_MS && isChanging;
   return { isForAll, joining };
+}
+
+function isJoining(member: DataMember): boolean {
+  return member.incarnation === null || !member.counted && countsForQuorum({ ...member, counted: true });
 }
 
 /** Whether a member's PostgreSQL is on its way to serving, and nothing has gone wrong. */

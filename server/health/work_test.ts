@@ -1,6 +1,12 @@
 import { assertEquals } from "@std/assert";
 import { beginRecord, type ClusterState, EMPTY_STATE, type HistoryRecord } from "../../pg/cluster/mod.ts";
-import { openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { member, membersById, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { factsWith } from "../../tests/kits/server/facts_kit.ts";
+import { report } from "../../tests/kits/pg/policy/policy_kit.ts";
+import { troubleCodeOf } from "../ha/trouble_texts.ts";
+import type { FindingJson, ServiceJson } from "../ha/schemas.ts";
+import { Findings } from "./findings.ts";
+import { findingsToTell } from "./webhook_state.ts";
 import { workOf } from "./work.ts";
 
 /** A cluster whose last change of primary began at time 0. */
@@ -29,5 +35,39 @@ Deno.test("only a change that was asked for and is on time is work", () => {
   ] as const;
   for (const [name, state, nowMs, expected] of cases) {
     assertEquals(workOf(state, nowMs, nowMs).isForAll, expected, name);
+  }
+});
+
+/** The findings while n2 gets its first copy. */
+function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJson[] {
+  const facts = factsWith({
+    ids: [1, 2],
+    member: { role: "none", state: "cloning", trouble: "Under way: clone", trouble_code: "work" },
+    cluster: { service: { ...service, spare_nodes: 0, text: "", next: null } },
+  });
+  return new Findings().of({ ...facts, work: { isForAll: false, joining: [2] } });
+}
+
+Deno.test("a join is work, and the webhook tells it as a notice", () => {
+  const findings = duringJoin({ code: "writable", writable: true });
+  assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", true]]);
+  assertEquals(findingsToTell(findings).map(({ severity }) => severity), ["notice"]);
+});
+
+Deno.test("a join that commits wait for is a problem", () => {
+  const findings = duringJoin({ code: "commits_wait", writable: false });
+  assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", undefined]]);
+  assertEquals(findingsToTell(findings).map(({ severity }) => severity), ["problem", "problem"]);
+});
+
+Deno.test("a join lasts until the copy has started, replayed its WAL and caught up", () => {
+  const members = membersById(
+    member(1),
+    member(2, { counted: false }),
+    member(3, { counted: false, tags: { nosync: true } }),
+  );
+  assertEquals(workOf(openState({ members }), 0, 0).joining, [2]);
+  for (const trouble of [{ kind: "starting" }, { kind: "replay_backlog", bytes: 1 << 30 }] as const) {
+    assertEquals(troubleCodeOf(report(2, { trouble })), "work", trouble.kind);
   }
 });
