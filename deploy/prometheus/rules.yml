@@ -58,7 +58,7 @@ groups:
           description: "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed."
 
       - alert: PgraftMemberSilent
-        expr: max by (job, member) (pgraft_findings{code="silent",cause=""}) unless on (job) (up == 0 or pgraft_has_leader == 0)
+        expr: max by (job, member) (pgraft_findings{code="silent",cause="",severity!="work"}) unless on (job) (up == 0 or pgraft_has_leader == 0)
         for: 2m
         labels:
           severity: warning
@@ -76,7 +76,7 @@ groups:
           description: "Bring back the nodes that `pgraft ctl status` shows as missing, and restart no other. A cluster of two needs a witness."
 
       - alert: PgraftNoFailoverCandidate
-        expr: max by (job) (pgraft_findings{code=~"no_candidate"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"no_candidate",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 5m
         labels:
           severity: critical
@@ -85,7 +85,7 @@ groups:
           description: "`pgraft ctl explain` gives the reason for each node. Bring a standby back, end its maintenance, or remove its `nofailover` tag."
 
       - alert: PgraftDegraded
-        expr: max by (job) (pgraft_findings{code=~"degraded"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"degraded",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 5m
         labels:
           severity: critical
@@ -94,7 +94,7 @@ groups:
           description: "Bring the standby back. The protection returns when it has caught up. `pgraft ctl replication mode strict` makes commits wait in future."
 
       - alert: PgraftFailoverPaused
-        expr: max by (job) (pgraft_findings{code=~"paused"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"paused",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 30m
         labels:
           severity: warning
@@ -121,7 +121,7 @@ groups:
           description: "Look for packet loss, slow disks and overloaded machines. On a slow network, raise `election_timeout`."
 
       - alert: PgraftPostgresNotServing
-        expr: max by (job, member) (pgraft_findings{code="server",cause=""})
+        expr: max by (job, member) (pgraft_findings{code="server",cause="",severity!="work"})
         for: 5m
         labels:
           severity: warning
@@ -130,7 +130,7 @@ groups:
           description: "`pgraft ctl status` shows the finding, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory."
 
       - alert: PgraftReplicationLag
-        expr: max by (job, member) (pgraft_findings{code="lag",cause=""})
+        expr: max by (job, member) (pgraft_findings{code="lag",cause="",severity!="work"})
         for: 5m
         labels:
           severity: warning
@@ -139,7 +139,7 @@ groups:
           description: "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone."
 
       - alert: PgraftReplayLag
-        expr: max by (job, member) (pgraft_findings{code="replay_lag",cause=""})
+        expr: max by (job, member) (pgraft_findings{code="replay_lag",cause="",severity!="work"})
         for: 5m
         labels:
           severity: warning
@@ -166,7 +166,7 @@ groups:
           description: "pgraft recreates its own slots. Drop any other, and set its consumer up again. Consider a higher `max_slot_wal_keep_size`."
 
       - alert: PgraftArchiveBehind
-        expr: max by (job) (pgraft_findings{code=~"backup_upload|backup_behind"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"backup_upload|backup_behind",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 2m
         labels:
           severity: critical
@@ -175,7 +175,7 @@ groups:
           description: "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`."
 
       - alert: PgraftBackupProblem
-        expr: max by (job) (pgraft_findings{code=~"backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_branch|backup_untested"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_branch|backup_untested",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 10m
         labels:
           severity: warning
@@ -247,7 +247,7 @@ groups:
           description: "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one."
 
       - alert: PgraftKeysNearQuota
-        expr: max by (job) (pgraft_findings{code=~"kv_quota"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"kv_quota",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 5m
         labels:
           severity: warning
@@ -256,7 +256,7 @@ groups:
           description: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused."
 
       - alert: PgraftRestartPending
-        expr: max by (job) (pgraft_findings{code=~"restart"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"restart",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 1h
         labels:
           severity: info

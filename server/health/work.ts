@@ -46,7 +46,10 @@ export function isCausedByWork(
   code: string,
   about?: MemberJson,
 ): boolean {
-  if (code === "server" && about && joining.includes(about.id) && isComingUp(about)) return true;
+  const isOnItsWay = (member: MemberJson): boolean => joining.includes(member.id) && isComingUp(member);
+  if (code === "server" && about && isOnItsWay(about)) return true;
+  const standbys = members.filter(({ kind, role }) => kind === "data" && role !== "primary");
+  if (code === "degraded" && standbys.length > 0 && standbys.every(isOnItsWay)) return true;
   const isSound = members.every(({ state, trouble_code }) => state !== "failed" && trouble_code !== "silent");
   return isForAll && isSound && ["not_writable", "degraded", "no_candidate", "server", "unmeasured"].includes(code);
 }

@@ -1,11 +1,12 @@
 import { assertEquals } from "@std/assert";
+import { present } from "../../base/mod.ts";
 import { beginRecord, type ClusterState, EMPTY_STATE, type HistoryRecord } from "../../pg/cluster/mod.ts";
 import { member, membersById, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { factsWith } from "../../tests/kits/server/facts_kit.ts";
 import { report } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { troubleCodeOf } from "../ha/trouble_texts.ts";
 import type { FindingJson, ServiceJson } from "../ha/schemas.ts";
-import { Findings } from "./findings.ts";
+import { Findings, FINDINGS_GAUGE } from "./findings.ts";
 import { findingsToTell } from "./webhook_state.ts";
 import { workOf } from "./work.ts";
 
@@ -52,6 +53,19 @@ Deno.test("a join is work, and the webhook tells it as a notice", () => {
   const findings = duringJoin({ code: "writable", writable: true });
   assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", true]]);
   assertEquals(findingsToTell(findings).map(({ severity }) => severity), ["notice"]);
+});
+
+Deno.test("a single copy is work in the metrics while the first standby joins, and a problem otherwise", () => {
+  const facts = factsWith({
+    ids: [1, 2],
+    member: { role: "none", state: "cloning", trouble: "Under way: clone", trouble_code: "work" },
+  });
+  const sync = { ...present(facts.sync, "a sync rule"), degraded: true };
+  const severityWith = (joining: number[]): unknown => {
+    const samples = FINDINGS_GAUGE.read(new Findings().of({ ...facts, sync, work: { isForAll: false, joining } }));
+    return Array.isArray(samples) && samples.find(({ labels }) => labels.code === "degraded")?.labels.severity;
+  };
+  assertEquals([severityWith([2]), severityWith([])], ["work", "problem"]);
 });
 
 Deno.test("a join that commits wait for is a problem", () => {

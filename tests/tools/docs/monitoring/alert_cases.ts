@@ -103,7 +103,10 @@ export const ALERT_CASES: readonly AlertCase[] = [
   {
     alert: "PgraftDegraded",
     fires: { 'pgraft_findings{code="degraded",cause="silent"}': 1, pgraft_is_leader: 1 },
-    quiet: [],
+    quiet: [{
+      'pgraft_findings{code="degraded",cause="silent"}': "_x",
+      'pgraft_findings{code="degraded",cause="server",severity="work"}': 1,
+    }],
   },
   { alert: "PgraftSlotRetainsWal", fires: { 'pgraft_findings{code="slot",cause="silent"}': 1 }, quiet: [] },
   { alert: "PgraftRouterDrained", fires: { pgraft_router_drained: 1 }, quiet: [{ pgraft_router_drained: 0 }] },

@@ -17,11 +17,12 @@ function ofMember(...codes: string[]): string {
 
 /** Leaves out what is only a consequence, since its cause raises an alert. The others are urgent whatever their cause. */
 function ofCause(code: string): string {
-  return `max by (job, member) (pgraft_findings{code="${code}",cause=""})`;
+  return `max by (job, member) (pgraft_findings{code="${code}",cause="",severity!="work"})`;
 }
 
 function ofCluster(...codes: string[]): string {
-  return `max by (job) (pgraft_findings{code=~"${codes.join("|")}"} and on (job, instance) pgraft_is_leader == 1)`;
+  const selector = `pgraft_findings{code=~"${codes.join("|")}",severity!="work"}`;
+  return `max by (job) (${selector} and on (job, instance) pgraft_is_leader == 1)`;
 }
 
 /** Lists the codes of the findings that a query selects. */
