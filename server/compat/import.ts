@@ -52,7 +52,7 @@ export function formatImported({ settings, notes }: Imported, toDo: readonly str
 /** Lists why a node would not start with these settings. */
 export async function listImportGaps({ settings }: Imported): Promise<string[]> {
   const loaded = await loadSettingTexts(settings);
-  return loaded.ok ? [] : loaded.errors.map(({ message }) => message.replaceAll(/ \(--set[^)]*\)/g, ""));
+  return loaded.ok ? [] : loaded.errors.map(({ message }) => message);
 }
 
 function whyNoParameter(name: string): string | null {

@@ -106,8 +106,8 @@ export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
         );
         throw new Problem(
           error.code,
-          `${error.message.replace(/\.$/, "")}. ALTER SYSTEM has set ${origins.join("; ")}. ` +
-            "Undo the wrong value there with ALTER SYSTEM RESET, or all with pgraft ctl config adopt --discard",
+          `ALTER SYSTEM has set ${origins.join("; ")}. Undo the wrong value there with ALTER SYSTEM RESET, ` +
+            `or all with pgraft ctl config adopt --discard. ${error.message}`,
         );
       }
     },

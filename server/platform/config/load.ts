@@ -52,7 +52,7 @@ function compareProblems({ origin: a }: ConfigProblem, { origin: b }: ConfigProb
 }
 
 /** Reads the configuration of a node: flags over environment over file over defaults. */
-export async function loadConfiguration({ args, env, readFile, defaultFile, isTranslated }: {
+export async function loadConfiguration({ args, env, readFile, defaultFile, isTranslated, hidesFlags }: {
   /** The arguments after the command, without flags of the command itself. */
   readonly args: readonly string[];
   readonly env: Environment;
@@ -60,11 +60,13 @@ export async function loadConfiguration({ args, env, readFile, defaultFile, isTr
   readonly defaultFile?: string;
   /** Whether `readFile` translates another program's file, whose lines are not those of the result. */
   readonly isTranslated?: boolean;
+  /** Whether nobody has typed `args`, so that no message names them. */
+  readonly hidesFlags?: boolean;
 }): Promise<LoadConfigResult> {
   const flags = readFlagLayer(args);
   const named = flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null);
   const file = await readFileLayer(named, readFile, defaultFile, isTranslated);
-  const values = new SettingValues([file, readEnvironmentLayer(env), flags]);
+  const values = new SettingValues([file, readEnvironmentLayer(env), flags], hidesFlags);
   for (const { name, section, row, flag, variable } of KNOWN_SETTINGS) {
     if (row.derived !== undefined) continue;
     // An unreadable file counts as present. The code that needs it gives a better error.

@@ -141,6 +141,7 @@ export function formatConfigFile(settings: SettingTexts): string {
 export function loadSettingTexts(settings: SettingTexts): Promise<LoadConfigResult> {
   return loadConfiguration({
     args: Object.entries(settings).map(([name, text]) => `--set=${name}=${text}`),
+    hidesFlags: true,
     env: {},
     readFile: () => Promise.resolve(null),
   });
