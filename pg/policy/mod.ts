@@ -9,7 +9,6 @@ export * from "./clone_source.ts";
 export * from "./decide.ts";
 export * from "./local_copy.ts";
 export * from "./logical_slots.ts";
-export * from "./member_changes.ts";
 export * from "./plan.ts";
 export * from "./plan_chores.ts";
 export * from "./plan_primary.ts";

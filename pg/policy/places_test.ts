@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { chooseSiteTarget, whyUnfitForZones } from "../../server/ha/request_checks.ts";
 import {
   alive,
   applyAccepted,
@@ -12,8 +13,8 @@ import {
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { addConfig, type ClusterState, isInOneZone, nearestTo, withActiveSite } from "../cluster/mod.ts";
 import type { AgentReport, Observations } from "./report.ts";
-import { chooseSiteTarget, nextVoteChange, relayFor } from "./sites.ts";
-import { type PlacedNode, whyUnfitForZones, whyZoneLossStops } from "./zones.ts";
+import { nextVoteChange, relayFor } from "./sites.ts";
+import { type PlacedNode, whyZoneLossStops } from "./zones.ts";
 
 /** One letter for each node. A capital is a witness, and a dash a node without a zone. */
 function zoned(

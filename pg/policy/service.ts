@@ -1,11 +1,8 @@
 import {
   type ClusterState,
   currentPrimary,
-  type DataMember,
   type EpochEndDetail,
-  isUncommitted,
   type MemberId,
-  nameOf,
   newestGrant,
   newestRule,
 } from "../cluster/mod.ts";
@@ -92,6 +89,11 @@ export function claimWritable(state: ClusterState, observations: Observations, g
   return { kind: report.areLoginsUnknown ? "logins_unknown" : "writable", primary };
 }
 
+/** Whether a report shows the current primary open and well. */
+export function isOpenPrimary({ phase }: ClusterState, report: AgentReport | null): boolean {
+  return phase.kind === "open" && report?.primary?.epoch === phase.epoch && report.primary.open && !report.failure;
+}
+
 /** A member's report as evidence: null once its agent has been silent for an election timeout. */
 export function currentReport(observations: Observations, id: MemberId): AgentReport | null {
   const seen = observations.get(id);
@@ -153,41 +155,4 @@ export function isStreaming(observations: Observations, id: MemberId): boolean {
 /** How many data members the primary's site has. */
 export function countLocalMembers({ members }: Pick<ClusterState, "members">): number {
   return [...members.values()].filter(({ isRemote }) => !isRemote).length;
-}
-
-/**
- * Returns why no PostgreSQL should be stopped now: an operation is in progress, or a member other than `node` does not
- * serve.
- */
-export function whyNotSettled(state: ClusterState, observations: Observations, node: MemberId | null): string | null {
-  const members = [...state.members.values()];
-  return [
-    whyUnderWay(state),
-    ...members.map((one) => whyBusy(state, one)),
-    ...members.filter(({ id }) => id !== node).map((one) => whyNotServing(state, one, observations)),
-  ].find((why) => why !== null) ?? null;
-}
-
-function whyUnderWay({ phase, members, upgrade }: ClusterState): string | null {
-  if (upgrade && isUncommitted(upgrade)) return "A major upgrade is under way";
-  if (phase.kind !== "open" && members.size > 0) return "No primary is open";
-  return phase.kind === "open" && phase.switchover !== null ? "A switchover is under way" : null;
-}
-
-function whyBusy(state: ClusterState, { id, task, leaving }: DataMember): string | null {
-  if (leaving) return `${nameOf(state, id)} is being removed`;
-  return task !== null && task.outcome === null ? `${nameOf(state, id)} has not finished its ${task.kind}` : null;
-}
-
-function whyNotServing(state: ClusterState, { id, away }: DataMember, observations: Observations): string | null {
-  const seen = observations.get(id);
-  if (away) return `pgraft is stopped on ${nameOf(state, id)}`;
-  if (seen?.agent !== "alive") return `pgraft on ${nameOf(state, id)} does not answer`;
-  const { report } = seen;
-  if (report === null) return `${nameOf(state, id)} has not reported yet`;
-  const { primary, state: server } = report;
-  if (primary !== null) return primary.open ? report.agentRefused ?? null : `${nameOf(state, id)} is closed to clients`;
-  if (server === "streaming") return null;
-  const condition = server === "running" ? "does not stream yet" : `${server === "failed" ? "has" : "is"} ${server}`;
-  return `PostgreSQL on ${nameOf(state, id)} ${condition}`;
 }

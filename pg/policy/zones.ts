@@ -20,28 +20,6 @@ export interface PlacedNode extends Place, Voter {
   readonly isVoter: boolean;
 }
 
-/** Why a layout can't survive the loss of each zone even when all is up, with the smallest change; null if it can. */
-export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNode[]): string | null {
-  if (state.mode === "off") return "synchronous_mode is off. Set it to quorum or strict";
-  const counted = countedMembers(state);
-  const unplaced = [
-    ...new Set([...voters, ...counted].filter(({ zone }) => !zone).map(({ id, name }) => name ?? `node ${id}`)),
-  ];
-  if (unplaced.length > 0) {
-    return `the zone of ${unplaced.join(", ")} is not known. Set zone in [node] there, and restart pgraft`;
-  }
-  const able = zonesOf(counted.filter(({ tags }) => !tags.nofailover));
-  if (able.length < 2) {
-    return "fewer than two zones have a member that confirms commits and may become the primary. Add a data member in another zone";
-  }
-  const sizes = zonesOf(voters).map((zone) => ({ zone, size: voters.filter((one) => one.zone === zone).length }));
-  const [largest] = sizes.sort((a, b) => b.size - a.size);
-  const missing = 2 * (largest?.size ?? 0) + 1 - voters.length;
-  if (!largest || missing <= 0) return null;
-  const witnesses = missing === 1 ? "a witness" : `${missing} witnesses`;
-  return `zone ${largest.zone} has ${largest.size} of the ${voters.length} votes. Add ${witnesses} in a further zone`;
-}
-
 /** The first zone whose loss would stop writes now, and why; null if there is none. */
 export function whyZoneLossStops(
   state: ClusterState,

@@ -22,7 +22,6 @@ import {
   withSharedSettings,
 } from "../platform/config/shared_settings.ts";
 import type { SettingType } from "../platform/config/value_types.ts";
-import { wouldModeStopWrites } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
@@ -31,6 +30,7 @@ import type { Ha } from "./ha.ts";
 import { refuseUnfitLayout } from "./layout.ts";
 import { refuseSyncRaces } from "./local_postgres.ts";
 import { proposeRequest } from "./operator_requests.ts";
+import { wouldModeStopWrites } from "./request_checks.ts";
 
 /** How many parameters may be set. */
 const MAX_PARAMETERS = 500;

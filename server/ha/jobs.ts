@@ -1,12 +1,6 @@
 import { messageOf, pause } from "../../base/mod.ts";
 import { activeSite, type ClusterState, currentPrimary, nameOf, newestEpoch } from "../../pg/cluster/mod.ts";
-import {
-  chooseSiteTarget,
-  nextVoteChange,
-  type Observations,
-  type PlacedNode,
-  whyNotSettled,
-} from "../../pg/policy/mod.ts";
+import { nextVoteChange, type Observations, type PlacedNode } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -14,6 +8,7 @@ import { valuePart } from "../platform/state/machine.ts";
 import type { Ha } from "./ha.ts";
 import { placedNodes } from "./layout.ts";
 import { proposeRequest, requestMemberTask, switchOver, waitForNewPrimary } from "./operator_requests.ts";
+import { chooseSiteTarget, whyNotSettled } from "./request_checks.ts";
 
 const MAX_ACTIVE_JOBS = 20;
 const MAX_ENDED_JOBS = 20;

@@ -9,11 +9,12 @@ import {
   siteOf,
   zonesOf,
 } from "../../pg/cluster/mod.ts";
-import { type PlacedNode, whyUnfitForZones } from "../../pg/policy/mod.ts";
+import type { PlacedNode } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { evidenceOf, voterOf } from "./evidence.ts";
 import type { Ha } from "./ha.ts";
+import { whyUnfitForZones } from "./request_checks.ts";
 import type { LayoutJson } from "./schemas.ts";
 import { describeZones } from "./service.ts";
 

@@ -27,18 +27,13 @@ import {
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import {
-  isOpenPrimary,
-  MAY_HAVE_OWN_WAL,
-  whyNotSettled,
-  whyUnconfirmed,
-  wouldStopWrites,
-} from "../../pg/policy/mod.ts";
+import { isOpenPrimary, MAY_HAVE_OWN_WAL, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { namesIn } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
 import { describeArchive, describeEpochEnd, describeRule, describeWinner } from "./history_texts.ts";
 import { refuseUnfitLayout, refuseUnfitRemoval } from "./layout.ts";
+import { whyNotSettled, wouldStopWrites } from "./request_checks.ts";
 import { whyUnreachable } from "./service.ts";
 import { onClusterChange } from "./state.ts";
 

@@ -1,12 +1,13 @@
 import { messageOf, pause } from "../../base/mod.ts";
 import { currentPrimary, type MemberId, newestConfig } from "../../pg/cluster/mod.ts";
-import { nextVoteChange, preferredSuccessors, whyNotSettled } from "../../pg/policy/mod.ts";
+import { nextVoteChange, preferredSuccessors } from "../../pg/policy/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
 import { dueJob, SCHEDULE } from "./jobs.ts";
 import { placedNodes } from "./layout.ts";
 import { checkSwitchover, switchOver } from "./operator_requests.ts";
+import { whyNotSettled } from "./request_checks.ts";
 
 const POLL_MS = 500;
 const IDLE_MS = 600_000;

@@ -1,6 +1,5 @@
 import type * as v from "valibot";
 import { countsForQuorum, currentPrimary, type TaskKind } from "../../pg/cluster/mod.ts";
-import { chooseSiteTarget, whyNotSettled } from "../../pg/policy/mod.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { requireRight } from "../platform/http/rights.ts";
@@ -42,6 +41,7 @@ import {
   switchOver,
   waitForEpochAfter,
 } from "./operator_requests.ts";
+import { chooseSiteTarget, whyNotSettled } from "./request_checks.ts";
 import { explainToJson, historyRecordToJson, historyToJson, tagsToJson } from "./responses.ts";
 import {
   type DRY_RUN_BODY,

@@ -17,13 +17,12 @@ import {
   type Observations,
   type Obstacle,
   type PlacedNode,
-  whyNotSettled,
   whyUnconfirmed,
-  whyUnfitForZones,
   whyZoneLossStops,
   type Writability,
 } from "../../pg/policy/mod.ts";
 import { describeEpochEnd } from "./history_texts.ts";
+import { whyNotSettled, whyUnfitForZones } from "./request_checks.ts";
 import { troubleTextOf } from "./trouble_texts.ts";
 
 const BRING_BACK = "Bring the missing nodes back";

@@ -8,7 +8,6 @@ import {
   type UpgradeFailure,
   type UpgradeStage,
 } from "../../pg/cluster/mod.ts";
-import { whyNotSettled } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
@@ -17,6 +16,7 @@ import { formatConfigAuthor } from "./config_routes.ts";
 import type { Ha } from "./ha.ts";
 import { describeUpgradeEvent, upgradeNotes } from "./history_texts.ts";
 import { proposeRequest } from "./operator_requests.ts";
+import { whyNotSettled } from "./request_checks.ts";
 import { CLUSTER } from "./state.ts";
 import { UPGRADE_API, type UpgradeJson } from "./upgrade_schemas.ts";
 

@@ -1,11 +1,11 @@
 import { messageOf, pollUntil, present } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import { whyIrreplaceable } from "../../pg/policy/mod.ts";
 import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { joiningRole, whyMisplaced } from "../ha/layout.ts";
 import { checkRemoval, removeFromSyncRules } from "../ha/operator_requests.ts";
+import { whyIrreplaceable } from "../ha/request_checks.ts";
 import { withBackupSetup } from "../platform/config/backup_setup.ts";
 import {
   type CallDeadline,

@@ -12,9 +12,9 @@ import {
   sealingState,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { addConfig, type ClusterState, type MemberId, NO_TAGS } from "../cluster/mod.ts";
-import { whyIrreplaceable, wouldStopWrites } from "./member_changes.ts";
-import type { AgentReport } from "./report.ts";
+import { addConfig, type ClusterState, type MemberId, NO_TAGS } from "../../pg/cluster/mod.ts";
+import type { AgentReport } from "../../pg/policy/mod.ts";
+import { whyIrreplaceable, wouldStopWrites } from "./request_checks.ts";
 
 function assertObjection(why: string | null, expected: RegExp | null): void {
   if (expected === null) assertEquals(why, null);
