@@ -1,5 +1,5 @@
 import { backoffMs, delayToNextTick, every, messageOf, Mutex, pause, Scope, withTimeout } from "../../base/mod.ts";
-import { countsForQuorum, currentPrimary, type MemberId, newestGrant, newestRule } from "../cluster/mod.ts";
+import { countsForQuorum, currentPrimary, type MemberId, newestGrant, newestRule, primaryId } from "../cluster/mod.ts";
 import {
   type AgentStep,
   type DataView,
@@ -290,14 +290,9 @@ export class Agent {
         return;
       case "own":
         return await store.enterEpoch(step.epoch);
-      case "propose": {
+      case "propose":
         // A plan has no clock.
-        const result = await ports.propose(
-          "atMs" in step.command ? { ...step.command, atMs: ports.wallMs() } : step.command,
-        );
-        if (result.kind !== "refused") return;
-        throw new Error(`The cluster refused "${step.command.type}": ${result.why}`);
-      }
+        return await ctx.commit("atMs" in step.command ? { ...step.command, atMs: ports.wallMs() } : step.command);
       case "initialize":
       case "adopt":
       case "clone":
@@ -488,7 +483,7 @@ export class Agent {
     // state: more WAL may have arrived before the upstream was cleared (R12).
     if (ctx.dataChanges !== dataChanges || ctx.saved !== saved) return await this.#observeOnce();
     // A winner that was seen as a standby just before its promotion would pass for a primary that has failed (R19).
-    const isWinner = currentPrimary(ctx.state)?.id === ctx.options.id;
+    const isWinner = primaryId(ctx.state) === ctx.options.id;
     if (isWinner && server.kind === "standby" && newestGrant(ctx.state)?.promoted !== wasPromoted) {
       return await this.#observeOnce();
     }
@@ -545,7 +540,7 @@ export class Agent {
       isShutOut: !ports.isAdmitted(store.password.verifier),
       canRewind: options.canRewind,
       source: primary && "epoch" in phase ? ports.sourceOf(primary.id, phase.epoch) : "unheard",
-      upstreamOldestLsn: ports.oldestLogOf(saved.upstream?.id ?? 0),
+      upstreamOldestLsn: ports.reportOf(saved.upstream?.id ?? 0)?.oldestLsn ?? null,
       areCommitsWaiting: areCommitsWaiting(ctx),
       freeBytes: this.#observer.probe.freeBytes,
       failedStarts: failures.failedStarts,
@@ -608,7 +603,7 @@ function areCommitsWaiting({ options: { id }, ports, state }: Context): boolean 
 
 function cascadeOf({ options: { id }, ports, state }: Context): MemberId | null {
   const source = state.members.get(id)?.tags.cascadeFrom ?? relayFor(state, id, ports.reportOf);
-  if (source === null || currentPrimary(state)?.id === source || state.phase.kind !== "open") return null;
+  if (source === null || primaryId(state) === source || state.phase.kind !== "open") return null;
   return ports.isStreaming(source, state.phase.epoch) ? source : null;
 }
 

@@ -1,14 +1,24 @@
-import { type Clock, messageOf, pause, Scope, Waker } from "../../base/mod.ts";
+import { type Clock, type HostPort, messageOf, pause, Scope, Waker } from "../../base/mod.ts";
 import {
+  type ClusterCommand,
   type ClusterState,
   type FailoverDeadlines,
   failoverDeadlines,
+  type MemberId,
+  nameOf,
   roleName,
   stallTimeoutMs,
   starvedMs,
 } from "../cluster/mod.ts";
 import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
-import type { AgentReport, DurableState, Job, LocalView, ServerView } from "../policy/mod.ts";
+import {
+  type AgentReport,
+  type DurableState,
+  isServerUp,
+  type Job,
+  type LocalView,
+  type ServerView,
+} from "../policy/mod.ts";
 import type { AgentOptions, AgentPorts, Machine, Postgres } from "./ports.ts";
 import type { Store } from "./stores.ts";
 
@@ -82,7 +92,7 @@ export class Context {
 
   /** Whether it accepted sessions then. */
   get isUp(): boolean {
-    return this.server?.kind === "primary" || this.server?.kind === "standby";
+    return isServerUp(this.server);
   }
 
   /** Whether it answered the query (R37). */
@@ -94,6 +104,23 @@ export class Context {
   /** The login for streaming, cloning and rewinding. */
   get login(): ReplicationLogin {
     return { replicationUser: roleName(this.options.id), replicationPassword: this.store.password.password };
+  }
+
+  nameOf(id: MemberId): string {
+    return nameOf(this.state, id);
+  }
+
+  /** Where a member's PostgreSQL listens. */
+  addressOf(id: MemberId): HostPort {
+    const member = this.state.members.get(id);
+    if (!member) throw new Error(`Node ${id} is no data member`);
+    return { host: member.host, port: member.port };
+  }
+
+  /** Proposes a command, and rejects if the cluster refuses it. */
+  async commit(command: ClusterCommand): Promise<void> {
+    const result = await this.ports.propose(command);
+    if (result.kind === "refused") throw new Error(`The cluster refused "${command.type}": ${result.why}`);
   }
 
   /** Has a running observation repeated, and a new one made. */

@@ -1,13 +1,4 @@
-import {
-  backoffMs,
-  formatLsn,
-  type HostPort,
-  type Lsn,
-  messageOf,
-  randomIdentity,
-  Scope,
-  withTimeout,
-} from "../../base/mod.ts";
+import { backoffMs, formatLsn, type Lsn, messageOf, randomIdentity, Scope, withTimeout } from "../../base/mod.ts";
 import {
   archivedEnd,
   argumentFor,
@@ -15,7 +6,6 @@ import {
   type ClusterState,
   type Epoch,
   type MemberId,
-  nameOf,
   newestEpoch,
   slotName,
 } from "../cluster/mod.ts";
@@ -281,9 +271,9 @@ export class Jobs {
     const standbys = [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
     const primary = state.members.get(source);
     const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
-    const address = addressOf(state, from);
+    const address = this.#ctx.addressOf(from);
     this.#sourceStandby = from === source ? null : from;
-    log("info", `Cloning from ${nameOf(this.#ctx.state, from)}`);
+    log("info", `Cloning from ${this.#ctx.nameOf(from)}`);
     // A pending removal could otherwise delete the data that this clone sets aside.
     await this.#oldDataDropped;
     this.#mayHaveOldData = true;
@@ -311,7 +301,7 @@ export class Jobs {
     });
     await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0 });
     this.#requested = null;
-    log("info", `Cloned from ${nameOf(this.#ctx.state, from)}`);
+    log("info", `Cloned from ${this.#ctx.nameOf(from)}`);
   }
 
   /**
@@ -323,7 +313,7 @@ export class Jobs {
     // The stop may have taken long.
     if (newestEpoch(state) !== epoch || !isOpenPrimary(state, ports.reportOf(primary))) {
       throw new Error(
-        `${nameOf(this.#ctx.state, primary)} is not open as the primary, so the old copy is kept until one is`,
+        `${this.#ctx.nameOf(primary)} is not open as the primary, so the old copy is kept until one is`,
       );
     }
     const reason = { kind: "held_by_primary", primary, epoch } as const;
@@ -341,9 +331,9 @@ export class Jobs {
 
   /** Rewinds diverged WAL. The incarnation stays (R29). */
   async #rewind({ epoch, source, lost }: Step<"rewind">, signal: AbortSignal): Promise<void> {
-    const { pg, log, state, store } = this.#ctx;
-    const address = addressOf(state, source);
-    log("info", `Rewinding to ${nameOf(this.#ctx.state, source)}`);
+    const { pg, log, store } = this.#ctx;
+    const address = this.#ctx.addressOf(source);
+    log("info", `Rewinding to ${this.#ctx.nameOf(source)}`);
     await pg.stop("fast");
     this.#server.forget();
     await this.#reportDiscardedWal(epoch, lost);
@@ -363,7 +353,7 @@ export class Jobs {
     await pg.data.writeMark(String(store.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
     await store.update({ epoch, upstream: null, rewound: epoch });
-    log("info", `Rewound to ${nameOf(this.#ctx.state, source)}`);
+    log("info", `Rewound to ${this.#ctx.nameOf(source)}`);
   }
 
   /** Reports the discarded WAL for the history (R29). */
@@ -414,7 +404,7 @@ export class Jobs {
     this.#caughtUp = { catchUp, lsn: wal.endLsn };
     log(
       "info",
-      `Took WAL from ${nameOf(this.#ctx.state, catchUp.source.id)}, ` +
+      `Took WAL from ${this.#ctx.nameOf(catchUp.source.id)}, ` +
         `up to ${formatLsn(wal.endLsn)} of ${formatLsn(catchUp.lsn)}`,
     );
   }
@@ -470,10 +460,4 @@ export class Jobs {
 
 function copyInEpoch({ incarnation, epoch }: DurableState): string {
   return `${incarnation} ${epoch}`;
-}
-
-function addressOf({ members }: ClusterState, id: MemberId): HostPort {
-  const member = members.get(id);
-  if (!member) throw new Error(`Node ${id} is no data member`);
-  return { host: member.host, port: member.port };
 }

@@ -3,6 +3,7 @@ import {
   currentPrimary,
   type MemberTask,
   newestEpoch,
+  primaryId,
   requiredStandbyCount,
   SWITCHOVER,
   type TaskOutcome,
@@ -156,7 +157,7 @@ function hasSuccessor(ports: AgentPorts): boolean {
   const mayDegrade = state.mode === "quorum" && countLocalMembers(state) === 2;
   return staying.some(isEligible) &&
     (mayDegrade ||
-      staying.length > (zoneSidesOf(state, currentPrimary(state)?.id ?? 0) ? 1 : requiredStandbyCount(state)));
+      staying.length > (zoneSidesOf(state, primaryId(state)) ? 1 : requiredStandbyCount(state)));
 }
 
 async function switchOver({ ports, clock, options: { id } }: Context): Promise<void> {

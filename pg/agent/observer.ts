@@ -1,12 +1,12 @@
 import { delayToNextTick, type Lsn, messageOf } from "../../base/mod.ts";
 import {
   copyOfName,
-  currentPrimary,
   isSameCopy,
   isSlotName,
   type MemberId,
   newestGrant,
   newestRule,
+  primaryId,
   starvedMs,
 } from "../cluster/mod.ts";
 import {
@@ -236,7 +236,7 @@ export class Observer {
   async #endOfIdleServer(postmaster: number): Promise<{ readonly end?: WalEnd }> {
     const { saved, job, view, state, options } = this.#ctx;
     // The report of a primary's death must not wait for this.
-    const hasJustFailed = currentPrimary(state)?.id === options.id && newestGrant(state)?.promoted;
+    const hasJustFailed = primaryId(state) === options.id && newestGrant(state)?.promoted;
     const isWanted = !job && saved.incarnation !== null && view?.data.kind === "present" && !hasJustFailed;
     const end = isWanted && await this.standby.readWalEnd(postmaster, null);
     return end ? { end } : {};

@@ -177,9 +177,7 @@ type PeerAgentPorts = Pick<
   | "isStreaming"
   | "sourceOf"
   | "hasRoom"
-  | "oldestLogOf"
   | "areSessionsHeld"
-  | "logicalSlotsOf"
   | "isAdmitted"
 >;
 
@@ -203,12 +201,10 @@ export function peerAgentPorts(reports: AgentReports, state: () => ClusterState)
       reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted.includes(verifierFingerprint(verifier)) ===
         true,
     hasRoom: (id) => report(id)?.state === "streaming" && report(id)?.hasRoom === true,
-    oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
     areSessionsHeld(waitedMs): boolean {
       const seen = reports.observations();
       const stop = plannedStopOf(state(), seen);
       return !stop || areSessionsHeld(seen, stop, waitedMs);
     },
-    logicalSlotsOf: (id) => report(id) && (report(id)?.logicalSlots ?? []),
   };
 }

@@ -79,10 +79,6 @@ export interface AgentPorts {
   isRemoved(): boolean;
   /** Whether a member streams and has room on its disk. */
   hasRoom(id: MemberId): boolean;
-  /** The oldest LSN that a member can stream to others; null if not reported. */
-  oldestLogOf(id: MemberId): Lsn | null;
-  /** The failover slots that a member could serve as a primary; null if it does not report. */
-  logicalSlotsOf(id: MemberId): readonly string[] | null;
   /** Requests a backup from another member's agent, in place of pg_basebackup. */
   openBackup(from: MemberId, signal: AbortSignal | undefined): AsyncIterable<Uint8Array>;
   /** Requests the upgraded directory from the primary's agent (R44). */

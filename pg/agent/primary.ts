@@ -11,6 +11,7 @@ import {
   nameOf,
   newestRule,
   PLACEHOLDER_LIST,
+  recordOf,
   SWITCHOVER,
   synchronousStandbyNames,
   type SyncRule,
@@ -208,7 +209,7 @@ export class Primary {
   async #tryPromoteWithoutHotStandby(timeline: Timeline): Promise<boolean> {
     const { pg, state, log, saved: { epoch } } = this.#ctx;
     const mayLower = this.#loweringFailed !== epoch &&
-      state.history.find((one) => one.epoch === epoch)?.kind === "switchover";
+      recordOf(state, epoch)?.kind === "switchover";
     if (mayLower) await this.#parameters.prepareStart();
     const names = mayLower ? (await pg.files.settingsToLower()).join(", ") : "";
     const lowers = names !== "";
@@ -244,14 +245,13 @@ export class Primary {
         `Recovery ended at ${formatLsn(switchLsn)}, before the position that won the epoch: check this node's disk`,
       );
     }
-    const result = await ports.propose({
+    await this.#ctx.commit({
       type: "promoted",
       epoch,
       winner: { id, incarnation },
       switchLsn,
       atMs: ports.wallMs(),
     });
-    if (result.kind === "refused") throw new Error(result.why);
   }
 
   /**
@@ -324,7 +324,7 @@ export class Primary {
     const { pg, ports, state, store, log, nowMs, options: { id }, saved: { incarnation } } = this.#ctx;
     if (incarnation === null) throw new Error("This node has no valid data directory");
     const atMs = ports.wallMs();
-    const record = state.history.find((one) => one.epoch === epoch);
+    const record = recordOf(state, epoch);
     const gapMs = record ? Math.max(0, Math.round(atMs - record.lostAtMs)) : 0;
     // After a stop of all nodes, the leader counts only from its own start.
     const isGapKnown = record && record.kind !== "bootstrap" && nowMs - this.#ctx.servedAtMs <= gapMs + UNSEEN_GAP_MS;

@@ -1,5 +1,5 @@
 import { delayToNextTick, withDeadline } from "../../base/mod.ts";
-import { currentPrimary, type DataMember, type MemberId } from "../cluster/mod.ts";
+import { type DataMember, type MemberId, primaryId } from "../cluster/mod.ts";
 import { type AgentReport, MAX_CONNECTION_AGE_MS } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
 
@@ -44,7 +44,7 @@ export class Reachability {
   async checkUntilStopped(): Promise<void> {
     const ctx = this.#ctx;
     while (true) {
-      const isSpare = currentPrimary(ctx.state)?.id === ctx.options.id && this.#links.size > 1;
+      const isSpare = primaryId(ctx.state) === ctx.options.id && this.#links.size > 1;
       await ctx.pause(delayToNextTick(ctx.nowMs, isSpare ? PRIMARY_INTERVAL_MS : INTERVAL_MS));
       if (ctx.scope.signal.aborted) return;
       const own = ctx.state.members.get(ctx.options.id);

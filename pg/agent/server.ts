@@ -1,7 +1,6 @@
 import { backoffMs, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   applicationName,
-  nameOf,
   PLACEHOLDER_LIST,
   SLOT_SYNC_MAJOR,
   slotName,
@@ -270,25 +269,24 @@ export class ServerControl {
   async follow(upstream: UpstreamMember): Promise<void> {
     await this.#ctx.store.enterEpoch(upstream.epoch, { upstream });
     await this.#stream(upstream);
-    this.#ctx.log("info", `Following ${nameOf(this.#ctx.state, upstream.id)}`, { epoch: upstream.epoch });
+    this.#ctx.log("info", `Following ${this.#ctx.nameOf(upstream.id)}`, { epoch: upstream.epoch });
   }
 
   /** Streams the WAL that a rewound copy needs to become consistent, without confirming commits (R29). */
   async recoverFrom(upstream: UpstreamMember): Promise<void> {
     await this.#ctx.store.update({ upstream, pledge: upstream.epoch });
     await this.#stream({ id: upstream.id, epoch: UNCOUNTED });
-    this.#ctx.log("info", `Recovering from ${nameOf(this.#ctx.state, upstream.id)}`);
+    this.#ctx.log("info", `Recovering from ${this.#ctx.nameOf(upstream.id)}`);
   }
 
   async #stream(upstream: UpstreamMember): Promise<void> {
-    const { state, saved: { incarnation }, nowMs, options: { id } } = this.#ctx;
-    const member = state.members.get(upstream.id);
-    if (!member || incarnation === null) throw new Error(`Node ${upstream.id} is no data member`);
+    const { saved: { incarnation }, nowMs, options: { id } } = this.#ctx;
+    const address = this.#ctx.addressOf(upstream.id);
+    if (incarnation === null) throw new Error("This node has no valid data directory");
     this.#observer.standby.upstream.restart(nowMs);
     await this.#files.apply({
       upstream: {
-        host: member.host,
-        port: member.port,
+        ...address,
         applicationName: applicationName({ id, incarnation }, upstream.epoch),
         slotName: slotName(id),
       },

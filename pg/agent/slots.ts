@@ -41,7 +41,11 @@ export class Slots {
     const { ports, state, pg, log } = this.#ctx;
     const { failoverSlots, slotSyncPid } = this.#observer.logical;
     const written = this.#files.written.slots ?? NO_SLOT_SETTINGS;
-    const facts: SlotFacts = { local: failoverSlots, written, reportedBy: ports.logicalSlotsOf };
+    const facts: SlotFacts = {
+      local: failoverSlots,
+      written,
+      reportedBy: (id) => ports.reportOf(id) && (ports.reportOf(id)?.logicalSlots ?? []),
+    };
     try {
       // A worker that waits for a frozen primary ignores a reload, and a promotion waits for the worker.
       if (!written.syncs && slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGTERM");

@@ -109,9 +109,7 @@ export class Upgrading {
   }
 
   async #propose({ number }: Upgrade, outcome: Outcome): Promise<void> {
-    const { ports } = this.#ctx;
-    const result = await ports.propose({ type: "upgrade", number, atMs: ports.wallMs(), ...outcome });
-    if (result.kind === "refused") throw new Error(result.why);
+    await this.#ctx.commit({ type: "upgrade", number, atMs: this.#ctx.ports.wallMs(), ...outcome });
   }
 
   /** The new directory begins the new database's first epoch. That is saved first: it says nothing of the old one. */

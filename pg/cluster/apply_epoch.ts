@@ -23,6 +23,7 @@ import {
   newestEpoch,
   newestGrant,
   newestRule,
+  primaryId,
   requiredStandbyCount,
   uncoveredRules,
 } from "./rules.ts";
@@ -38,6 +39,8 @@ import {
   type HistoryRecord,
   MAX_GRANTS,
   patchMember,
+  type ProposedRule,
+  recordOf,
   type Transition,
 } from "./types.ts";
 
@@ -107,7 +110,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
 function startEpoch(
   state: ClusterState,
   grant: Grant,
-  { standbys, required }: { standbys: readonly Copy[]; required: number },
+  { standbys, required }: ProposedRule,
 ): ClusterState {
   const number = state.lastRule + 1;
   const { epoch, winner } = grant;
@@ -132,7 +135,7 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
   if (epoch !== newestEpoch(state) + 1) return "Another epoch is next";
   if (command.attempt.kind === "upgrade" && state.upgrade?.stage !== "holding") return "The upgrade is over";
   if (state.paused && command.attempt.kind === "automatic") return "Failover is paused";
-  const from = currentPrimary(state)?.id ?? 0;
+  const from = primaryId(state);
   const next: ClusterState = {
     ...state,
     rules: bindingRules(state),
@@ -210,7 +213,7 @@ export function grantEpoch(state: ClusterState, command: GrantCommand): Transiti
     proof: proofOf(state, command),
     ...command.coverage === "covered" && parent < lastOpened && { lostEpoch: lastOpened },
   }, command);
-  const record = state.history.find((one) => one.epoch === epoch);
+  const record = recordOf(state, epoch);
   const isNamedByWinner = record?.kind === "failover" || record?.kind === "restart";
   const kind = record?.from === winner.id ? "restart" : "failover";
   const forced: ClusterState = command.coverage === "forced" ? { ...next, rules: next.rules.slice(-1) } : next;
@@ -266,12 +269,10 @@ function refuseUncovered(state: ClusterState, { coverage, sealed, parent, startL
 /** Records that the winner has promoted, and the LSN at which its timeline forks. */
 export function recordPromotion(state: ClusterState, command: PromotedCommand): Transition {
   const { epoch, winner, switchLsn, atMs } = command;
-  const granted = grantOf(state, epoch);
   if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) return "That epoch is over, or open already";
-  if (!granted || !isSameCopy(granted.winner, winner)) return "That epoch was granted to another";
+  if (!isSameCopy(currentPrimary(state), winner)) return "That epoch was granted to another";
   const grants = state.grants.map((one) => one.epoch === epoch ? { ...one, startLsn: switchLsn, promoted: true } : one);
-  const patch: Partial<HistoryRecord> = { promotedAtMs: atMs };
-  return amendRecord({ ...state, grants }, epoch, { ...patch, startLsn: switchLsn });
+  return amendRecord({ ...state, grants }, epoch, { promotedAtMs: atMs, startLsn: switchLsn });
 }
 
 /** Opens an epoch and retires all sync rules older than the one that the barrier passed under (R20). */

@@ -7,8 +7,16 @@ import type {
   TagsCommand,
 } from "./commands.ts";
 import { nameOf } from "./names.ts";
-import { currentPrimary, hasLeftRules, isActiveEpoch, isNamedInRules } from "./rules.ts";
-import { amendRecord, type ClusterState, type DataMember, NEW_MEMBER, patchMember, type Transition } from "./types.ts";
+import { activeEpoch, hasLeftRules, isNamedInRules, primaryId } from "./rules.ts";
+import {
+  amendRecord,
+  type ClusterState,
+  type DataMember,
+  NEW_MEMBER,
+  patchMember,
+  recordOf,
+  type Transition,
+} from "./types.ts";
 
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(
@@ -48,13 +56,13 @@ export function changeMember(state: ClusterState, command: MemberCommand): Trans
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   const change = (patch: Partial<DataMember>): ClusterState => patchMember(state, id, { ...member, ...patch });
-  const isPrimary = currentPrimary(state)?.id === id;
+  const isPrimary = primaryId(state) === id;
   switch (command.type) {
     case "enter":
       // The previous copy was lost, or discarded when no sync rule of the epoch named it (R4). Rules that name it stay
       // as they are, and the new copy does not cover them (R3).
       if (member.incarnation !== command.replaces) return "The member's data directory has changed meanwhile";
-      if (!isActiveEpoch(state, command.epoch)) return "That epoch is over";
+      if (activeEpoch(state) !== command.epoch) return "That epoch is over";
       return isPrimary ? "It is the primary" : change({ incarnation: command.incarnation });
     case "count":
       return member.counted ? "The node is already in the quorum" : change({ counted: true });
@@ -108,7 +116,7 @@ function whyNoCascade({ members }: ClusterState, { id, tags: { cascadeFrom } }: 
 /** Adds the WAL that a member discarded to the history record of the epoch that it rejoined. */
 export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCommand): Transition {
   const { epoch, id, bytes, commits, mayBeAcknowledged } = command;
-  const record = state.history.find((one) => one.epoch === epoch);
+  const record = recordOf(state, epoch);
   if (!record) return "That epoch is forgotten";
   const others = record.givenUp.filter((one) => one.id !== id);
   return amendRecord(state, epoch, { givenUp: [...others, { id, bytes, commits, mayBeAcknowledged }] });

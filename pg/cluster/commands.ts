@@ -18,9 +18,9 @@ import type {
   MemberId,
   NamedHbaRule,
   Place,
+  ProposedRule,
   SealedAt,
   SyncMode,
-  SyncRule,
   Tags,
   TaskKind,
   TaskOutcome,
@@ -41,12 +41,6 @@ export interface RegisterCommand extends Place {
   readonly mode: SyncMode;
   /** The password verifier of the member's own role. */
   readonly verifier: string;
-}
-
-/** The primary has removed the access of a leaving member, which receives no more data (R18). */
-export interface ExcludeCommand {
-  readonly type: "exclude";
-  readonly id: MemberId;
 }
 
 /** Appoints the member that creates the database. */
@@ -140,15 +134,13 @@ export type Coverage =
   | "forced";
 
 /** Grants an epoch to the winner of an attempt, with its timeline and sync rule (R17). */
-export interface GrantCommand extends Pick<HistoryRecord, "why" | "gaveUp" | "possibleLoss" | "damage"> {
+export interface GrantCommand extends ProposedRule, Pick<HistoryRecord, "why" | "gaveUp" | "possibleLoss" | "damage"> {
   readonly type: "grant";
   readonly epoch: Epoch;
   readonly winner: Copy;
   readonly timeline: Timeline;
   readonly parent: Epoch;
   readonly startLsn: Lsn;
-  readonly standbys: readonly Copy[];
-  readonly required: number;
   readonly coverage: Coverage;
   readonly sealed: readonly SealedAt[];
   readonly atMs: number;
@@ -176,13 +168,11 @@ export interface OpenedCommand {
 }
 
 /** Adds a sync rule to the newest epoch. The old rule stays in force for now (R18). */
-export interface ProposeRuleCommand {
+export interface ProposeRuleCommand extends ProposedRule {
   readonly type: "propose_rule";
   readonly epoch: Epoch;
   /** The number of the rule to replace. */
   readonly replaces: number;
-  readonly standbys: readonly Copy[];
-  readonly required: number;
 }
 
 /** PostgreSQL uses the new sync rule, its barrier has passed, and the walsenders of removed standbys are gone (R18). */
@@ -197,49 +187,6 @@ export interface RetireRulesCommand {
 /** k standbys of the open epoch have flushed its WAL up to the end of a record (R38). */
 export interface FlushedCommand extends FlushedPosition {
   readonly type: "flushed";
-}
-
-/** A member has a new data directory, consistent and following (R4). */
-export interface RegisterCopyCommand {
-  readonly type: "enter";
-  readonly id: MemberId;
-  readonly incarnation: CopyIncarnation;
-  /** The previous incarnation; null if there was none. */
-  readonly replaces: CopyIncarnation | null;
-  readonly epoch: Epoch;
-}
-
-/** A standby has caught up and is included in n from now on (R6, R18). */
-export interface JoinQuorumCommand {
-  readonly type: "count";
-  readonly id: MemberId;
-}
-
-/** A member is about to be removed and must be taken out of the sync rules. */
-export interface LeaveCommand {
-  readonly type: "leave";
-  readonly id: MemberId;
-  /** The member has left the Raft group already. */
-  readonly leftGroup?: true;
-}
-
-/** A member's removal was refused, so it no longer leaves. */
-export interface StayCommand {
-  readonly type: "stay";
-  readonly id: MemberId;
-}
-
-/** A member was removed. */
-export interface ForgetCommand {
-  readonly type: "forget";
-  readonly id: MemberId;
-}
-
-/** A member's agent is being stopped and leaves PostgreSQL running, or is back (R8). */
-export interface AgentStoppedCommand {
-  readonly type: "away";
-  readonly id: MemberId;
-  readonly away: boolean;
 }
 
 export interface TagsCommand {
@@ -302,14 +249,6 @@ export interface AssignTaskCommand {
   readonly atMs: number;
 }
 
-/** The member's agent has finished the task, or reports why it cannot. */
-export interface TaskDoneCommand {
-  readonly type: "fulfil";
-  readonly id: MemberId;
-  readonly number: number;
-  readonly outcome: TaskOutcome;
-}
-
 /** The WAL that a member discarded to follow the new primary (R29). */
 export interface DiscardedWalCommand extends DiscardedWal {
   readonly type: "gave_up";
@@ -318,17 +257,38 @@ export interface DiscardedWalCommand extends DiscardedWal {
 
 /** The changes of one registered member. */
 export type MemberCommand =
-  | RegisterCopyCommand
-  | JoinQuorumCommand
-  | LeaveCommand
-  | StayCommand
-  | ForgetCommand
-  | ExcludeCommand
-  | AgentStoppedCommand
   | TagsCommand
   | MaintenanceCommand
   | AssignTaskCommand
-  | TaskDoneCommand;
+  | { readonly id: MemberId } & MemberChange;
+
+type MemberChange =
+  /** A member has a new data directory, consistent and following (R4). */
+  | {
+    readonly type: "enter";
+    readonly incarnation: CopyIncarnation;
+    /** The previous incarnation; null if there was none. */
+    readonly replaces: CopyIncarnation | null;
+    readonly epoch: Epoch;
+  }
+  /** A standby has caught up and is included in n from now on (R6, R18). */
+  | { readonly type: "count" }
+  /** A member is about to be removed and must be taken out of the sync rules. */
+  | {
+    readonly type: "leave";
+    /** The member has left the Raft group already. */
+    readonly leftGroup?: true;
+  }
+  /** A member's removal was refused, so it no longer leaves. */
+  | { readonly type: "stay" }
+  /** A member was removed. */
+  | { readonly type: "forget" }
+  /** The primary has removed the access of a leaving member, which receives no more data (R18). */
+  | { readonly type: "exclude" }
+  /** A member's agent is being stopped and leaves PostgreSQL running, or is back (R8). */
+  | { readonly type: "away"; readonly away: boolean }
+  /** The member's agent has finished the task, or reports why it cannot. */
+  | { readonly type: "fulfil"; readonly number: number; readonly outcome: TaskOutcome };
 
 /** Every change of the replicated state. */
 export type ClusterCommand =
@@ -358,19 +318,6 @@ export type CommandResult =
   | { readonly kind: "done" }
   /** The command no longer fits the state; nothing has changed. */
   | { readonly kind: "refused"; readonly why: string };
-
-/** A sync rule as proposed in a command. */
-export type ProposedRule = Pick<SyncRule, "standbys" | "required">;
-
-/** Encodes a command for the log. */
-export function encodeClusterCommand(command: ClusterCommand): Uint8Array {
-  return new TextEncoder().encode(JSON.stringify(command));
-}
-
-/** Decodes the output of {@linkcode encodeClusterCommand}. */
-export function decodeClusterCommand(bytes: Uint8Array): ClusterCommand {
-  return JSON.parse(new TextDecoder().decode(bytes));
-}
 
 /** Encodes the state for a snapshot. */
 export function encodeState(state: ClusterState): Uint8Array {

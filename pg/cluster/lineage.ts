@@ -118,7 +118,7 @@ export function holdsLostWal(state: ClusterState, position: Position, epoch: Epo
  */
 export function hasLostOwnWal(state: ClusterState, copy: Copy, position: Position, epoch: Epoch): boolean {
   const forkLsn = branchesOf(state, epoch).get(position.epoch) ?? 0;
-  return isSameCopy(grantOf(state, position.epoch)?.winner ?? null, copy) && position.epoch !== epoch &&
+  return isSameCopy(grantOf(state, position.epoch)?.winner, copy) && position.epoch !== epoch &&
     position.lsn < forkLsn;
 }
 

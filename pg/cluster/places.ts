@@ -1,5 +1,5 @@
 import { newestConfig } from "./apply_config.ts";
-import { countsForQuorum, newestGrant, newestRule, requiredStandbyCount } from "./rules.ts";
+import { countedMembers, newestGrant, newestRule, requiredStandbyCount } from "./rules.ts";
 import {
   type ClusterState,
   type DataMember,
@@ -59,11 +59,6 @@ export function zonesOf(places: readonly Place[]): string[] {
 /** A node without a zone may be in any. */
 export function isInOtherZone(a: Place | undefined, b: Place | undefined): boolean {
   return a?.zone !== undefined && b?.zone !== undefined && a.zone !== b.zone;
-}
-
-/** The members from whose number k is computed. */
-export function countedMembers({ members }: ClusterState): DataMember[] {
-  return [...members.values()].filter(countsForQuorum);
 }
 
 export function mustSurviveZone(state: ClusterState): boolean {

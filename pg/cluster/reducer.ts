@@ -21,7 +21,7 @@ import type {
 } from "./commands.ts";
 import { comparePositions } from "./lineage.ts";
 import { activeSite, withActiveSite } from "./places.ts";
-import { grantOf, isActiveEpoch, isSameCopy, newestRule } from "./rules.ts";
+import { activeEpoch, currentPrimary, isSameCopy, newestRule } from "./rules.ts";
 import { type ClusterState, MAX_RULES, type Transition } from "./types.ts";
 import { applyUpgrade, followPhase } from "./upgrade.ts";
 
@@ -101,7 +101,7 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
  */
 function proposeRule(state: ClusterState, command: ProposeRuleCommand): Transition {
   const { epoch, replaces, standbys, required } = command;
-  if (!isActiveEpoch(state, epoch)) return "That epoch is over";
+  if (activeEpoch(state) !== epoch) return "That epoch is over";
   const old = newestRule(state);
   if (old?.number !== replaces) return "The rule has changed meanwhile";
   const own = state.rules.filter((rule) => rule.epoch === epoch);
@@ -121,8 +121,7 @@ function applyRetireRules(state: ClusterState, command: RetireRulesCommand): Tra
   const { phase } = state;
   const { epoch, primary, rule } = command;
   if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
-  const granted = grantOf(state, epoch);
-  if (!granted || !isSameCopy(granted.winner, primary)) return "Another member is the primary";
+  if (!isSameCopy(currentPrimary(state), primary)) return "Another member is the primary";
   if (newestRule(state)?.number !== rule) return "The rule has changed again";
   return { ...state, rules: state.rules.slice(-1) };
 }

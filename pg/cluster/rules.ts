@@ -1,5 +1,15 @@
 import { present } from "../../base/mod.ts";
-import type { ClusterState, Copy, DataMember, Epoch, Grant, MemberId, SealedAt, SyncRule } from "./types.ts";
+import type {
+  ClusterState,
+  Copy,
+  DataMember,
+  Epoch,
+  Grant,
+  MemberId,
+  ProposedRule,
+  SealedAt,
+  SyncRule,
+} from "./types.ts";
 
 /** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
 export const PLACEHOLDER_NAME = "pgraft_nobody";
@@ -100,14 +110,15 @@ export function countsForQuorum(
   return counted && !tags.nosync && tags.cascadeFrom === null && !leaving && !isRemote;
 }
 
+/** The members from whose number k is computed. */
+export function countedMembers({ members }: ClusterState): DataMember[] {
+  return [...members.values()].filter(countsForQuorum);
+}
+
 /** How many standbys must flush a commit. k depends on the membership, not on which members are alive (R6). */
 export function requiredStandbyCount(state: ClusterState): number {
   if (state.mode === "off") return 0;
-  let counted = 0;
-  for (const member of state.members.values()) {
-    if (countsForQuorum(member)) counted += 1;
-  }
-  return Math.floor(counted / 2);
+  return Math.floor(countedMembers(state).length / 2);
 }
 
 /** The latest sync rule, which the current primary must apply. */
@@ -123,8 +134,8 @@ export function isRuleChanging({ rules }: ClusterState): boolean {
 
 /** Whether two sync rules have the same standbys and the same k. */
 export function isSameRule(
-  a: Pick<SyncRule, "standbys" | "required">,
-  b: Pick<SyncRule, "standbys" | "required">,
+  a: ProposedRule,
+  b: ProposedRule,
 ): boolean {
   return a.required === b.required && a.standbys.length === b.standbys.length &&
     a.standbys.every((copy) => hasCopy(b.standbys, copy));
@@ -152,8 +163,8 @@ export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "requi
 }
 
 /** Whether two copies are the same data directory. */
-export function isSameCopy(a: Copy | null, b: Copy | null): boolean {
-  return a !== null && b !== null && a.id === b.id && a.incarnation === b.incarnation;
+export function isSameCopy(a?: Copy | null, b?: Copy | null): boolean {
+  return !!a && a.id === b?.id && a.incarnation === b.incarnation;
 }
 
 /** Whether `copy` is among `copies`. */
@@ -205,9 +216,9 @@ export function newestEpoch({ phase, grants }: ClusterState): Epoch {
   return phase.kind === "sealing" ? Math.max(phase.epoch, granted) : granted;
 }
 
-/** Whether an epoch is granted or open. */
-export function isActiveEpoch({ phase }: ClusterState, epoch: Epoch): boolean {
-  return (phase.kind === "granted" || phase.kind === "open") && phase.epoch === epoch;
+/** The epoch that is granted or open; 0 for none. */
+export function activeEpoch({ phase }: ClusterState): Epoch {
+  return phase.kind === "granted" || phase.kind === "open" ? phase.epoch : 0;
 }
 
 /** The newest grant; null before the first. */
@@ -222,9 +233,12 @@ export function grantOf({ grants }: ClusterState, epoch: Epoch): Grant | null {
 
 /** The copy that is or is becoming the primary; null if there is none. */
 export function currentPrimary(state: ClusterState): Copy | null {
-  const { phase } = state;
-  if (phase.kind !== "granted" && phase.kind !== "open") return null;
-  return grantOf(state, phase.epoch)?.winner ?? null;
+  return grantOf(state, activeEpoch(state))?.winner ?? null;
+}
+
+/** The member that is or is becoming the primary; 0 if there is none. */
+export function primaryId(state: ClusterState): MemberId {
+  return currentPrimary(state)?.id ?? 0;
 }
 
 /** A member's copy; null while it has none. */

@@ -192,6 +192,9 @@ export interface SyncRule {
   readonly required: number;
 }
 
+/** A sync rule as proposed in a command. */
+export type ProposedRule = Pick<SyncRule, "standbys" | "required">;
+
 /** Gives an epoch to one copy (R17). */
 export interface Grant {
   readonly epoch: Epoch;
@@ -440,6 +443,12 @@ export type ClusterPhase =
     readonly switchover: PendingSwitchover | null;
   };
 
+/** The phase in which members seal for an attempt. */
+export type SealingPhase = Extract<ClusterPhase, { kind: "sealing" }>;
+
+/** A phase in which a member is or is becoming the primary. */
+export type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
+
 /** A switchover before its attempt: the primary makes a checkpoint first. */
 interface PendingSwitchover {
   readonly number: number;
@@ -686,6 +695,11 @@ export function beginRecord(state: ClusterState, start: RecordStart, patch: Part
     ...patch,
   };
   return { ...state, history: [...state.history, record].slice(-MAX_HISTORY) };
+}
+
+/** The history record of an epoch, if it is still kept. */
+export function recordOf({ history }: ClusterState, epoch: Epoch): HistoryRecord | undefined {
+  return history.find((record) => record.epoch === epoch);
 }
 
 /** Updates the history record of an epoch, if it is still kept. */

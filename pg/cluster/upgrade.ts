@@ -7,11 +7,13 @@ import { prepareSwitchover } from "./apply_epoch.ts";
 import type { UpgradeCommand } from "./commands.ts";
 import {
   copyOf,
+  countedMembers,
   countsForQuorum,
   currentPrimary,
   hasCopy,
   isSameCopy,
   newestEpoch,
+  primaryId,
   requiredStandbyCount,
 } from "./rules.ts";
 import {
@@ -195,7 +197,7 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
   if (number !== (former?.number ?? 0) + 1) return "Another upgrade has begun meanwhile";
   if (phase.kind !== "open" || phase.switchover || !primary) return "The primary is being changed: try again";
   if (state.paused) return "Failover is paused, and an upgrade relies on it: run pgraft ctl resume first";
-  const standbys = [...members.values()].filter((one) => one.id !== primary.id && countsForQuorum(one));
+  const standbys = countedMembers(state).filter(({ id }) => id !== primary.id);
   if (standbys.length < standbysNeeded(state, request)) {
     return "No standby can be spared to keep the old version: leave --keep-old out, or add a member";
   }
@@ -362,7 +364,7 @@ function rollBack(state: ClusterState, upgrade: Upgrade, atMs: number): Transiti
     flushed: { epoch: upgrade.epoch, lsn: end.checkpointLsn, atMs },
     phase: { kind: "sealing", epoch, attempt: { kind: "restart", target: kept.id }, catchUp: null },
   };
-  const from = currentPrimary(state)?.id ?? 0;
+  const from = primaryId(state);
   const begun = beginRecord(next, {
     epoch,
     kind: "forced",

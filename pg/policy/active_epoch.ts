@@ -1,9 +1,11 @@
 import {
+  activeEpoch,
+  type ActivePhase,
   type ClusterCommand,
-  type ClusterPhase,
   type ClusterState,
   type Copy,
   copyOf,
+  countedMembers,
   countsForQuorum,
   currentPrimary,
   type DataMember,
@@ -12,8 +14,8 @@ import {
   isRuleChanging,
   isSameCopy,
   isSameRule,
-  type MemberId,
   newestRule,
+  primaryId,
   type ProposedRule,
   requiredStandbyCount,
   SWITCHOVER,
@@ -21,12 +23,10 @@ import {
   zoneSidesOf,
 } from "../cluster/mod.ts";
 import { areSessionsHeld, findLackedSlots, isStopPrepared, isTargetReady, plannedStopOf } from "./planned_stop.ts";
-import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
+import { isMet, isUnheard, type PolicyFinding, type PolicyInput, type PrimaryReport } from "./report.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;
-
-type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
 
 /** Decides the next command while the primary is healthy: a switchover, a sync rule change or a member's removal. */
 export function decideActiveEpoch(
@@ -51,7 +51,7 @@ function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput)
   const isThere = target === null || input.observations.get(target)?.agent === "alive";
   if (!isThere || input.phaseMs >= SWITCHOVER.cancelMs) return { type: "cancel_switchover", epoch, number };
   if (!maySwitchOver(state, input)) return null;
-  const from = currentPrimary(state)?.id ?? 0;
+  const from = primaryId(state);
   const { upgrade } = state;
   return {
     type: "attempt",
@@ -80,12 +80,11 @@ function maySwitchOver(state: ClusterState, { observations, phaseMs }: PolicyInp
 
 /** The current primary's report; null if it has not reported in this epoch. */
 function reportOfPrimary(state: ClusterState, { observations }: PolicyInput): PrimaryReport | null {
-  const { phase } = state;
   const copy = currentPrimary(state);
-  const report = copy ? observations.get(copy.id)?.report : null;
-  const primary = report?.incarnation === copy?.incarnation ? report?.primary ?? null : null;
-  const epoch = phase.kind === "open" || phase.kind === "granted" ? phase.epoch : 0;
-  return primary?.epoch === epoch ? primary : null;
+  const report = observations.get(copy?.id ?? 0)?.report;
+  return report?.primary?.epoch === activeEpoch(state) && report.incarnation === copy?.incarnation
+    ? report.primary
+    : null;
 }
 
 /** How often the position that k standbys have flushed is committed. */
@@ -113,7 +112,7 @@ function ruleChange(
   const primary = reportOfPrimary(state, input);
   if (!rule || rule.epoch !== epoch || !primary) return null;
   // One change at a time, unless the running change cannot finish.
-  if (isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary)) return null;
+  if (isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary.standbys)) return null;
   const newcomer = newcomerOf(state, primary);
   if (newcomer) return { type: "count", id: newcomer.id };
   const wanted = wantedRule(state, rule, primary, input, findings);
@@ -123,12 +122,6 @@ function ruleChange(
   const isShort = wanted.standbys.length < wanted.required;
   if (isShort && wanted.standbys.length >= rule.standbys.length) return null;
   return { type: "propose_rule", epoch, replaces: rule.number, ...wanted };
-}
-
-/** Whether enough standbys stream for commits to go on under a rule. */
-function isMet(rule: ProposedRule, { standbys }: PrimaryReport): boolean {
-  const holding = standbys.filter(({ copy, streaming }) => streaming && hasCopy(rule.standbys, copy));
-  return holding.length >= rule.required;
 }
 
 /** A member that has caught up and is not yet included in n. */
@@ -147,7 +140,7 @@ function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
 function isCaughtUp(primary: PrimaryReport, copy: Copy): boolean {
   return !primary.isUnresponsive &&
     primary.standbys.some((standby) =>
-      standby.copy.id === copy.id && standby.copy.incarnation === copy.incarnation && standby.streaming &&
+      isSameCopy(standby.copy, copy) && standby.streaming &&
       primary.flushLsn - standby.flushLsn <= CAUGHT_UP_BYTES
     );
 }
@@ -161,11 +154,15 @@ function wantedRule(
 ): ProposedRule {
   const required = requiredStandbyCount(state);
   if (required === 0) return { standbys: [], required: 0 };
-  const sides = zoneSidesOf(state, currentPrimary(state)?.id ?? 0);
+  const sides = zoneSidesOf(state, primaryId(state));
   if (sides) return wantedZoneRule(state, sides, rule, primary, input);
-  const standbys = wantedStandbys(state, rule, primary, input);
-  const [other, ...others] = othersOf(state);
-  if (state.mode !== "quorum" || !other || others.length > 0) return { standbys, required };
+  const others = countedMembers(state).filter(({ id }) => id !== primaryId(state));
+  // The current standbys stay, and those that have caught up join them.
+  const standbys = keptCopies(state, others, input).filter((copy) =>
+    hasCopy(rule.standbys, copy) || isCaughtUp(primary, copy)
+  );
+  const [other] = others;
+  if (state.mode !== "quorum" || !other || others.length > 1) return { standbys, required };
   // With two data members, the survivor may commit alone (R6).
   const isAlone = standbys.length > 0
     ? standbys.some((copy) => isLost(copy, primary, input))
@@ -188,8 +185,6 @@ function wantedZoneRule(
   primary: PrimaryReport,
   input: PolicyInput,
 ): ProposedRule {
-  const copiesOf = (members: readonly DataMember[]): Copy[] =>
-    members.flatMap(({ id }) => input.observations.get(id)?.report?.needsClone ? [] : copyOf(state, id) ?? []);
   const confirms = (copy: Copy): boolean => {
     if (hasCopy(rule.standbys, copy)) {
       const isSilent = isUnheard(copy.id, input) && primary.absent.some(({ id }) => id === copy.id);
@@ -203,47 +198,19 @@ function wantedZoneRule(
   // The first rule of a new database names nobody, because the others still clone.
   const awaitsClones = rule.standbys.length < rule.required && outside.some(({ id }) => !isUnheard(id, input));
   const mayDegrade = state.mode === "quorum" && !awaitsClones;
-  const choices = (mayDegrade ? [outside, inside] : [outside]).map(copiesOf);
+  const choices = (mayDegrade ? [outside, inside] : [outside]).map((side) => keptCopies(state, side, input));
   const standbys = choices.map((copies) => copies.filter(confirms)).find(({ length }) => length > 0);
   if (standbys) return { standbys, required: 1 };
   if (mayDegrade && inside.length === 0) return { standbys: [], required: 0 };
   const named = choices.map((copies) => copies.filter((copy) => hasCopy(rule.standbys, copy))).find(({ length }) =>
     length > 0
   );
-  return { standbys: named ?? copiesOf(outside), required: 1 };
+  return { standbys: named ?? keptCopies(state, outside, input), required: 1 };
 }
 
-/** The members included in n, except the primary. */
-function othersOf(state: ClusterState): DataMember[] {
-  const active = currentPrimary(state);
-  return [...state.members.values()].filter((member) => member.id !== active?.id && countsForQuorum(member));
-}
-
-/**
- * The wanted synchronous standbys: the current ones and those that have caught up, except those that need a clone (R4).
- */
-function wantedStandbys(
-  state: ClusterState,
-  rule: ProposedRule,
-  primary: PrimaryReport,
-  { observations }: PolicyInput,
-): Copy[] {
-  const wanted: Copy[] = [];
-  for (const { id } of othersOf(state)) {
-    const copy = copyOf(state, id);
-    if (!copy) continue;
-    const isGivenUp = observations.get(id)?.report?.needsClone ?? false;
-    if (isGivenUp) continue;
-    const stays = hasCopy(rule.standbys, copy);
-    if (stays || isCaughtUp(primary, copy)) wanted.push(copy);
-  }
-  return wanted;
-}
-
-function isUnheard(id: MemberId, { observations, settings, phaseMs }: PolicyInput): boolean {
-  const seen = observations.get(id);
-  const silentMs = seen?.silentMs ?? phaseMs;
-  return seen?.agent === "gone" || silentMs >= settings.silenceMs;
+/** The members' copies, except those that are given up for a clone (R4). */
+function keptCopies(state: ClusterState, members: readonly DataMember[], { observations }: PolicyInput): Copy[] {
+  return members.flatMap(({ id }) => observations.get(id)?.report?.needsClone ? [] : copyOf(state, id) ?? []);
 }
 
 function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean {

@@ -1,6 +1,5 @@
 import type { Lsn } from "../../base/mod.ts";
 import {
-  type ClusterPhase,
   type ClusterState,
   comparePositions,
   type Copy,
@@ -13,12 +12,15 @@ import {
   isBelowFlushed,
   isSameCopy,
   type MemberId,
+  type MemberPosition,
   nearness,
   newestConfig,
   newestGrant,
   type Position,
+  recordOf,
   relationTo,
   type SealedAt,
+  type SealingPhase,
   type Shortcoming,
   siteOf,
   uncoveredRules,
@@ -48,9 +50,6 @@ export interface SealedMember {
   /** How many failover slots it could serve. */
   readonly logicalSlots?: number;
 }
-
-/** The phase in which members seal for an attempt. */
-export type SealingPhase = Extract<ClusterPhase, { kind: "sealing" }>;
 
 /** Failures after which a member may serve as a standby, but should not become primary again at once. */
 const LASTING_REASONS: readonly EpochEndReason[] = [
@@ -113,8 +112,8 @@ export function targetOf({ attempt }: SealingPhase): MemberId | null {
 }
 
 /** The primary that just had a persistent failure, or that an operator wants replaced; 0 for none. */
-function failedOf({ history }: ClusterState, phase: SealingPhase): MemberId {
-  const record = history.find((one) => one.epoch === phase.epoch);
+function failedOf(state: ClusterState, phase: SealingPhase): MemberId {
+  const record = recordOf(state, phase.epoch);
   const isLasting = record !== undefined && record.from !== targetOf(phase) && LASTING_REASONS.includes(record.reason);
   return isLasting ? record.from : 0;
 }
@@ -135,7 +134,7 @@ export function canCatchUp(state: ClusterState, { position }: SealedMember, best
 }
 
 /** Converts a sealed member to the form stored in a grant. */
-export function toSealedAt({ copy, position }: SealedMember): SealedAt {
+export function toSealedAt({ copy, position }: SealedMember): SealedAt & MemberPosition {
   return { ...copy, position };
 }
 
@@ -173,7 +172,7 @@ type Preference = readonly [lacks: Shortcoming, score: (one: SealedMember) => nu
 
 /** What decides among equal positions, most important first (R16). */
 function preferences(state: ClusterState, phase: SealingPhase): Preference[] {
-  const wasPrimary = ({ copy }: SealedMember): boolean => isSameCopy(copy, newestGrant(state)?.winner ?? null);
+  const wasPrimary = ({ copy }: SealedMember): boolean => isSameCopy(copy, newestGrant(state)?.winner);
   return [
     ["not_target", ({ member }) => member.id === targetOf(phase)],
     ["just_failed", ({ member }) => member.id !== failedOf(state, phase)],

@@ -1,15 +1,16 @@
 import {
-  type ClusterPhase,
+  type ActivePhase,
   type ClusterState,
   currentPrimary,
   DEFAULT_SITE,
   type MemberId,
   newestEpoch,
+  primaryId,
   siteOf,
 } from "../cluster/mod.ts";
 import { decideActiveEpoch } from "./active_epoch.ts";
 import { assessPrimary } from "./primary_failure.ts";
-import { type Decision, type PolicyInput, wait } from "./report.ts";
+import { currentReport, type Decision, isUnheard, type PolicyInput, wait } from "./report.ts";
 import { decideSealing } from "./sealing.ts";
 import { decideUpgrade } from "./upgrade.ts";
 
@@ -59,7 +60,7 @@ function isLooping({ history }: ClusterState, { wallMs, phaseMs }: PolicyInput):
 
 function decideWithPrimary(
   state: ClusterState,
-  phase: Extract<ClusterPhase, { kind: "granted" | "open" }>,
+  phase: ActivePhase,
   input: PolicyInput,
 ): Decision {
   const assessment = assessPrimary(state, input);
@@ -68,7 +69,7 @@ function decideWithPrimary(
     return { command, findings: [assessment, ...findings] };
   }
   const { reason, detail, cause, lostMs } = assessment;
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
   const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
   const isRestart = reason === "restart" || state.paused && reason === "postmaster_gone";
@@ -97,9 +98,8 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
   const able = bootstrapCandidates(state, input);
   if (phase.kind === "bootstrapping") {
     const { bootstrapNode, attempt } = phase;
-    const seen = input.observations.get(bootstrapNode);
-    const isLost = seen?.agent === "gone" || seen?.report?.state === "failed" ||
-      (seen?.silentMs ?? input.phaseMs) >= 2 * input.settings.silenceMs;
+    const isLost = isUnheard(bootstrapNode, input, 2) ||
+      input.observations.get(bootstrapNode)?.report?.state === "failed";
     if (!isLost) return wait({ kind: "initializing", member: bootstrapNode });
     const next = able.find((id) => id !== bootstrapNode);
     if (next === undefined) return wait({ kind: "awaits_bootstrap_node", member: bootstrapNode });
@@ -110,9 +110,9 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
   }
   const inMain = able.find((id) => siteOf(state.members.get(id)) === DEFAULT_SITE);
   const first = inMain ?? able[0];
-  const isUnheard = input.raftMembers.some((id) => input.observations.get(id)?.agent !== "alive");
+  const isIncomplete = input.raftMembers.some((id) => input.observations.get(id)?.agent !== "alive");
   if (first === undefined) return wait({ kind: "no_bootstrap_node" });
-  if (isUnheard && input.phaseMs < GATHER_MS) return wait({ kind: "gathering" });
+  if (isIncomplete && input.phaseMs < GATHER_MS) return wait({ kind: "gathering" });
   // The bootstrap node's site gets the primary and the votes, so the fastest node must not decide that.
   const mayBeOvertaken = inMain === undefined && able.length < input.raftMembers.length;
   if (mayBeOvertaken && input.phaseMs < SITE_GATHER_MS) return wait({ kind: "gathering" });
@@ -128,11 +128,8 @@ function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
     .map(([id]) => id)
     .sort((a, b) => a - b);
   if (withDatabase.length > 1) return wait({ kind: "several_databases", members: withDatabase });
-  const isUnheard = input.raftMembers.some((id) => {
-    const seen = input.observations.get(id);
-    return seen?.agent !== "alive" || seen.report === null;
-  });
-  if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) return wait({ kind: "gathering" });
+  const isIncomplete = input.raftMembers.some((id) => !currentReport(input.observations, id));
+  if (isIncomplete && input.phaseMs < ADOPTION_GATHER_MS) return wait({ kind: "gathering" });
   const [bootstrapNode] = bootstrapCandidates(state, input).filter((id) => withDatabase.includes(id));
   return bootstrapNode === undefined ? wait({ kind: "awaits_adoption" }) : appoint(bootstrapNode);
 }
@@ -143,10 +140,7 @@ function isAdopting({ settings, observations }: PolicyInput): boolean {
 
 /** The possible bootstrap nodes: registered, alive, and with no foreign database in the way. */
 function bootstrapCandidates({ members }: ClusterState, { observations }: PolicyInput): MemberId[] {
-  return [...members.keys()].sort((a, b) => a - b).filter((id) => {
-    const seen = observations.get(id);
-    return seen?.agent === "alive" && seen.report?.state === "stopped";
-  });
+  return [...members.keys()].sort((a, b) => a - b).filter((id) => currentReport(observations, id)?.state === "stopped");
 }
 
 function appoint(bootstrapNode: MemberId): Decision {

@@ -1,9 +1,11 @@
 import type { Lsn } from "../../base/mod.ts";
 import {
-  type ClusterPhase,
+  activeEpoch,
+  type ActivePhase,
   type ClusterState,
   type Copy,
   copyOf,
+  type DataMember,
   type Epoch,
   type Grant,
   grantOf,
@@ -38,9 +40,6 @@ const FULL_BELOW_BYTES = 1 << 20;
 const SEGMENT_ROOM_BYTES = 16 << 20;
 /** A standby with less would be full again right after it took over. */
 export const DISK_ROOM_BYTES = 256 << 20;
-
-/** A phase in which a member is or is becoming the primary. */
-type ActivePhase = Extract<ClusterPhase, { kind: "granted" | "open" }>;
 
 /** The active epoch's phase and grant. */
 export interface ActiveEpoch {
@@ -98,7 +97,7 @@ export function isRegisteredCopy(state: ClusterState, view: LocalView): boolean 
 export function markDataUngranted(state: ClusterState, view: LocalView, timeline: Timeline): AgentStep | null {
   const { epoch } = view.saved;
   const grant = grantOf(state, epoch);
-  const wasGranted = isSameCopy(grant?.winner ?? null, localCopy(view)) && grant?.timeline === timeline;
+  const wasGranted = isSameCopy(grant?.winner, localCopy(view)) && grant?.timeline === timeline;
   return wasGranted || epoch === UNGRANTED ? null : { kind: "own", epoch: UNGRANTED };
 }
 
@@ -110,7 +109,7 @@ export function markDataUngranted(state: ClusterState, view: LocalView, timeline
 export function isUngrantedTimeline(state: ClusterState, { saved }: LocalView, timeline: Timeline): boolean {
   if (saved.epoch === UNGRANTED) return true;
   let grant = grantOf(state, saved.epoch);
-  if (!grant) return saved.epoch === 0 && timeline >= firstTimeline(state);
+  if (!grant) return saved.epoch === 0 && timeline >= (state.grants[0]?.timeline ?? Infinity);
   for (;;) {
     if (grant.timeline === timeline) return false;
     const parent = grantOf(state, grant.parent);
@@ -120,16 +119,14 @@ export function isUngrantedTimeline(state: ClusterState, { saved }: LocalView, t
   }
 }
 
-function firstTimeline({ grants }: ClusterState): Timeline {
-  return grants[0]?.timeline ?? Infinity;
+/** The members that may still receive data (R18). */
+function admittedMembers(state: ClusterState): DataMember[] {
+  return [...state.members.values()].filter((member) => !hasLeftRules(state, member));
 }
 
 /** The physical slots that a member keeps for the others. */
-export function wantedSlots(state: ClusterState, id: MemberId): string[] {
-  return [...state.members.values()]
-    .filter((member) => member.id !== id && !hasLeftRules(state, member))
-    .map((member) => slotName(member.id))
-    .toSorted();
+export function wantedSlots(state: ClusterState, own: MemberId): string[] {
+  return admittedMembers(state).flatMap(({ id }) => id === own ? [] : slotName(id)).toSorted();
 }
 
 /** Plans slots for all other members before they are needed (T23), and drops those of members that left. */
@@ -181,24 +178,13 @@ export function knownEnd(
   return end && isUsable ? end : null;
 }
 
-/** Maps the roles that may stream, clone and rewind to their password verifiers. */
-function wantedRoles(state: ClusterState): Map<string, string> {
-  const wanted = new Map<string, string>();
-  for (const member of state.members.values()) {
-    const { id, verifier } = member;
-    if (hasLeftRules(state, member)) continue;
-    wanted.set(roleName(id), verifier);
-  }
-  return wanted;
-}
-
 /**
  * Plans the step that enables the wanted replication roles and disconnects all others. A standby gets its roles from
  * the primary, but must terminate unwanted sessions itself.
  */
 export function planLogins(state: ClusterState, view: LocalView): AgentStep | null {
   const { server, logins: { roles, users } } = view;
-  const members = wantedRoles(state);
+  const members = new Map(admittedMembers(state).map(({ id, verifier }) => [roleName(id), verifier]));
   const isWanted = (name: string): boolean => members.has(name);
   const isRight = server.kind !== "primary" ||
     ([...roles.keys()].every(isWanted) && [...members].every(([name, verifier]) => roles.get(name) === verifier));
@@ -218,12 +204,8 @@ export function acceptedFingerprints({ logins: { roles } }: LocalView): string[]
 /** Proposes `exclude` for a leaving member that can no longer log in. */
 export function planExclusion(state: ClusterState, { server }: LocalView): AgentStep | null {
   if (server.kind !== "primary") return null;
-  for (const member of state.members.values()) {
-    if (member.excluded || !hasLeftRules(state, member)) continue;
-    const { id } = member;
-    return { kind: "propose", command: { type: "exclude", id } };
-  }
-  return null;
+  const leaving = state.members.values().find((member) => !member.excluded && hasLeftRules(state, member));
+  return leaving ? { kind: "propose", command: { type: "exclude", id: leaving.id } } : null;
 }
 
 /**
@@ -250,14 +232,14 @@ export function wantsCheckpoint(state: ClusterState, view: LocalView, isAwaited:
  * @param isDoubted Whether the source is a standby that no longer streams, or an operator has asked for a new clone.
  */
 export function isJobStale(
-  { phase }: ClusterState,
+  state: ClusterState,
   { kind, epoch }: Job,
   noProgressMs: number,
   isDoubted = false,
 ): boolean {
   const isCopy = kind === "clone" || kind === "rewind";
-  const hasPrimary = phase.kind === "granted" || phase.kind === "open";
-  return isCopy && hasPrimary && (epoch < phase.epoch || isDoubted) && noProgressMs >= STALE_JOB_TIMEOUT_MS;
+  const active = activeEpoch(state);
+  return isCopy && active > 0 && (epoch < active || isDoubted) && noProgressMs >= STALE_JOB_TIMEOUT_MS;
 }
 
 /**

@@ -6,7 +6,7 @@
 import { type ClusterState, grantOf, newestEpoch } from "../cluster/mod.ts";
 import { hasData, isJobStale, wantsCheckpoint } from "./local_copy.ts";
 import { planUpgradeChore } from "./upgrade.ts";
-import type { AgentStep, LocalView } from "./view.ts";
+import { type AgentStep, isServerUp, type LocalView } from "./view.ts";
 
 /** How long after a grant a standby is urged to stream. */
 const HURRY_MS = 1000;
@@ -53,7 +53,7 @@ export function* planFirst(state: ClusterState, view: LocalView): Generator<Agen
   if (wantsCheckpoint(state, view, view.isCheckpointAwaited)) yield { kind: "checkpoint_timeline" };
   // In any phase, and even during a pause (R23). The processes of a member that is kept stopped may be the operator's.
   if (server.kind === "leftovers" && !job && hasData(state, view) && !member?.stopped) yield { kind: "end_orphans" };
-  if (server.kind !== "standby" && server.kind !== "primary") return;
+  if (!isServerUp(server)) return;
   yield { kind: "note_started", server };
   if (server.unanswered) return;
   // Before a step overwrites them (R27).
@@ -68,7 +68,7 @@ export function* planFirst(state: ClusterState, view: LocalView): Generator<Agen
 export function* planUpkeep(state: ClusterState, view: LocalView): Generator<AgentStep> {
   const { phase } = state;
   const { id, server, saved, job } = view;
-  const isUp = server.kind === "standby" || server.kind === "primary";
+  const isUp = isServerUp(server);
   const isAnswering = isUp && !server.unanswered;
   const isOpen = phase.kind === "open";
   if (server.kind === "primary") yield { kind: "hold_guard" };

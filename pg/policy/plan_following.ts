@@ -10,6 +10,7 @@ import {
   mayBeAcknowledged,
   nameOf,
   newestRule,
+  recordOf,
   relationTo,
   slotName,
 } from "../cluster/mod.ts";
@@ -93,7 +94,7 @@ function mayStartLater(
   { id, phaseMs, deadlines }: LocalView,
 ): boolean {
   if (phase.kind !== "granted" || phaseMs >= deadlines.startDelayMs) return false;
-  const sealed = state.history.find(({ epoch }) => epoch === phase.epoch)?.sealed;
+  const sealed = recordOf(state, phase.epoch)?.sealed;
   const others = (sealed ?? []).filter((one) => one.id !== id && one.id !== grant.winner.id && one.position !== null);
   return others.length >= Math.max(1, newestRule(state)?.required ?? Infinity);
 }

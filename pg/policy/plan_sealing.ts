@@ -2,13 +2,14 @@ import type { Lsn } from "../../base/mod.ts";
 import {
   archivedEnd,
   archiveReplayOf,
-  type ClusterPhase,
   type ClusterState,
   isSameCopy,
   newestGrant,
   newestRule,
   type Position,
+  recordOf,
   relationTo,
+  type SealingPhase,
   SWITCHOVER,
 } from "../cluster/mod.ts";
 import {
@@ -24,13 +25,11 @@ import {
 import { FETCH_AHEAD_BYTES } from "./plan_following.ts";
 import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
 
-type Sealing = Extract<ClusterPhase, { kind: "sealing" }>;
-
 /**
  * Plans the seal after the pledge: the copy receives no more WAL, and confirms nothing past the position that it
  * reports (R12).
  */
-export function planSealing(state: ClusterState, phase: Sealing, view: LocalView): AgentStep {
+export function planSealing(state: ClusterState, phase: SealingPhase, view: LocalView): AgentStep {
   if (!hasData(state, view)) return idle("no_data");
   const { server } = view;
   switch (server.kind) {
@@ -46,7 +45,7 @@ export function planSealing(state: ClusterState, phase: Sealing, view: LocalView
       return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
     case "stopped":
-      if (isSameCopy(phase.catchUp?.target ?? null, localCopy(view))) return { kind: "start" };
+      if (isSameCopy(phase.catchUp?.target, localCopy(view))) return { kind: "start" };
       if (isOnPurpose(state, phase) && isShutDown(view)) {
         if (knownEnd(view)) return idle("sealed_shut_down");
         if (view.phaseMs < SWITCHOVER.shutdownMs) return idle("reading_wal");
@@ -57,12 +56,12 @@ export function planSealing(state: ClusterState, phase: Sealing, view: LocalView
   }
 }
 
-function isOnPurpose({ history }: ClusterState, { attempt: { kind }, epoch }: Sealing): boolean {
-  return kind === "planned" || kind === "restart" || history.find((one) => one.epoch === epoch)?.reason === "shut_down";
+function isOnPurpose(state: ClusterState, { attempt: { kind }, epoch }: SealingPhase): boolean {
+  return kind === "planned" || kind === "restart" || recordOf(state, epoch)?.reason === "shut_down";
 }
 
 /** With k >= 1 the standbys suffice and need no recovery. With k = 0 the old primary must start at once (R6). */
-function mayWait(state: ClusterState, { attempt }: Sealing, { phaseMs, saved, deadlines }: LocalView): boolean {
+function mayWait(state: ClusterState, { attempt }: SealingPhase, { phaseMs, saved, deadlines }: LocalView): boolean {
   const rule = newestRule(state);
   return rule !== null && rule.required > 0 && phaseMs < deadlines.startDelayMs && attempt.kind !== "restart" &&
     saved.upstream === null;
@@ -74,11 +73,11 @@ export function isShutDown({ server, data, saved }: LocalView): boolean {
 }
 
 /** Only a switchover lets the primary shut down cleanly. A failover has no time for that. */
-function isOrderly({ attempt }: Sealing, { phaseMs }: LocalView): boolean {
+function isOrderly({ attempt }: SealingPhase, { phaseMs }: LocalView): boolean {
   return attempt.kind === "planned" && phaseMs < SWITCHOVER.shutdownMs;
 }
 
-function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, server: StandbyServer): AgentStep {
+function sealStandby(state: ClusterState, phase: SealingPhase, view: LocalView, server: StandbyServer): AgentStep {
   const { saved } = view;
   const isCut = saved.upstream === null && !server.receiver;
   const next = isCut && nextWal(state, phase, view);
@@ -93,7 +92,7 @@ function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, serve
 }
 
 /** The step that this copy owes before it may seal: WAL from the archive (R43), or from another member (R16). */
-function nextWal(state: ClusterState, { attempt, epoch, catchUp }: Sealing, view: LocalView): AgentStep | null {
+function nextWal(state: ClusterState, { attempt, epoch, catchUp }: SealingPhase, view: LocalView): AgentStep | null {
   const position = knownPosition(state, view);
   if (!position) return null;
   const lacks = (end: Position, fromLsn: Lsn): boolean =>

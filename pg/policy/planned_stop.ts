@@ -1,4 +1,4 @@
-import { type ClusterState, currentPrimary, type MemberId, SWITCHOVER } from "../cluster/mod.ts";
+import { type ClusterState, currentPrimary, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
 import type { AgentReport, Observations, PolicyFinding, PolicyInput, RouterReport } from "./report.ts";
 import { areStandbysReady } from "./upgrade.ts";
@@ -21,7 +21,7 @@ export function plannedStopOf(state: ClusterState, observations: Observations = 
   if (phase.kind !== "open") return null;
   if (phase.switchover) {
     const { target } = phase.switchover;
-    const primary = currentPrimary(state)?.id ?? 0;
+    const primary = primaryId(state);
     return target === null ? switchover : { ...switchover, members: [primary, target] };
   }
   const restarting = [...members.values()].filter(({ task }) => task?.kind === "restart" && task.outcome === null);
@@ -44,9 +44,9 @@ function liveRouters(observations: Observations): RouterReport[] {
 export function isStopPrepared(state: ClusterState, observations: Observations): boolean {
   const { phase } = state;
   if (phase.kind !== "open") return false;
-  const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
+  const primary = observations.get(primaryId(state))?.report?.primary;
   return phase.switchover === null ||
-    primary?.primary?.epoch === phase.epoch && primary.primary.switchover === phase.switchover.number;
+    primary?.epoch === phase.epoch && primary.switchover === phase.switchover.number;
 }
 
 /**
@@ -61,7 +61,7 @@ export function isTargetReady(state: ClusterState, observations: Observations, p
   if (phase.kind !== "open" || !phase.switchover) return true;
   if (state.upgrade?.stage === "holding") return areStandbysReady(state, observations);
   const { number, target } = phase.switchover;
-  const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
+  const primary = observations.get(primaryId(state))?.report;
   const leastLsn = preparedMs >= SWITCHOVER.catchUpMs ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
   return liveReports(observations).some((report) => {
     const { id, following, replayLsn, readyForSwitchover } = report;
@@ -95,7 +95,7 @@ export function areSessionsHeld(observations: Observations, { id }: PlannedStop,
 /** The primary's failover slots that a member could not serve. */
 function lackedSlots(state: ClusterState, observations: Observations, id: MemberId): string[] {
   const slotsOf = (member: MemberId): readonly string[] => observations.get(member)?.report?.logicalSlots ?? [];
-  return slotsOf(currentPrimary(state)?.id ?? 0).filter((name) => !slotsOf(id).includes(name));
+  return slotsOf(primaryId(state)).filter((name) => !slotsOf(id).includes(name));
 }
 
 /** The live standbys that may become the primary. */

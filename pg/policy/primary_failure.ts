@@ -1,5 +1,6 @@
 import { formatHostPort } from "../../base/mod.ts";
 import {
+  activeEpoch,
   bindingRules,
   type ClusterState,
   type Copy,
@@ -15,7 +16,7 @@ import {
   uncoveredRules,
 } from "../cluster/mod.ts";
 import { failuresSinceOpening, isEligible } from "./choose_winner.ts";
-import type { Observation, PolicyInput, PrimaryAssessment } from "./report.ts";
+import { currentReport, type Observation, type PolicyInput, type PrimaryAssessment } from "./report.ts";
 import { isStreaming } from "./service.ts";
 
 /** The failures in which the primary's machine and its PostgreSQL are alive. */
@@ -37,8 +38,7 @@ function assessAlive(
   { report, reportMs }: Observation,
   input: PolicyInput,
 ): PrimaryAssessment {
-  const { phase } = state;
-  const epoch = phase.kind === "granted" || phase.kind === "open" ? phase.epoch : 0;
+  const epoch = activeEpoch(state);
   // Check this before the incarnation: an agent with a wiped data directory reports none, but knows that its epoch is
   // over.
   if (report?.failure?.epoch === epoch) {
@@ -95,9 +95,9 @@ function unlessIrreplaceable(
   loss: Extract<PrimaryAssessment, { kind: "lost" }>,
 ): PrimaryAssessment {
   const successors = [...state.members.values()].filter((member) => {
-    const seen = input.observations.get(member.id);
-    return member.id !== primary.id && isEligible(member) && seen?.agent === "alive" &&
-      seen.report?.role === "standby" && seen.report.position !== null && !seen.report.isKept;
+    const report = currentReport(input.observations, member.id);
+    return member.id !== primary.id && isEligible(member) && report?.role === "standby" && report.position !== null &&
+      !report.isKept;
   });
   const hasSuccessor = successors.length > 0;
   if (loss.reason === "open_failed" || loss.reason === "unreachable") {
@@ -125,8 +125,7 @@ function unreachedMs(state: ClusterState, primary: Copy, { observations }: Polic
   const rule = newestRule(state);
   if (!rule?.required || !newestGrant(state)?.promoted) return 0;
   const times = rule.standbys.flatMap(({ id }) => {
-    const seen = observations.get(id);
-    const following = seen?.agent === "alive" ? seen.report?.following : null;
+    const following = currentReport(observations, id)?.following;
     return following?.upstream === primary.id && following.epoch === rule.epoch ? [following.unreachedMs] : [];
   }).toSorted((a, b) => a - b);
   // Commits have waited since the k-th best standby was cut off. One that is down proves nothing about the primary.
@@ -223,11 +222,9 @@ function walState(state: ClusterState, primary: Copy, { observations, settings }
 function couldCoverWithout(state: ClusterState, primary: Copy, { observations }: PolicyInput): boolean {
   const copies: SealedAt[] = [];
   for (const { id } of state.members.values()) {
-    const seen = observations.get(id);
+    const report = currentReport(observations, id);
     const copy = copyOf(state, id);
-    if (!copy || isSameCopy(copy, primary) || seen?.agent !== "alive") continue;
-    const { report } = seen;
-    if (report?.incarnation !== copy.incarnation) continue;
+    if (!copy || isSameCopy(copy, primary) || report?.incarnation !== copy.incarnation) continue;
     const { position, followed } = report;
     if (position !== null) copies.push({ ...copy, position });
     else if (followed !== undefined) copies.push({ ...copy, position, followed });

@@ -1,20 +1,22 @@
 import type { Lsn } from "../../base/mod.ts";
-import type {
-  ClusterCommand,
-  Copy,
-  CopyIncarnation,
-  Damage,
-  Epoch,
-  EpochEndDetail,
-  EpochEndReason,
-  FailoverDeadlines,
-  MemberId,
-  MemberPosition,
-  Position,
-  SyncRule,
-  Timeline,
-  UpgradeFailure,
-  WinnerReason,
+import {
+  type ClusterCommand,
+  type Copy,
+  type CopyIncarnation,
+  type Damage,
+  type Epoch,
+  type EpochEndDetail,
+  type EpochEndReason,
+  type FailoverDeadlines,
+  hasCopy,
+  type MemberId,
+  type MemberPosition,
+  type Position,
+  type ProposedRule,
+  type SyncRule,
+  type Timeline,
+  type UpgradeFailure,
+  type WinnerReason,
 } from "../cluster/mod.ts";
 
 /** The state of a member's PostgreSQL, as the API shows it. */
@@ -377,4 +379,24 @@ export interface Decision {
 /** The decision to wait, and why. */
 export function wait(...findings: PolicyFinding[]): Decision {
   return { command: null, findings };
+}
+
+/**
+ * Whether a member's agent is gone, or has been silent for so many timeouts. A new leader may have no observation yet, and
+ * counts from the beginning of the phase.
+ */
+export function isUnheard(id: MemberId, { observations, settings, phaseMs }: PolicyInput, timeouts = 1): boolean {
+  const seen = observations.get(id);
+  return seen?.agent === "gone" || (seen?.silentMs ?? phaseMs) >= timeouts * settings.silenceMs;
+}
+
+/** A member's report as evidence: null once its agent has been silent for an election timeout. */
+export function currentReport(observations: Observations, id: MemberId): AgentReport | null {
+  const seen = observations.get(id);
+  return seen?.agent === "alive" ? seen.report : null;
+}
+
+/** Whether enough standbys stream for commits to go on under a rule. */
+export function isMet(rule: ProposedRule, standbys: readonly StandbyView[]): boolean {
+  return standbys.filter(({ copy, streaming }) => streaming && hasCopy(rule.standbys, copy)).length >= rule.required;
 }

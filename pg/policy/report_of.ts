@@ -1,4 +1,4 @@
-import { type ClusterState, hasCopy, newestRule, type Position, positionOf } from "../cluster/mod.ts";
+import { activeEpoch, type ClusterState, newestRule, type Position, positionOf } from "../cluster/mod.ts";
 import {
   acceptedFingerprints,
   hasData,
@@ -10,9 +10,17 @@ import {
 import { nextStep } from "./plan.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
-import type { AgentReport, FollowReport, InstanceState, PrimaryFailure, PrimaryReport, Trouble } from "./report.ts";
+import {
+  type AgentReport,
+  type FollowReport,
+  type InstanceState,
+  isMet,
+  type PrimaryFailure,
+  type PrimaryReport,
+  type Trouble,
+} from "./report.ts";
 import { planUpgrade } from "./upgrade.ts";
-import type { AgentStep, LocalView, ServerView } from "./view.ts";
+import { type AgentStep, isServerUp, type LocalView, type ServerView } from "./view.ts";
 
 /** After this many failed takeover steps, another member is chosen. */
 const MAX_TAKEOVER_FAILURES = 3;
@@ -40,7 +48,7 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     pledge: saved.pledge,
     incarnation: blank || (data.kind === "present" && !view.job) ? saved.incarnation : null,
     state: step.kind === "keep" ? "failed" : stateOf(state, view, sealed),
-    role: server.kind === "primary" || server.kind === "standby" ? server.kind : "none",
+    role: isServerUp(server) ? server.kind : "none",
     sealed: isOut ? phase.epoch : 0,
     position: positionOfView(state, view),
     ...isShutDown(view) && { isShutDown: true },
@@ -49,8 +57,15 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
     ...saved.epoch > 0 ? { followed: saved.followed } : {},
     timeline: timelineOf(view),
     replayLsn: replayOf(view),
-    ...failure && "epoch" in phase &&
-      { failure: { ...failure, epoch: phase.epoch, detail: redacted(state, failure.detail), lostMs: view.lostMs } },
+    ...failure &&
+      {
+        failure: {
+          ...failure,
+          epoch: activeEpoch(state),
+          detail: redacted(state, failure.detail),
+          lostMs: view.lostMs,
+        },
+      },
     ...view.agentRefused !== undefined && { agentRefused: view.agentRefused },
     ...loginsRefusedOf(state, view),
     primary: primaryReport(state, view),
@@ -117,7 +132,7 @@ function isForeignDatabase(state: ClusterState, view: LocalView): boolean {
 function positionOfView(state: ClusterState, view: LocalView): Position | null {
   if (!hasData(state, view) || view.job) return null;
   const { server, saved } = view;
-  if (server.kind !== "standby" && server.kind !== "primary") return knownPosition(state, view);
+  if (!isServerUp(server)) return knownPosition(state, view);
   if (isUngrantedTimeline(state, view, server.timeline)) return null;
   const lsn = server.kind === "standby" ? server.endLsn : server.flushLsn;
   return positionOf(state, saved.epoch, lsn);
@@ -128,7 +143,7 @@ function isClosedStandby({ server, rendered: { hba } }: LocalView): boolean {
 }
 
 function timelineOf({ server, data }: LocalView): number {
-  const ofServer = server.kind === "primary" || server.kind === "standby" ? server.timeline : 0;
+  const ofServer = isServerUp(server) ? server.timeline : 0;
   const ofData = data.kind === "present" ? data.timeline : 0;
   return Math.max(ofServer, ofData);
 }
@@ -166,9 +181,7 @@ export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryF
  */
 export function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
   const rule = newestRule(state);
-  if (server.kind !== "primary" || server.unanswered || !rule) return false;
-  const holding = server.standbys.filter(({ copy, streaming }) => streaming && hasCopy(rule.standbys, copy));
-  return holding.length < rule.required;
+  return server.kind === "primary" && !server.unanswered && rule !== null && !isMet(rule, server.standbys);
 }
 
 function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {

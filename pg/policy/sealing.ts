@@ -16,13 +16,14 @@ import {
   isRollingBack,
   isSameCopy,
   mayContinueTimeline,
-  type MemberPosition,
   newestGrant,
   type Position,
   type PossibleLoss,
+  type ProposedRule,
   relationTo,
   requiredStandbyCount,
   type SealedAt,
+  type SealingPhase,
   siteOf,
   SWITCHOVER,
   type SyncRule,
@@ -41,13 +42,12 @@ import {
   mayWin,
   mostAdvanced,
   type SealedMember,
-  type SealingPhase,
   selectCandidates,
   targetOf,
   toSealedAt,
   whyNotChosen,
 } from "./choose_winner.ts";
-import { type AgentReport, type Decision, type PolicyFinding, type PolicyInput, wait } from "./report.ts";
+import { type AgentReport, type Decision, isUnheard, type PolicyFinding, type PolicyInput, wait } from "./report.ts";
 
 /**
  * Grants the epoch once every sync rule in force is covered (R2), or explains what is missing.
@@ -299,7 +299,7 @@ function awaitsSuccessor(
   { phaseMs, observations }: PolicyInput,
 ): boolean {
   if (attempt.kind !== "planned" || phaseMs >= SWITCHOVER.successorMs) return false;
-  if (!isSameCopy(winner.copy, newestGrant(state)?.winner ?? null)) return false;
+  if (!isSameCopy(winner.copy, newestGrant(state)?.winner)) return false;
   const awaited = attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
     const seen = observations.get(id);
@@ -338,16 +338,10 @@ function catchUpForTarget(
 }
 
 /** Cancels a catch-up whose source is dead, or that is optional and late. The target seals again where it is. */
-function abandonCatchUp(
-  { epoch, catchUp }: SealingPhase,
-  { observations, settings, phaseMs }: PolicyInput,
-): Decision | null {
+function abandonCatchUp({ epoch, catchUp }: SealingPhase, input: PolicyInput): Decision | null {
   if (!catchUp) return null;
-  const seen = observations.get(catchUp.source.id);
-  const silentMs = seen?.silentMs ?? phaseMs;
-  const isLost = seen?.agent === "gone" || silentMs >= settings.silenceMs;
-  const isLate = catchUp.isOptional && phaseMs >= SWITCHOVER.successorMs;
-  if (!isLost && !isLate) return null;
+  const isLate = catchUp.isOptional && input.phaseMs >= SWITCHOVER.successorMs;
+  if (!isLate && !isUnheard(catchUp.source.id, input)) return null;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
     findings: [{ kind: "catch_up_lost", member: catchUp.target.id, source: catchUp.source.id }],
@@ -372,8 +366,8 @@ function catchUpFor(
   );
   if (!best.isAlive || !target) return wait({ kind: "highest_unreachable", member: best.member.id });
   // A target is not sealed meanwhile. Switching to another target would let neither finish.
-  const isUnderWay = isSameCopy(catchUp?.source ?? null, best.copy) &&
-    (isSameCopy(catchUp?.target ?? null, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
+  const isUnderWay = isSameCopy(catchUp?.source, best.copy) &&
+    (isSameCopy(catchUp?.target, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
   return {
     command: isUnderWay ? null : {
       type: "catch_up",
@@ -471,7 +465,7 @@ function ruleFor(
   state: ClusterState,
   winner: Copy,
   { observations, phaseMs, settings }: PolicyInput,
-): { readonly standbys: readonly Copy[]; readonly required: number } {
+): ProposedRule {
   const required = requiredStandbyCount(state);
   if (required === 0) return { standbys: [], required };
   const isReached = ({ id }: DataMember): boolean => {
@@ -500,16 +494,12 @@ function whyChosen(
   const best = mostAdvanced(sealed) ?? winner;
   return {
     kind: comparePositions(winner.position, best.position) === 0 ? "highest" : "named",
-    winner: toMemberPosition(winner),
+    winner: toSealedAt(winner),
     others: sealed.filter((one) => one !== winner).map((one) => ({
-      ...toMemberPosition(one),
+      ...toSealedAt(one),
       lacks: whyNotChosen(state, phase, winner, one),
     })),
   };
-}
-
-function toMemberPosition({ member: { id }, position }: SealedMember): MemberPosition {
-  return { id, position };
 }
 
 /** Says what is missing. If waiting may not help, also what each copy holds. */
@@ -526,5 +516,5 @@ function waitFor(
   );
   return uncovered.length > 0 && damage.length === 0
     ? wait({ kind: "uncovered", missing, rules: uncovered })
-    : wait({ kind: "wal_lost", missing, sealed: all.map(toMemberPosition) }, ...damageFindings(damage));
+    : wait({ kind: "wal_lost", missing, sealed: all.map(toSealedAt) }, ...damageFindings(damage));
 }

@@ -1,13 +1,13 @@
 import {
   type ClusterState,
-  currentPrimary,
   type EpochEndDetail,
   type MemberId,
   newestGrant,
   newestRule,
+  primaryId,
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
-import type { AgentReport, Observations } from "./report.ts";
+import { type AgentReport, currentReport, type Observations } from "./report.ts";
 
 /** A shorter absence may only mean that the standby's report is newer than the primary's. */
 const MIN_ABSENT_MS = 1000;
@@ -69,7 +69,7 @@ export function claimWritable(state: ClusterState, observations: Observations, g
       .every((report) => report?.state === "failed" && report.position === null);
     return { kind: isEmpty ? "no_usable_data" : "choosing" };
   }
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   const report = currentReport(observations, primary);
   const failure = report?.failure?.epoch === phase.epoch ? report.failure : null;
   const required = newestRule(state)?.required ?? 0;
@@ -94,12 +94,6 @@ export function isOpenPrimary({ phase }: ClusterState, report: AgentReport | nul
   return phase.kind === "open" && report?.primary?.epoch === phase.epoch && report.primary.open && !report.failure;
 }
 
-/** A member's report as evidence: null once its agent has been silent for an election timeout. */
-export function currentReport(observations: Observations, id: MemberId): AgentReport | null {
-  const seen = observations.get(id);
-  return seen?.agent === "alive" ? seen.report : null;
-}
-
 /** Whether the voters that are reached would be a majority without some members. */
 export function hasMajority(
   voters: readonly Voter[],
@@ -110,7 +104,7 @@ export function hasMajority(
 
 /** The standbys of the sync rule that stream from the primary. Their own reports count if it answers no query. */
 export function confirmingStandbys(state: ClusterState, observations: Observations): MemberId[] {
-  const primary = currentReport(observations, currentPrimary(state)?.id ?? 0)?.primary;
+  const primary = currentReport(observations, primaryId(state))?.primary;
   return (newestRule(state)?.standbys ?? []).map(({ id }) => id).filter((id) =>
     primary?.isUnresponsive
       ? currentReport(observations, id)?.following?.streaming
@@ -148,8 +142,7 @@ export function countFailoverCandidates({ members }: ClusterState, observations:
 
 /** Whether a standby says that it streams, and its upstream does not contradict. */
 export function isStreaming(observations: Observations, id: MemberId): boolean {
-  const seen = observations.get(id);
-  return seen?.agent === "alive" && seen.report?.state === "streaming" && whyUnconfirmed(observations, id) === null;
+  return currentReport(observations, id)?.state === "streaming" && whyUnconfirmed(observations, id) === null;
 }
 
 /** How many data members the primary's site has. */

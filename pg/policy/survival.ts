@@ -7,15 +7,15 @@
 import {
   applyCommand,
   type ClusterState,
-  currentPrimary,
   failoverDeadlines,
   type MemberId,
   newestGrant,
   newestRule,
+  primaryId,
 } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import type { AgentReport, Observation, Observations } from "./report.ts";
-import { currentReport, cutOffFrom, hasMajority, isStreaming, type Voter } from "./service.ts";
+import { type AgentReport, currentReport, type Observation, type Observations } from "./report.ts";
+import { cutOffFrom, hasMajority, isStreaming, type Voter } from "./service.ts";
 
 /** How long a connection to a standby's port counts as evidence that the next would succeed. */
 export const MAX_CONNECTION_AGE_MS = 4500;
@@ -86,7 +86,7 @@ export function whyLossStops(
   const full = voters.filter(({ isDiskFull }) => isDiskFull).map(({ id }) => id);
   const voteless = [...lost, ...full];
   if (!hasMajority(voters, voteless)) return { kind: "disk_full", member: full[0] ?? 0 };
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   const left = [...state.members.keys()].filter((id) =>
     !lost.includes(id) && (id === primary || isStreaming(observations, id))
   );
@@ -121,7 +121,7 @@ function whyCommitsWait(state: ClusterState, left: readonly MemberId[]): Obstacl
 }
 
 function whyWinnerFails(state: ClusterState, observations: Observations, left: readonly MemberId[]): Obstacle | null {
-  const member = currentPrimary(state)?.id ?? 0;
+  const member = primaryId(state);
   if (currentReport(observations, member)?.loginsRefused !== undefined) return { kind: "logins_refused", member };
   if (cutOffFrom(observations, member).length > 0) return { kind: "unreachable", member };
   const connected = connectedTo(observations, member);

@@ -7,6 +7,7 @@ import {
   activeUpgrade,
   awaitsAnalysis,
   type ClusterState,
+  countedMembers,
   countsForQuorum,
   currentPrimary,
   hasCopy,
@@ -14,6 +15,7 @@ import {
   isUncommitted,
   linkedStandbys,
   type MemberId,
+  primaryId,
   type Programs,
   requiredStandbyCount,
   standbysNeeded,
@@ -23,8 +25,8 @@ import {
   type UpgradeStage,
 } from "../cluster/mod.ts";
 import { idle, isRegisteredCopy, localCopy, underWay } from "./local_copy.ts";
-import type { Observations, PolicyInput } from "./report.ts";
-import type { AgentStep, LocalView, UpgradeView, UpgradeWork } from "./view.ts";
+import { isUnheard, type Observations, type PolicyInput } from "./report.ts";
+import { type AgentStep, isServerUp, type LocalView, type UpgradeView, type UpgradeWork } from "./view.ts";
 
 /** How long the commit waits for the other standbys once it has enough. They are cloned if they miss it. */
 const LINK_WAIT_MS = 15_000;
@@ -41,11 +43,7 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
   if (!upgrade) return null;
   const { number, stage, kept, keepsOld } = upgrade;
   const head = { type: "upgrade", number, atMs: input.wallMs } as const;
-  const isLost = (id: MemberId): boolean => {
-    const seen = input.observations.get(id);
-    return seen?.agent === "gone" ||
-      (seen?.silentMs ?? input.phaseMs) >= SILENT_TIMEOUTS * input.settings.silenceMs;
-  };
+  const isLost = (id: MemberId): boolean => isUnheard(id, input, SILENT_TIMEOUTS);
   if (stage === "preparing" || stage === "holding") {
     const lost = state.members.keys().find(isLost);
     return lost === undefined ? null : { ...head, step: "fail", why: { kind: "member_lost", member: lost } };
@@ -54,7 +52,7 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
     const outcome = judgePause(state, upgrade, isLost, input);
     return outcome === null ? null : { ...head, ...outcome };
   }
-  const upgraded = [...state.members.values()].filter((one) => one.incarnation !== null && countsForQuorum(one));
+  const upgraded = countedMembers(state).filter((one) => one.incarnation !== null);
   const canOpen = upgraded.filter(({ id }) => !isLost(id)).length > requiredStandbyCount(state);
   const isNeeded = stage === "open" || !canOpen || input.phaseMs >= OPENING_TIMEOUT_MS;
   return kept && !keepsOld && isNeeded ? { ...head, step: "release" } : null;
@@ -99,7 +97,7 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
   if (upgrade?.stage === "paused") return planPause(upgrade, own, view);
   const { programs = programsToClone(state, view), systemId, formerSystemId } = state;
   const { data, server } = view;
-  const isKept = isSameCopy(upgrade?.kept ?? null, localCopy(view));
+  const isKept = isSameCopy(upgrade?.kept, localCopy(view));
   const isLinked = own.linked === systemId && isRegisteredCopy(state, view);
   const isFormer = data.kind === "present" && data.systemId === formerSystemId;
   const hasOtherPrograms = programs !== undefined && programs.major !== own.major;
@@ -120,7 +118,7 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
 
 /** An empty member may have several versions, and have begun with another than a bootstrap node or a restore has chosen. */
 function programsToClone(state: ClusterState, { data, job }: LocalView): Programs | undefined {
-  const major = parseInt(state.members.get(currentPrimary(state)?.id ?? 0)?.version ?? "", 10);
+  const major = parseInt(state.members.get(primaryId(state))?.version ?? "", 10);
   return data.kind === "empty" && !job && major > 0 ? { major, binDir: null } : undefined;
 }
 
@@ -143,7 +141,7 @@ function planPause(upgrade: Upgrade, own: UpgradeView, view: LocalView): AgentSt
   const awaitsWal = server.kind === "standby" &&
     (end === null || server.replayLsn <= end.checkpointLsn && (server.streaming || !server.replayDone));
   if (awaitsWal) return server.isReplayBlocked ? { kind: "unblock_replay" } : underWay("upgrade");
-  const isSound = server.kind === "primary" || server.kind === "standby";
+  const isSound = isServerUp(server);
   return { kind: "stop", mode: isSound ? "fast" : "immediate", why: "The major upgrade begins" };
 }
 

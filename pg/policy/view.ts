@@ -193,6 +193,11 @@ export interface PrimaryServer {
   readonly failing: { readonly reason: EpochEndReason; readonly detail: string } | null;
 }
 
+/** Whether PostgreSQL runs as a standby or as a primary. */
+export function isServerUp(server: ServerView | undefined): server is StandbyServer | PrimaryServer {
+  return server?.kind === "standby" || server?.kind === "primary";
+}
+
 /** How a winner's steps have failed, since its grant or its promotion. */
 export interface OpenFailure {
   readonly count: number;

@@ -1,12 +1,12 @@
 import {
   type ClusterState,
   countedMembers,
-  currentPrimary,
   isInOtherZone,
   isRuleChanging,
   type MemberId,
   newestConfig,
   type Place,
+  primaryId,
   zonesOf,
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
@@ -39,7 +39,7 @@ export function whyZoneLossStops(
 export function preferredSuccessors(state: ClusterState, observations: Observations): MemberId[] {
   const zone = newestConfig(state)?.cluster.preferredZone;
   if (
-    !zone || state.paused || isRuleChanging(state) || state.members.get(currentPrimary(state)?.id ?? 0)?.zone === zone
+    !zone || state.paused || isRuleChanging(state) || state.members.get(primaryId(state))?.zone === zone
   ) return [];
   return countedMembers(state).filter((one) =>
     one.zone === zone && isEligible(one) && isStreaming(observations, one.id) &&

@@ -4,26 +4,21 @@ import {
   type ClusterState,
   type CommandResult,
   currentPrimary,
-  decodeClusterCommand,
   decodeState,
   EMPTY_STATE,
-  encodeClusterCommand,
   encodeState,
 } from "../../pg/cluster/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type NodeMachine, type StatePart, valuePart } from "../platform/state/machine.ts";
 
 /** The PostgreSQL cluster: its members, its primary, its configuration and its history. */
-export const CLUSTER: StatePart<ClusterState, ClusterCommand, CommandResult> = {
-  ...valuePart({
-    id: 4,
-    name: "cluster",
-    empty: EMPTY_STATE,
-    codec: { encode: encodeState, decode: decodeState },
-    apply: (state, command: ClusterCommand) => applyCommand(state, command),
-  }),
-  commands: { encode: encodeClusterCommand, decode: decodeClusterCommand },
-};
+export const CLUSTER: StatePart<ClusterState, ClusterCommand, CommandResult> = valuePart({
+  id: 4,
+  name: "cluster",
+  empty: EMPTY_STATE,
+  codec: { encode: encodeState, decode: decodeState },
+  apply: applyCommand,
+});
 
 /** The epoch whose primary is open; 0 while there is none. */
 export function openEpochOf(machine: NodeMachine): number {

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { encodeJson, present } from "../../../base/mod.ts";
 import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/archive/mod.ts";
-import { type ClusterCommand, encodeClusterCommand } from "../../../pg/cluster/mod.ts";
+import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
 import { textToByteString } from "../../../raft/node/mod.ts";
 import { usableTarget } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { ARCHIVE } from "../../backup/member.ts";
@@ -130,7 +130,7 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
     apply("log", append(`entry ${n}`));
   }
   apply("members", encodeJson(INFO));
-  apply("cluster", encodeClusterCommand(REGISTER));
+  apply("cluster", CLUSTER.commands.encode(REGISTER));
   apply("secret", encodeJson("another"));
   apply("sql", submission("select 1"));
   apply("tokens", tokenOf("a"));
@@ -146,7 +146,7 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
     apply("kv", put(`new ${n}`, "after"), keyOf(n, 250));
     apply("log", append("after"));
     apply("members", encodeJson({ ...INFO, name: `after ${n}` }));
-    apply("cluster", encodeClusterCommand({ ...REGISTER, port: n }));
+    apply("cluster", CLUSTER.commands.encode({ ...REGISTER, port: n }));
     apply("sql", submission(`select ${n}`));
     apply("tokens", tokenOf(`after ${n}`));
   }

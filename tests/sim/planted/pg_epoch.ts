@@ -289,7 +289,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R18",
     edits: [{
       file: "pg/policy/active_epoch.ts",
-      old: "isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary)",
+      old: "isRuleChanging(state) && !primary.isUnresponsive && isMet(rule, primary.standbys)",
       new: "isRuleChanging(state)",
     }],
     seeds: 200,
