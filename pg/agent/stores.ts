@@ -1,7 +1,6 @@
 import { dirname } from "node:path";
-import { Mutex, randomIdentity, syncPath, systemRandom } from "../../base/mod.ts";
+import { Mutex, syncPath } from "../../base/mod.ts";
 import type { Epoch } from "../cluster/mod.ts";
-import type { Instance, ShutdownCheckpoint } from "../instance/mod.ts";
 import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "../policy/mod.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
 import { localMachine, type Machine } from "./ports.ts";
@@ -85,23 +84,6 @@ export async function isManaged(directory: string): Promise<boolean> {
   const { incarnation, bootstrapAttempt, pledge, adopted } = await loadDurableState(directory);
   return incarnation !== null || bootstrapAttempt > 0 || pledge > 0 || adopted !== "";
 }
-/**
- * Makes a standby's data the copy of a node that has never run. It holds exactly the WAL from which the adopted primary
- * starts epoch 1, so it gets the state of a clone in that epoch. It cannot found the cluster, and counts for nothing
- * until it is registered (R3). Does nothing for a node that has a state.
- */
-export async function keepAdoptedStandby(
-  instance: Instance,
-  directory: string,
-  end: ShutdownCheckpoint,
-): Promise<void> {
-  if (await isManaged(directory)) return;
-  await instance.bootstrap.adoptStandby(end, { isDryRun: false });
-  const incarnation = randomIdentity(systemRandom());
-  await instance.data.writeMark(String(incarnation));
-  await createDurableState(directory, { incarnation, epoch: 1 });
-}
-
 /** Leaves a copy that exists already to the first agent of a directory. */
 export async function createDurableState(directory: string, state: Partial<DurableState>): Promise<void> {
   const machine = localMachine(directory);

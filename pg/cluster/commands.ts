@@ -5,7 +5,6 @@ import type {
   CatchUp,
   CleanEnd,
   ClusterSettings,
-  ClusterState,
   ConfigVersion,
   Copy,
   CopyIncarnation,
@@ -318,16 +317,3 @@ export type CommandResult =
   | { readonly kind: "done" }
   /** The command no longer fits the state; nothing has changed. */
   | { readonly kind: "refused"; readonly why: string };
-
-/** Encodes the state for a snapshot. */
-export function encodeState(state: ClusterState): Uint8Array {
-  const plain = { ...state, members: [...state.members.values()] };
-  return new TextEncoder().encode(JSON.stringify(plain));
-}
-
-/** Decodes the output of {@linkcode encodeState}. */
-export function decodeState(bytes: Uint8Array): ClusterState {
-  const plain = JSON.parse(new TextDecoder().decode(bytes));
-  const members: ClusterState["members"] = new Map(plain.members.map((member: { id: number }) => [member.id, member]));
-  return { ...plain, members };
-}

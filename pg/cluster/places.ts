@@ -46,12 +46,6 @@ export function nearness(a: Place | undefined, b: Place | undefined): number {
   return a?.zone !== undefined && a.zone === b?.zone ? 2 : 1;
 }
 
-/** Those of the places that are nearest to one. */
-export function nearestTo<P extends Place>(own: Place | undefined, places: readonly P[]): P[] {
-  const best = Math.max(...places.map((one) => nearness(own, one)));
-  return places.filter((one) => nearness(own, one) === best);
-}
-
 export function zonesOf(places: readonly Place[]): string[] {
   return [...new Set(places.flatMap(({ zone }) => zone ?? []))].sort();
 }

@@ -22,4 +22,3 @@ export * from "./sites.ts";
 export * from "./survival.ts";
 export * from "./upgrade.ts";
 export * from "./view.ts";
-export * from "./zones.ts";

@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { chooseSiteTarget, whyUnfitForZones } from "../../server/ha/request_checks.ts";
+import { nearestTo } from "../../server/router/route_table.ts";
 import {
   alive,
   applyAccepted,
@@ -11,10 +12,10 @@ import {
   report,
   rule,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { addConfig, type ClusterState, isInOneZone, nearestTo, withActiveSite } from "../cluster/mod.ts";
+import { addConfig, type ClusterState, isInOneZone, withActiveSite } from "../cluster/mod.ts";
 import type { AgentReport, Observations } from "./report.ts";
 import { nextVoteChange, relayFor } from "./sites.ts";
-import { type PlacedNode, whyZoneLossStops } from "./zones.ts";
+import { type PlacedNode, whyZoneLossStops } from "./survival.ts";
 
 /** One letter for each node. A capital is a witness, and a dash a node without a zone. */
 function zoned(

@@ -36,7 +36,7 @@ function liveReports(observations: Observations): AgentReport[] {
   return [...observations.values()].flatMap(({ agent, report }) => agent === "alive" && report ? [report] : []);
 }
 
-function liveRouters(observations: Observations): RouterReport[] {
+export function liveRouters(observations: Observations): RouterReport[] {
   return liveReports(observations).flatMap(({ router }) => router ?? []);
 }
 
@@ -71,16 +71,6 @@ export function isTargetReady(state: ClusterState, observations: Observations, p
     return isWanted && hasSlots && !report.isStopping && readyForSwitchover === number &&
       following?.epoch === phase.epoch && following.streaming && replayLsn >= leastLsn;
   });
-}
-
-/** Whether some router has begun to hold its sessions. The others then follow, whatever has changed since. */
-export function isAnyRouterHolding(observations: Observations, { id }: PlannedStop): boolean {
-  return liveRouters(observations).some(({ stop, stage }) => stop === id && (stage === "holding" || stage === "held"));
-}
-
-/** Whether no router waits for a long transaction, so that none will hold its clients while another still waits. */
-export function areRoutersQuiet(observations: Observations, { id }: PlannedStop): boolean {
-  return liveRouters(observations).every(({ stop, stage }) => stop === id && stage !== "waiting");
 }
 
 /** Whether the stop may begin: each router holds its sessions, or has timed out. */

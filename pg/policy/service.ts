@@ -6,7 +6,6 @@ import {
   newestRule,
   primaryId,
 } from "../cluster/mod.ts";
-import { isEligible } from "./choose_winner.ts";
 import { type AgentReport, currentReport, type Observations } from "./report.ts";
 
 /** A shorter absence may only mean that the standby's report is newer than the primary's. */
@@ -132,12 +131,6 @@ export function whyUnconfirmed(observations: Observations, id: MemberId): "catch
   if (upstream?.agent !== "alive" || !absent || absent.ms < MIN_ABSENT_MS) return null;
   // The last report of a frozen node still says that WAL arrives.
   return Math.max(following.silentMs, observations.get(id)?.reportMs ?? 0) < MIN_ABSENT_MS ? "catches_up" : "stalled";
-}
-
-/** Counts the streaming standbys that may become primary; null with fewer than two data members. */
-export function countFailoverCandidates({ members }: ClusterState, observations: Observations): number | null {
-  if (countLocalMembers({ members }) < 2) return null;
-  return [...members.values()].filter((member) => isEligible(member) && isStreaming(observations, member.id)).length;
 }
 
 /** Whether a standby says that it streams, and its upstream does not contradict. */

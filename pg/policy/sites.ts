@@ -1,6 +1,6 @@
 import { activeSite, type ClusterState, currentPrimary, type MemberId, siteOf } from "../cluster/mod.ts";
 import type { AgentReport } from "./report.ts";
-import type { PlacedNode } from "./zones.ts";
+import type { PlacedNode } from "./survival.ts";
 
 /** A standby that lacks more WAL is behind. */
 export const MAX_SITE_LAG_BYTES = 16 << 20;

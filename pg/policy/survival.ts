@@ -7,11 +7,15 @@
 import {
   applyCommand,
   type ClusterState,
+  countedMembers,
   failoverDeadlines,
+  isInOtherZone,
   type MemberId,
   newestGrant,
   newestRule,
+  type Place,
   primaryId,
+  zonesOf,
 } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import { type AgentReport, currentReport, type Observation, type Observations } from "./report.ts";
@@ -33,6 +37,12 @@ const GONE: Observation = {
   report: null,
   reportMs: LONG_AGO_MS,
 };
+
+/** A member of the Raft group, with or without PostgreSQL. */
+export interface PlacedNode extends Place, Voter {
+  readonly name?: string;
+  readonly isVoter: boolean;
+}
 
 /** Why a loss would stop writes. `unknown` says only that evidence about a successor is missing or old. */
 export type Obstacle =
@@ -113,6 +123,21 @@ export function whyLossStops(
     return whyCommitsWait(after, left) ?? whyCutOff(winner?.id ?? 0) ?? whyWinnerFails(after, observations, left) ??
       (isSourceKnown ? [] : { kind: "unknown", member: ahead });
   }));
+}
+
+/** The first zone whose loss would stop writes now, and why; null if there is none. */
+export function whyZoneLossStops(
+  state: ClusterState,
+  observations: Observations,
+  voters: readonly PlacedNode[],
+): { readonly zone: string; readonly obstacle: Obstacle } | null {
+  const nodes = [...voters, ...state.members.values().filter(({ isRemote }) => !isRemote)];
+  for (const zone of zonesOf([...voters, ...countedMembers(state)])) {
+    const lost = nodes.filter((one) => !isInOtherZone({ zone }, one)).map(({ id }) => id);
+    const obstacle = whyLossStops(state, observations, voters, lost);
+    if (obstacle) return { zone, obstacle };
+  }
+  return null;
 }
 
 function whyCommitsWait(state: ClusterState, left: readonly MemberId[]): Obstacle | null {

@@ -1,6 +1,14 @@
 import { messageOf, pause } from "../../base/mod.ts";
-import { currentPrimary, type MemberId, newestConfig } from "../../pg/cluster/mod.ts";
-import { nextVoteChange, preferredSuccessors } from "../../pg/policy/mod.ts";
+import {
+  type ClusterState,
+  countedMembers,
+  currentPrimary,
+  isRuleChanging,
+  type MemberId,
+  newestConfig,
+  primaryId,
+} from "../../pg/cluster/mod.ts";
+import { cutOffFrom, isEligible, isStreaming, nextVoteChange, type Observations } from "../../pg/policy/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
@@ -82,4 +90,17 @@ export class Placement {
       whyNotSettled({ ...state, members }, observations, null);
     return isBusy ? null : preferredSuccessors(state, observations)[0] ?? null;
   }
+}
+
+/** The standbys of the preferred zone that could get the primary back; none if it is there, or must stay. */
+function preferredSuccessors(state: ClusterState, observations: Observations): MemberId[] {
+  const zone = newestConfig(state)?.cluster.preferredZone;
+  if (
+    !zone || state.paused || isRuleChanging(state) || state.members.get(primaryId(state))?.zone === zone
+  ) return [];
+  return countedMembers(state).filter((one) =>
+    one.zone === zone && isEligible(one) && isStreaming(observations, one.id) &&
+    cutOffFrom(observations, one.id).length === 0
+  )
+    .sort((a, b) => b.tags.failoverPriority - a.tags.failoverPriority).map(({ id }) => id);
 }

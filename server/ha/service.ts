@@ -14,6 +14,8 @@ import {
   currentReport,
   cutOffFrom,
   type GroupView,
+  isEligible,
+  isStreaming,
   type Observations,
   type Obstacle,
   type PlacedNode,
@@ -331,4 +333,10 @@ export function whyNotRestart(evidence: Evidence, node: MemberId | null): string
   const without = node === null ? "one more node" : nameOf(node);
   return `Without ${without} there would be ${left} of ${voters.length} voting nodes, ` +
     `and ${majorityOf(voters)} are needed`;
+}
+
+/** Counts the streaming standbys that may become primary; null with fewer than two data members. */
+export function countFailoverCandidates({ members }: ClusterState, observations: Observations): number | null {
+  if (countLocalMembers({ members }) < 2) return null;
+  return [...members.values()].filter((member) => isEligible(member) && isStreaming(observations, member.id)).length;
 }

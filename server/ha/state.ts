@@ -4,9 +4,7 @@ import {
   type ClusterState,
   type CommandResult,
   currentPrimary,
-  decodeState,
   EMPTY_STATE,
-  encodeState,
 } from "../../pg/cluster/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type NodeMachine, type StatePart, valuePart } from "../platform/state/machine.ts";
@@ -47,4 +45,17 @@ export function onClusterChange(node: LocalNode, listener: () => void): () => vo
 export function ownOpenEpoch(node: LocalNode): number {
   const state = node.state(CLUSTER);
   return state.phase.kind === "open" && currentPrimary(state)?.id === node.id ? state.phase.epoch : 0;
+}
+
+/** Encodes the state for a snapshot. */
+export function encodeState(state: ClusterState): Uint8Array {
+  const plain = { ...state, members: [...state.members.values()] };
+  return new TextEncoder().encode(JSON.stringify(plain));
+}
+
+/** Decodes the output of {@linkcode encodeState}. */
+export function decodeState(bytes: Uint8Array): ClusterState {
+  const plain = JSON.parse(new TextDecoder().decode(bytes));
+  const members: ClusterState["members"] = new Map(plain.members.map((member: { id: number }) => [member.id, member]));
+  return { ...plain, members };
 }

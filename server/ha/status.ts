@@ -1,6 +1,6 @@
 import { parseByteSize } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import { type AgentReport, countFailoverCandidates } from "../../pg/policy/mod.ts";
+import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../raft/mod.ts";
 import { type Parameter, stringParameter } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
@@ -19,6 +19,7 @@ import {
   tagsToJson,
 } from "./responses.ts";
 import type { ServiceJson } from "./schemas.ts";
+import { countFailoverCandidates } from "./service.ts";
 import { CLUSTER } from "./state.ts";
 
 const STANDBYS = ["sync", "quorum", "async"] as const;

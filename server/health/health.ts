@@ -1,13 +1,13 @@
 import { delayToNextTick, messageOf, pause, shareResult, withTimeout } from "../../base/mod.ts";
 import { activeBackupJob } from "../../pg/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../pg/cluster/mod.ts";
-import { countFailoverCandidates } from "../../pg/policy/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
 import { backupJobToJson, currentBackupHealth } from "../backup/routes.ts";
 import type { Ha } from "../ha/ha.ts";
 import { SCHEDULE } from "../ha/jobs.ts";
 import { jobToJson } from "../ha/routes.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
+import { countFailoverCandidates } from "../ha/service.ts";
 import type { Members } from "../members/members.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";

@@ -6,15 +6,15 @@ import {
   type Epoch,
   grantOf,
   type MemberId,
-  nearestTo,
+  nearness,
   newestConfig,
+  type Place,
 } from "../../pg/cluster/mod.ts";
 import {
   type AgentReport,
-  areRoutersQuiet,
-  isAnyRouterHolding,
   isStopPrepared,
   isTargetReady,
+  liveRouters,
   type Observations,
   type PlannedStop,
   plannedStopOf,
@@ -276,4 +276,20 @@ export function hbaTextsOf({ configs }: ClusterState, versions: MemberHbaVersion
       hba.map(({ rule }) => rule).join("\n"),
     ]),
   );
+}
+
+/** Those of the places that are nearest to one. */
+export function nearestTo<P extends Place>(own: Place | undefined, places: readonly P[]): P[] {
+  const best = Math.max(...places.map((one) => nearness(own, one)));
+  return places.filter((one) => nearness(own, one) === best);
+}
+
+/** Whether some router has begun to hold its sessions. The others then follow, whatever has changed since. */
+function isAnyRouterHolding(observations: Observations, { id }: PlannedStop): boolean {
+  return liveRouters(observations).some(({ stop, stage }) => stop === id && (stage === "holding" || stage === "held"));
+}
+
+/** Whether no router waits for a long transaction, so that none will hold its clients while another still waits. */
+function areRoutersQuiet(observations: Observations, { id }: PlannedStop): boolean {
+  return liveRouters(observations).every(({ stop, stage }) => stop === id && stage !== "waiting");
 }

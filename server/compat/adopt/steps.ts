@@ -1,8 +1,22 @@
 import { join } from "node:path";
 import * as v from "valibot";
-import { formatHostPort, formatLsn, messageOf, quoteLiteral, systemClock } from "../../../base/mod.ts";
-import { keepAdoptedStandby } from "../../../pg/agent/mod.ts";
-import { createInstance, findBinaries, type Instance, runCommand } from "../../../pg/instance/mod.ts";
+import {
+  formatHostPort,
+  formatLsn,
+  messageOf,
+  quoteLiteral,
+  randomIdentity,
+  systemClock,
+  systemRandom,
+} from "../../../base/mod.ts";
+import { createDurableState, isManaged } from "../../../pg/agent/mod.ts";
+import {
+  createInstance,
+  findBinaries,
+  type Instance,
+  runCommand,
+  type ShutdownCheckpoint,
+} from "../../../pg/instance/mod.ts";
 import { instanceOptions, reportAdoption } from "../../ha/local_postgres.ts";
 import type { MemberJson } from "../../ha/schemas.ts";
 import { checkHost, checkPortsAvailable } from "../../members/host_checks.ts";
@@ -352,4 +366,21 @@ export async function answerStep(request: string, ownVersion: string): Promise<s
   } catch (error) {
     return JSON.stringify({ error: messageOf(error) });
   }
+}
+
+/**
+ * Makes a standby's data the copy of a node that has never run. It holds exactly the WAL from which the adopted primary
+ * starts epoch 1, so it gets the state of a clone in that epoch. It cannot found the cluster, and counts for nothing
+ * until it is registered (R3). Does nothing for a node that has a state.
+ */
+async function keepAdoptedStandby(
+  instance: Instance,
+  directory: string,
+  end: ShutdownCheckpoint,
+): Promise<void> {
+  if (await isManaged(directory)) return;
+  await instance.bootstrap.adoptStandby(end, { isDryRun: false });
+  const incarnation = randomIdentity(systemRandom());
+  await instance.data.writeMark(String(incarnation));
+  await createDurableState(directory, { incarnation, epoch: 1 });
 }
