@@ -25,7 +25,7 @@ import {
   siteOf,
   uncoveredRules,
 } from "../cluster/mod.ts";
-import type { PolicyInput } from "./report.ts";
+import { currentReport, type PolicyInput } from "./report.ts";
 
 /** A replay backlog up to this size takes negligible time. */
 const READY_BYTES = 1 << 24;
@@ -266,7 +266,7 @@ export function awaitedEvidence(
   return [...state.members.values()].filter(({ id, incarnation, stopped }) => {
     const seen = observations.get(id);
     const isUp = seen?.isStarting || (seen?.absentMs ?? phaseMs) < settings.silenceMs && seen?.agent !== "gone";
-    const report = seen?.agent === "alive" ? seen.report : null;
+    const report = currentReport(observations, id);
     const hasNothing = report && (report.sealed === epoch || report.incarnation === null || report.state === "failed");
     return incarnation !== null && !stopped && isUp && !hasNothing && !sealed.some(({ member }) => member.id === id);
   }).map(({ id }) => id);

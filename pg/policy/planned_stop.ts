@@ -1,6 +1,13 @@
-import { type ClusterState, currentPrimary, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
+import { type ClusterState, type MemberId, primaryId, SWITCHOVER } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
-import type { AgentReport, Observations, PolicyFinding, PolicyInput, RouterReport } from "./report.ts";
+import {
+  type AgentReport,
+  currentReport,
+  type Observations,
+  type PolicyFinding,
+  type PolicyInput,
+  type RouterReport,
+} from "./report.ts";
 import { areStandbysReady } from "./upgrade.ts";
 
 /** A target may lack this much WAL when a switchover begins. */
@@ -33,7 +40,7 @@ export function plannedStopOf(state: ClusterState, observations: Observations = 
 }
 
 function liveReports(observations: Observations): AgentReport[] {
-  return [...observations.values()].flatMap(({ agent, report }) => agent === "alive" && report ? [report] : []);
+  return [...observations.keys()].flatMap((id) => currentReport(observations, id) ?? []);
 }
 
 export function liveRouters(observations: Observations): RouterReport[] {
@@ -88,17 +95,10 @@ function lackedSlots(state: ClusterState, observations: Observations, id: Member
   return slotsOf(primaryId(state)).filter((name) => !slotsOf(id).includes(name));
 }
 
-/** The live standbys that may become the primary. */
-function successors(state: ClusterState, { observations }: PolicyInput): MemberId[] {
-  return [...state.members.values()].filter((member) =>
-    member.id !== currentPrimary(state)?.id && isEligible(member) && observations.get(member.id)?.agent === "alive"
-  ).map(({ id }) => id);
-}
-
 /** Names the slots that would be lost if a standby took over now. */
-export function findLackedSlots(state: ClusterState, input: PolicyInput): PolicyFinding[] {
-  return successors(state, input).flatMap((member) => {
-    const slots = lackedSlots(state, input.observations, member);
+export function findLackedSlots(state: ClusterState, { observations }: PolicyInput): PolicyFinding[] {
+  return [...state.members.values()].filter(isEligible).flatMap(({ id: member }) => {
+    const slots = observations.get(member)?.agent === "alive" ? lackedSlots(state, observations, member) : [];
     return slots.length === 0 ? [] : { kind: "lacks_slots", member, slots };
   });
 }
