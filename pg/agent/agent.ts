@@ -1,5 +1,5 @@
-import { backoffMs, delayToNextTick, every, messageOf, Mutex, pause, Scope, withTimeout } from "../../base/mod.ts";
 import { countsForQuorum, currentPrimary, type MemberId, newestGrant, newestRule, primaryId } from "../cluster/mod.ts";
+import { backoffMs, delayToNextTick, messageOf, Mutex, pause, Scope, withTimeout } from "../../base/mod.ts";
 import {
   type AgentStep,
   type DataView,
@@ -160,14 +160,12 @@ export class Agent {
    * fails, it must stay to stop PostgreSQL (R8).
    */
   async stop(onStop: "keep" | "stop"): Promise<void> {
-    const { clock, scope, pg, options } = this.#ctx;
+    const { clock, scope, pg } = this.#ctx;
     await using held = new AsyncDisposableStack();
     held.defer(() => pg.close());
     this.#reports.agentStops();
     await this.#duties.leave(onStop);
     scope.abort();
-    // In mode `off`, the guard would take a slow shutdown for a hang (R30).
-    held.defer(every(clock, heartbeatIntervalMs(options), () => this.#server.beatGuard()).cancel);
     // Such a primary can no longer fence itself, so it does not wait for the tasks.
     if (onStop === "stop" && this.#ctx.state.mode === "off" && this.#ctx.server?.kind === "primary") {
       await pg.stop("fast");
@@ -452,7 +450,6 @@ export class Agent {
       const overdueMs = OVERDUE * options.electionTimeoutMs;
       this.#reports.tick(intervalMs);
       this.#reports.repeat(overdueMs);
-      this.#server.beatGuard();
       this.#ctx.startOnce("ping", () => this.#observer.standby.pingUnattended(overdueMs));
     }
   }

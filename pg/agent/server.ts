@@ -1,4 +1,4 @@
-import { backoffMs, messageOf, pollUntil } from "../../base/mod.ts";
+import { backoffMs, every, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   applicationName,
   PLACEHOLDER_LIST,
@@ -71,10 +71,9 @@ export class ServerControl {
   readonly #reports: Reports;
   /** A start in recovery waits for this, because it empties the unlogged relations. */
   #listingUnlogged: Promise<void> | null = null;
-  #guard: Guard | null = null;
+  #guard: Pick<Guard, "release"> | null = null;
   /** The options of the last guard, as JSON. */
   #guardWanted: string | null = null;
-  #guardExpectsBeats = false;
   /** The starts with and without hot standby, since the server last answered at the end of its WAL. */
   #hotStarts = 0;
   #warmStarts = 0;
@@ -311,7 +310,7 @@ export class ServerControl {
    * relies on time alone, so the grace period is shorter, and an agent that hangs counts as dead (R30).
    */
   async holdGuard(): Promise<void> {
-    const { options, pg, state: { mode, members } } = this.#ctx;
+    const { options, pg, clock, state: { mode, members } } = this.#ctx;
     const { agentGraceMs, asyncFenceMs } = this.#ctx.deadlines;
     const isAlone = members.size === 1;
     const how: GuardOptions = mode === "off" && !isAlone
@@ -321,8 +320,15 @@ export class ServerControl {
     if (this.#guardWanted === wanted) return;
     // Start the new guard before releasing the old one.
     const former = this.#guard;
-    this.#guard = await pg.processes.startGuard(how);
-    this.#guardExpectsBeats = how.heartbeatMs !== undefined;
+    const guard = await pg.processes.startGuard(how);
+    // Each guard has a timer of its own, so it gets the interval that it expects, also during the agent's stop.
+    const beats = how.heartbeatMs === undefined ? null : every(clock, how.heartbeatMs, () => guard.beat());
+    this.#guard = {
+      release: () => {
+        beats?.cancel();
+        return guard.release();
+      },
+    };
     await former?.release();
     // No other member could be granted (R39). The guard was started only to dismiss that of an earlier agent.
     if (isAlone) await this.releaseGuard();
@@ -334,9 +340,5 @@ export class ServerControl {
     const guard = this.#guard;
     this.#guard = this.#guardWanted = null;
     await guard?.release();
-  }
-
-  beatGuard(): void {
-    if (this.#guardExpectsBeats) this.#guard?.beat();
   }
 }
