@@ -1,4 +1,5 @@
 import { endOf, Scope } from "../base/mod.ts";
+import type { OnStop } from "../pg/agent/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
 import { BackupService } from "./backup/service.ts";
 import type { Ha } from "./ha/ha.ts";
@@ -6,7 +7,6 @@ import { runScheduledJobs } from "./ha/jobs.ts";
 import { Placement } from "./ha/placement.ts";
 import { exportKeys } from "./kv/export.ts";
 import { KV } from "./kv/state.ts";
-import type { NodeConfig } from "./platform/config/node_config.ts";
 import type { Routing } from "./router/service.ts";
 import type { SqlServices } from "./sql/services.ts";
 
@@ -16,7 +16,7 @@ interface Features {
   readonly routing: Routing;
   readonly sql: SqlServices;
   /** What becomes of PostgreSQL. Only the stop knows. */
-  onStop(): NodeConfig["postgresql"]["onStop"];
+  onStop(): OnStop;
 }
 
 /**

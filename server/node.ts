@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import { endOf, messageOf, Scope, withTimeout } from "../base/mod.ts";
+import type { OnStop } from "../pg/agent/mod.ts";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
@@ -65,7 +66,7 @@ import { SqlServices } from "./sql/services.ts";
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
 /** How long a whole stop may take. Stopping PostgreSQL includes a switchover and a fast shutdown. */
-const STOP_TIMEOUTS_MS = { keep: 30_000, stop: 150_000 } as const;
+const STOP_TIMEOUTS_MS = { keep: 30_000, leave_to_guard: 30_000, stop: 150_000 } as const;
 const LOG = logger("node");
 
 /** The parts of the replicated state. */
@@ -103,12 +104,13 @@ export class Node {
   /** Resolves with that reason when the node has ended. Rejects if the stop fails or hangs: the process must exit. */
   readonly ended = this.#reason.promise.then(async (error) => {
     const { scope, clock } = this.local;
+    if (error && this.#onStop === "keep") this.#onStop = "leave_to_guard";
     const timeoutMs = STOP_TIMEOUTS_MS[this.#onStop];
     if (await withTimeout(scope.close(), { clock, timeoutMs })) return error;
     const cause = error ? `. It began with: ${messageOf(error)}` : "";
     throw new Error(`The stop did not end within ${timeoutMs / 1000} s: check whether a disk hangs${cause}`);
   });
-  #onStop: NodeConfig["postgresql"]["onStop"];
+  #onStop: OnStop;
 
   /** Wires the features together. Nothing is read or opened yet. */
   constructor(options: LocalNodeOptions, postgres: LocalPostgres | null) {

@@ -1,5 +1,5 @@
-import { countsForQuorum, currentPrimary, type MemberId, newestGrant, newestRule, primaryId } from "../cluster/mod.ts";
 import { backoffMs, delayToNextTick, messageOf, Mutex, pause, Scope, withTimeout } from "../../base/mod.ts";
+import { countsForQuorum, currentPrimary, type MemberId, newestGrant, newestRule, primaryId } from "../cluster/mod.ts";
 import {
   type AgentStep,
   type DataView,
@@ -61,6 +61,9 @@ const CHORE_INTERVALS_MS: Partial<Record<AgentStep["kind"], number>> = {
 };
 /** Steps that only start a background job. */
 const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set(["initialize", "adopt", "clone", "rewind"]);
+
+/** What becomes of PostgreSQL when the agent stops. A node that has failed leaves it to the guard, as in a crash (R8). */
+export type OnStop = "keep" | "stop" | "leave_to_guard";
 
 /** Starts an agent with the files that an earlier one has left. */
 export async function startAgent(
@@ -159,23 +162,30 @@ export class Agent {
    * Stops the agent gracefully. `onStop` says whether PostgreSQL keeps running. The guard is no resource: if the stop
    * fails, it must stay to stop PostgreSQL (R8).
    */
-  async stop(onStop: "keep" | "stop"): Promise<void> {
+  async stop(onStop: OnStop): Promise<void> {
     const { clock, scope, pg } = this.#ctx;
     await using held = new AsyncDisposableStack();
     held.defer(() => pg.close());
     this.#reports.agentStops();
-    await this.#duties.leave(onStop);
+    if (onStop !== "leave_to_guard") await this.#duties.leave(onStop);
     scope.abort();
     // Such a primary can no longer fence itself, so it does not wait for the tasks.
     if (onStop === "stop" && this.#ctx.state.mode === "off" && this.#ctx.server?.kind === "primary") {
       await pg.stop("fast");
     }
     await withTimeout(scope.close(), { clock, timeoutMs: STOP_TIMEOUT_MS });
-    if (onStop === "stop" && await pg.processes.postmaster()) {
+    if (onStop === "leave_to_guard") return;
+    if ((onStop === "stop" || this.#mustPrimaryStop()) && await pg.processes.postmaster()) {
       await this.#server.awaitHeldReaders();
       await pg.stop("fast");
     }
     await this.#server.releaseGuard();
+  }
+
+  /** Whether the plan stops this primary, as after an attempt. Without an agent it would serve stale reads (R12). */
+  #mustPrimaryStop(): boolean {
+    const { state, view } = this.#ctx;
+    return view?.server.kind === "primary" && plan(state, view).steps.some(({ kind }) => kind === "stop");
   }
 
   async #run(): Promise<void> {

@@ -4,6 +4,7 @@ import {
   type Agent,
   type AgentPorts,
   type AgentReports,
+  type OnStop,
   peerAgentPorts,
   type ProbeTotals,
   startAgent,
@@ -11,7 +12,6 @@ import {
 import type { ClusterState, ConfigVersion } from "../../pg/cluster/mod.ts";
 import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
 import type { AgentReport, RouterReport } from "../../pg/policy/mod.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { SendNote } from "../platform/peers/peers.ts";
@@ -182,7 +182,7 @@ export class LocalAgent {
     return this.#running?.agent.probeTotals() ?? null;
   }
 
-  async stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void> {
+  async stop(onStop: OnStop): Promise<void> {
     await using hook = this.#running?.hook;
     await this.#running?.agent.stop(onStop);
     if (onStop === "stop") await hook?.serverStopped();
