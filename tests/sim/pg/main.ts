@@ -6,6 +6,7 @@
  * - `--until-failure` ends at the first seed that fails
  * - `--upgrades` takes the seeds or scenarios in which an operator upgrades
  * - `--scenarios` runs the scripted scenarios for the rules in docs/rules.md
+ * - `--first R12,T3` begins with the scenarios of those rules and traps
  *
  * @module
  */
@@ -89,6 +90,13 @@ async function replay(seed: number, upgrades: boolean): Promise<number> {
   }
 }
 
+function withRulesFirst(scenarios: readonly SimScenario[], text: string): SimScenario[] {
+  const rulesIn = (words: string): Set<string> => new Set(words.match(/\b[RT]\d+\b/g));
+  const wanted = rulesIn(text);
+  const rankOf = ({ name }: SimScenario): number => wanted.isDisjointFrom(rulesIn(name)) ? 1 : 0;
+  return scenarios.toSorted((one, other) => rankOf(one) - rankOf(other));
+}
+
 /** Prints a failure in the format of a failed seed, so that a planted bug counts as caught. */
 async function playScenarios(scenarios: readonly SimScenario[], untilFailure: boolean): Promise<number> {
   let failed = 0;
@@ -114,16 +122,14 @@ async function playScenarios(scenarios: readonly SimScenario[], untilFailure: bo
  */
 export async function runPgSimulator(args: string[]): Promise<number> {
   const flags = parseArgs(args, {
-    string: ["seed", "seeds", "from"],
+    string: ["seed", "seeds", "from", "first"],
     boolean: ["pg", "until-failure", "scenarios", "upgrades"],
     unknown: rejectUnknownOption,
   });
   const upgrades = flags.upgrades === true;
   if (flags.scenarios) {
-    const broken = await playScenarios(
-      upgrades ? UPGRADE_SCENARIOS : SCENARIOS,
-      flags["until-failure"] === true,
-    );
+    const scenarios = withRulesFirst(upgrades ? UPGRADE_SCENARIOS : SCENARIOS, flags.first ?? "");
+    const broken = await playScenarios(scenarios, flags["until-failure"] === true);
     if (broken > 0 || flags.seeds === undefined) return Math.min(1, broken);
   }
   if (flags.seed !== undefined) {

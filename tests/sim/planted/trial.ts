@@ -61,7 +61,7 @@ async function simulate(copy: string, bug: PlantedBug): Promise<string> {
   const { seeds, steps = DEFAULT_STEPS, simulator = "raft" } = bug;
   const which = {
     raft: ["tests/sim/raft/main.ts", "--steps", String(steps)],
-    pg: ["tests/sim/pg/main.ts", "--scenarios"],
+    pg: ["tests/sim/pg/main.ts", "--scenarios", "--first", bug.standsFor],
     upgrade: ["tests/sim/pg/main.ts", "--upgrades", "--scenarios"],
     archive: ["tests/sim/archive/main.ts"],
     search: ["tests/sim/search/main.ts", "small", "three_changes"],
