@@ -369,6 +369,8 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       const request = { target: null, skipArchive: false };
       const archive = findInArchive(committedState(sim), { ok: true, value: reach }, [{ id: a.id, position }], request);
       if ("refusal" in archive) return cluster.expect(false, JSON.stringify(archive));
+      // It hears of the request late, and goes on reporting its old seal meanwhile.
+      present(a.agent, "the survivor's agent").lagUntilMs = sim.world.nowMs + 500;
       cluster.propose({ type: "force", epoch: epochs(cluster), target: null, archive, atMs: 0 });
       await cluster.until("it is promoted", () => a.proc?.mode === "primary");
       cluster.expect(hasWalRecord(a.disk.wal, last), "It has given up WAL that the archive has");
