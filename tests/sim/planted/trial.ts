@@ -2,7 +2,17 @@ import { dirname, join } from "node:path";
 import { patchedFiles, type PlantedBug } from "./patch.ts";
 
 /** The parts of the repository that the simulator needs. */
-const NEEDED = ["base", "pg", "raft", "tests/kits/pg", "tests/sim", "std_stand_ins", "deno.json", "deno.lock"];
+const NEEDED = [
+  "base",
+  "pg",
+  "raft",
+  "server",
+  "tests/kits/pg",
+  "tests/sim",
+  "std_stand_ins",
+  "deno.json",
+  "deno.lock",
+];
 const DEFAULT_STEPS = 20_000;
 /** Stops a simulation that a bug has sent into an endless loop. */
 const TRIAL_TIMEOUT_MS = 600_000;
