@@ -103,7 +103,7 @@ networkPolicy:
   # Who may reach the routers, the pool and the API, as "from" of a NetworkPolicy. Empty admits all.
   clients: []
 
-# With "require", a pod stays pending rather than make the spread uneven.
+# With "require", a server stays pending rather than share a machine, or give one zone half of the servers.
 spread:
   machines: require
   zones: prefer
@@ -117,13 +117,15 @@ podSecurityContext:
 
 clusterDomain: cluster.local
 
-# For the database's pods.
+# For all pods: servers, routers, the pool and jobs. Only the servers get affinity.podAntiAffinity.
 podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
+
+# For the database's pods.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

@@ -56,11 +56,11 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: db-at-7330cbbc
+  name: db-at-414715e8
   labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node }
 spec:
   clusterIP: None
-  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"7330cbbc"}
+  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"414715e8"}
   ports: [{ name: api, port: 8008 }]
 ---
 # Every router leads to the right server, so no label has to change at a failover.
@@ -97,7 +97,9 @@ spec:
   strategy: { rollingUpdate: { maxUnavailable: 0, maxSurge: 100% } } # A client that reconnects is not drained twice.
   selector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: router } }
   template:
-    metadata: { labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: router } }
+    metadata:
+      labels: {"app.kubernetes.io/component":"router","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft"}
+      annotations: {}
     spec:
       terminationGracePeriodSeconds: 315
       automountServiceAccountToken: false
@@ -172,7 +174,7 @@ spec:
   selector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node } }
   template:
     metadata:
-      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"7330cbbc"}
+      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"414715e8"}
       annotations: {}
     spec:
       serviceAccountName: db
@@ -182,8 +184,14 @@ spec:
       securityContext: {"fsGroup":999,"fsGroupChangePolicy":"OnRootMismatch","runAsNonRoot":true,"seccompProfile":{"type":"RuntimeDefault"}}
       topologySpreadConstraints:
         - maxSkew: 1
+          minDomains: 10
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
+          nodeAffinityPolicy: Ignore
+          labelSelector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node } }
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
           nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node } }
         - maxSkew: 1
@@ -285,7 +293,9 @@ spec:
   activeDeadlineSeconds: 86400
   ttlSecondsAfterFinished: 600
   template:
-    metadata: { labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: job } }
+    metadata:
+      labels: {"app.kubernetes.io/component":"job","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft"}
+      annotations: {}
     spec:
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
@@ -354,7 +364,9 @@ spec:
   activeDeadlineSeconds: 86400
   ttlSecondsAfterFinished: 600
   template:
-    metadata: { labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: job } }
+    metadata:
+      labels: {"app.kubernetes.io/component":"job","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft"}
+      annotations: {}
     spec:
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
@@ -403,7 +415,7 @@ spec:
             - -ec
             - |
               echo "Waiting until all 3 pods are up to date and ready"
-              until [ "`getent ahostsv4 db-at-7330cbbc | grep -c STREAM`" -ge 3 ]; do sleep 1; done
+              until [ "`getent ahostsv4 db-at-414715e8 | grep -c STREAM`" -ge 3 ]; do sleep 1; done
               printenv WANTED | pgraft ctl apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:

@@ -47,12 +47,24 @@ labels: {{ include "pgraft.selector" . }}
 {{- join "," $names }}
 {{- end }}
 
+{{/* (list . "router") */}}
+{{- define "pgraft.podMetadata" -}}
+labels: {{ merge (include "pgraft.selector" . | fromYaml) ((first .).Values.podLabels | default dict) | toJson }}
+annotations: {{ toJson (first .).Values.podAnnotations }}
+{{- end }}
+
+{{/* What the specs of all pods share: (list . "node"). */}}
 {{- define "pgraft.pod" -}}
+{{- $v := (first .).Values -}}
 automountServiceAccountToken: false
 enableServiceLinks: false # They would add variables named PGRAFT_….
-securityContext: {{ toJson .Values.podSecurityContext }}
-{{- with .Values.imagePullSecrets }}
-imagePullSecrets: {{ toJson . }}
+securityContext: {{ toJson $v.podSecurityContext }}
+{{- range $key, $value := pick $v "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}{{ if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}{{ end }}
+{{- /* A rule that keeps the servers apart would leave no machine for the other pods. */}}
+{{- with eq (last .) "node" | ternary $v.affinity (omit ($v.affinity | default dict) "podAntiAffinity") }}
+affinity: {{ toJson . }}
 {{- end }}
 {{- end }}
 
@@ -67,13 +79,28 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* (list . SPREAD "node") */}}
+{{/*
+Spreads the pods of one part: (list . SPREAD "node").
+
+A required spread is a limit: one server on a machine, and less than half of them in a zone. With more minDomains than
+there can be servers, maxSkew is that limit, however many machines and zones are up. A required even spread would put
+three voters on two machines, and keep a restarted pod out of its own zone while another zone is down.
+*/}}
 {{- define "pgraft.spread" -}}
+{{- $limits := dict "machines" 1 "zones" (div (sub (first .).Values.replicas 1) 2 | max 1) -}}
 topologySpreadConstraints:
 {{- range $what, $key := dict "machines" "kubernetes.io/hostname" "zones" "topology.kubernetes.io/zone" }}
+  {{- if eq (get (index $ 1) $what) "require" }}
+  - maxSkew: {{ get $limits $what }}
+    minDomains: 10
+    topologyKey: {{ $key }}
+    whenUnsatisfiable: DoNotSchedule
+    nodeAffinityPolicy: Ignore
+    labelSelector: { matchLabels: {{ include "pgraft.selector" $ }} }
+  {{- end }}
   - maxSkew: 1
     topologyKey: {{ $key }}
-    whenUnsatisfiable: {{ eq (get (index $ 1) $what) "require" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+    whenUnsatisfiable: ScheduleAnyway
     nodeTaintsPolicy: Honor
     labelSelector: { matchLabels: {{ include "pgraft.selector" $ }} }
 {{- end }}

@@ -3,13 +3,8 @@
 {{- $v := .Values -}}
 serviceAccountName: {{ .Release.Name }}
 terminationGracePeriodSeconds: 150
-{{ include "pgraft.pod" . }}
+{{ include "pgraft.pod" (list . "node") }}
 {{ include "pgraft.spread" (list . $v.spread "node") }}
-{{- range list "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
-{{- if get $v . }}
-{{ . }}: {{ get $v . | toJson }}
-{{- end }}
-{{- end }}
 containers:
   - name: pgraft
     {{- include "pgraft.container" (list . $v.image) | nindent 4 }}

@@ -17,11 +17,12 @@ spec:
   activeDeadlineSeconds: 86400
   ttlSecondsAfterFinished: 600
   template:
-    metadata: { labels: {{ include "pgraft.selector" (list $ "job") }} }
+    metadata:
+      {{- include "pgraft.podMetadata" (list $ "job") | nindent 6 }}
     spec:
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
-      {{- include "pgraft.pod" $ | nindent 6 }}
+      {{- include "pgraft.pod" (list $ "job") | nindent 6 }}
       containers:
         - name: apply
           {{- include "pgraft.container" (list $ $.Values.image) | nindent 10 }}

@@ -18,7 +18,7 @@ spec:
   selector: { matchLabels: {{ include "pgraft.selector" (list . "node") }} }
   template:
     metadata:
-      labels: {{ merge (dict) $labels .Values.podLabels | toJson }}
+      labels: {{ merge (dict) $labels (.Values.podLabels | default dict) | toJson }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "pgraft.nodePod" . | nindent 6 }}

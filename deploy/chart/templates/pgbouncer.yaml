@@ -8,10 +8,11 @@ spec:
   strategy: { rollingUpdate: { maxUnavailable: 0, maxSurge: 100% } }
   selector: { matchLabels: {{ include "pgraft.selector" (list . "pool") }} }
   template:
-    metadata: { labels: {{ include "pgraft.selector" (list . "pool") }} }
+    metadata:
+      {{- include "pgraft.podMetadata" (list . "pool") | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: {{ add .Values.router.drainSeconds 15 }}
-      {{- include "pgraft.pod" . | nindent 6 }}
+      {{- include "pgraft.pod" (list . "pool") | nindent 6 }}
       {{- include "pgraft.spread" (list . (dict) "pool") | nindent 6 }}
       containers:
         - name: pgbouncer

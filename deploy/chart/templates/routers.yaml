@@ -9,10 +9,11 @@ spec:
   strategy: { rollingUpdate: { maxUnavailable: 0, maxSurge: 100% } } # A client that reconnects is not drained twice.
   selector: { matchLabels: {{ include "pgraft.selector" (list . "router") }} }
   template:
-    metadata: { labels: {{ include "pgraft.selector" (list . "router") }} }
+    metadata:
+      {{- include "pgraft.podMetadata" (list . "router") | nindent 6 }}
     spec:
       terminationGracePeriodSeconds: {{ add .Values.router.drainSeconds 15 }}
-      {{- include "pgraft.pod" . | nindent 6 }}
+      {{- include "pgraft.pod" (list . "router") | nindent 6 }}
       {{- include "pgraft.spread" (list . (dict) "router") | nindent 6 }}
       containers:
         - name: router

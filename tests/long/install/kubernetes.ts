@@ -15,6 +15,7 @@ const NODES = ["node-1", "node-2", "node-3"];
 const START_TIMEOUT_MS = 300_000;
 const WATCH_TIMEOUT_S = 86_400;
 const STORAGE_CLASS = "standard";
+const SCHEDULED_JOB_PODS = "/api/v1/pods?labelSelector=job-name&fieldSelector=spec.nodeName!%3D";
 
 /**
  * A real cluster of three nodes, `node-1` to `node-3`, in `zone-a` to `zone-c`. This process reaches the addresses of
@@ -41,8 +42,13 @@ interface Claim {
   };
 }
 
-/** Starts Kubernetes in namespaces of its own: see kubernetes.sh. */
-export async function startKubernetes(): Promise<Kubernetes> {
+/**
+ * Starts Kubernetes in namespaces of its own: see kubernetes.sh.
+ *
+ * Without kubelets it costs little. The test then makes its own Node objects, and pods are scheduled but never run. A
+ * job succeeds as soon as its pod has a node.
+ */
+export async function startKubernetes({ hasKubelets = true } = {}): Promise<Kubernetes> {
   await using stack = new AsyncDisposableStack();
   const net = await freeNetwork();
   // A directory in memory may be mounted with noexec.
@@ -51,7 +57,7 @@ export async function startKubernetes(): Promise<Kubernetes> {
   const cluster = new Deno.Command("bash", {
     args: [join(import.meta.dirname ?? ".", "kubernetes.sh")],
     cwd: directory,
-    env: { ...env, NET: net, NAME: `pgraft-k${net}`, NODES: String(NODES.length) },
+    env: { ...env, NET: net, NAME: `pgraft-k${net}`, NODES: String(hasKubelets ? NODES.length : 0) },
     stdin: "piped",
   }).spawn();
   let ended: Error | null = null;
@@ -72,6 +78,7 @@ export async function startKubernetes(): Promise<Kubernetes> {
     kind: "StorageClass",
     metadata: { name: STORAGE_CLASS, annotations: { "storageclass.kubernetes.io/is-default-class": "true" } },
     provisioner: "test/directories",
+    allowVolumeExpansion: true,
   });
   stack.use(watch<Claim>(env, "/api/v1/persistentvolumeclaims", async (claim) => {
     if (claim.spec.storageClassName !== STORAGE_CLASS || claim.spec.volumeName !== undefined) return;
@@ -86,7 +93,13 @@ export async function startKubernetes(): Promise<Kubernetes> {
   const slices = stack.use(watch<EndpointSlice>(env, "/apis/discovery.k8s.io/v1/endpointslices"));
   const hostAddress = `${net}.0.2`;
   stack.use(await serveDns(hostAddress, (name) => addressesOf(name, services.all(), slices.all())));
-  await untilRuns("the nodes are ready", `kubectl wait --for=condition=Ready node ${NODES.join(" ")}`);
+  if (hasKubelets) await untilRuns("the nodes are ready", `kubectl wait --for=condition=Ready node ${NODES.join(" ")}`);
+  else {
+    stack.use(watch<Pick<Claim, "metadata">>(env, SCHEDULED_JOB_PODS, async ({ metadata }) => {
+      await run(`kubectl -n ${metadata.namespace} patch pod ${metadata.name} --subresource=status \
+        -p '{"status": {"phase": "Succeeded"}}'`);
+    }));
+  }
 
   const loadImage = async (podmanTag: string, name: string): Promise<void> => {
     const archive = join(directory, `${crypto.randomUUID()}.tar`);
@@ -145,7 +158,8 @@ function watch<T>(
 ): AsyncDisposable & { all(): Iterable<T> } {
   const objects = new Map<string, T>();
   // Without a version the server would wait for a report of progress, which this etcd does not send.
-  const args = ["get", "--raw", `${path}?watch=true&resourceVersion=0&timeoutSeconds=${WATCH_TIMEOUT_S}`];
+  const query = `watch=true&resourceVersion=0&timeoutSeconds=${WATCH_TIMEOUT_S}`;
+  const args = ["get", "--raw", `${path}${path.includes("?") ? "&" : "?"}${query}`];
   const child = new Deno.Command("kubectl", { args, env, stdin: "null", stdout: "piped" }).spawn();
   let isDisposed = false;
   // A rejection fails the test at once, which is better than a cluster without names or volumes.

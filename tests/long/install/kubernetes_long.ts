@@ -131,7 +131,9 @@ kind: PersistentVolumeClaim
 metadata: { name: backups }
 spec: { accessModes: [ReadWriteMany], resources: { requests: { storage: 10Gi } } }
 END`);
+  // Five servers will share the three machines later, and the pods are replaced here anyway.
   await release.upgrade(`backup: { target: /backups, claimName: backups, settings: { keep_for: 30d } }
+spread: { machines: prefer }
 image: { tag: 17-next }`);
   await release.run(docBlock("docs/kubernetes.md#keep-secret"));
 }
