@@ -47,6 +47,21 @@ labels: {{ include "pgraft.selector" . }}
 {{- join "," $names }}
 {{- end }}
 
+{{/*
+Fails if an object has this name without this release's labels: (list . "v1" "Secret" NAME "secret" "What to do").
+Helm checks that itself, but not for hooks, which it deletes first, nor for the claims that a StatefulSet takes by name.
+*/}}
+{{- define "pgraft.refuseForeign" -}}
+{{- $ := first . }}{{ $kind := index . 2 }}{{ $name := index . 3 }}{{ $advice := last . }}
+{{- $own := include "pgraft.selector" (list $ (index . 4)) | fromYaml }}
+{{- with lookup (index . 1) $kind $.Release.Namespace $name }}
+{{- $labels := .metadata.labels | default dict }}
+{{- range $key, $value := $own }}{{ if ne (get $labels $key) $value }}
+{{- fail (printf "The %s %s exists and does not belong to the release %s, so nothing was changed. %s, or choose another name for the release. To hand it over to the chart instead, give it the labels %s." $kind $name $.Release.Name $advice (toJson $own)) }}
+{{- end }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{/* (list . "router") */}}
 {{- define "pgraft.podMetadata" -}}
 labels: {{ merge (include "pgraft.selector" . | fromYaml) ((first .).Values.podLabels | default dict) | toJson }}

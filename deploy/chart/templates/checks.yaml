@@ -67,14 +67,3 @@
 {{- if and $v.storage.wal.storageClass (not $v.storage.wal.size) }}
 {{- fail "storage.wal.storageClass alone gives WAL no volume: set storage.wal.size, or leave the class out." }}
 {{- end }}
-{{- $hasWal := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "wal-%s-0" .Release.Name) | empty | not }}
-{{- $exists := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" .Release.Name) | empty | not }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-{{- $exists = true }}{{ $hasWal = gt (len .spec.volumeClaimTemplates) 1 }}
-{{- else }}
-{{- /* Without a StatefulSet, a WAL volume may be added: the pods move their WAL there. */}}
-{{- $exists = and $exists $hasWal }}
-{{- end }}
-{{- if and $exists (eq $hasWal (empty $v.storage.wal.size)) }}
-{{- fail (printf "This cluster has %s WAL volumes, and Kubernetes can't change that: set storage.wal.size back." (ternary "its" "no" $hasWal)) }}
-{{- end }}

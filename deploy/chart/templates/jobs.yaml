@@ -1,6 +1,7 @@
 {{- /* A job that runs pgraft ctl apply: (list . "NAME" "HOOKS" WANTED "A script to run first"). */ -}}
 {{- define "pgraft.job" -}}
-{{- $ := first . }}{{ $wanted := index . 3 -}}
+{{- $ := first . }}{{ $wanted := index . 3 }}
+{{- include "pgraft.refuseForeign" (list $ "batch/v1" "Job" (print $.Release.Name (index . 1)) "job" "Rename that job") -}}
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,8 +1,10 @@
 {{- /*
 Each value is made once, and read back from then on. The Secrets are hooks that run only if something differs, so that
 neither helm uninstall nor helm rollback touches them, as with the volumes.
+(list . NAME "What to do if the name is taken" DICT)
 */ -}}
 {{- define "pgraft.keptSecret" -}}
+{{- include "pgraft.refuseForeign" (list (first .) "v1" "Secret" (index . 1) "secret" (index . 2)) }}
 {{- $data := dict }}
 {{- range $key, $value := last . }}{{ $_ := set $data $key (b64enc $value) }}{{ end }}
 {{- if not (deepEqual $data (lookup "v1" "Secret" (first .).Release.Namespace (index . 1)).data) }}
@@ -27,18 +29,19 @@ data: {{ toJson $data }}
 
 {{- if not .Values.existingSecret }}
 {{- $kept := lookup "v1" "Secret" .Release.Namespace (include "pgraft.secret" .) }}
-{{- if and (not $kept) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" .Release.Name)) }}
-{{- fail (printf "The volumes of %s exist, and its Secret %s is gone. A new one would not fit the pods or the backups: create it from your copy. If there is none, make one as docs/kubernetes.md shows for existingSecret." .Release.Name (include "pgraft.secret" .)) }}
-{{- end }}
 {{- $days := 36500 }}
 {{- $new := genCAWithKey (printf "pgraft %s/%s" .Release.Namespace .Release.Name) $days (genPrivateKey "ecdsa") }}
 {{- $cluster := dict "ca.crt" $new.Cert "ca.key" $new.Key }}
 {{- range list "secret" "superuser-password" "admin-token" "route-token" "backup-key" }}
 {{- $_ := set $cluster . (randAlphaNum 64 | sha256sum) }}
 {{- end }}
+{{- /* This one is never written again, so one that was made by hand needs no labels. */}}
+{{- range $key, $_ := $cluster }}{{ if and $kept (not (dig "data" $key "" $kept)) }}
+{{- fail (printf "The Secret %s exists and has no key %s, so nothing was changed. If it is this cluster's, add the key from your copy. Otherwise set existingSecret, or choose another name for the release." $kept.metadata.name $key) }}
+{{- end }}{{ end }}
 {{- include "pgraft.readBack" (list . (include "pgraft.secret" .) $cluster) }}
 {{- $authority := get $cluster "ca.crt" }}
-{{- if not $kept }}{{ include "pgraft.keptSecret" (list . (include "pgraft.secret" .) $cluster) }}{{ end }}
+{{- if not $kept }}{{ include "pgraft.keptSecret" (list . (include "pgraft.secret" .) "Set existingSecret" $cluster) }}{{ end }}
 
 {{- if not .Values.tls.secretName }}
 {{- $name := include "pgraft.tlsSecret" . }}
@@ -46,10 +49,15 @@ data: {{ toJson $data }}
 {{- $signer := buildCustomCert (b64enc $authority) (get $cluster "ca.key" | b64enc) }}
 {{- $issued := genSignedCertWithKey (first $hosts) nil $hosts $days $signer (genPrivateKey "ecdsa") }}
 {{- $tls := dict "tls.crt" $issued.Cert "tls.key" $issued.Key "ca.crt" $authority }}
-{{- if eq (dig "data" "ca.crt" "" (lookup "v1" "Secret" .Release.Namespace $name)) (b64enc $authority) }}
+{{- $found := lookup "v1" "Secret" .Release.Namespace $name }}
+{{- /* cert-manager writes into a Secret that exists, and leaves our labels on it. */}}
+{{- with dig "metadata" "annotations" "cert-manager.io/certificate-name" "" $found }}
+{{- fail (printf "The Secret %s belongs to the Certificate %s, so nothing was changed. Name a certificate of your own in tls.secretName, or choose another name for the release." $name .) }}
+{{- end }}
+{{- if eq (dig "data" "ca.crt" "" $found) (b64enc $authority) }}
 {{- include "pgraft.readBack" (list . $name $tls) }}
 {{- end }}
-{{ include "pgraft.keptSecret" (list . $name $tls) }}
+{{ include "pgraft.keptSecret" (list . $name "Name a certificate of your own in tls.secretName" $tls) }}
 {{- end }}
 
 {{- range $user, $wanted := .Values.users }}{{ if and $wanted (not $wanted.passwordSecret) }}
@@ -69,6 +77,6 @@ data: {{ toJson $data }}
 {{- end }}
 {{- $_ := merge $login (dict "username" $user "dbname" $database "port" "5432") }}
 {{- if not $.Values.tls.secretName }}{{ $_ := set $login "ca.crt" $authority }}{{ end }}
-{{ include "pgraft.keptSecret" (list $ $name $login) }}
+{{ include "pgraft.keptSecret" (list $ $name (printf "Name a Secret of your own in users.%s.passwordSecret" $user) $login) }}
 {{- end }}{{ end }}
 {{- end }}

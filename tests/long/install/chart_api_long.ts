@@ -1,5 +1,6 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { containerTest } from "../../kits/containers/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kubernetes.ts";
 
@@ -72,6 +73,54 @@ class Namespace {
   }
 }
 
+async function refuseTakenNames(kube: Kubernetes): Promise<void> {
+  const space = await Namespace.create(kube, "names", ["a1"]);
+  const secret = (name: string): string => `kubectl create secret generic ${name} --from-literal=password=theirs`;
+  const label = (name: string, release: string): string =>
+    `kubectl label secret ${name} app.kubernetes.io/{name=pgraft,instance=${release},component=secret} --overwrite`;
+  const claim = (name: string): string =>
+    `echo '---\n{ apiVersion: v1, kind: PersistentVolumeClaim, metadata: { name: ${name} }, spec: { storageClassName: "",
+      accessModes: [ReadWriteOnce], resources: { requests: { storage: 1Gi } } } }' | kubectl create -f -`;
+  const refuses = async (verb: "install" | "upgrade", object: string, sentence: string, flags = ""): Promise<void> => {
+    const version = `kubectl get ${object} -o 'jsonpath={.metadata.uid} {.data}'`;
+    const before = await space.run(version);
+    await assertRejects(() => space.helm(verb, flags), Error, sentence);
+    assertEquals(await space.run(version), before);
+  };
+  for (
+    const [object, create, sentence] of [
+      ["secret/db-tls", secret("db-tls"), "tls.secretName"],
+      ["secret/db-app", `${secret("db-app")}; ${label("db-app", "other")}`, "users.app.passwordSecret"],
+      ["secret/db-cluster", secret("db-cluster"), "has no key"],
+      ["job/db-apply", "kubectl create job db-apply --image=theirs", "The Job db-apply exists"],
+      ["job/db-shrink", "kubectl create job db-shrink --image=theirs", "The Job db-shrink exists"],
+      ["pvc/data-db-0", claim("data-db-0"), "Claim data-db-0 exists"],
+      ["pvc/wal-db-2", claim("wal-db-2"), "Claim wal-db-2 exists"],
+    ] as const
+  ) {
+    await space.run(create);
+    await refuses("install", object, sentence, "--set storage.wal.size=1Gi");
+    await space.run(`kubectl delete ${object}`);
+  }
+  assertEquals(await space.run("kubectl get secrets -o name"), "");
+
+  await space.run(`${secret("db-tls")}; ${secret("db-shop")}`);
+  await space.addValues("tls: { secretName: db-tls }");
+  await space.helm("install");
+  await refuses("upgrade", "secret/db-tls", "tls.secretName", "--set tls.secretName=");
+  await space.addValues("users: { shop: { database: app } }");
+  await refuses("upgrade", "secret/db-shop", "users.shop.passwordSecret");
+
+  await space.run(label("db-shop", "db"));
+  await space.helm("upgrade");
+  assertStringIncludes(await space.run("kubectl get secret db-shop -o 'jsonpath={.data.uri}' | base64 -d"), ":theirs@");
+  await space.run(docBlock("docs/kubernetes.md#uninstall"));
+  await space.helm("install");
+
+  await space.run(`${label("db-tls", "db")}; kubectl annotate secret db-tls cert-manager.io/certificate-name=web`);
+  await refuses("upgrade", "secret/db-tls", "belongs to the Certificate web", "--set tls.secretName=");
+}
+
 async function scheduleAllPods(kube: Kubernetes): Promise<void> {
   const space = await Namespace.create(kube, "tainted", ["a1", "b1", "c1", "d1"]);
   await space.run("kubectl create priorityclass high --value=1000");
@@ -128,6 +177,7 @@ async function spreadOverZones(kube: Kubernetes): Promise<void> {
 
 containerTest("the chart, with Kubernetes' API server and scheduler", KUBERNETES_PROGRAMS, async (t) => {
   await using kube = await startKubernetes({ hasKubelets: false });
+  await t.step("it takes no Secret, job or claim that is not its own", () => refuseTakenNames(kube));
   await t.step("routers, the pool and jobs follow the scheduling values too", () => scheduleAllPods(kube));
   await t.step("no two servers share a machine, also while one is drained", () => spreadOverMachines(kube));
   await t.step("no zone gets half of the servers, if that is required", () => spreadOverZones(kube));
