@@ -17,6 +17,7 @@ resources:
   requests: { cpu: 500m }
   limits: { memory: 1Gi }
 
+# A later change needs the steps of "Grow the volumes" in the guide.
 storage:
   size: 10Gi
   storageClass: ""

@@ -158,3 +158,8 @@ spec:
 {{- $unit := toString . | regexFind "[A-Za-z]*$" }}
 {{- mulf (toString . | trimSuffix $unit) (get $factors $unit | default 1) }}
 {{- end }}
+
+{{/* Not empty if a claim asks for another size than the values: (list SPEC SIZE). */}}
+{{- define "pgraft.sizeDiffers" -}}
+{{ if ne (include "pgraft.quantity" (first .).resources.requests.storage) (include "pgraft.quantity" (last .)) }}true{{ end }}
+{{- end }}

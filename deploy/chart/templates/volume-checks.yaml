@@ -18,3 +18,10 @@
 {{- if and (or $templates (and $hasData $hasWal)) (eq $hasWal (empty $v.storage.wal.size)) }}
 {{- fail (printf "This cluster has %s WAL volumes, and Kubernetes can't change that: set storage.wal.size back." (ternary "its" "no" $hasWal)) }}
 {{- end }}
+
+{{- range $templates }}
+{{- $volume := get $volumes .metadata.name }}{{ $class := .spec.storageClassName | default "" }}
+{{- if or (include "pgraft.sizeDiffers" (list .spec $volume.size)) (ne $class ($volume.storageClass | default "")) }}
+{{- fail (printf "The StatefulSet %s makes %s volumes with the size %s and the storageClass %q, and Kubernetes can't change that. Set the values under storage back, or follow \"Grow the volumes\" in docs/kubernetes.md." $.Release.Name .metadata.name .spec.resources.requests.storage $class) }}
+{{- end }}
+{{- end }}

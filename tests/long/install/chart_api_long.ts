@@ -6,6 +6,7 @@ import { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kuberne
 
 const TIMEOUT_MS = 120_000;
 const SERVERS = "-l app.kubernetes.io/component=node";
+const SIZES = "kubectl get pvc --no-headers -o custom-columns=:.spec.resources.requests.storage | xargs";
 
 interface Pod {
   readonly metadata: { readonly name: string; readonly labels: Record<string, string>; readonly annotations?: unknown };
@@ -175,10 +176,42 @@ async function spreadOverZones(kube: Kubernetes): Promise<void> {
   await space.untilPlaced("aabbc");
 }
 
+async function growVolumes(kube: Kubernetes): Promise<void> {
+  const space = await Namespace.create(kube, "volumes", ["a1", "b1", "c1"]);
+  await space.addValues("storage: { wal: { size: 1024Mi } }");
+  await space.helm("install");
+  await space.untilPlaced("abc");
+  const identities = `kubectl get pods ${SERVERS} -o custom-columns=:.metadata.uid,:.metadata.deletionTimestamp`;
+  const before = await space.run(identities);
+  for (const value of ["size=20Gi", "wal.size=2Gi", "storageClass=fast"]) {
+    await assertRejects(() => space.helm("upgrade", `--set storage.${value}`), Error, "Grow the volumes");
+  }
+  await assertRejects(() => space.helm("upgrade", "--set storage.wal.size="), Error, "set storage.wal.size back");
+
+  await space.run(docBlock("docs/kubernetes.md#grow-claims"));
+  assertStringIncludes(await space.helm("upgrade"), "data-db-2 has 20Gi, but a new one would get 10Gi");
+  await space.run(docBlock("docs/kubernetes.md#grow-claims", { "/data-": "/wal-", "20Gi": "2Gi" }));
+  await space.addValues(`${docBlock("docs/kubernetes.md#size")}  wal: { size: 2Gi }`);
+  assertEquals((await space.run(docBlock("docs/kubernetes.md#grow-statefulset"))).match(/The claim.*/), null);
+  await space.run(`kubectl wait statefulset/db --for='jsonpath={.status.updatedReplicas}=3' --timeout=${TIMEOUT_MS}ms`);
+  assertEquals(await space.run(identities), before);
+
+  // No kubelet confirms that the pod has stopped.
+  await space.run(docBlock("docs/kubernetes.md#lost-volume", { "pod/db-1": "pvc/wal-db-1 pod/db-1 --force" }));
+  await until(async () => await space.run(SIZES) === "20Gi 20Gi 20Gi 2Gi 2Gi 2Gi" || null, {
+    what: "the new claims have the new sizes",
+    timeoutMs: TIMEOUT_MS,
+    longestPauseMs: 1000,
+  });
+  await assertRejects(() => space.run("helm rollback db 1"), Error, "Forbidden");
+  await space.helm("upgrade");
+}
+
 containerTest("the chart, with Kubernetes' API server and scheduler", KUBERNETES_PROGRAMS, async (t) => {
   await using kube = await startKubernetes({ hasKubelets: false });
   await t.step("it takes no Secret, job or claim that is not its own", () => refuseTakenNames(kube));
   await t.step("routers, the pool and jobs follow the scheduling values too", () => scheduleAllPods(kube));
   await t.step("no two servers share a machine, also while one is drained", () => spreadOverMachines(kube));
   await t.step("no zone gets half of the servers, if that is required", () => spreadOverZones(kube));
+  await t.step("volumes grow without a restart, and a lost one comes back large", () => growVolumes(kube));
 });

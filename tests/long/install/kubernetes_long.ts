@@ -178,6 +178,11 @@ containerTest("the chart keeps an application writing through a cluster's life",
     const uri = await release.run("kubectl get secret db-shop -o 'jsonpath={.data.uri}' | base64 -d");
     await release.inApplication(`psql '${uri}' -c "select similarity('a', 'b')"`);
   });
+  await step("nor do larger volumes", () =>
+    release.withoutErrors(async () => {
+      await release.addValues(`${docBlock("docs/kubernetes.md#size")}  wal: { size: 4Gi }`);
+      await release.run(docBlock("docs/kubernetes.md#grow-claims") + docBlock("docs/kubernetes.md#grow-statefulset"));
+    }));
   await step("a wrong value fails the upgrade with a sentence, and one that is removed is reset", async () => {
     await assertRejects(() => release.upgrade("parameters: { work_men: 1MB }"));
     assertMatch(await release.run("kubectl logs job/db-apply"), /did you mean work_mem/);
