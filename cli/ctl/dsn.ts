@@ -72,6 +72,9 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
     const dsn = formatConnection(format ?? "libpq", { routers, user, database, caFile });
     await session.print({ dsn, routers, user, database, ca_file: caFile }, escapeLines(dsn));
     if (user === null || database === null) await session.note("Give --user and --database to have both in it");
+    if (format === "jdbc" || format === "env") {
+      await session.note("This form does not bound every wait for a silent machine: docs/connect.md says what to add");
+    }
     if (caFile === null) await session.note("The cluster has no TLS, so sessions are not encrypted");
   },
 });

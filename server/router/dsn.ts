@@ -1,8 +1,23 @@
 import { commandWord, formatHostPort, type HostPort } from "../../base/mod.ts";
+import type { Place } from "../../pg/cluster/mod.ts";
 
 export const DSN_FORMATS = ["libpq", "url", "jdbc", "env"] as const;
 /** How long a client waits for one router before it tries the next. */
 const CONNECT_TIMEOUT_S = 5;
+const KEEP_ALIVE_S = 1;
+/**
+ * libpq gives up a silent router after 4 s, whether it waits for a result or for the acknowledgement of what it has sent.
+ * At worst a client meets both, one after the other, and then tries that router first. All three must fit into 15 s.
+ */
+const LIBPQ_TIMEOUTS = {
+  connect_timeout: CONNECT_TIMEOUT_S,
+  keepalives_idle: KEEP_ALIVE_S,
+  keepalives_interval: KEEP_ALIVE_S,
+  keepalives_count: 3,
+  tcp_user_timeout: 4000,
+};
+/** Its `socketTimeout` is left out, because that also ends a statement that only takes long. */
+const JDBC_TIMEOUTS = { connectTimeout: CONNECT_TIMEOUT_S, tcpKeepAlive: "true" };
 
 export interface ConnectionFacts {
   readonly routers: readonly HostPort[];
@@ -19,6 +34,17 @@ function joinPairs(pairs: Pairs, separator: string, quote: (value: string) => st
     .join(separator);
 }
 
+/** Takes the sites in turn, and the zones within each, so that a client does not wait for all routers of a lost place. */
+export function alternatePlaces<T extends Place>(nodes: readonly T[]): T[] {
+  const sites = [...Map.groupBy(nodes, ({ site }) => site).values()];
+  return interleave(sites.map((own) => interleave([...Map.groupBy(own, ({ zone }) => zone).values()])));
+}
+
+function interleave<T>(lists: readonly (readonly T[])[]): T[] {
+  return lists.flatMap((list) => list.map((item, turn) => ({ item, turn })))
+    .sort((a, b) => a.turn - b.turn).map(({ item }) => item);
+}
+
 export function formatConnection(
   format: typeof DSN_FORMATS[number],
   { routers, user, database, caFile }: ConnectionFacts,
@@ -26,7 +52,6 @@ export function formatConnection(
   const host = routers.map((one) => one.host).join();
   const port = routers.map((one) => one.port).join();
   const tls = { sslmode: caFile && "verify-full", sslrootcert: caFile };
-  const timeout = { connect_timeout: CONNECT_TIMEOUT_S };
   const place = `${routers.map(formatHostPort).join()}/${encodeURIComponent(database ?? "")}`;
   const query = (pairs: Pairs): string =>
     joinPairs(pairs, "&", (one) => encodeURIComponent(one).replaceAll("%2F", "/"));
@@ -35,19 +60,19 @@ export function formatConnection(
   switch (format) {
     case "libpq":
       return joinPairs(
-        { host, port, user, dbname: database, ...tls, ...timeout },
+        { host, port, user, dbname: database, ...tls, ...LIBPQ_TIMEOUTS },
         " ",
         (one) => /[\s'\\]/.test(one) ? `'${one.replaceAll(/['\\]/g, "\\$&")}'` : one,
       );
     case "url":
-      return url({ ...tls, ...timeout });
+      return url({ ...tls, ...LIBPQ_TIMEOUTS });
     case "jdbc":
-      return `jdbc:postgresql://${place}?${query({ user, ...tls, connectTimeout: CONNECT_TIMEOUT_S })}`;
+      return `jdbc:postgresql://${place}?${query({ user, ...tls, ...JDBC_TIMEOUTS })}`;
     case "env":
       return joinPairs(
         {
-          // Without sslrootcert, which drivers that do not use libpq would send to the server as a parameter.
-          DATABASE_URL: url({ sslmode: tls.sslmode, ...timeout }),
+          // Without libpq's own options, which other drivers would send to the server as parameters.
+          DATABASE_URL: url({ sslmode: tls.sslmode, connect_timeout: CONNECT_TIMEOUT_S }),
           PGHOST: host,
           PGPORT: port,
           PGUSER: user,
@@ -55,6 +80,8 @@ export function formatConnection(
           PGSSLMODE: tls.sslmode,
           PGSSLROOTCERT: caFile,
           PGCONNECT_TIMEOUT: CONNECT_TIMEOUT_S,
+          // For the package postgres. libpq has no variables for its keep-alive options.
+          PGKEEP_ALIVE: KEEP_ALIVE_S,
         },
         "\n",
         commandWord,

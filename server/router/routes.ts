@@ -6,6 +6,7 @@ import { READY_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { alternatePlaces } from "./dsn.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
 import type { Router } from "./router.ts";
 import { POLL_BODY, QUESTION_BODY, ROUTER_API, type RouterJson } from "./schemas.ts";
@@ -101,8 +102,9 @@ async function queryRouter(
 
 export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GET /v1/routers"]> {
   const { postgresql, raft } = node.config;
+  const members = node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id) ?? []);
   return {
-    routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router ?? []),
+    routers: alternatePlaces(members.filter(({ router }) => router)).flatMap(({ router }) => router ?? []),
     // A witness has no PostgreSQL, and the same authority signs its own certificate.
     ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
   };

@@ -72,8 +72,8 @@ data: {{ toJson $data }}
 {{- $host := printf "%s-%s.%s.svc" $.Release.Name $service $.Release.Namespace }}
 {{- /* Channel binding proves the server by the password, so the strings need no file with the authority. */}}
 {{- $_ := set $login (print $prefix "host") $host }}
-{{- $_ := set $login (print $prefix "uri") (printf "postgresql://%s:%s@%s:5432/%s?sslmode=require%s&connect_timeout=15" $user $password $host $database (eq $service "pool" | ternary "" "&channel_binding=require")) }}
-{{- $_ := set $login (print $prefix "jdbc-uri") (printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require&connectTimeout=15" $host $database $user $password) }}
+{{- $_ := set $login (print $prefix "uri") (printf "postgresql://%s:%s@%s:5432/%s?sslmode=require%s&connect_timeout=15&keepalives_idle=1&keepalives_interval=1&keepalives_count=3&tcp_user_timeout=4000" $user $password $host $database (eq $service "pool" | ternary "" "&channel_binding=require")) }}
+{{- $_ := set $login (print $prefix "jdbc-uri") (printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require&connectTimeout=15&tcpKeepAlive=true" $host $database $user $password) }}
 {{- end }}
 {{- $_ := merge $login (dict "username" $user "dbname" $database "port" "5432") }}
 {{- if not $.Values.tls.secretName }}{{ $_ := set $login "ca.crt" $authority }}{{ end }}
