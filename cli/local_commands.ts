@@ -12,22 +12,21 @@ import {
   textType,
   valueOption,
 } from "./command.ts";
-import { NODE_ID_TYPE, YES_OPTION } from "./ctl/session.ts";
+import { YES_OPTION } from "./ctl/session.ts";
 import { confirmAction, EXIT, formatLines, type Io, usageFailure } from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
 
-/** Prompts for the IDs of the lost nodes. Returns null without a terminal, or for an empty answer. */
-async function askForLost(io: Io, lost: ReadonlyMap<number, string>): Promise<number[] | null> {
+/** Prompts for the lost nodes. Returns null without a terminal, or for an empty answer. */
+async function askForLost(io: Io, lost: readonly string[]): Promise<string[] | null> {
   if (!io.inIsTerminal) return null;
-  const choices = [...lost].map(([id, name]) => `${id} for ${name}`).join(", ");
-  await io.err(`Type the IDs of the nodes that are off for good (${choices}): `);
+  await io.err(`Type the names of the nodes that are off for good (${lost.join(", ")}): `);
   const answer = await io.readLine();
   const words = (answer ?? "").split(/[\s,]+/).filter((word) => word !== "");
-  return words.length === 0 ? null : words.map(Number);
+  return words.length === 0 ? null : words;
 }
 
 interface RecoverFlags {
-  readonly lost: readonly number[];
+  readonly lost: readonly string[];
   readonly site: string | null;
   readonly skipArchive: boolean;
   readonly fence: boolean;
@@ -63,7 +62,7 @@ async function recover(
     }
     const named = given.length > 0 ? given : await askForLost(io, lost);
     if (named === null || !recovery.isLost(named)) {
-      await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${[...lost.keys()]}\n`);
+      await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${lost.join()}\n`);
       return named === null ? EXIT.usage : EXIT.failure;
     }
     await using showing = new Scope();
@@ -97,11 +96,13 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
   ],
   examples: {
     "pgraft recover --config /etc/pgraft/pgraft.conf": "Show what this node has, and ask which nodes are off for good",
-    "pgraft recover --lost 2,3": "Skip the prompt: nodes 2 and 3 never start again with their old data",
-    "pgraft recover --site b": "Go on with the members of site b, after the primary's site is lost",
+    "pgraft recover --lost node2,node3": "Skip the prompt: these two never start again with their old data",
+    "pgraft recover --site west": "Go on with the members of site west, after the primary's site is lost",
   },
   options: {
-    lost: listOption(NODE_ID_TYPE, "The nodes that are off for good: all others", { fallback: "asked for" }),
+    lost: listOption(textType("NODE"), "The names or IDs of the nodes that are off for good: all others", {
+      fallback: "asked for",
+    }),
     site: valueOption(textType("SITE"), "Keep all members of this node's site"),
     skipArchive: flagOption("Replay nothing from the archive, and give up what only it has"),
     fence: flagOption("If the other site still archives, close it for good through the backup target"),

@@ -1,4 +1,4 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals } from "@std/assert";
 import { runMain } from "../tests/kits/cli/cli_kit.ts";
 
 function recover(directory: string, ...more: string[]): Promise<unknown> {
@@ -15,15 +15,9 @@ function recover(directory: string, ...more: string[]): Promise<unknown> {
 
 Deno.test("recover creates nothing if there is no node", async () => {
   const directory = await Deno.makeTempDir();
-  for (const lost of [["--lost", "2,3"], ["--lost=2,3"], []]) {
+  for (const lost of [["--lost", "2,3"], ["--lost=node2,node3"], []]) {
     assertEquals(await recover(directory, ...lost), [1, `Nothing was done. There is no node in ${directory}\n`]);
   }
   assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);
   await Deno.remove(directory);
-});
-
-Deno.test("recover exits 2 for an invalid node", async () => {
-  const { code, err } = await runMain(["recover", "--lost", "two"]);
-  assertEquals(code, 2);
-  assertStringIncludes(err, "--lost");
 });

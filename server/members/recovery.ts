@@ -3,6 +3,7 @@ import {
   destroy,
   type Lsn,
   type NameOf,
+  nodeArgument,
   parseHostPort,
   pathExists,
   pause,
@@ -46,7 +47,6 @@ import {
   openSiteSurvey,
   REACH_TIMEOUT_MS,
   readWalEnd,
-  type SiteRequest,
   type SiteSurvey,
   survivorsOf,
   whyNotRecoverSite,
@@ -66,10 +66,10 @@ const FENCE = { timeoutMs: 60_000, validMs: 300_000 };
 interface QuorumRecovery extends AsyncDisposable {
   /** Describes the survivor's data and the possible loss, one sentence per line. */
   readonly lines: readonly string[];
-  /** The names of the nodes that must stay off permanently, by ID. */
-  readonly lost: ReadonlyMap<NodeId, string>;
-  /** Whether `named` lists exactly the lost nodes. */
-  isLost(named: readonly number[]): boolean;
+  /** The names of the nodes that must stay off permanently. */
+  readonly lost: readonly string[];
+  /** Whether `named` lists exactly the lost nodes, by name or ID. Throws for one that is no member. */
+  isLost(named: readonly string[]): boolean;
   /**
    * Makes the survivor the only voter, with a new key and a new secret. It takes over at its next start.
    *
@@ -105,6 +105,12 @@ interface ArchiveUse {
   readonly fence: boolean;
 }
 
+/** The site that the operator wants to go on, and the names or IDs of the nodes that are given as lost so far. */
+interface SiteRequest {
+  readonly name: string;
+  readonly lost: readonly string[];
+}
+
 /**
  * Examines a survivor. A running one is suspended until the result is disposed of.
  *
@@ -133,7 +139,8 @@ export async function openQuorumRecovery(
   held.defer(() => group.close());
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
-  const surveySite = site && await openSiteSurvey(config, group, machine, site, held);
+  const idsOf = (named: readonly string[]): NodeId[] => findMemberIds(named, group.former.members, namesIn(machine));
+  const surveySite = site && await openSiteSurvey(config, group, machine, site.name, idsOf(site.lost), held);
   const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
   let last = hasSites ? await archiveUse.surveyArchive(config, machine) : null;
   await refuseRemoved(config, await last?.findRemoval(group.raft.status()));
@@ -160,8 +167,8 @@ export async function openQuorumRecovery(
       ...survey.archive ? [NEW_BRANCH] : [],
       ...isArchiving ? ["The other site has an open primary, which would be closed for good"] : [],
     ],
-    lost: new Map(lostMemberIds(survey).map((id) => [id, survey.nameOf(id)])),
-    isLost: (named) => namesAllLostMembers(survey, named),
+    lost: lostMemberIds(survey).map((id) => nodeArgument(id, survey.nameOf(id))),
+    isLost: (named) => namesAllLostMembers(survey, idsOf(named)),
     commit: async (note) => {
       // A member may have come back while the operator was answering, or have archived more.
       let latest = await check(0);
@@ -391,6 +398,19 @@ export function whyNotRecover(survey: RecoverySurvey): string | null {
     return `${nameOf(id)} was being removed, so its copy may be old: recover another node`;
   }
   return null;
+}
+
+/** Resolves the operator's words. As in `pgraft ctl`, digits are an ID, and anything else is a name. */
+export function findMemberIds(
+  words: readonly string[],
+  members: readonly Pick<Member, "id">[],
+  nameOf: NameOf,
+): NodeId[] {
+  return words.map((word) => {
+    const found = members.find(({ id }) => word === String(id) || word === nodeArgument(id, nameOf(id)));
+    if (found) return found.id;
+    throw new Error(`There is no ${word} among the members ${members.map(({ id }) => nameOf(id)).join(", ")}`);
+  });
 }
 
 /** Returns whether the operator named exactly the nodes that must stay off permanently. */

@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import {
   applyCommand,
   type ClusterPhase,
@@ -9,6 +9,7 @@ import {
 } from "../../pg/cluster/mod.ts";
 import {
   describeRecovery,
+  findMemberIds,
   namesAllLostMembers,
   recoveryCommands,
   type RecoverySurvey,
@@ -83,6 +84,13 @@ Deno.test("all others must be named, and nobody else", () => {
   for (const named of [[], [1], [1, 2, 3], [1, 3, 4], [NaN]]) {
     assertEquals(namesAllLostMembers(survey(), named), false);
   }
+});
+
+Deno.test("a lost node is given by its name or its ID, and digits are always an ID", () => {
+  const find = (...words: string[]): number[] =>
+    findMemberIds(words, survey().members, (id) => ["3", "db2", "db3"][id - 1] ?? "");
+  assertEquals(find("db2", "3", "1"), [2, 3, 1]);
+  assertThrows(() => find("db4"), Error, "There is no db4 among the members 3, db2, db3");
 });
 
 Deno.test("the possible loss is described before anything is done", () => {

@@ -52,12 +52,6 @@ export interface SiteSurvey {
   readonly serving: readonly NodeId[];
 }
 
-/** The site that the operator wants to go on, and the nodes named as lost so far. */
-export interface SiteRequest {
-  readonly name: string;
-  readonly lost: readonly NodeId[];
-}
-
 /** Reads the epoch that the copy followed last, and the end of its WAL, from the files (R13). */
 export async function readWalEnd({ node, postgresql }: NodeConfig): Promise<Position | null> {
   if (!postgresql.managed) return null;
@@ -99,7 +93,8 @@ export async function openSiteSurvey(
   config: NodeConfig,
   { former, formerEnd, raft }: SingleMemberCluster,
   machine: NodeMachine,
-  { name, lost }: SiteRequest,
+  name: string,
+  lost: readonly NodeId[],
   held: AsyncDisposableStack,
 ): Promise<() => Promise<SiteSurvey>> {
   const credentials = held.use(await openCredentials(config));
@@ -157,7 +152,9 @@ export function whyNotRecoverSite(group: Group, site: SiteSurvey): string | null
   const { id, members, state, nameOf } = group;
   const { name, inside, kept, standings } = site;
   if (!kept.includes(id)) return `${nameOf(id)} is no survivor in site ${name}: run the command on one that is`;
-  if (inside.length === members.length) return `All members are in site ${name} already: start them`;
+  if (inside.length === members.length) {
+    return `All members are in site ${name} already: start them, or leave --site out`;
+  }
   const alive = whyNotLost(group, site);
   if (alive !== null) return alive;
   const silent = kept.filter((one) => !standings.has(one));

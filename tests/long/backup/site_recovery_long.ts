@@ -16,7 +16,7 @@ const LAYOUT = {
   parameters: { autovacuum: "off" },
   flagsOf: (id: number) => ({ "node-site": id <= 2 ? "a" : "b" }),
 };
-const RECOVER = "recover --site b --lost 1,2";
+const RECOVER = "recover --site b --lost node1,node2";
 const INSERT = "insert into kept select generate_series(1, 100)";
 const COUNT = "select count(*) from kept";
 

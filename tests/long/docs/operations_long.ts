@@ -239,7 +239,7 @@ Deno.test(
         await one.retry("pgraft ctl status | grep '^Not writable: 1 of 3 nodes are reached and 2 are needed'");
         for (const lost of [two, three]) await lost.run(docBlock("docs/operations.md#bar"));
         // The command asks only in a terminal.
-        await one.run(`echo 2,3 | script -qec '${docBlock("docs/operations.md#recover")}' /dev/null`);
+        await one.run(`echo node2,node3 | script -qec '${docBlock("docs/operations.md#recover")}' /dev/null`);
         await one.retry(`${PSQL} -c 'insert into t values (3)'`);
         assertMatch(await one.run(docBlock("docs/operations.md#logs")), /forced/);
         await one.run(docBlock("docs/operations.md#debug"));
