@@ -1,13 +1,5 @@
 import { basename, dirname, join, resolve } from "node:path";
-import {
-  commandWord,
-  formatHostPort,
-  ipBytes,
-  isLoopback,
-  isUnspecified,
-  parseHost,
-  type ValueType,
-} from "../base/mod.ts";
+import { commandWord, ipBytes, isLoopback, isUnspecified, parseHost, type ValueType } from "../base/mod.ts";
 import { BACKUP_SETTINGS } from "../server/backup/settings.ts";
 import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
 import { describeMachine, formatTuned, tuneAround } from "../server/ha/tuning.ts";
@@ -17,6 +9,7 @@ import type { SettingTexts } from "../server/platform/config/report.ts";
 import { CLUSTER_SETTINGS } from "../server/platform/config/settings.ts";
 import { DEFAULT_CONFIG_FILE } from "../server/platform/config/sources.ts";
 import { HOSTS_TYPE } from "../server/platform/config/value_types.ts";
+import { formatConnection } from "../server/router/dsn.ts";
 import {
   type CliCommand,
   defineCommand,
@@ -128,7 +121,8 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   about: [
     "Without --join the node is the first of a new cluster, and the command prints the lines for two more. " +
     "On a terminal it asks for what the flags leave open. It overwrites nothing and starts nothing.",
-    "--replace is refused while that node runs or is the primary. On its own machine, its files are moved aside.",
+    "--replace is refused while that node runs or is the primary. On its own machine, its files are moved aside. " +
+    "The new node inherits its zone and site. Any other node needs --node-zone and --node-site where the members have them.",
   ],
   examples: {
     "pgraft init": "Ask, and write /etc/pgraft; run it as root",
@@ -143,9 +137,8 @@ export const INIT_COMMAND: CliCommand = defineCommand({
     const node = await init(options, readWrittenFlags(args.settings), io);
     const { configFile, config: { node: { id, name }, cluster } } = node;
     await io.out(
-      `Wrote ${configFile}, secrets and certificates for ${name} (ID ${id}) of ${cluster.name}.\n${await formatTuning(
-        node.config,
-      )}${formatNextSteps(node, io)}`,
+      `Wrote ${configFile}, secrets and certificates for ${name} (ID ${id}) of ${cluster.name}` +
+        `${formatPlace(node.config)}.\n${await formatTuning(node.config)}${formatNextSteps(node, io)}`,
     );
     const { firstLinkLines } = await import("../server/page/links.ts");
     await io.out(`\n${await firstLinkLines(node.config)}`);
@@ -164,13 +157,21 @@ async function formatTuning(config: NodeConfig): Promise<string> {
   ].join("\n");
 }
 
+/** A replacement may have inherited its place, so the operator is told which it is. */
+function formatPlace({ node: { zone, site } }: NodeConfig): string {
+  const parts = [...zone ? [`zone ${zone}`] : [], ...site ? [`site ${site}`] : []];
+  return parts.length === 0 ? "" : `, in ${parts.join(" of ")}`;
+}
+
 function loginLines({ postgresql, router }: NodeConfig, sudo: string): string[] {
   const { firstUser, firstDatabase, firstUserPasswordFile, advertise, tlsCa } = postgresql;
   if (!firstUser || !firstUserPasswordFile || !tlsCa) return [];
-  const where = formatHostPort({ host: advertise.host, port: (router.readWrite ?? advertise).port });
-  const [user, database] = [firstUser, firstDatabase ?? "postgres"].map(encodeURIComponent);
-  const ca = tlsCa.split("/").map(encodeURIComponent).join("/");
-  const url = `postgresql://${user}@${where}/${database}?sslmode=verify-full&sslrootcert=${ca}`;
+  const url = formatConnection("url", {
+    routers: [{ host: advertise.host, port: (router.readWrite ?? advertise).port }],
+    user: firstUser,
+    database: firstDatabase ?? "postgres",
+    caFile: tlsCa,
+  });
   return ["", "Log in:", `  PGPASSWORD=$(${sudo}cat ${commandWord(firstUserPasswordFile)}) psql ${commandWord(url)}`];
 }
 
@@ -207,6 +208,7 @@ export function formatNextSteps(
       : ` --dir ${name}`;
     return `  ${sudo}pgraft init${where} --join ${commandWord(token)}`;
   });
+  const places = (["zone", "site"] as const).filter((key) => config.node[key]).map((key) => `--node-${key} NAME`);
   return [
     "",
     "Start the node, and see the cluster:",
@@ -216,6 +218,7 @@ export function formatNextSteps(
       "",
       `Then run ${isLocal ? "these on this" : "one of these on each other"} machine. Each works once, within an hour:`,
       ...joins,
+      ...places.length === 0 ? [] : [`Add ${places.join(" and ")} to each, to say where that machine is.`],
       "pgraft ctl join-token makes more.",
     ],
     ...tokens.length === 0 ? [] : backupLines(config, `${sudo}pgraft ctl${flag}`),

@@ -19,7 +19,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: No node knows a Raft leader, so routers take no writers and nothing fails over"
-          description: "Start the missing nodes, or repair the network between them. Use `pgraft recover` only if a majority is lost for good."
+          description: "Start the missing nodes, or repair the network between them. Only if a majority is lost for good, use the `pgraft recover` command that `pgraft ctl status` names."
 
       - alert: PgraftClusterDown
         expr: max by (job) (up{job=~"pgraft.*"}) == 0

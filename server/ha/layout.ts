@@ -1,6 +1,7 @@
 import {
   activeSite,
   type ClusterState,
+  DEFAULT_SITE,
   isInOneZone,
   type MemberId,
   mustSurviveZone,
@@ -11,18 +12,11 @@ import {
 } from "../../pg/cluster/mod.ts";
 import type { PlacedNode } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import { evidenceOf, voterOf } from "./evidence.ts";
+import { evidenceOf, placeOf, voterOf } from "./evidence.ts";
 import type { Ha } from "./ha.ts";
 import { whyUnfitForZones } from "./request_checks.ts";
 import type { LayoutJson } from "./schemas.ts";
 import { describeZones } from "./service.ts";
-
-/** Undefined until the member has registered. */
-export function placeOf(ha: Ha, id: MemberId): Place | undefined {
-  const known = ha.state().members.get(id) ?? ha.node.state(MEMBER_TABLE).get(id);
-  return known && { ...known.zone && { zone: known.zone }, ...known.site && { site: known.site } };
-}
 
 /** The Raft group. A voter that has not registered yet counts for the primary's site, and such a learner for none. */
 export function placedNodes(ha: Ha): PlacedNode[] {
@@ -58,16 +52,45 @@ export function joiningRole(ha: Ha, place: Place = {}): "voter" | "learner" {
   return [null, siteOf(place)].includes(activeSite(ha.state())) ? "voter" : "learner";
 }
 
-/** Why a node may not join in that place; null if it may. */
+/** Why a node may not join with the place that it names; null if it may. `id` is that of a node that it may replace. */
 export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | null {
-  const former = ha.state().members.get(id);
-  if (former && siteOf(former) !== siteOf(place)) {
-    return `${ha.node.nameOf(id)} is in site ${siteOf(former)}: set that as site in [node], or remove the member first`;
+  const member = ha.state().members.get(id);
+  if (member && siteOf(member) !== siteOf(place)) {
+    return `${ha.node.nameOf(id)} is in site ${siteOf(member)}: ${howToSet("site")}, or remove the member first`;
+  }
+  const former = placeOf(ha, id);
+  const nodes = placedNodes(ha);
+  if (!place.site && (former ? [former] : nodes).some((one) => siteOf(one) !== DEFAULT_SITE)) {
+    return `The cluster names its sites (${sitesOf(nodes).join(", ")}), so this node needs one: ${howToSet("site")}`;
   }
   const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, place) === "voter" && !place.zone;
-  return needsZone
-    ? "The cluster has survive=zone, so each node needs a zone: set zone in [node], and restart pgraft"
-    : null;
+  return needsZone ? `The cluster has survive=zone, so this node needs a zone: ${howToSet("zone")}` : null;
+}
+
+function howToSet(key: keyof Place): string {
+  return `give pgraft init --node-${key} NAME, or set ${key} in [node] of a node that is set up and restart it`;
+}
+
+/**
+ * Returns the place of a node that redeems a join token. What it does not name comes from the node that it replaces.
+ *
+ * @throws {Problem} If the node would be refused when it starts, or lacks a zone in a site that has zones.
+ */
+export function placeNewcomer(ha: Ha, replacedId = 0, named: Place = {}): Place {
+  const former = placeOf(ha, replacedId);
+  // Each site has zones of its own.
+  const inherits = former !== undefined && (named.site ?? siteOf(former)) === siteOf(former);
+  const place = { ...inherits && former, ...named };
+  const objection = whyMisplaced(ha, replacedId, place);
+  if (objection !== null) throw new Problem("conflict", `${objection}. The token stays valid`);
+  const zones = zonesOf(placedNodes(ha).filter((one) => siteOf(one) === siteOf(place)));
+  if (place.zone || inherits || zones.length === 0) return place;
+  const why = `The cluster names its zones (${zones.join(", ")}), so this node needs one`;
+  throw new Problem("conflict", `${why}: give --node-zone NAME. The token stays valid`);
+}
+
+function sitesOf(places: readonly Place[]): string[] {
+  return [...new Set(places.map(siteOf))].sort();
 }
 
 /** What the cluster survives, and its sites. Undefined for a cluster without zones and with one site. */
@@ -75,7 +98,7 @@ export function layoutToJson(ha: Ha, isWritable: boolean): LayoutJson | undefine
   const state = ha.state();
   const nodes = placedNodes(ha);
   const voters = votersOf(ha);
-  const names = [...new Set(nodes.map(siteOf))].sort();
+  const names = sitesOf(nodes);
   const { survive = "node" } = newestConfig(state)?.cluster ?? {};
   const hasZones = survive === "zone" || zonesOf(voters).length > 0;
   if (activeSite(state) === null || !hasZones && names.length < 2) return;

@@ -72,6 +72,13 @@ export interface Evidence {
   readonly observations: Observations;
   readonly group: GroupView;
   readonly nameOf: NameOf;
+  /** This node's site, if another one has votes. */
+  readonly secondSite?: string | undefined;
+}
+
+/** The command that goes on without a lost majority. In a second site it keeps all members of that site. */
+export function recoveryCommand({ secondSite }: Pick<Evidence, "secondSite">): string {
+  return secondSite ? `pgraft recover --site ${secondSite}` : "pgraft recover";
 }
 
 /** Describes the cluster's availability to clients, with advice. */
@@ -128,7 +135,8 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
         "no_majority",
         `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
         `${majorityOf(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
-        `Start ${names}, or mend the network between the nodes; where they are lost for good: pgraft recover (docs/operations.md)`,
+        `Start ${names}, or mend the network between the nodes; ` +
+        `where they are lost for good: ${recoveryCommand(evidence)} (docs/operations.md)`,
       ];
     }
     case "no_database":

@@ -81,6 +81,18 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /^Start n2, or mend.*can lose commits \$ sudo systemctl start pgraft {2}# on n2$/,
   ],
   [
+    "no majority, seen from a second site",
+    {
+      secondSite: "west",
+      cluster: {
+        has_quorum: false,
+        service: { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable: 0 of 3", next: null },
+      },
+    },
+    "Not writable: 0 of 3.",
+    /lost for good, pgraft recover --site west goes on/,
+  ],
+  [
     "a silent member",
     { member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
     "Writable, but pgraft on n2 does not answer.",

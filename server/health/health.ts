@@ -3,6 +3,7 @@ import { activeBackupJob } from "../../pg/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../pg/cluster/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
 import { backupJobToJson, currentBackupHealth } from "../backup/routes.ts";
+import { secondSiteOf } from "../ha/evidence.ts";
 import type { Ha } from "../ha/ha.ts";
 import { SCHEDULE } from "../ha/jobs.ts";
 import { jobToJson } from "../ha/routes.ts";
@@ -176,6 +177,7 @@ export class Health {
       keys: this.keys(),
       webhookFailure: this.webhook.failure,
       isRemoved: node.stage === "removed",
+      secondSite: secondSiteOf(ha, node.status().members),
     };
   }
 }

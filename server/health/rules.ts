@@ -92,6 +92,8 @@ export interface Facts extends ClusterView {
   readonly webhookFailure?: string | null;
   /** Whether the node that is asked is no member any more. */
   readonly isRemoved?: boolean;
+  /** This node's site, if another one has votes. */
+  readonly secondSite?: string | undefined;
   /** Whether the doctor asks. Only it gathers the rest. */
   readonly isDoctor?: boolean;
   /** Absent while the cluster's configuration has no rules of its own. */

@@ -1,8 +1,8 @@
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/routes.ts";
-import { evidenceOf } from "../ha/evidence.ts";
+import { evidenceOf, placeOf } from "../ha/evidence.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
-import { layoutToJson, placeOf } from "../ha/layout.ts";
+import { layoutToJson } from "../ha/layout.ts";
 import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/responses.ts";
 import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/schemas.ts";
 import { whyNotRestart } from "../ha/service.ts";

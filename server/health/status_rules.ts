@@ -10,6 +10,7 @@ import {
 } from "../ha/history_texts.ts";
 import { REMOVED_SERVICE } from "../ha/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
+import { recoveryCommand } from "../ha/service.ts";
 import { type Disk, senderTo } from "./facts.ts";
 import {
   asSuperuser,
@@ -83,7 +84,7 @@ export const STATUS_RULES: readonly Rule[] = [{
         "there is no majority",
         `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
           "If they run and only this node is cut off, they may take writes: open their pages. " +
-          "If they are lost for good, pgraft recover goes on without them, and can lose commits",
+          `If they are lost for good, ${recoveryCommand(facts)} goes on without them, and can lose commits`,
         missing ? commandsFor(...members.filter(isMemberSilent)).start : EXPLAIN,
       );
     } else if (service ? !service.writable : members.some(({ kind }) => kind === "data")) {

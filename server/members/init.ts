@@ -17,7 +17,7 @@ import {
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
-import { DEFAULT_SITE } from "../../pg/cluster/mod.ts";
+import type { Place } from "../../pg/cluster/mod.ts";
 import { measureMachine } from "../ha/machine.ts";
 import { type LoadConfigResult, loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -43,6 +43,7 @@ import {
   decryptJoinMessage,
   encryptJoinMessage,
   type JoinToken,
+  namedPlace,
   parseJoinToken,
   pinOf,
 } from "./join_token.ts";
@@ -194,8 +195,7 @@ export async function initJoiningNode(
   const former = await findReplacedNode(given);
   const isAgain = former !== null;
   // The machine has not moved.
-  const { zone, site } = former?.node ?? {};
-  const place = { ...zone && { "node.zone": zone }, ...site && site !== DEFAULT_SITE && { "node.site": site } };
+  const place = former && placeSettings(namedPlace(former));
   const choices: NodeChoices = { ...given, settings: { ...place, ...given.settings } };
   // A mistake must not consume the token, so the check runs before the cluster's values are known.
   const config = await checkNewNode(
@@ -203,6 +203,7 @@ export async function initJoiningNode(
       nodeId: 1,
       clusterName: "unknown",
       superuser: "unknown",
+      place: {},
       tlsNames: [],
       peers: [formatHostPort(token.address)],
     }),
@@ -219,6 +220,7 @@ export async function initJoiningNode(
     name: replaces ?? choices.settings["node.name"],
     raftAddress: formatHostPort(config.raft.advertise),
     machine: config.postgresql.managed ? await measureMachine(config) : undefined,
+    place: namedPlace(config),
     tlsNames: [...config.raft.tlsNames],
     ...replaces !== undefined && { replacesAs: config.postgresql.managed ? "data" : "witness" },
   }, onNote);
@@ -388,12 +390,16 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
   });
 }
 
+function placeSettings({ zone, site }: Place): SettingTexts {
+  return { ...zone && { "node.zone": zone }, ...site && { "node.site": site } };
+}
+
 function joiningNodeSettings(
   choices: NodeChoices,
-  cluster: Pick<Admission, "nodeId" | "clusterName" | "peers" | "superuser" | "tlsNames">,
+  cluster: Pick<Admission, "nodeId" | "clusterName" | "peers" | "superuser" | "place" | "tlsNames">,
 ): SettingTexts {
-  const { superuser, tlsNames } = cluster;
-  return merge(choices, {
+  const { superuser, place, tlsNames } = cluster;
+  return merge({ ...choices, settings: { ...choices.settings, ...placeSettings(place) } }, {
     ...hasPostgres(choices) && { "postgresql.superuser": superuser },
     ...tlsNames.length > 0 && { "raft.tls_names": tlsNames.join(", ") },
   }, {

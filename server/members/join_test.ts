@@ -18,6 +18,10 @@ Deno.test("POST /v1/join", (t) =>
       assertMatch(await replace("ndoe1"), /no ndoe1 to replace.*did you mean node1/);
     });
 
+    await t.step("refuses a place that would add a line to the new node's file", async () => {
+      assertMatch(await redeem(token, { place: { zone: "a\nsite = b" } }), /token is wrong/);
+    });
+
     await t.step("admits one of ten that race with a token", async () => {
       const texts = await Promise.all(Array.from({ length: 10 }, () => redeem(token)));
       const count = (part: string): number => texts.filter((text) => text.includes(part)).length;

@@ -2,8 +2,11 @@ import { Buffer } from "node:buffer";
 import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, X509Certificate } from "node:crypto";
 import * as v from "valibot";
 import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHostPort } from "../../base/mod.ts";
+import type { Place } from "../../pg/cluster/mod.ts";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
 import { MACHINE } from "../ha/tuning.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { NAME_TYPE } from "../platform/config/value_types.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import type { MemberTable } from "../platform/state/parts.ts";
@@ -21,6 +24,8 @@ const MINUTE_MS = 60_000;
 const MAX_NODE_ID = 1000;
 /** Root writes these into a configuration, where a line break would add a setting. */
 const LINE = v.pipe(v.string(), v.regex(/^.+$/));
+const PLACE_NAME = v.optional(v.pipe(v.string(), v.check((text) => NAME_TYPE.parse(text).ok)));
+const PLACE = v.object({ zone: PLACE_NAME, site: PLACE_NAME });
 
 /** Admits one node. Any member can check it with the cluster secret, so only its use is stored. */
 export interface JoinToken {
@@ -118,6 +123,11 @@ export interface NodeIntroduction {
   readonly nowMs?: number;
 }
 
+/** The place that a node's settings name. It has the default site only if the operator has written that. */
+export function namedPlace({ node: { zone, site } }: NodeConfig): Place {
+  return { ...zone && { zone }, ...site && { site } };
+}
+
 /**
  * Describes a clock that is far off.
  *
@@ -206,6 +216,7 @@ export const ADMISSION_REQUEST = v.object({
   name: v.optional(v.string()),
   raftAddress: v.string(),
   machine: v.optional(MACHINE),
+  place: v.optional(PLACE),
   /** The further names that its certificate must have. */
   tlsNames: v.optional(v.array(v.string())),
   /** Set if it takes the place of the node that has its name. */
@@ -220,6 +231,8 @@ export const ADMISSION = v.object({
   clusterName: LINE,
   peers: v.array(LINE),
   superuser: LINE,
+  /** With what it inherits from the node that it replaces. */
+  place: PLACE,
   secret: v.string(),
   caCertificates: v.string(),
   caKey: v.string(),

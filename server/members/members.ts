@@ -21,7 +21,13 @@ import type { RemoteCall } from "../platform/peers/peers.ts";
 import { Question } from "../platform/peers/question.ts";
 import { CLUSTER_SECRET, isBlocked, MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
-import { addressObjection, newcomerObjection, type NodeIntroduction, USED_JOIN_TOKENS } from "./join_token.ts";
+import {
+  addressObjection,
+  namedPlace,
+  newcomerObjection,
+  type NodeIntroduction,
+  USED_JOIN_TOKENS,
+} from "./join_token.ts";
 import {
   authorizeRequest,
   executeMembershipRequest,
@@ -132,7 +138,8 @@ export class Members {
   }
 
   joinRequest(): JoinRequest {
-    const { id, incarnation, raftAddress: address, peers, place } = this.node;
+    const { id, incarnation, raftAddress: address, peers, config } = this.node;
+    const place = namedPlace(config);
     return { kind: "join", id, incarnation, address, key: peers.publicKey, place };
   }
 

@@ -1,6 +1,7 @@
 import * as v from "valibot";
 import { didYouMean, findNearestWord, parseHostPort, present } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
+import { placeNewcomer } from "../ha/layout.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { findMisfit } from "../ha/tuning.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
@@ -163,6 +164,7 @@ async function admit(
   const replaces = await findReplaced(members, request);
   refuseNewcomer(members.node, request, authority, replaces?.id);
   requireReadyCluster(members.node);
+  const place = placeNewcomer(members.ha, replaces?.id, request.place);
   const warning = checkMachine(members.node, request);
   const { attempt, raftAddress } = request;
   const nodeId = await useToken(members, { tokenId, attempt, replaces }, deadline);
@@ -174,6 +176,7 @@ async function admit(
     clusterName: members.node.clusterName,
     peers: members.node.raft.status().members.filter(({ id }) => id !== nodeId).map(({ address }) => address),
     superuser: members.node.config.postgresql.superuser,
+    place,
     secret,
     caCertificates: authority.trusted,
     caKey: authority.key,

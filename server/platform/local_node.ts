@@ -261,7 +261,7 @@ export class LocalNode {
 
   get place(): Place {
     const { zone, site } = this.config.node;
-    return { ...zone && { zone }, ...site !== DEFAULT_SITE && { site } };
+    return { ...zone && { zone }, ...site && site !== DEFAULT_SITE && { site } };
   }
 
   nameOf(id: NodeId): string {

@@ -285,7 +285,7 @@ export function maintenanceAction({ id, name, maintenance: ends }) {
  * @param {ClusterJson} cluster
  * @returns {PageAction}
  */
-export function addNodeAction({ members }) {
+export function addNodeAction({ members, layout }) {
   const voters = members.filter(({ raft }) => raft !== "learner").length + 1;
   const spare = voters - (Math.floor(voters / 2) + 1);
   return {
@@ -298,6 +298,7 @@ export function addNodeAction({ members }) {
         "You get a command for the new machine. It works once, for an hour, and its bearer gets a copy of all data.",
         "The new node clones the database, which reads all of it on a member. Writes go on.",
         `Of then ${countText(voters, "voter")}, ${spare} may fail.`,
+        ...layout ? ["Add --node-zone NAME or --node-site NAME to the command, to say where the new machine is."] : [],
         ...state.overview?.members.filter(({ answers }) => !answers).map(({ id }) =>
           `${nodeName(id)} does not answer. If it is lost for good, replace it instead.`
         ) ?? [],

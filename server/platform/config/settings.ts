@@ -48,8 +48,8 @@ export const NODE_SETTINGS = {
   }),
   site: defineSetting({
     key: "site",
-    type: NAME_TYPE,
-    default: "main",
+    type: optionalType(NAME_TYPE, "main"),
+    default: "",
     help: "The region in which this node runs, fixed when it joins; only the primary's site votes and confirms commits",
   }),
   dataDir: defineSetting({

@@ -54,7 +54,10 @@ const SERVER: ServerFacts = {
 /** How a cluster differs from a healthy one whose primary is n1. */
 export interface FactsChange extends
   Partial<
-    Pick<Facts, "nowMs" | "history" | "candidates" | "jobs" | "upgrade" | "backupProblems" | "keys" | "isDoctor">
+    Pick<
+      Facts,
+      "nowMs" | "history" | "candidates" | "jobs" | "upgrade" | "backupProblems" | "keys" | "isDoctor" | "secondSite"
+    >
   > {
   readonly cluster?: Partial<ClusterView>;
   readonly ids?: readonly number[];

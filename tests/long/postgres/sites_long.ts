@@ -20,6 +20,7 @@ function untilRelay(cluster: PgCluster, ids: readonly number[]): Promise<number>
 testOnCluster("a second site", {
   size: 4,
   witness: true,
+  flags: { "node-site": "main" },
   flagsOf: (id) => WEST.includes(id) ? { "node-site": "west" } : {},
 }, [
   ["confirms no commit, and status shows how far behind it is", async (cluster) => {

@@ -52,7 +52,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "30s",
     summary: "No node knows a Raft leader, so routers take no writers and nothing fails over",
     advice:
-      "Start the missing nodes, or repair the network between them. Use `pgraft recover` only if a majority is lost for good.",
+      "Start the missing nodes, or repair the network between them. Only if a majority is lost for good, use the `pgraft recover` command that `pgraft ctl status` names.",
   },
   {
     name: "PgraftClusterDown",
