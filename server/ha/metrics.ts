@@ -3,6 +3,7 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import type { Ha } from "./ha.ts";
 import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
+import type { LayoutJson } from "./schemas.ts";
 import type { ServiceCode } from "./service.ts";
 
 const ROLES = ["primary", "standby", "none"] as const;
@@ -91,6 +92,7 @@ export interface ClusterAvailability {
   readonly spareNodes: number;
   /** The streaming standbys that may become primary; null with fewer than two data members. */
   readonly failoverCandidates: number | null;
+  readonly layout: LayoutJson | undefined;
 }
 
 /** Every code has a series, so that a graph has no gaps. */
@@ -128,5 +130,23 @@ export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = 
     "pgraft_cluster_failover_candidates",
     "Streaming standbys without nofailover or maintenance; absent with one data member",
     ({ failoverCandidates }) => failoverCandidates,
+  ),
+  gaugeOf(
+    "pgraft_cluster_survives_zone",
+    "Whether writes are known to go on, with every commit, if any one zone is lost; absent without zones",
+    ({ layout }) => layout?.zones ? +layout.zones.survives : null,
+  ),
+  gaugeOf(
+    "pgraft_cluster_commits_in_one_zone",
+    "Whether commits may be in one zone only, although survive asks for two; absent without zones",
+    ({ layout }) => layout?.zones ? +layout.zones.degraded : null,
+  ),
+  gaugeOf(
+    "pgraft_cluster_site_lag_seconds",
+    "How far the best copy of each site without the primary is behind at most; absent while that is unknown",
+    ({ layout }) =>
+      (layout?.sites ?? []).flatMap(({ name, active, behind_seconds: value }) =>
+        active || value === null ? [] : { labels: { site: name }, value }
+      ),
   ),
 ];

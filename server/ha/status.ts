@@ -8,6 +8,7 @@ import { ROLE_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { evidenceOf } from "./evidence.ts";
 import type { Ha } from "./ha.ts";
+import { layoutToJson } from "./layout.ts";
 import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
 import {
   acceptsClients,
@@ -52,6 +53,7 @@ function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailabilit
     writable: service.writable,
     spareNodes: service.spare_nodes,
     failoverCandidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
+    layout: layoutToJson(ha, service.writable),
   };
 }
 

@@ -73,7 +73,9 @@ const STEPS: Readonly<Record<string, Step>> = {
       using _session = await connectPostgres({ place });
       return await shows("pgraft_router_sessions offset 1s", SESSION_MS);
     }, { what: "a routed session is scraped" });
-    for (const { kind, expr } of Object.values(DASHBOARD_ROWS).flat()) {
+    // This cluster names no places. tests/long/docs/places_long.ts reads those metrics.
+    const { "Zones and sites": _, ...rows } = DASHBOARD_ROWS;
+    for (const { kind, expr } of Object.values(rows).flat()) {
       const query = expr.replaceAll("$job", "pgraft").replaceAll("$__rate_interval", "1m");
       await shows(kind === "graph" ? `(${query})[5m:1s]` : query);
     }

@@ -125,6 +125,31 @@ export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>>
       legend: "{{instance}}",
     },
   ],
+  "Zones and sites": [
+    {
+      title: "Survives the loss of any one zone",
+      expr: 'max(pgraft_cluster_survives_zone{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
+      kind: "states",
+      legend: "zones",
+      states: [["no", "orange"], ["yes", "green"]],
+    },
+    {
+      title: "Commits are in one zone only",
+      expr:
+        'max(pgraft_cluster_commits_in_one_zone{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
+      kind: "states",
+      legend: "commits",
+      states: [["no", "green"], ["yes", "red"]],
+    },
+    {
+      title: "How far a second site is behind",
+      expr:
+        'max by (site) (pgraft_cluster_site_lag_seconds{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
+      kind: "graph",
+      unit: "s",
+      legend: "{{site}}",
+    },
+  ],
   Clients: [
     {
       title: "PostgreSQL connections in use",

@@ -1,0 +1,177 @@
+/**
+ * Follows the guides on a cluster with zones and a second site, whose machines fall silent.
+ *
+ * @module
+ */
+import { assertEquals, assertMatch } from "@std/assert";
+import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
+import { canMakeNetworks } from "../../kits/nodes/mod.ts";
+
+const ignore = !canMakeNetworks();
+const METRICS = "curl -sS --unix-socket /var/lib/pgraft/api.sock localhost/metrics";
+/** The link stays up, so nobody gets an error. */
+const FALL_SILENT = "nft 'table inet hole { chain input { type filter hook input priority 0; policy drop; }; " +
+  "chain output { type filter hook output priority 0; policy drop; }; }'";
+/** What each client sends once its session is open. The file `silent` appears when the machine has fallen silent. */
+const CLIENTS = {
+  "waiting for a result": "echo 'select pg_sleep(600);'",
+  "sending at once": "until [ -e silent ]; do sleep 0.05; done",
+  "idle, and sending just before keep-alive ends the session": "until [ -e silent ]; do sleep 0.05; done; sleep 2.9",
+  "idle for longer": "until [ -e silent ]; do sleep 0.05; done; sleep 6",
+};
+
+async function newToken(member: DocMachine): Promise<string> {
+  return joinTokensIn(await member.retry(docBlock("docs/operations.md#token"))).join();
+}
+
+function join(machine: DocMachine, token: string, flags: string): Promise<string> {
+  return machine.run(docBlock("docs/operations.md#grow", { TOKEN: `${token} ${flags}` }));
+}
+
+function refusal(machine: DocMachine, token: string, flags = ""): Promise<string> {
+  return machine.run(`if pgraft init --join ${token} ${flags}; then exit 1; fi; test -z "$(ls /etc/pgraft)"`);
+}
+
+async function replace(member: DocMachine, machine: DocMachine, name: string): Promise<string> {
+  await member.retry(
+    `{ pgraft ctl status || true; } | grep 'pgraft on ${name} does not answer' || ! pgraft ctl nodes list | grep ${name}`,
+  );
+  return await machine.run(docBlock("docs/operations.md#replace", { TOKEN: await newToken(member), node2: name }));
+}
+
+function untilStreaming(member: DocMachine, count: number): Promise<string> {
+  return member.retry(`pgraft ctl health; test $(pgraft ctl status | grep -c ' streaming') = ${count}`);
+}
+
+function untilMetric(member: DocMachine, pattern: string): Promise<string> {
+  return member.retry(`${METRICS} | grep -Ex 'pgraft_cluster_${pattern}'`);
+}
+
+async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
+  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
+}
+
+/** Opens sessions with the printed string, silences the machine of its first router, and prints when each writes again. */
+async function writeThroughSilence(first: DocMachine, client: DocMachine): Promise<void> {
+  await client.run(`echo '${await first.run("cat /etc/pgraft/ca.crt")}' > /etc/pgraft/ca.crt
+    echo '${await first.run("pgraft ctl dsn")}' > dsn`);
+  const login = `export PGPASSWORD=${await first.run("cat /etc/pgraft/first_user.password")}; unset PGCONNECT_TIMEOUT`;
+  const psql = 'psql "$(cat dsn)" -XAtq -v ON_ERROR_STOP=1';
+  await client.run(`${login}; ${psql} -c 'create table t (n int)'`);
+  for (const [n, script] of Object.values(CLIENTS).entries()) {
+    await client.run(`${login}
+      { { echo "select 'open';"; ${script}; echo 'insert into t values (-1);'; } | ${psql} ||
+        until ${psql} -c 'insert into t values (${n})'; do :; done; date +%s%3N > wrote${n}; } > session${n} 2>&1 &`);
+    await client.retry(`grep -x open session${n}`);
+  }
+  const sinceMs = Number(await first.run(`${FALL_SILENT}; date +%s%3N`));
+  await client.run("touch silent");
+  for (const [n, name] of Object.keys(CLIENTS).entries()) {
+    const atMs = Number(await client.retry(`grep . wrote${n}`));
+    await printToTerminal(`A client ${name} writes again after ${((atMs - sinceMs) / 1000).toFixed(1)} s\n`);
+  }
+  assertEquals(
+    await client.run(`${login}; ${psql} -c 'select distinct n from t order by n' 2> /dev/null`),
+    "0\n1\n2\n3",
+  );
+}
+
+Deno.test(
+  `a cluster with zones has a silent machine replaced (${MACHINES_NEED})`,
+  { ignore },
+  (t) =>
+    withMachines(async ({ add }) => {
+      const [one, two, three] = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")];
+      const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
+
+      await step(t, "a join without a zone is refused, and its token stays valid", async () => {
+        const printed = await one.run(docBlock("docs/init.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }));
+        assertMatch(printed, /Add --node-zone NAME to each/);
+        const [second = "", third = ""] = joinTokensIn(printed);
+        assertMatch(await refusal(two, second), /names its zones \(a\).*--node-zone/);
+        await Promise.all([join(two, second, "--node-zone b"), join(three, third, "--node-zone c")]);
+        await untilStreaming(one, 2);
+        await one.run(docBlock("docs/layouts.md#survive"));
+        assertMatch(await refusal(four, await newToken(one)), /survive=zone.*--node-zone/);
+        await untilMetric(two, "survives_zone 1");
+        await untilMetric(two, "commits_in_one_zone 0");
+      });
+
+      await step(t, "clients with the printed string write again when the primary's machine falls silent", async () => {
+        await writeThroughSilence(one, await add("10.0.0.100"));
+        await untilMetric(two, "survives_zone 0");
+        await one[Symbol.asyncDispose]();
+      });
+
+      await step(t, "a new machine inherits the zone at the first try", async () => {
+        assertMatch(await replace(two, four, "node1"), /for node1 .*, in zone a\./);
+        await untilStreaming(two, 2);
+        assertMatch(
+          await two.retry("pgraft ctl status | grep -B99 -A99 'loss of any one zone'"),
+          /node1 +a +10\.0\.0\.4/,
+        );
+      });
+
+      await step(t, "so does one that takes the name of a removed member", async () => {
+        await two.retry("pgraft ctl config set survive=node --yes");
+        await two.retry("pgraft ctl nodes remove node1 --yes");
+        await four[Symbol.asyncDispose]();
+        assertMatch(await replace(two, five, "node1"), /, in zone a\./);
+        await untilStreaming(two, 2);
+      });
+    }),
+);
+
+Deno.test(
+  `a second site goes on by the command that status names (${MACHINES_NEED})`,
+  { ignore },
+  (t) =>
+    withMachines(async ({ add }) => {
+      const [one, two, three] = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")];
+      const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
+
+      await step(t, "a join without a site is refused, and its token stays valid", async () => {
+        const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/init.md#first")));
+        await join(two, second, "--node-site west");
+        await untilStreaming(one, 1);
+        assertMatch(await refusal(three, third), /names its sites \(main, west\).*--node-site/);
+        await join(three, third, "--node-site west");
+        await untilStreaming(one, 2);
+        await untilMetric(one, 'site_lag_seconds\\{site="west"\\} [0-9]+');
+      });
+
+      await step(t, "a new machine inherits the site", async () => {
+        await three[Symbol.asyncDispose]();
+        await one.retry("pgraft ctl status | grep 'pgraft on node3 does not answer'");
+        assertMatch(await refusal(four, await newToken(one), "--replace node3 --node-site main"), /is in site west/);
+        assertMatch(await replace(one, four, "node3"), /, in site west\./);
+        await untilStreaming(one, 2);
+      });
+
+      await step(t, "status names the site, also on a node that has started since the loss", async () => {
+        await one.run(FALL_SILENT);
+        await four.run("systemctl restart pgraft");
+        for (const machine of [two, four]) {
+          await machine.retry("{ pgraft ctl status || true; } | tr -s ' \\n' ' ' | grep 'pgraft recover --site west'");
+          assertEquals(
+            await machine.run("pgraft ctl status --json | grep -o 'pgraft recover.......' | sort -u"),
+            "pgraft recover --site",
+          );
+        }
+        await one[Symbol.asyncDispose]();
+        const recover = (machine: DocMachine): Promise<string> =>
+          machine.run(`${docBlock("docs/operations.md#recover-site").trim()} --lost node1 || true`);
+        const output = await recover(two);
+        assertMatch(output.includes("Run the command on node3") ? await recover(four) : output, /opens site west/);
+      });
+
+      await step(t, "a new machine brings a member of the lost site back there", async () => {
+        await two.retry("pgraft ctl status | grep 'Writable on'");
+        await replace(two, five, "node1");
+        await two.retry("pgraft ctl status | grep -E 'node1 +main .* streaming'");
+      });
+    }),
+);
