@@ -66,7 +66,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
       doc:
-        "Lets the node at that Raft address in. It must run, with `join` naming a member; it then comes in by itself too, and a member is an error here. On the leader.",
+        "Lets the node at that Raft address in. It must run, with `join` naming a member; it then comes in by itself too, and a member is an error here.",
     },
     {
       name: "pgraft_add_node",
@@ -82,7 +82,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
-      doc: "Removes a member, after no commit counts on it any more. An unknown one is an error. On the leader.",
+      doc: "Removes a member, after no commit counts on it any more. An unknown one is an error.",
     },
     { name: "pgraft_version", returns: "text", doc: "The version of this node's agent, `pgraft 1.2.3`." },
     { name: "pgraft_get_version", returns: "text", doc: "The same in another form, `pgraft-1.2.3`." },
@@ -186,7 +186,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "data text",
       returns: "boolean",
       access: "admin",
-      doc: "Appends an entry; true once it is committed. On the leader.",
+      doc: "Appends an entry; true once it is committed.",
     },
     {
       name: "pgraft_read_log",
@@ -219,7 +219,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "term bigint, data text",
       returns: "boolean",
       access: "admin",
-      doc: "Appends an entry, and refuses when the term is another than the present one. On the leader.",
+      doc: "Appends an entry, and refuses when the term is another than the present one.",
     },
     {
       name: "pgraft_log_commit",
@@ -328,7 +328,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       doc:
-        "Sets a key; true once it is committed. False for a key that is NULL or empty, and for a value that is NULL. On the leader.",
+        "Sets a key; true once it is committed. False for a key that is NULL or empty, and for a value that is NULL.",
     },
     {
       name: "pgraft_kv_get",
@@ -342,7 +342,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "key text",
       returns: "boolean",
       access: "admin",
-      doc: "Deletes a key; true when there was one and that is committed. On the leader.",
+      doc: "Deletes a key; true when there was one and that is committed.",
     },
     { name: "pgraft_kv_exists", takes: "key text", returns: "boolean", doc: "Whether there is such a key." },
     { name: "pgraft_kv_list_keys", returns: "text", doc: "JSON: the keys in order, 10 000 at most." },
@@ -365,7 +365,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_kv_reset",
       returns: "boolean",
       access: "admin",
-      doc: "Deletes all keys; true once that is committed. On the leader.",
+      doc: "Deletes all keys; true once that is committed.",
     },
   ]),
   unsupportedFunction("pgraft_kv_put_local", "key text, value text", "boolean", "pgraft_kv_put(key, value)"),

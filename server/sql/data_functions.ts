@@ -3,7 +3,7 @@ import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } fr
 import { appendToLog, KV, REPLICATED_LOG } from "../kv/state.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { type BridgeContext, type BridgeOperation, proposeOptions } from "./context.ts";
+import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { targetTableOf } from "./executor.ts";
 import {
   findSqlOperation,
@@ -34,12 +34,9 @@ const RUN_WAIT_MS = 55_000;
 
 type Done = Exclude<KvResult, { type: "refused" }>;
 
-async function change(context: BridgeContext, operation: KvOperation, deadline: CallDeadline): Promise<Done> {
-  const { node } = context;
-  node.requireMember();
-  const options = proposeOptions(context, deadline);
+async function change({ node }: BridgeContext, operation: KvOperation, deadline: CallDeadline): Promise<Done> {
   const data = encodeKvOperation(operation);
-  const result = decodeKvResult(await node.proposer.propose(KV, data, options));
+  const result = decodeKvResult(await node.proposer.propose(KV, data, proposeLimitsFor(deadline)));
   if (result.type !== "refused") return result;
   const code = result.reason === "full" ? "busy" : "bad_request";
   throw new Problem(code, result.message);
@@ -165,7 +162,7 @@ async function append(context: BridgeContext, text: string, deadline: CallDeadli
   const { node } = context;
   try {
     node.requireMember();
-    const options = proposeOptions(context, deadline);
+    const options = proposeLimitsFor(deadline);
     await appendToLog(node, () => node.proposer.propose(REPLICATED_LOG, textToByteString(text), options));
   } catch (error) {
     context.counts.failedAppends += 1;
@@ -205,9 +202,12 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_append_log: (context, args, end) => append(context, requireTextArgument(args, 0, "data"), end),
   pgraft_log_append: async (context, args, end) => {
     const term = requireNumberArgument(args, 0, "term");
-    const now = context.node.status().term;
+    const text = requireTextArgument(args, 1, "data");
+    const { node } = context;
+    // A follower may not have heard of the present term yet.
+    const now = await node.read(() => node.status().term);
     if (term !== now) throw new Problem("conflict", `invalid term ${term}: the present one is ${now}`);
-    return await append(context, requireTextArgument(args, 1, "data"), end);
+    return await append(context, text, end);
   },
   pgraft_read_log: async (context, args) => JSON.stringify(await readEntry(context, positionOf(args))),
   pgraft_log_get_entry: async (context, args) => {

@@ -108,7 +108,6 @@ const GUCS: readonly Guc[] = [
     "health_verbose",
     "metrics_enabled",
     "trace_enabled",
-    "forward_writes",
     "node_id",
     "node_name",
     "name",

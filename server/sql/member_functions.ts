@@ -3,7 +3,7 @@ import { clusterToJson } from "../health/status.ts";
 import { MEMBER_ID_RANGE } from "../platform/config/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { uptimeSeconds } from "./cluster_functions.ts";
-import { type BridgeContext, type BridgeOperation, requireLeader } from "./context.ts";
+import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { type BridgeArgument, requireNumberArgument, requireTextArgument, SqlProblem } from "./statement.ts";
 
 const PORT_RANGE = { min: 1, max: 65_535 };
@@ -74,7 +74,6 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
   pgraft_add_node: async (context, args, end) => {
     context.node.requireMember();
-    requireLeader(context);
     const isShort = args.length === 2;
     const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", MEMBER_ID_RANGE);
     const address = isShort ? peerAt(args) : formatHostPort(addressAt(args, 1, 2));
@@ -94,9 +93,9 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_remove_node: async (context, args, end) => {
     context.node.requireMember();
     const id = requireNumberArgument(args, 0, "node_id", MEMBER_ID_RANGE);
-    requireLeader(context);
     const { node } = context;
-    if (!node.status().members.some((member) => member.id === id)) {
+    const { members } = await node.read(() => node.status());
+    if (!members.some((member) => member.id === id)) {
       throw new Problem("not_found", `Node ${id} is no member of the cluster`);
     }
     await context.members.remove(id, end);

@@ -111,7 +111,7 @@ const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
   not_done: "55000",
   busy: "53000",
   internal: "XX000",
-  not_leader: "RF001",
+  not_leader: "RF002",
   no_quorum: "RF002",
   stopping: "57P03",
   outcome_unknown: "40003",
@@ -119,6 +119,7 @@ const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
 
 const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
   busy: "Nothing happened: try again.",
+  not_leader: "Nothing happened: the leader has changed, so try again.",
   no_quorum: "Nothing happened: try again once a leader is known.",
   outcome_unknown: "It may have happened, or may happen yet: look before you repeat it.",
   too_large: "Nothing happened.",
@@ -137,22 +138,10 @@ export class SqlProblem extends Problem {
 /** Converts an error to the fields of an ErrorResponse. `changes` says whether the failed statement changes state. */
 export function toSqlError(error: unknown, changes: boolean): ErrorFields {
   const problem = problemOf(error, changes);
-  const { leader, extra } = problem.options;
-  const isNotLeader = problem.code === "not_leader";
+  const { message, options: { extra } } = problem;
   const sqlState = problem instanceof SqlProblem ? problem.sqlState : SQL_STATES[problem.code];
-  const hint = isNotLeader
-    ? leaderHint(leader?.id ?? 0)
-    : typeof extra?.hint === "string"
-    ? extra.hint
-    : HINTS[problem.code];
-  const message = isNotLeader ? `This node is not the leader (current leader: ${leader?.id ?? 0})` : problem.message;
+  const hint = typeof extra?.hint === "string" ? extra.hint : HINTS[problem.code];
   return { severity: "ERROR", sqlState, message, ...(hint === undefined ? {} : { hint }) };
-}
-
-function leaderHint(id: number): string {
-  return id === 0
-    ? "No leader is known: try again once there is one."
-    : `Call it on node ${id}, or set pgraft.forward_writes to on.`;
 }
 
 /** Decodes UTF-8; null if the bytes are not valid PostgreSQL text. */

@@ -428,14 +428,6 @@ export const BRIDGE_SETTINGS = {
     default: "true",
     help: "Whether the extension pgraft is created and upgraded automatically in the database postgres",
   }),
-  forwardWrites: defineSetting({
-    key: "forward_writes",
-    isShared: true,
-    type: BOOLEAN_TYPE,
-    default: "false",
-    help: "Whether a follower forwards the writes of SQL functions to the leader instead of returning an error",
-    aliases: ["pgraft.forward_writes"],
-  }),
   trace: defineSetting({
     key: "trace",
     isShared: true,

@@ -3,14 +3,7 @@ import { SQL_FUNCTIONS, SQL_VIEWS } from "../../../pg/sql/mod.ts";
 import { USERS_GUC_QUERY } from "../../../server/sql/guc_service.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
-import {
-  assertFails,
-  leaderAndOther,
-  rowsOf,
-  sqlValue,
-  trySql,
-  untilSettingsRead,
-} from "../../kits/postgres/sql_kit.ts";
+import { leaderAndOther, rowsOf, sqlValue, trySql, untilSettingsRead } from "../../kits/postgres/sql_kit.ts";
 
 /** Arguments for each function that do not disturb other tests. */
 export const VALUES: Readonly<Record<string, string>> = {
@@ -56,10 +49,7 @@ export async function answersEverywhere(cluster: PgCluster): Promise<void> {
     for (const row of CALLABLE) {
       const call = `select * from ${row.name}(${VALUES[row.name] ?? ""})`;
       const outcome = await trySql(node, call);
-      const mustLead = row.access === "admin" && /log|kv_(put|delete)|replicate/.test(row.name) &&
-        !/get_logs/.test(row.name);
-      const code = "code" in outcome ? outcome.code : "";
-      assertEquals([row.name, code], [row.name, mustLead && node !== leader ? "RF001" : ""]);
+      assertEquals([row.name, "code" in outcome ? outcome.code : ""], [row.name, ""]);
     }
     for (const { schema, name } of SQL_VIEWS) {
       await rowsOf(node, `select * from ${schema}.${name}`);
@@ -79,8 +69,10 @@ export async function answersEverywhere(cluster: PgCluster): Promise<void> {
     "current_connections election_count failed_requests heartbeat_count last_activity log_entries_appended " +
       "log_entries_committed max_connections success_rate successful_requests total_requests uptime_seconds",
   );
-  const refusal = await assertFails(other, "select pgraft_append_log('x')", "RF001");
-  assertMatch(refusal, new RegExp(`current leader: ${leader.id}`));
+  assertEquals(await sqlValue(other, "select pgraft_kv_put('forwarded', 'yes')"), "t");
+  assertEquals(await sqlValue(leader, "select pgraft_kv_get('forwarded')"), "yes");
+  assertEquals(await sqlValue(other, "select pgraft_kv_reset()"), "t");
+  assertEquals(await sqlValue(leader, "select pgraft_kv_list_keys()"), "[]");
 }
 
 function setting(node: PgNode, name: string, column = "setting"): Promise<string | null> {
@@ -101,7 +93,7 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
   for (
     const [name, value] of [
       ["heartbeat_interval", "150"],
-      ["forward_writes", "on"],
+      ["health_verbose", "on"],
       ["log_level", "loud"],
       ["node_id", "9"],
       ["snapshot_count", "500"],
@@ -136,19 +128,17 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
       what: `node ${node.id} has the new distance of snapshots`,
     });
   }
-  await untilState(other, "forward_writes", "applied");
-  assertEquals(await sqlValue(other, "select pgraft_kv_put('forwarded', 'yes')"), "t");
-  assertEquals(await sqlValue(leader, "select pgraft_kv_get('forwarded')"), "yes");
+  await untilState(other, "health_verbose", "applied");
   await refusesAndLeadsBack(leader, other);
 }
 
 async function refusesAndLeadsBack(leader: PgNode, other: PgNode): Promise<void> {
   await rowsOf(other, "alter system set pgraft.heartbeat_interval = 1500");
-  await rowsOf(other, "alter system reset pgraft.forward_writes");
+  await rowsOf(other, "alter system reset pgraft.health_verbose");
   await rowsOf(other, "alter system reset pgraft.log_level");
   await rowsOf(other, "select pg_reload_conf()");
   await untilState(other, "heartbeat_interval", "refused");
-  await until(async () => await setting(other, "forward_writes") === "off" || null, { what: "a reset leads back" });
+  await until(async () => await setting(other, "health_verbose") === "off" || null, { what: "a reset leads back" });
   assertEquals(await setting(other, "heartbeat_interval"), "150");
   await untilState(other, "log_level", "applied");
   await rowsOf(other, "alter system set pgraft.heartbeat_interval = 100");

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
@@ -84,6 +84,7 @@ async function isAsPromised({ nodes }: PgCluster): Promise<void> {
 
 async function checksPrivileges(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
+  const { leader_id: leaderId } = await cluster.view();
   await rowsOf(
     primary,
     "create role watcher; grant pgraft_monitor to watcher; create role chief; grant pgraft_admin to chief; create role nobody",
@@ -100,6 +101,13 @@ async function checksPrivileges(cluster: PgCluster): Promise<void> {
     }
   }
   await refusesUnprivilegedRoles(primary);
+  const follower = (await cluster.standbys()).find((one) => one.id !== leaderId);
+  assert(follower);
+  await until(async () => await sqlValue(follower, "select to_regrole('nobody')"), {
+    what: "the roles are replicated",
+  });
+  await refusesUnprivilegedRoles(follower);
+  assertEquals(await sqlValue(follower, "select pgraft_kv_put('by', 'chief')", { role: "chief" }), "t");
   for (const { schema, name, access } of SQL_VIEWS) {
     const role = access === "admin" ? "chief" : "watcher";
     await rowsOf(primary, `select * from ${schema}.${name}`, { role });
@@ -147,7 +155,7 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
   assertEquals(
     await sqlValue(
       primary,
-      "set pgraft.forward_writes = on; select setting from pgraft.settings where name = 'pgraft.forward_writes'",
+      "set pgraft.trace_enabled = on; select setting from pgraft.settings where name = 'pgraft.trace_enabled'",
     ),
     "off",
   );
@@ -229,17 +237,14 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
     assert(text);
     await rowsOf(primary, text);
   }
-  const { leader, other } = await leaderAndOther(cluster);
-  for (const node of [leader, other]) {
-    await until(
-      async () => "rows" in await trySql(node, "select 'set_value'::regproc, 'update_config'::regproc") || null,
-      { what: `the functions are replicated to node ${node.id}` },
-    );
-  }
-  for (const call of ["set_value('color', 'blue')", "update_config('size', '4')"]) {
-    assertEquals(await sqlValue(leader, `select ${call}`), "t");
-    assertMatch(await assertFails(other, `select ${call}`, "P0001"), /Not the leader/);
-  }
+  const [other] = await cluster.standbys();
+  assert(other);
+  await cluster.lead(other.agent);
+  using routed = await connectPostgres({ place: { host: "127.0.0.1", port: other.router.readWrite } });
+  const { rows } = await routed.query(
+    "select pgraft_is_leader(), set_value('color', 'blue'), update_config('size', '4')",
+  );
+  assertEquals(rows, [["f", "t", "t"]]);
   const last = await sqlValue(other, "select (pgraft_get_log()::json ->> 'last_log_index')::int - 1");
   const entry = JSON.parse(await sqlValue(other, `select pgraft_read_log(${last})`) ?? "");
   assertEquals(JSON.parse(entry.data), { op: "set", key: "color", value: "blue" });
@@ -325,7 +330,7 @@ const STEPS: readonly ClusterStep[] = [
   ["views show what is", viewsMatchState],
   ["watchers of keys are shown", showsWatchers],
   ["a database in another encoding is served", speaksOtherEncodings],
-  ["S7: the examples run on the leader and are refused elsewhere", runsExamples],
+  ["S7: the examples run through the router, on a primary that does not lead", runsExamples],
   ["ALTER SYSTEM and a reload change what may change, and are refused with a reason", takesSettingsOver],
   ["40 callers at once are all answered", servesMany, ONLY_LONG],
   ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads, ONLY_LONG],

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
-import { assertFails, leaderAndOther, rowsOf, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
+import { leaderAndOther, rowsOf, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
 
 /** Long enough for a call that waits for a membership change or a switchover. */
 const LONG = { timeoutMs: 80_000 };
@@ -94,7 +94,7 @@ export async function showsWatchers(cluster: PgCluster): Promise<void> {
   await until(async () => (await rowsOf(other, watchers)).length === 0 || null, { what: "the watcher is forgotten" });
 }
 
-/** Checks that the leader can add and remove a node, and that a follower refuses to add it. */
+/** Checks that a follower can add and remove a node. */
 export async function changesMembers(cluster: PgCluster): Promise<void> {
   const { leader, other } = await leaderAndOther(cluster);
   // A joining node tries its peers in order. The first never responds, which delays an automatic join.
@@ -103,10 +103,9 @@ export async function changesMembers(cluster: PgCluster): Promise<void> {
   const id = 9;
   const agent = cluster.cluster.add(id, { "cluster-join": `127.0.0.1:${deafPort},${leader.agent.raft}` });
   const [host, port] = agent.raft.split(":");
-  await assertFails(other, `select pgraft_add_node(${id}, '${host}', ${port})`, "RF001");
   await until(async () => {
     const call = `select pgraft_add_node(${id}, '${host}', ${port})`;
-    return await sqlValue(leader, call, LONG).catch((error) => {
+    return await sqlValue(other, call, LONG).catch((error) => {
           assertMatch(String(error), /08001/);
           return null;
         }) === "t" || null;
@@ -115,7 +114,7 @@ export async function changesMembers(cluster: PgCluster): Promise<void> {
   const members = "select count(*) from pgraft.member_list";
   assertEquals(await sqlValue(leader, members), "4");
   await agent.ready(30_000);
-  assertEquals(await sqlValue(leader, `select pgraft_remove_node(${id})`, LONG), "t");
+  assertEquals(await sqlValue(other, `select pgraft_remove_node(${id})`, LONG), "t");
   assertEquals(await sqlValue(leader, members), "3");
   await agent.kill();
 }
