@@ -66,7 +66,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
       doc:
-        "Lets the node at that Raft address in. It must run, with `join` naming a member; it then comes in by itself too, and a member is an error here.",
+        "Lets the node at that Raft address in. It must run, with `join` naming a member; it then comes in by itself too. True also for a member at its own Raft or PostgreSQL address.",
     },
     {
       name: "pgraft_add_node",
@@ -82,7 +82,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
-      doc: "Removes a member, after no commit counts on it any more. An unknown one is an error.",
+      doc:
+        "Removes a member, after no commit counts on it any more. An unknown one is an error. Call it on a node that stays.",
     },
     { name: "pgraft_version", returns: "text", doc: "The version of this node's agent, `pgraft 1.2.3`." },
     { name: "pgraft_get_version", returns: "text", doc: "The same in another form, `pgraft-1.2.3`." },

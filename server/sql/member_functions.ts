@@ -1,5 +1,6 @@
 import { formatHostPort, type HostPort, isLoopback, parseHostPort } from "../../base/mod.ts";
 import { clusterToJson } from "../health/status.ts";
+import type { BootstrapPeer } from "../members/bootstrap.ts";
 import { MEMBER_ID_RANGE } from "../platform/config/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { uptimeSeconds } from "./cluster_functions.ts";
@@ -21,17 +22,21 @@ const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
   ["pgraft_kv_delete", 5],
 ]);
 
-function requireOwn({ node, ha }: BridgeContext, args: readonly BridgeArgument[]): void {
+function requireOwn(context: BridgeContext, args: readonly BridgeArgument[]): void {
+  const { node } = context;
   const id = requireNumberArgument(args, 0, "node_id", MEMBER_ID_RANGE);
   const given = addressAt(args, 1, 2);
-  const member = ha.state().members.get(node.id);
-  const own = [parseHostPort(node.raftAddress), member ? { host: member.host, port: member.port } : null];
-  if (id === node.id && own.some((one) => one && isSameAddress(one, given))) return;
+  if (id === node.id && isAddressOf(context, { id, address: node.raftAddress }, given)) return;
   throw new SqlProblem(
     "55000",
     `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${formatHostPort(given)}`,
     "A node's id and address are set in its pgraft.conf; restart pgraft serve after a change.",
   );
+}
+
+/** The earlier extension named a node by Raft's port or by PostgreSQL's. */
+function isAddressOf({ ha }: BridgeContext, { id, address }: BootstrapPeer, given: HostPort): boolean {
+  return [parseHostPort(address), ha.state().members.get(id)].some((own) => own && isSameAddress(own, given));
 }
 
 function isSameAddress(a: HostPort, b: HostPort): boolean {
@@ -44,18 +49,29 @@ function addressAt(args: readonly BridgeArgument[], hostAt: number, portAt: numb
   return { host, port: requireNumberArgument(args, portAt, "port", PORT_RANGE) };
 }
 
-function peerAt(args: readonly BridgeArgument[]): string {
+function peerAt(args: readonly BridgeArgument[]): HostPort {
   const peer = requireTextArgument(args, 0, "peer").trim();
   const at = parseHostPort(peer);
-  if (at) return formatHostPort(at);
+  if (at) return at;
   throw new SqlProblem("22023", `invalid address: "${peer}" is no host:port`);
 }
 
-function refuseDouble({ node }: BridgeContext, id: number, address: string): void {
-  const { members } = node.status();
-  const same = members.find((member) => member.id === id || member.address === address);
-  if (!same) return;
+/** @throws {SqlProblem} If a member has only one of the two, the ID or the address. */
+async function isMemberAt(context: BridgeContext, id: number, at: HostPort): Promise<boolean> {
+  const { node } = context;
+  const { members } = await node.read(() => node.status());
+  const same = members.find((member) => member.id === id) ?? members.find((member) => isAddressOf(context, member, at));
+  if (!same) return false;
+  if (same.id === id && isAddressOf(context, same, at)) return true;
   throw new SqlProblem("42710", `Node ${same.id} at ${same.address} is a member already`);
+}
+
+function unreachable(why: string): SqlProblem {
+  return new SqlProblem(
+    "08001",
+    why,
+    "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
+  );
 }
 
 export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
@@ -76,18 +92,14 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     context.node.requireMember();
     const isShort = args.length === 2;
     const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", MEMBER_ID_RANGE);
-    const address = isShort ? peerAt(args) : formatHostPort(addressAt(args, 1, 2));
-    refuseDouble(context, id, address);
-    await context.members.add(
-      { id, address },
-      end,
-      (why) =>
-        new SqlProblem(
-          "08001",
-          why,
-          "Start pgraft serve there first, with join naming a member of this cluster; the node then joins automatically.",
-        ),
-    );
+    const at = isShort ? peerAt(args) : addressAt(args, 1, 2);
+    if (await isMemberAt(context, id, at)) return true;
+    try {
+      await context.members.add({ id, address: formatHostPort(at) }, end, unreachable);
+    } catch (error) {
+      // The node may have joined by itself meanwhile. Without a leader, the first error says what may have happened.
+      if (!await isMemberAt(context, id, at).catch(() => false)) throw error;
+    }
     return true;
   },
   pgraft_remove_node: async (context, args, end) => {

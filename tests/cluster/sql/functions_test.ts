@@ -166,8 +166,10 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
 }
 
 async function takesOddValues(cluster: PgCluster): Promise<void> {
-  const { leader } = await leaderAndOther(cluster);
+  const { leader, other } = await leaderAndOther(cluster);
   const same: readonly (readonly [string, string | null])[] = [
+    [`select pgraft_add_node('${other.agent.raft}', ${other.id})`, "t"],
+    [`select pgraft_add_node(${other.id}, 'localhost', ${other.port})`, "t"],
     ["select pgraft_kv_put(null, 'x')", "f"],
     ["select pgraft_kv_put('', 'x')", "f"],
     ["select pgraft_kv_put('x', null)", "f"],
@@ -197,6 +199,8 @@ async function takesOddValues(cluster: PgCluster): Promise<void> {
     ["select pgraft_add_node(5, 'h', 0)", "22023"],
     ["select pgraft_add_node('nonsense', 5)", "22023"],
     ["select pgraft_add_node('127.0.0.1:1', 1)", "42710"],
+    [`select pgraft_add_node('${other.agent.raft}', ${leader.id})`, "42710"],
+    [`select pgraft_add_node('${other.agent.raft}', 5)`, "42710"],
     ["select pgraft_add_node('127.0.0.1:1', 5)", "08001"],
     ["select pgraft_remove_node(999)", "P0002"],
     ["select pgraft_append_log(repeat('x', 2000000))", "54000"],
