@@ -204,7 +204,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_log",
       returns: "text",
-      doc: "JSON: `last_log_index`, `last_log_term`, `commit_index` of the log of entries, as this node has it.",
+      doc:
+        "JSON: `last_log_index`, `last_log_term`, `commit_index` and `entries` of your log, as this node has it. `entries` has the newest 100, or as many as fit into 1 MB, oldest first: `index`, `term`, `data` (null unless it is text).",
     },
     {
       name: "pgraft_replicate_entry",

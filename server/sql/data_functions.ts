@@ -1,5 +1,6 @@
 import { byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
 import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "../kv/operation.ts";
+import type { ReplicatedLog } from "../kv/replicated_log.ts";
 import { appendToLog, KV, REPLICATED_LOG } from "../kv/state.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -15,6 +16,7 @@ import {
 } from "./queue.ts";
 import {
   type BridgeArgument,
+  decodeSqlText,
   formatTextOrHex,
   isoTime,
   requireNumberArgument,
@@ -26,6 +28,8 @@ import { redactSqlLiterals } from "./statements.ts";
 
 /** How many keys a list has at most. */
 const MAX_KEYS = 10_000;
+/** How many entries `pgraft_get_log()` returns at most, and how much data. The newest entry may exceed that. */
+const MAX_LISTED = { entries: 100, bytes: 1024 * 1024 };
 /** How long an entry is waited for. */
 const COMMIT_WAIT_MS = 5000;
 const INTEGER_MAX = 2 ** 31 - 1;
@@ -184,6 +188,20 @@ async function readEntry({ node }: BridgeContext, index: number): Promise<Entry>
   return { index, term: read.entry.term, data: requireText(byteStringToBytes(read.entry.data), `Entry ${index}`) };
 }
 
+/** Oldest first. `pgraft_read_log()` refuses data that is not text, so it is null here. */
+function newestEntries(log: ReplicatedLog): object[] {
+  const entries = [];
+  let bytes = 0;
+  for (let index = log.lastPosition(); entries.length < MAX_LISTED.entries; index--) {
+    const entry = log.read(index);
+    if (!entry) break;
+    bytes += entry.data.length;
+    if (entries.length > 0 && bytes > MAX_LISTED.bytes) break;
+    entries.push({ index, term: entry.term, data: decodeSqlText(byteStringToBytes(entry.data)) });
+  }
+  return entries.reverse();
+}
+
 async function committed({ node }: BridgeContext, index: number): Promise<true> {
   node.requireMember();
   const log = node.state(REPLICATED_LOG);
@@ -217,11 +235,13 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_commit_log: (context, args) => committed(context, positionOf(args)),
   pgraft_get_log: ({ node }) => {
     node.status();
-    const last = node.state(REPLICATED_LOG).lastPosition();
+    const log = node.state(REPLICATED_LOG);
+    const last = log.lastPosition();
     return JSON.stringify({
       last_log_index: last,
-      last_log_term: node.state(REPLICATED_LOG).read(last)?.term ?? 0,
+      last_log_term: log.read(last)?.term ?? 0,
       commit_index: last,
+      entries: newestEntries(log),
     });
   },
   pgraft_log_get_stats: ({ node, counts }) => {

@@ -145,7 +145,7 @@ export function toSqlError(error: unknown, changes: boolean): ErrorFields {
 }
 
 /** Decodes UTF-8; null if the bytes are not valid PostgreSQL text. */
-function decodeSqlText(bytes: Uint8Array): string | null {
+export function decodeSqlText(bytes: Uint8Array): string | null {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
     return text.includes("\0") ? null : text;

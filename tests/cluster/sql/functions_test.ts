@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
-import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
+import { okValue, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
 import { type ClusterStep, LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import {
@@ -254,6 +254,23 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
   assertEquals(JSON.parse(entry.data), { op: "set", key: "color", value: "blue" });
 }
 
+/** Keys and replicated SQL go through Raft's own log between the entries, and must not show. */
+async function listsNewestEntries(cluster: PgCluster): Promise<void> {
+  const { other } = await leaderAndOther(cluster);
+  const list = async (): Promise<{ index: number; data: string | null }[]> =>
+    JSON.parse(await sqlValue(other, "select pgraft_get_log()", { role: "watcher" }) ?? "").entries;
+  await rowsOf(other, "select pgraft_append_log(n::text) from generate_series(1, 100) as n");
+  await rowsOf(other, "select pgraft_kv_put('secret', 'secret')");
+  await rowsOf(other, "select pgraft_execute($$select 'secret'$$)");
+  okValue(await other.agent.client.request("POST", "/v1/log", { data_base64: btoa("secret\xff") }));
+  const entries = await list();
+  assertEquals(entries.map(({ data }) => data), [...Array.from({ length: 99 }, (_, at) => `${at + 2}`), null]);
+  const [oldest] = entries;
+  assertEquals(oldest, JSON.parse(await sqlValue(other, `select pgraft_read_log(${oldest?.index})`) ?? ""));
+  await rowsOf(other, "select pgraft_append_log(repeat(n::text, 400000)) from generate_series(1, 3) as n");
+  assertEquals((await list()).map(({ data }) => data?.[0]), ["2", "3"]);
+}
+
 async function servesMany(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const CALLERS = 40;
@@ -335,6 +352,7 @@ const STEPS: readonly ClusterStep[] = [
   ["watchers of keys are shown", showsWatchers],
   ["a database in another encoding is served", speaksOtherEncodings],
   ["S7: the examples run through the router, on a primary that does not lead", runsExamples],
+  ["the log lists its newest entries, within bounds, and nothing else", listsNewestEntries],
   ["ALTER SYSTEM and a reload change what may change, and are refused with a reason", takesSettingsOver],
   ["40 callers at once are all answered", servesMany, ONLY_LONG],
   ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads, ONLY_LONG],
