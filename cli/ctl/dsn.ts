@@ -24,6 +24,8 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
   about: [
     "It names the routers of all members, so it stays right through a failover, and has no password. " +
     "With --role or --member it prints the direct address of one PostgreSQL instead, as patronictl does.",
+    "The forms libpq and url give up a silent machine within seconds. docs/connect.md says what to add to the others, " +
+    "and which option to leave out for a large upload.",
   ],
   examples: {
     "pgraft ctl dsn --user app --database shop": "For psql and whatever uses libpq",
@@ -72,9 +74,6 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
     const dsn = formatConnection(format ?? "libpq", { routers, user, database, caFile });
     await session.print({ dsn, routers, user, database, ca_file: caFile }, escapeLines(dsn));
     if (user === null || database === null) await session.note("Give --user and --database to have both in it");
-    if (format === "jdbc" || format === "env") {
-      await session.note("This form does not bound every wait for a silent machine: docs/connect.md says what to add");
-    }
     if (caFile === null) await session.note("The cluster has no TLS, so sessions are not encrypted");
   },
 });
