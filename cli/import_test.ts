@@ -34,6 +34,9 @@ postgresql:
   pg_hba:
   - 'host  "a  #b" all 10.0.0.0/8 md5 # office'
   - local all all peer map=staff
+  - local all @admins peer
+  pg_ident:
+  - staff alice app
 `;
 
 Deno.test("import translates a patroni.yml, names what has no equivalent, and shows no password", async () => {
@@ -50,8 +53,10 @@ Deno.test("import translates a patroni.yml, names what has no equivalent, and sh
     "postgresql.parameters.archive_mode": "true",
     "postgresql.parameters.archive_command": "cp %p '/a #b/%f'",
     "postgresql.hba.rule1": 'host "a  #b" all 10.0.0.0/8 md5',
+    "postgresql.hba.rule2": "local all all peer map=staff",
+    "postgresql.hba.map1": "map staff alice app",
   });
-  for (const key of ["etcd3", "novelty", "restapi.authentication", "parameter fsync", "pg_hba rule 2"]) {
+  for (const key of ["etcd3", "novelty", "restapi.authentication", "parameter fsync", "pg_hba rule 3"]) {
     assert(out.includes(`# - ${key}`), key);
   }
   assertMatch(err, /To do: .*cluster\.members/);

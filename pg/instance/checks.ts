@@ -7,7 +7,7 @@ import type { Binaries } from "./binaries.ts";
 import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
 import { makePrivate, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { isOneLine, withoutPasswords } from "./hba.ts";
+import { formatMaps, isMap, isOneLine, withoutPasswords } from "./hba.ts";
 import { commandFailed, lastLines, runCommand, settingFlags, type SubprocessResult } from "./processes.ts";
 import { fixedSettings, formatSettings, ownedReason } from "./settings.ts";
 
@@ -27,6 +27,9 @@ const SETTINGS: Readonly<Record<string, string>> = {
   shared_buffers: "128kB",
   dynamic_shared_memory_type: "mmap",
 };
+/** A name in pg_ident.conf that is neither a list nor a file. */
+const IDENT_NAME = String.raw`\s+(?!@)(?:"[^"]+"|[^\s"#,])+`;
+const MAP_RULE = new RegExp(`^map(?:${IDENT_NAME}){3}\\s*$`);
 const FAULT = / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+) of /g;
 
 /** A PostgreSQL setting in the node's file that PostgreSQL or pgraft rejects. */
@@ -187,9 +190,18 @@ export async function checkHbaRules(
   if (long.length > 0) {
     return long.map(({ name }) => ({ name, why: "it has more than one line; write one rule for each" }));
   }
-  // References such as `@file` are relative to the real data directory.
-  const lines = rules.map(({ rule }) => `${rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`)}\n`);
-  const said = await runTrialStart(setup, { "pg_hba.conf": lines.join("") });
+  const malformed = rules.filter((one) => isMap(one) && !MAP_RULE.test(one.rule));
+  if (malformed.length > 0) {
+    return malformed.map(({ name }) => ({ name, why: "write it as map NAME SYSTEM_USER ROLE" }));
+  }
+  // Each rule has its own line number in both files. References such as `@file` are relative to the real directory.
+  const lines = rules.map((one) =>
+    isMap(one) ? "\n" : `${one.rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`)}\n`
+  );
+  const said = await runTrialStart(setup, {
+    "pg_hba.conf": `${lines.join("")}local all all reject\n`,
+    "pg_ident.conf": rules.map((one) => formatMaps([one]) || "\n").join(""),
+  });
   if (said === null) return [];
   const faults = [...said.matchAll(FAULT)].flatMap(([, why = "", line]) =>
     // A hostssl rule without TLS is harmless: it never matches.
@@ -211,7 +223,8 @@ async function runTrialStart(
   settings: Readonly<Record<string, string>> = {},
 ): Promise<string | null> {
   const result = await runTrial(setup, files, { max_connections: "5", ...settings });
-  if (hasLoadedFiles(result)) return null;
+  // A postmaster goes on without a pg_ident.conf that it can't use.
+  if (hasLoadedFiles(result)) return / LOG: +invalid regular expression/.test(result.stderr) ? result.stderr : null;
   if (/ FATAL: +(?:could not load|check of private|private key)/.test(result.stderr)) return result.stderr;
   throw commandFailed("Asking PostgreSQL about rules or certificates", result, "Fix the cause; pgraft will retry");
 }

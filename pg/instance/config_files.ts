@@ -151,7 +151,10 @@ export class ConfigFiles {
     const hbaRules = config.hba === "open" ? rulesToOpen(this.#rules) : [];
     const changed = [
       isOtherLogin,
-      await replaceIfChanged(this.identFile, formatIdent(options, this.#osUser, config.hba, config.roles)),
+      await replaceIfChanged(
+        this.identFile,
+        formatIdent({ ...options, hbaRules }, this.#osUser, config.hba, config.roles),
+      ),
       await replaceIfChanged(this.hbaFile, formatHba({ ...options, hbaRules }, config.hba)),
       await writeIfChanged(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", settings)),
     ];

@@ -7,7 +7,9 @@ import { InstanceError } from "./errors.ts";
 /** The first line of every file that pgraft fully owns. */
 export const OWNED_FILE_MARK = "# Written by pgraft, which undoes changes.";
 
-const MAP = "pgraft";
+/** The map of those who may log in as the superuser over the socket. */
+export const SUPERUSER_MAP = "pgraft";
+const MAP_WORD = /^map(?:\s+|$)/;
 
 /** The temporary role that runs one operation of replicated SQL. It may log in only over the local socket. */
 export const OPERATION_ROLE = "pgraft_operation";
@@ -62,21 +64,21 @@ export function formatHba(options: HbaOptions, hba: Admission): string {
   const kind = options.tls ? "hostssl" : "host";
   const lines = [
     OWNED_FILE_MARK,
-    `local all ${quoteName(options.superuser)} peer map=${MAP}`,
+    `local all ${quoteName(options.superuser)} peer map=${SUPERUSER_MAP}`,
     `${kind} replication ${user} all scram-sha-256`,
     `${kind} postgres ${user} all scram-sha-256`,
     `host replication ${user} all reject`,
     // Keep a user's rule such as "host all all" from giving these roles more access.
     `host all ${user} all reject`,
   ];
-  if (hba === "repair") lines.push(`local all all peer map=${MAP}`);
+  if (hba === "repair") lines.push(`local all all peer map=${SUPERUSER_MAP}`);
   if (hba === "open") {
     lines.push(
-      `local all ${OPERATION_ROLE} peer map=${MAP}`,
+      `local all ${OPERATION_ROLE} peer map=${SUPERUSER_MAP}`,
       `host all ${OPERATION_ROLE} all reject`,
       `host postgres ${LOGIN_CHECK_ROLE} all scram-sha-256`,
       `host all ${LOGIN_CHECK_ROLE} all reject`,
-      ...options.hbaRules.flatMap(formatRule),
+      ...options.hbaRules.filter((one) => !isMap(one)).flatMap(formatRule),
     );
   }
   return `${lines.join("\n")}\n`;
@@ -89,6 +91,16 @@ function formatRule({ name, rule }: NamedHbaRule): string[] {
   return [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule];
 }
 
+/** Whether a rule is the word `map` and a line of pg_ident.conf. The two files change together, so they are one list. */
+export function isMap({ rule }: NamedHbaRule): boolean {
+  return MAP_WORD.test(rule);
+}
+
+/** The lines of pg_ident.conf among the rules. */
+export function formatMaps(rules: readonly NamedHbaRule[]): string {
+  return rules.filter(isMap).map(({ rule }) => `${rule.replace(MAP_WORD, "")}\n`).join("");
+}
+
 /** Formats pg_ident.conf. It maps this process's user to the superuser, and root too, who could become that user. */
 export function formatIdent(
   options: InstanceOptions,
@@ -98,13 +110,15 @@ export function formatIdent(
 ): string {
   const users = new Set([ownUser, "root"]);
   const superuser = quoteName(options.superuser);
-  const lines = [...users].map((user) => `${MAP} ${quoteName(user)} ${superuser}\n`);
-  if (hba === "open") lines.push(`${MAP} ${quoteName(ownUser)} ${OPERATION_ROLE}\n`);
+  const lines = [...users].map((user) => `${SUPERUSER_MAP} ${quoteName(user)} ${superuser}\n`);
+  if (hba === "open") {
+    lines.push(`${SUPERUSER_MAP} ${quoteName(ownUser)} ${OPERATION_ROLE}\n`, formatMaps(options.hbaRules));
+  }
   if (hba === "repair") {
     // A name that the file's syntax can't express is left out.
     const named = roles.filter((role) => !/["\\\r\n]/.test(role)).map(quoteName);
     for (const role of options.binaries.major >= IDENT_ALL_MAJOR ? ["all"] : named) {
-      lines.push(`${MAP} ${quoteName(ownUser)} ${role}\n`);
+      lines.push(`${SUPERUSER_MAP} ${quoteName(ownUser)} ${role}\n`);
     }
   }
   return `${OWNED_FILE_MARK}\n${lines.join("")}`;
@@ -115,7 +129,8 @@ export function formatIdent(
  */
 export function rulesToOpen({ accepted, fault, wanted }: UserRules): readonly NamedHbaRule[] {
   if (accepted !== null) return accepted.rules;
-  return fault === null && wanted.rules.every(isOneLine) ? wanted.rules : [];
+  // One bad map would make PostgreSQL ignore all maps, and so lock the agent out.
+  return fault === null && wanted.rules.every(isOneLine) ? wanted.rules.filter((one) => !isMap(one)) : [];
 }
 
 /** Whether the rule has no line break. */

@@ -90,3 +90,16 @@ Deno.test("checkPostgresConfig() names each parameter and rule that PostgreSQL r
     });
     assertMatch(two?.why ?? "", /more than one line/);
   }));
+
+Deno.test("a map goes into pg_ident.conf of an open server, unless PostgreSQL would refuse that file", () =>
+  withKit(async (kit) => {
+    const { dataDir } = await kit.initialized("a");
+    const mapped = async (rule: string): Promise<string> => {
+      const { fault } = await rendered(kit, [GOOD, { name: "staff", rule }]);
+      return fault?.why ?? await Deno.readTextFile(`${dataDir}/pgraft_ident.conf`);
+    };
+    assertMatch(await mapped("map staff /^(.*)@shop$ \\1"), /^staff \/\^\(\.\*\)@shop\$ \\1$/m);
+    assertMatch(await mapped("map staff alice"), /"staff" is wrong: write it as map NAME/);
+    assertMatch(await mapped("map staff /( app"), /invalid regular expression/);
+    assertEquals((await Deno.readTextFile(`${dataDir}/pgraft_hba.conf`)).includes("staff"), false);
+  }));

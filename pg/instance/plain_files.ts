@@ -4,7 +4,7 @@ import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
 import { showSetting } from "./checks.ts";
 import type { DataDir } from "./data_dir.ts";
 import { makePrivate, writeDurably } from "./disk.ts";
-import { LOGIN_CHECK_ROLE, OPERATION_ROLE } from "./hba.ts";
+import { formatMaps, isMap, LOGIN_CHECK_ROLE, OPERATION_ROLE, SUPERUSER_MAP } from "./hba.ts";
 import {
   AUTO_CONF_MARK,
   DEFAULT_SETTINGS,
@@ -24,7 +24,6 @@ const BLOCK_MARK = "# The settings that this server had in its cluster, written 
 const END_MARK = "# The end of what pgraft eject has written. Lines after it override those before.\n";
 const TLS_DIRECTORY = "pgraft_tls";
 const EXTENSION_PREFIX = "pgraft.";
-const IDENT_MAP = "local_superuser";
 
 /** They also override what an adopted postgresql.conf says about its former cluster. */
 const ALONE = {
@@ -140,14 +139,14 @@ export async function hasWrittenParameters(data: DataDir): Promise<boolean> {
 export async function writePlainRules(data: DataDir, rules: readonly NamedHbaRule[]): Promise<void> {
   const { superuser, replicationUser } = data.options;
   const roles = `+"${replicationUser}",${OPERATION_ROLE},${LOGIN_CHECK_ROLE}`;
-  const maps = [currentUserAndGroup().user, "root"].map((user) => `${IDENT_MAP} "${user}" "${superuser}"\n`);
-  await writeDurably(data.file("pg_ident.conf"), maps.join(""));
+  const maps = [currentUserAndGroup().user, "root"].map((user) => `${SUPERUSER_MAP} "${user}" "${superuser}"\n`);
+  await writeDurably(data.file("pg_ident.conf"), maps.join("") + formatMaps(rules));
   const lines = [
-    `local all "${superuser}" peer map=${IDENT_MAP}`,
+    `local all "${superuser}" peer map=${SUPERUSER_MAP}`,
     "# The roles that pgraft has left",
     `host all ${roles} all reject`,
     `host replication ${roles} all reject`,
-    ...rules.flatMap(({ name, rule }) => [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule]),
+    ...rules.filter((one) => !isMap(one)).flatMap(({ name, rule }) => [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule]),
   ];
   await writeDurably(data.file("pg_hba.conf"), `${lines.join("\n")}\n`);
 }

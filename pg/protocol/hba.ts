@@ -43,7 +43,7 @@ export function parseHba(text: string): ParsedHbaRule[] {
   return text.split("\n").flatMap((line) => {
     const fields = fieldsOf(line);
     const type = fields[0]?.[0]?.text ?? "local";
-    if (type === "local") return [];
+    if (type === "local" || type === "map") return [];
     return [TYPES.includes(type) ? ruleOf(type, fields) ?? OPAQUE : OPAQUE];
   });
 }

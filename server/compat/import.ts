@@ -77,22 +77,28 @@ export function importParameters(parameters: Iterable<readonly [string, string]>
 }
 
 function whyNotPortable(rule: string): string | null {
-  if (/\s"?map=/.test(rule)) return "uses a map, and pgraft owns pg_ident.conf";
-  if (/^include|[\s,]@/.test(rule)) return "refers to another file";
-  return whyNoHbaRule(rule);
+  return /^(?:map )?include(?:_dir|_if_exists)? |[\s,]@/.test(rule) ? "refers to another file" : whyNoHbaRule(rule);
 }
 
-/** Translates the text of a pg_hba.conf. */
-export function importHba(text: string): Imported {
-  const rules = text.replaceAll(/\\\r?\n/g, "").split("\n").map((line) =>
+/** The lines of a pg_hba.conf or pg_ident.conf, without comments and continuations. */
+function linesOf(text: string): string[] {
+  return text.replaceAll(/\\\r?\n/g, "").split("\n").map((line) =>
     line.replaceAll(/("[^"]*")|#.*|\s+/g, (_all, quoted?: string) => quoted ?? " ").trim()
-  ).filter((rule) => rule !== "");
+  ).filter((line) => line !== "");
+}
+
+/** Translates the texts of a pg_hba.conf and its pg_ident.conf. */
+export function importHba(hba: string, ident: string): Imported {
+  const rules = [
+    ...linesOf(hba).map((rule, at) => [`rule${at + 1}`, `pg_hba rule ${at + 1}`, rule] as const),
+    ...linesOf(ident).map((line, at) => [`map${at + 1}`, `pg_ident rule ${at + 1}`, `map ${line}`] as const),
+  ];
   const settings: Texts = {};
   const notes: string[] = [];
-  for (const [at, rule] of rules.entries()) {
+  for (const [name, what, rule] of rules) {
     const why = whyNotPortable(rule);
-    if (why === null) settings[`postgresql.hba.rule${at + 1}`] = rule;
-    else notes.push(`pg_hba rule ${at + 1} ${why}`);
+    if (why === null) settings[`postgresql.hba.${name}`] = rule;
+    else notes.push(`${what} ${why}`);
   }
   return { settings, notes };
 }
@@ -125,7 +131,8 @@ const EQUALS = new Map<string, readonly [string, ((text: string) => string)?]>([
   ["log.type", ["log.format", (text) => text === "json" ? "json" : "text"]],
 ]);
 
-const TRANSLATED_APART = /^(postgresql\.parameters\.|(postgresql|bootstrap)\.pg_hba$|synchronous_mode(_strict)?$)/;
+const TRANSLATED_APART =
+  /^(postgresql\.parameters\.|(postgresql|bootstrap)\.pg_hba$|postgresql\.pg_ident$|synchronous_mode(_strict)?$)/;
 
 /** The first match counts, and its text names the key in the note. */
 const NO_EQUALS: readonly (readonly [RegExp, string])[] = [
@@ -150,7 +157,6 @@ const NO_EQUALS: readonly (readonly [RegExp, string])[] = [
     "a node follows, rewinds or clones as its data requires",
   ],
   [/^postgresql\.(config_dir|custom_conf)/, "PostgreSQL reads its files from the data directory"],
-  [/^postgresql\.pg_ident/, "pgraft owns pg_ident.conf"],
   [/^postgresql\.recovery_conf\.\w+/, "standbys only stream, without a delay"],
   [/^(slots|permanent_\w*slots)\.\w+/, "your own slots do not follow a failover"],
   [/^tags\.[^.]+/, "tags are set in the running cluster: pgraft ctl nodes tags"],
@@ -212,7 +218,10 @@ export function importPatroni(file: PatroniKeys): Imported {
     },
     importPatroniNode(keys),
     importParameters(keysBelow(keys, "postgresql.parameters")),
-    importHba(keys.get("postgresql.pg_hba") ?? keys.get("bootstrap.pg_hba") ?? ""),
+    importHba(
+      keys.get("postgresql.pg_hba") ?? keys.get("bootstrap.pg_hba") ?? "",
+      keys.get("postgresql.pg_ident") ?? "",
+    ),
   );
 }
 

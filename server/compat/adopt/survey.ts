@@ -142,7 +142,7 @@ export async function surveyMember({ service }: StepInput<"survey">): Promise<Me
       notes: slots.map((slot) => `slot ${slot}: it stays and follows no failover`),
     }),
     parameters: importParameters(Object.entries(facts.parameters).filter(([name]) => !PATRONIS_PARAMETERS.test(name))),
-    hba: importHba(await Deno.readTextFile(facts.hba_file)),
+    hba: importHba(await Deno.readTextFile(facts.hba_file), ""),
     tags: Object.fromEntries(keysBelow(keys, "tags")),
     problems: problems.filter((one) => typeof one === "string"),
   };

@@ -56,7 +56,7 @@ FILE:20: api.read_token_file is /r (FILE:20), but api.token_file is not set; set
 FILE:22: postgresql.managed is "maybe"; allowed: true or false (also on, off, yes, no, 1, 0)
 FILE:23: The quote " is never closed
 FILE:26: router.read_write is 127.0.0.1:7433 (FILE:25) and router.read_only is 0.0.0.0:7433 (FILE:26); allowed: a port of its own for each
-FILE:28: postgresql.hba.a begins with "allow"; allowed: local, host, hostssl, hostnossl, hostgssenc, hostnogssenc
+FILE:28: postgresql.hba.a begins with "allow"; allowed: local, host, hostssl, hostnossl, hostgssenc, hostnogssenc, map
 FILE:30: postgresql.parameters.work-mem is no parameter's name; allowed: letters, digits, _ and $, with dots between parts
 FILE:32: loging.level is no setting; did you mean log.level
 env PGRAFT_LOG_LEVEL: log.level is "loud"; allowed: debug, info, warning, error, fatal

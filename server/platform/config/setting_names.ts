@@ -207,7 +207,7 @@ export const ALL_SETTING_NAMES: readonly (readonly [string, NameTarget])[] = [..
 
 const TARGETS: ReadonlyMap<string, NameTarget> = new Map(ALL_SETTING_NAMES);
 
-const HBA_KINDS = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
+const HBA_KINDS = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc", "map"];
 
 /** The prefix of a pg_hba rule's name among the settings of the cluster's configuration. */
 export const HBA_PREFIX = "hba.";
