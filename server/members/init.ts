@@ -225,6 +225,10 @@ export async function initJoiningNode(
     ...replaces !== undefined && { replacesAs: config.postgresql.managed ? "data" : "witness" },
   }, onNote);
   if (admission.warning) await onNote(`Warning: ${admission.warning}`);
+  for (const path of config.postgresql.managed ? admission.certificateFiles ?? [] : []) {
+    if (await pathExists(path).catch(() => true)) continue;
+    await onNote(`Warning: PostgreSQL needs ${path}, as on the other members: copy it before you start this node`);
+  }
   // The first user's password stays: this may be its only copy.
   const aside = await moveConfigFilesAside(
     directory,
@@ -352,6 +356,7 @@ function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts):
     if (section === "postgresql" && !hasPostgres(choices)) continue;
     listeners[`${section}.listen`] = formatHostPort({ host: isLoopback(host) ? host : everywhere, port });
     if (section === "api" && "api.tls_cert" in settings) continue;
+    if (section === "postgresql" && settings["postgresql.auto_tls"] === "false") continue;
     fixed[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
     fixed[`${section}.tls_key`] = join(directory, INIT_FILES.nodeKey);
     fixed[`${section}.tls_ca`] = join(directory, INIT_FILES.caCertificates);
@@ -396,10 +401,11 @@ function placeSettings({ zone, site }: Place): SettingTexts {
 
 function joiningNodeSettings(
   choices: NodeChoices,
-  cluster: Pick<Admission, "nodeId" | "clusterName" | "peers" | "superuser" | "place" | "tlsNames">,
+  cluster: Omit<Admission, keyof ClusterSecrets | "attempt">,
 ): SettingTexts {
-  const { superuser, place, tlsNames } = cluster;
-  return merge({ ...choices, settings: { ...choices.settings, ...placeSettings(place) } }, {
+  const { superuser, place, tlsNames, certificateFiles } = cluster;
+  const tls = certificateFiles && { "postgresql.auto_tls": "false" };
+  return merge({ ...choices, settings: { ...tls, ...choices.settings, ...placeSettings(place) } }, {
     ...hasPostgres(choices) && { "postgresql.superuser": superuser },
     ...tlsNames.length > 0 && { "raft.tls_names": tlsNames.join(", ") },
   }, {

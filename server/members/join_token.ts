@@ -237,6 +237,8 @@ export const ADMISSION = v.object({
   caCertificates: v.string(),
   caKey: v.string(),
   tlsNames: v.array(LINE),
+  /** Set if PostgreSQL has kept a certificate of its own through an adoption: the files that its parameters name. */
+  certificateFiles: v.optional(v.array(LINE)),
   warning: v.optional(v.string()),
 });
 

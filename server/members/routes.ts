@@ -1,6 +1,7 @@
 import * as v from "valibot";
 import { didYouMean, findNearestWord, parseHostPort, present } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
+import { TRUE_SETTING } from "../../pg/instance/mod.ts";
 import { placeNewcomer } from "../ha/layout.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { findMisfit } from "../ha/tuning.ts";
@@ -182,8 +183,18 @@ async function admit(
     caKey: authority.key,
     warning,
     tlsNames: [...members.node.config.raft.tlsNames],
+    certificateFiles: ownCertificateFiles(members.node),
   };
   return encryptJoinMessage(key, admission);
+}
+
+/** A member that verified the others' PostgreSQL against pgraft's authority could not stream from such a cluster. */
+function ownCertificateFiles(node: LocalNode): string[] | undefined {
+  const parameters = newestConfig(node.state(CLUSTER))?.parameters ?? {};
+  if (node.config.postgresql.tlsCert !== null || !TRUE_SETTING.test(parameters["ssl"] ?? "")) return undefined;
+  return Object.entries(parameters).flatMap(([name, path]) =>
+    /^ssl_\w+_file$/.test(name) && path.startsWith("/") ? path : []
+  );
 }
 
 /** Finds the present or former member that a new node asks to replace. It keeps its place until that node starts. */
