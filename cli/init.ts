@@ -185,15 +185,13 @@ function backupLines({ backup: { target }, postgresql }: NodeConfig, ctl: string
   ];
 }
 
-/** Tells the operator what to run next. */
-export function formatNextSteps(
-  { config, configFile, tokens }: InitializedNode,
-  { isRoot }: { readonly isRoot: boolean },
-): string {
-  const sudo = isRoot ? "sudo " : "";
+/** The commands with which further nodes join the first one. */
+export function formatJoinLines(
+  { host, configFile, tokens }: Omit<InitializedNode, "config"> & { readonly host: string },
+  place: { readonly zone: string | null | undefined; readonly site: string | null | undefined },
+  sudo: string,
+): string[] {
   const isService = configFile === DEFAULT_CONFIG_FILE;
-  const flag = isService ? "" : ` --config ${commandWord(configFile)}`;
-  const { host } = config.raft.advertise;
   // Other machines can't reach a loopback address, so the further nodes run beside this one.
   const isLocal = host.startsWith("127.");
   const directory = dirname(configFile);
@@ -208,19 +206,30 @@ export function formatNextSteps(
       : ` --dir ${name}`;
     return `  ${sudo}pgraft init${where} --join ${commandWord(token)}`;
   });
-  const places = (["zone", "site"] as const).filter((key) => config.node[key]).map((key) => `--node-${key} NAME`);
+  const places = (["zone", "site"] as const).filter((key) => place[key]).map((key) => `--node-${key} NAME`);
+  return joins.length === 0 ? [] : [
+    "",
+    `Then run ${isLocal ? "these on this" : "one of these on each other"} machine. Each works once, within an hour:`,
+    ...joins,
+    ...places.length === 0 ? [] : [`Add ${places.join(" and ")} to each, to say where that machine is.`],
+    "pgraft ctl join-token makes more.",
+  ];
+}
+
+/** Tells the operator what to run next. */
+export function formatNextSteps(
+  { config, configFile, tokens }: InitializedNode,
+  { isRoot }: { readonly isRoot: boolean },
+): string {
+  const sudo = isRoot ? "sudo " : "";
+  const isService = configFile === DEFAULT_CONFIG_FILE;
+  const flag = isService ? "" : ` --config ${commandWord(configFile)}`;
   return [
     "",
     "Start the node, and see the cluster:",
     `  ${sudo}${isService ? "systemctl enable --now pgraft" : `pgraft serve${flag}`}`,
     `  ${sudo}pgraft ctl${flag} status`,
-    ...joins.length === 0 ? [] : [
-      "",
-      `Then run ${isLocal ? "these on this" : "one of these on each other"} machine. Each works once, within an hour:`,
-      ...joins,
-      ...places.length === 0 ? [] : [`Add ${places.join(" and ")} to each, to say where that machine is.`],
-      "pgraft ctl join-token makes more.",
-    ],
+    ...formatJoinLines({ host: config.raft.advertise.host, configFile, tokens }, config.node, sudo),
     ...tokens.length === 0 ? [] : backupLines(config, `${sudo}pgraft ctl${flag}`),
     ...loginLines(config, sudo),
     "",

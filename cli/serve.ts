@@ -1,5 +1,3 @@
-import { messageOf } from "../base/mod.ts";
-import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import { formatCheckReport } from "../server/platform/config/report.ts";
 import { ROUTER_SETTINGS } from "../server/router/settings.ts";
 import type { StandaloneRouterOptions } from "../server/router/standalone.ts";
@@ -9,7 +7,6 @@ import {
   flagOption,
   longOptionName,
   optionKeyOf,
-  type Outcome,
   parseValue,
   requiredOption,
   restArguments,
@@ -17,26 +14,10 @@ import {
   valueOption,
 } from "./command.ts";
 import { VERSION } from "./help.ts";
-import { EXIT, type Io, usageFailure } from "./io.ts";
+import { EXIT, usageFailure } from "./io.ts";
 import { createConfigLoader, loadConfigAsNodeUser, NODE_FLAGS } from "./node_flags.ts";
 
 const FILE = textType("FILE");
-
-async function tryAdoption(config: NodeConfig, io: Io): Outcome {
-  if (!config.cluster.adopt) {
-    await io.err("--dry-run says what --adopt would change; give both\n");
-    return EXIT.usage;
-  }
-  const { reportAdoption } = await import("../server/ha/local_postgres.ts");
-  try {
-    const { text, isOk } = await reportAdoption(config);
-    await io.out(text);
-    return isOk ? EXIT.ok : EXIT.failure;
-  } catch (error) {
-    await io.err(`${messageOf(error)}\n`);
-    return EXIT.failure;
-  }
-}
 
 export const SERVE_COMMAND: CliCommand = defineCommand({
   path: "serve",
@@ -49,30 +30,24 @@ export const SERVE_COMMAND: CliCommand = defineCommand({
     "pgraft serve --config /etc/pgraft/pgraft.conf": "Run the node that a file describes",
     "pgraft serve --config node1.conf --check":
       "Print every setting with its source, and what is wrong, and run nothing",
-    "pgraft serve --config node1.conf --adopt --dry-run":
-      "Show what adopting the node's existing database would change",
     "pgraft serve --node-id 1 --cluster-members 1@127.0.0.1:7400 --raft-listen 127.0.0.1:7400": "Run a node alone",
   },
   options: {
     check: flagOption("Print the settings with their sources and exit, 2 if they are wrong"),
-    adopt: flagOption(
-      "Bootstrap the cluster from one member's existing database; set it on all initial members; the same as --cluster-adopt=true",
-    ),
-    dryRun: flagOption("With --adopt: print what would change, or what prevents adoption, and change nothing"),
+    adopt: flagOption("The same as --cluster-adopt=true. It carries no settings over: use pgraft adopt"),
   },
   args: { settings: restArguments("SETTING", "The settings below, as flags") },
   settingFlags: NODE_FLAGS,
-  run: async ({ options: { check, adopt, dryRun }, args: { settings } }, context) => {
+  run: async ({ options: { check, adopt }, args: { settings } }, context) => {
     const { io } = context;
     const load = createConfigLoader(context, adopt ? [...settings, "--cluster-adopt=true"] : settings);
     // Before root is dropped, for the packages in its cache.
     const { runNode } = await import("../server/run.ts");
-    const loaded = await loadConfigAsNodeUser(load, { isRoot: io.isRoot, runs: !check && !dryRun, withSecrets: check });
+    const loaded = await loadConfigAsNodeUser(load, { isRoot: io.isRoot, runs: !check, withSecrets: check });
     if (check || !loaded.ok) {
       await (check ? io.out : io.err)(formatCheckReport(loaded));
       return loaded.ok ? EXIT.ok : EXIT.usage;
     }
-    if (dryRun) return await tryAdoption(loaded.config, io);
     return await runNode(loaded, { version: VERSION, load });
   },
 });

@@ -13,7 +13,7 @@ import {
   withKit,
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { surveyAdoption } from "./adoption_survey.ts";
+import { listAdoptionProblems } from "./adoption_survey.ts";
 import { InstanceError } from "./errors.ts";
 import { runSingle } from "./bootstrap.ts";
 import { runCommand } from "./processes.ts";
@@ -59,8 +59,7 @@ async function contentsOf(directory: string): Promise<string[]> {
 }
 
 async function problemsOf(made: TestInstance): Promise<string> {
-  const survey = await surveyAdoption(made.options);
-  return survey.kind === "empty" ? "" : survey.problems.join("; ");
+  return (await listAdoptionProblems(made.options) ?? []).join("; ");
 }
 
 longTest(
@@ -78,20 +77,8 @@ longTest(
         "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'dropped'",
       ]);
       const before = await contentsOf(dataDir);
-      const survey = await surveyAdoption(made.options);
+      assertEquals(await listAdoptionProblems(made.options), []);
       assertEquals(await contentsOf(dataDir), before);
-      assert(survey.kind === "present");
-      assertEquals(survey.problems, []);
-      const words = survey.changes.join("\n");
-      for (
-        const part of [
-          /first primary of cluster test/,
-          /wal_level becomes replica \(so far minimal\)/,
-          /synchronous_standby_names is pgraft's own.*former/,
-          /rules of pg_hba.conf count no more .*host all all 127/,
-          /no data checksums/,
-        ]
-      ) assertMatch(words, part);
       await instance.bootstrap.adopt({ resumes: false });
       assertMatch(made.log.join("\n"), /Everybody may create in the schema public of the database "postgres"/);
       assertMatch(made.log.join("\n"), /of the database "--work_mem=none"/);

@@ -17,7 +17,7 @@ import {
   sendSignal,
   syncPath,
 } from "../../base/mod.ts";
-import { surveyAdoption, wasManaged } from "./adoption_survey.ts";
+import { listAdoptionProblems, wasManaged } from "./adoption_survey.ts";
 import type { Binaries } from "./binaries.ts";
 import { type ConfigFiles, keepOriginal } from "./config_files.ts";
 import { readControl, type ShutdownCheckpoint } from "./control_file.ts";
@@ -70,7 +70,13 @@ const MAX_LOOKED_AT = 20;
 /** A checkpoint record, with the header of a page that it may cross. */
 const MAX_CHECKPOINT_BYTES = 192;
 
-const REPLACED_FILES: readonly string[] = ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"];
+/** The files of a data directory that an adoption replaces. */
+export const REPLACED_FILES: readonly string[] = [
+  "postgresql.conf",
+  "postgresql.auto.conf",
+  "pg_hba.conf",
+  "pg_ident.conf",
+];
 /** An adopted database's search_path may include schemas that any user can write to. */
 const OWN_PATH = "SET search_path = pg_catalog, pg_temp";
 /** Statements in single-user mode may hold passwords, so none is logged. There are no standbys to wait for. */
@@ -173,14 +179,14 @@ export class Bootstrap {
     const data = this.#data;
     const { path, options } = data;
     const { superuser, replicationUser } = options;
-    const survey = await surveyAdoption(options, how);
-    if (survey.kind === "empty") {
+    const problems = await listAdoptionProblems(options, how);
+    if (problems === null) {
       throw new InstanceError(
         "foreign_data",
         `"${path}" is empty, so there is nothing to adopt: correct data_dir in [postgresql]`,
       );
     }
-    if (survey.problems.length > 0) throw new InstanceError("foreign_data", survey.problems.join("; "));
+    if (problems.length > 0) throw new InstanceError("foreign_data", problems.join("; "));
     await this.#refuseBadRules(path);
     await this.#processes.removeStaleFiles();
     // pgraft left this file in an interrupted adoption or a former cluster. Single-user mode refuses it.

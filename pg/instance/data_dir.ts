@@ -33,7 +33,8 @@ import { linkTarget, WalDisk } from "./wal_disk.ts";
 /** The kernel limits a socket path to 108 bytes, including the terminating zero. */
 const MAX_SOCKET_PATH_BYTES = 106;
 const LONGEST_SOCKET_NAME = ".s.PGSQL.65535.lock";
-const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
+/** Where psql looks for a socket by default. */
+export const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
 /** statfs blocks on a hung disk. */
 const STATFS_TIMEOUT_MS = 2_000;
 /** Backups and pg_rewind skip names with this prefix. */

@@ -18,8 +18,8 @@ import {
   type InstanceLog,
   type InstanceOptions,
   linkTarget,
+  listAdoptionProblems,
   ownedReason,
-  surveyAdoption,
   syncRaceFixedIn,
 } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -123,48 +123,14 @@ export async function resolveNodeBinaries(
   return await findBinaries(embedded.binDir);
 }
 
-/**
- * Checks that an existing database can be adopted, and logs what adoption will change.
- *
- * @throws {InstanceError} If the database cannot be adopted, with all reasons.
- */
-async function checkAdoptable(options: InstanceOptions, log: InstanceLog): Promise<void> {
-  const survey = await surveyAdoption(options);
-  if (survey.kind === "empty") return;
-  if (survey.problems.length > 0) {
-    throw new InstanceError(
-      "foreign_data",
-      `The database cannot be adopted, and nothing was changed: ${survey.problems.join("; ")}`,
-    );
-  }
-  for (const change of survey.changes) log("info", `Adopting: ${change}`);
-}
-
-/** What `pgraft serve --adopt --dry-run` prints. */
-interface AdoptionReport {
-  readonly text: string;
-  /** Whether no problem was found. */
-  readonly isOk: boolean;
-}
-
-/** Reports what adopting this node's database would change. Changes nothing and starts nothing. */
-export async function reportAdoption(config: NodeConfig): Promise<AdoptionReport> {
-  const { postgresql } = config;
-  if (!postgresql.managed) return { text: "This node has no PostgreSQL\n", isOk: true };
-  const { binDir, version, dataDir } = postgresql;
-  // Choose the version as a start does, but download nothing.
-  const major = version ?? (binDir === null ? await dataMajor(dataDir) : null);
-  const options = instanceOptions(config, { binaries: await findBinaries(binDir, major), log: () => {} });
-  const survey = await surveyAdoption(options);
-  if (survey.kind === "empty") {
-    const text = `${dataDir} is empty: this node waits for the member whose database is adopted, and clones it\n`;
-    return { text, isOk: true };
-  }
-  const problems = survey.problems.map((one) => `! ${one}\n`).join("");
-  const changes = survey.changes.map((one) => `- ${one}\n`).join("");
-  return problems === ""
-    ? { text: `${dataDir} can be adopted. What will change:\n${changes}Nothing was changed now\n`, isOk: true }
-    : { text: `${dataDir} cannot be adopted:\n${problems}`, isOk: false };
+/** Throws all reasons why an existing database can't be adopted. */
+async function checkAdoptable(options: InstanceOptions): Promise<void> {
+  const problems = await listAdoptionProblems(options) ?? [];
+  if (problems.length === 0) return;
+  throw new InstanceError(
+    "foreign_data",
+    `The database cannot be adopted, and nothing was changed: ${problems.join("; ")}`,
+  );
 }
 
 /** Builds the options of a node's PostgreSQL instance. */
@@ -348,7 +314,7 @@ export async function findPostgres(
     LOG.warning("Replication leaves this machine without TLS: set tls_cert, tls_key and tls_ca in [postgresql]");
   }
   const isNew = !await isManaged(join(node.dataDir, "ha"));
-  if (isNew && cluster.adopt) await checkAdoptable(options, log);
+  if (isNew && cluster.adopt) await checkAdoptable(options);
   const instance = await createInstance(options);
   if (isNew && !cluster.adopt) await refuseForeign(instance, postgresql.dataDir);
   if (isNew) await instance.data.walDisk.requireUsable();
@@ -407,7 +373,7 @@ async function refuseForeign(instance: Instance, dataDir: string): Promise<void>
   throw new InstanceError(
     "foreign_data",
     `${dataDir} holds a database that pgraft did not make (system identifier ${data.systemId}): ` +
-      "choose an empty directory in [postgresql] data_dir, move that one away, or found the cluster with it: serve --adopt",
+      "choose an empty directory in [postgresql] data_dir, move that one away, or start it and run pgraft adopt",
   );
 }
 

@@ -130,7 +130,8 @@ export async function ejectLocalNode(
   return await describeResult(data, warnings);
 }
 
-async function readCluster(config: NodeConfig, parts: readonly StatePart[]): Promise<KnownCluster> {
+/** Reads the log of the stopped node. The caller holds the lock of its directory. */
+export async function readCluster(config: NodeConfig, parts: readonly StatePart[]): Promise<KnownCluster> {
   const machine = new NodeMachine(parts);
   try {
     await using held = new AsyncDisposableStack();

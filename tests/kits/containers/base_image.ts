@@ -2,7 +2,9 @@ import { join } from "node:path";
 import { runTool, tryTool } from "../programs.ts";
 import { podman } from "./engine.ts";
 
-const BASE_IMAGE = "localhost/pgraft-test-debian:13";
+/** Debian's releases and their numbers. They have PostgreSQL 15, 17 and 18. */
+const RELEASES = { bookworm: 12, trixie: 13, forky: 14 };
+export type DebianRelease = keyof typeof RELEASES;
 /** The authorities that this machine trusts besides the usual ones, such as that of a package proxy. */
 const LOCAL_AUTHORITIES = "/usr/local/share/ca-certificates";
 
@@ -11,9 +13,10 @@ const LOCAL_AUTHORITIES = "/usr/local/share/ca-certificates";
  *
  * @returns The image's name.
  */
-export async function ensureBaseImage(): Promise<string> {
-  const { code } = await tryTool(["podman", "image", "exists", BASE_IMAGE]);
-  if (code === 0) return BASE_IMAGE;
+export async function ensureBaseImage(release: DebianRelease = "trixie"): Promise<string> {
+  const image = `localhost/pgraft-test-debian:${RELEASES[release]}`;
+  const { code } = await tryTool(["podman", "image", "exists", image]);
+  if (code === 0) return image;
   const directory = await Deno.makeTempDir({ prefix: "pgraft-base-" });
   try {
     const archive = join(directory, "debian.tar");
@@ -25,16 +28,16 @@ export async function ensureBaseImage(): Promise<string> {
       ...["doc", "man", "locale/*"].map((name) => `--dpkgopt=path-exclude=/usr/share/${name}/*`),
       `--customize-hook=sync-in ${LOCAL_AUTHORITIES} ${LOCAL_AUTHORITIES}`,
       '--customize-hook=chroot "$1" update-ca-certificates',
-      "trixie",
+      release,
       archive,
     ], { env: { TMPDIR: "/tmp" } }); // A directory in memory may be mounted with noexec.
     await podman(
       "import",
       "--change=ENV=PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
       archive,
-      BASE_IMAGE,
+      image,
     );
-    return BASE_IMAGE;
+    return image;
   } finally {
     await Deno.remove(directory, { recursive: true });
   }

@@ -164,7 +164,7 @@ const PLAIN_STEPS: Steps = {
     await assertPatroniRuns(site);
   },
   "--finish completes the last step, and --undo is refused": async (site) => {
-    assertMatch(await adoptWithFault(site, "keepStandby", "exit 255", 1), /adopt --finish/);
+    assertMatch(await adoptWithFault(site, "keepData", "exit 255", 1), /adopt --finish/);
     assertMatch(await operate(site, "pgraft adopt --undo", 1), /no way back/);
     await operate(site, docBlock("docs/from-patroni.md#finish"));
     await assertPgraftRuns(site);

@@ -73,14 +73,21 @@ case $request in *"\"step\":\"$1\""*) eval "$2" ;; esac
 shift 2
 printf %s "$request" | ssh "$@"`;
 
-/** Installs pgraft, Patroni and etcd, and a user `admin` who has sudo and can log in to each copy of the machine. */
+/** Installs pgraft, Patroni, etcd and SSH. */
 export async function installBesidePatroni(machine: TestContainer): Promise<void> {
-  // This machine shares the host's network, so no server may start on it.
-  await sh(machine, "systemctl mask etcd ssh ssh.socket");
+  await sh(machine, "systemctl mask etcd");
   await sh(machine, docBlock("docs/linux.md#install"));
+  await sh(machine, "apt-get install -y patroni python3-etcd etcd-server");
+  await installSshUser(machine);
+}
+
+/** Makes a user `admin` who has sudo and can log in to each copy of the machine. */
+export async function installSshUser(machine: TestContainer): Promise<void> {
+  // This machine shares the host's network, so no server may start on it.
   await sh(
     machine,
-    `apt-get install -y patroni python3-etcd etcd-server openssh-server
+    `systemctl mask ssh ssh.socket
+apt-get install -y openssh-server
 useradd --create-home admin
 echo 'admin ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/admin
 echo 'StrictHostKeyChecking accept-new' >/etc/ssh/ssh_config.d/new.conf

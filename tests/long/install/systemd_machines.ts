@@ -1,5 +1,6 @@
 import {
   createEngineObject,
+  type DebianRelease,
   ensureBaseImage,
   podman,
   startContainer,
@@ -43,10 +44,11 @@ export async function bootThreeMachines(
   cleanup: AsyncDisposableStack,
   packages: string,
   install: (machine: TestContainer) => Promise<void>,
+  release?: DebianRelease,
 ): Promise<[TestContainer, TestContainer, TestContainer]> {
   const flags = [...SYSTEMD_FLAGS, `--volume=${packages}:/packages:ro`];
   const image = `localhost/${uniqueEngineName()}`;
-  await using original = await startContainer(...flags, "--network=host", await ensureBaseImage(), ...[
+  await using original = await startContainer(...flags, "--network=host", await ensureBaseImage(release), ...[
     "sh",
     "-ec",
     FIRST_BOOT,

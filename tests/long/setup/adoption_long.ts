@@ -1,8 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
-import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { findProgram } from "../../kits/programs.ts";
 
 async function run(program: string, words: readonly string[]): Promise<void> {
@@ -53,23 +53,6 @@ async function rowsOf({ id, port }: PgNode): Promise<unknown> {
   }, { what: `node ${id} lets its superuser in` });
 }
 
-async function dryRun(cluster: PgCluster, node: PgNode, user: string): Promise<{ code: number; text: string }> {
-  const { code, stdout } = await new Deno.Command(Deno.execPath(), {
-    args: [
-      ...[...RUN_PGRAFT, "serve", "--adopt", "--dry-run"],
-      `--config=${join(cluster.root, "pgraft.conf")}`,
-      "--node-id=9",
-      "--cluster-join=127.0.0.1:2",
-      `--cluster-secret-file=${join(cluster.root, "secret")}`,
-      "--raft-listen=127.0.0.1:8",
-      `--node-data-dir=${join(cluster.root, "dry")}`,
-      `--postgresql-data-dir=${node.dataDir}`,
-      `--postgresql-superuser=${user}`,
-    ],
-  }).output();
-  return { code, text: new TextDecoder().decode(stdout) };
-}
-
 Deno.test("a database that was there becomes the first primary, whoever is killed meanwhile", () =>
   withPgCluster({
     // The members start together and must find the one that has data; with pgraft init the first node bootstraps alone.
@@ -104,7 +87,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     await cluster.settled();
   }));
 
-Deno.test("of two databases none is adopted or touched, and a dry run says what an adoption would change", () =>
+Deno.test("of two databases none is adopted or touched", () =>
   withPgCluster({
     // Only a hand-written list of members lets two databases meet before the bootstrap.
     isHandWritten: true,
@@ -124,12 +107,6 @@ Deno.test("of two databases none is adopted or touched, and a dry run says what 
       const { findings } = await cluster.explain();
       return findings.some(({ text }) => /node1, node2 have a database each.*move the others away/.test(text)) || null;
     }, { what: "explain says why nothing is bootstrapped" });
-    const { code, text } = await dryRun(cluster, first, "boss");
-    assertEquals(code, 0, text);
-    assertMatch(text, /can be adopted.*\n- Database \d+ becomes the first/);
-    assertMatch(text, /timeline after 2/);
-    assertMatch(text, /tablespaces in \S+\.space stay; every other member/);
-    assertMatch(text, /postgresql.conf.before-pgraft/);
     assertEquals(await listData(), before);
     await Deno.rename(second.dataDir, `${second.dataDir}.away`);
     const { primary } = await cluster.settled();

@@ -37,7 +37,7 @@ const DOORS: readonly (readonly [what: string, use: RegExp, files: readonly stri
     "pg/instance/rejoin.ts",
   ]],
   ["root becomes another user only for a node or an adoption", /\bbecomeUser\(/, [
-    "server/compat/adopt/machine.ts",
+    "server/adopt/machine.ts",
     "server/members/host_checks.ts",
     "server/platform/os/user.ts",
   ]],

@@ -35,6 +35,7 @@ const SERVER_FOLDERS = [
   "kv",
   "sql",
   "compat",
+  "adopt",
   "page",
 ];
 
@@ -138,8 +139,8 @@ const UNQUALIFIED_NAMES = [
 ];
 /** SQL keywords that may precede a parenthesis, and types built into the grammar. Neither uses the search path. */
 const SQL_GRAMMAR = new Set(
-  ("all and any array as by case coalesce distinct else exists extract filter from greatest group in into join least " +
-    "not nullif on operator or over row select set then union update using values when where with " +
+  ("all and any array as by case coalesce distinct else exists extract filter from greatest group in into join lateral " +
+    "least not nullif on operator or over row select set then union update using values when where with " +
     "bigint bit boolean int integer smallint").split(" "),
 );
 

@@ -12,7 +12,7 @@ const GRAPH = v.object({
 });
 /** The work of features that may be off. Their routes, settings and replicated state are always there. */
 const ON_DEMAND =
-  /\/(?:pg\/backup\/|server\/(?:backup\/(?:archiving|\w*target)|router\/(?:router|loop\/worker)|compat\/adopt\/take))/;
+  /\/(?:pg\/backup\/|server\/(?:backup\/(?:archiving|\w*target)|router\/(?:router|loop\/worker)|adopt\/adoption))/;
 
 Deno.test("a node loads the router and backups only when they are configured", async () => {
   const info = new Deno.Command(Deno.execPath(), { args: ["info", "--json", "server/run.ts"], cwd: REPOSITORY_ROOT });

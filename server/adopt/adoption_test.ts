@@ -1,0 +1,240 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import * as v from "valibot";
+import type { SettingTexts } from "../platform/config/report.ts";
+import { Adoption } from "./adoption.ts";
+import { type AdoptionDraft, draftAdoption } from "./draft.ts";
+import { type MemberSurvey, type ServerFacts, STEP_MESSAGES } from "./messages.ts";
+import type { RunMemberStep } from "./transport.ts";
+
+const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
+const END = { systemId: "7", timeline: 3, checkpointLsn: 4096 };
+const DEBIAN_HBA =
+  "local all postgres peer\nlocal all all peer\nhost all all 127.0.0.1/32 md5\nhost all all ::1/128 md5\n";
+const DEFAULTS = {
+  listen_addresses: "localhost",
+  port: "5432",
+  ssl: "off",
+  unix_socket_permissions: "0777",
+  archive_mode: "off",
+  max_wal_senders: "10",
+  max_replication_slots: "10",
+};
+const SOURCES: Readonly<Record<MemberSurvey["source"]["kind"], MemberSurvey["source"]>> = {
+  patroni: { kind: "patroni", service: "patroni", file: "/p.yml", isEnabled: true },
+  local: { kind: "local", unit: null, startFile: null, args: [], logFile: "", connection: {} },
+  remote: { kind: "remote", connection: {}, slot: "", tablespaces: [] },
+};
+
+type Overrides = Partial<Omit<MemberSurvey, "server">> & { readonly server?: Partial<ServerFacts> };
+
+interface World {
+  readonly source?: keyof typeof SOURCES;
+  /** Sees each call, such as `pause b`, and may throw. */
+  readonly onCall?: (call: string) => void;
+  /** This machine is a. */
+  readonly surveys?: Readonly<Record<string, Overrides>>;
+  readonly given?: SettingTexts;
+  readonly accepted?: readonly string[];
+  readonly signal?: AbortSignal;
+}
+
+function serverFacts(given: Partial<ServerFacts>): ServerFacts {
+  const running = Object.entries({ ...DEFAULTS, ...given.parameters }).map(([name, value]) =>
+    [name, { value, byDefault: Reflect.get(DEFAULTS, name) ?? "", isPending: false }] as const
+  );
+  return {
+    ...{
+      systemId: "7",
+      timeline: 3,
+      isPrimary: true,
+      superuser: "postgres",
+      parameters: {},
+      hba: DEBIAN_HBA,
+      ident: "",
+    },
+    ...{ slots: [], senders: 0, unlogged: [], problems: [] },
+    needs: { major: 17, architecture: "x86_64", bytes: 0, libraries: [], collations: [], tablespaces: [] },
+    ...given,
+    running: { ...Object.fromEntries(running), ...given.running },
+  };
+}
+
+/** Under Patroni there are three members, of which b is the primary. */
+function fakeMembers({ source = "patroni", onCall, surveys }: World, calls: string[] = []): RunMemberStep {
+  return async (member, step, input) => {
+    const name = member?.name ?? "a";
+    calls.push(`${step} ${name}`);
+    await Promise.try(() => onCall?.(`${step} ${name}`));
+    const survey: MemberSurvey = {
+      ...{
+        name,
+        user: "postgres",
+        source: SOURCES[source],
+        members: MEMBERS,
+        node: { settings: {}, notes: [] },
+        tags: {},
+        problems: [],
+      },
+      ...surveys?.[name],
+      server: serverFacts({ isPrimary: source !== "patroni" || name === "b", ...surveys?.[name]?.server }),
+    };
+    const outputs: Record<string, unknown> = {
+      survey,
+      check: { addresses: ["127.0.0.1", "10.0.0.1", "2001:db8::1"], hasPublicSocket: true, problems: [] },
+      stopPrimary: END,
+      stopServer: END,
+      decide: Reflect.get(input ?? {}, "wanted"),
+      start: { isService: true },
+      tidy: { tokens: [] },
+    };
+    return v.parse(STEP_MESSAGES[step][1], outputs[step]);
+  };
+}
+
+function draft(world: World): Promise<AdoptionDraft> {
+  const { source, given = {}, accepted = [] } = world;
+  return draftAdoption(fakeMembers(world), {
+    from: source === "remote" ? { connection: {}, standbys: [] } : null,
+    ...{ patroniService: null, password: null, directory: "/etc/pgraft", given, accepted },
+    address: () => Promise.resolve("10.0.0.1"),
+  });
+}
+
+async function begin(world: World, calls: string[]): Promise<[Adoption, AdoptionDraft]> {
+  const drafted = await draft({ source: world.source ?? "patroni" });
+  const signal = world.signal ?? new AbortController().signal;
+  return [
+    new Adoption({ ask: fakeMembers(world, calls), say: () => Promise.resolve(), signal }, drafted.plan),
+    drafted,
+  ];
+}
+
+async function attempt(world: World): Promise<{ calls: string[]; error: string }> {
+  const calls: string[] = [];
+  const [adoption, drafted] = await begin(world, calls);
+  return { calls, error: await adoption.run(drafted, null).then(() => "", String) };
+}
+
+function failing(pattern: string): World {
+  return { onCall: (call) => assert(!new RegExp(`^(${pattern})$`).test(call), "lost") };
+}
+
+Deno.test("Patroni is paused and stopped everywhere before any PostgreSQL is touched", async () => {
+  const { calls, error } = await attempt({});
+  assertEquals(error, "");
+  assertEquals(
+    calls.slice(3, 14).join(),
+    "pause b,confirmPause b,confirmPause a,confirmPause c,stopPatroni a,stopPatroni c,stopPatroni b," +
+      "stopPrimary b,stopStandby a,stopStandby c,decide b",
+  );
+});
+
+Deno.test("a failure or Ctrl-C rolls back before the decision, and never after it", async () => {
+  const { calls: all } = await attempt({});
+  for (const [at, failed] of all.entries()) {
+    if (failed.startsWith("prepare")) continue;
+    const interrupt = new AbortController();
+    const interrupted = { signal: interrupt.signal, onCall: (call: string) => call === failed && interrupt.abort() };
+    for (const world of [failing(failed), interrupted]) {
+      const { calls, error } = await attempt(world);
+      const goesBack = at < all.indexOf("decide b");
+      assertEquals(calls.some((call) => call.startsWith("restore")), goesBack, failed);
+      assertEquals(calls.includes("decide b"), !goesBack, failed);
+      assertEquals(error.includes("as before"), goesBack, failed);
+    }
+  }
+});
+
+Deno.test("a rollback resumes Patroni without a standby, but not without the primary", async () => {
+  for (const [lost, resumes] of [["c", true], ["b", false]] as const) {
+    const { calls, error } = await attempt(failing(`(stopPatroni|restorePatroni) ${lost}`));
+    assertEquals(calls.includes("resume b"), resumes);
+    assert(!calls.includes("forget b") && error.includes("--undo on b"), error);
+  }
+});
+
+Deno.test("a plan is refused if the members do not agree", async () => {
+  const server = { parameters: { work_mem: "1MB" } };
+  await assertRejects(() => draft({ surveys: { c: { server: { isPrimary: true } } } }), Error, "exactly one primary");
+  await assertRejects(() => draft({ surveys: { c: { name: "a" } } }), Error, "c: c leads to a");
+  for (
+    const [message, surveys] of Object.entries({
+      "c: It has another database": { c: { server: { systemId: "8" } } },
+      "work_mem differs": { c: { server } },
+      "--accept hba.c": { c: { server: { hba: "" } } },
+      "rule 1 refers to another file": { b: { server: { hba: "local all @admins peer" } } },
+      "a: PostgreSQL would not listen": { a: { node: { settings: { "postgresql.listen": "[::]:5432" }, notes: [] } } },
+      "a: late": { a: { problems: ["late"] } },
+    })
+  ) assert((await draft({ surveys })).obstacles.join().includes(message), message);
+  assertEquals(
+    (await draft({ surveys: { c: { server } }, given: { "postgresql.parameters.work_mem": "1MB" } })).obstacles,
+    [],
+  );
+});
+
+Deno.test("a difference that changes answers or logins is an obstacle until it is accepted by its name", async () => {
+  const remote = `${DEBIAN_HBA}host all all 10.0.0.0/8 md5`;
+  const cases: readonly (readonly [World["source"], Partial<ServerFacts>, names: readonly string[]])[] = [
+    ["local", { parameters: { datestyle: "iso, dmy", ssl: "on", archive_mode: "on", lc_messages: "en_US.UTF-8" } }, []],
+    ["local", { hba: remote, parameters: { listen_addresses: "*" } }, []],
+    ["local", { hba: "local all all trust" }, []],
+    ["local", { hba: remote }, ["listen_addresses"]],
+    ["local", { hba: "host all all all md5", parameters: { listen_addresses: "*" } }, ["listen_addresses"]],
+    ["local", { hba: "local all all md5" }, ["hba.superuser"]],
+    ["local", { hba: "hostssl all all 127.0.0.1/32 trust" }, ["ssl"]],
+    ["local", { unlogged: ["shop.public.cache"] }, ["unlogged_tables"]],
+    ["local", { parameters: { lc_messages: "de_DE.UTF-8" } }, ["lc_messages"]],
+    ["local", { parameters: { unix_socket_directories: "/tmp" } }, ["unix_socket_directories"]],
+    ["local", { parameters: { unix_socket_permissions: "0770" } }, ["unix_socket_permissions"]],
+    ["local", { parameters: { synchronous_standby_names: "old" } }, ["synchronous_standby_names"]],
+    ["local", {
+      parameters: { max_connections: "50" },
+      running: { max_connections: { value: "200", byDefault: "100", isPending: true } },
+    }, ["max_connections"]],
+    ["remote", { parameters: { ssl: "on" } }, []],
+    ["remote", { parameters: { ssl: "on", ssl_ca_file: "clients.crt" } }, ["ssl_ca_file"]],
+    ["remote", { parameters: { archive_mode: "on" } }, ["archive_mode"]],
+    ["remote", { parameters: { max_slot_wal_keep_size: "-1" } }, ["max_slot_wal_keep_size"]],
+    ["remote", { hba: "host all all samenet md5" }, ["hba.rule1"]],
+    ["remote", { slots: [{ name: "feed", isLogical: true, isActive: true }] }, ["logical_slots"]],
+  ];
+  for (const [source = "local", server, names] of cases) {
+    const { obstacles } = await draft({ source, surveys: { a: { server } } });
+    assertEquals(obstacles.map((one) => /--accept (\S+)$/.exec(one)?.[1] ?? one), [...names], JSON.stringify(server));
+    assertEquals((await draft({ source, surveys: { a: { server } }, accepted: names })).obstacles, []);
+  }
+});
+
+Deno.test("a server here is given back if any step before the opening fails", async () => {
+  for (const step of ["stopServer", "keepData", "start", "awaitOpen"]) {
+    const { calls, error } = await attempt({ ...failing(`${step} a`), source: "local" });
+    assertEquals(calls.slice(-5).join(), "requireAlone a,releaseServer a,restoreServer a,clear a,forget a", step);
+    assert(error.includes("as before"), error);
+  }
+});
+
+Deno.test("a cut-over decides nothing unless each member has its proof and the source is still down", async () => {
+  for (const step of ["stopCopy", "keepData", "requireSourceDown"]) {
+    const calls: string[] = [];
+    const [adoption] = await begin({ ...failing(`${step} a`), source: "remote" }, calls);
+    await assertRejects(() => adoption.cutOverAt(END.checkpointLsn), Error, "Nothing has opened");
+    assertEquals(calls.at(-1), `${step} a`);
+  }
+});
+
+Deno.test("a plan carries Patroni's tags over", async () => {
+  const surveys = {
+    a: { tags: { failover_priority: "2", nosync: "false", rack: "7" } },
+    c: { tags: { failover_priority: "0", replicatefrom: "a" } },
+  };
+  const { plan, nodes } = await draft({ surveys });
+  assertEquals(plan.tags, [["1", "failover_priority=101"], ["3", "nofailover=true", "cascade_from=1"]]);
+  assertEquals(nodes.flatMap(({ config }) => config.notes), ["tags.rack: pgraft has no equal"]);
+});
+
+Deno.test("an attempt that cannot write its files only removes them, since another may be at work", async () => {
+  const { calls, error } = await attempt(failing("prepare b"));
+  assertEquals(calls.join(), "prepare b,clear b,clear a,clear c,forget a,forget c,forget b");
+  assert(error.endsWith("has not touched the source"), error);
+});

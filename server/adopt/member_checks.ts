@@ -1,0 +1,124 @@
+/** Checks a future member's machine. Nothing here changes it. */
+import { dirname, join } from "node:path";
+import { canChange, formatHostPort, listNames, messageOf, pathExists, systemClock } from "../../base/mod.ts";
+import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../pg/instance/mod.ts";
+import { refuseSyncRace, validatePostgresSettings } from "../ha/local_postgres.ts";
+import { checkPortsAvailable } from "../members/host_checks.ts";
+import { withoutUnmadeTls } from "../members/secret.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { loadSettingTexts } from "../platform/config/report.ts";
+import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
+import { listenHttp1 } from "../platform/http/listener.ts";
+import { programProblems, roomProblems } from "./compatibility.ts";
+import { continueAs, ForeignServer, requireValidConfig, waitOnMember } from "./machine.ts";
+import type { StepInput, StepOutput } from "./messages.ts";
+import type { AdoptionFiles } from "./record.ts";
+import { isOwnService, ownServiceProblems } from "./services.ts";
+
+const MEET_TIMEOUT_MS = 30_000;
+const CALL_TIMEOUT_MS = 3000;
+
+/** One check. It lists its problems, or throws one. */
+type Check = () => readonly string[] | void | Promise<readonly string[] | void>;
+
+async function nodeDirProblems({ node, postgresql }: NodeConfig): Promise<string[]> {
+  const others = (await listNames(node.dataDir)).filter((name) =>
+    name !== "lost+found" && join(node.dataDir, name) !== postgresql.dataDir
+  );
+  return others.length > 0 ? [`${node.dataDir} is not empty: move its content away, or give --node-data-dir`] : [];
+}
+
+/** The checks of a machine that is yet to get its copy. */
+function copyChecks(
+  config: NodeConfig,
+  { source, server: { needs, systemId }, password, isPrepared }: StepInput<"check">,
+): Check[] {
+  if (source.kind !== "remote") return [];
+  const { binDir, dataDir } = config.postgresql;
+  const { arch } = Deno.build;
+  const canStream = async (): Promise<string[]> => {
+    const server = new ForeignServer((await findBinaries(binDir)).dir, source.connection, password);
+    const said = await server.queryAsClient("IDENTIFY_SYSTEM", { replication: "true" }).catch(messageOf);
+    return said.startsWith(`${systemId}|`) ? [] : [
+      `The source does not let this machine copy it: add a rule for replication to its pg_hba.conf. It said: ${said}`,
+    ];
+  };
+  return [
+    () =>
+      needs.architecture === arch
+        ? []
+        : [`The source runs on ${needs.architecture} and this machine on ${arch}: move in with a subscription`],
+    async () => await programProblems(needs, await findBinaries(binDir, needs.major)),
+    ...isPrepared ? [] : [canStream, () => roomProblems(needs, dataDir)],
+  ];
+}
+
+/** Checks a node's future settings against this machine, and reports all problems at once. */
+export async function checkMember(files: AdoptionFiles, input: StepInput<"check">): Promise<StepOutput<"check">> {
+  const { source, server, isPrepared } = input;
+  const { config } = requireValidConfig(await loadSettingTexts(input.settings));
+  const { postgresql, cluster, api } = config;
+  const problems: string[] = [];
+  const run = async (check: Check): Promise<void> => {
+    problems.push(...await Promise.try(check).catch((error) => [messageOf(error)]) ?? []);
+  };
+  if (!isPrepared) await run(() => files.refuseEarlier());
+  if (await isOwnService(files.directory)) await run(() => ownServiceProblems(postgresql.osUser, postgresql.dataDir));
+  continueAs(postgresql.osUser);
+  // Patroni still holds the API's port.
+  const ports = source.kind === "patroni" ? { ...config, api: { ...api, listen: { ...api.listen, port: 0 } } } : config;
+  const checks: Check[] = [
+    () => isPrepared ? [] : nodeDirProblems(config),
+    async () =>
+      await pathExists(dirname(postgresql.dataDir)) ? [dataDirParentProblem(postgresql.dataDir) ?? []].flat() : [],
+    () => checkPortsAvailable(ports, source.kind === "remote" ? "init" : "serve"),
+    async () =>
+      refuseSyncRace((await findBinaries(postgresql.binDir, server.needs.major)).version, cluster.synchronousMode),
+    async () => (await validatePostgresSettings(await withoutUnmadeTls(config))).map(({ message }) => message),
+    ...copyChecks(config, input),
+  ];
+  for (const check of checks) await run(check);
+  return {
+    addresses: Deno.networkInterfaces().map(({ address }) => address).filter((address) => !address.startsWith("fe80:")),
+    hasPublicSocket: canChange(PUBLIC_SOCKET_DIR),
+    problems: [...new Set(problems)],
+  };
+}
+
+/**
+ * Proves that all members reach each other on Raft's port, which the source did not use. Otherwise a firewall would show
+ * only when there is no way back. All members run this at once.
+ */
+export async function meetMembers({ id, settings }: StepInput<"meet">): Promise<void> {
+  const { node, cluster, raft, postgresql } = requireValidConfig(await loadSettingTexts(settings)).config;
+  continueAs(postgresql.osUser);
+  const others = cluster.members.filter((member) => member.id !== node.id);
+  const unheard = new Set(others.map((member) => `/${id}/${member.id}`));
+  const server = await listenHttp1({
+    where: raft.listen,
+    limits: HTTP_LISTENER_LIMITS,
+    clock: systemClock(),
+    handler: ({ url }) => {
+      unheard.delete(new URL(url).pathname);
+      return new Response(`${id}/${node.id}`, { headers: { connection: "close" } });
+    },
+  });
+  try {
+    await Promise.all(others.map((member) => {
+      const address = formatHostPort(member.address);
+      return waitOnMember(`an answer from ${address}; open that port between the members`, async () => {
+        const response = await fetch(`http://${address}/${id}/${node.id}`, {
+          signal: AbortSignal.timeout(CALL_TIMEOUT_MS),
+        });
+        return await response.text() === `${id}/${member.id}`;
+      }, MEET_TIMEOUT_MS);
+    }));
+    await waitOnMember(
+      `the others to reach port ${raft.listen.port}`,
+      () => Promise.resolve(unheard.size === 0),
+      MEET_TIMEOUT_MS,
+    );
+  } finally {
+    await server.shutdown();
+  }
+}

@@ -1,0 +1,156 @@
+/** Asks a running server about itself, with SQL alone, so that it is the same for every source. */
+import * as v from "valibot";
+import { librariesOf } from "../../pg/instance/mod.ts";
+import type { ForeignServer } from "./machine.ts";
+import { COLLATION, type ServerFacts } from "./messages.ts";
+
+const OLDEST_MAJOR = 14;
+const MAX_UNLOGGED = 10;
+const LINES = v.array(v.string());
+
+const SETTINGS = v.array(v.object({
+  name: v.string(),
+  value: v.string(),
+  boot_val: v.nullable(v.string()),
+  source: v.string(),
+  pending_restart: v.boolean(),
+}));
+
+const SETTINGS_SQL = `select pg_catalog.json_agg(s) from (
+  select name, pg_catalog.current_setting(name) as value, boot_val, source, pending_restart from pg_catalog.pg_settings) s`;
+
+const SERVER = v.object({
+  system_id: v.string(),
+  wal_file: v.nullable(v.string()),
+  platform: v.string(),
+  superuser: v.string(),
+  parameters: v.nullable(v.record(v.string(), v.string())),
+  hba: v.string(),
+  ident: v.nullable(v.string()),
+  changed: LINES,
+  has_errors: v.boolean(),
+  slots: v.array(v.object({ name: v.string(), isLogical: v.boolean(), isActive: v.boolean() })),
+  senders: v.number(),
+  databases: LINES,
+  tablespaces: v.array(v.object({ location: v.string(), bytes: v.number() })),
+});
+
+/** The role that initdb made can't be dropped, unlike one that was made for the adoption. */
+const SERVER_SQL = `select pg_catalog.row_to_json(facts) from (select
+  (select system_identifier::pg_catalog.text from pg_catalog.pg_control_system()) as system_id,
+  case when not pg_catalog.pg_is_in_recovery() then pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()) end as wal_file,
+  pg_catalog.version() as platform,
+  coalesce((select rolname from pg_catalog.pg_roles where oid = 10 and rolsuper and rolcanlogin), session_user) as superuser,
+  (select pg_catalog.json_object_agg(pg_catalog.lower(name), setting order by seqno) from pg_catalog.pg_file_settings where name is not null) as parameters,
+  pg_catalog.pg_read_file(pg_catalog.current_setting('hba_file')) as hba,
+  pg_catalog.pg_read_file(pg_catalog.current_setting('ident_file'), 0, 1000000, true) as ident,
+  array(select path from (select sourcefile from pg_catalog.pg_file_settings
+      union values (pg_catalog.current_setting('hba_file')), (pg_catalog.current_setting('ident_file'))) as files (path)
+    where (pg_catalog.pg_stat_file(path, true)).modification > pg_catalog.pg_conf_load_time()) as changed,
+  exists (select from pg_catalog.pg_file_settings where name is null)
+    or exists (select from pg_catalog.pg_hba_file_rules where type is null) as has_errors,
+  array(select pg_catalog.json_build_object('name', slot_name, 'isLogical', slot_type = 'logical', 'isActive', active)
+    from pg_catalog.pg_replication_slots where not temporary) as slots,
+  (select pg_catalog.count(*) from pg_catalog.pg_stat_replication) as senders,
+  array(select datname from pg_catalog.pg_database where datallowconn and datconnlimit <> -2) as databases,
+  array(select pg_catalog.json_build_object('location', pg_catalog.pg_tablespace_location(oid), 'bytes', pg_catalog.pg_tablespace_size(oid))
+    from pg_catalog.pg_tablespace) as tablespaces
+) as facts`;
+
+const DATABASE = v.object({ libraries: LINES, unlogged: LINES, collations: v.array(COLLATION) });
+
+/** The columns of the locales have changed their names twice, so they are read as JSON. */
+function databaseSql(major: number): string {
+  const version = major > OLDEST_MAJOR
+    ? "pg_catalog.pg_database_collation_actual_version(d.oid)"
+    : `(select pg_catalog.pg_collation_actual_version(oid) from pg_catalog.pg_collation
+        where pg_catalog.lower(pg_catalog.replace(collcollate, '-', '')) = pg_catalog.lower(pg_catalog.replace(d.datcollate, '-', '')) limit 1)`;
+  return `select pg_catalog.json_build_object(
+  'libraries', array(select distinct probin from pg_catalog.pg_proc where probin is not null),
+  'unlogged', array(select pg_catalog.current_database() || '.' || oid::pg_catalog.regclass from pg_catalog.pg_class
+    where relpersistence = 'u' and relkind in ('r', 'S') and relnamespace::pg_catalog.regnamespace::pg_catalog.text <> 'pgraft'
+    order by 1 limit ${MAX_UNLOGGED}),
+  'collations', array(select pg_catalog.to_json(used) from (
+    select one.* from pg_catalog.pg_database d, pg_catalog.to_jsonb(d) j, lateral (values
+      (coalesce(j->>'datlocprovider', 'c'), coalesce(j->>'datlocale', j->>'daticulocale', j->>'datcollate'), ${version}),
+      ('c', j->>'datcollate', null), ('c', j->>'datctype', null)) as one (provider, locale, version)
+    where datname = pg_catalog.current_database()
+    union select collprovider::pg_catalog.text, coalesce(j->>'colllocale', j->>'colliculocale', j->>'collcollate'),
+      pg_catalog.pg_collation_actual_version(c.oid)
+    from pg_catalog.pg_collation c, pg_catalog.to_jsonb(c) j
+    where c.oid in (select refobjid from pg_catalog.pg_depend where refclassid = 'pg_collation'::pg_catalog.regclass)
+  ) as used where provider in ('c', 'i') and locale not in ('C', 'POSIX')))`;
+}
+
+function distinct<T>(values: readonly T[]): T[] {
+  return [...new Map(values.map((value) => [JSON.stringify(value), value])).values()];
+}
+
+/**
+ * Reads what an adoption must carry over, and what a copy needs. Changes nothing.
+ *
+ * @throws {Error} If the server can't be asked by a superuser, or is too old to answer.
+ */
+export async function surveyServer(server: ForeignServer): Promise<ServerFacts> {
+  const [number = "", isSuperuser] = (await server.queryAsClient(
+    "select pg_catalog.current_setting('server_version_num'), pg_catalog.current_setting('is_superuser')",
+  )).split("|");
+  const major = Math.floor(Number(number) / 10_000);
+  if (major < OLDEST_MAJOR) {
+    throw new Error(`The server is PostgreSQL ${major}: upgrade it to ${OLDEST_MAJOR} or later first`);
+  }
+  if (isSuperuser !== "on") {
+    throw new Error(
+      "The server must be asked by a superuser. Where there is none, as on RDS, use a subscription: see docs/adopt.md",
+    );
+  }
+  // pgraft's own session settings would hide the server's.
+  const settings = v.parse(SETTINGS, JSON.parse(await server.queryAsClient(SETTINGS_SQL)));
+  const facts = v.parse(SERVER, JSON.parse(await server.query(SERVER_SQL)));
+  const databases = [];
+  for (const dbname of facts.databases) {
+    databases.push(v.parse(DATABASE, JSON.parse(await server.query(databaseSql(major), { dbname }))));
+  }
+  const outsideFiles = settings.filter(({ source }) => source === "command line" || source === "environment variable");
+  const parameters = {
+    ...facts.parameters,
+    ...Object.fromEntries(outsideFiles.map(({ name, value }) => [name.toLowerCase(), value])),
+  };
+  const isOutside = ({ location }: { location: string }): boolean => location.startsWith("/");
+  return {
+    systemId: facts.system_id,
+    timeline: parseInt(facts.wal_file?.slice(0, 8) ?? "0", 16),
+    isPrimary: facts.wal_file !== null,
+    superuser: facts.superuser,
+    running: Object.fromEntries(settings.map(({ name, value, boot_val, pending_restart }) => [
+      name.toLowerCase(),
+      { value, byDefault: boot_val ?? "", isPending: pending_restart },
+    ])),
+    parameters,
+    hba: facts.hba,
+    ident: facts.ident ?? "",
+    slots: facts.slots,
+    senders: facts.senders,
+    unlogged: databases.flatMap(({ unlogged }) => unlogged).slice(0, MAX_UNLOGGED),
+    needs: {
+      major,
+      architecture: / on (\w+)-[\w-]*linux/.exec(facts.platform)?.[1] ?? "a system other than Linux",
+      bytes: facts.tablespaces.filter((one) => !isOutside(one)).reduce((sum, { bytes }) => sum + bytes, 0),
+      libraries: distinct([
+        ...databases.flatMap(({ libraries }) => libraries),
+        ...Object.values(librariesOf(parameters)).flat(),
+      ]),
+      collations: distinct(databases.flatMap(({ collations }) => collations)),
+      tablespaces: facts.tablespaces.filter(isOutside),
+    },
+    problems: [
+      ...facts.changed.map((path) =>
+        `${path} has changed since the server read it, so it is unclear which rules and values are meant: run select pg_reload_conf()`
+      ),
+      ...facts.has_errors
+        ? ["The server's files have errors: see the views pg_file_settings and pg_hba_file_rules"]
+        : [],
+      ...facts.databases.includes("postgres") ? [] : ["pgraft needs the database postgres: create it"],
+    ],
+  };
+}

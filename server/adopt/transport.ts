@@ -1,0 +1,93 @@
+/** Carries a step to a member and its answer back. Each step is a process of its own, because it may give up root. */
+import * as v from "valibot";
+import { messageOf, ownCommand } from "../../base/mod.ts";
+import { runCommand } from "../../pg/instance/mod.ts";
+import { MEMBER_WAIT_MS } from "./machine.ts";
+import { type AdoptionMember, STEP_MESSAGES, type StepInput, type StepName, type StepOutput } from "./messages.ts";
+
+const STEP_TIMEOUT_MS = 2 * MEMBER_WAIT_MS;
+const AS_CALLER = "exec pgraft adopt-step";
+const AS_ROOT = `[ "$(id -u)" = 0 ] && ${AS_CALLER}; exec sudo -n pgraft adopt-step`;
+/** SSH must never prompt, and must detect a dead member within seconds. */
+const SSH_OPTIONS = ["BatchMode=yes", "ConnectTimeout=10", "ServerAliveInterval=5"].flatMap((option) => ["-o", option]);
+const ANSWER = v.object({ error: v.optional(v.string()), output: v.optional(v.unknown()) });
+
+export const STEP_REQUEST = v.object({
+  version: v.string(),
+  directory: v.string(),
+  step: v.string(),
+  input: v.unknown(),
+});
+/** A step that waits for the operator writes this to standard error when it is ready. */
+export const READY_MARK = "pgraft:ready\n";
+
+/** Runs a step on a member, or with null on this machine. An error names the member. */
+export type RunMemberStep = <N extends StepName>(
+  member: AdoptionMember | null,
+  step: N,
+  input: StepInput<N>,
+  onReady?: () => void,
+) => Promise<StepOutput<N>>;
+
+/** How the members are reached. */
+interface TransportOptions {
+  readonly ssh: string;
+  readonly version: string;
+  /** The configuration directory, the same on all members. */
+  readonly directory: string;
+  /** Whether the steps must run as root. */
+  readonly needsRoot: boolean;
+}
+
+function commandFor(host: string | null, { ssh, needsRoot }: TransportOptions): string[] {
+  const line = needsRoot ? AS_ROOT : AS_CALLER;
+  if (host !== null) return [`exec ${ssh} "$@"`, "sh", ...SSH_OPTIONS, host, line];
+  return needsRoot && Deno.uid() !== 0 ? [line] : ['exec "$@"', "sh", ...ownCommand(), "adopt-step"];
+}
+
+async function send(command: readonly string[], request: unknown, onReady?: () => void): Promise<unknown> {
+  let said = "";
+  // Ctrl-C does not reach the child, so a step that has begun runs to its end.
+  const { code, stdout, stderr } = await runCommand("sh", ["-c", ...command], {
+    timeoutMs: STEP_TIMEOUT_MS,
+    stdin: JSON.stringify(request),
+    env: Deno.env.toObject(),
+    directory: Deno.cwd(),
+    onError: (text) => {
+      said = said.slice(1 - READY_MARK.length) + text;
+      if (said.includes(READY_MARK)) onReady?.();
+    },
+  });
+  // A login script may print something first.
+  const last = stdout.trim().split("\n").at(-1) ?? "";
+  if (code !== 0 || !last.startsWith("{")) {
+    const why = stderr.trim().replaceAll(/\s+/g, " ") || `exit code ${code}`;
+    throw new Error(`It cannot be asked (${why}). It needs pgraft, and root or sudo without a password`);
+  }
+  const { error, output } = v.parse(ANSWER, JSON.parse(last));
+  if (error !== undefined) throw new Error(error);
+  return output;
+}
+
+/** Runs steps through SSH, and directly for a member whose address this machine has. */
+export function askOverSsh(options: TransportOptions): RunMemberStep {
+  const { version, directory } = options;
+  const own = new Set([Deno.hostname(), ...Deno.networkInterfaces().map(({ address }) => address)]);
+  return async (member, step, input, onReady) => {
+    const command = commandFor(member === null || own.has(member.host) ? null : member.host, options);
+    try {
+      return v.parse(STEP_MESSAGES[step][1], await send(command, { version, directory, step, input }, onReady));
+    } catch (cause) {
+      throw member === null ? cause : new Error(`${member.name}: ${messageOf(cause)}`, { cause });
+    }
+  };
+}
+
+/** Waits for all members, also if some fail, and throws with a line for each failure. */
+export async function fromAllMembers<T>(asked: readonly Promise<T>[]): Promise<T[]> {
+  const failures = (await Promise.allSettled(asked)).flatMap((one) =>
+    one.status === "rejected" ? [messageOf(one.reason)] : []
+  );
+  if (failures.length > 0) throw new Error(failures.join("\n"));
+  return await Promise.all(asked);
+}

@@ -1,0 +1,182 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { containerTest, type DebianRelease, podman, type TestContainer } from "../../kits/containers/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { type Ledger, LEDGER_TABLE, startLedger } from "../../kits/postgres/mod.ts";
+import { createPackageFolder, runInSourceTree } from "../install/package_steps.ts";
+import { installSshUser } from "../install/patroni_machines.ts";
+import { bootThreeMachines, runOnMachine as sh } from "../install/systemd_machines.ts";
+import { ADOPTION_LIMITS, assertOnlyListedDiffer, reportPause, SETTINGS_SQL } from "./plain_server.ts";
+
+const MAJORS: Readonly<Partial<Record<DebianRelease, number>>> = { bookworm: 15, forky: 18 };
+const PASSWORD = "s3cret-of-the-source";
+const ANSWERS = "select '01/02/2026'::date, timestamptz '2026-03-01 23:30Z'::date, current_setting('archive_command')";
+const SAME_ANSWERS = "2026-02-01|2026-03-02|/bin/true";
+
+function guide(name: string, replacements: Readonly<Record<string, string>> = {}): string {
+  return docBlock(`docs/adopt.md#${name}`, replacements).trim();
+}
+
+function query(machine: TestContainer, sql: string): Promise<string> {
+  return machine.exec(
+    "runuser",
+    "-u",
+    "postgres",
+    "--",
+    "psql",
+    "-p",
+    "5432",
+    "-h",
+    "/var/run/postgresql",
+    "-Atc",
+    sql,
+  );
+}
+
+async function install(machine: TestContainer): Promise<void> {
+  await sh(machine, docBlock("docs/linux.md#install"));
+  await installSshUser(machine);
+}
+
+async function createServer(machine: TestContainer, major: number): Promise<void> {
+  await sh(
+    machine,
+    `pg_createcluster ${major} main -o listen_addresses='*' -o timezone=Europe/Berlin -o datestyle='iso, dmy' \
+  -o archive_mode=on -o archive_command=/bin/true
+echo 'host postgres postgres ${
+      (await machine.address()).replace(/\d+$/, "1")
+    }/32 trust' >>/etc/postgresql/${major}/main/pg_hba.conf
+systemctl daemon-reload; systemctl start postgresql@${major}-main`,
+  );
+  await query(
+    machine,
+    `create table ${LEDGER_TABLE} (writer int, number int); alter role postgres password '${PASSWORD}'`,
+  );
+}
+
+async function assertNothingLost(ledger: Ledger, machine: TestContainer): Promise<void> {
+  await ledger.untilAcknowledged(5, ADOPTION_LIMITS.timeoutMs);
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
+  await until(async () => {
+    const rows = new Set((await query(machine, `table ${LEDGER_TABLE}`)).split("\n"));
+    return acknowledged.every(({ writer, number }) => rows.has(`${writer}|${number}`)) || null;
+  }, { what: "the member has every acknowledged row", ...ADOPTION_LIMITS });
+}
+
+async function withMachines(
+  release: DebianRelease,
+  use: (machines: TestContainer[], ledger: () => Ledger) => Promise<void>,
+): Promise<void> {
+  await using packages = await createPackageFolder();
+  await runInSourceTree(docBlock("docs/releasing.md#deb", { dist: packages.path }));
+  await using cleanup = new AsyncDisposableStack();
+  const machines = await bootThreeMachines(cleanup, packages.path, install, release);
+  const hosts = await Promise.all(machines.map(async (one) => ({ host: await one.address(), port: 5432 })));
+  await use(machines, () => startLedger({ hosts, everyMs: 50, connectMs: 1000 }));
+}
+
+/** Leaves a machine as the installation did. */
+async function reset(machine: TestContainer, major: number): Promise<void> {
+  await sh(
+    machine,
+    `systemctl disable --now pgraft; systemctl unmask postgresql@${major}-main
+rm -rf /etc/pgraft/* /var/lib/pgraft/* /etc/postgresql/${major} /var/lib/postgresql/${major}`,
+  );
+}
+
+for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number][]) {
+  containerTest(
+    `the guide adopts Debian's PostgreSQL ${major}`,
+    ["dpkg-deb"],
+    (t) =>
+      withMachines(release, async (machines, startClients) => {
+        const [first, second, third] = machines as [TestContainer, TestContainer, TestContainer];
+        const [one = "", two = "", three = ""] = await Promise.all(machines.map((machine) => machine.address()));
+        const unit = `postgresql@${major}-main`;
+
+        await t.step("where it is, with a way back; it then grows and fails over", async () => {
+          await createServer(first, major);
+          await using ledger = startClients();
+          const before = await query(first, SETTINGS_SQL);
+          const adopt = (): Promise<string> => sh(first, `${guide("local", { "10.0.0.1": one })} --yes`);
+          const dryRun = await sh(first, guide("local-check", { "10.0.0.1": one }));
+          await ledger.untilAcknowledged(5, ADOPTION_LIMITS.timeoutMs);
+          const since = ledger.rows().length;
+          await adopt();
+          await assertNothingLost(ledger, first);
+          await reportPause(ledger, since);
+          assertOnlyListedDiffer(before, await query(first, SETTINGS_SQL), dryRun);
+          assertEquals(await sh(first, `systemctl is-enabled ${unit} pgraft`), "masked\nenabled");
+          await sh(first, guide("undo"));
+          await assertNothingLost(ledger, first);
+          assertEquals(await query(first, SETTINGS_SQL), before);
+          assertEquals(
+            await sh(first, `systemctl is-active ${unit}; systemctl is-enabled pgraft || true`),
+            "active\ndisabled",
+          );
+
+          const tokens = [...(await adopt()).matchAll(/--join (\S+)/g)];
+          for (const [at, machine] of [second, third].entries()) {
+            await sh(machine, guide("join", { TOKEN: tokens[at]?.[1] ?? "" }));
+          }
+          await until(
+            async () =>
+              await query(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'") === "2" ||
+              null,
+            {
+              what: "commits wait for the standbys",
+              ...ADOPTION_LIMITS,
+            },
+          );
+          await sh(first, "mv /etc/pgraft/pgraft.conf /etc/pgraft/away; systemctl kill --signal=KILL pgraft");
+          await assertNothingLost(ledger, second);
+          assertEquals(await query(second, ANSWERS), SAME_ANSWERS);
+        });
+        await Promise.all(machines.map((machine) => reset(machine, major)));
+
+        await t.step("from another machine, under writes", async () => {
+          await createServer(third, major);
+          await sh(third, `cd /; sudo -u postgres pgbench -iq -s ${Deno.env.get("TEST_SCALE") ?? 1}`);
+          await sh(third, `cd /; ${guide("source", { "10.0.0.0/24": one.replace(/\d+$/, "0/24") })}`);
+          await sh(second, "systemctl unmask ssh; systemctl start ssh");
+          await using ledger = startClients();
+          const operate = (line: string): Promise<string> =>
+            podman("exec", "-u", "admin", "-e", `PGPASSWORD=${PASSWORD}`, first.name, "sh", "-ec", line);
+          const from = guide("from", {
+            "10.0.0.9": three,
+            "10.0.0.1": one,
+            "10.0.0.2,10.0.0.3": two,
+            "--password": "--yes",
+          });
+          await operate(`${from} --accept archive_mode`);
+          assertMatch(await operate(guide("status")), /node2 streams/);
+          const inodes = (): Promise<string[]> =>
+            Promise.all([first, second].map((m) => sh(m, "stat -c '%i %w' /var/lib/pgraft/pg/base/1/PG_VERSION")));
+          const copied = await inodes();
+          const cutOver = sh(
+            first,
+            `sudo -iu admin ${guide("cut-over")} >/tmp/cut-over 2>&1 || { cat /tmp/cut-over; exit 1; }`,
+          );
+          await Promise.race([
+            cutOver,
+            until(() => sh(first, "grep 'Now disable' /tmp/cut-over"), {
+              what: "it asks for the shutdown",
+              ...ADOPTION_LIMITS,
+            }),
+          ]);
+          const since = ledger.rows().length;
+          await sh(third, guide("stop").replaceAll("17", String(major)));
+          await cutOver;
+          await assertNothingLost(ledger, second);
+          await reportPause(ledger, since);
+          assertEquals(await inodes(), copied);
+          for (const machine of [first, second]) {
+            await sh(
+              machine,
+              `! { grep -rlF ${PASSWORD} /etc/pgraft /var/lib/pgraft || journalctl | grep -F ${PASSWORD}; }`,
+            );
+          }
+        });
+      }),
+  );
+}

@@ -1,0 +1,131 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import { startLedger } from "../../kits/postgres/mod.ts";
+import {
+  ADOPTION_LIMITS,
+  assertOnlyListedDiffer,
+  KILLED,
+  PlainServer,
+  reportPause,
+  SETTINGS_SQL,
+} from "./plain_server.ts";
+
+const SET_UP = `mkdir ../conf.d ../archive
+cat >>postgresql.conf <<END
+include_dir '$ROOT/pg/conf.d'
+track_commit_timestamp = on
+archive_mode = on
+archive_command = 'cp %p $ROOT/pg/archive/%f'
+ssl = on
+END
+printf '%s\\n' "timezone = 'Europe/Berlin'" "datestyle = 'iso, dmy'" >../conf.d/dates.conf
+echo "work_mem = '7MB'" >>postgresql.auto.conf
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout server.key -out server.crt
+chmod 600 server.key
+sed -i '1i local all app peer map=staff' pg_hba.conf
+echo 'staff nobody app' >>pg_ident.conf`;
+
+const ANSWERS = `select '01/02/2026'::date, timestamptz '2026-03-01 23:30Z'::date, current_setting('work_mem'),
+  (select pg_xact_commit_timestamp(xmin) is not null from kept)`;
+const FILES =
+  "cd pg/data; cat postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf; ls | grep -e pgraft -e signal || true";
+
+function flagsOf({ dataDir, host }: PlainServer): string {
+  return `--postgresql-data-dir ${dataDir} --address ${host} --yes`;
+}
+
+Deno.test("a running server becomes a cluster of one that answers as before, and grows while it serves", async (t) => {
+  await using server = await PlainServer.start("127.59.1", 1, 25901, SET_UP);
+  await server.query("create role app login; create table kept as select 1; create unlogged table cache as select 1");
+  await using ledger = startLedger({
+    hosts: [1, 2, 3].map((n) => ({ host: `${server.network}.${n}`, port: server.port })),
+    everyMs: 50,
+  });
+  const before = await server.query(SETTINGS_SQL);
+  const logins = (): Promise<string> =>
+    server.run(`cd /; for user in nobody daemon; do for role in app postgres; do
+      runuser -u $user -- psql -p ${server.port} -U $role postgres -c '' 2>/dev/null && echo $user as $role; done; done; true`);
+  const formerLogins = await logins();
+  let printed = "";
+
+  await t.step("a difference that loses rows is an obstacle, and nothing is changed", async () => {
+    assertMatch(
+      await server.adopt(flagsOf(server), 1),
+      /postgres\.public\.cache -> empty[^]*--accept unlogged_tables[^]*Nothing was changed/,
+    );
+    assertEquals(await server.run("ls"), "bin\npg");
+  });
+  await t.step("settings, answers, logins and the certificate stay, but for what was listed", async () => {
+    const since = ledger.rows().length;
+    printed = await server.adopt(`${flagsOf(server)} --accept unlogged_tables`);
+    await server.assertNothingLost(ledger);
+    await reportPause(ledger, since);
+    assertOnlyListedDiffer(before, await server.query(SETTINGS_SQL), printed);
+    assertEquals(await server.query(ANSWERS), "2026-02-01|2026-03-02|7MB|t");
+    assertMatch(formerLogins, /nobody as app/);
+    assertEquals(await logins(), formerLogins);
+    assertMatch(
+      await server.run(`openssl s_client -starttls postgres -connect ${server.host}:${server.port} </dev/null`),
+      /CN ?= ?shop/,
+    );
+    const file = await server.query("select pg_walfile_name(pg_switch_wal())");
+    await until(() => server.run(`ls pg/archive/${file}`), { what: "archive_command runs", ...ADOPTION_LIMITS });
+  });
+  await t.step("two nodes join with the printed tokens, and then there is no way back", async () => {
+    for (const [at, [, token]] of [...printed.matchAll(/--join (\S+)/g)].entries()) {
+      const [node, host] = [at + 2, `${server.network}.${at + 2}`];
+      await server.run(
+        `pgraft init --dir "$ROOT/node${node}" --address ${host} --postgresql-listen ${host}:${server.port} --yes --join ${token}`,
+      );
+      await server.serve(node);
+    }
+    await until(
+      async () =>
+        await server.query("select count(*) from pg_stat_replication where sync_state = 'quorum'") === "2" || null,
+      {
+        what: "commits wait for the standbys",
+        ...ADOPTION_LIMITS,
+      },
+    );
+    assertMatch(await server.adopt("--undo", 1), /no way back/);
+  });
+  await t.step("a member that joined takes over with every row and setting", async () => {
+    server.kill("node1");
+    server.kill("pg");
+    await server.assertNothingLost(ledger, `${server.network}.2`);
+    assertEquals(await server.query(ANSWERS, `${server.network}.2`), "2026-02-01|2026-03-02|7MB|t");
+  });
+});
+
+Deno.test("an adoption that is killed at any step is undone or finished", async (t) => {
+  await using server = await PlainServer.start("127.59.2", 1, 25902, SET_UP);
+  await using ledger = startLedger({ hosts: [server], everyMs: 50 });
+  const files = await server.run(FILES);
+  const undo = async (): Promise<void> => {
+    assertMatch(await server.adopt("--undo"), /runs as before/);
+    await server.assertNothingLost(ledger);
+    assertEquals([await server.run(FILES), await server.run("ls node1/data node1/*.conf 2>/dev/null; true")], [
+      files,
+      "node1/data:",
+    ]);
+  };
+  for (const step of ["stopServer", "keepData", "start", "awaitOpen"]) {
+    await t.step(`before ${step}: undone`, async () => {
+      await server.adopt(flagsOf(server), KILLED, { KILL_AT: step });
+      await undo();
+    });
+    await t.step(`before ${step}: finished, and then undone`, async () => {
+      await server.adopt(flagsOf(server), KILLED, { KILL_AT: step });
+      assertMatch(await server.adopt("--finish"), /pgraft runs the cluster/);
+      await server.assertNothingLost(ledger);
+      await undo();
+    });
+  }
+  await t.step("the way back is killed at each of its steps", async () => {
+    await server.adopt(flagsOf(server));
+    for (const step of ["releaseServer", "restoreServer", "clear", "forget"]) {
+      await server.adopt("--undo", KILLED, { KILL_AT: step });
+    }
+    await undo();
+  });
+});

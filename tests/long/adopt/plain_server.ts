@@ -1,0 +1,137 @@
+import { assertEquals } from "@std/assert";
+import { dirname, join } from "node:path";
+import { cwdOf, listPids, readCommandLine, sendSignal, writeAll } from "../../../base/mod.ts";
+import { quoteForShell, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
+import { type Ledger, LEDGER_TABLE } from "../../kits/postgres/mod.ts";
+import { findProgram, tryTool } from "../../kits/programs.ts";
+
+export const ADOPTION_LIMITS = { timeoutMs: 180_000, longestPauseMs: 500 };
+export const KILLED = 137;
+
+/** Stands in for `sh`. It kills the command before the step in `KILL_AT`, and runs `FAULT` before that in `FAULT_AT`. */
+const STEP_SHELL = String.raw`#!/bin/sh
+case $* in *adopt-step*) ;; *) exec /bin/sh "$@" ;; esac
+request=$(cat)
+case $request in
+*"\"step\":\"$KILL_AT\""*) kill -KILL $PPID; exit ;;
+*"\"step\":\"$FAULT_AT\""*) eval "$FAULT" >&2 ;;
+esac
+printf %s "$request" | /bin/sh "$@"`;
+
+/** Stands in for `ssh`: the machine 127.N.N.2 is the directory node2. */
+const LOCAL_SSH = String.raw`#!/bin/sh
+shift 6
+sed "s|$ROOT/node1|$ROOT/node$(echo "$1" | cut -d. -f4)|g" | /bin/sh -c "$2"`;
+
+/** A server as `initdb` makes it, and room for nodes at further loopback addresses. It needs root. */
+export class PlainServer implements AsyncDisposable {
+  readonly dataDir: string;
+  readonly binDir = dirname(findProgram("initdb"));
+
+  /** @param network The first three bytes of the addresses. */
+  private constructor(readonly root: string, readonly network: string, readonly host: string, readonly port: number) {
+    this.dataDir = join(root, "pg", "data");
+  }
+
+  static async start(network: string, last: number, port: number, setUp: string): Promise<PlainServer> {
+    const server = new PlainServer(
+      await Deno.makeTempDir({ prefix: "pgraft-adopt-" }),
+      network,
+      `${network}.${last}`,
+      port,
+    );
+    const { root, host } = server;
+    await Deno.mkdir(join(root, "bin"));
+    const pgraft = `#!/bin/sh\nexec ${quoteForShell([Deno.execPath(), ...RUN_PGRAFT])} "$@"`;
+    for (const [name, text] of Object.entries({ sh: STEP_SHELL, ssh: LOCAL_SSH, pgraft })) {
+      await Deno.writeTextFile(join(root, "bin", name), `${text}\n`, { mode: 0o755 });
+    }
+    await server.run(`chmod 755 .; install -d -o postgres pg
+runuser -u postgres -- initdb -N -A trust -E UTF8 --locale=C.UTF-8 pg/data
+cd pg/data
+printf '%s\\n' "listen_addresses = '${host}'" 'port = ${port}' >>postgresql.conf
+echo 'host all postgres 127.0.0.0/8 trust' >>pg_hba.conf
+${setUp}
+chown -R postgres ..`);
+    await server.control("start");
+    await server.query(`create table ${LEDGER_TABLE} (writer int, number int)`);
+    return server;
+  }
+
+  /** Runs a script in the root, checks its exit code, and returns all its output. */
+  async run(script: string, code = 0, env: Readonly<Record<string, string>> = {}): Promise<string> {
+    const PATH = [join(this.root, "bin"), this.binDir, Deno.env.get("PATH")].join(":");
+    const ended = await tryTool(["/bin/sh", "-ec", `exec 2>&1\n${script}`], {
+      cwd: this.root,
+      env: { PATH, ROOT: this.root, ...env },
+    });
+    assertEquals(ended.code, code, `${script}\n${ended.stdout}${await this.#logs()}`);
+    return ended.stdout.trim();
+  }
+
+  async #logs(): Promise<string> {
+    return (await tryTool(["/bin/sh", "-c", "tail -n 25 node*/pgraft.log"], { cwd: this.root })).stdout;
+  }
+
+  control(words: string): Promise<string> {
+    return this.run(`cd pg; runuser -u postgres -- pg_ctl -D data -l server.log ${words}`);
+  }
+
+  query(sql: string, host = this.host): Promise<string> {
+    return this.run(`psql -XAtq -h ${host} -p ${this.port} -U postgres -c "$SQL"`, 0, { SQL: sql });
+  }
+
+  adopt(flags: string, code = 0, env: Readonly<Record<string, string>> = {}): Promise<string> {
+    return this.run(`pgraft adopt --dir "$ROOT/node1" ${flags}`, code, env);
+  }
+
+  /** Starts a node that `pgraft init` has written. */
+  async serve(node: number): Promise<void> {
+    await this.run(`pgraft serve --config "$ROOT/node${node}/pgraft.conf" >node${node}/pgraft.log 2>&1 </dev/null &`);
+  }
+
+  /** Kills every process that works in a directory below the root, or names it. */
+  kill(directory = ""): void {
+    const path = join(this.root, directory);
+    for (const pid of listPids()) {
+      if (cwdOf(pid)?.startsWith(path) || readCommandLine(pid).some((word) => word.startsWith(path))) {
+        sendSignal(pid, "SIGKILL");
+      }
+    }
+  }
+
+  /** Waits until clients write, and checks that a server has every row that was acknowledged. */
+  async assertNothingLost(ledger: Ledger, host = this.host): Promise<void> {
+    await ledger.untilAcknowledged(5, ADOPTION_LIMITS.timeoutMs);
+    const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
+    await until(async () => {
+      const rows = new Set((await this.query(`table ${LEDGER_TABLE}`, host)).split("\n"));
+      return acknowledged.every(({ writer, number }) => rows.has(`${writer}|${number}`)) || null;
+    }, { what: `${host} has every acknowledged row`, ...ADOPTION_LIMITS });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await until(async () => {
+      this.kill();
+      return await Deno.remove(this.root, { recursive: true }).then(() => true);
+    }, { what: "the servers' directory is removed" });
+  }
+}
+
+/** Prints the longest time without a write since a row. */
+export async function reportPause(ledger: Ledger, since: number): Promise<void> {
+  const times = ledger.rows().slice(Math.max(0, since - 1)).filter(({ outcome }) => outcome === "acknowledged").map((
+    { endMs },
+  ) => endMs);
+  const gapMs = Math.max(...times.map((ms, at) => ms - (times[at - 1] ?? ms)));
+  await writeAll(Deno.stdout, `Writes stood still for ${Math.round(gapMs)} ms\n`);
+}
+
+export const SETTINGS_SQL = "select lower(name), setting from pg_settings where context <> 'internal' order by 1";
+
+/** Checks that two results of {@linkcode SETTINGS_SQL} differ only in what a dry run has listed. */
+export function assertOnlyListedDiffer(before: string, after: string, dryRun: string): void {
+  const former = new Set(before.split("\n"));
+  const differing = after.split("\n").filter((line) => !former.has(line));
+  assertEquals(differing.filter((line) => !dryRun.includes(`  ${line.split("|")[0]}: `)), [], dryRun);
+}
