@@ -30,6 +30,7 @@ export interface Measured {
   /** Null unless PostgreSQL serves and answers in time. */
   readonly server: ServerFacts | null;
   readonly lackingExtensions?: readonly LackingExtension[];
+  readonly failingSubscriptions?: readonly SubscriptionFacts[];
   /** Null unless a wait is long. */
   readonly locks: LockWaits | null;
   /** Why the member or its PostgreSQL could not be asked. */
@@ -101,6 +102,17 @@ interface WalSenderFacts {
   readonly flushLagMs: number | null;
 }
 
+/** A primary's subscription that is enabled, or that an error has disabled. */
+export interface SubscriptionFacts {
+  readonly id: number;
+  readonly name: string;
+  readonly database: string;
+  /** Whether its worker runs, and has heard from the publisher. */
+  readonly isReceiving: boolean;
+  /** The errors of its workers so far. Not every version counts a failure to connect. */
+  readonly errors: number;
+}
+
 /** What a PostgreSQL says of itself. */
 export interface ServerFacts {
   readonly startedAtMs: number;
@@ -118,6 +130,7 @@ export interface ServerFacts {
   readonly maxConnections: number;
   readonly mayWaitForLock: boolean;
   readonly slots: readonly SlotFacts[];
+  readonly subscriptions: readonly SubscriptionFacts[];
   readonly maxSlots: number;
   readonly isSlotWalUnlimited: boolean;
   readonly maxWalBytes: number;
@@ -174,7 +187,20 @@ const SLOT_COLUMNS = `
     else pg_catalog.pg_current_wal_lsn() end - restart_lsn) as retained_bytes`;
 
 const MAX_ROLE_DEFAULTS = 100;
+const MAX_SUBSCRIPTIONS = 100;
 const ABOVE_WARNING = "error";
+
+/** The versions differ in the names of their error counters. */
+const SUBSCRIPTIONS = `
+select s.oid::bigint as id, s.subname as name, d.datname as database, errors,
+  exists (select from pg_catalog.pg_stat_subscription as w
+    where w.subid = s.oid and w.relid is null and w.received_lsn is not null) as "isReceiving"
+from pg_catalog.pg_subscription as s join pg_catalog.pg_database as d on d.oid = s.subdbid,
+  lateral (select pg_catalog.sum(value::bigint) as errors
+    from pg_catalog.pg_stat_get_subscription_stats(s.oid) as t, pg_catalog.jsonb_each_text(pg_catalog.to_jsonb(t))
+    where key ~ '_error_count$') as counted
+where not pg_catalog.pg_is_in_recovery() and (subenabled or subdisableonerr and errors > 0)
+order by 1 limit ${MAX_SUBSCRIPTIONS}`;
 
 /** Selects the roles and databases that have a default which matches a pattern. */
 function roleDefaults(pattern: string): string {
@@ -213,6 +239,7 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
       j ->> 'synced' is not distinct from 'true' and pg_catalog.pg_is_in_recovery() as "isCopy",
       not temporary and j ->> 'invalidation_reason' is null as "isUsable"
     from pg_catalog.pg_replication_slots as s, pg_catalog.to_jsonb(s) as j order by slot_name) as slot) as slots,
+  array(select pg_catalog.to_json(one) from (${SUBSCRIPTIONS}) as one) as subscriptions,
   pg_catalog.current_setting('max_replication_slots')::int as "maxSlots",
   pg_catalog.current_setting('max_slot_wal_keep_size') = '-1' as "isSlotWalUnlimited",
   pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) as "maxWalBytes",

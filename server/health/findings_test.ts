@@ -146,6 +146,12 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl session terminate n1 77/,
   ],
   [
+    "a subscription that fails",
+    { measured: { failingSubscriptions: [{ id: 1, name: "feed", database: "shop", isReceiving: false, errors: 0 }] } },
+    "Writable, but the subscription feed fails.",
+    /database shop falls behind.* pgraft ctl logs n1 --postgresql/,
+  ],
+  [
     "a slot that holds the log",
     { server: { slots: [SLOT] } },
     "Writable, but a replication slot on n1 holds WAL back.",

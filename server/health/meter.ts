@@ -42,6 +42,7 @@ import {
   type Vitals,
 } from "./facts.ts";
 import { CHART_INTERVAL_MS } from "./monitor.ts";
+import { SubscriptionWatch } from "./subscriptions.ts";
 
 /** Anyone may scrape, so a result is reused for this long. */
 export const MEASURE_INTERVAL_MS = 1000;
@@ -96,6 +97,7 @@ export class Meter {
   readonly #server: Measurement<ServerFacts>;
   readonly #serverExpiry: Measurement<Date>;
   readonly #extensions: ExtensionWatch;
+  readonly #subscriptions = new SubscriptionWatch();
   /** Of the last query, and of the last vitals. */
   #counters: CommitCounters | null = null;
   #reported: CommitCounters | null = null;
@@ -176,6 +178,7 @@ export class Meter {
       ...machine,
       ...database,
       lackingExtensions: this.#extensions.lacking,
+      failingSubscriptions: this.#subscriptions.failing,
     };
   }
 
@@ -188,6 +191,7 @@ export class Meter {
       server,
       failure: this.#server.failure,
       lackingExtensions: this.#extensions.lacking,
+      failingSubscriptions: this.#subscriptions.failing,
       // pg_locks can be large, so it is read on a connection of its own.
       ...server?.mayWaitForLock &&
         await this.#ha.inspect(queryLocks).then((locks) => ({ locks }), (error) => ({ failure: messageOf(error) })),
@@ -218,6 +222,7 @@ export class Meter {
         instance.query(text, params, { timeoutMs: MEASURE_TIMEOUT_MS, connection: "waits" })
       ),
     );
+    this.#subscriptions.note(server.subscriptions, ha.node.clock.nowMs());
     const probe = ha.agent.probeTotals();
     this.#counters = probe && { atMs: ha.node.clock.nowMs(), nextXid: server.nextXid, probe };
     // PostgreSQL clears `flush_lag` for a moment whenever a standby has caught up. The last value is still the best.

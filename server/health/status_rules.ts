@@ -222,6 +222,14 @@ export const STATUS_RULES: readonly Rule[] = [{
         serverLog(member),
       );
     }
+    for (const { name, database } of member.failingSubscriptions ?? []) {
+      yield problem(
+        "subscription",
+        `the subscription ${name} fails`,
+        `The database ${database} falls behind its publisher, where WAL piles up. The server's log says why`,
+        serverLog(member),
+      );
+    }
   },
 }, {
   check: "database",

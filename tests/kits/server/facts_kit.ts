@@ -37,6 +37,7 @@ const SERVER: ServerFacts = {
   maxConnections: 100,
   mayWaitForLock: false,
   slots: [SAMPLE_SLOT],
+  subscriptions: [],
   maxSlots: 10,
   isSlotWalUnlimited: false,
   maxWalBytes: 1024 ** 3,

@@ -4,6 +4,7 @@ import { until } from "../../kits/nodes/mod.ts";
 import { reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
 
 for (const how of ["stopped", "killed"]) {
   testUnderLoad(
@@ -69,5 +70,10 @@ Deno.test("T40: health fails on a subscription that a failover would cost rows, 
     const { code, out } = await tryCtl(cluster, "health");
     assertEquals(code, 1);
     await runCtl(cluster, present(/pgraft ctl (query .*)/.exec(out)?.[1], "a command"));
+    await until(async () => {
+      const { findings } = await cluster.view();
+      return String(findings.map(({ title }) => title)) === "the subscription orders fails" || null;
+    }, { what: "all that is left is that its publisher does not answer", timeoutMs: CHANGE_TIMEOUT_MS });
+    await primary.query("alter subscription orders disable");
     await runCtl(cluster, "health --wait");
   }));
