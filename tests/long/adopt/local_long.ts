@@ -95,6 +95,9 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
     await server.assertNothingLost(ledger, `${server.network}.2`);
     assertEquals(await server.query(ANSWERS, `${server.network}.2`), "2026-02-01|2026-03-02|7MB|t");
   });
+  await t.step("the cluster is backed up and restored", async () => {
+    assertEquals(await server.query(ANSWERS, await server.backUpAndRestore(2, ledger)), "2026-02-01|2026-03-02|7MB|t");
+  });
 });
 
 Deno.test("an adoption that is killed at any step is undone or finished", async (t) => {

@@ -110,6 +110,28 @@ chown -R postgres ..`);
     }, { what: `${host} has every acknowledged row`, ...ADOPTION_LIMITS });
   }
 
+  /** Backs the cluster up through a node, ends all its nodes, and restores it as node 4. Returns that one's address. */
+  async backUpAndRestore(node: number, ledger: Ledger): Promise<string> {
+    const ctl = `pgraft ctl --config "$ROOT/node${node}/pgraft.conf" backup`;
+    await this.run(`install -d -o postgres backups; ${ctl} setup "$ROOT/backups"`);
+    await ledger.stop();
+    const host = `${this.network}.4`;
+    const rows = `select count(*) from ${LEDGER_TABLE}`;
+    const count = await this.query(rows, `${this.network}.${node}`);
+    await until(() => this.run(`${ctl} create`), { what: "a backup is made", ...ADOPTION_LIMITS });
+    for (const directory of ["node", "pg"]) this.kill(directory);
+    await this.run(
+      `pgraft restore --target "$ROOT/backups" --to latest --backup-key-file node${node}/data/backup_keys \
+  --dir "$ROOT/node4" --address ${host} --postgresql-listen ${host}:${this.port} --yes`,
+    );
+    await this.serve(4);
+    assertEquals(
+      await until(() => this.query(rows, host), { what: "the restored node opens", ...ADOPTION_LIMITS }),
+      count,
+    );
+    return host;
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     await until(async () => {
       this.kill();

@@ -73,6 +73,9 @@ Deno.test("three machines move a server in under writes, with no row lost and no
     source.kill("node1");
     await source.assertNothingLost(ledger, `${source.network}.2`);
   });
+  await t.step("the cluster is backed up and restored", async () => {
+    assertEquals(await source.query("show timezone", await source.backUpAndRestore(2, ledger)), "Europe/Berlin");
+  });
 });
 
 Deno.test("nothing opens without the proof, and the move is called off without a trace", async (t) => {
