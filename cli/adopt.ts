@@ -163,12 +163,12 @@ function formatOutcome(outcome: AdoptionOutcome, directory: string, io: Io): str
 
 /** Returns what to print at the end. */
 async function adopt(options: Options, request: AdoptionRequest, io: Io, signal: AbortSignal): Promise<string> {
-  const { askOverSsh } = await import("../server/adopt/transport.ts");
+  const { connectMembers } = await import("../server/adopt/transport.ts");
   const { draftAdoption } = await import("../server/adopt/draft.ts");
   const { Adoption } = await import("../server/adopt/adoption.ts");
   const { directory } = request;
   const ports: AdoptionPorts = {
-    ask: askOverSsh({ ssh: options.ssh ?? "ssh", version: VERSION, directory, needsRoot: options.dir === null }),
+    ...connectMembers({ ssh: options.ssh ?? "ssh", version: VERSION, directory, needsRoot: options.dir === null }),
     say: async (line) =>
       void await io.err(`${io.now().toTimeString().slice(0, 8)} ${escapeLine(line)}\n`).catch(nullIfSystemError),
     signal,

@@ -12,7 +12,7 @@ import type { ShutdownCheckpoint } from "../../pg/instance/mod.ts";
 import { generateClusterSecret } from "../members/secret.ts";
 import { type AdoptionDraft, type AdoptionRequest, draftAdoption } from "./draft.ts";
 import type { AdoptionMember, AdoptionPlan, AdoptionRecord, StepInput, StepName, StepOutput } from "./messages.ts";
-import { fromAllMembers, type RunMemberStep } from "./transport.ts";
+import { fromAllMembers, type MemberSteps } from "./transport.ts";
 
 const PROGRESS_EVERY_MS = 2000;
 /** The standbys replay this much while the source is down. */
@@ -54,7 +54,7 @@ function formatProgress(progress: StepOutput<"progress">): string {
 
 /** One attempt. An error's lines say what failed, the current state, and what to do. */
 export class Adoption {
-  readonly #transport: RunMemberStep;
+  readonly #transport: MemberSteps;
   /** Shows progress. It must not fail, even when the terminal is gone. */
   readonly #say: (line: string) => Promise<void>;
   /** An abort goes back after the running step, unless the last one has begun. */
@@ -69,7 +69,7 @@ export class Adoption {
     plan: AdoptionPlan,
     ownName = plan.source === "patroni" ? null : plan.primary.name,
   ) {
-    this.#transport = ports.ask;
+    this.#transport = ports;
     this.#say = ports.say;
     this.#signal = ports.signal;
     this.#plan = plan;
@@ -90,8 +90,8 @@ export class Adoption {
     input: StepInput<N>,
     onReady?: () => void,
   ): Promise<StepOutput<N>> {
-    if (member.name !== this.#ownName) return this.#transport(member, step, input, onReady);
-    return this.#transport(null, step, input, onReady).catch((cause) => {
+    if (member.name !== this.#ownName) return this.#transport.ask(member, step, input, onReady);
+    return this.#transport.ask(null, step, input, onReady).catch((cause) => {
       throw new Error(`${member.name}: ${messageOf(cause)}`, { cause });
     });
   }
@@ -104,6 +104,13 @@ export class Adoption {
     return fromAllMembers(members.map((member) => this.#ask(member, step, input)));
   }
 
+  /** Prepares the steps during which clients wait. */
+  #warmUp(members: readonly AdoptionMember[], ...steps: StepName[]): void {
+    for (const member of members) {
+      for (const step of steps) this.#transport.warmUp(member.name === this.#ownName ? null : member, step);
+    }
+  }
+
   async #begin(line: string): Promise<void> {
     this.#signal.throwIfAborted();
     await this.#say(line);
@@ -111,7 +118,12 @@ export class Adoption {
 
   /** Adopts the source. For a server elsewhere, it goes as far as copies that stream. */
   async run(draft: AdoptionDraft, password: string | null): Promise<AdoptionOutcome> {
-    const { source, primary } = this.#plan;
+    const { source, primary, standbys } = this.#plan;
+    if (source !== "remote") this.#warmUp(this.#all, "keepData", "start");
+    if (source === "patroni") {
+      this.#warmUp([primary], "stopPrimary", "decide");
+      this.#warmUp(standbys, "stopStandby");
+    }
     await this.#writeFiles(draft, password).catch(async (error) => {
       const left = await this.#removeFiles().then(
         () => "",
@@ -179,7 +191,7 @@ export class Adoption {
     if (source.kind !== "remote" || this.#ownName !== primary.name) {
       throw new Error("A cut-over runs on the machine on which pgraft adopt --from ran");
     }
-    return draftAdoption(this.#transport, {
+    return draftAdoption(this.#transport.ask, {
       ...request,
       from: { connection: source.connection, standbys: standbys.map(({ host }) => host) },
       given,
@@ -197,6 +209,7 @@ export class Adoption {
         "The source has failed over or was restored since it was copied: run pgraft adopt --undo, and start again",
       );
     }
+    this.#warmUp(this.#all, "stopCopy", "keepData", "start");
     await fromAllMembers(nodes.map(({ member, config }) => this.#ask(member, "configure", { id, config })));
     await this.#askAll(this.#all, "checkpoint", { id });
     const { all, lines } = await this.status();
@@ -206,6 +219,7 @@ export class Adoption {
           .join("\n"),
       );
     }
+    this.#warmUp([this.#plan.primary], "requireSourceDown", "decide");
     return await this.#takeCopies(await this.#awaitShutdown(), false);
   }
 
@@ -410,8 +424,7 @@ export class Adoption {
 }
 
 /** How an attempt reaches the members and the operator. */
-export interface AdoptionPorts {
-  readonly ask: RunMemberStep;
+export interface AdoptionPorts extends MemberSteps {
   say(line: string): Promise<void>;
   readonly signal: AbortSignal;
 }

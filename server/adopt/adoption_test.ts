@@ -104,7 +104,10 @@ async function begin(world: World, calls: string[]): Promise<[Adoption, Adoption
   const drafted = await draft({ source: world.source ?? "patroni" });
   const signal = world.signal ?? new AbortController().signal;
   return [
-    new Adoption({ ask: fakeMembers(world, calls), say: () => Promise.resolve(), signal }, drafted.plan),
+    new Adoption(
+      { ask: fakeMembers(world, calls), warmUp: () => {}, say: () => Promise.resolve(), signal },
+      drafted.plan,
+    ),
     drafted,
   ];
 }

@@ -412,7 +412,7 @@ function runStep<N extends StepName>(step: N, input: unknown, here: Here): Promi
   return MEMBER_STEPS[step](v.parse(STEP_MESSAGES[step][0], input), here);
 }
 
-/** Runs the step that `askOverSsh` has sent, and returns the line to answer with. */
+/** Runs the step that `connectMembers` has sent, and returns the line to answer with. */
 export async function answerStep(request: string, ownVersion: string, loadParts: Here["loadParts"]): Promise<string> {
   try {
     const { version, directory, step, input } = v.parse(STEP_REQUEST, JSON.parse(request));

@@ -1,7 +1,7 @@
 /** Carries a step to a member and its answer back. Each step is a process of its own, because it may give up root. */
 import * as v from "valibot";
-import { messageOf, ownCommand } from "../../base/mod.ts";
-import { runCommand } from "../../pg/instance/mod.ts";
+import { messageOf, ownCommand, sendSignal } from "../../base/mod.ts";
+import { collectOutput, feed, settleWithin, spawnCommand } from "../../pg/instance/mod.ts";
 import { MEMBER_WAIT_MS } from "./machine.ts";
 import { type AdoptionMember, STEP_MESSAGES, type StepInput, type StepName, type StepOutput } from "./messages.ts";
 
@@ -29,6 +29,13 @@ export type RunMemberStep = <N extends StepName>(
   onReady?: () => void,
 ) => Promise<StepOutput<N>>;
 
+/** The way to the members. */
+export interface MemberSteps {
+  readonly ask: RunMemberStep;
+  /** Starts the process of a step ahead of time, so that clients wait neither for SSH nor for the program to load. */
+  warmUp(member: AdoptionMember | null, step: StepName): void;
+}
+
 /** How the members are reached. */
 interface TransportOptions {
   readonly ssh: string;
@@ -45,41 +52,69 @@ function commandFor(host: string | null, { ssh, needsRoot }: TransportOptions): 
   return needsRoot && Deno.uid() !== 0 ? [line] : ['exec "$@"', "sh", ...ownCommand(), "adopt-step"];
 }
 
-async function send(command: readonly string[], request: unknown, onReady?: () => void): Promise<unknown> {
-  let said = "";
-  // Ctrl-C does not reach the child, so a step that has begun runs to its end.
-  const { code, stdout, stderr } = await runCommand("sh", ["-c", ...command], {
-    timeoutMs: STEP_TIMEOUT_MS,
-    stdin: JSON.stringify(request),
-    env: Deno.env.toObject(),
-    directory: Deno.cwd(),
-    onError: (text) => {
+/** The process of one step. It loads the program, and then waits for its request. It ends if this process does. */
+class StepProcess {
+  hasEnded = false;
+  readonly #child: Deno.ChildProcess;
+  readonly #ended: Promise<[stdout: string, stderr: string, Deno.CommandStatus]>;
+  #onReady: (() => void) | undefined;
+
+  constructor(command: readonly string[]) {
+    // Ctrl-C does not reach the child, so a step that has begun runs to its end.
+    this.#child = spawnCommand("sh", ["-c", ...command], { env: Deno.env.toObject(), directory: Deno.cwd() });
+    let said = "";
+    const hear = (text: string): void => {
       said = said.slice(1 - READY_MARK.length) + text;
-      if (said.includes(READY_MARK)) onReady?.();
-    },
-  });
-  // A login script may print something first.
-  const last = stdout.trim().split("\n").at(-1) ?? "";
-  if (code !== 0 || !last.startsWith("{")) {
-    const why = stderr.trim().replaceAll(/\s+/g, " ") || `exit code ${code}`;
-    throw new Error(`It cannot be asked (${why}). It needs pgraft, and root or sudo without a password`);
+      if (said.includes(READY_MARK)) this.#onReady?.();
+    };
+    const { stdout, stderr, status } = this.#child;
+    this.#ended = Promise.all([collectOutput(stdout), collectOutput(stderr, hear), status]).finally(() =>
+      this.hasEnded = true
+    );
   }
-  const { error, output } = v.parse(ANSWER, JSON.parse(last));
-  if (error !== undefined) throw new Error(error);
-  return output;
+
+  async send(request: unknown, onReady?: () => void): Promise<unknown> {
+    this.#onReady = onReady;
+    const answering = feed(this.#child.stdin.getWriter(), JSON.stringify(request)).then(() => this.#ended);
+    const ended = await settleWithin(STEP_TIMEOUT_MS, answering);
+    if (ended === null) {
+      sendSignal(-this.#child.pid, "SIGKILL");
+      throw new Error(`A step did not end within ${STEP_TIMEOUT_MS / 1000} s: check the disk and the machine's load`);
+    }
+    const [stdout, stderr, { code }] = ended.value;
+    // A login script may print something first.
+    const last = stdout.trim().split("\n").at(-1) ?? "";
+    if (code !== 0 || !last.startsWith("{")) {
+      const why = stderr.trim().replaceAll(/\s+/g, " ") || `exit code ${code}`;
+      throw new Error(`It cannot be asked (${why}). It needs pgraft, and root or sudo without a password`);
+    }
+    const { error, output } = v.parse(ANSWER, JSON.parse(last));
+    if (error !== undefined) throw new Error(error);
+    return output;
+  }
 }
 
 /** Runs steps through SSH, and directly for a member whose address this machine has. */
-export function askOverSsh(options: TransportOptions): RunMemberStep {
+export function connectMembers(options: TransportOptions): MemberSteps {
   const { version, directory } = options;
   const own = new Set([Deno.hostname(), ...Deno.networkInterfaces().map(({ address }) => address)]);
-  return async (member, step, input, onReady) => {
-    const command = commandFor(member === null || own.has(member.host) ? null : member.host, options);
-    try {
-      return v.parse(STEP_MESSAGES[step][1], await send(command, { version, directory, step, input }, onReady));
-    } catch (cause) {
-      throw member === null ? cause : new Error(`${member.name}: ${messageOf(cause)}`, { cause });
-    }
+  const hostOf = (member: AdoptionMember | null): string | null =>
+    member === null || own.has(member.host) ? null : member.host;
+  const waiting = new Map<string, StepProcess>();
+  return {
+    warmUp: (member, step) =>
+      void waiting.set(`${hostOf(member)} ${step}`, new StepProcess(commandFor(hostOf(member), options))),
+    ask: async (member, step, input, onReady) => {
+      const key = `${hostOf(member)} ${step}`;
+      const warm = waiting.get(key);
+      waiting.delete(key);
+      try {
+        const process = warm?.hasEnded === false ? warm : new StepProcess(commandFor(hostOf(member), options));
+        return v.parse(STEP_MESSAGES[step][1], await process.send({ version, directory, step, input }, onReady));
+      } catch (cause) {
+        throw member === null ? cause : new Error(`${member.name}: ${messageOf(cause)}`, { cause });
+      }
+    },
   };
 }
 
