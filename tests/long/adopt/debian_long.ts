@@ -13,8 +13,8 @@ const PASSWORD = "s3cret-of-the-source";
 const ANSWERS = "select '01/02/2026'::date, timestamptz '2026-03-01 23:30Z'::date, current_setting('archive_command')";
 const SAME_ANSWERS = "2026-02-01|2026-03-02|/bin/true";
 
-function guide(name: string, replacements: Readonly<Record<string, string>> = {}): string {
-  return docBlock(`docs/adopt.md#${name}`, replacements).trim();
+function guide(reference: string, replacements: Readonly<Record<string, string>> = {}): string {
+  return docBlock(reference, replacements).trim();
 }
 
 function query(machine: TestContainer, sql: string): Promise<string> {
@@ -34,6 +34,7 @@ function query(machine: TestContainer, sql: string): Promise<string> {
 }
 
 async function install(machine: TestContainer): Promise<void> {
+  await sh(machine, guide("docs/adopt.md#install"));
   await sh(machine, docBlock("docs/linux.md#install"));
   await installSshUser(machine);
 }
@@ -98,8 +99,8 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           await createServer(first, major);
           await using ledger = startClients();
           const before = await query(first, SETTINGS_SQL);
-          const adopt = (): Promise<string> => sh(first, `${guide("local", { "10.0.0.1": one })} --yes`);
-          const dryRun = await sh(first, guide("local-check", { "10.0.0.1": one }));
+          const adopt = (): Promise<string> => sh(first, `${guide("docs/adopt.md#local", { "10.0.0.1": one })} --yes`);
+          const dryRun = await sh(first, guide("docs/adopt.md#local-check", { "10.0.0.1": one }));
           await ledger.untilAcknowledged(5, ADOPTION_LIMITS.timeoutMs);
           const since = ledger.rows().length;
           await adopt();
@@ -107,7 +108,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           await reportPause(ledger, since);
           assertOnlyListedDiffer(before, await query(first, SETTINGS_SQL), dryRun);
           assertEquals(await sh(first, `systemctl is-enabled ${unit} pgraft`), "masked\nenabled");
-          await sh(first, guide("undo"));
+          await sh(first, guide("docs/adopt.md#undo"));
           await assertNothingLost(ledger, first);
           assertEquals(await query(first, SETTINGS_SQL), before);
           assertEquals(
@@ -117,7 +118,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
 
           const tokens = [...(await adopt()).matchAll(/--join (\S+)/g)];
           for (const [at, machine] of [second, third].entries()) {
-            await sh(machine, guide("join", { TOKEN: tokens[at]?.[1] ?? "" }));
+            await sh(machine, guide("docs/adopt.md#join", { TOKEN: tokens[at]?.[1] ?? "" }));
           }
           await until(
             async () =>
@@ -137,25 +138,25 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
         await t.step("from another machine, under writes", async () => {
           await createServer(third, major);
           await sh(third, `cd /; sudo -u postgres pgbench -iq -s ${Deno.env.get("TEST_SCALE") ?? 1}`);
-          await sh(third, `cd /; ${guide("source", { "10.0.0.0/24": one.replace(/\d+$/, "0/24") })}`);
+          await sh(third, `cd /; ${guide("docs/adopt.md#source", { "10.0.0.0/24": one.replace(/\d+$/, "0/24") })}`);
           await sh(second, "systemctl unmask ssh; systemctl start ssh");
           await using ledger = startClients();
           const operate = (line: string): Promise<string> =>
             podman("exec", "-u", "admin", "-e", `PGPASSWORD=${PASSWORD}`, first.name, "sh", "-ec", line);
-          const from = guide("from", {
+          const from = guide("docs/adopt.md#from", {
             "10.0.0.9": three,
             "10.0.0.1": one,
             "10.0.0.2,10.0.0.3": two,
             "--password": "--yes",
           });
           await operate(`${from} --accept archive_mode`);
-          assertMatch(await operate(guide("status")), /node2 streams/);
+          assertMatch(await operate(guide("docs/adopt.md#status")), /node2 streams/);
           const inodes = (): Promise<string[]> =>
             Promise.all([first, second].map((m) => sh(m, "stat -c '%i %w' /var/lib/pgraft/pg/base/1/PG_VERSION")));
           const copied = await inodes();
           const cutOver = sh(
             first,
-            `sudo -iu admin ${guide("cut-over")} >/tmp/cut-over 2>&1 || { cat /tmp/cut-over; exit 1; }`,
+            `sudo -iu admin ${guide("docs/adopt.md#cut-over")} >/tmp/cut-over 2>&1 || { cat /tmp/cut-over; exit 1; }`,
           );
           await Promise.race([
             cutOver,
@@ -165,7 +166,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
             }),
           ]);
           const since = ledger.rows().length;
-          await sh(third, guide("stop").replaceAll("17", String(major)));
+          await sh(third, guide("docs/adopt.md#stop").replaceAll("17", String(major)));
           await cutOver;
           await assertNothingLost(ledger, second);
           await reportPause(ledger, since);

@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { startLedger } from "../../kits/postgres/mod.ts";
 import {
@@ -107,10 +108,7 @@ Deno.test("an adoption that is killed at any step is undone or finished", async 
   const undo = async (): Promise<void> => {
     assertMatch(await server.adopt("--undo"), /runs as before/);
     await server.assertNothingLost(ledger);
-    assertEquals([await server.run(FILES), await server.run("ls node1/data node1/*.conf 2>/dev/null; true")], [
-      files,
-      "node1/data:",
-    ]);
+    assertEquals([await server.run(FILES), await server.run("find node1 -type f ! -name pgraft.log")], [files, ""]);
   };
   for (const step of ["stopServer", "keepData", "start", "awaitOpen"]) {
     await t.step(`before ${step}: undone`, async () => {
@@ -119,7 +117,10 @@ Deno.test("an adoption that is killed at any step is undone or finished", async 
     });
     await t.step(`before ${step}: finished, and then undone`, async () => {
       await server.adopt(flagsOf(server), KILLED, { KILL_AT: step });
-      assertMatch(await server.adopt("--finish"), /pgraft runs the cluster/);
+      assertMatch(
+        await server.adopt(docBlock("docs/adopt.md#finish", { "sudo pgraft adopt": "" })),
+        /pgraft runs the cluster/,
+      );
       await server.assertNothingLost(ledger);
       await undo();
     });

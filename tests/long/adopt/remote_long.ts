@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { docBlock } from "../../kits/docs/mod.ts";
 import { type Ledger, startLedger } from "../../kits/postgres/mod.ts";
 import { assertOnlyListedDiffer, KILLED, PlainServer, reportPause, SETTINGS_SQL } from "./plain_server.ts";
 
@@ -107,7 +108,10 @@ Deno.test("nothing opens without the proof, and the move is called off without a
       await cutOver(source, `${PG_CTL} stop -m immediate`, 1),
       /not said that it shut down cleanly[^]*Nothing has opened/,
     );
-    assertMatch(await source.adopt(`--cut-over --at $(${POSITION})`, 1), /Nothing has opened/);
+    assertMatch(
+      await source.adopt(docBlock("docs/adopt.md#at", { "pgraft adopt": "", "0/5000028": `$(${POSITION})` }), 1),
+      /Nothing has opened/,
+    );
     await source.control("start");
     await resume();
   });
