@@ -195,6 +195,11 @@ Deno.test("a difference that changes answers or logins is an obstacle until it i
       parameters: { max_connections: "50" },
       running: { max_connections: { value: "200", byDefault: "100", isPending: true } },
     }, ["max_connections"]],
+    ["local", { running: { max_connections: { value: "200", byDefault: "100", isPending: true } } }, [
+      "max_connections",
+    ]],
+    ["local", { hba: "local all +admins trust\nlocal all all peer" }, ["hba.superuser"]],
+    ["local", { hba: "local all all trust", parameters: { unix_socket_directories: "" } }, ["unix_socket_directories"]],
     ["remote", { parameters: { ssl: "on" } }, []],
     ["remote", { parameters: { ssl: "on", ssl_ca_file: "clients.crt" } }, ["ssl_ca_file"]],
     ["remote", { parameters: { archive_mode: "on" } }, ["archive_mode"]],

@@ -52,18 +52,26 @@ function keepsCertificate(source: Source["kind"], { parameters }: ServerFacts, g
   return source !== "remote" && !hasOther && TRUE_SETTING.test(parameters["ssl"] ?? "");
 }
 
-/** The server's first rule that can match the superuser on the socket, as its words. pgraft's own rule will hide it. */
-function superuserRule({ hba, superuser }: ServerFacts): string[] {
+/**
+ * The server's first rule that can match the superuser on the socket, as its words. pgraft's own rule will hide it.
+ * `method` is null unless that rule is certain to decide for all databases: a group or a pattern may not match.
+ */
+function superuserRule({ hba, superuser }: ServerFacts): { readonly words: string[]; readonly method: string | null } {
   const rules = Object.values(importHba(hba, "").settings).map((rule) => rule.replaceAll('"', "").split(" "));
-  return rules.find(([type, database, users = ""]) =>
-    type === "local" && database !== "replication" &&
-    users.split(",").some((user) => user === "all" || user === superuser || /^[+/]/.test(user))
-  ) ?? [];
+  const isNamed = (users: string): boolean => users.split(",").some((user) => user === "all" || user === superuser);
+  const words =
+    rules.find(([type, database, users = ""]) =>
+      type === "local" && database !== "replication" && (isNamed(users) || /(?:^|,)[+/]/.test(users))
+    ) ?? [];
+  const [, database, users = "", ...method] = words;
+  return { words, method: database === "all" && isNamed(users) ? method.join(" ") : null };
 }
 
 /** Translates the server's parameters. */
 export function carryParameters(source: Source["kind"], server: ServerFacts, given: SettingTexts): SettingTexts {
   const isLeft = (name: string): boolean =>
+    // A primary never runs it, and the members would delete from its archive.
+    source !== "patroni" && name === "archive_cleanup_command" ||
     source === "remote" && ARCHIVING.test(name) || CERTIFICATES.test(name) && !keepsCertificate(source, server, given);
   return importParameters(Object.entries(server.parameters).filter(([name]) => !isLeft(name))).settings;
 }
@@ -72,10 +80,10 @@ export function carryParameters(source: Source["kind"], server: ServerFacts, giv
 export function carryRules(server: ServerFacts, given: SettingTexts): Imported {
   if (hasOwnHba(given)) return { settings: {}, notes: [] };
   const { settings, notes } = importHba(server.hba, server.ident);
-  const [, database, , method] = superuserRule(server);
+  const { method } = superuserRule(server);
   // The pattern matches every user of the system.
   const trusted = { "postgresql.hba.trusted": `map ${SUPERUSER_MAP} /^ "${server.superuser}"` };
-  return { settings: { ...settings, ...database === "all" && method === "trust" && trusted }, notes };
+  return { settings: { ...settings, ...method === "trust" && trusted }, notes };
 }
 
 /** The values that pgraft gives to parameters. One that is missing has PostgreSQL's default. */
@@ -154,6 +162,9 @@ function riskOf(succession: Succession, name: string, before: string, after: str
   }
   const directories = (list: string): string[] =>
     list.split(",").map((one) => one.trim().replace(/^\/var(?=\/run\/)/, ""));
+  if (name === "unix_socket_directories" && server.running[name]?.value === "" && /^\s*local\s/m.test(server.hba)) {
+    return "the server has no socket, and with one its local rules will admit the users of the machine";
+  }
   const risks: Readonly<Record<string, string | false | null>> = {
     listen_addresses: name === "listen_addresses" && listenRisk(succession, before, after),
     lc_messages: !ENGLISH.test(before) && "error messages will be in English",
@@ -173,14 +184,16 @@ function riskOf(succession: Succession, name: string, before: string, after: str
 function listParameterDifferences(succession: Succession): Difference[] {
   const { running, parameters } = succession.server;
   const future = futureValues(succession);
-  return [...new Set([...Object.keys(parameters), ...future.keys()])].toSorted().flatMap((name) => {
+  // A parameter that was taken out of the files keeps its value until a restart.
+  const pending = Object.keys(running).filter((name) => running[name]?.isPending);
+  return [...new Set([...Object.keys(parameters), ...pending, ...future.keys()])].toSorted().flatMap((name) => {
     const now = running[name];
     const before = now?.value ?? parameters[name] ?? "";
     const after = future.get(name) ?? now?.byDefault ?? "";
     // A file may spell the value in another way than the server shows it.
     const isKept = after === parameters[name] && !now?.isPending;
     if (isKept || before === after) return [];
-    const shown = (value: string): string => value.replace(/(password\s*=).*/i, "$1…");
+    const shown = (value: string): string => value.replace(/(password\s*=|:\/\/[^\s:@/]*:(?=\S*@)).*/i, "$1…");
     return { name, before: shown(before), after: shown(after), risk: riskOf(succession, name, before, after) };
   });
 }
@@ -202,9 +215,8 @@ function listRuleDifferences({ source, server, config: { postgresql }, given }: 
     const after = postgresql.hba.map(({ rule }) => showRule(rule)).join(" | ");
     return [own, { name: "hba", before: former.map(([, rule]) => showRule(rule)).join(" | "), after, risk: null }];
   }
-  const words = superuserRule(server);
-  const [, database, , ...method] = words;
-  const isKept = words.length === 0 || database === "all" && ["peer", "ident", "trust"].includes(method.join(" "));
+  const { words, method } = superuserRule(server);
+  const isKept = words.length === 0 || ["peer", "ident", "trust"].includes(method ?? "");
   const superuser: Difference = {
     name: "hba.superuser",
     before: showRule(words.join(" ")),
