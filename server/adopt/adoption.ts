@@ -146,6 +146,8 @@ export class Adoption {
   /** Goes back to the source, and returns a sentence that says so. */
   async undo(): Promise<string> {
     const { id, source, primary } = this.#plan;
+    // The decision is final, and without the source the copies must stay fit for a cut-over.
+    if (source === "remote") await this.#ask(primary, "requireSource", { id });
     if (source === "local") await this.#ask(primary, "requireAlone", { id });
     else if (await this.#ask(primary, "decide", { id, wanted: "back" }) !== "back") {
       throw new Error("The last step has begun, so there is no way back: if it was cut off, run pgraft adopt --finish");

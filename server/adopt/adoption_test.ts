@@ -231,6 +231,13 @@ Deno.test("a cut-over decides nothing unless each member has its proof and the s
   }
 });
 
+Deno.test("a move is not called off while its source is down, so its copies can still be opened", async () => {
+  const calls: string[] = [];
+  const [adoption] = await begin({ ...failing("(requireSource|removeCopy) a"), source: "remote" }, calls);
+  await assertRejects(() => adoption.undo(), Error, "lost");
+  assert(!calls.includes("decide a"), calls.join());
+});
+
 Deno.test("a plan carries Patroni's tags over", async () => {
   const surveys = {
     a: { tags: { failover_priority: "2", nosync: "false", rack: "7" } },

@@ -7,6 +7,7 @@ import {
   listPids,
   pathExists,
   readCommandLine,
+  readProcessStat,
   readTextFileIfExists,
   removeIfThere,
   syncPath,
@@ -25,7 +26,7 @@ import { ejectLocalNode, readCluster } from "../members/eject.ts";
 import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../members/local_commands.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { StatePart } from "../platform/state/machine.ts";
-import { continueAs, ForeignServer, runOnMember, startDetached, waitOnMember } from "./machine.ts";
+import { continueAs, ForeignServer, isServerRunning, runOnMember, startDetached, waitOnMember } from "./machine.ts";
 import type { AdoptionPlan, MemberSurvey, SourceOf, StepInput } from "./messages.ts";
 import type { AdoptingNode } from "./record.ts";
 import { showUnit } from "./services.ts";
@@ -48,6 +49,12 @@ async function findPostmaster(dataDir: string | undefined): Promise<number> {
   }
   if (pid !== undefined) return pid;
   throw new Error(`No PostgreSQL runs ${dataDir ? `in ${dataDir}` : "on this machine"}: start it, or give --from URL`);
+}
+
+/** Whether a process runs, and is neither the postmaster nor one of its descendants. */
+function isStranger(pid: number, postmaster: number): boolean {
+  const parent = pid === postmaster ? undefined : readProcessStat(pid)?.parent;
+  return parent !== undefined && (parent === 0 || isStranger(parent, postmaster));
 }
 
 /** A server that was started by hand is in the group of whichever service started the shell. */
@@ -105,6 +112,9 @@ export async function surveyLocalServer({ given, password }: StepInput<"survey">
   ];
   const problems = [
     !server.isPrimary && "The server is a standby: adopt its primary",
+    ...pidsIn(dataDir).filter((one) => isStranger(one, pid)).map((one) =>
+      `Process ${one}, perhaps a shell, works in ${dataDir}, and would pass for the server: have it leave that directory`
+    ),
     await pathExists(join(dataDir, "patroni.dynamic.json")) &&
     `Patroni has run this server: start its service, or if it is gone for good, remove ${dataDir}/patroni.dynamic.json`,
   ];
@@ -189,7 +199,7 @@ export async function awaitFormerServer(
   { unit, args, logFile, connection }: SourceOf<"local">,
 ): Promise<void> {
   const binDir = postgresql.binDir ?? "";
-  if (unit === null && pidsIn(postgresql.dataDir).length === 0) {
+  if (unit === null && !await isServerRunning(binDir, postgresql.dataDir)) {
     await startDetached([join(binDir, "postgres"), ...args], { logFile });
   }
   const where = new ForeignServer(binDir, connection).conninfo();

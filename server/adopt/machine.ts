@@ -71,11 +71,15 @@ export function requireValidConfig(loaded: LoadConfigResult): ValidConfig {
   throw new Error(loaded.errors.map(({ message }) => message).join("; "));
 }
 
+/** Whether a server runs in a directory. Another process that works there does not count. */
+export function isServerRunning(binDir: string, dataDir: string): Promise<boolean> {
+  return runOnMember(join(binDir, "pg_ctl"), ["status", "-D", dataDir]).then(() => true, () => false);
+}
+
 /** Unlike the agent's stop, this never kills: only a clean shutdown is of use. Does nothing if no server runs. */
 export async function shutDown(binDir: string, dataDir: string): Promise<void> {
-  const control = (...args: string[]): Promise<string> => runOnMember(join(binDir, "pg_ctl"), [...args, "-D", dataDir]);
-  if (await control("status").then(() => true, () => false)) {
-    await control("stop", "--mode=fast", `--timeout=${STOP_TIMEOUT_S}`);
+  if (await isServerRunning(binDir, dataDir)) {
+    await runOnMember(join(binDir, "pg_ctl"), ["stop", "--mode=fast", `--timeout=${STOP_TIMEOUT_S}`, "-D", dataDir]);
   }
   // pg_ctl returns when the PID file is gone, a moment before the last process.
   await waitOnMember(

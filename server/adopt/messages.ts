@@ -168,6 +168,7 @@ export const STEP_MESSAGES = {
   awaitShutdown: [ATTEMPT, CHECKPOINT],
   stopCopy: [AT_SOURCE_END, DONE],
   requireSourceDown: [AT_SOURCE_END, DONE],
+  requireSource: [ATTEMPT, DONE],
   removeCopy: [ATTEMPT, DONE],
   // All sources
   decide: [v.object({ id: v.string(), wanted: v.nullable(ADOPTION_DECISION) }), v.nullable(ADOPTION_DECISION)],

@@ -18,6 +18,7 @@ import {
 } from "../../base/mod.ts";
 import {
   findBinaries,
+  fixedSettings,
   formatSettings,
   hasRecordAfter,
   killProcessesIn,
@@ -142,10 +143,17 @@ export class Copy {
     return pidsIn(this.#node.instance.data.path).length > 0;
   }
 
-  /** Begins the copy, or starts its standby. Does nothing while either runs. */
+  /** Replay pauses when the source raises a limit that a standby must match (T30). The stream goes on meanwhile. */
+  #isPaused(): Promise<boolean> {
+    // A standby that admits no session yet can't pause.
+    return this.#standby.query("select pg_catalog.pg_is_wal_replay_paused()").then((said) => said === "t", () => false);
+  }
+
+  /** Begins the copy, or starts its standby. Does nothing while either makes progress. */
   async follow(): Promise<void> {
-    if (this.#isCopying || this.#isRunning) return;
     const { workDir, instance: { data } } = this.#node;
+    if (await this.#isPaused()) await shutDown(data.options.binaries.dir, data.path);
+    if (this.#isCopying || this.#isRunning) return;
     const slot = quoteLiteral(this.#remote.slot);
     if (!await pathExists(data.file("PG_VERSION"))) {
       await this.#removeFiles(data.staging, { kind: "scratch" });
@@ -179,6 +187,7 @@ export class Copy {
     const settings = new Map([
       ...userSettings({ parameters: data.options.parameters, least: new Map(), major: data.options.binaries.major }),
       ...[...files.loweredSettings].map(([name, value]) => [name, String(value)] as const),
+      ...await pathExists(data.file("PG_VERSION")) ? fixedSettings(await files.given()) : [],
       ...Object.entries({
         primary_conninfo: this.#source.conninfo({ application_name: this.#remote.slot }),
         primary_slot_name: this.#remote.slot,
@@ -212,7 +221,7 @@ export class Copy {
       )).split("|").map(Number);
       return { kind: "copying", bytes, totalBytes };
     }
-    if (!this.#isRunning) return { kind: "stopped", log: await this.#logTail() };
+    if (!this.#isRunning || await this.#isPaused()) return { kind: "stopped", log: await this.#logTail() };
     const lag = await this.#source.query(
       `select pg_catalog.max(pg_catalog.pg_current_wal_lsn() - replay_lsn) from pg_catalog.pg_stat_replication where application_name = ${name}`,
     );
@@ -324,18 +333,22 @@ export class Copy {
     if (code !== 0) throw new Error(`The copy could not end its recovery: ${lastLines(stderr)}`);
   }
 
-  /** Removes the copy and its slot, but only while the source shows that it still has the database. */
-  async remove({ systemId }: AdoptionPlan): Promise<void> {
-    const { workDir, instance: { data } } = this.#node;
-    if (!await pathExists(join(workDir, PASS_FILE))) return;
+  /** Throws unless the source shows that it still has the database. Returns false if no copy can have begun. */
+  async requireSource({ systemId }: AdoptionPlan): Promise<boolean> {
+    if (!await pathExists(join(this.#node.workDir, PASS_FILE))) return false;
     const found = await this.#source.query("select system_identifier from pg_catalog.pg_control_system()").catch(
       messageOf,
     );
-    if (found !== systemId) {
-      throw new Error(
-        `The copy may be the only one, because the source does not answer with its database: start it. It said: ${found}`,
-      );
-    }
+    if (found === systemId) return true;
+    throw new Error(
+      `The copy may be the only one, because the source does not answer with its database: start it. It said: ${found}`,
+    );
+  }
+
+  /** Removes the copy and its slot, but only while the source has the database. */
+  async remove(plan: AdoptionPlan): Promise<void> {
+    const { workDir, instance: { data } } = this.#node;
+    if (!await this.requireSource(plan)) return;
     await killProcessesIn(workDir);
     await killProcessesIn(data.path);
     const slot = `pg_catalog.pg_replication_slots where slot_name = ${quoteLiteral(this.#remote.slot)}`;

@@ -17,6 +17,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { createDurableState, isManaged } from "../../pg/agent/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import {
   type Instance,
   listAdoptionProblems,
@@ -29,8 +30,9 @@ import type { MemberJson } from "../ha/schemas.ts";
 import { checkHost, checkPortsAvailable } from "../members/host_checks.ts";
 import { firstJoinTokens, prepareDataDirectory } from "../members/init.ts";
 import { queryLocalCluster } from "../members/local_commands.ts";
+import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { isNodeRunning, markDirectory } from "../platform/os/data_directory.ts";
+import { BACKLOG_DIRECTORY, isNodeRunning, markDirectory } from "../platform/os/data_directory.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import {
   awaitFormerServer,
@@ -70,6 +72,8 @@ import { READY_MARK, STEP_REQUEST } from "./transport.ts";
 const KEPT_FILE = "kept";
 /** Beside the configuration, for a node that systemd does not run. */
 const NODE_LOG_FILE = "pgraft.log";
+/** The folders that a node or an attempt makes in the node's directory. */
+const NODE_FOLDERS = ["adoption", "embedded", "ha", "raft", "run", AUTO_TLS_DIRECTORY, BACKLOG_DIRECTORY];
 /** A cluster of one has nothing to wait for but its own start, and its clients are waiting. */
 const ALONE_OPEN_MS = 60_000;
 
@@ -329,6 +333,14 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   requireSourceDown: looking(async (record, here, { isVouched }) =>
     await (await openCopy(record, here)).requireSourceDown(isVouched)
   ),
+  requireSource: async (input, here) => {
+    const record = await recordOf(input, here);
+    if (record === null || !await pathExists(here.files.configFile) || await here.files.decision() !== null) return;
+    continueAs(record.user);
+    if (await pathExists(workDirOf((await here.files.load()).config))) {
+      await (await openCopy(record, here)).requireSource(record.plan);
+    }
+  },
   removeCopy: back(async (record, here) => {
     continueAs(record.user);
     if (await pathExists(workDirOf((await here.files.load()).config))) {
@@ -389,13 +401,14 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     return { tokens: record.plan.standbys.length === 0 ? await firstJoinTokens(node.config) : [] };
   }),
   recall: (_input, { files }) => files.record(),
-  // The node's directory was empty before, but for the data directory.
+  // Another folder is the data directory, or may hold a tablespace or backups, which also need their keys.
   clear: back(async ({ user }, { files }) => {
     continueAs(user);
-    const { node, postgresql } = (await files.load()).config;
-    for (const path of (await listNames(node.dataDir)).map((name) => join(node.dataDir, name))) {
-      if (path === postgresql.dataDir || path.endsWith("/lost+found")) continue;
-      await destroyPath(path, { kind: "operator", command: "pgraft adopt --undo" });
+    const { dataDir } = (await files.load()).config.node;
+    for (const name of await listNames(dataDir)) {
+      const path = join(dataDir, name);
+      const isOwn = (await Deno.lstat(path)).isFile ? name !== BACKUP_KEYS_FILE : NODE_FOLDERS.includes(name);
+      if (isOwn) await destroyPath(path, { kind: "operator", command: "pgraft adopt --undo" });
     }
   }),
   forget: async (input, here) => {

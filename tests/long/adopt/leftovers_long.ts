@@ -1,0 +1,67 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import { ADOPTION_LIMITS, KILLED, PlainServer } from "./plain_server.ts";
+
+const SET_UP = `printf '%s\\n' "archive_cleanup_command = 'pg_archivecleanup /archive %r'" >>postgresql.conf
+sed -i -e '1i local all +admins trust' -e '1i local all all peer' pg_hba.conf`;
+
+Deno.test("what an operator has left on a server does no harm in its adoption, or on the way back", async (t) => {
+  await using server = await PlainServer.start("127.59.7", 1, 25907, SET_UP);
+  const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --accept hba.superuser --yes`;
+  const enterDataDir = (): Promise<string> =>
+    server.run(
+      `cd pg/data; setpriv --reuid=postgres --regid=postgres --clear-groups sleep 600 >/dev/null 2>&1 & echo $!`,
+    );
+
+  await t.step("a shell in the data directory is an obstacle", async () => {
+    const pid = await enterDataDir();
+    assertMatch(await server.adopt(`${flags} --dry-run`, 1).finally(() => server.run(`kill ${pid}`)), RegExp(pid));
+  });
+  await t.step("the way back starts the server although a shell has entered its directory", async () => {
+    await server.adopt(flags, KILLED, { KILL_AT: "keepData" });
+    const pid = await enterDataDir();
+    await server.adopt("--undo").finally(() => server.run(`kill ${pid}`));
+    assertEquals(await server.query("select 1"), "1");
+  });
+  await server.adopt(flags);
+  await t.step("a rule that trusts a group does not make everybody the superuser", async () => {
+    await server.run(`cd /; runuser -u nobody -- psql -p ${server.port} -U postgres -c ''`, 2);
+  });
+  await t.step("a command that the primary never ran does not begin to clean its archive", async () => {
+    assertEquals(await server.query("show archive_cleanup_command"), "");
+  });
+  await t.step("the way back keeps a tablespace in the node's directory", async () => {
+    await server.run("install -d -o postgres node1/data/space");
+    await server.query(`create tablespace space location '${server.root}/node1/data/space'`);
+    await server.query("create table placed tablespace space as select 1");
+    await server.adopt("--undo");
+    assertEquals([await server.query("table placed"), await server.run("ls -A node1/data")], ["1", "space"]);
+  });
+});
+
+Deno.test("a copy whose replay has paused for a raised limit stops the cut-over, and can go on, also after a refused --undo", async () => {
+  const setUp =
+    "echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf; printf 'host %s all all trust\\n' all replication >pg_hba.conf";
+  await using source = await PlainServer.start("127.59.8", 9, 25908, setUp);
+  await source.adopt(`--from postgresql://${source.host}:${source.port} --address ${source.network}.1 --yes`);
+  await source.query("alter system set max_connections = 120");
+  await source.control("restart");
+  await until(() => source.run("grep 'recovery has paused' node1/data/adoption/copy.log"), {
+    what: "the copy pauses",
+    ...ADOPTION_LIMITS,
+  });
+  assertMatch(await source.adopt("--status"), /node1 has stopped/);
+  assertMatch(await source.adopt("--cut-over", 1), /leave the source running/);
+  await source.control("stop");
+  assertMatch(await source.adopt("--undo", 1), /may be the only one/);
+  await source.control("start");
+  assertMatch(await source.adopt("--finish"), /All copies stream/);
+  const lsn = await source.query("select pg_current_wal_lsn()");
+  await until(
+    async () => await source.query(`select replay_lsn >= '${lsn}' from pg_stat_replication`) === "t" || null,
+    {
+      what: "the copy replays",
+      ...ADOPTION_LIMITS,
+    },
+  );
+});
