@@ -110,10 +110,12 @@ chown -R postgres ..`);
     }, { what: `${host} has every acknowledged row`, ...ADOPTION_LIMITS });
   }
 
-  /** Backs the cluster up through a node, ends all its nodes, and restores it as node 4. Returns that one's address. */
+  /** Starts node 1 again, backs the cluster up, ends it, and restores it as node 4. Returns that one's address. */
   async backUpAndRestore(node: number, ledger: Ledger): Promise<string> {
     const ctl = `pgraft ctl --config "$ROOT/node${node}/pgraft.conf" backup`;
-    await this.run(`install -d -o postgres backups; ${ctl} setup "$ROOT/backups"`);
+    await this.serve(1);
+    await this.run("install -d -o postgres backups");
+    await until(() => this.run(`${ctl} setup "$ROOT/backups"`), { what: "node 1 is back", ...ADOPTION_LIMITS });
     await ledger.stop();
     const host = `${this.network}.4`;
     const rows = `select count(*) from ${LEDGER_TABLE}`;
@@ -122,7 +124,7 @@ chown -R postgres ..`);
     for (const directory of ["node", "pg"]) this.kill(directory);
     await this.run(
       `pgraft restore --target "$ROOT/backups" --to latest --backup-key-file node${node}/data/backup_keys \
-  --dir "$ROOT/node4" --address ${host} --postgresql-listen ${host}:${this.port} --yes`,
+  --dir "$ROOT/node4" --address ${host} --postgresql-listen ${host}:${this.port}`,
     );
     await this.serve(4);
     assertEquals(
