@@ -407,7 +407,8 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     const { dataDir } = (await files.load()).config.node;
     for (const name of await listNames(dataDir)) {
       const path = join(dataDir, name);
-      const isOwn = (await Deno.lstat(path)).isFile ? name !== BACKUP_KEYS_FILE : NODE_FOLDERS.includes(name);
+      const { isDirectory, isSymlink } = await Deno.lstat(path);
+      const isOwn = isDirectory || isSymlink ? NODE_FOLDERS.includes(name) : name !== BACKUP_KEYS_FILE;
       if (isOwn) await destroyPath(path, { kind: "operator", command: "pgraft adopt --undo" });
     }
   }),

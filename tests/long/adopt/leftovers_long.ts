@@ -34,6 +34,8 @@ Deno.test("what an operator has left on a server does no harm in its adoption, o
     await server.run("install -d -o postgres node1/data/space");
     await server.query(`create tablespace space location '${server.root}/node1/data/space'`);
     await server.query("create table placed tablespace space as select 1");
+    // The node leaves its socket behind.
+    server.kill("node1");
     await server.adopt("--undo");
     assertEquals([await server.query("table placed"), await server.run("ls -A node1/data")], ["1", "space"]);
   });
