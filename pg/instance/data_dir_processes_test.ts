@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { untilInstance } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { Occupants } from "./processes.ts";
+import { holdsWithin, KILL_TIMEOUT_MS, Occupants } from "./processes.ts";
 
 interface Sleeper extends AsyncDisposable {
   hasEnded(): boolean;
@@ -49,4 +49,26 @@ Deno.test("the data directory's processes are found and killed, and later ones t
   } finally {
     await Deno.remove(root, { recursive: true });
   }
+});
+
+Deno.test("no process that is killed sees another one die (T40)", async () => {
+  const root = await Deno.realPath(await Deno.makeTempDir());
+  // As in PostgreSQL, each child has a session of its own, and watches a pipe that only the parent holds.
+  const child = "setsid sh -c 'echo; read line; : >noticed' <pipe 3>&- &";
+  const count = 40;
+  const parent = new Deno.Command("sh", {
+    args: ["-c", `mkfifo pipe; exec 3<>pipe; ${child.repeat(count)} wait`],
+    cwd: root,
+    stdout: "piped",
+  }).spawn();
+  let started = 0;
+  for await (const lines of parent.stdout) {
+    started += lines.length;
+    if (started === count) break;
+  }
+  const occupants = new Occupants(root);
+  assertEquals(await holdsWithin(KILL_TIMEOUT_MS, () => !occupants.kill()), true);
+  await parent.status;
+  assertEquals((await Array.fromAsync(Deno.readDir(root))).map(({ name }) => name), ["pipe"]);
+  await Deno.remove(root, { recursive: true });
 });

@@ -74,6 +74,7 @@ stop() {
     steps=$((steps - 1))
   done
   while each=$(inside) && [ -n "$each" ]; do
+    kill -STOP $each
     kill -KILL $each
     sleep 0.1
   done

@@ -251,6 +251,8 @@ export class Occupants {
   kill(): boolean {
     if (!this.#areKilled) {
       this.#seen = pidsIn(this.#dataDir);
+      // A subscription's worker that saw the postmaster die would confirm rows that no standby has (T40).
+      for (const pid of this.#seen) sendSignal(pid, "SIGSTOP");
       for (const pid of this.#seen) sendSignal(pid, "SIGKILL");
       this.#areKilled = true;
     }

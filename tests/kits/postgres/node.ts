@@ -82,6 +82,8 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
       const all = [agent.process().pid, ...guards, ...processes()];
       noteSharedMemory(processes());
       const nowMs = performance.now();
+      // Nothing may notice the postmaster's death, as nothing would in a power loss (T40).
+      for (const pid of new Set(all)) sendSignal(pid, "SIGSTOP");
       for (const pid of new Set(all)) sendSignal(pid, "SIGKILL");
       await agent.kill();
       await killProcesses(dataDir, pidsInDirectory, UNTIL_TIMEOUT_MS);
