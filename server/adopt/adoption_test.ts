@@ -182,6 +182,7 @@ Deno.test("a difference that changes answers or logins is an obstacle until it i
     ["local", { parameters: { datestyle: "iso, dmy", ssl: "on", archive_mode: "on", lc_messages: "en_US.UTF-8" } }, []],
     ["local", { hba: remote, parameters: { listen_addresses: "*" } }, []],
     ["local", { hba: "local all all trust" }, []],
+    ["local", { parameters: { unix_socket_directories: "/run/postgresql/" } }, []],
     ["local", { hba: remote }, ["listen_addresses"]],
     ["local", { hba: "host all all all md5", parameters: { listen_addresses: "*" } }, ["listen_addresses"]],
     ["local", { hba: "local all all md5" }, ["hba.superuser"]],
@@ -212,6 +213,14 @@ Deno.test("a difference that changes answers or logins is an obstacle until it i
     assertEquals(obstacles.map((one) => /--accept (\S+)$/.exec(one)?.[1] ?? one), [...names], JSON.stringify(server));
     assertEquals((await draft({ source, surveys: { a: { server } }, accepted: names })).obstacles, []);
   }
+});
+
+Deno.test("logical decoding stays on, however the level is spelled", async () => {
+  const { nodes } = await draft({
+    source: "local",
+    surveys: { a: { server: { parameters: { wal_level: "LOGICAL" } } } },
+  });
+  assertEquals(nodes[0]?.config.settings["postgresql.parameters.wal_level"], "logical");
 });
 
 Deno.test("a server here is given back if any step before the opening fails", async () => {

@@ -73,7 +73,10 @@ export function carryParameters(source: Source["kind"], server: ServerFacts, giv
     // A primary never runs it, and the members would delete from its archive.
     source !== "patroni" && name === "archive_cleanup_command" ||
     source === "remote" && ARCHIVING.test(name) || CERTIFICATES.test(name) && !keepsCertificate(source, server, given);
-  return importParameters(Object.entries(server.parameters).filter(([name]) => !isLeft(name))).settings;
+  // PostgreSQL takes any spelling of the level, and pgraft only the usual one.
+  const level = server.parameters["wal_level"]?.toLowerCase();
+  const parameters = Object.entries({ ...server.parameters, ...level && { wal_level: level } });
+  return importParameters(parameters.filter(([name]) => !isLeft(name))).settings;
 }
 
 /** Translates the server's rules. A note is a rule that can't be carried over. */
@@ -161,7 +164,7 @@ function riskOf(succession: Succession, name: string, before: string, after: str
     return "the server's files have a value that waits for a restart";
   }
   const directories = (list: string): string[] =>
-    list.split(",").map((one) => one.trim().replace(/^\/var(?=\/run\/)/, ""));
+    list.split(",").map((one) => one.trim().replaceAll(/^\/var(?=\/run\/)|\/+$/g, ""));
   if (name === "unix_socket_directories" && server.running[name]?.value === "" && /^\s*local\s/m.test(server.hba)) {
     return "the server has no socket, and with one its local rules will admit the users of the machine";
   }
