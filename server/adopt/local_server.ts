@@ -24,6 +24,7 @@ import {
 } from "../../pg/instance/mod.ts";
 import { ejectLocalNode, readCluster } from "../members/eject.ts";
 import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../members/local_commands.ts";
+import { REMOVAL_FILE } from "../members/membership.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import { continueAs, ForeignServer, isServerRunning, runOnMember, startDetached, waitOnMember } from "./machine.ts";
@@ -151,9 +152,12 @@ export async function requireAlone(config: NodeConfig, plan: AdoptionPlan, parts
   );
   const control = await readControl(config.postgresql.dataDir);
   if (!control.ok || control.value.systemId !== plan.systemId) throw refusal;
+  // A removed node knows only the others, which have gone on without it.
+  const isOther = ({ id }: { readonly id: number }): boolean => id !== config.node.id;
+  if (await pathExists(join(config.node.dataDir, REMOVAL_FILE))) throw refusal;
   const running = await queryLocalCluster(config);
   if (running !== null) {
-    if (running.members.length > 1) throw refusal;
+    if (running.members.some(isOther)) throw refusal;
     return;
   }
   using _lock = await lockLocalNode(config);
@@ -161,7 +165,7 @@ export async function requireAlone(config: NodeConfig, plan: AdoptionPlan, parts
   if (known.kind === "unreadable") {
     throw new Error(`It is unknown whether other members have newer data (${known.why}): pgraft eject leaves pgraft`);
   }
-  if (known.members.length > 1) throw refusal;
+  if (known.members.some(isOther)) throw refusal;
 }
 
 /** Stops the node, and gives the data directory and Debian's start.conf their former files. Safe to repeat. */
