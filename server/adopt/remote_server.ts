@@ -225,7 +225,14 @@ export class Copy {
     const lag = await this.#source.query(
       `select pg_catalog.max(pg_catalog.pg_current_wal_lsn() - replay_lsn) from pg_catalog.pg_stat_replication where application_name = ${name}`,
     );
-    return lag === "" ? { kind: "starting", log: await this.#logTail() } : { kind: "streaming", lagBytes: Number(lag) };
+    if (lag !== "") return { kind: "streaming", lagBytes: Number(lag) };
+    const slots = await this.#source.query(
+      `select 1 from pg_catalog.pg_replication_slots where slot_name = ${name} and wal_status <> 'lost'`,
+    );
+    if (slots !== "") return { kind: "starting", log: await this.#logTail() };
+    throw new Error(
+      "The source no longer keeps the WAL that this copy needs: run pgraft adopt --undo, and start again",
+    );
   }
 
   /** Shortens the shutdowns of the source and of this standby. */

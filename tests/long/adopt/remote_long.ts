@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { docBlock } from "../../kits/docs/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { type Ledger, startLedger } from "../../kits/postgres/mod.ts";
 import { assertOnlyListedDiffer, KILLED, PlainServer, reportPause, SETTINGS_SQL } from "./plain_server.ts";
 
@@ -126,7 +127,15 @@ Deno.test("nothing opens without the proof, and the move is called off without a
     await source.run("test -f node1/data/pg/PG_VERSION");
     await source.control("start");
   });
-  await t.step("it is called off", async () => {
+  await t.step("a copy whose slot is gone says so", async () => {
+    source.kill("node1");
+    const slots = "select pg_drop_replication_slot(slot_name) from pg_replication_slots";
+    await until(() => source.query(slots), { what: "the slot is dropped" });
+    assertMatch(await source.adopt("--finish", 1), /no longer keeps the WAL/);
+  });
+  await t.step("it is called off, also while it streams", async () => {
+    await source.adopt("--undo");
+    await source.adopt(moveIn(source, 1));
     await source.adopt("--undo");
     assertEquals([await source.query("table pg_replication_slots"), await source.run("find node1 -type f")], ["", ""]);
     await source.assertNothingLost(ledger);
