@@ -63,7 +63,9 @@ export async function checkMember(files: AdoptionFiles, input: StepInput<"check"
     problems.push(...await Promise.try(check).catch((error) => [messageOf(error)]) ?? []);
   };
   if (!isPrepared) await run(() => files.refuseEarlier());
-  if (await isOwnService(files.directory)) await run(() => ownServiceProblems(postgresql.osUser, postgresql.dataDir));
+  const walDir = await Deno.realPath(join(postgresql.dataDir, "pg_wal")).catch(() => postgresql.dataDir);
+  const directories = [postgresql.dataDir, walDir, ...server.needs.tablespaces.map(({ location }) => location)];
+  if (await isOwnService(files.directory)) await run(() => ownServiceProblems(postgresql.osUser, directories));
   continueAs(postgresql.osUser);
   // Patroni still holds the API's port.
   const ports = source.kind === "patroni" ? { ...config, api: { ...api, listen: { ...api.listen, port: 0 } } } : config;

@@ -26,8 +26,8 @@ export async function isOwnService(directory: string): Promise<boolean> {
   return directory === dirname(DEFAULT_CONFIG_FILE) && await pathExists("/run/systemd/system");
 }
 
-/** Says why pgraft's service could not run a data directory. */
-export async function ownServiceProblems(user: string, dataDir: string): Promise<string[]> {
+/** Says why pgraft's service could not run a database with these directories. */
+export async function ownServiceProblems(user: string, directories: readonly string[]): Promise<string[]> {
   const unit = await showUnit(OWN_SERVICE);
   if (unit.LoadState !== "loaded") return [`${OWN_SERVICE} is missing or masked: install pgraft's package`];
   const shielded = { ProtectHome: /^\/(home|root)\//, ProtectSystem: /^\/(usr|etc)\// };
@@ -35,9 +35,10 @@ export async function ownServiceProblems(user: string, dataDir: string): Promise
     (unit.MainPID !== "0" || unit.UnitFileState === "enabled") &&
     `${OWN_SERVICE} runs or is enabled: systemctl disable --now pgraft`,
     unit.User !== user && `PostgreSQL runs as ${user}: set User=${user} with systemctl edit pgraft`,
-    ...Object.entries(shielded).map(([name, paths]) =>
-      unit[name] !== "no" && paths.test(dataDir) &&
-      `${OWN_SERVICE} may not write ${dataDir}: set ${name}=no with systemctl edit pgraft`
+    ...Object.entries(shielded).filter(([name]) => unit[name] !== "no").flatMap(([name, paths]) =>
+      directories.filter((path) => paths.test(path)).map((path) =>
+        `${OWN_SERVICE} may not write ${path}: set ${name}=no with systemctl edit pgraft`
+      )
     ),
   ].filter((problem) => problem !== false);
 }
