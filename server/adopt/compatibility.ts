@@ -1,7 +1,7 @@
 /** Whether this machine can run a physical copy of a server that ran on another. */
 import { dirname, isAbsolute, join } from "node:path";
 import { canChange, destroyPath, formatRoundedBytes, listNames, pathExists, quoteLiteral } from "../../base/mod.ts";
-import { type Binaries, freeBytesAt, runSingle } from "../../pg/instance/mod.ts";
+import { type Binaries, freeBytesAt, parseMountPoints, runSingle } from "../../pg/instance/mod.ts";
 import { runOnMember } from "./machine.ts";
 import type { ServerFacts } from "./messages.ts";
 
@@ -17,6 +17,10 @@ async function nearestDirectory(path: string): Promise<string> {
 /** Says what keeps the data directory and the tablespaces from taking a copy. Directories on one disk share its room. */
 export async function roomProblems({ bytes, tablespaces }: Needs, dataDir: string): Promise<string[]> {
   const problems: string[] = [];
+  const mounts = parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo"));
+  if (await pathExists(dataDir) && mounts.includes(await Deno.realPath(dataDir))) {
+    problems.push(`${dataDir} is a mount point, and a copy is made beside its directory: choose a directory inside it`);
+  }
   const disks = new Map<number, { readonly path: string; readonly bytes: number }>();
   for (const one of [{ location: dataDir, bytes }, ...tablespaces]) {
     const path = await nearestDirectory(one.location);
@@ -75,7 +79,7 @@ export async function programProblems({ libraries, collations }: Needs, binaries
       if (found === null) problems.push(`The source uses the locale ${locale}, which is missing here: generate it`);
       if (found === null || version === null || found === version) continue;
       problems.push(
-        `The collation ${locale} has version ${version} on the source and ${found || "none"} here, ` +
+        `The collation ${locale} has version ${version || "none"} on the source and ${found || "none"} here, ` +
           "so indexes on text would give wrong answers: " +
           "use the source's release of the operating system, or move in with a subscription",
       );

@@ -56,7 +56,7 @@ const CHECKPOINT = v.object({ systemId: v.string(), timeline: v.number(), checkp
 /** The primary's machine records the decision of an attempt: go back, or go forward from this checkpoint. */
 export const ADOPTION_DECISION = v.union([v.literal("back"), CHECKPOINT]);
 
-/** A null version is not compared: the locale only has to exist. */
+/** With a null version the locale only has to exist. An empty one is compared: the library tells none, as musl. */
 export const COLLATION = v.object({ provider: v.string(), locale: v.string(), version: v.nullable(v.string()) });
 
 /** What a copy of the database needs of its machine. */

@@ -72,11 +72,11 @@ function databaseSql(major: number): string {
     order by 1 limit ${MAX_UNLOGGED}),
   'collations', array(select pg_catalog.to_json(used) from (
     select one.* from pg_catalog.pg_database d, pg_catalog.to_jsonb(d) j, lateral (values
-      (coalesce(j->>'datlocprovider', 'c'), coalesce(j->>'datlocale', j->>'daticulocale', j->>'datcollate'), ${version}),
+      (coalesce(j->>'datlocprovider', 'c'), coalesce(j->>'datlocale', j->>'daticulocale', j->>'datcollate'), coalesce(${version}, '')),
       ('c', j->>'datcollate', null), ('c', j->>'datctype', null)) as one (provider, locale, version)
     where datname = pg_catalog.current_database()
     union select collprovider::pg_catalog.text, coalesce(j->>'colllocale', j->>'colliculocale', j->>'collcollate'),
-      pg_catalog.pg_collation_actual_version(c.oid)
+      coalesce(pg_catalog.pg_collation_actual_version(c.oid), '')
     from pg_catalog.pg_collation c, pg_catalog.to_jsonb(c) j
     where c.oid in (select refobjid from pg_catalog.pg_depend where refclassid = 'pg_collation'::pg_catalog.regclass)
   ) as used where provider in ('c', 'i') and locale not in ('C', 'POSIX')))`;
