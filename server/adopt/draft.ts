@@ -8,6 +8,7 @@ import { NODE_SETTINGS } from "../platform/config/settings.ts";
 import { carryParameters, carryRules, type Difference, hasOwnHba, listDifferences } from "./differences.ts";
 import { requireValidConfig } from "./machine.ts";
 import type { AdoptionMember, AdoptionPlan, MemberSurvey, Source } from "./messages.ts";
+import { slotPrefix } from "./remote_server.ts";
 import { fromAllMembers, type RunMemberStep } from "./transport.ts";
 
 const PORTS = { raft: 7400, api: 8008 };
@@ -160,7 +161,7 @@ async function surveyMembers(ask: RunMemberStep, request: AdoptionRequest, id: s
     }
     const survey = await ask(null, "survey", { kind: "remote", connection: from.connection, given, password, attempt });
     return hosts.map((host, at) => {
-      const source = { ...survey.source, slot: `adopt_${id.slice(0, 8)}_${at + 1}` };
+      const source = { ...survey.source, slot: `${slotPrefix(id)}${at + 1}` };
       return { ...survey, source, name: `node${at + 1}`, host, id: at + 1 };
     });
   }

@@ -105,6 +105,11 @@ export async function surveyRemoteServer(
   };
 }
 
+/** How the names of an attempt's slots on the source begin. */
+export function slotPrefix(attempt: string): string {
+  return `adopt_${attempt.slice(0, 8)}_`;
+}
+
 /** Keeps the source's password until the cut-over, where only the node's user can read it. */
 export async function keepPassword(workDir: string, password: string | null): Promise<void> {
   await writePrivateFile(
@@ -352,16 +357,20 @@ export class Copy {
     );
   }
 
-  /** Removes the copy and its slot, but only while the source has the database. */
+  /**
+   * Removes the copy, but only while the source has the database. Drops the slots of all members, because one that was
+   * set up anew no longer knows its own.
+   */
   async remove(plan: AdoptionPlan): Promise<void> {
     const { workDir, instance: { data } } = this.#node;
     if (!await this.requireSource(plan)) return;
     await killProcessesIn(workDir);
     await killProcessesIn(data.path);
-    const slot = `pg_catalog.pg_replication_slots where slot_name = ${quoteLiteral(this.#remote.slot)}`;
-    await waitOnMember("the source to drop the slot", async () => {
-      await this.#source.query(`select pg_catalog.pg_terminate_backend(active_pid) from ${slot}`);
-      await this.#source.query(`select pg_catalog.pg_drop_replication_slot(slot_name) from ${slot}`);
+    const prefix = quoteLiteral(slotPrefix(plan.id));
+    const slots = `pg_catalog.pg_replication_slots where pg_catalog.starts_with(slot_name, ${prefix})`;
+    await waitOnMember("the source to drop the slots", async () => {
+      await this.#source.query(`select pg_catalog.pg_terminate_backend(active_pid) from ${slots}`);
+      await this.#source.query(`select pg_catalog.pg_drop_replication_slot(slot_name) from ${slots}`);
       return true;
     }, PAUSE_WAIT_MS);
     for (const path of [data.staging, data.path]) {

@@ -67,3 +67,17 @@ Deno.test("a copy whose replay has paused for a raised limit stops the cut-over,
     },
   );
 });
+
+Deno.test("a move that is called off drops the slot of a machine that was set up anew", async () => {
+  const setUp =
+    "echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf; printf 'host %s all all trust\\n' all replication >pg_hba.conf";
+  await using source = await PlainServer.start("127.59.13", 9, 25913, setUp);
+  const { host, port, network } = source;
+  const flags = `--from postgresql://${host}:${port} --address ${network}.1 --standbys ${network}.2 --yes`;
+  await source.adopt(flags, KILLED, { KILL_AT: "progress" });
+  source.kill("node2");
+  await until(() => source.run("rm -r node2; echo removed"), { what: "the second machine is empty" });
+  await source.query("select pg_create_physical_replication_slot('adopt_other')");
+  await source.adopt("--undo");
+  assertEquals(await source.query("select slot_name from pg_replication_slots"), "adopt_other");
+});
