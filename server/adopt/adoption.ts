@@ -23,7 +23,8 @@ const AS_BEFORE = {
   remote: "The copies and their slots are removed",
 };
 const NOT_OPENED = "Nothing has opened, and the source can be started again";
-const READ_POSITION = 'pg_controldata on the stopped source prints it as "Latest checkpoint location"';
+const READ_POSITION =
+  'pg_controldata on the source must say "shut down", and prints it as "Latest checkpoint location"';
 
 /** Where an attempt has got to. */
 export type AdoptionOutcome =
