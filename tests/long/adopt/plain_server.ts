@@ -8,14 +8,12 @@ import { findProgram, tryTool } from "../../kits/programs.ts";
 export const ADOPTION_LIMITS = { timeoutMs: 180_000, longestPauseMs: 500 };
 export const KILLED = 137;
 
-/** Stands in for `sh`. It kills the command before the step in `KILL_AT`, and runs `FAULT` before that in `FAULT_AT`. */
+/** Stands in for `sh`, and kills the command before the step in `KILL_AT`. */
 const STEP_SHELL = String.raw`#!/bin/sh
+[ -n "$KILL_AT" ] || exec /bin/sh "$@"
 case $* in *adopt-step*) ;; *) exec /bin/sh "$@" ;; esac
 request=$(cat)
-case $request in
-*"\"step\":\"$KILL_AT\""*) kill -KILL $PPID; exit ;;
-*"\"step\":\"$FAULT_AT\""*) eval "$FAULT" >&2 ;;
-esac
+case $request in *"\"step\":\"$KILL_AT\""*) kill -KILL $PPID; exit ;; esac
 printf %s "$request" | /bin/sh "$@"`;
 
 /** Stands in for `ssh`: the machine 127.N.N.2 is the directory node2. */
