@@ -2,8 +2,8 @@ import { join } from "node:path";
 import { runTool, tryTool } from "../programs.ts";
 import { podman } from "./engine.ts";
 
-/** Debian's releases and their numbers. They have PostgreSQL 15, 17 and 18. */
-const RELEASES = { bookworm: 12, trixie: 13, forky: 14 };
+/** Debian's releases and their numbers. They have PostgreSQL 15 and 17. */
+const RELEASES = { bookworm: 12, trixie: 13 };
 export type DebianRelease = keyof typeof RELEASES;
 /** The authorities that this machine trusts besides the usual ones, such as that of a package proxy. */
 const LOCAL_AUTHORITIES = "/usr/local/share/ca-certificates";

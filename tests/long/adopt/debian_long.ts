@@ -8,7 +8,7 @@ import { installSshUser } from "../install/patroni_machines.ts";
 import { bootThreeMachines, runOnMachine as sh } from "../install/systemd_machines.ts";
 import { ADOPTION_LIMITS, assertOnlyListedDiffer, reportPause, SETTINGS_SQL } from "./plain_server.ts";
 
-const MAJORS: Readonly<Partial<Record<DebianRelease, number>>> = { bookworm: 15, forky: 18 };
+const MAJORS: Readonly<Record<DebianRelease, number>> = { bookworm: 15, trixie: 17 };
 const PASSWORD = "s3cret-of-the-source";
 const ANSWERS = "select '01/02/2026'::date, timestamptz '2026-03-01 23:30Z'::date, current_setting('archive_command')";
 const SAME_ANSWERS = "2026-02-01|2026-03-02|/bin/true";
