@@ -45,7 +45,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
   const before = await server.query(SETTINGS_SQL);
   const logins = (): Promise<string> =>
     server.run(`cd /; for user in nobody daemon; do for role in app postgres; do
-      runuser -u $user -- psql -p ${server.port} -U $role postgres -c '' 2>/dev/null && echo $user as $role; done; done; true`);
+      runuser -u $user -- psql -h /var/run/postgresql -p ${server.port} -U $role postgres -c '' 2>/dev/null && echo $user as $role; done; done; true`);
   const formerLogins = await logins();
   let printed = "";
 

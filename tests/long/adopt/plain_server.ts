@@ -48,6 +48,7 @@ export class PlainServer implements AsyncDisposable {
 runuser -u postgres -- initdb -N -A trust -E UTF8 --locale=C.UTF-8 pg/data
 cd pg/data
 printf '%s\\n' "listen_addresses = '${host}'" 'port = ${port}' >>postgresql.conf
+echo "unix_socket_directories = '/var/run/postgresql'" >>postgresql.conf
 echo 'host all postgres 127.0.0.0/8 trust' >>pg_hba.conf
 ${setUp}
 chown -R postgres ..`);
