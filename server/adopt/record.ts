@@ -132,7 +132,7 @@ export class AdoptionFiles {
   async enterNode(user: string): Promise<AdoptingNode> {
     continueAs(user);
     const { config } = await this.load();
-    const binaries = await findBinaries(config.postgresql.binDir);
+    const binaries = await findBinaries(config.postgresql.binDir, config.postgresql.version);
     const options = instanceOptions(await withoutUnmadeTls(config), { binaries, log: () => {} });
     return { config, instance: await createInstance(options), workDir: workDirOf(config) };
   }
