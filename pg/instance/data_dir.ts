@@ -38,7 +38,7 @@ export const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
 /** statfs blocks on a hung disk. */
 const STATFS_TIMEOUT_MS = 2_000;
 /** Backups and pg_rewind skip names with this prefix. */
-const PROBE_FILE = "pgsql_tmp_pgraft_probe";
+export const PROBE_FILE = "pgsql_tmp_pgraft_probe";
 /** In the data directory, so that clones and rewinds copy it with the data. */
 const MARK_FILE = "pgraft_copy";
 const INIT_FORK = "_init";

@@ -13,7 +13,7 @@ import {
 } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import { CONTROL_FILE } from "./copying.ts";
-import { type DataDir, rewindMarker, writeStandbySignal } from "./data_dir.ts";
+import { type DataDir, PROBE_FILE, rewindMarker, writeStandbySignal } from "./data_dir.ts";
 import { renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import type { Instance } from "./instance.ts";
@@ -39,7 +39,15 @@ const RECOVERY_POLL_MS = 20;
 const RECOVERY_NAME = "pgraft_eject";
 /** The output goes to a file, so that the server does not depend on this process. */
 const RUN_SCRIPT = 'log=$1; shift; exec "$@" </dev/null >>"$log" 2>&1';
-const LEFTOVERS = [PARAMETERS_FILE, "pgraft_hba.conf", "pgraft_ident.conf", "pgraft_copy", "promote"];
+const LEFTOVERS = [
+  PARAMETERS_FILE,
+  "pgraft_hba.conf",
+  "pgraft_ident.conf",
+  "pgraft_copy",
+  "promote",
+  PROBE_FILE,
+  `pg_wal/${PROBE_FILE}`,
+];
 /** Where the state file of a slot has the OID of its database, which only a logical slot has. */
 const SLOT_DATABASE_BYTES = [80, 84] as const;
 const ANOTHER_COPY = "eject the copy of another node";
