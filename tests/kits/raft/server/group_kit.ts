@@ -1,4 +1,4 @@
-import { present } from "../../../../base/mod.ts";
+import { type Clock, present } from "../../../../base/mod.ts";
 import { bootstrapServers } from "../../../../docs/examples/bootstrap_servers.ts";
 import { createFileLogStore } from "../../../../raft/log/mod.ts";
 import {
@@ -22,6 +22,32 @@ import { decodeKvResult, encodeKvOperation } from "../../../../server/kv/operati
 /** The poll interval of {@linkcode untilGroup}. */
 const LOOK_INTERVAL_MS = 20;
 const DEADLINE_MS = 30_000;
+/** The most that one stall of this process adds to the nodes' time. It is far less than an election timeout. */
+const MAX_STEP_MS = 20;
+
+/** The real time without the stalls of this process. They stop all nodes at once, and must not depose a leader. */
+function clockWithoutStalls(): Clock {
+  let [timeMs, readAtMs] = [0, performance.now()];
+  const nowMs = (): number => {
+    const realMs = performance.now();
+    timeMs += Math.min(realMs - readAtMs, MAX_STEP_MS);
+    readAtMs = realMs;
+    return timeMs;
+  };
+  return {
+    nowMs,
+    after: (delayMs, run) => {
+      const dueMs = nowMs() + delayMs;
+      const look = (): void => nowMs() >= dueMs ? run() : void (id = wait());
+      const wait = (): ReturnType<typeof setTimeout> =>
+        setTimeout(look, Math.max(0, Math.min(dueMs - nowMs(), MAX_STEP_MS / 2)));
+      let id = wait();
+      return { cancel: () => clearTimeout(id) };
+    },
+  };
+}
+
+const CLOCK = clockWithoutStalls();
 
 /** A Raft server and its state machine. */
 export interface TestServer {
@@ -68,6 +94,7 @@ export function makeNode(group: TestGroup, id: NodeId): TestServer {
     stateMachine: settings.wrapMachine?.(machine, id) ?? machine,
     store: settings.storeOf(id),
     transport: network.transport(id),
+    clock: CLOCK,
     ...settings.options,
   });
   const node = { id, server, machine };
