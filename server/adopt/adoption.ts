@@ -178,13 +178,17 @@ export class Adoption {
     return await this.#goForward(decided);
   }
 
-  /** Says how far each copy is, one line for each. */
-  async status(): Promise<{ readonly lines: string[]; readonly all: StepOutput<"progress">[] }> {
+  async #requireCopies(): Promise<void> {
     const { id, source, primary } = this.#plan;
     if (source !== "remote" || await this.#ask(primary, "decide", { id, wanted: null }) !== null) {
       throw new Error("No copy is waiting for a cut-over here: see pgraft ctl status");
     }
-    const all = await this.#askAll(this.#all, "progress", { id });
+  }
+
+  /** Says how far each copy is, one line for each. */
+  async status(): Promise<{ readonly lines: string[]; readonly all: StepOutput<"progress">[] }> {
+    await this.#requireCopies();
+    const all = await this.#askAll(this.#all, "progress", { id: this.#plan.id });
     return { all, lines: all.map((one, at) => `${this.#all[at]?.name} ${formatProgress(one)}`) };
   }
 
@@ -212,6 +216,7 @@ export class Adoption {
         "The source has failed over or was restored since it was copied: run pgraft adopt --undo, and start again",
       );
     }
+    await this.#requireCopies();
     this.#warmUp(this.#all, "stopCopy", "keepData", "start");
     await fromAllMembers(nodes.map(({ member, config }) => this.#ask(member, "configure", { id, config })));
     await this.#askAll(this.#all, "checkpoint", { id });

@@ -247,6 +247,17 @@ Deno.test("a move is not called off while its source is down, so its copies can 
   assert(!calls.includes("decide a"), calls.join());
 });
 
+Deno.test("a second cut-over leaves the files of a cluster that was opened alone", async () => {
+  const calls: string[] = [];
+  const drafted = await draft({ source: "remote" });
+  const members = fakeMembers({ source: "remote" }, calls);
+  const ask: RunMemberStep = async (member, step, input) =>
+    step === "decide" ? v.parse(STEP_MESSAGES[step][1], END) : await members(member, step, input);
+  const ports = { ask, warmUp: () => {}, say: () => Promise.resolve(), signal: new AbortController().signal };
+  await assertRejects(() => new Adoption(ports, drafted.plan).cutOver(drafted), Error, "No copy is waiting");
+  assertEquals(calls, []);
+});
+
 Deno.test("a plan carries Patroni's tags over", async () => {
   const surveys = {
     a: { tags: { failover_priority: "2", nosync: "false", rack: "7" } },
