@@ -161,7 +161,11 @@ export class Adoption {
     const { id, source, primary } = this.#plan;
     const decided = await this.#ask(primary, "decide", { id, wanted: null });
     if (decided === "back") throw new Error("The attempt is being undone: run pgraft adopt --undo");
-    if (source === "local") return await this.#adoptLocal();
+    if (source === "local") {
+      return await this.#adoptLocal().catch((error) => {
+        throw withAdvice(error, "PostgreSQL may be down. Mend this and run pgraft adopt --finish again, or run --undo");
+      });
+    }
     if (decided === null && source === "remote") return await this.#follow();
     if (decided === null) {
       throw new Error("The attempt has not reached its last step: run pgraft adopt --undo, and start again");

@@ -116,6 +116,8 @@ export async function surveyLocalServer({ given, password }: StepInput<"survey">
     ...pidsIn(dataDir).filter((one) => isStranger(one, pid)).map((one) =>
       `Process ${one}, perhaps a shell, works in ${dataDir}, and would pass for the server: have it leave that directory`
     ),
+    startText !== null && await runOnMember("test", ["-w", startPath]).then(() => false, () => true) &&
+    `The adoption and its way back must write ${startPath}: chown ${user} ${startPath}`,
     await pathExists(join(dataDir, "patroni.dynamic.json")) &&
     `Patroni has run this server: start its service, or if it is gone for good, remove ${dataDir}/patroni.dynamic.json`,
   ];
@@ -203,12 +205,15 @@ export async function awaitFormerServer(
   { unit, args, logFile, connection }: SourceOf<"local">,
 ): Promise<void> {
   const binDir = postgresql.binDir ?? "";
-  if (unit === null && !await isServerRunning(binDir, postgresql.dataDir)) {
-    await startDetached([join(binDir, "postgres"), ...args], { logFile });
-  }
   const where = new ForeignServer(binDir, connection).conninfo();
-  await waitOnMember(
-    `PostgreSQL to start; see ${logFile}`,
-    () => runOnMember(join(binDir, "pg_isready"), ["-d", where]).then(() => true),
-  );
+  let isStarted = unit !== null;
+  await waitOnMember(`PostgreSQL to start; see ${logFile}`, async () => {
+    // A server that still runs may be at the end of its shutdown.
+    if (!isStarted && !await isServerRunning(binDir, postgresql.dataDir)) {
+      await startDetached([join(binDir, "postgres"), ...args], { logFile });
+      isStarted = true;
+    }
+    await runOnMember(join(binDir, "pg_isready"), ["-d", where]);
+    return true;
+  });
 }

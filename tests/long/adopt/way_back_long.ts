@@ -1,0 +1,32 @@
+import { assertMatch } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import { ADOPTION_LIMITS, KILLED, PlainServer } from "./plain_server.ts";
+
+/** The archiver, and with it a shutdown, waits while the file `hold` exists. */
+const SET_UP = `printf '%s\\n' 'archive_mode = on' \
+  "archive_command = 'while [ -e ../hold ]; do sleep 0.1; done'" >>postgresql.conf`;
+
+Deno.test("the way back leaves no server down", async (t) => {
+  await using server = await PlainServer.start("127.59.14", 1, 25914, SET_UP);
+  const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --yes`;
+
+  await t.step("a start.conf that it could not restore is an obstacle", async () => {
+    await server.run("echo auto >pg/data/start.conf");
+    const printed = await server.adopt(`${flags} --dry-run`, 1).finally(() => server.run("rm pg/data/start.conf"));
+    assertMatch(printed, /chown postgres \S+start\.conf/);
+  });
+  await t.step("it starts a server whose shutdown was still going on", async () => {
+    await server.adopt(flags, KILLED, { KILL_AT: "stopServer" });
+    await server.run("touch pg/hold");
+    await server.query("select pg_switch_wal()");
+    await server.control("stop --no-wait");
+    const undone = server.adopt("--undo");
+    await until(() => server.run("grep 'FATAL.*is shutting down' pg/server.log"), {
+      what: "the way back asks for the server",
+      ...ADOPTION_LIMITS,
+    });
+    await server.run("rm pg/hold");
+    await until(() => server.query("select 1"), { what: "the server runs again" });
+    assertMatch(await undone, /runs as before/);
+  });
+});
