@@ -188,10 +188,14 @@ async function admit(
   return encryptJoinMessage(key, admission);
 }
 
-/** A member that verified the others' PostgreSQL against pgraft's authority could not stream from such a cluster. */
+/**
+ * Undefined if PostgreSQL has pgraft's certificate. A member that insisted on one could not stream from a cluster that
+ * has its own, or none. A witness can tell only by the parameters.
+ */
 function ownCertificateFiles(node: LocalNode): string[] | undefined {
   const parameters = newestConfig(node.state(CLUSTER))?.parameters ?? {};
-  if (node.config.postgresql.tlsCert !== null || !TRUE_SETTING.test(parameters["ssl"] ?? "")) return undefined;
+  const { tlsCert, managed } = node.config.postgresql;
+  if (tlsCert !== null || !managed && !TRUE_SETTING.test(parameters["ssl"] ?? "")) return undefined;
   return Object.entries(parameters).flatMap(([name, path]) =>
     /^ssl_\w+_file$/.test(name) && path.startsWith("/") ? path : []
   );
