@@ -7,6 +7,7 @@ import {
   type SyncMode,
   type TaskOutcome,
 } from "../../pg/cluster/mod.ts";
+import { isMap } from "../../pg/instance/mod.ts";
 import { changeConfig, currentClusterConfig, type HbaChange } from "../ha/cluster_config.ts";
 import { parameterChangesOf } from "../ha/config_routes.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -118,7 +119,7 @@ function show(state: ClusterState, { identity }: RouteCall): JsonOf<typeof PATRO
     maximum_lag_on_failover: maximumLagBytes,
     ...state.paused && { pause: true },
     postgresql: hasRight(identity, "administer")
-      ? { parameters, pg_hba: hba.map(({ rule }) => rule) }
+      ? { parameters, pg_hba: hba.filter((one) => !isMap(one)).map(({ rule }) => rule) }
       : { parameters: Object.fromEntries(Object.keys(parameters).map((name) => [name, null])) },
   };
 }
@@ -169,11 +170,11 @@ export function modeAfterPatch(
   return isStrict ? "strict" : "quorum";
 }
 
-/** Replaces all rules. A line that exists keeps its name; a new one is named after its version and position. */
+/** Replaces all rules but the maps. A line that exists keeps its name; a new one is named after its version and position. */
 function hbaChangeOf(current: readonly NamedHbaRule[], lines: readonly string[], version: number): HbaChange {
   const names = new Map(current.map(({ name, rule }) => [rule, name]));
   const wanted = lines.map((line, at) => [names.get(line) ?? `rule_${version}_${at + 1}`, line] as const);
-  const removed = current.map(({ name }) => [name, null] as const);
+  const removed = current.filter((one) => !isMap(one)).map(({ name }) => [name, null] as const);
   return {
     kind: "edit",
     rules: Object.fromEntries<string | null>([...removed, ...wanted]),
