@@ -9,6 +9,8 @@ export const OWNED_FILE_MARK = "# Written by pgraft, which undoes changes.";
 
 /** The map of those who may log in as the superuser over the socket. */
 export const SUPERUSER_MAP = "pgraft";
+/** Begins a rule that adds every user of the system to that map. */
+export const EVERYBODY_MAP = `map ${SUPERUSER_MAP} /^ `;
 const MAP_WORD = /^map(?:\s+|$)/;
 
 /** The temporary role that runs one operation of replicated SQL. It may log in only over the local socket. */

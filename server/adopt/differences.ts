@@ -2,13 +2,13 @@
 import { ipBytes, isLoopback } from "../../base/mod.ts";
 import {
   DEFAULT_SETTINGS,
+  EVERYBODY_MAP,
   fixedSettings,
   logDestination,
   ownedReason,
   PUBLIC_SOCKET_DIR,
   showDuration,
   STEADY_SETTINGS,
-  SUPERUSER_MAP,
   tlsPaths,
   TRUE_SETTING,
   userSettings,
@@ -84,8 +84,7 @@ export function carryRules(server: ServerFacts, given: SettingTexts): Imported {
   if (hasOwnHba(given)) return { settings: {}, notes: [] };
   const { settings, notes } = importHba(server.hba, server.ident);
   const { method } = superuserRule(server);
-  // The pattern matches every user of the system.
-  const trusted = { "postgresql.hba.trusted": `map ${SUPERUSER_MAP} /^ "${server.superuser}"` };
+  const trusted = { "postgresql.hba.trusted": `${EVERYBODY_MAP}"${server.superuser}"` };
   return { settings: { ...settings, ...method === "trust" && trusted }, notes };
 }
 
@@ -223,7 +222,9 @@ function listRuleDifferences({ source, server, config: { postgresql }, given }: 
   const superuser: Difference = {
     name: "hba.superuser",
     before: showRule(words.join(" ")),
-    after: `on the socket, ${postgresql.osUser} and root log in as ${postgresql.superuser} without a password`,
+    after: method === "trust"
+      ? `every user of the machine logs in as ${postgresql.superuser} on the socket, until you remove the rule trusted`
+      : `on the socket, ${postgresql.osUser} and root log in as ${postgresql.superuser} without a password`,
     risk: isKept ? null : `no other user of the machine can log in as ${postgresql.superuser} on the socket`,
   };
   // These rules speak of the machine that they are on.

@@ -1,5 +1,5 @@
 import { commandWord, formatRoundedBytes, nodeArgument, splitHostPort } from "../../base/mod.ts";
-import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
+import { endOfLifeWarning, EVERYBODY_MAP, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, hidesRule, parseHba } from "../../pg/protocol/mod.ts";
 import { findMisfit } from "../ha/tuning.ts";
 import type { LinkFacts } from "./facts.ts";
@@ -167,6 +167,14 @@ export const DOCTOR_RULES: readonly Rule[] = [{
   check: "hba",
   *cluster({ hba }): Drafts {
     if (!hba) return;
+    for (const { name } of hba.filter(({ rule }) => rule.startsWith(EVERYBODY_MAP))) {
+      yield warning(
+        "hba_trust",
+        `the rule ${name} is unsafe`,
+        "It lets every user of a member's machine in as the superuser",
+        `pgraft ctl hba remove ${commandWord(name)}`,
+      );
+    }
     const rules = hba.flatMap(({ name, rule }) => parseHba(rule).map((parsed) => ({ name, ...parsed })));
     if (rules.every(({ method }) => method === "reject")) {
       yield warning(
