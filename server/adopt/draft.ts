@@ -146,6 +146,9 @@ function configOf(one: Found, primary: Found, all: readonly Found[], { given, di
       ...Object.entries(one.tags).filter(([tag, value]) => translateTag(tag, value, all) === null).map(([tag]) =>
         `tags.${tag}: pgraft has no equal`
       ),
+      ...one.server.parameters["archive_command"]
+        ? ["the environment of archive_command: HOME is /, and the command must set its own variables"]
+        : [],
       ...all.length === 2 ? ["the third vote: two nodes cannot fail over until you add a witness"] : [],
     ],
   });

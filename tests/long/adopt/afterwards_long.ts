@@ -1,0 +1,51 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import { PlainServer } from "./plain_server.ts";
+
+const SET_UP = `printf '%s\\n' 'archive_mode = on' "archive_command = 'env >../environment'" >>postgresql.conf
+sed -i '1i local all app peer map=staff' pg_hba.conf
+echo 'staff nobody app' >>pg_ident.conf`;
+
+Deno.test("an adopted server without TLS has its rules changed, and grows", async (t) => {
+  await using server = await PlainServer.start("127.59.15", 1, 25915, SET_UP);
+  await server.query("create role app login");
+  const printed = await server.adopt(
+    `--postgresql-data-dir ${server.dataDir} --address ${server.host} --postgresql-auto-tls false --yes`,
+    0,
+    { ARCHIVE_KEY: "key" },
+  );
+  const ctl = 'pgraft ctl --config "$ROOT/node1/pgraft.conf"';
+  const logIn = (role: string, code: number): Promise<string> =>
+    server.run(`cd /; runuser -u nobody -- psql -p ${server.port} -U ${role} postgres -c ''`, code);
+
+  await t.step("the dry run says that archive_command gets no variables", async () => {
+    await server.run("rm -f pg/environment");
+    await server.query("create table archived (); select pg_switch_wal()");
+    await until(() => server.run("grep -x HOME=/ pg/environment"), { what: "archive_command runs" });
+    await server.run("grep ARCHIVE_KEY pg/environment", 1);
+    assertMatch(printed, /environment of archive_command/);
+  });
+  await t.step("the dry run and health name the map by which everybody is the superuser", async () => {
+    await logIn("postgres", 0);
+    assertMatch(await server.run(`${ctl} doctor || true`), /hba remove trusted/);
+    assertMatch(printed, /every user .* as postgres .* rule trusted/);
+  });
+  await t.step("Patroni's pg_hba neither shows nor removes the maps", async () => {
+    const pg_hba = ["local all app peer map=staff", "host all postgres 127.0.0.0/8 trust"];
+    const answer = await server.run(
+      `curl -sS --unix-socket node1/data/api.sock -X PATCH -H 'content-type: application/json' -d "$BODY" localhost/config`,
+      0,
+      { BODY: JSON.stringify({ postgresql: { pg_hba } }) },
+    );
+    assertEquals(JSON.parse(answer).postgresql.pg_hba, pg_hba);
+    await until(() => server.run("! grep '^local all all trust' pg/data/pgraft_hba.conf"), { what: "the rules apply" });
+    await logIn("app", 0);
+  });
+  await t.step("a member that joins does not insist on TLS", async () => {
+    const [, token] = /--join (\S+)/.exec(printed) ?? [];
+    await server.run(`pgraft init --dir "$ROOT/node2" --address ${server.network}.2 --yes --join ${token}`);
+    await server.serve(2);
+    const sql = "select count(*) from pg_stat_replication where sync_state = 'quorum'";
+    await until(async () => await server.query(sql) === "1" || null, { what: "the new member streams" });
+  });
+});
