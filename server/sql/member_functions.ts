@@ -1,4 +1,4 @@
-import { formatHostPort, type HostPort, isLoopback, parseHostPort } from "../../base/mod.ts";
+import { formatHostPort, type HostPort, parseHostPort } from "../../base/mod.ts";
 import { clusterToJson } from "../health/status.ts";
 import type { BootstrapPeer } from "../members/bootstrap.ts";
 import { MEMBER_ID_RANGE } from "../platform/config/value_types.ts";
@@ -40,7 +40,8 @@ function isAddressOf({ ha }: BridgeContext, { id, address }: BootstrapPeer, give
 }
 
 function isSameAddress(a: HostPort, b: HostPort): boolean {
-  return a.port === b.port && (a.host === b.host || isLoopback(a.host) && isLoopback(b.host));
+  const [one, other] = [a, b].map(({ host }) => host === "localhost" ? "127.0.0.1" : host);
+  return a.port === b.port && one === other;
 }
 
 function addressAt(args: readonly BridgeArgument[], hostAt: number, portAt: number): HostPort {

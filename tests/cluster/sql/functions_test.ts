@@ -202,6 +202,9 @@ async function takesOddValues(cluster: PgCluster): Promise<void> {
     [`select pgraft_add_node('${other.agent.raft}', ${leader.id})`, "42710"],
     [`select pgraft_add_node('${other.agent.raft}', 5)`, "42710"],
     ["select pgraft_add_node('127.0.0.1:1', 5)", "08001"],
+    // Nodes on one machine may differ only in their loopback address.
+    [`select pgraft_add_node(5, '127.0.0.5', ${other.port})`, "08001"],
+    [`select pgraft_add_node(${other.id}, '127.0.0.5', ${other.port})`, "42710"],
     ["select pgraft_remove_node(999)", "P0002"],
     ["select pgraft_append_log(repeat('x', 2000000))", "54000"],
     ["select pgraft_kv_put('big', repeat('x', 2000000))", "54000"],
