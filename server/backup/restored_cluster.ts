@@ -32,6 +32,9 @@ function* notesOn(
     : `Warning: the parameters and pg_hba rules are those of the base backup, the mode is ${cluster.synchronousMode}, and no API token is restored`;
   if (doubts.length > 0) yield `Check these pg_hba rules with pgraft ctl config show: ${names(hba)}`;
   if (cluster.synchronousMode === "strict") yield "In that mode, commits wait until a second node has joined";
+  if (cluster.survive === "zone") {
+    yield "With survive=zone, each node needs a zone: set zone in [node] here, and give the others --node-zone NAME";
+  }
   const lacking = (rules: readonly NamedHbaRule[], others: readonly NamedHbaRule[]): NamedHbaRule[] =>
     rules.filter(({ name, rule }) => !others.some((one) => one.name === name && one.rule === rule));
   const removed = lacking(lacking(hba, newest?.config.hba ?? hba), record ? lacking(hba, record.config.hba) : []);

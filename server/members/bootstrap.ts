@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
 import { listNames, pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
+import type { Place } from "../../pg/cluster/mod.ts";
 import type { Incarnation, NodeId } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeIntroduction } from "./join_token.ts";
@@ -33,6 +34,7 @@ export interface BootstrapResponse extends NodeIntroduction {
   readonly bootstrapId: string;
   /** The initial members; null while the member's directory is empty. */
   readonly bootstrapped: readonly InitialMember[] | null;
+  readonly place?: Place;
 }
 
 /** What a node with an empty directory does next. */

@@ -95,6 +95,7 @@ export class Members {
       bootstrapped: this.bootstrapState.bootstrapped ?? (node.hasJoined ? [] : null),
       name: node.name,
       nowMs: Date.now(),
+      place: namedPlace(node.config),
     }), { isForNewcomers: true });
     this.#request = peers.define("membership", (call: MembershipCall, caller) => this.#serveRequest(call, caller), {
       isForNewcomers: true,
@@ -160,10 +161,13 @@ export class Members {
   ): Promise<void> {
     const objection = addressObjection(address);
     if (objection !== null) throw refusal?.(objection) ?? new Problem("bad_request", objection);
-    const { incarnation, key } = await this.queryBootstrap({ id, address }).catch((error) => {
+    const { incarnation, key, place } = await this.queryBootstrap({ id, address }).catch((error) => {
       const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
       throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
     });
+    const misplaced = whyMisplaced(this.ha, id, place);
+    if (misplaced !== null) throw new Problem("conflict", misplaced);
+    if (role === "voter") role = joiningRole(this.ha, place);
     await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, deadline);
   }
 

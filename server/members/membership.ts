@@ -155,7 +155,7 @@ export class OwnMembership {
   /** Publishes this node's addresses, name and version, unless the cluster has them. */
   async register(): Promise<void> {
     const node = this.#node;
-    const { id, kind, version, apiAddress: api, raft, clock, signal } = node;
+    const { id, incarnation, kind, version, apiAddress: api, raft, clock, signal } = node;
     const { postgresql: { advertise: { host } }, router: { readWrite, readOnly } } = node.config;
     const router = { host, read_write: readWrite?.port ?? null, read_only: readOnly?.port ?? null };
     while (!signal.aborted && node.stage === "running") {
@@ -163,18 +163,24 @@ export class OwnMembership {
         await this.#findMovedMembers();
         await this.#announceAddress();
         await raft.read(() => {});
+        const known = node.state(MEMBER_TABLE).get(id);
+        const { zone } = node.place;
+        // A member keeps its site. Otherwise an edit of a witness's file could take its vote away (R46).
+        const { site } = known?.incarnation === incarnation ? known : node.place;
         const info: MemberInfo = {
           id,
+          incarnation,
           name: this.#nameToPublish(),
           api,
           kind,
           version,
-          ...node.place,
+          ...zone && { zone },
+          ...site && { site },
           protocol: WIRE_VERSION,
           runs: runsAs(Deno.env.toObject()),
           ...kind === "data" && { router },
         };
-        if (!isDeepStrictEqual(node.state(MEMBER_TABLE).get(id), info)) await node.internal.propose(MEMBER_TABLE, info);
+        if (!isDeepStrictEqual(known, info)) await node.internal.propose(MEMBER_TABLE, info);
         return;
       } catch (error) {
         LOG.debug("Could not publish this node's member info yet", { reason: messageOf(error) });

@@ -9,6 +9,7 @@ const DONE = { kind: "done" };
 /** The information that a node registers about itself. */
 export interface MemberInfo extends Place {
   readonly id: NodeId;
+  readonly incarnation?: number;
   readonly name: string;
   /** The advertised address of the HTTP API. */
   readonly api: string;

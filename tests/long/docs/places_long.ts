@@ -9,6 +9,7 @@ import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/ma
 import { docBlock } from "../../kits/docs/mod.ts";
 import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
+import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
 
 const ignore = !canMakeNetworks();
 const METRICS = "curl -sS --unix-socket /var/lib/pgraft/api.sock localhost/metrics";
@@ -48,6 +49,15 @@ function untilStreaming(member: DocMachine, count: number): Promise<string> {
 
 function untilMetric(member: DocMachine, pattern: string): Promise<string> {
   return member.retry(`${METRICS} | grep -Ex 'pgraft_cluster_${pattern}'`);
+}
+
+function editConfig(machine: DocMachine, sedScript: string): Promise<string> {
+  return machine.run(`sed -i '${sedScript}' /etc/pgraft/pgraft.conf`);
+}
+
+async function restartWith(machine: DocMachine, sedScript: string): Promise<void> {
+  await editConfig(machine, sedScript);
+  await machine.run("systemctl restart pgraft");
 }
 
 async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
@@ -175,3 +185,61 @@ Deno.test(
       });
     }),
 );
+
+Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_NEED})`, { ignore }, async (t) => {
+  await using target = await makeTestTarget();
+  await withMachines(async ({ add }) => {
+    const [one, two, witness] = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")];
+    const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
+    const first = docBlock("docs/init.md#first", { "10.0.0.1": `10.0.0.1 --backup-target ${target.path}` });
+    const [second = "", third = ""] = joinTokensIn(await one.run(first));
+    await join(two, second, "");
+    await join(witness, third, "--postgresql-managed false");
+    await untilStreaming(one, 1);
+
+    await step(t, "each node takes the zone that its file names at a restart", async () => {
+      for (const [zone, machine] of Object.entries({ a: one, b: two, c: witness })) {
+        await restartWith(machine, `/^.node.$/a zone = ${zone}`);
+        await one.retry(`pgraft ctl health; pgraft ctl status | grep -E 'node. +${zone} '`);
+      }
+      await one.run(docBlock("docs/layouts.md#survive"));
+      await untilMetric(witness, "survives_zone 1");
+      await one.retry("pgraft ctl backup create");
+    });
+
+    await t.step("a witness keeps its site, and so its vote, whatever its file says later", async () => {
+      await restartWith(witness, "s/^zone = c/zone = d\\nsite = east/");
+      const status = await one.retry("pgraft ctl status --json | grep -B999 -A999 '.zone.: *.d.'");
+      assertEquals(status.includes("east"), false);
+    });
+
+    await t.step("pgraft_add_node refuses a node without a place, and gives no vote to another site", async () => {
+      const addNode = `pgraft ctl query "select pgraft_add_node(4, '10.0.0.4', 7400)"`;
+      await four.run(`pgraft init --join ${await newToken(one)} --node-zone e --node-site main`);
+      // It must not join by itself first.
+      await editConfig(four, "/^zone = /d; s/^join = .*/join = 10.0.0.4:1/");
+      await four.run("systemctl start pgraft");
+      assertMatch(
+        await one.retry(`${addNode} > said 2>&1 || true; cat said; ! grep -q 'answers at' said`),
+        /needs a zone/,
+      );
+      await restartWith(four, "s/^site = main/site = west/");
+      await one.retry(addNode);
+      await restartWith(four, "s/^join = .*/join = 10.0.0.1:7400/");
+      await four.retry(`pgraft ctl query --member node4 "select pgraft_kv_put('from', 'west')"`);
+      assertEquals(await one.run("pgraft ctl kv get from"), "west");
+      assertMatch(await one.run("pgraft ctl nodes list"), /node4 .*learner/);
+      for (const voter of [one, two, witness]) await voter.run("! grep 'votes follow' /run/pgraft.log");
+    });
+
+    await t.step("a restore keeps survive=zone, and says that the nodes need zones", async () => {
+      await five.run(`echo '${await one.run("cat /var/lib/pgraft/backup_keys")}' > backup_keys`);
+      for (const machine of [one, two, witness, four]) await machine[Symbol.asyncDispose]();
+      const restore = docBlock("docs/backup.md#restore", { "s3://backups/shop": target.path, "/media/safe": "." });
+      const printed = await five.run(restore);
+      await five.run("systemctl start pgraft");
+      await five.retry("{ pgraft ctl status || true; } | tr -s ' \\n' ' ' | grep 'the zone of node1 is not known'");
+      assertMatch(printed, /survive=zone.*--node-zone/);
+    });
+  });
+});
