@@ -189,11 +189,11 @@ export class Primary {
 
   /** Promotes to the timeline of the grant (R17, R19). The guard begins while PostgreSQL is busy with it (R8). */
   async #promote(timeline: Timeline): Promise<void> {
-    const { pg, log } = this.#ctx;
+    const { pg, log, server } = this.#ctx;
     if (!await this.#tryPromoteWithoutHotStandby(timeline)) {
       if (!await this.#observer.standby.isPromoting()) await pg.wal.createFillerHistory(timeline);
       const timeoutMs = this.#ctx.deadlines.promotionMs;
-      await this.#observer.standby.beginPromotion();
+      if (server?.kind === "standby") await this.#observer.standby.beginPromotion(server);
       await pg.promote({ timeoutMs, meanwhile: () => this.#server.holdGuard() });
     }
     this.#failed = null;

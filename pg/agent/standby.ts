@@ -37,8 +37,8 @@ export class Standby {
   #waitingPid: number | null = null;
   /** The last replay position that a query returned. */
   #replayLsn: Lsn | null = null;
-  /** The postmaster that this agent has asked to promote, and in which epoch. */
-  #promoting: { readonly pid: number; readonly epoch: Epoch } | null = null;
+  /** The postmaster that this agent has asked to promote, in which epoch, and the standby that it was then. */
+  #promoting: { readonly pid: number; readonly epoch: Epoch; readonly view: StandbyServer } | null = null;
 
   constructor(ctx: Context) {
     this.#ctx = ctx;
@@ -152,18 +152,16 @@ export class Standby {
 
   /** The new timeline is in the files before recovery ends. That must not look like a promotion without a grant. */
   viewDuringPromotion(postmaster: number): StandbyServer | null {
-    const { server, state } = this.#ctx;
-    const isPromoting = this.#promoting?.pid === postmaster && this.#promoting.epoch === newestEpoch(state);
-    if (!isPromoting || server?.kind !== "standby") return null;
-    // A promotion ends a pause.
-    const { pausedFor: _, ...resumed } = server;
-    return resumed;
+    const promoting = this.#promoting;
+    return promoting?.pid === postmaster && promoting.epoch === newestEpoch(this.#ctx.state) ? promoting.view : null;
   }
 
   /** From now on the standby counts as it was before, however long its promotion takes, until the epoch ends. */
-  async beginPromotion(): Promise<void> {
+  async beginPromotion(server: StandbyServer): Promise<void> {
     const { pg, saved: { epoch } } = this.#ctx;
-    this.#promoting = { pid: (await pg.processes.postmaster())?.pid ?? 0, epoch };
+    // A promotion ends a pause.
+    const { pausedFor: _, ...view } = server;
+    this.#promoting = { pid: (await pg.processes.postmaster())?.pid ?? 0, epoch, view };
   }
 
   async isPromoting(): Promise<boolean> {

@@ -19,7 +19,7 @@ const OUTSIDE: OutsideView = {
 Deno.test("R19: an observation that a promotion overtakes does not show the new timeline on a standby", async () => {
   const before = cutStandby();
   const findWalEnd = async (): Promise<unknown> => {
-    await standby.beginPromotion();
+    await standby.beginPromotion(before);
     return { lsn: 200, timeline: PROMOTED_TIMELINE, isShort: false };
   };
   const pg = {
@@ -28,6 +28,24 @@ Deno.test("R19: an observation that a promotion overtakes does not show the new 
   };
   const context = { nowMs: 0, state: grantedState(), saved: { epoch: 2, upstream: null }, server: before, pg };
   const standby: Standby = new Standby(context as unknown as Context);
+
+  assertEquals(await standby.observeFromOutside(POSTMASTER, OUTSIDE, false, "no answer"), before);
+});
+
+Deno.test("R19: a promotion stays the agent's own after one look at which the server seemed to start", async () => {
+  const before = cutStandby();
+  const pg = {
+    processes: { postmaster: () => Promise.resolve({ pid: POSTMASTER }) },
+    wal: {
+      findWalEnd: () => Promise.resolve({ lsn: 200, timeline: PROMOTED_TIMELINE, isShort: false }),
+      timelineAt: () => Promise.resolve(1),
+    },
+  };
+  const context = { nowMs: 0, state: grantedState(), saved: { epoch: 2, upstream: null }, server: before, pg };
+  const standby = new Standby(context as unknown as Context);
+  await standby.beginPromotion(before);
+
+  Object.assign(context, { server: { kind: "starting" } });
 
   assertEquals(await standby.observeFromOutside(POSTMASTER, OUTSIDE, false, "no answer"), before);
 });
