@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { dirname } from "node:path";
 import { containerTest, type DebianRelease, podman, type TestContainer } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -8,7 +9,9 @@ import { installSshUser } from "../install/patroni_machines.ts";
 import { bootThreeMachines, runOnMachine as sh } from "../install/systemd_machines.ts";
 import { ADOPTION_LIMITS, assertOnlyListedDiffer, reportPause, SETTINGS_SQL } from "./plain_server.ts";
 
-const MAJORS: Readonly<Record<DebianRelease, number>> = { bookworm: 15, trixie: 17 };
+/** No stable release of Debian has 18. Its tools and units run the programs of `TEST_NEW_BIN_DIR` instead. */
+const NEW_BIN_DIR = Deno.env.get("TEST_NEW_BIN_DIR");
+const MAJORS: Readonly<Record<DebianRelease, number>> = { bookworm: 15, trixie: NEW_BIN_DIR ? 18 : 17 };
 const PASSWORD = "s3cret-of-the-source";
 const ANSWERS = "select '01/02/2026'::date, timestamptz '2026-03-01 23:30Z'::date, current_setting('archive_command')";
 const SAME_ANSWERS = "2026-02-01|2026-03-02|/bin/true";
@@ -33,10 +36,22 @@ function query(machine: TestContainer, sql: string): Promise<string> {
   );
 }
 
-async function install(machine: TestContainer): Promise<void> {
+/** The clients stay Debian's, which know where its sockets are. */
+async function addNewPrograms(machine: TestContainer, binDir: string): Promise<void> {
+  await sh(machine, `mkdir -p ${dirname(dirname(binDir))} /usr/lib/postgresql/18/bin`);
+  await podman("cp", dirname(binDir), `${machine.name}:${dirname(binDir)}`);
+  await sh(
+    machine,
+    `cd /usr/lib/postgresql/18/bin
+ln -s ${binDir}/postgres ${binDir}/initdb ${binDir}/pg_* ../../17/bin/psql ../../17/bin/pgbench .`,
+  );
+}
+
+async function install(machine: TestContainer, major: number): Promise<void> {
   await sh(machine, guide("docs/adopt.md#install"));
   await sh(machine, docBlock("docs/linux.md#install"));
   await installSshUser(machine);
+  if (NEW_BIN_DIR && major === 18) await addNewPrograms(machine, NEW_BIN_DIR);
 }
 
 async function createServer(machine: TestContainer, major: number): Promise<void> {
@@ -71,7 +86,7 @@ async function withMachines(
   await using packages = await createPackageFolder();
   await runInSourceTree(docBlock("docs/releasing.md#deb", { dist: packages.path }));
   await using cleanup = new AsyncDisposableStack();
-  const machines = await bootThreeMachines(cleanup, packages.path, install, release);
+  const machines = await bootThreeMachines(cleanup, packages.path, (one) => install(one, MAJORS[release]), release);
   const hosts = await Promise.all(machines.map(async (one) => ({ host: await one.address(), port: 5432 })));
   await use(machines, () => startLedger({ hosts, everyMs: 50, connectMs: 1000 }));
 }
