@@ -215,7 +215,7 @@ const STATISTICS_RESPONSE = responseSchema("Figures of the primary, up to 15 sec
       mean_ms: v.number(),
       total_ms: v.number(),
     }))),
-    "The slowest on average; null without pg_stat_statements",
+    "Those with the most total time; null without pg_stat_statements",
   ),
 });
 export type StatisticsJson = JsonOf<typeof STATISTICS_RESPONSE>;
@@ -350,7 +350,7 @@ export const HEALTH_API = {
   },
   "GET /v1/statistics": {
     access: "read",
-    summary: "The primary's size and slowest statements; only administrators see their texts",
+    summary: "The primary's size and its statements by total time; only administrators see their texts",
     response: STATISTICS_RESPONSE,
     isLong: true,
   },

@@ -18,18 +18,18 @@ select extnamespace::pg_catalog.regnamespace as name from pg_catalog.pg_extensio
 where extname = 'pg_stat_statements' and pg_catalog.current_setting('shared_preload_libraries') ~ extname`;
 
 /** pgraft's own statements are left out. They are the superuser's, and name the catalog or pgraft. */
-function slowestIn(schema: string): string {
+function costliestIn(schema: string): string {
   return `
 select pg_catalog.left(query, 1024) as statement, datname as database, calls, mean_exec_time as mean_ms, total_exec_time as total_ms
 from ${schema}.pg_stat_statements left join pg_catalog.pg_database on oid = dbid
 where calls > 0 and not (pg_catalog.pg_get_userbyid(userid) = session_user and query ~* 'pg_catalog|pgraft|^checkpoint')
-order by mean_exec_time desc limit ${MAX_STATEMENTS}`;
+order by total_exec_time desc limit ${MAX_STATEMENTS}`;
 }
 
 async function queryStatistics(query: InspectQuery): Promise<StatisticsJson> {
   const [schema] = await query<{ name: string }>(SCHEMA);
   const statements = schema
-    ? await query<NonNullable<StatisticsJson["statements"]>[number]>(slowestIn(schema.name))
+    ? await query<NonNullable<StatisticsJson["statements"]>[number]>(costliestIn(schema.name))
     : null;
   const [size] = await query<{ bytes: number }>(SIZE).catch(() => []);
   return { database_bytes: size?.bytes ?? null, statements };

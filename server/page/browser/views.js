@@ -231,7 +231,7 @@ function sessionRow(session, depth) {
   );
 }
 
-function slowestOf() {
+function statementsOf() {
   return whenRead("GET /v1/statistics", ({ statements }) =>
     statements
       ? dataTable(
@@ -274,7 +274,7 @@ export const ACTIVITY_VIEW = {
         missing.length > 0 && missingMembers(missing),
       ];
     }),
-    panel("Slowest statements", tag("span.quiet", "on the primary, by their mean time"), slowestOf()),
+    panel("Statements", tag("span.quiet", "on the primary, by their total time"), statementsOf()),
   ],
 };
 
