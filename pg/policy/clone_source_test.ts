@@ -5,8 +5,8 @@ import { chooseCloneSource } from "./clone_source.ts";
 for (
   const [name, standbys, expected] of [
     ["the primary alone", [], [1, 1, 1, 1]],
-    ["the primary, and then each standby", [member(2), member(3)], [1, 2, 3, 1]],
-    ["a tagged standby first", [member(2), member(3, { tags: { clonefrom: true } })], [3, 1, 2, 3]],
+    ["each standby, and then the primary", [member(2), member(3)], [2, 3, 1, 2]],
+    ["a tagged standby first", [member(2), member(3, { tags: { clonefrom: true } })], [3, 2, 1, 3]],
     ["the own zone first, and another site last", [member(2, { site: "far" }), member(3, { zone: "a" })], [3, 1, 2, 3]],
   ] as const
 ) {

@@ -148,16 +148,21 @@ test("R4: standbys whose disks are full are rebuilt by the command that status n
   }));
 
 testUnderLoad(
-  "R29: with a bad page on the primary, a member is cloned from a standby",
+  "R29: with a bad page on a standby, a member is cloned from the primary",
   { flags: LONG_TIMEOUT_FLAGS },
   async ({ cluster, before: { primary } }) => {
-    const [cloned, source] = await bothStandbys(cluster);
+    const [cloned, damaged] = await bothStandbys(cluster);
     await primary.query("create table cold with (autovacuum_enabled = off) as select generate_series(1, 1000)");
     await primary.query("checkpoint");
-    const path = join(primary.dataDir, await valueOn(primary, "select pg_relation_filepath('cold')"));
+    const path = join(damaged.dataDir, await valueOn(primary, "select pg_relation_filepath('cold')"));
+    const lsn = await valueOn(primary, "select pg_current_wal_lsn()");
+    await until(async () => await valueOn(damaged, `select pg_last_wal_replay_lsn() >= '${lsn}'`) === "t" || null, {
+      what: "the standby has replayed the checkpoint",
+    });
+    await damaged.query("checkpoint");
     await Deno.writeFile(path, (await Deno.readFile(path)).fill(0xff, 4000, 4100));
     await runCtl(cluster, `nodes reinit ${cloned.id} --yes --timeout 40`);
-    assertMatch(cloned.agent.output(), new RegExp(`checksum[^]*Cloned from node ?${source.id}`));
+    assertMatch(cloned.agent.output(), new RegExp(`checksum[^]*Cloned from node ?${primary.id}`));
     await cluster.settled();
   },
 );

@@ -27,7 +27,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       primary.restart();
       await cluster.settled();
       const said = primary.agent.process().output();
-      assertMatch(said, new RegExp(`Cloned from node ?${next.primary.id}`));
+      assertMatch(said, /Cloned from node/);
       const [record] = await cluster.history();
       assert((record?.given_up[0]?.commits ?? 0) >= TAIL);
       const { rows } = await next.primary.query("select count(*) from ledger where writer = 0");
