@@ -50,7 +50,10 @@ export class Standby {
     const { receiver, isReplayBlocked, sessions } = seen;
     const receiveLsn = seen.receiveLsn ?? 0;
     const replayLsn = seen.replayLsn ?? 0;
-    const streaming = receiver?.status === "streaming";
+    // A walreceiver says so too for the moment before its upstream answers that the WAL is gone.
+    const { ports, saved: { upstream } } = this.#ctx;
+    const oldestLsn = upstream && ports.reportOf(upstream.id)?.oldestLsn;
+    const streaming = receiver?.status === "streaming" && Math.max(receiveLsn, replayLsn) >= (oldestLsn ?? 0);
     // If this query fails, the next observation asks again.
     const pausedFor = seen.replayPaused && await this.#ctx.pg.status.settingsBelowPrimary(BRIEFLY).catch(() => null);
     this.#waitingPid = seen.startupWaits ? seen.startupPid : null;

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import type { OutsideView } from "../instance/mod.ts";
+import type { OutsideView, ServerObservation } from "../instance/mod.ts";
 import { grantedState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { cutStandby } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { Context } from "./context.ts";
@@ -48,4 +48,20 @@ Deno.test("R19: a promotion stays the agent's own after one look at which the se
   Object.assign(context, { server: { kind: "starting" } });
 
   assertEquals(await standby.observeFromOutside(POSTMASTER, OUTSIDE, false, "no answer"), before);
+});
+
+Deno.test("R41: a standby does not stream WAL that its upstream has removed, whatever its walreceiver says", async () => {
+  const context = {
+    nowMs: 0,
+    state: { ...grantedState(), members: new Map() },
+    saved: { epoch: 2, upstream: { id: 1, epoch: 2 } },
+    ports: { reportOf: () => ({ oldestLsn: 500 }) },
+    pg: { wal: { findWalEnd: () => Promise.resolve(null), history: () => Promise.resolve(null) } },
+  };
+  const streamsAt = async (replayLsn: number): Promise<boolean> => {
+    const seen = { replayLsn, receiver: { status: "streaming" }, settings: new Map() } as unknown as ServerObservation;
+    return (await new Standby(context as unknown as Context).observe(POSTMASTER, seen)).streaming;
+  };
+
+  assertEquals([await streamsAt(499), await streamsAt(500)], [false, true]);
 });
