@@ -48,6 +48,9 @@ const RESTART_TIMEOUT_MS = 60_000;
 /** How long the checkpoint after a promotion may take. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;
 
+/** The checkpoints before a switchover. The last begins so early that it ends before the leader gives up. */
+const CHECKPOINTS = { max: 3, shortMs: 150, withinMs: SWITCHOVER.cancelMs / 3 };
+
 /** How long the clients that reconnect after an opening have the machine to themselves. */
 const CLIENTS_FIRST_MS = 200;
 
@@ -351,11 +354,11 @@ export class Primary {
    * or fence the primary (R6, R28, R30). If it fails, the switchover is cancelled while the primary still serves.
    */
   async checkpointFor(switchover: number): Promise<void> {
-    const { pg, ports, store, log, warn, waker } = this.#ctx;
+    const { ports, store, log, warn, waker } = this.#ctx;
     this.#checkpointingFor = switchover;
     try {
       // The checkpoint only shortens the shutdown, so a server that is locked or full does without.
-      await pg.checkpoint({ timeoutMs: SWITCHOVER.checkpointMs }).catch((error) =>
+      await this.#checkpointUntilShort().catch((error) =>
         hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || Promise.reject(error)
       );
       this.#checkpointed = switchover;
@@ -365,6 +368,17 @@ export class Primary {
     }
     this.#checkpointingFor = 0;
     waker.wake();
+  }
+
+  /** The shutdown has to write what was changed during the last checkpoint, so a long one is followed by another. */
+  async #checkpointUntilShort(): Promise<void> {
+    const ctx = this.#ctx;
+    const firstMs = ctx.nowMs;
+    for (let count = 0; count < CHECKPOINTS.max && ctx.nowMs - firstMs < CHECKPOINTS.withinMs; count++) {
+      const startMs = ctx.nowMs;
+      await ctx.pg.checkpoint({ timeoutMs: SWITCHOVER.checkpointMs });
+      if (ctx.nowMs - startMs < CHECKPOINTS.shortMs) return;
+    }
   }
 
   /** Makes the checkpoint that others need before they are rewound to this primary, beside all steps (T17). */
