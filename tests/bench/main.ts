@@ -14,6 +14,10 @@ await runNamedProgram("bench", import.meta.url, {
   failover: ["how long writes stop when the primary is lost", "./failover/main.ts"],
   idle: ["what idle nodes use", "./idle/main.ts"],
   layouts: ["what the loss of a zone, a second site and a switch of site cost", "./layouts/main.ts"],
+  operations: [
+    "failover, switchover, power cut and clone of a large, busy database, against doing them by hand",
+    "./operations/main.ts",
+  ],
   page: ["the page's speed, cost and memory", "./page/main.ts"],
   peers: ["the latency between two nodes", "./peers/main.ts"],
   raft: ["replicated puts and reads, against etcd", "./raft/main.ts"],

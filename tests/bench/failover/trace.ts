@@ -11,7 +11,8 @@ export interface TracedStep {
 /** The flags with which nodes log their steps. */
 export const TRACE_FLAGS = { "log-level": "debug" };
 
-const STEP = /^(\S+) .*?(?:Did (\w+).* ms=(\d+)|((?:Changing|Choosing|Preparing) the [^:]+|Proposing \w+))/;
+const STEP =
+  /^(\S+) .*?(?:Did (\w+).* ms=(\d+)|((?:Changing|Choosing|Preparing) the [^:]+|Proposing \w+|Rewinding|Rewound|Cloning|Cloned|Promoted))/;
 const PICTURE_COLUMNS = 70;
 
 /** Reads the steps between a fault and the next acknowledged write from the nodes' logs. Times are since 1970. */
@@ -22,9 +23,14 @@ export function readTrace({ nodes }: PgCluster, faultAtMs: number, gapMs: number
       const toMs = Date.parse(time) - faultAtMs;
       const what = step ?? decision ?? "";
       return toMs >= 0 ? [{ node, what, fromMs: toMs - Number(tookMs), toMs }] : [];
-    })
+    }).reduce(joinRepeats, [])
   );
   return steps.filter(({ fromMs }) => fromMs <= gapMs).sort((a, b) => a.fromMs - b.fromMs);
+}
+
+function joinRepeats(steps: TracedStep[], next: TracedStep): TracedStep[] {
+  const last = steps.at(-1);
+  return last?.what === next.what ? steps.with(-1, { ...last, toMs: next.toMs }) : [...steps, next];
 }
 
 /** Draws the steps on one time axis. Between two steps of a node lie its observation and the Raft log. */
@@ -33,7 +39,7 @@ export function drawTrace(steps: readonly TracedStep[], gapMs: number): string {
   const end = { node: 0, what: "a client writes", fromMs: gapMs, toMs: gapMs };
   return [...steps, end].map(({ node, what, fromMs, toMs }) => {
     const bar = "█".repeat(column(toMs) - column(fromMs)) || "|";
-    const times = [fromMs, toMs - fromMs].map((ms) => ms.toFixed(0).padStart(5));
+    const times = [fromMs, toMs - fromMs].map((ms) => ms.toFixed(0).padStart(6));
     const label = `${node > 0 ? `node ${node}` : ""}`.padEnd(7) + what.padEnd(19);
     return `  ${label}${times.join("")} ${" ".repeat(column(fromMs))}${bar}\n`;
   }).join("");

@@ -1,0 +1,91 @@
+import { present } from "../../../base/mod.ts";
+import { okValue } from "../../kits/nodes/mod.ts";
+import { type PgCluster, type PgNode, startPgCluster, type WireAddress } from "../../kits/postgres/mod.ts";
+import { drawTrace, readTrace } from "../failover/trace.ts";
+import type { Contender, Setup } from "./contender.ts";
+import { ask, LONG_MS, poll } from "./sql.ts";
+
+/** A cluster, through the same operations. */
+export class ByPgraft implements Contender {
+  readonly cluster: PgCluster;
+  #primary: PgNode;
+  #killed: PgNode | null = null;
+
+  constructor(cluster: PgCluster) {
+    this.cluster = cluster;
+    this.#primary = cluster.node(1);
+  }
+
+  static async start(
+    { members, parameters, dir }: Setup,
+    command: readonly string[],
+    flags: Readonly<Record<string, string>>,
+  ): Promise<ByPgraft> {
+    const options = { isHandWritten: true, areServices: true, size: members, parameters, command, flags };
+    return new ByPgraft(await startPgCluster({ ...options, ...dir && { directory: dir } }));
+  }
+
+  hosts(): WireAddress[] {
+    return this.cluster.hosts();
+  }
+
+  async primaryPort(): Promise<number> {
+    this.#primary = (await this.cluster.opened(0, LONG_MS)).primary;
+    return this.#primary.port;
+  }
+
+  killPrimary(): Promise<number> {
+    this.#killed = this.#primary;
+    return this.#killed.kill();
+  }
+
+  rejoin(): Promise<void> {
+    return Promise.resolve(this.#killed?.restart());
+  }
+
+  async switchOver(): Promise<void> {
+    okValue(await this.#primary.agent.client.request("POST", "/v1/switchover", {}, { timeoutMs: LONG_MS }));
+  }
+
+  async killAll(): Promise<void> {
+    for (const node of this.cluster.nodes) node.freeze();
+    await Promise.all(this.cluster.nodes.map((node) => node.kill()));
+  }
+
+  /** Until the first commit. Each try costs the servers a process, so the nodes' logs say when to begin. */
+  async powerOn(): Promise<void> {
+    const { nodes } = this.cluster;
+    for (const node of nodes) node.restart();
+    const { port } = await poll(() =>
+      nodes.find(({ agent }) => agent.process().output().includes("Accepting clients as primary")) ?? null
+    );
+    await poll(() => ask(port, "select pg_logical_emit_message(true, 'bench', '')"));
+  }
+
+  /** Asks for a standby's clone, and returns that standby. */
+  async beginClone(): Promise<PgNode> {
+    const node = present(this.cluster.nodes.findLast((one) => one !== this.#primary), "a standby");
+    okValue(await node.agent.client.request("POST", `/v1/nodes/${node.id}/reinit`, {}));
+    return node;
+  }
+
+  async clone(): Promise<void> {
+    const { id } = await this.beginClone();
+    await poll(async () => {
+      const { order } = (await this.cluster.view()).members.find((one) => one.id === id) ?? {};
+      return order?.state === "done" || null;
+    }, 100);
+  }
+
+  async settle(): Promise<void> {
+    this.#primary = (await this.cluster.settled(LONG_MS)).primary;
+  }
+
+  trace(startMs: number, lengthMs: number): string {
+    return drawTrace(readTrace(this.cluster, performance.timeOrigin + startMs, lengthMs), lengthMs);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return Promise.resolve(this.cluster[Symbol.asyncDispose]());
+  }
+}

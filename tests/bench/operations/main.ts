@@ -1,0 +1,355 @@
+/**
+ * Does each operation twice in one run, by pgraft and by hand, on the same data and under the same load.
+ *
+ * @module
+ */
+import { parseArgs } from "@std/cli";
+import { join } from "node:path";
+import { forEachInParallel, numbersBetween, sendSignal } from "../../../base/mod.ts";
+import { buildBundle } from "../../../deploy/packaging/bundle.ts";
+import { stagingFolder } from "../../../deploy/packaging/tools.ts";
+import { startProcess } from "../../kits/nodes/mod.ts";
+import { makeTestTarget, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { type Ledger, LEDGER_TABLE, SHORT_TIMEOUTS, startLedger } from "../../kits/postgres/mod.ts";
+import { findProgram, runTool } from "../../kits/programs.ts";
+import { TRACE_FLAGS } from "../failover/trace.ts";
+import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
+import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { readUsage } from "../measure/usage.ts";
+import { longestWriteGap } from "../measure/write_probe.ts";
+import { ByHand } from "./by_hand.ts";
+import { ByPgraft } from "./by_pgraft.ts";
+import type { Contender } from "./contender.ts";
+import { ask, connectAt, HOST, LONG_MS, poll } from "./sql.ts";
+
+const USAGE = `Usage: deno task bench operations [options]
+
+  --only LIST    of failover (with the return of the crashed primary), switchover, power, clone; and, for pgraft alone,
+                 idle, crowd (a switchover with idle sessions) and resume (a clone from a backup, killed at 80 %)
+                 (failover,switchover,power,clone)
+  --rounds N     how often each is done (5)
+  --scale N      pgbench's scale; 60 is 900 MB (60)
+  --tables N     further tables, in 20 databases (100)
+  --members N    the servers (3)
+  --sessions N   the idle sessions of crowd (2000)
+  --rate N       pgbench's transactions a second (500)
+  --seconds N    how long it runs before each operation, after a checkpoint (10)
+  --trace        draw pgraft's steps in each operation's median round
+  --dir DIR      where the servers' directories are made (the machine's place for temporary files)
+`;
+
+const DATABASES = 20;
+const TABLES_PER_COMMIT = 100;
+const ROWS = 50;
+const BUSY_SESSIONS = 16;
+const IDLE = { settleSeconds: 30, seconds: 30 };
+const STOP_SHARE = 0.8;
+/** The same rounds of pgraft, against plain servers that share the disk and the processors as its nodes do. */
+const POWER_OF_ALL = "power, all";
+const COLUMNS: readonly FigureColumn[] = [
+  { title: "operation", width: 11, isText: true },
+  { title: "pgraft ms", width: 10 },
+  { title: "floor ms", width: 10 },
+  { title: "ratio", width: 6 },
+  { title: "bar", width: 4 },
+  { title: " rounds", width: 0, isText: true },
+];
+const BARS: Readonly<Record<string, number>> = { failover: 2.5, return: 1.2, switchover: 2, power: 1.5, crowd: 2 };
+
+type Options = Readonly<Record<"rounds" | "scale" | "tables" | "members" | "sessions" | "rate" | "seconds", number>>;
+
+/** The span of time that an operation took. */
+interface Span {
+  readonly startMs: number;
+  readonly ms: number;
+}
+
+type Operation = (contender: Contender, options: Options) => Promise<Record<string, Span>>;
+
+function pass(seconds: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, seconds * 1000));
+}
+
+function loginTo(port: number): string[] {
+  return ["-h", HOST, "-p", String(port), "-U", "postgres", "postgres"];
+}
+
+async function fill(contender: Contender, { scale, tables }: Options): Promise<void> {
+  const port = await contender.primaryPort();
+  await runTool([findProgram("pgbench"), "-iq", "-s", String(scale), ...loginTo(port)]);
+  await ask(port, `create table if not exists ${LEDGER_TABLE} (writer int, number int)`);
+  for (const database of numbersBetween(0, DATABASES)) {
+    await ask(port, `create database more${database}`);
+    using session = await connectAt(port, `more${database}`);
+    const statements = [...numbersBetween(0, tables / DATABASES)].map((at) =>
+      `create table t${at} (id int primary key);`
+    );
+    while (statements.length > 0) await session.query(statements.splice(0, TABLES_PER_COMMIT).join(""), LONG_MS);
+  }
+}
+
+/** Runs pgbench until it is disposed of, or its server ends. */
+async function startLoad(contender: Contender, { rate }: Options): Promise<AsyncDisposable> {
+  const args = ["-n", "-c", "8", "-R", String(rate), "-T", "86400", ...loginTo(await contender.primaryPort())];
+  return startProcess({ name: "pgbench", command: findProgram("pgbench"), args });
+}
+
+async function untilAllStream(contender: Contender, { members }: Options, also = "true"): Promise<void> {
+  const sql = `select count(*) from pg_stat_replication where state = 'streaming' and ${also}`;
+  using session = await connectAt(await contender.primaryPort());
+  await poll(async () => (await session.query(sql, LONG_MS)).rows[0]?.[0] === String(members - 1) || null, 20);
+}
+
+/** The share of the processors' time in which they had nothing to do, for each load so far. */
+const freeShares: number[] = [];
+
+async function readTicks(): Promise<{ free: number; all: number }> {
+  const [line = ""] = (await Deno.readTextFile("/proc/stat")).split("\n");
+  const ticks = line.split(/ +/).slice(1, 9).map(Number);
+  return { free: (ticks[3] ?? 0) + (ticks[4] ?? 0), all: ticks.reduce((sum, one) => sum + one) };
+}
+
+/** Gives every operation the same start: all servers have made a checkpoint, and then had the load for a while. */
+async function prepare(contender: Contender, options: Options): Promise<AsyncDisposable> {
+  await contender.settle();
+  await ask(await contender.primaryPort(), "checkpoint");
+  await untilAllStream(contender, options, "replay_lsn >= (select checkpoint_lsn from pg_control_checkpoint())");
+  for (const host of contender.hosts()) if ("port" in host) await ask(host.port, "checkpoint");
+  const load = await startLoad(contender, options);
+  const before = await readTicks();
+  await pass(options.seconds);
+  const after = await readTicks();
+  freeShares.push((after.free - before.free) / (after.all - before.all));
+  return load;
+}
+
+/** The longest time without a commit that began before `untilMs`. */
+async function pauseOf(ledger: Ledger, fromMs: number, untilMs = Infinity): Promise<Span> {
+  await ledger.untilAcknowledged(ROWS, LONG_MS);
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
+  const { lengthMs, endMs } = longestWriteGap(
+    acknowledged.map((row) => ({ ...row, ackMs: row.endMs })),
+    fromMs,
+    untilMs,
+  );
+  return { startMs: endMs - lengthMs, ms: lengthMs };
+}
+
+async function requireRows(contender: Contender, ledger: Ledger): Promise<void> {
+  await ledger.stop();
+  using session = await connectAt(await contender.primaryPort());
+  const found = new Set((await session.query(`delete from ${LEDGER_TABLE} returning writer, number`)).rows.map(String));
+  const lost = ledger.rows().filter((row) =>
+    row.outcome === "acknowledged" && !found.has(`${row.writer},${row.number}`)
+  );
+  if (lost.length > 0) throw new Error(`Acknowledged rows are lost: ${JSON.stringify(lost)}`);
+}
+
+async function startWriter(contender: Contender): Promise<Ledger> {
+  const ledger = startLedger({ ...SHORT_TIMEOUTS, statementMs: LONG_MS, hosts: contender.hosts(), writers: 1 });
+  await ledger.untilAcknowledged(ROWS);
+  return ledger;
+}
+
+/** Leaves the primary with a commit that no standby has, so that its return always takes a rewind. */
+async function diverge(port: number): Promise<void> {
+  using session = await connectAt(port);
+  for (const [pid] of (await session.query("select pid from pg_stat_replication")).rows) {
+    sendSignal(Number(pid), "SIGSTOP");
+  }
+  await session.query(`set synchronous_commit = local; insert into ${LEDGER_TABLE} values (0, 0)`);
+}
+
+async function time(run: () => Promise<void>): Promise<Span> {
+  const startMs = performance.now();
+  await run();
+  return { startMs, ms: performance.now() - startMs };
+}
+
+const OPERATIONS: Readonly<Record<string, Operation>> = {
+  async failover(contender, options): Promise<Record<string, Span>> {
+    await using _load = await prepare(contender, options);
+    await using ledger = await startWriter(contender);
+    await diverge(await contender.primaryPort());
+    const startMs = await contender.killPrimary();
+    const pause = await pauseOf(ledger, startMs);
+    await requireRows(contender, ledger);
+    await using _again = await startLoad(contender, options);
+    return {
+      failover: { startMs, ms: pause.startMs + pause.ms - startMs },
+      return: await time(() => contender.rejoin().then(() => untilAllStream(contender, options))),
+    };
+  },
+  async switchover(contender, options): Promise<Record<string, Span>> {
+    await using _load = await prepare(contender, options);
+    await using ledger = await startWriter(contender);
+    const { startMs, ms } = await time(() => contender.switchOver());
+    const switchover = await pauseOf(ledger, startMs, startMs + ms);
+    await requireRows(contender, ledger);
+    return { switchover };
+  },
+  async power(contender, options): Promise<Record<string, Span>> {
+    await using _load = await prepare(contender, options);
+    await contender.killAll();
+    return { power: await time(() => contender.powerOn()) };
+  },
+  async clone(contender, options): Promise<Record<string, Span>> {
+    await using _load = await prepare(contender, options);
+    return { clone: await time(() => contender.clone().then(() => untilAllStream(contender, options))) };
+  },
+};
+
+/** The pause of busy sessions in a switchover, beside so many idle ones. All go through the routers. */
+async function switchOverInCrowd(pgraft: ByPgraft, sessions: number): Promise<Span> {
+  await pgraft.settle();
+  const { nodes } = pgraft.cluster;
+  using idle = new DisposableStack();
+  await forEachInParallel(numbersBetween(0, sessions), 8, async (at) => {
+    await idle.use(await connectAt(nodes[at % nodes.length]?.router.readWrite ?? 0)).query("select");
+  });
+  const hosts = pgraft.cluster.routers();
+  await using ledger = startLedger({ hosts, writers: BUSY_SESSIONS, everyMs: 20, spread: true, statementMs: LONG_MS });
+  await ledger.untilAcknowledged(10 * ROWS);
+  const { startMs, ms } = await time(() => pgraft.switchOver());
+  await ledger.untilAcknowledged(10 * ROWS, LONG_MS);
+  const pauses = [...Map.groupBy(ledger.rows(), ({ writer }) => writer).values()].map((rows) =>
+    Math.max(...rows.filter(({ endMs }) => endMs >= startMs).map(({ sentMs, endMs }) => endMs - sentMs))
+  );
+  const failed = ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
+  if (failed.length > 0) await printToTerminal(`${failed.length} statements failed: ${failed[0]?.why}\n`);
+  await requireRows(pgraft, ledger);
+  return { startMs: startMs + ms - median(pauses), ms: median(pauses) };
+}
+
+async function measureIdle({ cluster }: ByPgraft): Promise<string> {
+  await cluster.lead((await cluster.settled()).primary.agent);
+  await pass(IDLE.settleSeconds);
+  const pids = cluster.nodes.map(({ agent }) => agent.process().pid);
+  const before = await readUsage(pids);
+  await pass(IDLE.seconds);
+  const texts = (await readUsage(pids)).map(({ cpuSeconds, residentBytes }, at) =>
+    `${formatFigure(100 * (cpuSeconds - (before[at]?.cpuSeconds ?? 0)) / IDLE.seconds, 2)} % ` +
+    `${formatFigure(residentBytes / 1e6)} MB`
+  );
+  return `Idle nodes, of a core and resident: ${texts.join(", ")}\n`;
+}
+
+async function measureResume(pgraft: ByPgraft): Promise<string> {
+  const { cluster } = pgraft;
+  await pgraft.settle();
+  await untilRestorable(cluster);
+  await runBackupCtl(cluster, "create --full");
+  const startMs = performance.now();
+  const node = await pgraft.beginClone();
+  const shareOf = async (): Promise<number | null> => {
+    const { copy } = (await cluster.view()).members.find(({ id }) => id === node.id) ?? {};
+    return copy?.source.startsWith("backup") ? copy.done_bytes / copy.total_bytes : null;
+  };
+  const stopped = await poll(() => shareOf().then((share) => share && share >= STOP_SHARE ? share : null), 100);
+  await node.kill();
+  await poll(async () =>
+    (await cluster.view()).members.some((one) => one.id === node.id && one.state === "stopped") || null
+  );
+  node.restart();
+  await poll(() => node.agent.process().output().includes("Cloning from") || null);
+  const resumed = await poll(shareOf, 20);
+  await poll(() => node.agent.process().output().includes("Cloned from backup") || null);
+  await pgraft.settle();
+  const percent = (share: number): string => `${formatFigure(100 * share)} %`;
+  return `A clone from the backup, killed at ${percent(stopped)}, went on at ${percent(resumed)}: it fetched ` +
+    `${percent(stopped - resumed)} more, and streamed after ${formatFigure((performance.now() - startMs) / 1000)} s\n`;
+}
+
+/** The rounds of one operation. */
+interface Rounds {
+  readonly pgraft: { readonly ms: number; readonly trace: string }[];
+  readonly floorMs: number[];
+}
+
+function formatResults(results: ReadonlyMap<string, Rounds>, isTraced: boolean): string {
+  const list = (values: readonly number[]): string => values.map((ms) => formatFigure(ms)).join(" ");
+  const rows = [...results].map(([name, { pgraft, floorMs }]) => {
+    const ownMs = pgraft.map(({ ms }) => ms);
+    const figures = [median(ownMs), median(floorMs)].map((ms) => formatFigure(ms));
+    const ratio = formatFigure(median(ownMs) / median(floorMs), 2);
+    const row = tableRow(COLUMNS, [
+      name,
+      ...figures,
+      ratio,
+      `${BARS[name] ?? ""}`,
+      ` ${list(ownMs)} / ${list(floorMs)}`,
+    ]);
+    return row + (isTraced ? pgraft.toSorted((a, b) => a.ms - b.ms)[pgraft.length >> 1]?.trace ?? "" : "");
+  });
+  const free = `The load left ${formatFigure(100 * median(freeShares))} % of the processors free.\n`;
+  return tableHead(COLUMNS) + rows.join("") + (freeShares.length > 0 ? free : "");
+}
+
+async function measure(
+  pgraft: ByPgraft,
+  byHand: ByHand | null,
+  only: readonly string[],
+  options: Options,
+): Promise<Map<string, Rounds>> {
+  const results = new Map<string, Rounds>();
+  const add = (name: string, { startMs, ms }: Span, isFloor: boolean): void => {
+    const rounds = results.get(name) ?? { pgraft: [], floorMs: [] };
+    results.set(name, rounds);
+    if (isFloor) rounds.floorMs.push(ms);
+    else rounds.pgraft.push({ ms, trace: pgraft.trace(startMs, ms) });
+  };
+  const contenders = byHand ? [pgraft, byHand] : [pgraft];
+  for (const contender of contenders) await fill(contender, options);
+  if (only.includes("idle")) await printToTerminal(await measureIdle(pgraft));
+  for (const _ of numbersBetween(0, options.rounds)) {
+    for (const operation of only.flatMap((name) => OPERATIONS[name] ?? [])) {
+      for (const contender of contenders) {
+        const spans = await operation(contender, options);
+        for (const [name, span] of Object.entries(spans)) add(name, span, contender === byHand);
+        await contender.settle();
+      }
+    }
+    if (byHand && only.includes("power")) {
+      await using _load = await prepare(byHand, options);
+      await byHand.killAll();
+      add(POWER_OF_ALL, await time(() => byHand.powerOnAll()), true);
+    }
+    if (!only.includes("crowd")) continue;
+    for (const sessions of [options.sessions, 0]) {
+      add("crowd", await switchOverInCrowd(pgraft, sessions), sessions === 0);
+    }
+  }
+  results.get(POWER_OF_ALL)?.pgraft.push(...results.get("power")?.pgraft.map(({ ms }) => ({ ms, trace: "" })) ?? []);
+  if (only.includes("resume")) await printToTerminal(await measureResume(pgraft));
+  return results;
+}
+
+async function main(interrupted: Promise<never>): Promise<void> {
+  const defaults: Options = { rounds: 5, scale: 60, tables: 100, members: 3, sessions: 2000, rate: 500, seconds: 10 };
+  const given = parseArgs(Deno.args, {
+    boolean: ["help", "trace"],
+    string: ["only", "dir", ...Object.keys(defaults)],
+    alias: { help: "h" },
+  });
+  if (given.help) return await printToTerminal(USAGE);
+  const options = { ...defaults };
+  for (const name of Object.keys(defaults) as (keyof Options)[]) options[name] = Number(given[name] ?? defaults[name]);
+  const only = given.only?.split(",") ?? Object.keys(OPERATIONS);
+  const connections = only.includes("crowd") ? options.sessions + 100 : 100;
+  const parameters = { shared_buffers: "1GB", max_wal_size: "4GB", max_connections: String(connections) };
+  const setup = { members: options.members, parameters, dir: given.dir };
+  await using stack = new AsyncDisposableStack();
+  const { path } = stack.use(await stagingFolder());
+  await buildBundle(path);
+  const backups = only.includes("resume") &&
+    { ...stack.use(await makeTestTarget()).flags, "backup-test-interval": "0" };
+  const flags = { ...given.trace && TRACE_FLAGS, ...backups };
+  const pgraft = stack.use(await ByPgraft.start(setup, [join(path, "pgraft")], flags));
+  const byHand = only.some((name) => name in OPERATIONS) ? stack.use(await ByHand.start(setup)) : null;
+  const results = await Promise.race([interrupted, measure(pgraft, byHand, only, options)]).catch((cause) => {
+    throw new Error(`The benchmark has ended early; the nodes wrote\n${pgraft.cluster.output()}`, { cause });
+  });
+  await printToTerminal(formatResults(results, Boolean(given.trace)));
+}
+
+if (import.meta.main) await runBenchmark(main);
