@@ -69,6 +69,13 @@ export function formatDuration(durationMs: number): string {
   return formatQuantity(durationMs, DURATION_UNITS_MS) ?? `${durationMs}ms`;
 }
 
+/** Formats an estimate: `40 s`, `3 min`, `2 h 5 min`. */
+export function formatTimeLeft(ms: number): string {
+  const minutes = Math.round(ms / 60_000);
+  if (minutes < 2) return `${Math.ceil(ms / 1000)} s`;
+  return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h ${minutes % 60} min`;
+}
+
 /** Formats a rounded size: `512 B`, `1.5 MB`. */
 export function formatRoundedBytes(bytes: number): string {
   let amount = bytes;

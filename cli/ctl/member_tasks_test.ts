@@ -82,9 +82,9 @@ Deno.test("reload, reinit and maintenance ask the node that is named", async () 
 
 Deno.test("reinit tells how far the copy is until the node streams again", async () => {
   const states = [
-    { state: "cloning", copy: { done_bytes: 1, total_bytes: 4 } },
-    { state: "cloning", copy: { done_bytes: 26, total_bytes: 100 } },
-    { state: "cloning", copy: { done_bytes: 3, total_bytes: 4 } },
+    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 1, total_bytes: 4 } },
+    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 26, total_bytes: 100 } },
+    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 3, total_bytes: 4 } },
     { state: "streaming", copy: null },
   ];
   let looks = 0;
@@ -97,7 +97,8 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
   assertEquals(code, 0);
   assertEquals(
     err.replace(/pgraft: Waited .*\n$/, ""),
-    ["cloning 20 %", "cloning 70 %", "streaming"].map((state) => `pgraft: node 2: ${state}\n`).join(""),
+    ["cloning 20 % from node1", "cloning 70 % from node1", "streaming"].map((state) => `pgraft: node 2: ${state}\n`)
+      .join(""),
   );
 });
 

@@ -1,4 +1,4 @@
-import { formatRoundedBytes } from "../../base/mod.ts";
+import { formatRoundedBytes, formatTimeLeft } from "../../base/mod.ts";
 import {
   type ClusterJson,
   type ExplainJson,
@@ -40,11 +40,13 @@ export function stateCell(member: MemberJson): TableCell {
   return style === undefined ? text : { text, style };
 }
 
-/** Formats a member's state, with the progress of a running clone in steps of so many percent. */
+/** Formats a member's state, with the progress of a copy. In larger steps than 1 % it leaves the time out. */
 export function formatMemberState({ state, copy }: Pick<MemberJson, "state" | "copy">, step = 1): string {
   if (!copy || copy.total_bytes === 0) return state;
   const share = copy.done_bytes / copy.total_bytes;
-  return `${state} ${Math.min(100, Math.floor(share * 100 / step) * step)} %`;
+  const percent = Math.min(100, Math.floor(share * 100 / step) * step);
+  const left = step === 1 && copy.left_ms !== null ? `, ${formatTimeLeft(copy.left_ms)} left` : "";
+  return `${state === "cloning" ? state : "catching up"} ${percent} % from ${copy.source}${left}`;
 }
 
 function lagText(member: MemberJson): string {

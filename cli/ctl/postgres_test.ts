@@ -73,11 +73,19 @@ Deno.test("formatPhases() leaves out what is not known", () => {
 });
 
 Deno.test("formatMemberState() says how far a copy is, as soon as that is known", () => {
-  const cloning = (copy: MemberJson["copy"]): string => formatMemberState({ state: "cloning", copy });
+  const copyOf = (done_bytes: number, total_bytes: number, left_ms: number | null = null): MemberJson["copy"] => ({
+    source: "node2",
+    done_bytes,
+    total_bytes,
+    left_ms,
+  });
+  const cloning = (copy: MemberJson["copy"], step = 1): string => formatMemberState({ state: "cloning", copy }, step);
   assertEquals(formatMemberState({ state: "streaming" }), "streaming");
   assertEquals(cloning(null), "cloning");
-  assertEquals(cloning({ done_bytes: 0, total_bytes: 0 }), "cloning");
-  assertEquals(cloning({ done_bytes: 459, total_bytes: 1000 }), "cloning 45 %");
+  assertEquals(cloning(copyOf(0, 0)), "cloning");
+  assertEquals(cloning(copyOf(459, 1000, 180_000)), "cloning 45 % from node2, 3 min left");
+  assertEquals(cloning(copyOf(459, 1000, 180_000), 10), "cloning 40 % from node2");
   // The source has grown meanwhile.
-  assertEquals(cloning({ done_bytes: 9, total_bytes: 8 }), "cloning 100 %");
+  assertEquals(cloning(copyOf(9, 8)), "cloning 100 % from node2");
+  assertEquals(formatMemberState({ state: "running", copy: copyOf(1, 2) }), "catching up 50 % from node2");
 });

@@ -496,7 +496,7 @@ export class Agent {
     }
     const view = ctx.view = this.#viewOf(data, server);
     if (view.standing !== "confirmed") return view;
-    const copy = this.#jobs.progress;
+    const copy = this.#jobs.observeProgress(server);
     const { unlogged } = this.#server;
     this.#reports.send({
       ...reportOf(ctx.state, view),

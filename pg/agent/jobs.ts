@@ -1,4 +1,13 @@
-import { backoffMs, formatLsn, type Lsn, messageOf, randomIdentity, Scope, withTimeout } from "../../base/mod.ts";
+import {
+  backoffMs,
+  every,
+  formatLsn,
+  type Lsn,
+  messageOf,
+  randomIdentity,
+  Scope,
+  withTimeout,
+} from "../../base/mod.ts";
 import {
   archivedEnd,
   argumentFor,
@@ -9,19 +18,22 @@ import {
   newestEpoch,
   slotName,
 } from "../cluster/mod.ts";
-import type { WalFile } from "../instance/mod.ts";
+import type { Staging, WalFile } from "../instance/mod.ts";
 import {
   type AgentStep,
   chooseCloneSource,
   type CopyProgress,
+  type CopySource,
   type DivergedWal,
   type DurableState,
   isOpenPrimary,
   type Job,
   type LocalView,
+  type ServerView,
 } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
 import type { ReplayedWal } from "./ports.ts";
+import { Pace, Progress } from "./progress.ts";
 import type { ServerControl } from "./server.ts";
 
 /** The delay before a failed job is retried. */
@@ -35,6 +47,9 @@ const BOOTSTRAP_FAILED_MS = 30_000;
 
 /** After so many tries that brought a copy no further, it is cloned. */
 const MAX_FETCHES_IN_VAIN = 10;
+/** How often a clone compares its backup target with the growth of the WAL. */
+const PACE_INTERVAL_MS = 1000;
+const TOO_SLOW = "The backup target fails or is slower than the WAL grows, so the copy comes from a member";
 
 type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 
@@ -54,12 +69,18 @@ const NONE_FAILED: FailedJobs = { epoch: 0, clones: 0, costly: 0, retryAtMs: -In
 
 /** Makes, replaces and repairs this node's copy. The long jobs run in the background, one at a time. */
 export class Jobs {
-  /** The progress of the running clone. */
-  progress: CopyProgress | null = null;
   readonly #ctx: Context;
   readonly #server: ServerControl;
   /** The clone that an operator has requested; null for none. */
-  #requested: { readonly discards: boolean } | null = null;
+  #requested: { readonly task: number; readonly discards: boolean } | null = null;
+  /** The progress of the running clone, once it has begun to copy. */
+  #progress: Progress | null = null;
+  /** Where a standby has begun to take WAL from the archive, and how far it is. Null once it streams. */
+  #catchingUp: { readonly fromLsn: Lsn; readonly progress: Progress } | null = null;
+  /** The pace of the backup target, since the last clone began or this copy last streamed. */
+  #pace = new Pace();
+  /** Set from a clone of a backup, or a slow target, until the copy streams. A clone meanwhile comes from a member. */
+  #skipsBackups = false;
   #lastFailed = NONE_FAILED;
   #abort = new AbortController();
   /** The standby from which the job clones; null for any other job. */
@@ -111,13 +132,22 @@ export class Jobs {
     };
   }
 
+  /** The progress of a clone, or of the WAL from the archive that follows it. */
+  observeProgress(server: ServerView): CopyProgress | null {
+    if (!this.#ctx.job && server.kind === "standby" && server.streaming && this.#catchingUp) {
+      this.#catchingUp = null;
+      this.#pace = new Pace();
+    }
+    return (this.#progress ?? this.#catchingUp?.progress)?.report ?? null;
+  }
+
   get mustClone(): boolean {
     return this.#requested !== null;
   }
 
   /** An operator's request does not wait for the pause after an earlier failure. */
-  requestClone(discards: boolean): void {
-    this.#requested = { discards };
+  requestClone(task: number, discards: boolean): void {
+    this.#requested = { task, discards };
     this.#lastFailed = { ...this.#lastFailed, costly: 0, retryAtMs: -Infinity };
   }
 
@@ -155,7 +185,7 @@ export class Jobs {
       }, (error) => {
         this.#recordFailure(job, messageOf(error));
       }).finally(() => {
-        ctx.job = this.progress = this.#sourceStandby = null;
+        ctx.job = this.#progress = this.#sourceStandby = null;
         ctx.dataChanged();
       })
     );
@@ -163,7 +193,7 @@ export class Jobs {
 
   #recordFailure({ kind, epoch }: Job, why: string): void {
     const { failures, nowMs, options: { id } } = this.#ctx;
-    const isCostly = this.progress !== null;
+    const isCostly = this.#progress !== null;
     const message = isCostly
       ? `${why}. The next source is tried after a pause, ` +
         `or at once after pgraft ctl nodes reinit ${argumentFor(this.#ctx.state, id)}`
@@ -272,8 +302,10 @@ export class Jobs {
     const primary = state.members.get(source);
     const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
     const address = this.#ctx.addressOf(from);
-    this.#sourceStandby = from === source ? null : from;
-    log("info", `Cloning from ${this.#ctx.nameOf(from)}`);
+    const requested = this.#requested;
+    let origin = this.#ctx.nameOf(from);
+    let isRestored = false;
+    this.#catchingUp = null;
     // A pending removal could otherwise delete the data that this clone sets aside.
     await this.#oldDataDropped;
     this.#mayHaveOldData = true;
@@ -283,7 +315,7 @@ export class Jobs {
     if (discards) await this.#discard(epoch, source);
     if (lost) await this.#reportDiscardedWal(epoch, lost);
     // The old copy receives no more WAL, but counts until it is replaced (R12).
-    await store.update({ upstream: null });
+    await store.update({ upstream: null, ...requested && { reinit: { task: requested.task, isCloned: false } } });
     await pg.rejoin.clone({
       source: address,
       ...this.#ctx.login,
@@ -292,16 +324,70 @@ export class Jobs {
       // The directory is about to be replaced and must lose its incarnation (R3).
       beforeReplacing: () => store.update(NO_COPY),
       signal,
-      onProgress: (doneBytes, totalBytes) => {
-        if (doneBytes !== this.progress?.doneBytes) this.#progressAtMs = this.#ctx.nowMs;
-        this.progress = { doneBytes, totalBytes };
+      onProgress: (doneBytes, totalBytes) => this.#recordProgress({ kind: "member", id: from }, doneBytes, totalBytes),
+      fromBackup: async (staging) => {
+        const backup = await this.#fromBackup(epoch, source, staging, signal);
+        isRestored = backup !== null;
+        if (isRestored) origin = `backup ${backup}`;
+        else {
+          log("info", `Cloning from ${origin}`);
+          this.#progress = null;
+          this.#progressAtMs = this.#ctx.nowMs;
+          this.#sourceStandby = from === source ? null : from;
+        }
+        return isRestored;
       },
-      copyFromArchive: (staging) => ports.copyFromArchive(epoch, staging, signal),
       openBackup: (signal) => ports.openBackup(from, signal),
     });
-    await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0 });
+    const reinit = requested && { reinit: { task: requested.task, isCloned: true } };
+    await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0, ...reinit });
+    this.#skipsBackups = isRestored;
     this.#requested = null;
-    log("info", `Cloned from ${this.#ctx.nameOf(from)}`);
+    log("info", `Cloned from ${origin}`);
+  }
+
+  #recordProgress(source: CopySource, doneBytes: number, totalBytes: number): void {
+    const { nowMs } = this.#ctx;
+    const last = this.#progress?.report;
+    const isSame = last !== undefined && "id" in last.source && "id" in source && last.source.id === source.id;
+    if (!this.#progress || !isSame) this.#progress = new Progress(source);
+    if (doneBytes !== last?.doneBytes) this.#progressAtMs = nowMs;
+    this.#progress.record(doneBytes, totalBytes, nowMs);
+  }
+
+  /** Returns the ID of the backup that has filled the directory; null if none has, or the target was too slow. */
+  async #fromBackup(epoch: Epoch, primary: MemberId, staging: Staging, signal: AbortSignal): Promise<string | null> {
+    const { ports, clock, log, view } = this.#ctx;
+    const pace = this.#pace = new Pace();
+    await using fetching = new Scope(signal);
+    let last = { doneBytes: 0, lsn: this.#walEndOf(primary) };
+    const timer = every(clock, PACE_INTERVAL_MS, () => {
+      const now = { doneBytes: this.#progress?.report.doneBytes ?? 0, lsn: this.#walEndOf(primary) };
+      const fetchedBytes = Math.max(0, now.doneBytes - last.doneBytes);
+      pace.record({ fetchedBytes, writtenBytes: growthOf(last.lsn, now.lsn), ms: PACE_INTERVAL_MS });
+      last = now;
+      if (pace.isTooSlow) fetching.abort();
+    });
+    fetching.defer(() => timer.cancel());
+    try {
+      return await ports.cloneFromBackup({
+        ...staging,
+        epoch,
+        isWanted: !this.#skipsBackups,
+        isAwaited: view?.areCommitsWaiting ?? false,
+        signal: fetching.signal,
+        onProgress: (id, doneBytes, totalBytes) => this.#recordProgress({ kind: "backup", id }, doneBytes, totalBytes),
+      });
+    } catch (error) {
+      if (signal.aborted || !pace.isTooSlow) throw error;
+      log("warning", TOO_SLOW);
+      return null;
+    }
+  }
+
+  /** Where a member has last reported its WAL to end; null if it is not heard. */
+  #walEndOf(id: MemberId): Lsn | null {
+    return this.#ctx.ports.reportOf(id)?.position?.lsn ?? null;
   }
 
   /**
@@ -325,7 +411,7 @@ export class Jobs {
   /** Removes the replaced data in the background once the clone streams (R29). */
   dropOldData(upstream: MemberId): void {
     const { pg, warn, scope } = this.#ctx;
-    this.#mayHaveOldData = false;
+    this.#mayHaveOldData = this.#skipsBackups = false;
     scope.spawn(() => this.#oldDataDropped = pg.data.dropOld({ kind: "clone_streams", upstream }).catch(warn));
   }
 
@@ -375,16 +461,34 @@ export class Jobs {
    * (R12). The upstream has removed these segments, so no walreceiver writes to them.
    */
   async fetchWal({ epoch, fromLsn, toLsn }: Step<"fetch_wal">): Promise<void> {
-    const { pg, log, store } = this.#ctx;
+    const { pg, log, store, saved: { upstream }, nowMs: startMs } = this.#ctx;
+    if (!this.#catchingUp) {
+      log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
+    }
+    const catchingUp = this.#catchingUp ??= { fromLsn, progress: new Progress({ kind: "archive" }) };
+    const endLsn = this.#walEndOf(upstream?.id ?? 0);
+    const doneBytes = Math.max(0, fromLsn - catchingUp.fromLsn);
+    catchingUp.progress.record(doneBytes, doneBytes + Math.max(toLsn, endLsn ?? 0) - fromLsn, startMs);
     const { lsn, tries } = this.#fetched;
-    if (tries === 0) log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
+    const isInVain = lsn === fromLsn && tries >= MAX_FETCHES_IN_VAIN;
+    const { isTooSlow } = this.#pace;
+    let files: WalFile[] = [];
+    try {
+      if (!isInVain && !isTooSlow) files = await this.#readArchive(epoch, fromLsn, toLsn);
+    } finally {
+      // Only the time of the read counts, because no other source would help a slow replay. A failure counts a second.
+      const fetchedBytes = files.reduce((sum, { bytes }) => sum + bytes.length, 0);
+      const ms = Math.max(this.#ctx.nowMs - startMs, fetchedBytes === 0 ? PACE_INTERVAL_MS : 0);
+      this.#pace.record({ fetchedBytes, writtenBytes: growthOf(endLsn, this.#walEndOf(upstream?.id ?? 0)), ms });
+    }
     this.#fetched = { lsn: fromLsn, tries: lsn === fromLsn ? tries + 1 : 1 };
-    const files = this.#fetched.tries > MAX_FETCHES_IN_VAIN ? [] : await this.#readArchive(epoch, fromLsn, toLsn);
     for (const file of files) await pg.wal.putWalFile(file);
     if (files.length > 0) return;
     this.#archiveLackedBy = copyInEpoch(store.saved);
     this.#fetched = { lsn: 0, tries: 0 };
-    log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
+    const lacks = `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`;
+    log("warning", isTooSlow ? TOO_SLOW : lacks);
+    this.#skipsBackups ||= isTooSlow;
   }
 
   /** Copies the next segments that the archive has beyond this copy. It has no upstream, and is not sealed yet (R43). */
@@ -460,4 +564,8 @@ export class Jobs {
 
 function copyInEpoch({ incarnation, epoch }: DurableState): string {
   return `${incarnation} ${epoch}`;
+}
+
+function growthOf(before: Lsn | null, after: Lsn | null): number {
+  return before === null || after === null ? 0 : Math.max(0, after - before);
 }

@@ -79,7 +79,7 @@ export class MemberDuties {
 
   /** Starts a task. Returns the outcome if it is known at once. */
   async #begin(task: MemberTask): Promise<TaskOutcome | null> {
-    const { pg, ports, log, waker, isUp, nowMs, state, view } = this.#ctx;
+    const { pg, ports, log, waker, isUp, nowMs, state, saved, view } = this.#ctx;
     const { number, kind, discards = false } = task;
     const why = whyNot(this.#ctx, task);
     if (why !== null) return { done: false, why };
@@ -104,7 +104,7 @@ export class MemberDuties {
         waker.wake();
         return null;
       case "reinit":
-        this.#jobs.requestClone(discards);
+        if (saved.reinit?.task !== number || !saved.reinit.isCloned) this.#jobs.requestClone(number, discards);
         waker.wake();
         return null;
       case "password":
@@ -140,8 +140,9 @@ export class MemberDuties {
 }
 
 /** Since the request, the task may have expired or the member may have become primary. */
-function whyNot({ server, ports }: Context, { kind, inPlace, atMs }: MemberTask): string | null {
-  if (ports.wallMs() - atMs > MAX_AGE_MS) return "The task has expired; request it again";
+function whyNot({ server, ports, saved }: Context, { number, kind, inPlace, atMs }: MemberTask): string | null {
+  const hasBegun = saved.reinit?.task === number;
+  if (!hasBegun && ports.wallMs() - atMs > MAX_AGE_MS) return "The task has expired; request it again";
   if (server?.kind !== "primary") return null;
   if (kind === "reinit") return "The primary cannot be reinitialized: it is the source of all clones";
   return kind === "restart" && !inPlace ? "The node has become the primary; request the restart again" : null;

@@ -41,6 +41,7 @@ import type {
   Rejoin,
   ServerLog,
   Sessions,
+  Staging,
   Status,
   Wal,
   WalFile,
@@ -83,8 +84,8 @@ export interface AgentPorts {
   openBackup(from: MemberId, signal: AbortSignal | undefined): AsyncIterable<Uint8Array>;
   /** Requests the upgraded directory from the primary's agent (R44). */
   openUpgrade(from: MemberId, signal: AbortSignal): AsyncIterable<Uint8Array>;
-  /** Fills a directory with an archived base backup that can stream from an epoch's primary. False if it has not. */
-  copyFromArchive(epoch: Epoch, staging: string, signal: AbortSignal): Promise<boolean>;
+  /** Fills a directory with a backup of an epoch's history, and returns its ID; null if the clone needs a member. */
+  cloneFromBackup(request: BackupClone): Promise<string | null>;
   /** Whether this node can read an archive of the cluster's WAL. */
   hasArchive(): boolean;
   /** Reads the first few archived segments of a range in an epoch's history. None if the archive lacks the first. */
@@ -103,6 +104,18 @@ export interface AgentPorts {
   configurationLoaded(): void;
   /** Returns and clears a pending request to reload settings. */
   takeReloadRequest(): boolean;
+}
+
+/** A clone's request for a backup. */
+export interface BackupClone extends Staging {
+  readonly epoch: Epoch;
+  /** Whether a backup may be tried at all. */
+  readonly isWanted: boolean;
+  /** Whether commits wait for this copy. */
+  readonly isAwaited: boolean;
+  readonly signal: AbortSignal;
+  /** Gets the bytes of a backup's files and WAL that are there, and those of all WAL since as part of the total. */
+  readonly onProgress: (backup: string, doneBytes: number, totalBytes: number) => void;
 }
 
 /** Some segments of a replay or a catch-up. */

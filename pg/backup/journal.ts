@@ -5,7 +5,7 @@ import { CLOCK, writeDurably } from "../instance/mod.ts";
 
 const JOURNAL_FILE = "pgraft_unpacked";
 const SAVE_INTERVAL_MS = 5000;
-const MAX_SYNCS = 16;
+export const MAX_SYNCS = 16;
 
 /** The digests pin every part of every backup, so no restore goes on with another one's files. */
 function identityOf(chain: RestorePlan["chain"]): string {

@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import * as v from "valibot";
-import { decodeJson, encodeJson } from "../../base/mod.ts";
+import { decodeJson, encodeJson, formatTimeLeft } from "../../base/mod.ts";
 import { ArchiveDamage, backupKeys, type BaseBackup, type ObjectStore, readObject } from "../archive/mod.ts";
 import type { ConfigVersion } from "../cluster/mod.ts";
 import { type BackupListing, CLOCK, type Piece } from "../instance/mod.ts";
@@ -120,12 +120,6 @@ export function percentOf(done: number, total: number): string {
 const ESTIMATE_AFTER_MS = 3000;
 /** Within a step of 10 %, the estimate is renewed this often. */
 const ESTIMATE_INTERVAL_MS = 60_000;
-
-function formatTimeLeft(ms: number): string {
-  const minutes = Math.round(ms / 60_000);
-  if (minutes < 2) return `${Math.ceil(ms / 1000)} s`;
-  return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h ${minutes % 60} min`;
-}
 
 /** Reports work like `Copying, 40 %, 3 min left`. The returned function takes each amount that is done. */
 export function startProgress(

@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import {
   endOf,
+  forEachInParallel,
   formatLsn,
   listNames,
   type Lsn,
@@ -14,6 +15,7 @@ import {
   removeIfThere,
   type Result,
   Scope,
+  syncPath,
 } from "../../base/mod.ts";
 import {
   ArchiveDamage,
@@ -40,16 +42,10 @@ import {
   writeDurably,
 } from "../instance/mod.ts";
 import { type BitFlip, flipsToInPlace, hasInPlaceTablespaces, withFlips } from "./in_place.ts";
-import { countUnpacked } from "./journal.ts";
+import { countUnpacked, MAX_SYNCS } from "./journal.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
 import { startTemporaryServer, type TemporaryServerOptions } from "./temporary_server.ts";
-import {
-  readPlannedManifest,
-  requireRestoreRoom,
-  type RestoreDestination,
-  syncRestoredData,
-  unpackBackup,
-} from "./unpack.ts";
+import { requireRestoreRoom, type RestoreDestination, syncRestoredData, unpackBackup } from "./unpack.ts";
 
 const STATEMENT_TIMEOUT_MS = 60_000;
 const MAX_STARTS = 5;
@@ -242,22 +238,40 @@ export async function installRestore(
   }
 }
 
-/** Writes a backup with the archived WAL after it, so that a standby needs no `restore_command`. */
-export async function restoreForStandby(plan: RestorePlan, destination: RestoreDestination): Promise<void> {
-  const { backup, stretch, wal: { history, segmentBytes } } = plan;
-  await unpackBackup(plan, await readPlannedManifest(plan), destination);
-  await using feed = new WalFeed(plan, destination, backup.startLsn);
-  const segments = numbersBetween(segmentOf(backup.startLsn, segmentBytes), Math.ceil(stretch.endLsn / segmentBytes));
-  const names = [
-    ...history.map(({ timeline }) => historyFileName(timeline)),
-    ...segments.map((segment) => nameInHistory(plan, segment)),
+/**
+ * Writes a backup with the WAL that makes it consistent, and no more. A standby gets the rest as any other does (R41).
+ *
+ * @param plan Its history must end with the backup's timeline.
+ * @param onWal Gets the bytes of WAL that are written so far.
+ */
+export async function restoreForStandby(
+  plan: RestorePlan,
+  manifest: BackupManifest,
+  destination: RestoreDestination,
+  onWal: (bytes: number) => void,
+): Promise<void> {
+  const { backup: { startLsn, endLsn }, wal: { history, segmentBytes } } = plan;
+  await unpackBackup(plan, manifest, destination, async () => {
+    await using feed = new WalFeed({ ...plan, stretch: { ...plan.stretch, endLsn } }, destination, startLsn);
+    const write = async (name: string): Promise<void> => {
+      destination.signal.throwIfAborted();
+      const bytes = await feed.provide(name);
+      if (bytes) await writeDurably(join(destination.dataDir, "pg_wal", name), bytes);
+    };
+    for (const { timeline } of history) await write(historyFileName(timeline));
+    for (const segment of numbersBetween(segmentOf(startLsn, segmentBytes), Math.ceil(endLsn / segmentBytes))) {
+      await write(nameInHistory(plan, segment));
+      onWal(Math.min(endLsn, (segment + 1) * segmentBytes) - startLsn);
+    }
+    feed.requireNothingWithheld();
+  });
+  // The parts and the WAL are on disk already.
+  const rest = [
+    "backup_label",
+    ...manifest.directories,
+    ...manifest.files.flatMap(({ path, bytes }) => bytes ? [] : path),
   ];
-  for (const name of names) {
-    const bytes = await feed.provide(name);
-    if (bytes) await Deno.writeFile(join(destination.dataDir, "pg_wal", name), bytes, { mode: 0o600 });
-  }
-  feed.requireNothingWithheld();
-  await syncRestoredData(destination);
+  await forEachInParallel(rest, MAX_SYNCS, (path) => syncPath(join(destination.dataDir, path)));
 }
 
 function nameInHistory({ wal: { history, segmentBytes } }: RestorePlan, segment: number): string {

@@ -31,6 +31,8 @@ export interface RestoreDestination {
   readonly purpose: "temporary" | "node";
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
+  /** Gets the share of the backup that is on the disk, from 0 to 1. */
+  readonly onUnpacked?: (share: number) => void;
 }
 
 /** Where files are only written, which needs no PostgreSQL. */
@@ -100,11 +102,14 @@ async function requireWholeFiles(dataDir: string, { files }: BackupManifest): Pr
 /**
  * Writes the files of a plan's backup, with its `backup_label`. The directory must be empty, unless
  * {@linkcode countUnpacked} finds parts in it.
+ *
+ * @param beforeEnd Runs when all parts are written, while a later run could still go on with them.
  */
 export async function unpackBackup(
   plan: RestorePlan,
   manifest: BackupManifest,
   destination: UnpackDestination,
+  beforeEnd?: () => Promise<void>,
 ): Promise<void> {
   const { store, chain } = plan;
   const { dataDir, signal } = destination;
@@ -121,12 +126,10 @@ export async function unpackBackup(
     const shrunk = files.filter(({ path, bytes }) => (sizes.get(path) ?? 0) < bytes);
     layers.push({ id: backup.id, parts, shrunk: shrunk.map(({ path }) => ({ path, bytes: sizes.get(path) ?? 0 })) });
   }
-  const advance = startProgress(
-    "Unpacking",
-    layers.reduce((sum, { parts }) => sum + parts, 0),
-    destination.onProgress,
-    kept,
-  );
+  const total = layers.reduce((sum, { parts }) => sum + parts, 0);
+  const advance = startProgress("Unpacking", total, destination.onProgress, kept);
+  let done = kept;
+  destination.onUnpacked?.(done / total);
   let first = 0;
   try {
     for (const { id, parts, shrunk } of layers) {
@@ -138,6 +141,7 @@ export async function unpackBackup(
           const key = backupKeys(id).part(number);
           const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
           advance(1);
+          destination.onUnpacked?.(++done / total);
           await journal?.add(first + number, paths);
         },
       );
@@ -149,6 +153,7 @@ export async function unpackBackup(
     if (isDiskSound) await journal?.save().catch(nullIfSystemError);
     throw error;
   }
+  if (beforeEnd) await journal?.save().then(beforeEnd);
   await journal?.remove();
   await writePieces(dataDir, manifest.files.flatMap(({ path, bytes }) => bytes === 0 ? [[path, []]] : []), isDurable);
   if (kept > 0) await requireWholeFiles(dataDir, manifest);

@@ -337,8 +337,9 @@ export class DataDir {
     await this.removeCopy(`${this.path}.pgraft-dropped`, { kind: "given_up" });
   }
 
-  /** Removes the old data that a clone set aside. */
+  /** Removes the old data that a clone set aside. A copy that streams needs no unfinished clone either. */
   async dropOld(reason: Expendable): Promise<void> {
+    if (reason.kind === "clone_streams") await this.clearStaging();
     await this.vacate(reason, `${this.path}.pgraft-old`);
     await this.walDisk.reportStrays();
   }

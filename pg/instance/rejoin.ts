@@ -36,6 +36,13 @@ const NOT_INHERITED: ReadonlyMap<string, string> = new Map([["primary_conninfo",
 const MAX_DRY_RUNS = 16;
 const NOT_BELIEVED = "pg_rewind found nothing to rewind although the data has diverged: a clone is needed";
 
+/** The directory in which a clone is made, with what an earlier one has left. */
+export interface Staging {
+  readonly path: string;
+  /** Leaves it empty, but for its WAL directory. */
+  readonly clear: () => Promise<void>;
+}
+
 export interface CloneOptions extends ReplicationLogin {
   /** Where to copy from. */
   readonly source: HostPort;
@@ -45,8 +52,8 @@ export interface CloneOptions extends ReplicationLogin {
   readonly slotName?: string;
   /** Awaited before the former data is set aside as `.pgraft-old`. */
   readonly beforeReplacing?: () => Promise<void>;
-  /** Tried first. Resolves with whether it has filled the directory with a base backup. */
-  readonly copyFromArchive?: (staging: string) => Promise<boolean>;
+  /** Tried first. Resolves with whether it has filled the directory. If it rejects, the next clone finds its files. */
+  readonly fromBackup?: (staging: Staging) => Promise<boolean>;
   /** Gives up when aborted. */
   readonly signal?: AbortSignal;
   /** Called with the progress. */
@@ -91,11 +98,14 @@ export class Rejoin {
     const { staging } = data;
     data.requireStopped("clone");
     await data.walDisk.requireUsable();
-    await data.clearStaging();
-    await this.#files.writePassFile(options, options.source);
-    try {
+    const clear = async (): Promise<void> => {
+      await data.clearStaging();
       await makePrivate(staging);
-      await this.#copy(options);
+      await data.walDisk.place(staging);
+    };
+    const isRestored = await options.fromBackup?.({ path: staging, clear });
+    try {
+      if (!isRestored) await this.#copy(options);
       await checkCopy(data, options);
       // From here on, the copy starts as a closed standby without an upstream, whoever starts it (R25).
       const auto = join(staging, "postgresql.auto.conf");
@@ -111,16 +121,13 @@ export class Rejoin {
     }
   }
 
-  /** Tries the archive, then pg_basebackup, then the source's agent. */
+  /** Tries pg_basebackup, then the source's agent. */
   async #copy(options: CloneOptions): Promise<void> {
-    const { openBackup, copyFromArchive, source, systemId, signal, onProgress } = options;
+    const { openBackup, source, systemId, signal, onProgress } = options;
     const { staging, walDisk, options: { binaries } } = this.#data;
-    if (copyFromArchive) {
-      await walDisk.place(staging);
-      if (await copyFromArchive(staging)) return;
-      await this.#data.removeCopy(staging, { kind: "scratch" });
-      await makePrivate(staging);
-    }
+    await this.#data.clearStaging();
+    await makePrivate(staging);
+    await this.#files.writePassFile(options, source);
     if (binaries.hasBaseBackup) {
       try {
         return await this.#runBaseBackup(options);

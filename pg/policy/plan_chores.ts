@@ -45,9 +45,9 @@ export function isStuck(state: ClusterState, { saved, server, source }: LocalVie
 export function* planFirst(state: ClusterState, view: LocalView): Generator<AgentStep> {
   const { id, server, job, stall } = view;
   const member = state.members.get(id);
-  const task = member?.task;
-  const isOverruled = task?.kind === "reinit" && task.outcome === null && task.number !== view.startedTask;
-  if (job && stall && isJobStale(state, job, stall.ms, stall.isSourceLost || isOverruled)) yield { kind: "abort_job" };
+  if (job && stall && isJobStale(state, job, stall.ms, stall.isSourceLost || isReinitDue(state, view))) {
+    yield { kind: "abort_job" };
+  }
   const upgradeChore = planUpgradeChore(state, view);
   if (upgradeChore) yield upgradeChore;
   if (wantsCheckpoint(state, view, view.isCheckpointAwaited)) yield { kind: "checkpoint_timeline" };
@@ -64,6 +64,12 @@ export function* planFirst(state: ClusterState, view: LocalView): Generator<Agen
   if (server.kind === "standby" && server.pausedFor?.length === 0 && !server.streaming) yield { kind: "resume_replay" };
 }
 
+/** Whether an operator has asked for a clone, and this agent has not taken that up yet. */
+function isReinitDue({ members }: ClusterState, { id, startedTask }: LocalView): boolean {
+  const task = members.get(id)?.task;
+  return task?.kind === "reinit" && task.outcome === null && task.number !== startedTask;
+}
+
 /** These run between steps, because a reload during one could activate prepared files too early (R22). */
 export function* planUpkeep(state: ClusterState, view: LocalView): Generator<AgentStep> {
   const { phase } = state;
@@ -74,8 +80,11 @@ export function* planUpkeep(state: ClusterState, view: LocalView): Generator<Age
   if (server.kind === "primary") yield { kind: "hold_guard" };
   if (server.kind === "standby" && server.streaming) {
     yield { kind: "release_guard" };
-    // When a clone begins, the copy that it will set aside may still stream (R29).
-    if (view.mayHaveOldData && !job && saved.upstream) yield { kind: "drop_old_data", upstream: saved.upstream.id };
+    // When a clone begins or goes on, the copy that it will set aside may still stream (R29).
+    const isReplaced = job || view.mustClone || isReinitDue(state, view);
+    if (view.mayHaveOldData && !isReplaced && saved.upstream) {
+      yield { kind: "drop_old_data", upstream: saved.upstream.id };
+    }
   } else if (server.kind === "standby" && phase.kind === "granted" && saved.upstream?.epoch === phase.epoch) {
     if (view.phaseMs < HURRY_MS) yield { kind: "hurry_stream" };
   }

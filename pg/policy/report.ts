@@ -107,8 +107,17 @@ export interface RoleChange {
   readonly said: string;
 }
 
+/** Where a clone gets its files, or a standby the WAL that its upstream has removed. */
+export type CopySource =
+  | { readonly kind: "member"; readonly id: MemberId }
+  | { readonly kind: "backup"; readonly id: string }
+  | { readonly kind: "archive" };
+
 /** The progress of a clone. */
 export interface CopyProgress {
+  readonly source: CopySource;
+  /** Null while the rest does not shrink. */
+  readonly leftMs: number | null;
   readonly doneBytes: number;
   /** The source's estimate; it may grow. */
   readonly totalBytes: number;

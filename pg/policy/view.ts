@@ -40,6 +40,8 @@ export interface DurableState {
   readonly rewound: Epoch;
   /** The timeline to which this node was last about to promote; absent for none. */
   readonly promotesTo?: Timeline;
+  /** The operator's last `reinit` whose clone has begun, so that it goes on after a restart; absent for none. */
+  readonly reinit?: { readonly task: number; readonly isCloned: boolean };
   /** The bootstrap attempt in which this node created the data directory; 0 if it did not. */
   readonly bootstrapAttempt: number;
   /** The system identifier of the database that this node adopted or began to adopt; empty for none. */

@@ -1,6 +1,7 @@
 import { messageOf, numbersBetween, present } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
+  ArchiveDamage,
   type ArchivedWal,
   formatWalHistory,
   headOfHistory,
@@ -8,19 +9,17 @@ import {
   NO_ARCHIVE,
   type ObjectStore,
   openArchivedWal,
-  plansOf,
   timelineOfSegment,
-  trustedBackup,
   type WalArchive,
-  type WalHistory,
 } from "../../pg/archive/mod.ts";
-import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
-import { type ArchiveReplay, branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
+import { removeTemporaryCopy } from "../../pg/backup/mod.ts";
+import type { ArchiveReplay } from "../../pg/cluster/mod.ts";
 import { historyFileName, segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
 import { LOST_SITE } from "../members/lost_site.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
+import { BackupClones, historyOfEpoch } from "./clones.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } from "./member.ts";
@@ -34,15 +33,6 @@ import { TargetCheck } from "./target_check.ts";
 const LOG = logger("backup");
 /** How many segments one call reads, all at once. */
 const MAX_SEGMENTS = 4;
-
-/** An epoch's history by the committed grants. What a deposed primary archived beyond a fork is not in it. */
-function historyOf(state: ClusterState, epoch: number): WalHistory {
-  const grants = [...branchesOf(state, epoch).keys()]
-    .toReversed()
-    .flatMap((one) => grantOf(state, one) ?? [])
-    .filter((grant) => !continuesTimeline(state, grant));
-  return grants.map(({ timeline, startLsn }, at) => ({ timeline, beginLsn: at === 0 ? 0 : startLsn }));
-}
 
 function createHeartbeats(member: BackupMember, targets: TargetCheck): Heartbeats {
   return new Heartbeats({
@@ -64,6 +54,7 @@ function createHeartbeats(member: BackupMember, targets: TargetCheck): Heartbeat
 export class Archiving {
   /** Each runs in a loop of its own. */
   readonly steps: Readonly<Record<string, Step>>;
+  readonly clones: BackupClones;
   /** Whether the target has answered once that it has no notice of removal for this node. */
   hasSoughtRemoval = false;
   readonly #member: BackupMember;
@@ -72,13 +63,12 @@ export class Archiving {
   #listed: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
   /** The same for the replay of a forced attempt. */
   #replayed: { readonly replay: ArchiveReplay; readonly wal: ArchivedWal } | null = null;
-  /** The epoch of the last copy from the archive. If that is of no use, the next one comes from the primary. */
-  #copiedEpoch = 0;
   #mayBeFenced = false;
 
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
     const { ha, local, node: { config } } = this.#member = member;
     const targets = this.#targets = new TargetCheck(member);
+    this.clones = new BackupClones(member, targets);
     const heartbeats = createHeartbeats(member, targets);
     const archiver = new Archiver(member, targets, backlog, heartbeats);
     targets.onFenced = (target) => archiver.finish(target);
@@ -166,7 +156,7 @@ export class Archiving {
     };
     if (this.#listed?.epoch !== epoch || foundIn(this.#listed.wal).length === 0) {
       const store = (await this.#targets.require(archive)).archive(archive.id);
-      const history = historyOf(this.#member.ha.state(), epoch);
+      const history = historyOfEpoch(this.#member.ha.state(), epoch);
       this.#listed = { epoch, wal: await openArchivedWal(store, history, segmentBytes) };
     }
     const { wal } = this.#listed;
@@ -175,7 +165,12 @@ export class Archiving {
         name: walSegmentName(timelineOfSegment(wal.history, segment, segmentBytes), segment, segmentBytes),
         bytes: await wal.readSegment(segment, (segment + 1) * segmentBytes),
       })),
-    );
+    ).catch((error) => {
+      // Only a target that is away is worth waiting for.
+      if (!(error instanceof ArchiveDamage)) throw error;
+      LOG.warning("Archived WAL can't be used", { why: error.message });
+      return [];
+    });
   };
 
   /** Lets the survivor of a forced attempt take all that the archive has beyond it (R43). */
@@ -200,35 +195,5 @@ export class Archiving {
     const { timeline } = headOfHistory(reached);
     const bytes = new TextEncoder().encode(formatWalHistory(reached));
     return { segments, endLsn, timeline, history: { name: historyFileName(timeline), bytes } };
-  };
-
-  /** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
-  readonly copyFromArchive: AgentPorts["copyFromArchive"] = async (epoch, dataDir, signal) => {
-    const { ha, local: { binaries } } = this.#member;
-    const archive = archiveOfDatabase(ha.node.machine);
-    const backup = archive && trustedBackup(archive);
-    const grant = grantOf(ha.state(), epoch);
-    if (
-      !this.#member.settings.useForClones || !backup || backup.timeline !== grant?.timeline ||
-      this.#copiedEpoch === epoch || backup.startLsn < (ha.reports.report(grant.winner.id)?.oldestLsn ?? Infinity)
-    ) return false;
-    this.#copiedEpoch = epoch;
-    try {
-      const store = (await this.#targets.require(archive)).archive(archive.id);
-      const { backups, history, segmentBytes } = archive;
-      // The catalog and the history are the replicated ones, not the target's.
-      const wal = await openArchivedWal(store, history, segmentBytes);
-      const plan = plansOf({ store, backups, wal }, { kind: "lsn", lsn: backup.endLsn }).find((one) =>
-        one.backup === backup
-      );
-      if (!plan) return false;
-      await restoreForStandby(plan, { binaries, dataDir, signal, purpose: "node", onProgress: () => {} });
-      LOG.info("The copy came from the archive", { backup: backup.id });
-      return true;
-    } catch (error) {
-      signal.throwIfAborted();
-      LOG.warning("The archive gave no copy, so a member does", { why: messageOf(error) });
-      return false;
-    }
   };
 }

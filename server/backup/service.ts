@@ -59,15 +59,15 @@ export class BackupService {
   }
 
   /** What the agent takes from the archive. */
-  readonly ports: Pick<AgentPorts, "readArchivedWal" | "readReplayedWal" | "copyFromArchive"> = {
+  readonly ports: Pick<AgentPorts, "readArchivedWal" | "readReplayedWal" | "cloneFromBackup"> = {
     readArchivedWal: async (...args) => this.#hasHadTarget() ? (await this.#load()).readArchivedWal(...args) : [],
     readReplayedWal: async (...args) => (await this.#load()).readReplayedWal(...args),
-    copyFromArchive: async (...args) => {
+    cloneFromBackup: async (request) => {
       // Each clone begins here, while the former copy is still in place.
       await this.#backlog.saveBeforeClone().catch((error) =>
         LOG.warning("Unarchived WAL could not be saved before the clone", { why: messageOf(error) })
       );
-      return this.#hasHadTarget() && (await this.#load()).copyFromArchive(...args);
+      return request.isWanted && this.#hasHadTarget() ? (await this.#load()).clones.fill(request) : null;
     },
   };
 

@@ -178,13 +178,6 @@ export const BACKUP_SETTINGS = {
     default: "",
     help: "Where this node keeps the copy of a test restore or a rescue",
   }),
-  useForClones: defineSetting({
-    key: "use_for_clones",
-    isShared: true,
-    type: BOOLEAN_TYPE,
-    default: "false",
-    help: "Whether this node takes its copy from a recent backup, to spare the primary",
-  }),
   s3Endpoint: defineSetting({
     key: "s3_endpoint",
     isShared: true,

@@ -217,12 +217,13 @@ export class WorkerPool {
 
   /** Hands the tasks and the large objects of an archive's store to the workers. */
   storeFor(own: ObjectStore, { archive, protection, retry, onStored }: Delegation): DelegatingStore {
+    const maxWorkers = Math.max(this.#open.settings.workers, retry?.cores ?? 0);
     const run = async (
       task: WorkerTask,
       bytes: Bytes | null,
       signal = retry?.signal ?? this.#signal,
     ): Promise<unknown> => {
-      const worker = this.#choose(retry ? PRIORITIES.low : PRIORITIES.normal);
+      const worker = this.#choose(retry ? PRIORITIES.low : PRIORITIES.normal, maxWorkers);
       const request = { type: "run", archive, protection: protection(), shouldRetry: retry !== null, task } as const;
       const finished = await worker?.run(request, bytes, signal, retry?.onProgress).catch((error) => {
         signal.throwIfAborted();
@@ -240,7 +241,7 @@ export class WorkerPool {
     };
     return {
       ...own,
-      concurrency: TASKS_PER_WORKER * this.#open.settings.workers,
+      concurrency: TASKS_PER_WORKER * maxWorkers,
       delegate: (task, signal) => run(task, null, signal),
       create: (key, bytes) =>
         bytes.length < MIN_DELEGATED_BYTES
@@ -250,12 +251,12 @@ export class WorkerPool {
     };
   }
 
-  #choose(priority: Priority): WorkerProcess | null {
+  #choose(priority: Priority, maxWorkers: number): WorkerProcess | null {
     if (this.#command === null || this.#signal.aborted || this.#clock.nowMs() < this.#startsAgainMs) return null;
     this.#workers = this.#workers.filter((worker) => worker.load() !== null);
     const fitting = this.#workers.filter((worker) => worker.priority === priority);
     const [idlest] = fitting.sort((a, b) => (a.load() ?? 0) - (b.load() ?? 0));
-    if (idlest && (idlest.load() === 0 || fitting.length >= this.#open.settings.workers)) return idlest;
+    if (idlest && (idlest.load() === 0 || fitting.length >= maxWorkers)) return idlest;
     try {
       const worker = new WorkerProcess(this.#command, this.#open, priority);
       this.#workers.push(worker);

@@ -36,7 +36,7 @@ const LOG = logger("postgresql");
 type AgentServices =
   & Pick<
     AgentPorts,
-    | "copyFromArchive"
+    | "cloneFromBackup"
     | "hasArchive"
     | "readArchivedWal"
     | "readReplayedWal"

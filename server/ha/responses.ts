@@ -111,7 +111,7 @@ export function memberPostgresToJson(
     sync_waiters: report?.primary?.syncWaiters ?? 0,
     trouble,
     trouble_code: trouble === null ? null : code,
-    copy: copyToJson(report?.copy),
+    copy: copyToJson(ha, report?.copy),
     maintenance: member.maintenance,
     leaving: member.leaving,
     order: member.task ? taskToJson(member.task) : null,
@@ -165,10 +165,19 @@ export function acceptsClients(report: AgentReport | null): boolean {
 }
 
 /** The progress of a member's clone; null if none is running. */
-function copyToJson(copy: CopyProgress | undefined): MemberPostgresJson["copy"] {
+function copyToJson({ node }: Ha, copy: CopyProgress | undefined): MemberPostgresJson["copy"] {
   if (!copy) return null;
-  const { doneBytes, totalBytes } = copy;
-  return { done_bytes: doneBytes, total_bytes: totalBytes };
+  const { source, doneBytes, totalBytes, leftMs } = copy;
+  return {
+    source: source.kind === "archive"
+      ? "the archive"
+      : source.kind === "backup"
+      ? `backup ${source.id}`
+      : node.nameOf(source.id),
+    done_bytes: doneBytes,
+    total_bytes: totalBytes,
+    left_ms: leftMs,
+  };
 }
 
 export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {

@@ -53,7 +53,10 @@ const POSTGRES = v.object({
     v.nullable(v.picklist(["work", "kept_stopped", "unanswered", "silent", "fault"])),
     "The kind of trouble: work that is no fault, stopped by an operator, a server or an agent that does not answer, or another",
   ),
-  copy: described(v.nullable(v.object({ done_bytes: UINT, total_bytes: UINT })), "The progress of a running clone"),
+  copy: described(
+    v.nullable(v.object({ source: v.string(), done_bytes: UINT, total_bytes: UINT, left_ms: v.nullable(UINT) })),
+    "The progress of a running clone, or of WAL from the archive",
+  ),
   maintenance: v.boolean(),
   leaving: described(v.boolean(), "Whether the member is being removed"),
   order: described(

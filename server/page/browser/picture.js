@@ -1,7 +1,7 @@
 /** @import { ClusterJson, HistoryRecordJson, MemberJson, OverviewJson, PageView, SceneNode } from "./types.ts" */
 import { requestTo } from "./connection.js";
 import { h, panel, quiet, tag, whenRead } from "./dom.js";
-import { asSentence, byId, capitalized, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
+import { ageText, asSentence, byId, capitalized, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
 import { state, update } from "./state.js";
 
 /**
@@ -11,7 +11,14 @@ import { state, update } from "./state.js";
 export function stateText({ members }, { id, state, copy }) {
   if (!byId(members, id)?.answers) return "no answer";
   if (!copy?.total_bytes) return state;
-  return `${state} ${Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes))} %`;
+  const percent = Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes));
+  return `${state === "cloning" ? state : "catching up"} ${percent} %`;
+}
+
+/** @param {MemberJson} member */
+export function copyText({ copy }) {
+  if (!copy?.total_bytes) return "";
+  return ` from ${copy.source}${copy.left_ms === null ? "" : `, ${ageText(copy.left_ms)} left`}`;
 }
 
 /**

@@ -31,7 +31,7 @@ import {
   whenRead,
 } from "./dom.js";
 import { ageText, asSentence, byId, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
-import { changeTitle, roleText, stateText } from "./picture.js";
+import { changeTitle, copyText, roleText, stateText } from "./picture.js";
 import { nodeNowMs, state } from "./state.js";
 
 const LOG_LINES = 100;
@@ -54,7 +54,8 @@ function factsOf(overview, member, vitals) {
   return factList([
     [
       "Role",
-      `${roleText(cluster, member)}, ${stateText(overview, member)}${member.maintenance ? ", in maintenance" : ""}`,
+      `${roleText(cluster, member)}, ${stateText(overview, member)}${copyText(member)}` +
+      (member.maintenance ? ", in maintenance" : ""),
     ],
     ["Trouble", member.trouble ?? member.config?.fault ?? null],
     ["Streams from", upstream ? `${nodeName(upstream)}; ${lag}` : null],

@@ -11,6 +11,8 @@ export type S3Fault = "none" | "away" | "random mix" | typeof MIXED[number];
 export interface S3Proxy extends AsyncDisposable {
   /** Sets the fault for the next `count` requests; without a count, for all. */
   setFault(fault: S3Fault, count?: number): void;
+  /** Hangs up on the requests whose first line has this text, until it is set to null. */
+  withhold(text: string | null): void;
   /** The first line of each request so far. */
   readonly requests: readonly string[];
 }
@@ -81,8 +83,10 @@ export function startS3Proxy(port: number, serverPort: number): S3Proxy {
   const relays = new Set<Promise<unknown>>();
   let plan: { fault: S3Fault; count: number } = { fault: "none", count: 0 };
   const requests: string[] = [];
+  let withheld: string | null = null;
   const nextFault = (line: string): S3Fault => {
     requests.push(line);
+    if (withheld !== null && line.includes(withheld)) return "away";
     if (plan.count-- <= 0) return "none";
     if (plan.fault !== "random mix") return plan.fault;
     return MIXED[randomBelow(random, MIXED.length * 3)] ?? "none";
@@ -104,6 +108,7 @@ export function startS3Proxy(port: number, serverPort: number): S3Proxy {
   })();
   return {
     requests,
+    withhold: (text) => void (withheld = text),
     setFault(fault, count = Infinity): void {
       plan = { fault, count };
     },

@@ -97,7 +97,7 @@ export async function startS3Server(): Promise<S3Server> {
     stderr: "null",
   }).spawn());
   stack.defer(() => child.kill("SIGKILL"));
-  const { setFault, requests } = stack.use(startS3Proxy(proxyPort, port));
+  const { setFault, withhold, requests } = stack.use(startS3Proxy(proxyPort, port));
   const directEndpoint = `http://127.0.0.1:${port}`;
   await untilAccepted("MinIO makes a bucket", () => send(new URL(BUCKET, directEndpoint), root, "PUT"));
   const owned = stack.move();
@@ -108,6 +108,7 @@ export async function startS3Server(): Promise<S3Server> {
     bucket: BUCKET,
     region: REGION,
     setFault,
+    withhold,
     requests,
     credentialsFor: (actions) => assumeRole(directEndpoint, root, actions),
     request: (method, path, headers = {}, text) => send(new URL(path, directEndpoint), root, method, headers, text),

@@ -116,7 +116,7 @@ const STEPS: Readonly<Record<string, Step>> = {
     const standby = present((await cluster.standbys())[0], "a standby");
     await completeMemberTask(cluster, standby, "reinit");
     await cluster.settled();
-    await untilLogged(standby, /The copy came from the archive(?![^]*Cloning from)/);
+    await untilLogged(standby, /Cloned from backup(?![^]*Cloning from)/);
     assertEquals((await standby.queryLocally("select max(mark), current_setting('restore_command') from marks")).rows, [
       ["4", ""],
     ]);
@@ -153,7 +153,6 @@ Deno.test("backups", async (t) => {
     "backup-max-rate": "8MB",
     "backup-keep-for": "0",
     "backup-keep-full": "1",
-    "backup-use-for-clones": "true",
   };
   await withPgCluster(
     { flags, parameters: { wal_keep_size: "64MB" }, readyTimeoutMs: BACKUP_WAIT_MS },

@@ -113,12 +113,8 @@ Deno.test("an archive without any set-up", async (t) => {
 async function clonesNothingForged(cluster: PgCluster, target: TestTarget): Promise<void> {
   await using forged = await forgeObject(cluster, target, "00000000", generateBackupKey());
   const standby = present((await cluster.standbys())[0], "a standby");
-  // A process tries the archive once in an epoch, and its first clone may have done so.
-  await standby.kill();
-  standby.restart();
-  await cluster.settled();
   await completeMemberTask(cluster, standby, "reinit");
-  await untilLogged(standby, new RegExp(`gave no copy.*${forged.name} has the unknown key`));
+  await untilLogged(standby, new RegExp(`no source for the clone.*${forged.name} has the unknown key`));
   await cluster.settled();
 }
 
@@ -169,7 +165,6 @@ Deno.test("three members with an archive", async (t) => {
     ...LONG_TIMEOUT_FLAGS,
     ...target.flags,
     "backup-test-interval": "0",
-    "backup-use-for-clones": "true",
   };
   await withPgCluster({ flags, parameters: { wal_keep_size: "0" } }, (cluster) =>
     runSteps(t, cluster, [

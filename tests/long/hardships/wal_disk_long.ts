@@ -157,7 +157,7 @@ test("A backup of a cluster with WAL disks is restored and cloned onto WAL disks
   await using third = await mountVolume();
   const diskOf = (id: number): string => present([first, second, third][id - 1], "a disk").path;
   const options = {
-    flags: { ...target.flags, "backup-use-for-clones": "true" },
+    flags: target.flags,
     flagsOf: (id: number) => ({ "postgresql-wal-dir": diskOf(id) }),
   };
   await withRestoredCluster(options, "pgraft restore --to latest --unverified", async (cluster) => {
@@ -170,7 +170,7 @@ test("A backup of a cluster with WAL disks is restored and cloned onto WAL disks
     const standby = present((await cluster.standbys())[0], "a standby");
     await completeMemberTask(cluster, standby, "reinit");
     await cluster.settled();
-    await untilLogged(standby, /The copy came from the archive(?![^]*Cloning from)/);
+    await untilLogged(standby, /Cloned from backup(?![^]*Cloning from)/);
     await untilOnlyWal(standby, diskOf(standby.id));
   });
 });

@@ -175,7 +175,7 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     isRemoved: () => agent.isRemoved,
     openBackup: notModelled,
     openUpgrade: (from) => openSimUpgrade(scheduler, from),
-    copyFromArchive: notModelled,
+    cloneFromBackup: () => Promise.resolve(null),
     hasArchive: () => sim.hasArchive,
     readArchivedWal: (epoch, _fromLsn, toLsn) =>
       scheduler.after([1, 30], () => readSimArchive(sim, node, epoch, toLsn)),

@@ -1,0 +1,169 @@
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { join } from "node:path";
+import { pathExists, present } from "../../../base/mod.ts";
+import { giveToNodes, runAsNodeUser, until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  untilBackups,
+  untilRestorable,
+} from "../../kits/postgres/backup_kit.ts";
+import { bothStandbys, valueOn, writeWal } from "../../kits/postgres/hardship_kit.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { completeMemberTask, LONG_TIMEOUT_FLAGS, post, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { findProgram, runTool } from "../../kits/programs.ts";
+import { type S3Server, startS3Server } from "../../kits/s3/mod.ts";
+
+const WAIT = { timeoutMs: BACKUP_WAIT_MS };
+
+/** Makes a full backup, and returns its ID and the paths of its parts. */
+async function backUp(cluster: PgCluster, s3: S3Server): Promise<{ id: string; parts: string[] }> {
+  await untilRestorable(cluster);
+  await runBackupCtl(cluster, "create --full");
+  const { id } = present((await untilBackups(cluster, "the list is there", () => true)).backups.at(-1), "a backup");
+  const part = new RegExp(String.raw`^PUT /(\S+/base/${id}/\d+) `);
+  return { id, parts: s3.requests.flatMap((line) => part.exec(line)?.[1] ?? []).toSorted() };
+}
+
+/** Returns what a node logs while it is rebuilt. */
+async function rebuild(cluster: PgCluster, node: PgNode): Promise<string> {
+  const { length } = node.agent.process().output();
+  await completeMemberTask(cluster, node, "reinit");
+  await cluster.settled();
+  return node.agent.process().output().slice(length);
+}
+
+function runClient({ agent, port }: PgNode, program: string, ...args: string[]): Promise<string> {
+  const login = ["-h", join(agent.directory, "run"), "-p", String(port), "-U", "postgres"];
+  return runAsNodeUser(findProgram(program), ...login, ...args);
+}
+
+async function assertSameAsPrimary(cluster: PgCluster, copy: PgNode): Promise<void> {
+  const { primary } = await cluster.settled(BACKUP_WAIT_MS);
+  const lsn = await valueOn(primary, "select pg_current_wal_lsn()");
+  await until(async () => await valueOn(copy, `select pg_last_wal_replay_lsn() >= '${lsn}'`) === "t" || null, {
+    what: "the copy has replayed all",
+    ...WAIT,
+  });
+  const digests = [primary, copy].map(async (node) => {
+    const file = join(node.agent.directory, "dump");
+    await runClient(node, "pg_dump", "-f", file, "postgres");
+    // Newer versions put a random key into each dump.
+    return await runTool(["sh", "-c", `grep -v 'restrict ' ${file} | sha256sum`]);
+  });
+  assertEquals(await digests[0], await digests[1]);
+  await runClient(copy, "pg_amcheck", "--heapallindexed", "postgres");
+}
+
+async function resumes(cluster: PgCluster, s3: S3Server): Promise<void> {
+  await onPrimary(
+    cluster,
+    "create extension amcheck",
+    "create table wide (id int primary key, filler text)",
+    "insert into wide select id, repeat(md5(id::text), 10) from generate_series(1, 200000) as id",
+  );
+  const { id, parts } = await backUp(cluster, s3);
+  await runCtl(cluster, "switchover --yes");
+  const { primary } = await cluster.settled();
+  await onPrimary(cluster, "update wide set filler = 'after the switchover' where id % 50 = 0");
+  const firstSegment = "select min(substr(name, 9)) from pg_ls_waldir() where length(name) = 24";
+  const segment = await valueOn(primary, "select substr(pg_walfile_name(pg_current_wal_lsn()), 9)");
+  await until(async () => {
+    await writeWal(primary, 16);
+    for (const node of cluster.nodes) await node.query("checkpoint");
+    const firsts = await Promise.all(cluster.nodes.map((node) => valueOn(node, firstSegment)));
+    return firsts.every((first) => first > segment) || null;
+  }, { what: "all members have removed the backup's WAL", ...WAIT });
+
+  s3.withhold(present(parts.at(-1), "a part"));
+  const [copy] = await bothStandbys(cluster);
+  await post(copy, `/v1/nodes/${copy.id}/reinit`, {});
+  const shown = await until(async () => {
+    const progress = (await cluster.view()).members.find((one) => one.id === copy.id)?.copy;
+    return progress && progress.done_bytes > progress.total_bytes / 4 ? progress : null;
+  }, { what: "status shows a part of the clone", ...WAIT });
+  assertEquals(shown.source, `backup ${id}`);
+  assertMatch(await runCtl(cluster, "status"), /cloning \d+ % from backup/);
+  await copy.agent.terminate();
+  const fetched = parseInt(await Deno.readTextFile(join(`${copy.dataDir}.pgraft-new`, "pgraft_unpacked")));
+  assert(fetched > 0);
+  s3.withhold(null);
+  const since = s3.requests.length;
+  const { epoch } = await cluster.opened();
+  await primary.kill();
+  copy.restart();
+  primary.restart();
+  await cluster.opened(epoch, BACKUP_WAIT_MS);
+  await until(() => copy.agent.process().output().includes("Cloned from") || null, { what: "it is cloned", ...WAIT });
+  await onPrimary(cluster, "update wide set filler = 'after the failover' where id % 70 = 0");
+  await assertSameAsPrimary(cluster, copy);
+  const said = copy.agent.process().output();
+  assertMatch(said, new RegExp(`fetched already[^]*Cloned from backup ${id}[^]*taking it from the archive`));
+  assertNotMatch(said, /Cloning from node/);
+  const isFetchedAgain = (part: string): boolean => s3.requests.slice(since).some((line) => line.includes(part));
+  assertEquals(parts.filter(isFetchedAgain), parts.slice(fetched));
+
+  await runCtl(cluster, `switchover ${copy.id} --yes`);
+  assertEquals((await cluster.settled()).primary.id, copy.id);
+}
+
+async function joins(cluster: PgCluster): Promise<void> {
+  const added = await cluster.add(4);
+  await assertSameAsPrimary(cluster, added);
+  assertMatch(added.agent.output(), /Cloned from backup/);
+  await cluster.remove(added);
+}
+
+async function skipsDamaged(cluster: PgCluster, s3: S3Server): Promise<void> {
+  const older = await backUp(cluster, s3);
+  const { id, parts } = await backUp(cluster, s3);
+  await s3.request("DELETE", present(parts.at(-1), "a part"));
+  const [copy] = await bothStandbys(cluster);
+  assertMatch(await rebuild(cluster, copy), new RegExp(`no source.*${id}.*lacks[^]*Cloned from backup ${older.id}`));
+  await assertSameAsPrimary(cluster, copy);
+}
+
+async function takesStandby(cluster: PgCluster, s3: S3Server): Promise<void> {
+  const [copy, source] = await bothStandbys(cluster);
+  s3.setFault("away");
+  assertMatch(await rebuild(cluster, copy), new RegExp(`target fails or is slower[^]*Cloned from node ?${source.id}`));
+  s3.setFault("none");
+  assert(!await pathExists(`${copy.dataDir}.pgraft-new`));
+}
+
+async function skipsOlderThanTablespace(cluster: PgCluster): Promise<void> {
+  const [copy, other] = await bothStandbys(cluster);
+  await onPrimary(cluster, "set allow_in_place_tablespaces = on", "create tablespace inside location ''");
+  assertMatch(await rebuild(cluster, copy), new RegExp(`older than the tablespace[^]*Cloned from node ?${other.id}`));
+}
+
+Deno.test("R29: a clone comes from the backup", async (t) => {
+  await using target = await makeTestTarget();
+  await using s3 = await startS3Server();
+  const credentials = join(target.root, "credentials");
+  const text = `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`;
+  await Deno.writeTextFile(credentials, text, { mode: 0o600 });
+  await giveToNodes(credentials);
+  const flags = {
+    ...LONG_TIMEOUT_FLAGS,
+    ...target.flags,
+    "backup-test-interval": "0",
+    "backup-target": `s3://${s3.bucket}/shop`,
+    "backup-s3-endpoint": s3.endpoint,
+    "backup-s3-region": s3.region,
+    "backup-s3-credentials-file": credentials,
+  };
+  const parameters = { wal_keep_size: "0", allow_in_place_tablespaces: "on" };
+  await withPgCluster({ flags, parameters }, async (cluster) => {
+    await runSteps(t, cluster, [
+      ["after a switchover, and goes on after a restart and a failover", (cluster) => resumes(cluster, s3)],
+      ["on a node that joins", joins],
+      ["before a damaged one", (cluster) => skipsDamaged(cluster, s3)],
+      ["or from a standby if the target fails", (cluster) => takesStandby(cluster, s3)],
+      ["or if a tablespace is newer than the backup", skipsOlderThanTablespace],
+    ]);
+  });
+});
