@@ -320,7 +320,8 @@ export class Status {
     const control = await this.#data.control();
     if (status === null || !control) return null;
     const { controlState, segmentBytes, timeline, backupStartLsn } = control;
-    const processes = listTitles(this.#data.path);
+    // A primary may have thousands of processes, and none of these.
+    const processes = controlState === "in production" ? [] : listTitles(this.#data.path);
     const [receiver] = helpersAmong(processes, "walreceiver");
     const [{ title: replay = "" } = {}] = helpersAmong(processes, "startup");
     const [name] = /\b[0-9A-F]{24}\b/.exec(replay) ?? [];

@@ -19,6 +19,7 @@ import {
   type CancelLookupResult,
   type CancelVerdict,
   type HeldCancel,
+  inspectionBudgetMs,
   type ListeningPorts,
   type LoopRequest,
   type LoopSettings,
@@ -191,10 +192,11 @@ export class Router {
   /** The router's progress towards a planned stop; null once it has stopped. */
   report(): RouterReport | null {
     const { quietTimeoutMs, holdTimeoutMs } = this.options.settings();
-    const patienceMs = quietTimeoutMs + holdTimeoutMs + STOP_SLACK_MS;
     if (this.#scope.signal.aborted) return null;
     const parts = [...this.#progress.values()];
-    return { ...parts.length > 0 ? mergeProgress(parts) : { stop: null, stage: "held" }, patienceMs };
+    const progress: StopProgress = parts.length > 0 ? mergeProgress(parts) : { stop: null, stage: "held" };
+    const inspectionMs = progress.stop === null ? 0 : inspectionBudgetMs(this.#pool?.clients ?? 0);
+    return { ...progress, patienceMs: quietTimeoutMs + inspectionMs + holdTimeoutMs + STOP_SLACK_MS };
   }
 
   /** Stops or resumes accepting sessions. Established sessions continue. */

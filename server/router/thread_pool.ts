@@ -56,6 +56,10 @@ export class ThreadPool {
     return this.#shared.hasHungLoop(this.nowMs());
   }
 
+  get clients(): number {
+    return this.#shared.clients().reduce((sum, count) => sum + count, 0);
+  }
+
   /**
    * Starts the first thread.
    *

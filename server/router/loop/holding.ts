@@ -7,7 +7,7 @@ import { present } from "../../../base/mod.ts";
 import { filledFilesOf, unloggedObstacle } from "../scripts/database_facts.ts";
 import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
 import { inspectIdleSession, knownObstacle, searchFor, snapshotOfSession } from "./inspecting.ts";
-import { MAX_SURVEY_MS, type StopProgress, sumCounts } from "./messages.ts";
+import { inspectionBudgetMs, MAX_SURVEY_MS, type StopProgress, sumCounts } from "./messages.ts";
 import { resumeRelay } from "./relay.ts";
 import { POLL_EVENT } from "./sockets.ts";
 import type { InspectionRound, Loop, LoopStop, ReadableSession, Search, Session } from "./state.ts";
@@ -18,11 +18,13 @@ const SHORT_TRANSACTION_MS = 100;
 const LOGIN_WAIT_MS = 500;
 /** If the stop has not ended this long after all sessions were held, they are released. */
 const MAX_HELD_MS = 10_000;
-/** How many sessions a loop inspects at a time while clients work. */
-const MAX_INSPECTING = 4;
+/** How many sessions a loop inspects for the first time at once: while clients work, and while they are held. */
+const MAX_INSPECTING = { working: 4, holding: 32 };
 
 /** How often sessions are checked while clients are held, and so wait for it. */
 const HOLDING_POLL_MS = 2;
+/** Each check visits all sessions, so with more than this many in a millisecond it is made less often. */
+const SESSIONS_PER_POLL_MS = 50;
 /** How often they are checked during an inspection, while clients work. */
 const INSPECTING_POLL_MS = 10;
 
@@ -96,8 +98,12 @@ export function endUnmovedSession(session: Session, why: MoveObstacle | Error): 
 }
 
 /** The longest allowed interval between two calls of {@linkcode watchSessions}. */
-export function watchIntervalMs({ round, moving, isHolding }: Loop): number {
-  if (moving.size > 0 || isHolding) return HOLDING_POLL_MS;
+export function watchIntervalMs({ round, moving, isHolding, sessions }: Loop): number {
+  const pollMs = Math.min(
+    Math.max(HOLDING_POLL_MS, Math.floor(sessions.size / SESSIONS_PER_POLL_MS)),
+    INSPECTING_POLL_MS,
+  );
+  if (moving.size > 0 || isHolding) return pollMs;
   return round === null ? Infinity : INSPECTING_POLL_MS;
 }
 
@@ -176,7 +182,7 @@ function onTraffic(session: Session): boolean {
   const known = knownObstacle(session) ?? snapshotOfSession(session);
   const search = known ? null : searchFor(session);
   const awaitsClose = known === round.cursors.get(session);
-  if (isIdle && search && (isHolding || mayInspect(round))) {
+  if (isIdle && search && (isHolding && round.verdicts.has(session) || mayInspect(round, isHolding))) {
     round.inspecting.add(session);
     session.run("inspecting", inspect(session, readable, round, search));
     return true;
@@ -198,11 +204,11 @@ function onTraffic(session: Session): boolean {
   return isPaused;
 }
 
-function mayInspect({ inspecting }: InspectionRound): boolean {
+function mayInspect({ inspecting }: InspectionRound, isHolding: boolean): boolean {
   for (const one of inspecting) {
     if (one.stage !== "inspecting") inspecting.delete(one);
   }
-  return inspecting.size < MAX_INSPECTING;
+  return inspecting.size < (isHolding ? MAX_INSPECTING.holding : MAX_INSPECTING.working);
 }
 
 /** Whether a session has a transaction, a request or a held cursor whose end the router can detect. */
@@ -217,7 +223,8 @@ function isWorking(session: Session): boolean {
  * clients at a moment when that is short, and when few of them are in a transaction.
  *
  * - Once the stop is prepared, the loop is `quiet` while the idle and working sessions have been inspected and no
- *   transaction is long. A long one takes it back to `waiting`. After `quiet_timeout` it is `quiet` in any case.
+ *   transaction is long. A long one takes it back to `waiting`. After `quiet_timeout` it is `quiet` in any case, unless
+ *   idle sessions still wait for their turn: clients would have to wait for those inspections during the hold.
  * - The routing table begins `holding`; see {@linkcode followPlannedStop}. Each session is then held as soon as it is
  *   idle.
  * - The loop is `held` when no session is left that is worth waiting for, or after `hold_timeout`. The server may then
@@ -227,7 +234,7 @@ function isWorking(session: Session): boolean {
 function advanceStop(
   loop: Loop,
   stop: LoopStop,
-  { verdicts }: InspectionRound,
+  { verdicts, inspecting }: InspectionRound,
   concerned: readonly Session[],
 ): void {
   const { nowMs, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
@@ -248,7 +255,12 @@ function advanceStop(
       isWorking(one)
         ? nowMs - one.busySinceMs <= SHORT_TRANSACTION_MS && verdicts.has(one)
         : verdicts.has(one) || !one.isIdle && one.stage !== "inspecting" || !!knownObstacle(one);
-    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs || loop.searching === 0 && concerned.every(isReady);
+    const isQueued = (one: Session): boolean => one.isIdle && !isReady(one);
+    const extraMs = inspecting.size >= MAX_INSPECTING.working && concerned.some(isQueued)
+      ? inspectionBudgetMs(loop.sessions.size)
+      : 0;
+    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs + extraMs ||
+      loop.searching === 0 && concerned.every(isReady);
     stop.stage = isQuiet ? "quiet" : "waiting";
   }
   if (stop.stage === "held" && heldMs > holdTimeoutMs + MAX_HELD_MS) endStop(loop, stop);

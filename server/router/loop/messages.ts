@@ -12,6 +12,14 @@ import type { PortKind, SharedMemory } from "./shared_state.ts";
 /** A survey waits for a search of each database, and ends before `ctl` gives up. */
 export const MAX_SURVEY_MS = 8000;
 
+/** How long a planned stop may wait beyond `quiet_timeout` until so many idle sessions are inspected. */
+export function inspectionBudgetMs(sessions: number): number {
+  return Math.min(sessions * INSPECTION.eachMs, INSPECTION.maxMs);
+}
+
+/** The servers inspect for all routers at once. The leader cancels a switchover after 45 s. */
+const INSPECTION = { eachMs: 100, maxMs: 25_000 };
+
 /** `[router]`, without the settings that only decide the routing table. */
 export type RouterSettings = Omit<
   NodeConfig["router"],

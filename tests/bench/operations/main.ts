@@ -218,6 +218,7 @@ async function switchOverInCrowd(pgraft: ByPgraft, sessions: number): Promise<Sp
   const failed = ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
   if (failed.length > 0) await printToTerminal(`${failed.length} statements failed: ${failed[0]?.why}\n`);
   await requireRows(pgraft, ledger);
+  await printToTerminal(`With ${sessions} idle sessions, the command took ${formatFigure(ms)} ms\n`);
   return { startMs: startMs + ms - median(pauses), ms: median(pauses) };
 }
 
