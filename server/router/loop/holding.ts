@@ -18,8 +18,11 @@ const SHORT_TRANSACTION_MS = 100;
 const LOGIN_WAIT_MS = 500;
 /** If the stop has not ended this long after all sessions were held, they are released. */
 const MAX_HELD_MS = 10_000;
-/** How many sessions a loop inspects for the first time at once: while clients work, and while they are held. */
-const MAX_INSPECTING = { working: 4, holding: 32 };
+/** How many sessions a loop inspects at a time. Resting ones leave room for those whose clients are active. */
+const MAX_INSPECTING = { resting: 4, active: 8 };
+
+/** A router has a crowd with so many sessions. One of them rests if its client has sent nothing for so long. */
+const CROWD = { sessions: 50, restMs: 1000 };
 
 /** How often sessions are checked while clients are held, and so wait for it. */
 const HOLDING_POLL_MS = 2;
@@ -178,11 +181,11 @@ function onTraffic(session: Session): boolean {
     return false;
   }
   // A session that was inspected before the hold needs no second inspection, unless its client sends more.
-  if (!isHolding && round.verdicts.has(session)) return false;
+  if (!isHolding && round.verdicts.has(session)) return parkEarly(session, readable, round);
   const known = knownObstacle(session) ?? snapshotOfSession(session);
   const search = known ? null : searchFor(session);
   const awaitsClose = known === round.cursors.get(session);
-  if (isIdle && search && (isHolding && round.verdicts.has(session) || mayInspect(round, isHolding))) {
+  if (isIdle && search && mayInspect(session, round)) {
     round.inspecting.add(session);
     session.run("inspecting", inspect(session, readable, round, search));
     return true;
@@ -204,11 +207,28 @@ function onTraffic(session: Session): boolean {
   return isPaused;
 }
 
-function mayInspect({ inspecting }: InspectionRound, isHolding: boolean): boolean {
+/**
+ * A shutdown waits for each backend to exit, and clients wait for the shutdown. So in a crowd a resting session gives up
+ * its backend before the hold. If its client wakes up, or the stop is called off, it gets a new one on the same server.
+ */
+function parkEarly(session: Session, readable: ReadableSession, { verdicts }: InspectionRound): boolean {
+  const { loop: { stop, sessions, shared, nowMs }, isIdle, lastTrafficMs } = session;
+  if (stop === null || stop.stage === "over" || sessions.size * shared.loops() < CROWD.sessions) return false;
+  if (!isIdle || nowMs - lastTrafficMs < CROWD.restMs || verdicts.get(session) !== "movable") return false;
+  if (!snapshotOfSession(session) || knownObstacle(session)) return false;
+  hold(session, readable);
+  parkSession(session);
+  return true;
+}
+
+/** An active client waits during a hold, so its session then has no queue. */
+function mayInspect({ loop, lastTrafficMs }: Session, { startMs, inspecting }: InspectionRound): boolean {
+  const isActive = lastTrafficMs > startMs - CROWD.restMs;
+  if (isActive && loop.isHolding) return true;
   for (const one of inspecting) {
     if (one.stage !== "inspecting") inspecting.delete(one);
   }
-  return inspecting.size < (isHolding ? MAX_INSPECTING.holding : MAX_INSPECTING.working);
+  return inspecting.size < (isActive ? MAX_INSPECTING.active : MAX_INSPECTING.resting);
 }
 
 /** Whether a session has a transaction, a request or a held cursor whose end the router can detect. */
@@ -234,7 +254,7 @@ function isWorking(session: Session): boolean {
 function advanceStop(
   loop: Loop,
   stop: LoopStop,
-  { verdicts, inspecting }: InspectionRound,
+  { startMs, verdicts, inspecting }: InspectionRound,
   concerned: readonly Session[],
 ): void {
   const { nowMs, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
@@ -256,10 +276,9 @@ function advanceStop(
         ? nowMs - one.busySinceMs <= SHORT_TRANSACTION_MS && verdicts.has(one)
         : verdicts.has(one) || !one.isIdle && one.stage !== "inspecting" || !!knownObstacle(one);
     const isQueued = (one: Session): boolean => one.isIdle && !isReady(one);
-    const extraMs = inspecting.size >= MAX_INSPECTING.working && concerned.some(isQueued)
-      ? inspectionBudgetMs(loop.sessions.size)
-      : 0;
-    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs + extraMs ||
+    const hasQueue = inspecting.size >= MAX_INSPECTING.resting &&
+      nowMs - startMs < quietTimeoutMs + inspectionBudgetMs(loop.sessions.size) && concerned.some(isQueued);
+    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs && !hasQueue ||
       loop.searching === 0 && concerned.every(isReady);
     stop.stage = isQuiet ? "quiet" : "waiting";
   }

@@ -63,12 +63,14 @@ export function restoreParkedSessions(loop: Loop): void {
   const all = [...loop.moving];
   const parked = all.filter(({ stage, retryMs }) => stage === "parked" && retryMs <= loop.nowMs);
   const isWanted = ({ readable }: Session): boolean => readable?.move?.isWanted === true;
+  const { stop } = loop;
+  const willStop = ({ member }: RoutingTarget): boolean => stop?.stage !== "over" && !!stop?.members.includes(member);
   let restoring = all.filter(({ stage }) => stage === "restoring").length;
   for (const session of parked.sort((a, b) => +isWanted(b) - +isWanted(a))) {
     const target = loop.chooseTarget(session);
     if (target === null) session.failed = [];
     else if (awaitsUnloggedReport(session)) continue;
-    else if (restoring < (isWanted(session) ? MAX_RESTORING : MAX_RESTORING_IDLE)) {
+    else if (restoring < (isWanted(session) ? MAX_RESTORING : willStop(target) ? 0 : MAX_RESTORING_IDLE)) {
       restoring += 1;
       session.run("restoring", restore(session, target));
     } else if ((session.readable?.move?.failures ?? 0) <= FORGIVEN_FAILURES) {

@@ -3,6 +3,7 @@
  *
  * @module
  */
+import { assertEquals } from "@std/assert";
 import { parseArgs } from "@std/cli";
 import { join } from "node:path";
 import { forEachInParallel, numbersBetween, sendSignal } from "../../../base/mod.ts";
@@ -10,7 +11,13 @@ import { buildBundle } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
 import { makeTestTarget, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
-import { type Ledger, LEDGER_TABLE, SHORT_TIMEOUTS, startLedger } from "../../kits/postgres/mod.ts";
+import {
+  type Ledger,
+  LEDGER_TABLE,
+  SHORT_TIMEOUTS,
+  startLedger,
+  type WireConnection,
+} from "../../kits/postgres/mod.ts";
 import { findProgram, runTool } from "../../kits/programs.ts";
 import { TRACE_FLAGS } from "../failover/trace.ts";
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
@@ -109,12 +116,16 @@ async function readTicks(): Promise<{ free: number; all: number }> {
   return { free: (ticks[3] ?? 0) + (ticks[4] ?? 0), all: ticks.reduce((sum, one) => sum + one) };
 }
 
-/** Gives every operation the same start: all servers have made a checkpoint, and then had the load for a while. */
-async function prepare(contender: Contender, options: Options): Promise<AsyncDisposable> {
+async function checkpointAll(contender: Contender, options: Options): Promise<void> {
   await contender.settle();
   await ask(await contender.primaryPort(), "checkpoint");
   await untilAllStream(contender, options, "replay_lsn >= (select checkpoint_lsn from pg_control_checkpoint())");
   for (const host of contender.hosts()) if ("port" in host) await ask(host.port, "checkpoint");
+}
+
+/** Gives every operation the same start: all servers have made a checkpoint, and then had the load for a while. */
+async function prepare(contender: Contender, options: Options): Promise<AsyncDisposable> {
+  await checkpointAll(contender, options);
   const load = await startLoad(contender, options);
   const before = await readTicks();
   await pass(options.seconds);
@@ -203,9 +214,14 @@ const OPERATIONS: Readonly<Record<string, Operation>> = {
 async function switchOverInCrowd(pgraft: ByPgraft, sessions: number): Promise<Span> {
   await pgraft.settle();
   const { nodes } = pgraft.cluster;
-  using idle = new DisposableStack();
+  const port = await pgraft.primaryPort();
+  await poll(async () => Number(await ask(port, "select count(*) from pg_stat_activity")) < ROWS || null, 500);
+  using stack = new DisposableStack();
+  const idle: WireConnection[] = [];
   await forEachInParallel(numbersBetween(0, sessions), 8, async (at) => {
-    await idle.use(await connectAt(nodes[at % nodes.length]?.router.readWrite ?? 0)).query("select");
+    const session = stack.use(await connectAt(nodes[at % nodes.length]?.router.readWrite ?? 0));
+    await session.query("set work_mem = '5MB'");
+    idle.push(session);
   });
   const hosts = pgraft.cluster.routers();
   await using ledger = startLedger({ hosts, writers: BUSY_SESSIONS, everyMs: 20, spread: true, statementMs: LONG_MS });
@@ -218,7 +234,15 @@ async function switchOverInCrowd(pgraft: ByPgraft, sessions: number): Promise<Sp
   const failed = ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
   if (failed.length > 0) await printToTerminal(`${failed.length} statements failed: ${failed[0]?.why}\n`);
   await requireRows(pgraft, ledger);
-  await printToTerminal(`With ${sessions} idle sessions, the command took ${formatFigure(ms)} ms\n`);
+  let ended = 0;
+  await forEachInParallel(idle, 8, async (session) => {
+    const answer = await session.query("show work_mem", LONG_MS).catch(() => null);
+    if (answer) assertEquals(answer.rows, [["5MB"]]);
+    else ended += 1;
+  });
+  await printToTerminal(
+    `With ${sessions} idle sessions, the command took ${formatFigure(ms)} ms, and ${ended} ended\n`,
+  );
   return { startMs: startMs + ms - median(pauses), ms: median(pauses) };
 }
 
@@ -300,7 +324,7 @@ async function measure(
     else rounds.pgraft.push({ ms, trace: pgraft.trace(startMs, ms) });
   };
   const contenders = byHand ? [pgraft, byHand] : [pgraft];
-  for (const contender of contenders) await fill(contender, options);
+  for (const contender of contenders) await fill(contender, options).then(() => checkpointAll(contender, options));
   if (only.includes("idle")) await printToTerminal(await measureIdle(pgraft));
   for (const _ of numbersBetween(0, options.rounds)) {
     for (const operation of only.flatMap((name) => OPERATIONS[name] ?? [])) {

@@ -1,0 +1,44 @@
+import { assertEquals } from "@std/assert";
+import { forEachInParallel, numbersBetween, present } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { valueOn } from "../../kits/postgres/hardship_kit.ts";
+import { connectPostgres, type WireConnection, withPgCluster } from "../../kits/postgres/mod.ts";
+import { LONG_TIMEOUT_FLAGS, post } from "../../kits/postgres/scenario_kit.ts";
+
+const SESSIONS = 60;
+const BACKENDS = "select count(*) from pg_stat_activity where application_name like 'resting%'";
+
+Deno.test("R36: a crowd of resting sessions leaves its backends before a switchover, and keeps its state", async () => {
+  const flags = { ...LONG_TIMEOUT_FLAGS, "router-quiet-timeout": "20s" };
+  await withPgCluster({ flags }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    using stack = new DisposableStack();
+    const connect = async (): Promise<WireConnection> =>
+      stack.use(await connectPostgres({ place: present(cluster.routers()[0], "a router") }));
+    const sessions: WireConnection[] = [];
+    for (const number of numbersBetween(0, SESSIONS)) {
+      const session = await connect();
+      await session.query(`set application_name = 'resting ${number}'`);
+      await session.query(`prepare own as select ${number}`);
+      sessions.push(session);
+    }
+    const assertState = async (session: WireConnection): Promise<void> => {
+      const number = String(sessions.indexOf(session));
+      assertEquals((await session.query("execute own")).rows, [[number]]);
+      assertEquals((await session.query("show application_name")).rows, [[`resting ${number}`]]);
+    };
+    // The switchover waits for this transaction.
+    const working = await connect();
+    await working.query("begin; insert into ledger values (1, 1)");
+
+    const switching = post(primary, "/v1/switchover", {});
+    await until(async () => await valueOn(primary, BACKENDS) === "0" || null, { what: "their backends have ended" });
+    await assertState(present(sessions[0], "a session that wakes up"));
+    assertEquals((await cluster.opened()).epoch, epoch);
+    await working.query("commit");
+    await switching;
+
+    await cluster.opened(epoch);
+    await forEachInParallel(sessions, 8, assertState);
+  });
+});
