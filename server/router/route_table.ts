@@ -177,7 +177,8 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
   }
   return {
     ...always,
-    forks: Object.fromEntries(forks),
+    // A standalone router gets the table as JSON, which has no infinity.
+    forks: Object.fromEntries([...forks].map(([one, lsn]) => [one, Math.min(lsn, Number.MAX_SAFE_INTEGER)])),
     keptUnlogged,
     unlogged: [...seen.values()].flatMap(({ report }) => report?.unlogged ?? []),
     drained: [...members.values()].filter(isExcludedFromReads).map(({ id }) => id),

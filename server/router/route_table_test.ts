@@ -135,3 +135,8 @@ Deno.test("computeRoutingTable() routes nobody to a primary that is no longer a 
   const state = routedState(openPhase(4), GRANT, [routedMember(2), routedMember(3)]);
   assertEquals(brief(computeRoutingTable(state, ALL_WELL, RULES)), [0, 0, [], 0, [2, 3]]);
 });
+
+Deno.test("R36: a standalone router gets the same table, although JSON has no infinity", () => {
+  const table = computeRoutingTable(routedState(openPhase(4), GRANT), ALL_WELL, RULES);
+  assertEquals(JSON.parse(JSON.stringify(table)), table);
+});
