@@ -1,6 +1,6 @@
 // The order of events in a move, with fake servers. tests/cluster/router/sessions.ts has real ones.
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { formatLsn, pollUntil, systemClock } from "../../base/mod.ts";
+import { formatLsn, numbersBetween, pause, pollUntil, systemClock } from "../../base/mod.ts";
 import type { RouterStage } from "../../pg/policy/mod.ts";
 import { bytesOfRawText, dataRow } from "../../pg/protocol/mod.ts";
 import {
@@ -24,13 +24,17 @@ const QUERY = protocolMessage("Q", "insert\0");
 const FORK_LSN = 1000;
 const SEALING = { kind: "sealing", epoch: 2, attempt: { kind: "planned", target: 2 }, catchUp: null } as const;
 
-/** Reads a request of the router's own up to its Sync, and answers it. */
-async function answer(server: TestConnection, ...rows: string[][]): Promise<void> {
+/** Reads a request of the router's own up to its Sync. */
+async function takeRequest(server: TestConnection): Promise<void> {
   for (let type = ""; type !== "S";) {
     const head = await server.take(5);
     type = String.fromCharCode(head[0] ?? 0);
     await server.take(new DataView(head.buffer).getInt32(1) - 4);
   }
+}
+
+async function answer(server: TestConnection, ...rows: string[][]): Promise<void> {
+  await takeRequest(server);
   for (const row of rows) await server.send(bytesOfRawText(dataRow(row)));
   await server.send(READY);
 }
@@ -157,3 +161,48 @@ for (
     assertStringIncludes(await client.rest(), "None of it has run");
   });
 }
+
+/** The primary has not made the checkpoint of this switchover, so no session is held yet. */
+const UNPREPARED = { kind: "open", epoch: 1, switchover: { number: 1, target: null } } as const;
+const POSITION = ["position", "", formatLsn(FORK_LSN), ""];
+/** A session rests after a second without traffic, which no event shows. */
+const RESTED_MS = 1100;
+
+Deno.test("in a crowd, a reader keeps its backend on a standby that may not stop at all", async () => {
+  const seen = reportsByMember([1, routedPrimaryReport(1, 1)], [2, routedStandbyReport(2, 1)]);
+  await using scene = await openRouterFixture({}, { seen });
+  const readers = [];
+  for (const _ of numbersBetween(0, 50)) readers.push(await establishSession(scene, 2, "read_only"));
+  const writer = await establishSession(scene);
+
+  scene.know({ phase: UNPREPARED });
+  for (const { server } of [...readers, writer]) await answer(server, POSITION);
+
+  assertEquals(await writer.server.rest(), "");
+  const { sessions } = await scene.router.stats();
+  assertEquals(sessions.map(({ node, count }) => [node, count]), [[2, readers.length]]);
+});
+
+/** Refuses every inspection, until the connection is closed. */
+async function stayLocked(server: TestConnection): Promise<void> {
+  for (;;) {
+    await takeRequest(server);
+    await server.send(Uint8Array.of(...protocolMessage("E", "C55P03\0Mlock timeout\0\0"), ...READY));
+    await answer(server);
+  }
+}
+
+Deno.test("sessions whose inspection waits for a lock do not keep a resting one from its turn", async () => {
+  await using scene = await openRouterFixture();
+  const locked = [];
+  for (const _ of numbersBetween(0, 8)) locked.push((await establishSession(scene)).server);
+  const resting = await establishSession(scene);
+  await pause(systemClock(), RESTED_MS);
+  const refusing = Promise.allSettled(locked.map(stayLocked));
+
+  scene.know({ phase: UNPREPARED });
+
+  await answer(resting.server, POSITION);
+  for (const server of locked) server[Symbol.dispose]();
+  await refusing;
+});

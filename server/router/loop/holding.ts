@@ -210,25 +210,31 @@ function onTraffic(session: Session): boolean {
 /**
  * A shutdown waits for each backend to exit, and clients wait for the shutdown. So in a crowd a resting session gives up
  * its backend before the hold. If its client wakes up, or the stop is called off, it gets a new one on the same server.
+ * A standby may not stop at all, so its sessions keep theirs.
  */
 function parkEarly(session: Session, readable: ReadableSession, { verdicts }: InspectionRound): boolean {
-  const { loop: { stop, sessions, shared, nowMs }, isIdle, lastTrafficMs } = session;
+  const { loop: { stop, sessions, shared, nowMs }, isIdle, lastTrafficMs, target } = session;
   if (stop === null || stop.stage === "over" || sessions.size * shared.loops() < CROWD.sessions) return false;
   if (!isIdle || nowMs - lastTrafficMs < CROWD.restMs || verdicts.get(session) !== "movable") return false;
-  if (!snapshotOfSession(session) || knownObstacle(session)) return false;
+  if (!target?.epoch || !snapshotOfSession(session) || knownObstacle(session)) return false;
   hold(session, readable);
   parkSession(session);
   return true;
 }
 
-/** An active client waits during a hold, so its session then has no queue. */
-function mayInspect({ loop, lastTrafficMs }: Session, { startMs, inspecting }: InspectionRound): boolean {
-  const isActive = lastTrafficMs > startMs - CROWD.restMs;
-  if (isActive && loop.isHolding) return true;
+/**
+ * An active client waits during a hold, so its session then has no queue. One that is inspected again and again, because
+ * a table is locked, counts as active. So the resting ones have places of their own.
+ */
+function mayInspect(session: Session, { startMs, inspecting }: InspectionRound): boolean {
+  const isActive = ({ lastTrafficMs }: Session): boolean => lastTrafficMs > startMs - CROWD.restMs;
+  if (isActive(session) && session.loop.isHolding) return true;
+  let alike = 0;
   for (const one of inspecting) {
     if (one.stage !== "inspecting") inspecting.delete(one);
+    else if (isActive(one) === isActive(session)) alike += 1;
   }
-  return inspecting.size < (isActive ? MAX_INSPECTING.active : MAX_INSPECTING.resting);
+  return alike < (isActive(session) ? MAX_INSPECTING.active : MAX_INSPECTING.resting);
 }
 
 /** Whether a session has a transaction, a request or a held cursor whose end the router can detect. */
