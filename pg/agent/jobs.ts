@@ -24,6 +24,7 @@ import {
   chooseCloneSource,
   type CopyProgress,
   type CopySource,
+  DISK_ROOM_BYTES,
   type DivergedWal,
   type DurableState,
   isOpenPrimary,
@@ -79,8 +80,10 @@ export class Jobs {
   #catchingUp: { readonly fromLsn: Lsn; readonly progress: Progress } | null = null;
   /** The pace of the backup target, since the last clone began or this copy last streamed. */
   #pace = new Pace();
-  /** Set from a clone of a backup, or a slow target, until the copy streams. A clone meanwhile comes from a member. */
+  /** Set from a slow target or a full disk until the copy streams. A clone meanwhile comes from a member. */
   #skipsBackups = false;
+  /** A copy from a backup, until it streams and has replayed the WAL since. The next would have to replay that too. */
+  #trial: { readonly untilLsn: Lsn } | null = null;
   #lastFailed = NONE_FAILED;
   #abort = new AbortController();
   /** The standby from which the job clones; null for any other job. */
@@ -134,9 +137,11 @@ export class Jobs {
 
   /** The progress of a clone, or of the WAL from the archive that follows it. */
   observeProgress(server: ServerView): CopyProgress | null {
-    if (!this.#ctx.job && server.kind === "standby" && server.streaming && this.#catchingUp) {
+    if (!this.#ctx.job && (server.kind === "primary" || server.kind === "standby" && server.streaming)) {
       this.#catchingUp = null;
       this.#pace = new Pace();
+      this.#skipsBackups = false;
+      if (server.kind === "primary" || server.replayLsn >= (this.#trial?.untilLsn ?? 0)) this.#trial = null;
     }
     return (this.#progress ?? this.#catchingUp?.progress)?.report ?? null;
   }
@@ -297,7 +302,7 @@ export class Jobs {
 
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
   async #clone({ epoch, source, lost, discards }: Step<"clone">, signal: AbortSignal): Promise<void> {
-    const { pg, ports, state, store, log, options } = this.#ctx;
+    const { pg, ports, state, store, log, options, view } = this.#ctx;
     const standbys = [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
     const primary = state.members.get(source);
     const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
@@ -305,7 +310,10 @@ export class Jobs {
     const requested = this.#requested;
     let origin = this.#ctx.nameOf(from);
     let isRestored = false;
+    const untilLsn = this.#walEndOf(source) ?? 0;
     this.#catchingUp = null;
+    // A copy from a backup would replay the statement that has filled the disk.
+    if (discards && (view?.freeBytes ?? 0) < DISK_ROOM_BYTES) this.#skipsBackups = true;
     // A pending removal could otherwise delete the data that this clone sets aside.
     await this.#oldDataDropped;
     this.#mayHaveOldData = true;
@@ -341,7 +349,7 @@ export class Jobs {
     });
     const reinit = requested && { reinit: { task: requested.task, isCloned: true } };
     await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0, ...reinit });
-    this.#skipsBackups = isRestored;
+    this.#trial = isRestored ? { untilLsn } : null;
     this.#requested = null;
     log("info", `Cloned from ${origin}`);
   }
@@ -373,7 +381,7 @@ export class Jobs {
       return await ports.cloneFromBackup({
         ...staging,
         epoch,
-        isWanted: !this.#skipsBackups,
+        isWanted: !this.#skipsBackups && !this.#trial,
         isAwaited: view?.areCommitsWaiting ?? false,
         signal: fetching.signal,
         onProgress: (id, doneBytes, totalBytes) => this.#recordProgress({ kind: "backup", id }, doneBytes, totalBytes),
@@ -411,7 +419,7 @@ export class Jobs {
   /** Removes the replaced data in the background once the clone streams (R29). */
   dropOldData(upstream: MemberId): void {
     const { pg, warn, scope } = this.#ctx;
-    this.#mayHaveOldData = this.#skipsBackups = false;
+    this.#mayHaveOldData = false;
     scope.spawn(() => this.#oldDataDropped = pg.data.dropOld({ kind: "clone_streams", upstream }).catch(warn));
   }
 

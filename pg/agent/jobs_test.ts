@@ -1,0 +1,122 @@
+import { assertEquals } from "@std/assert";
+import { type Lsn, Scope } from "../../base/mod.ts";
+import { openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { cutStandby } from "../../tests/kits/pg/policy/policy_kit.ts";
+import { manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
+import type { CloneOptions } from "../instance/mod.ts";
+import type { ServerView } from "../policy/mod.ts";
+import { type Context, Failures } from "./context.ts";
+import { Jobs } from "./jobs.ts";
+import type { BackupClone } from "./ports.ts";
+import type { ServerControl } from "./server.ts";
+
+const PRIMARY_LSN = 1000;
+const FETCH = { kind: "fetch_wal", epoch: 1, fromLsn: 100, toLsn: 200 } as const;
+
+const nothing = (): Promise<void> => Promise.resolve();
+
+function streamingAt(replayLsn: Lsn): ServerView {
+  return { ...cutStandby(), streaming: true, replayLsn };
+}
+
+/** The jobs of node 2, beside a primary and a backup target. */
+class Scene {
+  isTargetAway = false;
+  readonly view = { freeBytes: Infinity };
+  readonly jobs: Jobs;
+  readonly #clock = manualClock();
+  #ended = Promise.withResolvers<void>();
+  #isRestored = false;
+
+  constructor() {
+    const state = openState();
+    const saved = { incarnation: 1, epoch: 1, upstream: { id: 1, epoch: 1 } };
+    const clone = async ({ fromBackup }: CloneOptions): Promise<void> => {
+      this.#isRestored = await fromBackup?.({ path: "", clear: nothing }) ?? false;
+    };
+    const context = {
+      state,
+      saved,
+      view: this.view,
+      nowMs: 0,
+      clock: this.#clock,
+      scope: new Scope(),
+      failures: new Failures(() => {}),
+      deadlines: { walFetchMs: 1000 },
+      options: { id: 2, random: { next: () => 0.5 } },
+      store: { saved, update: nothing },
+      pg: {
+        processes: { isOccupied: () => false },
+        data: { clearDropped: nothing, writeMark: nothing, vacate: nothing, dropOld: nothing },
+        wal: { putWalFile: nothing },
+        rejoin: { clone },
+      },
+      ports: {
+        state: () => state,
+        onChange: () => () => {},
+        isStreaming: () => false,
+        reportOf: () => ({ position: { lsn: PRIMARY_LSN }, primary: { epoch: 1, open: true } }),
+        hasArchive: () => true,
+        readArchivedWal: () => Promise.resolve([{ name: "", bytes: Uint8Array.of(1) }]),
+        cloneFromBackup: (request: BackupClone) => Promise.try(() => this.#fill(request)),
+      },
+      addressOf: () => ({}),
+      nameOf: String,
+      log: () => {},
+      dataChanged: () => this.#ended.resolve(),
+    };
+    this.jobs = new Jobs(context as unknown as Context, { forget: () => {} } as ServerControl);
+  }
+
+  #fill({ isWanted, signal }: BackupClone): string | null {
+    if (this.isTargetAway) this.#clock.pass(60_000);
+    signal.throwIfAborted();
+    return isWanted ? "an ID" : null;
+  }
+
+  /** Returns where the copy has come from. */
+  async clone(discards = false): Promise<"backup" | "member"> {
+    this.#ended = Promise.withResolvers();
+    this.jobs.start({ kind: "clone", epoch: 1, source: 1, lost: null, ...discards && { discards } });
+    await this.#ended.promise;
+    assertEquals(this.jobs.retryAtMs, -Infinity);
+    return this.#isRestored ? "backup" : "member";
+  }
+}
+
+Deno.test("R29: backups are a source again only when the last one's copy has replayed the WAL since", async () => {
+  for (const [replayLsn, next] of [[PRIMARY_LSN - 1, "member"], [PRIMARY_LSN, "backup"]] as const) {
+    const scene = new Scene();
+    assertEquals(await scene.clone(), "backup");
+    scene.jobs.observeProgress(streamingAt(replayLsn));
+    scene.jobs.dropOldData(1);
+    assertEquals(await scene.clone(), next);
+  }
+});
+
+Deno.test("R29: a copy that has filled its disk is replaced by one that need not replay the same WAL", async () => {
+  for (const [freeBytes, source] of [[0, "member"], [Infinity, "backup"]] as const) {
+    const scene = new Scene();
+    scene.view.freeBytes = freeBytes;
+    assertEquals(await scene.clone(true), source);
+  }
+});
+
+Deno.test("R41: a target that was away during a clone gives WAL to that copy later", async () => {
+  const scene = new Scene();
+  const { jobs } = scene;
+  scene.isTargetAway = true;
+  assertEquals(await scene.clone(), "member");
+  jobs.observeProgress(streamingAt(PRIMARY_LSN));
+
+  await jobs.fetchWal(FETCH);
+
+  assertEquals(jobs.view().mayFetchWal, true);
+});
+
+Deno.test("a copy that is promoted while it takes WAL from the archive no longer reports that", async () => {
+  const { jobs } = new Scene();
+  await jobs.fetchWal(FETCH);
+
+  assertEquals(jobs.observeProgress({ kind: "primary" } as ServerView), null);
+});
