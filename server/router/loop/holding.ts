@@ -260,7 +260,7 @@ function isWorking(session: Session): boolean {
 function advanceStop(
   loop: Loop,
   stop: LoopStop,
-  { startMs, verdicts, inspecting }: InspectionRound,
+  { startMs, verdicts }: InspectionRound,
   concerned: readonly Session[],
 ): void {
   const { nowMs, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
@@ -281,9 +281,9 @@ function advanceStop(
       isWorking(one)
         ? nowMs - one.busySinceMs <= SHORT_TRANSACTION_MS && verdicts.has(one)
         : verdicts.has(one) || !one.isIdle && one.stage !== "inspecting" || !!knownObstacle(one);
-    const isQueued = (one: Session): boolean => one.isIdle && !isReady(one);
-    const hasQueue = inspecting.size >= MAX_INSPECTING.resting &&
-      nowMs - startMs < quietTimeoutMs + inspectionBudgetMs(loop.sessions.size) && concerned.some(isQueued);
+    const isQueued = (one: Session): boolean => !isWorking(one) && !isReady(one);
+    const hasQueue = nowMs - startMs < quietTimeoutMs + inspectionBudgetMs(loop.sessions.size) &&
+      concerned.some(isQueued);
     const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs && !hasQueue ||
       loop.searching === 0 && concerned.every(isReady);
     stop.stage = isQuiet ? "quiet" : "waiting";

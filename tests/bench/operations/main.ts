@@ -234,15 +234,15 @@ async function switchOverInCrowd(pgraft: ByPgraft, sessions: number): Promise<Sp
   const failed = ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
   if (failed.length > 0) await printToTerminal(`${failed.length} statements failed: ${failed[0]?.why}\n`);
   await requireRows(pgraft, ledger);
-  let ended = 0;
+  const ended: string[] = [];
   await forEachInParallel(idle, 8, async (session) => {
-    const answer = await session.query("show work_mem", LONG_MS).catch(() => null);
+    const answer = await session.query("show work_mem", LONG_MS).catch((error) => void ended.push(error.message));
     if (answer) assertEquals(answer.rows, [["5MB"]]);
-    else ended += 1;
   });
   await printToTerminal(
-    `With ${sessions} idle sessions, the command took ${formatFigure(ms)} ms, and ${ended} ended\n`,
+    `With ${sessions} idle sessions, the command took ${formatFigure(ms)} ms, and ${ended.length} ended\n`,
   );
+  for (const why of new Set(ended)) await printToTerminal(`  ${why}\n`);
   return { startMs: startMs + ms - median(pauses), ms: median(pauses) };
 }
 
