@@ -1,19 +1,35 @@
-import { present } from "../../../base/mod.ts";
+import { every, present, readProcessStat, systemClock, type Timer } from "../../../base/mod.ts";
 import { okValue } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, startPgCluster, type WireAddress } from "../../kits/postgres/mod.ts";
 import { drawTrace, readTrace } from "../failover/trace.ts";
 import type { Contender, Setup } from "./contender.ts";
 import { ask, LONG_MS, poll } from "./sql.ts";
 
+const SAMPLE_MS = 25;
+/** The unit of processor time in /proc. */
+const TICK_MS = 10;
+
 /** A cluster, through the same operations. */
 export class ByPgraft implements Contender {
   readonly cluster: PgCluster;
   #primary: PgNode;
   #killed: PgNode | null = null;
+  /** When the nodes' own processes have used processor time, and how much. */
+  readonly #used: { readonly atMs: number; readonly ms: number }[] = [];
+  readonly #sampler: Timer;
 
   constructor(cluster: PgCluster) {
     this.cluster = cluster;
     this.#primary = cluster.node(1);
+    const last = new Map<number, number>();
+    this.#sampler = every(systemClock(), SAMPLE_MS, () => {
+      for (const { pid } of cluster.nodes.map(({ agent }) => agent.process())) {
+        const ticks = readProcessStat(pid)?.cpuTicks ?? 0;
+        const ms = (ticks - (last.get(pid) ?? 0)) * TICK_MS;
+        if (ms > 0) this.#used.push({ atMs: performance.now(), ms });
+        last.set(pid, ticks);
+      }
+    });
   }
 
   static async start(
@@ -82,10 +98,15 @@ export class ByPgraft implements Contender {
   }
 
   trace(startMs: number, lengthMs: number): string {
-    return drawTrace(readTrace(this.cluster, performance.timeOrigin + startMs, lengthMs), lengthMs);
+    const within = this.#used.filter(({ atMs }) => atMs > startMs && atMs <= startMs + lengthMs);
+    const usedMs = within.reduce((sum, { ms }) => sum + ms, 0);
+    const steps = readTrace(this.cluster, performance.timeOrigin + startMs, lengthMs);
+    const picture = steps.length > 0 ? drawTrace(steps, lengthMs) : "";
+    return `${picture}  The nodes' own processes used ${usedMs} ms of processor time meanwhile.\n`;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
+    this.#sampler.cancel();
     return Promise.resolve(this.cluster[Symbol.asyncDispose]());
   }
 }

@@ -291,7 +291,7 @@ interface Rounds {
   readonly floorMs: number[];
 }
 
-function formatResults(results: ReadonlyMap<string, Rounds>, isTraced: boolean): string {
+function formatResults(results: ReadonlyMap<string, Rounds>): string {
   const list = (values: readonly number[]): string => values.map((ms) => formatFigure(ms)).join(" ");
   const rows = [...results].map(([name, { pgraft, floorMs }]) => {
     const ownMs = pgraft.map(({ ms }) => ms);
@@ -304,7 +304,7 @@ function formatResults(results: ReadonlyMap<string, Rounds>, isTraced: boolean):
       `${BARS[name] ?? ""}`,
       ` ${list(ownMs)} / ${list(floorMs)}`,
     ]);
-    return row + (isTraced ? pgraft.toSorted((a, b) => a.ms - b.ms)[pgraft.length >> 1]?.trace ?? "" : "");
+    return row + (pgraft.toSorted((a, b) => a.ms - b.ms)[pgraft.length >> 1]?.trace ?? "");
   });
   const free = `The load left ${formatFigure(100 * median(freeShares))} % of the processors free.\n`;
   return tableHead(COLUMNS) + rows.join("") + (freeShares.length > 0 ? free : "");
@@ -374,7 +374,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   const results = await Promise.race([interrupted, measure(pgraft, byHand, only, options)]).catch((cause) => {
     throw new Error(`The benchmark has ended early; the nodes wrote\n${pgraft.cluster.output()}`, { cause });
   });
-  await printToTerminal(formatResults(results, Boolean(given.trace)));
+  await printToTerminal(formatResults(results));
 }
 
 if (import.meta.main) await runBenchmark(main);
