@@ -323,6 +323,7 @@ export class Agent {
       case "stop":
         return await server.stop(step.mode, step.why);
       case "start":
+        jobs.countStart();
         return await server.startStandby();
       case "start_primary":
         return await server.startPrimary(step.rule);

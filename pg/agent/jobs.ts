@@ -83,7 +83,7 @@ export class Jobs {
   /** Set from a slow target or a full disk until the copy streams. A clone meanwhile comes from a member. */
   #skipsBackups = false;
   /** A copy from a backup, until it streams and has replayed the WAL since. The next would have to replay that too. */
-  #trial: { readonly untilLsn: Lsn } | null = null;
+  #trial: { readonly untilLsn: Lsn; starts: number } | null = null;
   #lastFailed = NONE_FAILED;
   #abort = new AbortController();
   /** The standby from which the job clones; null for any other job. */
@@ -116,6 +116,7 @@ export class Jobs {
     | "mustClone"
     | "mayDiscard"
     | "rewindFailed"
+    | "trialStarts"
     | "mayFetchWal"
     | "replayedArchiveLsn"
     | "caughtUpLsn"
@@ -131,6 +132,7 @@ export class Jobs {
       mustClone: this.mustClone,
       mayDiscard: this.#requested?.discards ?? false,
       rewindFailed: this.#rewindFailed,
+      ...this.#trial && { trialStarts: this.#trial.starts },
       mayFetchWal: ports.hasArchive() && this.#archiveLackedBy !== copyInEpoch(saved),
     };
   }
@@ -144,6 +146,10 @@ export class Jobs {
       if (server.kind === "primary" || server.replayLsn >= (this.#trial?.untilLsn ?? 0)) this.#trial = null;
     }
     return (this.#progress ?? this.#catchingUp?.progress)?.report ?? null;
+  }
+
+  countStart(): void {
+    if (this.#trial) this.#trial.starts += 1;
   }
 
   get mustClone(): boolean {
@@ -349,7 +355,7 @@ export class Jobs {
     });
     const reinit = requested && { reinit: { task: requested.task, isCloned: true } };
     await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0, ...reinit });
-    this.#trial = isRestored ? { untilLsn } : null;
+    this.#trial = isRestored ? { untilLsn, starts: 0 } : null;
     this.#requested = null;
     log("info", `Cloned from ${origin}`);
   }

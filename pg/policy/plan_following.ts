@@ -143,9 +143,9 @@ function planGap(
     : null;
 }
 
-/** Whether PostgreSQL failed to start so often that the data is considered damaged. */
-function isDamaged({ failedStarts }: LocalView): boolean {
-  return failedStarts >= MAX_START_FAILURES;
+/** Whether the data is considered damaged. A backup's copy may start well each time, and die later in its replay. */
+function isDamaged({ failedStarts, trialStarts = 0 }: LocalView): boolean {
+  return Math.max(failedStarts, trialStarts) >= MAX_START_FAILURES;
 }
 
 /** After this many failed starts the data is considered damaged. */

@@ -41,13 +41,17 @@ function runClient({ agent, port }: PgNode, program: string, ...args: string[]):
   return runAsNodeUser(findProgram(program), ...login, ...args);
 }
 
-async function assertSameAsPrimary(cluster: PgCluster, copy: PgNode): Promise<void> {
-  const { primary } = await cluster.settled(BACKUP_WAIT_MS);
-  const lsn = await valueOn(primary, "select pg_current_wal_lsn()");
+async function untilReplayed(cluster: PgCluster, copy: PgNode): Promise<void> {
+  const lsn = await onPrimary(cluster, "select pg_current_wal_lsn()");
   await until(async () => await valueOn(copy, `select pg_last_wal_replay_lsn() >= '${lsn}'`) === "t" || null, {
     what: "the copy has replayed all",
     ...WAIT,
   });
+}
+
+async function assertSameAsPrimary(cluster: PgCluster, copy: PgNode): Promise<void> {
+  const { primary } = await cluster.settled(BACKUP_WAIT_MS);
+  await untilReplayed(cluster, copy);
   const digests = [primary, copy].map(async (node) => {
     const file = join(node.agent.directory, "dump");
     await runClient(node, "pg_dump", "-f", file, "postgres");
@@ -165,5 +169,36 @@ Deno.test("R29: a clone comes from the backup", async (t) => {
       ["or from a standby if the target fails", (cluster) => takesStandby(cluster, s3)],
       ["or if a tablespace is newer than the backup", skipsOlderThanTablespace],
     ]);
+  });
+});
+
+Deno.test("R29: a copy from the backup that can't replay the WAL since then gives way to a member's", async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  await withPgCluster({ flags }, async (cluster) => {
+    await untilRestorable(cluster);
+    const location = join(target.root, "tablespace");
+    await Deno.mkdir(location);
+    await giveToNodes(location);
+    // The copy streams, and answers after each start, before its replay gets to the tablespace.
+    await onPrimary(cluster, "create table filler as select generate_series(1, 1500000)");
+    for (const statement of [`create tablespace gone location '${location}'`, "drop tablespace gone"]) {
+      await onPrimary(cluster, statement);
+      for (const standby of await bothStandbys(cluster)) await untilReplayed(cluster, standby);
+    }
+    await Deno.remove(location, { recursive: true });
+    const [copy] = await bothStandbys(cluster);
+    const { length } = copy.agent.process().output();
+    const said = (): string => copy.agent.process().output().slice(length);
+
+    await post(copy, `/v1/nodes/${copy.id}/reinit`, {});
+
+    await until(() => /Cloned from backup[^]*Cloned from node/.exec(said()), {
+      what: "a member's copy has replaced the backup's",
+      vain: () => said().split("Starting PostgreSQL").length > 12 ? new Error("It is started again and again") : null,
+      ...WAIT,
+    });
+    await cluster.settled(BACKUP_WAIT_MS);
+    await untilReplayed(cluster, copy);
   });
 });
