@@ -1,6 +1,6 @@
 // The order of events in a move, with fake servers. tests/cluster/router/sessions.ts has real ones.
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { formatLsn, numbersBetween, pause, pollUntil, systemClock } from "../../base/mod.ts";
+import { formatLsn, numbersBetween, pollUntil, systemClock } from "../../base/mod.ts";
 import type { RouterStage } from "../../pg/policy/mod.ts";
 import { bytesOfRawText, dataRow } from "../../pg/protocol/mod.ts";
 import {
@@ -165,8 +165,6 @@ for (
 /** The primary has not made the checkpoint of this switchover, so no session is held yet. */
 const UNPREPARED = { kind: "open", epoch: 1, switchover: { number: 1, target: null } } as const;
 const POSITION = ["position", "", formatLsn(FORK_LSN), ""];
-/** A session rests after a second without traffic, which no event shows. */
-const RESTED_MS = 1100;
 
 Deno.test("in a crowd, a reader keeps its backend on a standby that may not stop at all", async () => {
   const seen = reportsByMember([1, routedPrimaryReport(1, 1)], [2, routedStandbyReport(2, 1)]);
@@ -181,28 +179,4 @@ Deno.test("in a crowd, a reader keeps its backend on a standby that may not stop
   assertEquals(await writer.server.rest(), "");
   const { sessions } = await scene.router.stats();
   assertEquals(sessions.map(({ node, count }) => [node, count]), [[2, readers.length]]);
-});
-
-/** Refuses every inspection, until the connection is closed. */
-async function stayLocked(server: TestConnection): Promise<void> {
-  for (;;) {
-    await takeRequest(server);
-    await server.send(Uint8Array.of(...protocolMessage("E", "C55P03\0Mlock timeout\0\0"), ...READY));
-    await answer(server);
-  }
-}
-
-Deno.test("sessions whose inspection waits for a lock do not keep a resting one from its turn", async () => {
-  await using scene = await openRouterFixture();
-  const locked = [];
-  for (const _ of numbersBetween(0, 8)) locked.push((await establishSession(scene)).server);
-  const resting = await establishSession(scene);
-  await pause(systemClock(), RESTED_MS);
-  const refusing = Promise.allSettled(locked.map(stayLocked));
-
-  scene.know({ phase: UNPREPARED });
-
-  await answer(resting.server, POSITION);
-  for (const server of locked) server[Symbol.dispose]();
-  await refusing;
 });

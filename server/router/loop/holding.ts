@@ -226,7 +226,7 @@ function parkEarly(session: Session, readable: ReadableSession, { verdicts }: In
  * An active client waits during a hold, so its session then has no queue. One that is inspected again and again, because
  * a table is locked, counts as active. So the resting ones have places of their own.
  */
-function mayInspect(session: Session, { startMs, inspecting }: InspectionRound): boolean {
+export function mayInspect(session: Session, { startMs, inspecting }: InspectionRound): boolean {
   const isActive = ({ lastTrafficMs }: Session): boolean => lastTrafficMs > startMs - CROWD.restMs;
   if (isActive(session) && session.loop.isHolding) return true;
   let alike = 0;
