@@ -50,7 +50,6 @@ const BOOTSTRAP_FAILED_MS = 30_000;
 const MAX_FETCHES_IN_VAIN = 10;
 /** How often a clone compares its backup target with the growth of the WAL. */
 const PACE_INTERVAL_MS = 1000;
-const TOO_SLOW = "The backup target fails or is slower than the WAL grows, so the copy comes from a member";
 
 type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 
@@ -371,7 +370,7 @@ export class Jobs {
 
   /** Returns the ID of the backup that has filled the directory; null if none has, or the target was too slow. */
   async #fromBackup(epoch: Epoch, primary: MemberId, staging: Staging, signal: AbortSignal): Promise<string | null> {
-    const { ports, clock, log, view } = this.#ctx;
+    const { ports, clock, view } = this.#ctx;
     const pace = this.#pace = new Pace();
     await using fetching = new Scope(signal);
     let last = { doneBytes: 0, lsn: this.#walEndOf(primary) };
@@ -394,9 +393,16 @@ export class Jobs {
       });
     } catch (error) {
       if (signal.aborted || !pace.isTooSlow) throw error;
-      log("warning", TOO_SLOW);
+      this.#warnOfSlowTarget();
       return null;
     }
+  }
+
+  #warnOfSlowTarget(): void {
+    this.#ctx.log(
+      "warning",
+      "The backup target fails or is slower than the WAL grows, so the copy comes from a member",
+    );
   }
 
   /** Where a member has last reported its WAL to end; null if it is not heard. */
@@ -500,8 +506,8 @@ export class Jobs {
     if (files.length > 0) return;
     this.#archiveLackedBy = copyInEpoch(store.saved);
     this.#fetched = { lsn: 0, tries: 0 };
-    const lacks = `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`;
-    log("warning", isTooSlow ? TOO_SLOW : lacks);
+    if (isTooSlow) this.#warnOfSlowTarget();
+    else log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
     this.#skipsBackups ||= isTooSlow;
   }
 
