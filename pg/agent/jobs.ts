@@ -79,9 +79,9 @@ export class Jobs {
   #catchingUp: { readonly fromLsn: Lsn; readonly progress: Progress } | null = null;
   /** The pace of the backup target, since the last clone began or this copy last streamed. */
   #pace = new Pace();
-  /** Set from a slow target or a full disk until the copy streams. A clone meanwhile comes from a member. */
+  /** Set from a slow target, or a clone that needs the primary, until the copy streams. A clone meanwhile comes from a member. */
   #skipsBackups = false;
-  /** A copy from a backup, until it streams and has replayed the WAL since. The next would have to replay that too. */
+  /** A copy from a backup or a standby, until it streams and has replayed the WAL up to the time of its clone. */
   #trial: { readonly untilLsn: Lsn; starts: number } | null = null;
   #lastFailed = NONE_FAILED;
   #abort = new AbortController();
@@ -308,7 +308,12 @@ export class Jobs {
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
   async #clone({ epoch, source, lost, discards }: Step<"clone">, signal: AbortSignal): Promise<void> {
     const { pg, ports, state, store, log, options, view } = this.#ctx;
-    const standbys = [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
+    // A backup and a standby both begin at an earlier checkpoint. Their copy would have to replay the WAL that has
+    // stopped the last one, or the statement that has filled the disk.
+    const needsPrimary = this.#trial !== null || discards === true && (view?.freeBytes ?? 0) < DISK_ROOM_BYTES;
+    const standbys = needsPrimary && this.#failed.clones === 0
+      ? []
+      : [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
     const primary = state.members.get(source);
     const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
     const address = this.#ctx.addressOf(from);
@@ -317,8 +322,7 @@ export class Jobs {
     let isRestored = false;
     const untilLsn = this.#walEndOf(source) ?? 0;
     this.#catchingUp = null;
-    // A copy from a backup would replay the statement that has filled the disk.
-    if (discards && (view?.freeBytes ?? 0) < DISK_ROOM_BYTES) this.#skipsBackups = true;
+    this.#skipsBackups ||= needsPrimary;
     // A pending removal could otherwise delete the data that this clone sets aside.
     await this.#oldDataDropped;
     this.#mayHaveOldData = true;
@@ -354,7 +358,7 @@ export class Jobs {
     });
     const reinit = requested && { reinit: { task: requested.task, isCloned: true } };
     await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0, ...reinit });
-    this.#trial = isRestored ? { untilLsn, starts: 0 } : null;
+    this.#trial = isRestored || from !== source ? { untilLsn, starts: 0 } : null;
     this.#requested = null;
     log("info", `Cloned from ${origin}`);
   }
@@ -386,7 +390,7 @@ export class Jobs {
       return await ports.cloneFromBackup({
         ...staging,
         epoch,
-        isWanted: !this.#skipsBackups && !this.#trial,
+        isWanted: !this.#skipsBackups,
         isAwaited: view?.areCommitsWaiting ?? false,
         signal: fetching.signal,
         onProgress: (id, doneBytes, totalBytes) => this.#recordProgress({ kind: "backup", id }, doneBytes, totalBytes),

@@ -143,7 +143,7 @@ function planGap(
     : null;
 }
 
-/** Whether the data is considered damaged. A backup's copy may start well each time, and die later in its replay. */
+/** Whether the data is considered damaged. A new copy may start well each time, and die later in its replay. */
 function isDamaged({ failedStarts, trialStarts = 0 }: LocalView): boolean {
   return Math.max(failedStarts, trialStarts) >= MAX_START_FAILURES;
 }

@@ -323,7 +323,7 @@ export interface LocalView {
   readonly freeBytes?: number;
   /** How often in a row the server could not start from its data. After a clone in vain, each counts less. */
   readonly failedStarts: number;
-  /** How often a copy from a backup was started, as long as it has not replayed the WAL since then. */
+  /** How often a copy from a backup or a standby was started, as long as it has not replayed the WAL since then. */
   readonly trialStarts?: number;
   /** Whether the server runs without hot standby, and it is time to try with it again. */
   readonly isHotStandbyDue?: boolean;
