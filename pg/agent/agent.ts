@@ -45,6 +45,8 @@ const OFF_POLL_MS = 200;
 const AWAY_POLL_MS = 250;
 /** The interval while the primary may have failed, or an epoch begins. */
 const ALARM_POLL_MS = 10;
+/** The interval of a standby that is about to stream from a winner. */
+const HURRY_POLL_MS = 25;
 /** How long fast polling lasts after the primary's agent is lost, and the interval afterwards. */
 const ALARM_MS = 500;
 const LATE_POLL_MS = 50;
@@ -432,7 +434,11 @@ export class Agent {
       if (state.phase.kind === "granted" && state.members.get(options.id)?.isRemote) return AWAY_POLL_MS;
       // Each observation is reported to all members, so their number grows with the square of the cluster's size.
       const factor = Math.min(Math.max(1, state.members.size / POLL_SCALE.members) ** 2, POLL_SCALE.maxFactor);
-      return factor * (isDone || view.job ? LATE_POLL_MS : ALARM_POLL_MS);
+      // After the grant, nobody waits for the report of another member than the winner. But a standby hurries its stream.
+      const isAside = state.phase.kind === "granted" && primaryId(state) !== options.id;
+      const isHurried = isAside && server?.kind === "standby" && !server.streaming;
+      const isUnhurried = isDone || view.job || isAside || server?.kind === "starting";
+      return factor * (isHurried ? HURRY_POLL_MS : isUnhurried ? LATE_POLL_MS : ALARM_POLL_MS);
     }
     if (plannedStopOf(state)?.members.includes(options.id)) return LATE_POLL_MS;
     const isCatchingUp = server?.kind === "standby"

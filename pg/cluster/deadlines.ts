@@ -50,6 +50,8 @@ export function failoverDeadlines(electionMs: number, stallMs: number) {
     walFetchMs: Math.max(60_000, stallMs),
     /** A stopped member delays its start, whose I/O would slow down the seals and the takeover on a shared disk. */
     startDelayMs: 300,
+    /** The same after the grant, if the others can confirm the barrier. A busy database takes longer to promote. */
+    rejoinDelayMs: 1000,
     /** A winner has reported that it can't open, has not been replaced, and admits a repair (R22). */
     repairMs: 1000,
     /** A standby has reached its new primary and does not stream, and is restarted. */

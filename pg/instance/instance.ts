@@ -49,6 +49,8 @@ import { MajorUpgrade } from "./upgrade.ts";
 import { Wal } from "./wal.ts";
 
 const DEFAULT_START_TIMEOUT_MS = 60_000;
+/** A recovery needs the processor more than the wait for it does. */
+const START_POLL_MS = 15;
 const LAUNCH_TIMEOUT_MS = 10_000;
 const TRY_TIMEOUT_MS = 2_000;
 /** PostgreSQL needs room for one WAL segment to start. */
@@ -318,7 +320,11 @@ export class Instance {
 
   async #untilAnswered(pid: number, timeoutMs: number, isDone?: () => boolean): Promise<void> {
     const { data, serverLog } = this;
-    const answer = await pollFor(timeoutMs, async () => await this.#tryOnce(pid) ?? (isDone?.() ? "ready" : null));
+    const answer = await pollFor(
+      timeoutMs,
+      async () => await this.#tryOnce(pid) ?? (isDone?.() ? "ready" : null),
+      START_POLL_MS,
+    );
     if (answer === "ready") return await this.#forgetCommandLine();
     const tail = await serverLog.tail(this.#logBytes);
     if (answer === null) {

@@ -93,7 +93,7 @@ function mayStartLater(
   { phase, grant }: ActiveEpoch,
   { id, phaseMs, deadlines }: LocalView,
 ): boolean {
-  if (phase.kind !== "granted" || phaseMs >= deadlines.startDelayMs) return false;
+  if (phase.kind !== "granted" || phaseMs >= deadlines.rejoinDelayMs) return false;
   const sealed = recordOf(state, phase.epoch)?.sealed;
   const others = (sealed ?? []).filter((one) => one.id !== id && one.id !== grant.winner.id && one.position !== null);
   return others.length >= Math.max(1, newestRule(state)?.required ?? Infinity);
