@@ -166,8 +166,8 @@ Deno.test("R29: a clone comes from the backup", async (t) => {
       ["after a switchover, and goes on after a restart and a failover", (cluster) => resumes(cluster, s3)],
       ["on a node that joins", joins],
       ["before a damaged one", (cluster) => skipsDamaged(cluster, s3)],
-      ["or from a standby if the target fails", (cluster) => takesStandby(cluster, s3)],
-      ["or if a tablespace is newer than the backup", skipsOlderThanTablespace],
+      ["or from a standby if a tablespace is newer than the backup", skipsOlderThanTablespace],
+      ["or if the target fails", (cluster) => takesStandby(cluster, s3)],
     ]);
   });
 });
