@@ -36,6 +36,7 @@ import {
   showDuration,
   STEADY_SETTINGS,
   tlsPaths,
+  tlsSettings,
   TRUE_SETTING,
   type UserParameters,
   userSettings,
@@ -305,17 +306,7 @@ export class ConfigFiles {
   async writeParameters(directory = this.#data.path): Promise<boolean> {
     const given = await this.given(directory);
     if (this.#retentionBytes === null) await this.measureRetention(0);
-    const { cert, key, ca } = tlsPaths(this.#options);
-    const tls = this.#options.tls
-      ? {
-        ssl: "on",
-        ssl_cert_file: cert,
-        ssl_key_file: key,
-        ssl_ca_file: ca,
-        ssl_crl_file: "",
-        ssl_passphrase_command: "",
-      }
-      : {};
+    const tls = this.#options.tls ? tlsSettings(this.#options) : {};
     const settings = new Map([
       ...DEFAULT_SETTINGS,
       ["max_slot_wal_keep_size", `${Math.floor((this.#retentionBytes ?? FALLBACK_BYTES) / MB)}MB`],

@@ -224,6 +224,19 @@ export function tlsPaths({ runDir }: Pick<InstanceOptions, "runDir">): TlsFiles 
   return { cert: join(directory, "server.crt"), key: join(directory, "server.key"), ca: join(directory, "ca.crt") };
 }
 
+/** The parameters with which PostgreSQL uses those copies. */
+export function tlsSettings(options: Pick<InstanceOptions, "runDir">): Record<string, string> {
+  const { cert, key, ca } = tlsPaths(options);
+  return {
+    ssl: "on",
+    ssl_cert_file: cert,
+    ssl_key_file: key,
+    ssl_ca_file: ca,
+    ssl_crl_file: "",
+    ssl_passphrase_command: "",
+  };
+}
+
 /** PostgreSQL removes WAL only at a checkpoint, so this much must stay free for the WAL until then. */
 const MARGIN_BYTES = 2 ** 31;
 

@@ -9,7 +9,7 @@ import {
   PUBLIC_SOCKET_DIR,
   showDuration,
   STEADY_SETTINGS,
-  tlsPaths,
+  tlsSettings,
   TRUE_SETTING,
   userSettings,
 } from "../../pg/instance/mod.ts";
@@ -93,7 +93,6 @@ function futureValues({ server, config: { node, cluster, postgresql }, machine }
   const { parameters, dataDir, listen } = postgresql;
   const given = { parameters, least: new Map(), major: server.needs.major };
   const runDir = `${node.dataDir}/run`;
-  const { cert, key, ca } = tlsPaths({ runDir });
   return new Map([
     ...DEFAULT_SETTINGS,
     ["max_slot_wal_keep_size", "half of the free disk space"],
@@ -120,15 +119,7 @@ function futureValues({ server, config: { node, cluster, postgresql }, machine }
       wal_receiver_timeout: showDuration(cluster.stallTimeoutMs),
       wal_sender_timeout: showDuration(2 * cluster.stallTimeoutMs),
       synchronous_standby_names: "the members that have caught up",
-      ...postgresql.tlsCert !== null &&
-        {
-          ssl: "on",
-          ssl_cert_file: cert,
-          ssl_key_file: key,
-          ssl_ca_file: ca,
-          ssl_crl_file: "",
-          ssl_passphrase_command: "",
-        },
+      ...postgresql.tlsCert !== null && tlsSettings({ runDir }),
     }),
   ]);
 }
