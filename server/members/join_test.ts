@@ -1,9 +1,12 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import * as v from "valibot";
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import { withJoinNode } from "../../tests/kits/server/api/join_kit.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { ADMISSION, decryptJoinMessage, parseJoinToken } from "./join_token.ts";
 
 Deno.test("POST /v1/join", (t) =>
-  withJoinNode(async ({ post, redeem }) => {
+  withJoinNode(async ({ node, post, redeem }) => {
     const create = async (body = {}): Promise<{ token: string; expires_at_ms: number }> =>
       JSON.parse(await post("/v1/join-tokens", body));
     const { token } = await create();
@@ -26,6 +29,16 @@ Deno.test("POST /v1/join", (t) =>
       const texts = await Promise.all(Array.from({ length: 10 }, () => redeem(token)));
       const count = (part: string): number => texts.filter((text) => text.includes(part)).length;
       assertEquals([count('{"message"'), count("already used")], [1, 9]);
+    });
+
+    await t.step("gives a replacement the place of the last member that had its name", async () => {
+      const removed = { name: "db", api: "", kind: "witness", version: "1.2.3", protocol: 1 } as const;
+      await node.internal.propose(MEMBER_TABLE, { ...removed, id: 7, zone: "a" });
+      await node.internal.propose(MEMBER_TABLE, { ...removed, id: 8, zone: "b", site: "west" });
+      const { token } = await create();
+      const { message } = JSON.parse(await redeem(token, { name: "db", replacesAs: "witness" }));
+      const { nodeId, place } = v.parse(ADMISSION, decryptJoinMessage(parseJoinToken(token).key, message));
+      assertEquals([nodeId, place], [8, { zone: "b", site: "west" }]);
     });
 
     await t.step("refuses an expired token", async () => {

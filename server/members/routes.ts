@@ -208,7 +208,8 @@ async function findReplaced(
 ): Promise<UseJoinToken["replaces"]> {
   if (replacesAs === undefined) return null;
   const { node } = members;
-  const known = [...node.members(), ...node.state(MEMBER_TABLE).values()];
+  // Several removed members may have had the name, each with a place of its own. The newest is meant.
+  const known = [...node.members(), ...[...node.state(MEMBER_TABLE).values()].reverse()];
   const found = known.find((one) => one.name === name);
   if (!found) {
     const names = node.members().map((one) => one.name);

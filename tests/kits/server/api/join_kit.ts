@@ -4,10 +4,12 @@ import { generateAuthority, generateTlsKey } from "../../../../server/members/au
 import { checkNewNode, firstNodeSettings, INIT_FILES } from "../../../../server/members/init.ts";
 import { type AdmissionRequest, encryptJoinMessage, parseJoinToken } from "../../../../server/members/join_token.ts";
 import { Node } from "../../../../server/node.ts";
+import type { LocalNode } from "../../../../server/platform/local_node.ts";
 import { freePort } from "../../base/ports.ts";
 
 /** A node that admits others. Its calls return the body of the response. */
 export interface JoinTestNode {
+  readonly node: LocalNode;
   post(path: string, body: object): Promise<string>;
   redeem(token: string, request?: Partial<AdmissionRequest>): Promise<string>;
 }
@@ -54,6 +56,7 @@ export async function withJoinNode<T>(run: (node: JoinTestNode) => Promise<T>): 
     return present(text, "a response of a ready node");
   };
   return await run({
+    node: running.local,
     post,
     redeem(token, request = {}): Promise<string> {
       const { id, key } = parseJoinToken(token);
