@@ -271,7 +271,8 @@ LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
  * requests the result. Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function then polls.
  *
  * If a connection that carried a change fails, the change may have been applied, unless nothing listened or the bridge
- * refused the connection. Both cases are recognized by their unique error texts.
+ * refused the connection. Both cases are recognized by their unique error texts. If the connection has ended before the
+ * query is sent, dblink raises no error and returns no row.
  */
 function callSql(create: string): string {
   const [port, other] = BRIDGE_PORTS;
@@ -284,7 +285,6 @@ DECLARE
   is_short CONSTANT boolean := length(call) <= ${MAX_STARTUP_CALL_LENGTH};
   place text;
   is_in boolean := false;
-  may_have_begun boolean := false;
   looks integer := 0;
   answer text;
   why text;
@@ -298,7 +298,6 @@ BEGIN
       '([\\\\''])', '\\\\\\1', 'g') || '''',
     CASE current_setting('port') WHEN '${port}' THEN '${other}' ELSE '${port}' END);
   IF is_short THEN
-    may_have_begun := changes;
     PERFORM pgraft._dblink_connect(line, place || ' options=' || call);
     SELECT n.payload INTO answer FROM pgraft._dblink_get_notify(line) AS n;
   ELSE
@@ -311,14 +310,14 @@ BEGIN
       looks := looks + 1;
       CONTINUE WHEN looks < 100;
       IF pgraft._dblink_error_message(line) <> 'OK' OR clock_timestamp() > deadline THEN
-        RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
-          USING ERRCODE = CASE WHEN changes THEN '40003' ELSE '08006' END,
-            HINT = CASE WHEN changes THEN 'It may have happened, or may happen yet: look before you repeat it.'
-              ELSE 'Look at the agent''s log.' END;
+        RAISE connection_failure;
       END IF;
       PERFORM pg_sleep(CASE WHEN looks < 200 THEN 0.001 ELSE 0.01 END);
     END LOOP;
     SELECT t.answer INTO answer FROM pgraft._dblink_get_result(line) AS t(answer text);
+    IF answer IS NULL THEN
+      RAISE connection_failure;
+    END IF;
   END IF;
   PERFORM pgraft._dblink_disconnect(line);
   RETURN answer::json;
@@ -327,12 +326,15 @@ EXCEPTION WHEN query_canceled OR OTHERS THEN
   IF line = ANY (pgraft._dblink_get_connections()) THEN
     PERFORM pgraft._dblink_disconnect(line);
   END IF;
-  IF is_in OR sqlstate <> '08001' THEN
+  IF sqlstate <> (CASE WHEN is_in THEN '08006' ELSE '08001' END) THEN
     RAISE;
-  ELSIF may_have_begun AND why !~ '${NOTHING_HAPPENED}' THEN
+  ELSIF changes AND (is_in OR is_short AND why !~ '${NOTHING_HAPPENED}') THEN
     RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
       USING ERRCODE = '40003', DETAIL = why,
         HINT = 'It may have happened, or may happen yet: look before you repeat it.';
+  ELSIF is_in THEN
+    RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
+      USING ERRCODE = '08006', HINT = 'Look at the agent''s log.';
   END IF;
   RAISE EXCEPTION 'The pgraft agent of this node does not answer'
     USING ERRCODE = '08001', DETAIL = why,
@@ -374,7 +376,12 @@ BEGIN
   IF NOT waits THEN
     RETURN number;
   END IF;
-  outcome := pgraft._call('pgraft_execute_wait', json_build_array(number), 60000, true) -> 'rows' -> 0;
+  BEGIN
+    outcome := pgraft._call('pgraft_execute_wait', json_build_array(number), 60000, true) -> 'rows' -> 0;
+  EXCEPTION WHEN OTHERS THEN
+    RAISE EXCEPTION 'Operation % is committed, and its outcome is not known', number USING ERRCODE = '40003',
+      DETAIL = sqlerrm, HINT = format('Look at pgraft_execute_result(%s); do not repeat it.', number);
+  END;
   IF outcome ->> 'state' = 'failed' THEN
     RAISE EXCEPTION 'Operation % failed: %', number, outcome ->> 'error' USING ERRCODE = outcome ->> 'sqlstate';
   ELSIF outcome ->> 'state' = 'waiting' THEN

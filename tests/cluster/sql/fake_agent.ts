@@ -13,10 +13,17 @@ type Manner =
   | "full"
   /** Completes the login, but never responds to the call. */
   | "mute"
+  /** Completes the login, and ends at once. */
+  | "leaves"
+  /** Completes the login, and ends when it is asked for the result. */
+  | "dies"
+  /** Answers the submission of an operation, and refuses the call that waits for it. */
+  | "submits"
   /** Completes the login, and responds after a delay. */
   | "slow";
 
 const SLOW_MS = 300;
+const ENDED_CALLS = 20;
 const ENCODER = new TextEncoder();
 
 function message(type: string, body: string): Uint8Array {
@@ -27,6 +34,7 @@ function message(type: string, body: string): Uint8Array {
 
 const WELCOME = [message("R", "\0\0\0\0"), message("S", "client_encoding\0UTF8\0"), message("Z", "I")];
 const REFUSAL = message("E", `SFATAL\0C53300\0Mfull\0H${NOT_ADMITTED_HINT}.\0\0`);
+const SUBMITTED = message("A", '\0\0\0\0answer\0{"value":7}\0');
 const ANSWER = [
   message("T", "\0\x01answer\0\0\0\0\0\0\0\0\0\0\x19\x7f\x7f\0\0\0\0\0\0"),
   message("D", '\0\x01\0\0\0\x10{"value":"late"}'),
@@ -41,10 +49,14 @@ async function serve(conn: Deno.Conn, manner: Manner): Promise<void> {
   const bytes = new Uint8Array(65_536);
   const first = await conn.read(bytes);
   if (manner === "full") return await write([REFUSAL]);
-  const hasCall = new TextDecoder().decode(bytes.subarray(0, first ?? 0)).includes("options");
-  if (!hasCall || manner !== "shut") await write(WELCOME);
+  const startup = new TextDecoder().decode(bytes.subarray(0, first ?? 0));
+  if (manner === "submits") {
+    const waits = startup.includes(ENCODER.encode("pgraft_execute_wait").toHex());
+    await write(waits ? [REFUSAL] : WELCOME.toSpliced(-1, 0, SUBMITTED));
+  } else if (!startup.includes("options") || manner !== "shut") await write(WELCOME);
+  if (manner === "leaves") return;
   while (await conn.read(bytes) !== null) {
-    if (bytes[0] === "X".charCodeAt(0)) return;
+    if (bytes[0] === "X".charCodeAt(0) || manner === "dies") return;
     if (manner !== "slow") continue;
     await new Promise((resolve) => setTimeout(resolve, SLOW_MS));
     await write(ANSWER);
@@ -112,6 +124,22 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
     const cancelled = await trySql(node, "select pgraft_get_leader()", { before: "set statement_timeout = '300ms'" });
     assertEquals("code" in cancelled ? cancelled.code : "", "57014");
   });
+  await asAgent(node, "submits", async () => {
+    assertMatch(await assertFails(node, "select pgraft_execute('select 1')", "40003"), /Operation 7/);
+  });
+  for (const manner of ["leaves", "dies"] as const) {
+    await asAgent(node, manner, async () => {
+      const outcomes = new Set<string>();
+      // The server may notice the end before it asks for the result, or after.
+      for (let time = 0; time < ENDED_CALLS; time++) {
+        for (const call of ["pgraft_kv_get('k')", "pgraft_kv_put('k', 'v')"]) {
+          const outcome = await trySql(node, `select ${call}`);
+          outcomes.add(`${call}: ${"code" in outcome ? outcome.code : outcome.rows[0]?.[0]}`);
+        }
+      }
+      assertEquals([...outcomes], ["pgraft_kv_get('k'): 08006", "pgraft_kv_put('k', 'v'): 40003"], manner);
+    });
+  }
   await asAgent(node, "slow", async () => {
     assertEquals(await sqlValue(node, "select pgraft_version()"), "late");
   });
