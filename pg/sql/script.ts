@@ -90,7 +90,6 @@ function grantsOf(name: string, access: SqlFunction["access"]): string {
 }
 
 function functionSql(create: Create, row: SqlFunction): string {
-  const signature = signatureOf(row);
   const numbers = row.arguments.map((_, i) => `$${i + 1}`).join(", ");
   const wrapped = row.returns.kind === "rows"
     ? `SELECT * FROM pgraft.${row.name}(${numbers})`
@@ -102,11 +101,9 @@ function functionSql(create: Create, row: SqlFunction): string {
     `  ${bodyOf(row)}`,
     "END",
     "$pgraft$;",
-    `COMMENT ON FUNCTION pgraft.${signature} IS ${quoteLiteral(row.doc)};`,
-    grantsOf(`pgraft.${signature}`, row.access),
+    `COMMENT ON FUNCTION pgraft.${signatureOf(row)} IS ${quoteLiteral(row.doc)};`,
     `${create} FUNCTION public.${row.name}(${argumentsOf(row)})`,
     `RETURNS ${returnsOf(row)} LANGUAGE sql VOLATILE AS $pgraft$${wrapped}$pgraft$;`,
-    grantsOf(`public.${signature}`, row.access),
   ].join("\n");
 }
 
@@ -121,10 +118,8 @@ function viewSql(create: Create, view: SqlView): string {
     `  ${rowsFrom(call, columns)}`,
     "END",
     "$pgraft$;",
-    grantsOf(from, view.access),
     `${create} VIEW ${schema}.${name} AS SELECT * FROM ${from};`,
     `COMMENT ON VIEW ${schema}.${name} IS ${quoteLiteral(view.doc)};`,
-    `GRANT SELECT ON ${schema}.${name} TO pgraft_${view.access};`,
   ].join("\n");
 }
 
@@ -132,18 +127,31 @@ function partsOf(create: Create): string[] {
   return [
     OWNERSHIP_CHECK_SQL,
     ROLES_SQL,
-    "GRANT USAGE ON SCHEMA pgraft TO pgraft_monitor;",
     dblinkSql(create),
     callSql(create),
     executeSql(create),
     versionSql(create, EXTENSION_VERSION),
     ...SQL_FUNCTIONS.map((row) => functionSql(create, row)),
     ...SQL_VIEWS.map((view) => viewSql(create, view)),
-    `DO $pgraft$ BEGIN
-  EXECUTE (SELECT pg_catalog.string_agg(pg_catalog.format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', oid::pg_catalog.regprocedure), '; ')
-    FROM pg_catalog.pg_proc WHERE pronamespace = 'pgraft'::pg_catalog.regnamespace AND proname ~ '^_');
-END $pgraft$;`,
+    REVOKE_DEFAULTS_SQL,
+    grantsSql(),
   ];
+}
+
+function grantsSql(): string {
+  return [
+    "GRANT USAGE ON SCHEMA pgraft TO pgraft_monitor, pgraft_executor;",
+    "GRANT SELECT ON pgraft.applied_entries TO pgraft_monitor;",
+    grantsOf("pgraft._open_submission(text, text, boolean)", "admin"),
+    "GRANT EXECUTE ON FUNCTION pgraft._mark_applied(bigint, bigint, integer, text) TO pgraft_executor;",
+    ...SQL_FUNCTIONS.flatMap((row) =>
+      ["pgraft", "public"].map((schema) => grantsOf(`${schema}.${signatureOf(row)}`, row.access))
+    ),
+    ...SQL_VIEWS.flatMap(({ schema, name, access }) => [
+      grantsOf(`pgraft._view_${name}()`, access),
+      `GRANT SELECT ON ${schema}.${name} TO pgraft_${access};`,
+    ]),
+  ].join("\n");
 }
 
 /** The control file and the script. */
@@ -223,6 +231,28 @@ BEGIN
     RAISE EXCEPTION '% belongs to %, who is no superuser, so pgraft installs nothing beside it: drop, rename or revoke it, and install again',
       found.what, found.who USING ERRCODE = 'insufficient_privilege';
   END IF;
+END
+$pgraft$;`;
+
+/**
+ * Takes back what PUBLIC and `ALTER DEFAULT PRIVILEGES` get of new objects. Whoever may call a private function, or put
+ * a trigger on a table, can act as a superuser. What is in `public` needs the functions in `pgraft`.
+ */
+const REVOKE_DEFAULTS_SQL = `DO $pgraft$
+DECLARE
+  who text;
+BEGIN
+  FOR who IN
+    SELECT 'PUBLIC'
+    UNION
+    SELECT pg_catalog.quote_ident(r.rolname)
+      FROM pg_catalog.pg_default_acl AS d, pg_catalog.aclexplode(d.defaclacl) AS a, pg_catalog.pg_roles AS r
+      WHERE r.oid = a.grantee AND NOT r.rolsuper AND pg_catalog.pg_get_userbyid(d.defaclrole) = current_user
+        AND d.defaclnamespace IN (0, 'pgraft'::pg_catalog.regnamespace)
+  LOOP
+    EXECUTE pg_catalog.format('REVOKE ALL ON ALL FUNCTIONS IN SCHEMA pgraft FROM %s', who);
+    EXECUTE pg_catalog.format('REVOKE ALL ON ALL TABLES IN SCHEMA pgraft FROM %s', who);
+  END LOOP;
 END
 $pgraft$;`;
 
@@ -364,7 +394,6 @@ function executeSql(create: string): string {
   PRIMARY KEY (raft_index, cluster_id)
 );
 COMMENT ON TABLE pgraft.applied_entries IS 'Operations of replicated SQL that were run here, each in its own transaction';
-GRANT SELECT ON pgraft.applied_entries TO pgraft_monitor;
 
 ${create} FUNCTION pgraft._submit(caller text, sql text, kind text, waits boolean)
 RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
@@ -402,7 +431,6 @@ BEGIN
   RETURN submission;
 END
 $pgraft$;
-GRANT EXECUTE ON FUNCTION pgraft._open_submission(text, text, boolean) TO pgraft_admin;
 
 CREATE UNLOGGED TABLE IF NOT EXISTS pgraft._operation (
   raft_index bigint NOT NULL,
@@ -431,7 +459,5 @@ BEGIN
   INSERT INTO pgraft.applied_entries VALUES (raft_index, raft_term, entry_type, clock_timestamp(),
     (SELECT o.cluster_id FROM pgraft._operation AS o));
 END
-$pgraft$;
-GRANT USAGE ON SCHEMA pgraft TO pgraft_executor;
-GRANT EXECUTE ON FUNCTION pgraft._mark_applied(bigint, bigint, integer, text) TO pgraft_executor;`;
+$pgraft$;`;
 }

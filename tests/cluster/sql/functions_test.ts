@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
+import { plainSql, SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { okValue, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
@@ -124,6 +124,34 @@ async function checksPrivileges(cluster: PgCluster): Promise<void> {
   await assertFails(primary, "select pgraft._submit('postgres', 'drop table ledger', 'custom', true)", "42501", {
     role: "chief",
   });
+}
+
+/** A database that exists often gives its application all that the superuser creates. */
+async function ignoresDefaultPrivileges({ settled }: PgCluster): Promise<void> {
+  const { primary } = await settled();
+  await rowsOf(primary, "create role shop");
+  for (const [database, install] of Object.entries({ lax_plain: plainSql(), lax: "create extension pgraft" })) {
+    await rowsOf(primary, `create database ${database}`);
+    for (const kind of ["functions", "tables"]) {
+      await rowsOf(primary, `alter default privileges grant all on ${kind} to shop, watcher, pgraft_monitor`, {
+        database,
+      });
+    }
+    await rowsOf(primary, "alter default privileges grant usage on schemas to shop", { database });
+    await rowsOf(primary, "alter default privileges grant all on tables to public", { database });
+    await rowsOf(primary, install, { database });
+    for (const role of ["shop", "watcher"]) {
+      for (
+        const statement of [
+          `select pgraft._submit('postgres', 'alter role ${role} superuser', 'custom', true)`,
+          "select pgraft_kv_put('by', 'anybody')",
+          "delete from pgraft.applied_entries",
+        ]
+      ) await assertFails(primary, statement, "42501", { database, role });
+    }
+    assertEquals(await sqlValue(primary, "select pgraft_test()", { database, role: "watcher" }), "t");
+    await rowsOf(primary, "select pgraft_execute('select 1')", { database, role: "chief" });
+  }
 }
 
 /** A session that sets whatever it may, and puts its own functions in front. */
@@ -345,6 +373,7 @@ const STEPS: readonly ClusterStep[] = [
     inKeptSessions(answersEverywhere),
   ],
   ["PUBLIC may nothing, a monitor read, an admin all", inKeptSessions(checksPrivileges)],
+  ["default privileges give nobody the functions", ignoresDefaultPrivileges, ONLY_LONG],
   ["no search_path and no SET leads a function elsewhere", resistsAttacks],
   [
     "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",
