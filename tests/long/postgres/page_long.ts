@@ -123,7 +123,7 @@ const TROUBLES: readonly Trouble[] = [{
     mend.defer(() => Deno.remove(file));
   },
   headline: /^Writable, but a disk of node3 is full\.$/,
-  card: /has 0 MB of \d+ MB free\. Enlarge the disk[^]*Run on node3[^]*du -xh/,
+  card: /has 0 MB of \d+ MB free\. Enlarge the disk[^]*pgraft ctl nodes reinit node3 --discard/,
 }, {
   name: "no majority",
   async cause({ cluster }, mend): Promise<void> {
