@@ -1,3 +1,4 @@
+import { isIP } from "node:net";
 import { join } from "node:path";
 import {
   currentUserAndGroup,
@@ -194,6 +195,8 @@ export class ConfigFiles {
 
   /** How this node reaches another PostgreSQL as its replication role. */
   conninfo({ host, port }: HostPort, applicationName: string, timeoutMs = TOOL_TIMEOUT_MS): Record<string, string> {
+    // libpq 14 can't match an IP address with a certificate. Channel binding still proves that the server has the password.
+    const sslmode = this.#options.binaries.major < 15 && isIP(host) ? "verify-ca" : "verify-full";
     return {
       host,
       port: String(port),
@@ -206,7 +209,7 @@ export class ConfigFiles {
       // On Linux this also limits the unanswered keepalives.
       tcp_user_timeout: String(timeoutMs),
       ...this.#options.tls &&
-        { sslmode: "verify-full", channel_binding: "require", sslrootcert: tlsPaths(this.#options).ca },
+        { sslmode, channel_binding: "require", sslrootcert: tlsPaths(this.#options).ca },
     };
   }
 
