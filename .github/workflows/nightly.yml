@@ -49,5 +49,6 @@ jobs:
       - run: .ci/install --long /opt/tools
       - run: PATH=$PATH:/opt/tools/bin npx -y deno@2.9.6 task ${{ matrix.task }}
         env:
+          TEST_OLDEST_BIN_DIR: /opt/tools/oldest/bin
           TEST_OLD_BIN_DIR: /opt/tools/old/bin
           TEST_NEW_BIN_DIR: /opt/tools/new/bin

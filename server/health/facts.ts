@@ -131,6 +131,7 @@ export interface ServerFacts {
   readonly mayWaitForLock: boolean;
   readonly slots: readonly SlotFacts[];
   readonly subscriptions: readonly SubscriptionFacts[];
+  readonly otherCollations: readonly { readonly database: string; readonly recorded: string; readonly here: string }[];
   readonly maxSlots: number;
   readonly isSlotWalUnlimited: boolean;
   readonly maxWalBytes: number;
@@ -188,6 +189,7 @@ const SLOT_COLUMNS = `
 
 const MAX_ROLE_DEFAULTS = 100;
 const MAX_SUBSCRIPTIONS = 100;
+const MAX_DATABASES = 10;
 const ABOVE_WARNING = "error";
 
 /** The versions differ in the names of their error counters. */
@@ -213,11 +215,22 @@ where exists (select from pg_catalog.unnest(s.setconfig) as one where one ~* '^$
 order by 1, 2 limit ${MAX_ROLE_DEFAULTS}`;
 }
 
+/** The databases whose text was sorted by another version of the C library or of ICU than this machine has. */
+const OTHER_COLLATIONS = `
+select datname as database, datcollversion as recorded, here
+from pg_catalog.pg_database, pg_catalog.pg_database_collation_actual_version(oid) as here
+where datcollversion <> here order by 1 limit ${MAX_DATABASES}`;
+
+/** PostgreSQL 14 keeps neither the errors of a subscription nor the version of a database's collation. */
+function rowsSince15(major: number, query: string): string {
+  return major < 15 ? "'[]'::pg_catalog.json" : `array(select pg_catalog.to_json(one) from (${query}) as one)`;
+}
+
 /**
  * Columns that not every version has are read through JSON. The read-only default is read from the files, because
  * pgraft's own sessions override it.
  */
-const SERVER = `
+const serverQuery = (major: number): string => `
 select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "startedAtMs",
   pg_catalog.current_setting('server_version_num')::int as version,
   extract(epoch from pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "replayedAtMs",
@@ -239,7 +252,8 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
       j ->> 'synced' is not distinct from 'true' and pg_catalog.pg_is_in_recovery() as "isCopy",
       not temporary and j ->> 'invalidation_reason' is null as "isUsable"
     from pg_catalog.pg_replication_slots as s, pg_catalog.to_jsonb(s) as j order by slot_name) as slot) as slots,
-  array(select pg_catalog.to_json(one) from (${SUBSCRIPTIONS}) as one) as subscriptions,
+  ${rowsSince15(major, SUBSCRIPTIONS)} as subscriptions,
+  ${rowsSince15(major, OTHER_COLLATIONS)} as "otherCollations",
   pg_catalog.current_setting('max_replication_slots')::int as "maxSlots",
   pg_catalog.current_setting('max_slot_wal_keep_size') = '-1' as "isSlotWalUnlimited",
   pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) as "maxWalBytes",
@@ -276,8 +290,8 @@ export function querySlots(query: InspectQuery): Promise<LocalSlot[]> {
   return query(`select ${SLOT_COLUMNS} from pg_catalog.pg_replication_slots order by slot_name`);
 }
 
-export async function queryServer(query: InspectQuery): Promise<ServerFacts> {
-  const [row] = await query<ServerFacts>(SERVER, [null]);
+export async function queryServer(query: InspectQuery, major: number): Promise<ServerFacts> {
+  const [row] = await query<ServerFacts>(serverQuery(major), [null]);
   return present(row, "one row");
 }
 

@@ -208,6 +208,12 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /the database app.* \$ pgraft ctl extension list --database app$/,
   ],
   [
+    "a member with another C library",
+    { server: { otherCollations: [{ database: "app", recorded: "2.36", here: "2.41" }] } },
+    "Writable, but n1 may sort text in another order than the indexes have.",
+    /^The collation of app has version 2.36, and n1 has 2.41/,
+  ],
+  [
     "a setting of ALTER SYSTEM that pgraft overrides",
     { server: { altered: ["fsync"] } },
     "Writable, but ALTER SYSTEM was used on n1.",

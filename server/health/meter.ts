@@ -142,7 +142,7 @@ export class Meter {
 
   async examine(): Promise<Examination> {
     const ha = this.#ha;
-    const { node } = ha;
+    const { node, local } = ha;
     const { config } = node;
     const [links, machine, database] = await Promise.all([
       Promise.all(
@@ -152,8 +152,8 @@ export class Meter {
         }),
       ),
       this.#measureMachine(),
-      ha.local && ha.inspect(async (query) => {
-        const server = await queryServer(query);
+      local && ha.inspect(async (query) => {
+        const server = await queryServer(query, local.binaries.major);
         const locks = server.mayWaitForLock ? await queryLocks(query) : null;
         return { server, locks, weakCommits: await queryWeakCommits(query) };
       }).catch((error) => ({ failure: messageOf(error) })),
@@ -216,11 +216,12 @@ export class Meter {
   async #queryServer(): Promise<ServerFacts | null> {
     const ha = this.#ha;
     const instance = ha.servingInstance();
-    if (instance === null) return null;
+    if (instance === null || ha.local === null) return null;
     const server = await queryServer(
       jsonQueryOf((text, params) =>
         instance.query(text, params, { timeoutMs: MEASURE_TIMEOUT_MS, connection: "waits" })
       ),
+      ha.local.binaries.major,
     );
     this.#subscriptions.note(server.subscriptions, ha.node.clock.nowMs());
     const probe = ha.agent.probeTotals();

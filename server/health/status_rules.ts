@@ -415,6 +415,17 @@ export const STATUS_RULES: readonly Rule[] = [{
         `pgraft ctl extension list --database ${commandWord(database)}`,
       );
     }
+    const [other, ...more] = member.server?.otherCollations ?? [];
+    if (other) {
+      yield problem(
+        "collation",
+        `${name} may sort text in another order than the indexes have`,
+        `The collation of ${[other, ...more].map((one) => one.database).join(", ")} has version ${other.recorded}, ` +
+          `and ${name} has ${other.here}. Queries there can give wrong answers. Give all members the same release of ` +
+          "the operating system. If they have it, REINDEX each database, and ALTER DATABASE … REFRESH COLLATION VERSION",
+        `pgraft ctl nodes tags ${nodeArgument(id, name)} nofailover=true`,
+      );
+    }
     for (const parameter of member.server?.disabled ?? []) {
       yield warning(
         "alter_system_disabled",

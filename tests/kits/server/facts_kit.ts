@@ -48,6 +48,7 @@ const SERVER: ServerFacts = {
   readOnlyFile: null,
   hidesWarnings: false,
   hiddenWarnings: [],
+  otherCollations: [],
   altered: [],
   disabled: [],
 };

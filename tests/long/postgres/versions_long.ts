@@ -3,6 +3,7 @@ import { readControl } from "../../../pg/instance/mod.ts";
 import { speaksSql } from "../../cluster/sql/majors.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import {
   CLONE_FROM_STANDBY,
@@ -11,6 +12,7 @@ import {
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
 
+const OLDEST_BIN_DIR = Deno.env.get("TEST_OLDEST_BIN_DIR");
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 3;
 /** Each node fetches and copies its PostgreSQL before it is ready. */
@@ -90,3 +92,30 @@ for (const major of [16, 17, 18, 19]) {
       if (WITH_SQL.includes(major)) await speaksSql(t, cluster);
     }));
 }
+
+Deno.test({
+  name: "the oldest supported version is measured like the others, and fails over",
+  ignore: OLDEST_BIN_DIR === undefined,
+}, () =>
+  withPgCluster({ flags: { "postgresql-bin-dir": OLDEST_BIN_DIR ?? "" } }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    assertMatch((await primary.query("show server_version")).rows[0]?.[0] ?? "", /^14\./);
+    await runCtl(cluster, "switchover --yes");
+    await cluster.settled();
+    const { out } = await tryCtl(cluster, "doctor");
+    assert(!/does not exist|can't be measured/.test(out), out);
+    await until(async () => assertEquals((await tryCtl(cluster, "health")).code, 0), { what: "health passes" });
+  }));
+
+Deno.test("health names a member whose collation has another version than the database's", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await primary.query(
+      "create database old template template0 locale_provider icu icu_locale 'en' collation_version '1'",
+    );
+    await until(
+      async () =>
+        assertMatch((await tryCtl(cluster, "health")).out, /collation of old has version 1, and node\d has \d/),
+      { what: "health names it" },
+    );
+  }));
