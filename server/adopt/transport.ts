@@ -86,7 +86,9 @@ class StepProcess {
     const last = stdout.trim().split("\n").at(-1) ?? "";
     if (code !== 0 || !last.startsWith("{")) {
       const why = stderr.trim().replaceAll(/\s+/g, " ") || `exit code ${code}`;
-      throw new Error(`It cannot be asked (${why}). It needs pgraft, and root or sudo without a password`);
+      throw new Error(
+        `It cannot be asked (${why}). It needs pgraft, and root or sudo without a password, or else --dir`,
+      );
     }
     const { error, output } = v.parse(ANSWER, JSON.parse(last));
     if (error !== undefined) throw new Error(error);

@@ -140,6 +140,31 @@ async function refusesBadInput(): Promise<void> {
   await refused([mount, ...LOGIN], /turns ssl on.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "false"/);
 }
 
+async function adoptsFromElsewhere(): Promise<void> {
+  await using network = await createEngineObject("network");
+  await using volume = await createEngineObject("volume");
+  const source = `initdb --no-sync --auth=scram-sha-256 --pwfile=<(echo s3cret)
+    printf 'host %s all all scram-sha-256\\n' all replication > $PGDATA/pg_hba.conf
+    pg_ctl -o '-c listen_addresses=* -c max_slot_wal_keep_size=1GB' start
+    psql -h localhost -c "create table t as select 'kept' as word"; touch /tmp/ready; exec sleep infinity`;
+  const shared = [`--network=${network.name}`, "--env=PGPASSWORD=s3cret"];
+  await using old = await startContainer(...shared, "--env=PGDATA=/tmp/data", TEST_IMAGE, "bash", "-ec", source);
+  await untilInContainers([old], "the source runs", () => old.exec("ls", "/tmp/ready").catch(() => null));
+  const member = [...shared, "--hostname=pg1", "--network-alias=pg1", `--volume=${volume.name}:${HOME}`];
+  {
+    await using node = await startContainer(...member, TEST_IMAGE, "sleep", "infinity");
+    const adopt = ["pgraft", "adopt", "--dir", `${HOME}/node`];
+    await node.exec(...adopt, "--address", "pg1", "--from", `postgresql://postgres@${old.name}`, "--yes");
+    await old.exec("pg_ctl", "stop");
+    const [, at = ""] = /Latest checkpoint location: +(\S+)/.exec(await old.exec("pg_controldata")) ?? [];
+    await node.exec(...adopt, "--cut-over", "--at", at);
+    await podman("stop", node.name);
+  }
+  await using node = await startContainer(...member, `--env=PGRAFT_CONFIG=${HOME}/node/pgraft.conf`, TEST_IMAGE);
+  await untilContainersServe([node]);
+  assertEquals(await node.exec("psql", "-h", "pg1", "-Atc", "insert into t table t returning *", "-q"), "kept");
+}
+
 containerTest("the image replaces the official one", [], async (t) => {
   await buildTestImage();
   await t.step("it runs the scripts, all or nothing", runsScripts);
@@ -151,5 +176,6 @@ containerTest("the image replaces the official one", [], async (t) => {
     "it takes over a volume of the layout from 18 on, and gives it back",
     () => takesOver(HOME, `${HOME}/17/docker`, `${HOME}/17/docker`),
   );
+  await t.step("it adopts a server elsewhere", adoptsFromElsewhere);
   await t.step("it refuses bad input with the line to write, and changes nothing", refusesBadInput);
 });
