@@ -116,7 +116,7 @@ async function worksByKeyboard({ cluster, tab }: Scene): Promise<void> {
   await tab.press("Enter");
   await tabTo("Pause");
   await tab.press("Enter");
-  await tab.untilText(".summary.warning", "Writes stop if the primary is lost.");
+  await tab.untilText(".summary", "Writable, but failover is paused.");
   await closeDialog(tab);
   await plan(tab, "Resume");
   await confirmPlan(tab);
