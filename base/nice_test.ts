@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { getPriority } from "node:os";
-import { type CommandLine, normalNice, resetPriority, setNice, withNormalPriority } from "./processes.ts";
+import { type CommandLine, inOwnSession, normalNice, resetPriority, setNice } from "./processes.ts";
 
 /** How nice a process is that is started so. */
 function niceOf({ program, args }: CommandLine): number {
@@ -10,18 +10,18 @@ function niceOf({ program, args }: CommandLine): number {
 
 const PLAIN: CommandLine = { program: "nice", args: [] };
 
-Deno.test("withNormalPriority() starts a child at normal priority, and the parent keeps its own", () => {
+Deno.test("inOwnSession() starts a child at normal priority, and the parent keeps its own", () => {
   const refused = setNice(-3);
   if (refused !== null) {
     // Whoever may not claim anything is told so, and is as before.
     assertMatch(refused, /EACCES|EPERM|permi/i);
-    assertEquals(niceOf(withNormalPriority("nice", [])), Math.max(normalNice(), getPriority(0)));
+    assertEquals(niceOf(inOwnSession("nice", [])), Math.max(normalNice(), getPriority(0)));
     return;
   }
   try {
     assertEquals(niceOf(PLAIN), -3);
-    assertEquals(niceOf(withNormalPriority("nice", [])), 0);
-    assertThrows(() => withNormalPriority("/no/such/program", []), Deno.errors.NotFound);
+    assertEquals(niceOf(inOwnSession("nice", [])), 0);
+    assertThrows(() => inOwnSession("/no/such/program", []), Deno.errors.NotFound);
     assertEquals(getPriority(0), -3);
   } finally {
     resetPriority();

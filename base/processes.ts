@@ -1,3 +1,4 @@
+import { Buffer } from "node:buffer";
 import { existsSync } from "node:fs";
 import { getPriority, setPriority } from "node:os";
 import { cancelReader } from "./bytes.ts";
@@ -20,6 +21,8 @@ const WRITE_AND_ENTER = 0o3;
  * collection, and a flood can't pile up much garbage.
  */
 export const V8_FLAGS = "--v8-flags=--max-semi-space-size=4,--initial-old-space-size=48";
+
+const READLINK = { readlink: { parameters: ["buffer", "buffer", "u32"], result: "i32" } } as const;
 
 /** Lists the PIDs of all processes. */
 export function listPids(): number[] {
@@ -44,6 +47,20 @@ export function cwdOf(pid: number): string | null {
   } catch {
     return null;
   }
+}
+
+/** The processes whose working directory this is. The C library takes a fifth of the time of Deno's calls for each. */
+export function pidsIn(directory: string): number[] {
+  const wanted = Buffer.from(directory);
+  const found = Buffer.alloc(wanted.length + 1);
+  return withLibc(
+    READLINK,
+    ({ readlink }) =>
+      listPids().filter((pid) =>
+        readlink(Buffer.from(`/proc/${pid}/cwd\0`), found, found.length) === wanted.length &&
+        wanted.compare(found, 0, wanted.length) === 0
+      ),
+  );
 }
 
 /** Sends a signal; ignores a process that has exited. */
@@ -139,16 +156,16 @@ export interface CommandLine {
 }
 
 /**
- * Builds a command line that runs a program without the calling thread's raised priority. An unprivileged thread cannot
- * raise its priority again after lowering it, so the child lowers its own, with nice(1).
+ * Builds a command line that runs a program in a session of its own, and without the calling thread's raised priority.
+ * Deno's `detached` would copy this whole process first, which holds its thread for 5 to 50 ms. An unprivileged thread
+ * cannot raise its priority again after lowering it, so the child lowers its own, with nice(1).
  *
  * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
  */
-export function withNormalPriority(program: string, args: readonly string[]): CommandLine {
-  const steps = normalNice() - getPriority(0);
-  if (steps <= 0) return { program, args };
+export function inOwnSession(program: string, args: readonly string[]): CommandLine {
   if (program.includes("/")) Deno.statSync(program);
-  return { program: "nice", args: ["-n", String(steps), program, ...args] };
+  const steps = normalNice() - getPriority(0);
+  return { program: "setsid", args: [...steps > 0 ? ["nice", "-n", String(steps)] : [], program, ...args] };
 }
 
 /** A user of the operating system. */
@@ -256,12 +273,15 @@ export const BUNDLE_FLAGS: readonly string[] = [
   ...PERMISSION_FLAGS,
 ];
 
-/** Kills a detached child and its children. */
-export function killGroup({ pid }: Deno.ChildProcess): void {
-  try {
-    Deno.kill(-pid, "SIGKILL");
-  } catch {
-    // The group has exited, or belongs to another user.
+/** Kills a child that leads a session, and its children. */
+export function killGroup(child: Deno.ChildProcess): void {
+  // The child comes first, because it may be about to make its group.
+  for (const kill of [() => child.kill("SIGKILL"), () => Deno.kill(-child.pid, "SIGKILL")]) {
+    try {
+      kill();
+    } catch {
+      // It has exited, or belongs to another user.
+    }
   }
 }
 

@@ -9,6 +9,7 @@ import {
   nullIfClosed,
   pathExists,
   pause,
+  pidsIn,
   quoteIdentifier,
   quoteLiteral,
   readTextFileIfExists,
@@ -26,15 +27,7 @@ import { makePrivate, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { groupStatements, QUIET_SETTINGS } from "./logins.ts";
 import { type Processes, socketIn } from "./postmaster.ts";
-import {
-  CLOCK,
-  commandFailed,
-  pidsIn,
-  runCommand,
-  settingFlags,
-  settleWithin,
-  type SubprocessResult,
-} from "./processes.ts";
+import { CLOCK, commandFailed, runCommand, settingFlags, settleWithin, type SubprocessResult } from "./processes.ts";
 import { fixedSettings } from "./settings.ts";
 import type { Wal } from "./wal.ts";
 

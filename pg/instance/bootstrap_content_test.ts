@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
-import { pathExists } from "../../base/mod.ts";
+import { pathExists, pidsIn } from "../../base/mod.ts";
 import { longTest } from "../../tests/kits/long.ts";
 import {
   allProcessTitles,
@@ -13,7 +13,7 @@ import {
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "./errors.ts";
 import { NO_CONTENT } from "./bootstrap.ts";
-import { pidsIn, titleOf } from "./processes.ts";
+import { titleOf } from "./processes.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
 

@@ -1,9 +1,18 @@
 import { createConnection } from "node:net";
 import postgres from "postgres";
-import { endOf, type HostPort, messageOf, nullIfClosed, pause, quoteIdentifier, sendSignal } from "../../base/mod.ts";
+import {
+  endOf,
+  type HostPort,
+  messageOf,
+  nullIfClosed,
+  pause,
+  pidsIn,
+  quoteIdentifier,
+  sendSignal,
+} from "../../base/mod.ts";
 import type { InstanceLog } from "./data_dir.ts";
 import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
-import { CLOCK, isLoginLocked, pidsIn, settleWithin, type Timeout, titleOf } from "./processes.ts";
+import { CLOCK, isLoginLocked, settleWithin, type Timeout, titleOf } from "./processes.ts";
 import { sessionSettings, type Settings } from "./session_settings.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */

@@ -10,6 +10,7 @@ import {
   messageOf,
   nullIfMissing,
   pathExists,
+  pidsIn,
   readTextFileIfExists,
   removeIfThere,
   syncPath,
@@ -19,14 +20,7 @@ import type { Binaries } from "./binaries.ts";
 import { type ControlData, readCatalogVersion, readControl } from "./control_file.ts";
 import { freeBytesAt, locationsOf, makePrivate, removeWithTablespaces, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import {
-  type CommandOptions,
-  killProcessesIn,
-  pidsIn,
-  runCommand,
-  settleWithin,
-  type SubprocessResult,
-} from "./processes.ts";
+import { type CommandOptions, killProcessesIn, runCommand, settleWithin, type SubprocessResult } from "./processes.ts";
 import { clientEnvironment } from "./session_settings.ts";
 import { linkTarget, WalDisk } from "./wal_disk.ts";
 

@@ -5,6 +5,7 @@ import {
   type Lsn,
   messageOf,
   parseLsn,
+  pidsIn,
   present,
   readProcessStat,
   readTextFileIfExists,
@@ -34,7 +35,6 @@ import {
   faultLines,
   holdsWithin,
   listTitles,
-  pidsIn,
   pollFor,
   runCommand,
   settingFlags,
@@ -84,7 +84,7 @@ const BAD_LINES = `
      and error not like '%without restarting the server'
      and sourcefile is not null`;
 /** PostgreSQL's own tools poll ten times a second, which is too slow (T24). */
-const PROMOTE_POLL_MS = 2;
+const PROMOTE_POLL_MS = 4;
 const SYNC_SETTINGS = { synchronous_commit: "on" };
 const SYNC_COMMIT = "select pg_catalog.pg_logical_emit_message(true, 'pgraft', '')";
 /**

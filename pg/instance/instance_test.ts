@@ -1,3 +1,4 @@
+import { pidsIn } from "../../base/mod.ts";
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
@@ -16,7 +17,6 @@ import {
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "./errors.ts";
-import { pidsIn } from "./processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

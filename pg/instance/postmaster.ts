@@ -1,18 +1,19 @@
 import { join } from "node:path";
 import {
   cwdOf,
+  inOwnSession,
   messageOf,
   Mutex,
   nullIfClosed,
   nullIfMissing,
   pathExists,
+  pidsIn,
   queueWrite,
   readCpuWaitMs,
   readProcessStat,
   readTextFileIfExists,
   removeIfThere,
   sendSignal,
-  withNormalPriority,
   writeAll,
 } from "../../base/mod.ts";
 import { encodeSslRequest } from "../protocol/mod.ts";
@@ -26,7 +27,6 @@ import {
   KILL_TIMEOUT_MS,
   lastLines,
   Occupants,
-  pidsIn,
   settleWithin,
 } from "./processes.ts";
 import type { Wal } from "./wal.ts";
@@ -310,7 +310,7 @@ export class Processes {
   async startGuard({ graceMs, heartbeatMs }: GuardOptions): Promise<Guard> {
     const token = crypto.randomUUID();
     const takeover = join(this.#data.runDir, GUARD_TAKEOVER_FILE);
-    const { program, args } = withNormalPriority("/bin/sh", [
+    const { program, args } = inOwnSession("/bin/sh", [
       "-c",
       GUARD_SCRIPT,
       "pgraft-guard",
@@ -329,8 +329,6 @@ export class Processes {
       stdin: "piped",
       stdout: "piped",
       stderr: "null",
-      // A separate session, so that signals to the agent's process group miss the guard.
-      detached: true,
     }).spawn();
     child.unref();
     const reader = child.stdout.getReader();

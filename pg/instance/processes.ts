@@ -1,15 +1,16 @@
 import {
   type Clock,
   cwdOf,
-  listPids,
+  inOwnSession,
+  killGroup,
   messageOf,
   nullIfClosed,
+  pidsIn,
   pollUntil,
   readCommandLine,
   readProcessStat,
   sendSignal,
   systemClock,
-  withNormalPriority,
   withTimeout,
 } from "../../base/mod.ts";
 import { InstanceError, type InstanceErrorCode } from "./errors.ts";
@@ -64,11 +65,6 @@ export function settleWithin<T>(timeoutMs: number, promise: Promise<T>): Promise
 /** PostgreSQL's arguments for settings. */
 export function settingFlags(settings: Iterable<readonly [string, string | number]>): string[] {
   return [...settings].flatMap(([name, value]) => ["-c", `${name}=${value}`]);
-}
-
-/** The processes that have their working directory in the data directory (R23). */
-export function pidsIn(dataDir: string): number[] {
-  return listPids().filter((pid) => cwdOf(pid) === dataDir);
 }
 
 /** The title or arguments of a process. */
@@ -141,11 +137,7 @@ export async function runCommand(
   let failure: InstanceError | null = null;
   const kill = (code: InstanceErrorCode, why: string): void => {
     failure ??= new InstanceError(code, `"${path}" ${why}`);
-    try {
-      Deno.kill(-child.pid, "SIGKILL");
-    } catch {
-      // It has already exited.
-    }
+    killGroup(child);
   };
   const timer = CLOCK.after(
     timeoutMs,
@@ -176,7 +168,7 @@ export function spawnCommand(
   options: Pick<CommandOptions, "directory" | "env">,
 ): Deno.ChildProcess {
   try {
-    const line = withNormalPriority(path, args);
+    const line = inOwnSession(path, args);
     return new Deno.Command(line.program, {
       args: [...line.args],
       cwd: options.directory ?? "/",
@@ -185,8 +177,6 @@ export function spawnCommand(
       stdin: "piped",
       stdout: "piped",
       stderr: "piped",
-      // A separate process group, so that its children, such as pg_basebackup's, are killed with it.
-      detached: true,
     }).spawn();
   } catch (error) {
     throw new InstanceError(

@@ -1,4 +1,4 @@
-import { formatLsn, type Lsn, readProcessStat, sendSignal } from "../../base/mod.ts";
+import { formatLsn, type Lsn, pidsIn, readProcessStat, sendSignal } from "../../base/mod.ts";
 import type { Connections } from "./connection.ts";
 import type { DataDir } from "./data_dir.ts";
 import { InstanceError } from "./errors.ts";
@@ -9,7 +9,6 @@ import {
   helpersAmong,
   holdsWithin,
   listTitles,
-  pidsIn,
   type Timeout,
   titleOf,
 } from "./processes.ts";

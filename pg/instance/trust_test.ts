@@ -1,3 +1,4 @@
+import { pidsIn } from "../../base/mod.ts";
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import postgres from "postgres";
@@ -11,7 +12,7 @@ import {
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { InstanceError } from "./errors.ts";
-import { pidsIn, titleOf } from "./processes.ts";
+import { titleOf } from "./processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const RULES = {

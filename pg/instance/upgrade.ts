@@ -10,6 +10,7 @@ import {
   listNames,
   messageOf,
   pathExists,
+  pidsIn,
   pollUntil,
   present,
   quoteIdentifier,
@@ -30,15 +31,7 @@ import { type DataDir, dataMajor, writeStandbySignal } from "./data_dir.ts";
 import { locationsOf, makePrivate, parseMountPoints, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError, sqlStateOf } from "./errors.ts";
 import type { Bootstrap } from "./bootstrap.ts";
-import {
-  CLOCK,
-  commandFailed,
-  holdsWithin,
-  KILL_TIMEOUT_MS,
-  killProcessesIn,
-  pidsIn,
-  runCommand,
-} from "./processes.ts";
+import { CLOCK, commandFailed, holdsWithin, KILL_TIMEOUT_MS, killProcessesIn, runCommand } from "./processes.ts";
 import { SLOT_PREFIX } from "./sessions.ts";
 import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
 import { formatSettings } from "./settings.ts";

@@ -6,6 +6,7 @@ import {
   findAccount,
   listPids,
   pathExists,
+  pidsIn,
   readCommandLine,
   readProcessStat,
   readTextFileIfExists,
@@ -15,7 +16,6 @@ import {
 import { isManaged } from "../../pg/agent/mod.ts";
 import {
   PARAMETERS_FILE,
-  pidsIn,
   readControl,
   REPLACED_FILES,
   settingFlags,

@@ -1,7 +1,7 @@
 /** What a step can do on its machine: run programs, wait, query a server, and give up root. */
 import { basename, join } from "node:path";
-import { currentUserAndGroup, formatLsn, messageOf, pollUntil, systemClock } from "../../base/mod.ts";
-import { clientEnvironment, conninfo, pidsIn, runCommand, type ShutdownCheckpoint } from "../../pg/instance/mod.ts";
+import { currentUserAndGroup, formatLsn, messageOf, pidsIn, pollUntil, systemClock } from "../../base/mod.ts";
+import { clientEnvironment, conninfo, runCommand, type ShutdownCheckpoint } from "../../pg/instance/mod.ts";
 import { nodeAccount, type ValidConfig } from "../members/host_checks.ts";
 import type { LoadConfigResult } from "../platform/config/load.ts";
 import { becomeUser } from "../platform/os/user.ts";

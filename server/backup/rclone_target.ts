@@ -10,12 +10,12 @@ import {
   type Clock,
   endOf,
   followText,
+  inOwnSession,
   messageOf,
   readBounded,
   removeIfThere,
   systemClock,
   withDeadline,
-  withNormalPriority,
   withTimeout,
 } from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
@@ -122,12 +122,11 @@ class Daemon {
   }
 
   async #run(clock: Clock): Promise<string> {
-    const { program, args } = withNormalPriority("/bin/sh", ["-c", SUPERVISOR, "sh", this.folder, ...COMMAND]);
+    const { program, args } = inOwnSession("/bin/sh", ["-c", SUPERVISOR, "sh", this.folder, ...COMMAND]);
     const child = new Deno.Command(program, {
       args: [...args],
       cwd: "/",
       env: { RCLONE_RC_USER: "pgraft", RCLONE_RC_PASS: this.#password },
-      detached: true,
       stdin: "piped",
       stdout: "null",
       stderr: "piped",

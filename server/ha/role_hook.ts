@@ -1,4 +1,4 @@
-import { followText, killGroup, messageOf, Scope, withNormalPriority, withTimeout } from "../../base/mod.ts";
+import { followText, inOwnSession, killGroup, messageOf, Scope, withTimeout } from "../../base/mod.ts";
 import type { InstanceLog } from "../../pg/instance/mod.ts";
 import type { AgentReport, ClientVisibleRole, RoleChange } from "../../pg/policy/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -88,7 +88,7 @@ export class RoleHook implements AsyncDisposable {
     const { id, name, clusterName, clock, config } = this.#node;
     let child: Deno.ChildProcess;
     try {
-      const { program, args } = withNormalPriority(command, [role]);
+      const { program, args } = inOwnSession(command, [role]);
       child = new Deno.Command(program, {
         args: [...args],
         cwd: "/",
@@ -104,8 +104,6 @@ export class RoleHook implements AsyncDisposable {
         stdin: "null",
         stdout: "null",
         stderr: "piped",
-        // A separate process group, so that its children can be killed too.
-        detached: true,
       }).spawn();
     } catch (error) {
       return { state: "not_started", exitCode: null, said: messageOf(error) };

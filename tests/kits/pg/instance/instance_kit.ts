@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { findAccount, listPids, pollUntil, readCommandLine, systemClock } from "../../../../base/mod.ts";
+import { findAccount, listPids, pidsIn, pollUntil, readCommandLine, systemClock } from "../../../../base/mod.ts";
 import {
   createInstance,
   findBinaries,
@@ -8,7 +8,6 @@ import {
   INSTANCE_POLL_MS,
   type InstanceOptions,
   NO_CONTENT,
-  pidsIn,
   type ReplicationRoles,
   type ServerFileSettings,
   titleOf,
