@@ -1,3 +1,6 @@
+/** Made once, because an exception with its stack costs more than all the rest of a scope. */
+const CLOSED = new DOMException("The signal has been aborted", "AbortError");
+
 /**
  * The one owner of background work. `close()`, or the end of `await using`, takes three steps:
  *
@@ -49,7 +52,7 @@ export class Scope implements AsyncDisposable {
 
   /** Tells the tasks to end, and does not wait. */
   abort(): void {
-    this.#controller.abort();
+    this.#controller.abort(CLOSED);
   }
 
   /** All calls wait for the same closing, so a task of this scope must not await it. */

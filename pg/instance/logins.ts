@@ -83,7 +83,8 @@ export class MemberLogins {
     return this.#connections.session({ timeoutMs: DEFAULT_QUERY_TIMEOUT_MS, settings: QUIET_SETTINGS }, async (run) => {
       const found = await run("select from pg_catalog.pg_roles where rolname = $1", LOGIN_CHECK_ROLE);
       const verb = found.length === 0 ? "CREATE" : "ALTER";
-      const verifier = quoteLiteral(createScramVerifier(password));
+      // A random password needs no stretching, which would hold this thread for 10 ms at each check.
+      const verifier = quoteLiteral(createScramVerifier(password, undefined, 1));
       // The message marks the commit as pgraft's own, so that it is never counted as lost.
       await run(
         `${verb} ROLE ${LOGIN_CHECK_ROLE} WITH ${OPEN} PASSWORD ${verifier};

@@ -52,8 +52,8 @@ function decodeKey(base64 = ""): Uint8Array {
 }
 
 /** Derives a password's keys, by default with a new salt. */
-function scramKeys(password: string, salt: Uint8Array = randomBytes(SALT_BYTES)): ScramKeys {
-  const salted = pbkdf2Sync(password.normalize("NFKC"), salt, ITERATIONS, KEY_BYTES, "sha256");
+function scramKeys(password: string, salt: Uint8Array = randomBytes(SALT_BYTES), iterations = ITERATIONS): ScramKeys {
+  const salted = pbkdf2Sync(password.normalize("NFKC"), salt, iterations, KEY_BYTES, "sha256");
   return {
     salt: salt.toBase64(),
     storedKey: sha256(hmac(salted, "Client Key")),
@@ -62,9 +62,9 @@ function scramKeys(password: string, salt: Uint8Array = randomBytes(SALT_BYTES))
 }
 
 /** Returns what PostgreSQL accepts and stores in place of a password: `SCRAM-SHA-256$4096:…$…:…`. */
-export function createScramVerifier(password: string, formerSalt?: Uint8Array): string {
-  const { salt, storedKey, serverKey } = scramKeys(password, formerSalt);
-  return `${SCRAM.plain}$${ITERATIONS}:${salt}$${storedKey.toBase64()}:${serverKey.toBase64()}`;
+export function createScramVerifier(password: string, formerSalt?: Uint8Array, iterations = ITERATIONS): string {
+  const { salt, storedKey, serverKey } = scramKeys(password, formerSalt, iterations);
+  return `${SCRAM.plain}$${iterations}:${salt}$${storedKey.toBase64()}:${serverKey.toBase64()}`;
 }
 
 /** No proof matches the keys of a text that is not a SCRAM verifier. */
