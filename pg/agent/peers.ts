@@ -23,6 +23,7 @@ const MAX_POSITIONS = 256;
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
   report: AgentReport | null;
+  gist: string;
   heardAtMs: number;
   /** When a process was last found at the member's address. */
   presentAtMs: number;
@@ -38,8 +39,8 @@ export function isPostgresRunning(report: Pick<AgentReport, "state"> | null): bo
 export class AgentReports {
   /** How many reports came, and how many of them were of a PostgreSQL that did not run. */
   readonly counts = { all: 0, down: 0 };
-  /** Called after each report, and when a process is found up or gone. */
-  readonly listeners: (() => void)[] = [];
+  /** Called after each report, and when a process is found up or gone. Most reports are no news. */
+  readonly listeners: ((isNews: boolean) => void)[] = [];
   /** The members, witnesses too, whose Raft log waited for space when they were last measured. */
   fullRaftDisks: readonly MemberId[] = [];
   readonly #node: Pick<AgentOptions, "clock" | "electionTimeoutMs">;
@@ -75,10 +76,16 @@ export class AgentReports {
     this.#startedAtMs = this.#node.clock.nowMs();
   }
 
-  /** A member of a remote site takes no part in a failover, so its load must not delay one. */
-  record(report: AgentReport, isRemote = false): void {
+  /**
+   * Returns whether the report is news. A member of a remote site takes no part in a failover, so its load must not
+   * delay one.
+   */
+  record(report: AgentReport, isRemote = false): boolean {
     const agent = this.#agentOf(report.id);
-    if (!this.isStarted || isOlder(report, agent.report)) return;
+    if (!this.isStarted || isOlder(report, agent.report)) return false;
+    const gist = gistOf(report);
+    const isNews = gist !== agent.gist || this.isLost(report.id);
+    agent.gist = gist;
     this.counts.all += 1;
     if (!isPostgresRunning(report)) this.counts.down += 1;
     agent.report = report;
@@ -93,7 +100,8 @@ export class AgentReports {
       this.#starved = { ms: Math.max(ms, this.starvedMs), atMs: agent.heardAtMs };
     }
     this.#starting.delete(report.id);
-    for (const listener of this.listeners) listener();
+    for (const listener of this.listeners) listener(isNews);
+    return isNews;
   }
 
   #recordPosition(position: Position, atMs: number): void {
@@ -120,7 +128,7 @@ export class AgentReports {
     // Only a report proves that the agent is back: its process may still be starting.
     if (isPresent) agent.presentAtMs = this.#node.clock.nowMs();
     else agent.goneSinceMs ??= this.#node.clock.nowMs();
-    for (const listener of this.listeners) listener();
+    for (const listener of this.listeners) listener(true);
   }
 
   observations(): Observations {
@@ -139,7 +147,8 @@ export class AgentReports {
 
   #agentOf(id: MemberId): AgentRecord {
     const atMs = this.#startedAtMs ?? this.#node.clock.nowMs();
-    const agent = this.#agents.get(id) ?? { report: null, heardAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
+    const agent = this.#agents.get(id) ??
+      { report: null, gist: "", heardAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
     if (this.isStarted) this.#agents.set(id, agent);
     return agent;
   }
@@ -162,6 +171,14 @@ export class AgentReports {
       ...this.#starting.has(id) && { isStarting: true },
     };
   }
+}
+
+/** A report without what changes by itself: its times, and the positions of a server that writes or streams. */
+function gistOf(report: AgentReport): string {
+  const moving = report.primary?.open || report.following?.streaming
+    ? /^sequence$|[mM]s$|[lL]sn$/
+    : /^sequence$|[mM]s$/;
+  return JSON.stringify(report, (key, value) => moving.test(key) ? undefined : value);
 }
 
 /** Sequence numbers are comparable only within one boot of the agent (R10). */

@@ -30,6 +30,9 @@ const UPGRADE_DOWNLOAD = "upgrade";
 /** The timeout of the linearizable read that confirms the state (R15). The agent then retries. */
 const CONFIRM_TIMEOUT_MS = 1000;
 
+/** A report that is no news is not sent again so soon. In a failover it would take the processor from every member. */
+const REPEAT_REPORT_MS = 40;
+
 const LOG = logger("postgresql");
 
 /** What the other features do for the agent. */
@@ -88,6 +91,7 @@ export class LocalAgent {
     const hook = new RoleHook(node, log);
     // A server that runs already would lose its agent for the time of that check.
     let removalChecked = local.instance.processes.isOccupied() ? Promise.resolve() : null;
+    let sentAtMs = -Infinity;
     const agent = await startAgent({
       id,
       instance: local.instance,
@@ -153,7 +157,8 @@ export class LocalAgent {
             ...router && { router },
             ...unreachedNodes.length > 0 && { unreachedNodes },
           };
-          reports.record(report);
+          if (!reports.record(report) && clock.nowMs() - sentAtMs < REPEAT_REPORT_MS) return;
+          sentAtMs = clock.nowMs();
           sendReport(others, report);
         },
         hasLeader: () => raft.leadership().leaderId !== 0,

@@ -52,7 +52,9 @@ export class Health {
     const meter = this.meter = new Meter(members, routing);
     this.recorder = new EventRecorder(node, ha.reports);
     this.webhook = new Webhook(node, () => this.cluster());
-    ha.reports.listeners.push(() => this.recorder.observeAll());
+    ha.reports.listeners.push((isNews) => {
+      if (isNews) this.recorder.observeAll();
+    });
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     this.#questions = {
       vitals: new PeriodicQuestion(node, "vitals", meter.vitals, CHART_INTERVAL_MS),

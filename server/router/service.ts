@@ -94,7 +94,8 @@ export class Routing {
     this.attached = ha.local &&
       new AttachedRouters(source, { describe: () => this.#describe(), clock, onReport: () => ha.agent.report() });
     node.scope.onAbort(() => this.attached?.stop());
-    reports.listeners.push(() => this.refresh());
+    // The node's own router looks for itself several times a second.
+    reports.listeners.push((isNews) => isNews ? this.refresh() : this.attached?.refreshRoutes());
     defineRouterMetrics(node.metrics.collectors, () => this.router?.lastStats ?? null);
   }
 
