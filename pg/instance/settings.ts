@@ -193,6 +193,8 @@ export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [
   ["authentication_timeout", "10s"],
   // pg_rewind needs WAL from the checkpoint before the fork, which a later checkpoint would recycle.
   ["wal_keep_size", "256MB"],
+  // After a crash, one call syncs what would take one for each file. Linux reports its errors from 5.8 on.
+  .../^(?:[1-4]|5\.[0-7])\./.test(Deno.osRelease()) ? [] : [["recovery_init_sync_method", "syncfs"] as const],
 ];
 
 /** The user's parameters without those that pgraft owns. */
