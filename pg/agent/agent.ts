@@ -325,7 +325,6 @@ export class Agent {
       case "stop":
         return await server.stop(step.mode, step.why);
       case "start":
-        jobs.countStart();
         return await server.startStandby();
       case "start_primary":
         return await server.startPrimary(step.rule);
@@ -558,6 +557,7 @@ export class Agent {
       areCommitsWaiting: areCommitsWaiting(ctx),
       freeBytes: this.#observer.probe.freeBytes,
       failedStarts: failures.failedStarts,
+      deaths: this.#server.deaths,
       isHotStandbyDue: this.#server.isHotStandbyDue,
       admitsRepair: this.#files.written.hba === "repair",
       ...server.kind === "primary" && loginRefusal !== null && { agentRefused: loginRefusal },

@@ -81,8 +81,8 @@ export class Jobs {
   #pace = new Pace();
   /** Set from a slow target, or a clone that needs the primary, until the copy streams. A clone meanwhile comes from a member. */
   #skipsBackups = false;
-  /** A copy from a backup or a standby, until it streams and has replayed the WAL up to the time of its clone. */
-  #trial: { readonly untilLsn: Lsn; starts: number } | null = null;
+  /** Whether the copy is from a backup or a standby, and has not streamed yet. */
+  #isUnproven = false;
   #lastFailed = NONE_FAILED;
   #abort = new AbortController();
   /** The standby from which the job clones; null for any other job. */
@@ -115,7 +115,6 @@ export class Jobs {
     | "mustClone"
     | "mayDiscard"
     | "rewindFailed"
-    | "trialStarts"
     | "mayFetchWal"
     | "replayedArchiveLsn"
     | "caughtUpLsn"
@@ -131,7 +130,6 @@ export class Jobs {
       mustClone: this.mustClone,
       mayDiscard: this.#requested?.discards ?? false,
       rewindFailed: this.#rewindFailed,
-      ...this.#trial && { trialStarts: this.#trial.starts },
       mayFetchWal: ports.hasArchive() && this.#archiveLackedBy !== copyInEpoch(saved),
     };
   }
@@ -141,14 +139,9 @@ export class Jobs {
     if (!this.#ctx.job && (server.kind === "primary" || server.kind === "standby" && server.streaming)) {
       this.#catchingUp = null;
       this.#pace = new Pace();
-      this.#skipsBackups = false;
-      if (server.kind === "primary" || server.replayLsn >= (this.#trial?.untilLsn ?? 0)) this.#trial = null;
+      this.#skipsBackups = this.#isUnproven = false;
     }
     return (this.#progress ?? this.#catchingUp?.progress)?.report ?? null;
-  }
-
-  countStart(): void {
-    if (this.#trial) this.#trial.starts += 1;
   }
 
   get mustClone(): boolean {
@@ -310,7 +303,8 @@ export class Jobs {
     const { pg, ports, state, store, log, options, view } = this.#ctx;
     // A backup and a standby both begin at an earlier checkpoint. Their copy would have to replay the WAL that has
     // stopped the last one, or the statement that has filled the disk.
-    const needsPrimary = this.#trial !== null || discards === true && (view?.freeBytes ?? 0) < DISK_ROOM_BYTES;
+    const needsPrimary = this.#isUnproven || this.#server.deaths > 0 ||
+      discards === true && (view?.freeBytes ?? 0) < DISK_ROOM_BYTES;
     const standbys = needsPrimary && this.#failed.clones === 0
       ? []
       : [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
@@ -320,7 +314,6 @@ export class Jobs {
     const requested = this.#requested;
     let origin = this.#ctx.nameOf(from);
     let isRestored = false;
-    const untilLsn = this.#walEndOf(source) ?? 0;
     this.#catchingUp = null;
     this.#skipsBackups ||= needsPrimary;
     // A pending removal could otherwise delete the data that this clone sets aside.
@@ -358,7 +351,8 @@ export class Jobs {
     });
     const reinit = requested && { reinit: { task: requested.task, isCloned: true } };
     await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0, ...reinit });
-    this.#trial = isRestored || from !== source ? { untilLsn, starts: 0 } : null;
+    this.#isUnproven = isRestored || from !== source;
+    this.#server.deaths = 0;
     this.#requested = null;
     log("info", `Cloned from ${origin}`);
   }

@@ -64,6 +64,10 @@ export class ServerControl {
   unlogged: UnloggedReport | null = null;
   /** Whether a start has found the files of a promotion that died, and none has succeeded since. */
   hasPromotionDied = false;
+  /** How often a standby has ended by itself since it last streamed. It streams only after it has replayed its own WAL. */
+  deaths = 0;
+  /** Whether a start has succeeded, and the agent has not stopped the server since. */
+  #shouldRun = false;
   readonly #ctx: Context;
   readonly #files: ServerFiles;
   readonly #parameters: ClusterParameters;
@@ -98,6 +102,9 @@ export class ServerControl {
   async startStandby(): Promise<void> {
     const ctx = this.#ctx;
     const { pg, saved: { promotesTo } } = ctx;
+    // A clone does not cure a full disk.
+    if (this.#shouldRun && this.#observer.probe.hasRoom) this.deaths += 1;
+    this.#shouldRun = false;
     if (pg.processes.isOccupied()) await pg.stop("immediate");
     await this.#listingUnlogged;
     if (promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo)) this.hasPromotionDied = true;
@@ -109,6 +116,7 @@ export class ServerControl {
     }
     const isDone = (): boolean => ctx.isUp || ctx.server?.kind === "starting" && ctx.server.end?.isShort === true;
     await this.#startClosed(null, () => pg.start({ timeoutMs: START_TIMEOUT_MS, isWarm, isDone }));
+    this.#shouldRun = true;
     if (!isWarm) this.#hotStarts += 1;
   }
 
@@ -156,6 +164,7 @@ export class ServerControl {
   async noteStarted(server: StandbyServer | PrimaryServer): Promise<void> {
     const { failures, store } = this.#ctx;
     failures.startSucceeded();
+    if (server.kind === "primary" || server.streaming) this.deaths = 0;
     if (server.kind === "primary" || server.replayDone && !server.unanswered) this.#hotStarts = this.#warmStarts = 0;
     if (this.#parameters.isStartPending) await this.#parameters.prove();
     if (store.saved.rewound > 0) await store.update({ rewound: 0 });
@@ -214,6 +223,7 @@ export class ServerControl {
     this.#files.mayHaveBeenEmpty = true;
     this.#files.recordDrift([], 0);
     this.barrierRule = 0;
+    this.#shouldRun = false;
     this.#observer.forget();
     this.#reports.serverStops(false);
   }

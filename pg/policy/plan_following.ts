@@ -143,9 +143,9 @@ function planGap(
     : null;
 }
 
-/** Whether the data is considered damaged. A new copy may start well each time, and die later in its replay. */
-function isDamaged({ failedStarts, trialStarts = 0 }: LocalView): boolean {
-  return Math.max(failedStarts, trialStarts) >= MAX_START_FAILURES;
+/** Whether the data is considered damaged. A copy may start well each time, and die later in its replay. */
+function isDamaged({ failedStarts, deaths = 0 }: LocalView): boolean {
+  return Math.max(failedStarts, deaths) >= MAX_START_FAILURES;
 }
 
 /** After this many failed starts the data is considered damaged. */

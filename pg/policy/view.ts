@@ -323,8 +323,8 @@ export interface LocalView {
   readonly freeBytes?: number;
   /** How often in a row the server could not start from its data. After a clone in vain, each counts less. */
   readonly failedStarts: number;
-  /** How often a copy from a backup or a standby was started, as long as it has not replayed the WAL since then. */
-  readonly trialStarts?: number;
+  /** How often the server has ended by itself after a good start, since it last streamed. */
+  readonly deaths?: number;
   /** Whether the server runs without hot standby, and it is time to try with it again. */
   readonly isHotStandbyDue?: boolean;
   /** How often in a row the last kind of step failed. */

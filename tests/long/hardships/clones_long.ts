@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { present } from "../../../base/mod.ts";
+import { present, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
@@ -166,3 +166,22 @@ testUnderLoad(
     await cluster.settled();
   },
 );
+
+Deno.test("a standby that starts well and dies late in its replay, every time, is cloned", () =>
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const [standby] = await bothStandbys(cluster);
+    await primary.query("create database other", LONG_STATEMENT_MS);
+    const oid = await valueOn(primary, "select oid from pg_database where datname = 'other'");
+    await until(() => valueOn(standby, `select 1 from pg_database where oid = ${oid}`).then((one) => one || null), {
+      what: "the standby has the database",
+    });
+    await Deno.chmod(join(standby.dataDir, "base", oid), 0o500);
+    const startup = await freezeTitled(standby, /: startup /);
+    await primary.query("create table backlog as select generate_series(1, 2000000)", LONG_STATEMENT_MS);
+    using session = await primary.connect("other");
+    await session.query("create table fatal ()");
+    sendSignal(startup, "SIGCONT");
+    await untilState(cluster, standby, /cloning/);
+    await cluster.settled();
+  }));
