@@ -294,7 +294,7 @@ export class DataDir {
     }
   }
 
-  /** Removes the staging directory and kills any server that an earlier agent left in it. */
+  /** Removes the staging directory and kills any program that an earlier agent left in it. */
   async clearStaging(): Promise<void> {
     await killProcessesIn(this.staging);
     await this.removeCopy(this.staging, { kind: "scratch" });

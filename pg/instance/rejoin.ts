@@ -181,6 +181,8 @@ export class Rejoin {
         "-d",
         target,
       ], {
+        // Its WAL streamer outlives the agent, and holds the slot. The next clone finds it there, and kills it.
+        directory: data.staging,
         timeoutMs: CLONE_TIMEOUT_MS,
         signal: signal ? AbortSignal.any([tooSmall.signal, signal]) : tooSmall.signal,
         onError: (text) => {

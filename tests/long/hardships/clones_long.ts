@@ -1,6 +1,6 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
-import { present, sendSignal } from "../../../base/mod.ts";
+import { listPids, present, readCommandLine, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
@@ -13,7 +13,7 @@ import {
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { LONG_TIMEOUT_FLAGS, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, post, ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
 
 const DISK_MB = 200;
 const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
@@ -106,6 +106,33 @@ Deno.test("a clone from a standby that hangs tries another source", () =>
       source.thaw();
       await asked;
     }
+    await cluster.settled();
+  }));
+
+Deno.test("a pg_basebackup that has outlived its node is ended before the next clone", () =>
+  withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const cloned = present((await cluster.standbys())[0], "a standby");
+    await primary.query(
+      "create table big with (fillfactor = 10) as select repeat('x', 700) from generate_series(1, 20000)",
+    );
+    await post(cloned, `/v1/nodes/${cloned.id}/reinit`, {});
+    const streams = "select 1 from pg_stat_replication where application_name = 'pgraft_clone' and state = 'streaming'";
+    await until(async () => await valueOn(primary, streams) || null, { what: "pg_basebackup streams WAL" });
+    // The copy of a large database would take as long.
+    const sender = await freezeTitled(primary, /sending backup|BASE_BACKUP/);
+    using cleanup = new DisposableStack();
+    cleanup.defer(() => sendSignal(sender, "SIGCONT"));
+
+    const orphans = listPids().filter((pid) => readCommandLine(pid).includes(`${cloned.dataDir}.pgraft-new`));
+    assertEquals(orphans.length, 2);
+    await cloned.agent.kill();
+    cloned.restart();
+
+    const said = (): string => cloned.agent.process().output();
+    await until(() => /Cloned from|The clone failed/.exec(said()), { what: "the next clone ends" });
+    assertNotMatch(said(), /The clone failed/);
+    assertEquals(orphans.filter((pid) => readCommandLine(pid).join("") !== ""), []);
     await cluster.settled();
   }));
 
