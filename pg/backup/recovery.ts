@@ -1,7 +1,6 @@
 import { join } from "node:path";
 import {
   endOf,
-  forEachInParallel,
   formatLsn,
   listNames,
   type Lsn,
@@ -15,7 +14,6 @@ import {
   removeIfThere,
   type Result,
   Scope,
-  syncPath,
 } from "../../base/mod.ts";
 import {
   ArchiveDamage,
@@ -42,7 +40,7 @@ import {
   writeDurably,
 } from "../instance/mod.ts";
 import { type BitFlip, flipsToInPlace, hasInPlaceTablespaces, withFlips } from "./in_place.ts";
-import { countUnpacked, MAX_SYNCS } from "./journal.ts";
+import { countUnpacked } from "./journal.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
 import { startTemporaryServer, type TemporaryServerOptions } from "./temporary_server.ts";
 import { requireRestoreRoom, type RestoreDestination, syncRestoredData, unpackBackup } from "./unpack.ts";
@@ -265,13 +263,6 @@ export async function restoreForStandby(
     }
     feed.requireNothingWithheld();
   });
-  // The parts and the WAL are on disk already.
-  const rest = [
-    "backup_label",
-    ...manifest.directories,
-    ...manifest.files.flatMap(({ path, bytes }) => bytes ? [] : path),
-  ];
-  await forEachInParallel(rest, MAX_SYNCS, (path) => syncPath(join(destination.dataDir, path)));
 }
 
 function nameInHistory({ wal: { history, segmentBytes } }: RestorePlan, segment: number): string {

@@ -1,5 +1,5 @@
 import { basename, dirname, isAbsolute, join } from "node:path";
-import { forEachInParallel, nullIfMissing, nullIfSystemError, numbersBetween } from "../../base/mod.ts";
+import { forEachInParallel, nullIfMissing, nullIfSystemError, numbersBetween, syncPath } from "../../base/mod.ts";
 import { ArchiveDamage, backupKeys, type RestorePlan, TargetAway } from "../archive/mod.ts";
 import {
   type Binaries,
@@ -13,7 +13,7 @@ import {
   totalBytesOf,
   writePieces,
 } from "../instance/mod.ts";
-import { countUnpacked, UnpackJournal } from "./journal.ts";
+import { countUnpacked, MAX_SYNCS, UnpackJournal } from "./journal.ts";
 import { type BackupManifest, type BackupProgress, readManifest, startProgress } from "./manifest.ts";
 import { firstCheckedBlock } from "./pages.ts";
 import { concurrencyOf, runDataTask } from "./tasks.ts";
@@ -92,11 +92,11 @@ async function placeTablespace(
 }
 
 /** Somebody may have removed files between two runs, as in a tablespace's directory. */
-async function requireWholeFiles(dataDir: string, { files }: BackupManifest): Promise<void> {
+async function findChangedFile(dataDir: string, { files }: BackupManifest): Promise<string | null> {
   for (const { path, bytes } of files) {
-    if ((await nullIfMissing(Deno.stat(join(dataDir, path))))?.size === bytes) continue;
-    throw new Error(`${join(dataDir, path)} was changed since the earlier restore: run this again, and it begins anew`);
+    if ((await nullIfMissing(Deno.stat(join(dataDir, path))))?.size !== bytes) return join(dataDir, path);
   }
+  return null;
 }
 
 /**
@@ -154,10 +154,19 @@ export async function unpackBackup(
     throw error;
   }
   if (beforeEnd) await journal?.save().then(beforeEnd);
-  await journal?.remove();
-  await writePieces(dataDir, manifest.files.flatMap(({ path, bytes }) => bytes === 0 ? [[path, []]] : []), isDurable);
-  if (kept > 0) await requireWholeFiles(dataDir, manifest);
+  const empty = manifest.files.flatMap(({ path, bytes }) => bytes === 0 ? path : []);
+  await writePieces(dataDir, empty.map((path) => [path, []]), isDurable);
+  const changed = kept > 0 ? await findChangedFile(dataDir, manifest) : null;
+  if (changed !== null) {
+    await journal?.remove();
+    throw new Error(`${changed} was changed since the earlier restore: run this again, and it begins anew`);
+  }
   await Deno.writeTextFile(join(dataDir, "backup_label"), manifest.label, { mode: 0o600 });
+  if (!journal) return;
+  // With many tables this takes long, so the journal stays until the end.
+  const rest = ["backup_label", ...manifest.directories, ...empty];
+  await forEachInParallel(rest, MAX_SYNCS, (path) => syncPath(join(dataDir, path)));
+  await journal.remove();
 }
 
 /** Makes a restored directory durable, with its tablespaces. */

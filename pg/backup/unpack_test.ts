@@ -68,8 +68,8 @@ Deno.test("an unpacking goes on where it stopped, and only with its own files", 
   await using stack = new AsyncDisposableStack();
   stack.defer(() => Deno.remove(root, { recursive: true }));
   const { plan, manifest, reads, away } = await makeChain();
-  const unpack = (dataDir: string): Promise<void> =>
-    unpackBackup(plan, manifest, {
+  const unpack = (dataDir: string, files = manifest.files): Promise<void> =>
+    unpackBackup(plan, { ...manifest, files }, {
       binaries: { major: 18 } as Binaries,
       dataDir,
       purpose: "node",
@@ -96,6 +96,18 @@ Deno.test("an unpacking goes on where it stopped, and only with its own files", 
       assertEquals(await countUnpacked(plan, dataDir), 0);
     });
   }
+  await t.step("at the empty files, of which there may be a million", async () => {
+    const dataDir = await stopAt(backupKeys("2").part(1));
+    const files = [...manifest.files, { path: "base/empty", bytes: 0 }];
+    const obstacle = join(dataDir, "base/empty");
+    await Deno.mkdir(obstacle);
+    await assertRejects(() => unpack(dataDir, files), Error, "directory");
+    await Deno.remove(obstacle);
+    reads.length = 0;
+    await unpack(dataDir, files);
+    assertEquals(reads, keys.slice(-1));
+    assertEquals(await Deno.readTextFile(join(dataDir, "base/a")), "AbcDe");
+  });
   await t.step("a file that was removed meanwhile is noticed", async () => {
     const dataDir = await stopAt(backupKeys("2").part(1));
     await Deno.remove(join(dataDir, "base/a"));
