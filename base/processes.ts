@@ -49,7 +49,7 @@ export function cwdOf(pid: number): string | null {
   }
 }
 
-/** The processes whose working directory this is. The C library takes a fifth of the time of Deno's calls for each. */
+/** The other processes that work in a directory. The C library takes a fifth of the time of Deno's calls for each. */
 export function pidsIn(directory: string): number[] {
   const wanted = Buffer.from(directory);
   const found = Buffer.alloc(wanted.length + 1);
@@ -57,6 +57,7 @@ export function pidsIn(directory: string): number[] {
     READLINK,
     ({ readlink }) =>
       listPids().filter((pid) =>
+        pid !== Deno.pid &&
         readlink(Buffer.from(`/proc/${pid}/cwd\0`), found, found.length) === wanted.length &&
         wanted.compare(found, 0, wanted.length) === 0
       ),
