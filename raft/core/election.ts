@@ -224,8 +224,12 @@ function outcomeOf(core: Core): ReturnType<typeof countVotes> {
 
 function tallyVotes(core: Core): void {
   const outcome = outcomeOf(core);
-  if (outcome === "won") becomeLeader(core);
-  if (outcome === "lost") onElectionLost(core);
+  if (outcome === "won") return becomeLeader(core);
+  if (outcome === "lost") return onElectionLost(core);
+  // A split vote while a member is still starting: that one has missed the request, and will never answer it.
+  if (core.fast && [...core.votes.values()].includes(false)) {
+    scheduleFastRetry(core, (1 + nextRandom(core.random)) * core.options.heartbeatIntervalMs);
+  }
 }
 
 /** Becomes a follower after a lost election. A fast election is retried soon. */

@@ -295,6 +295,21 @@ Deno.test("survivors whose votes are split do not wait for the vote of the one t
   assert([2, 3].some((id) => coreAt(cluster, id).role === "leader"));
 });
 
+Deno.test("a split vote is repeated soon while the third member is still starting", () => {
+  const cluster = startCores("1 2 3");
+  electNode(cluster, 1);
+  elapse(cluster, 200);
+  crash(cluster, 1);
+  for (const id of [2, 3]) stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
+  cluster.nowMs += 30;
+  for (const id of [2, 3]) stepCore(cluster, id, { kind: "tick" });
+  for (const id of [2, 3]) stepCore(cluster, id, { kind: "peer_present", peer: 1 });
+  deliverAll(cluster);
+  assertEquals([2, 3].map((id) => coreAt(cluster, id).role), ["candidate", "candidate"]);
+  elapse(cluster, 300);
+  assert([2, 3].some((id) => coreAt(cluster, id).role === "leader"));
+});
+
 Deno.test("a leader without a quorum steps down within T, also after it was frozen", () => {
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
