@@ -144,3 +144,18 @@ Deno.test("the position that a primary repeats while it answers no query does no
   watch.record(report(1, { sequence: 2, primary: { ...primary, isUnresponsive: true }, position }));
   assertEquals(watch.behindMs(2), 60_000);
 });
+
+Deno.test("a report is news if more than its times has changed, or the position of a copy that stands still", () => {
+  const { clock, watch } = watching();
+  let sequence = 0;
+  const isNews = (patch: Partial<AgentReport>): boolean => watch.record(report(2, { ...patch, sequence: ++sequence }));
+  const following = { epoch: 1, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 };
+  assert(isNews({ following }));
+  assert(!isNews({ following: { ...following, silentMs: 9 }, replayLsn: 5 }));
+  assert(isNews({ following: { ...following, refused: true } }));
+  assert(isNews({ position: { epoch: 1, lsn: 5 } }));
+  assert(isNews({ position: { epoch: 1, lsn: 6 } }));
+  assert(!isNews({ position: { epoch: 1, lsn: 6 } }));
+  clock.pass(1000);
+  assert(isNews({ position: { epoch: 1, lsn: 6 } }), "it ends a silence");
+});
