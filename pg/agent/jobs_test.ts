@@ -23,6 +23,7 @@ function streamingAt(replayLsn: Lsn): ServerView {
 class Scene {
   isTargetAway = false;
   readonly view = { freeBytes: Infinity };
+  readonly server = { deaths: 0, forget: () => {} } as ServerControl;
   readonly jobs: Jobs;
   readonly #clock = manualClock();
   #ended = Promise.withResolvers<void>();
@@ -65,7 +66,7 @@ class Scene {
       log: () => {},
       dataChanged: () => this.#ended.resolve(),
     };
-    this.jobs = new Jobs(context as unknown as Context, { forget: () => {} } as ServerControl);
+    this.jobs = new Jobs(context as unknown as Context, this.server);
   }
 
   #fill({ isWanted, signal }: BackupClone): string | null {
@@ -84,13 +85,14 @@ class Scene {
   }
 }
 
-Deno.test("R29: backups are a source again only when the last one's copy has replayed the WAL since", async () => {
-  for (const [replayLsn, next] of [[PRIMARY_LSN - 1, "member"], [PRIMARY_LSN, "backup"]] as const) {
+Deno.test("R29: a backup is the source unless the last copy has never streamed, or has died in its replay", async () => {
+  for (const [streams, deaths, next] of [[false, 0, "member"], [true, 5, "member"], [true, 0, "backup"]] as const) {
     const scene = new Scene();
     assertEquals(await scene.clone(), "backup");
-    scene.jobs.observeProgress(streamingAt(replayLsn));
-    scene.jobs.dropOldData(1);
+    if (streams) scene.jobs.observeProgress(streamingAt(PRIMARY_LSN));
+    scene.server.deaths = deaths;
     assertEquals(await scene.clone(), next);
+    assertEquals(scene.server.deaths, 0);
   }
 });
 
