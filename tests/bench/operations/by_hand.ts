@@ -45,7 +45,7 @@ export class ByHand implements Contender {
       ...parameters,
       listen_addresses: HOST,
       unix_socket_directories: "",
-      synchronous_standby_names: `ANY ${members >> 1} (*)`,
+      synchronous_standby_names: members > 1 ? `ANY ${members >> 1} (*)` : "",
       wal_log_hints: "on",
       wal_keep_size: "2GB",
       wal_retrieve_retry_interval: "100ms",

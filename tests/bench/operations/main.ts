@@ -35,12 +35,15 @@ const USAGE = `Usage: deno task bench operations [options]
                  idle, crowd (a switchover with idle sessions) and resume (a clone from a backup, killed at 80 %)
                  (failover,switchover,power,clone)
   --rounds N     how often each is done (5)
+  --clones N     how many of those rounds have a clone (5)
   --scale N      pgbench's scale; 60 is 900 MB (60)
+  --copies N     further databases, each a copy of pgbench's, which the load does not touch (0)
   --tables N     further tables, in 20 databases (100)
   --members N    the servers (3)
   --sessions N   the idle sessions of crowd (2000)
   --rate N       pgbench's transactions a second (500)
   --seconds N    how long it runs before each operation, after a checkpoint (10)
+  --apart        do all by pgraft first, and then all by hand, which needs half of the disk space
   --trace        draw pgraft's steps in each operation's median round
   --dir DIR      where the servers' directories are made (the machine's place for temporary files)
 `;
@@ -63,7 +66,19 @@ const COLUMNS: readonly FigureColumn[] = [
 ];
 const BARS: Readonly<Record<string, number>> = { failover: 2.5, return: 1.2, switchover: 2, power: 1.5, crowd: 2 };
 
-type Options = Readonly<Record<"rounds" | "scale" | "tables" | "members" | "sessions" | "rate" | "seconds", number>>;
+const DEFAULTS = {
+  rounds: 5,
+  clones: 5,
+  scale: 60,
+  copies: 0,
+  tables: 100,
+  members: 3,
+  sessions: 2000,
+  rate: 500,
+  seconds: 10,
+};
+
+type Options = Readonly<Record<keyof typeof DEFAULTS, number>>;
 
 /** The span of time that an operation took. */
 interface Span {
@@ -77,17 +92,26 @@ function pass(seconds: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, seconds * 1000));
 }
 
-function loginTo(port: number): string[] {
-  return ["-h", HOST, "-p", String(port), "-U", "postgres", "postgres"];
+function loginTo(port: number, database = "postgres"): string[] {
+  return ["-h", HOST, "-p", String(port), "-U", "postgres", database];
 }
 
-async function fill(contender: Contender, { scale, tables }: Options): Promise<void> {
+async function fill(contender: Contender, { scale, copies, tables }: Options): Promise<void> {
   const port = await contender.primaryPort();
+  if (copies > 0) {
+    await ask(port, "create database copy0");
+    await runTool([findProgram("pgbench"), "-iq", "-s", String(scale), ...loginTo(port, "copy0")]);
+    using session = await connectAt(port);
+    for (const at of numbersBetween(1, copies)) {
+      await session.query(`create database copy${at} template copy0 strategy file_copy`, LONG_MS);
+    }
+  }
   await runTool([findProgram("pgbench"), "-iq", "-s", String(scale), ...loginTo(port)]);
   await ask(port, `create table if not exists ${LEDGER_TABLE} (writer int, number int)`);
   for (const database of numbersBetween(0, DATABASES)) {
     await ask(port, `create database more${database}`);
     using session = await connectAt(port, `more${database}`);
+    await session.query("set synchronous_commit = off");
     const statements = [...numbersBetween(0, tables / DATABASES)].map((at) =>
       `create table t${at} (id int primary key);`
     );
@@ -311,54 +335,52 @@ function formatResults(results: ReadonlyMap<string, Rounds>): string {
 }
 
 async function measure(
-  pgraft: ByPgraft,
-  byHand: ByHand | null,
+  results: Map<string, Rounds>,
+  { pgraft, byHand }: { readonly pgraft?: ByPgraft; readonly byHand?: ByHand | undefined },
   only: readonly string[],
   options: Options,
-): Promise<Map<string, Rounds>> {
-  const results = new Map<string, Rounds>();
+): Promise<void> {
   const add = (name: string, { startMs, ms }: Span, isFloor: boolean): void => {
     const rounds = results.get(name) ?? { pgraft: [], floorMs: [] };
     results.set(name, rounds);
     if (isFloor) rounds.floorMs.push(ms);
-    else rounds.pgraft.push({ ms, trace: pgraft.trace(startMs, ms) });
+    else rounds.pgraft.push({ ms, trace: pgraft?.trace(startMs, ms) ?? "" });
   };
-  const contenders = byHand ? [pgraft, byHand] : [pgraft];
+  const contenders = [pgraft, byHand].filter((one) => one !== undefined);
   for (const contender of contenders) await fill(contender, options).then(() => checkpointAll(contender, options));
-  if (only.includes("idle")) await printToTerminal(await measureIdle(pgraft));
-  for (const _ of numbersBetween(0, options.rounds)) {
-    for (const operation of only.flatMap((name) => OPERATIONS[name] ?? [])) {
+  if (pgraft && only.includes("idle")) await printToTerminal(await measureIdle(pgraft));
+  for (const round of numbersBetween(0, options.rounds)) {
+    const names = only.filter((name) => name !== "clone" || round < options.clones);
+    for (const operation of names.flatMap((name) => OPERATIONS[name] ?? [])) {
       for (const contender of contenders) {
         const spans = await operation(contender, options);
         for (const [name, span] of Object.entries(spans)) add(name, span, contender === byHand);
         await contender.settle();
       }
     }
-    if (byHand && only.includes("power")) {
+    if (byHand && only.includes("power") && options.members > 1) {
       await using _load = await prepare(byHand, options);
       await byHand.killAll();
       add(POWER_OF_ALL, await time(() => byHand.powerOnAll()), true);
     }
-    if (!only.includes("crowd")) continue;
+    if (!pgraft || !only.includes("crowd")) continue;
     for (const sessions of [options.sessions, 0]) {
       add("crowd", await switchOverInCrowd(pgraft, sessions), sessions === 0);
     }
   }
   results.get(POWER_OF_ALL)?.pgraft.push(...results.get("power")?.pgraft.map(({ ms }) => ({ ms, trace: "" })) ?? []);
-  if (only.includes("resume")) await printToTerminal(await measureResume(pgraft));
-  return results;
+  if (pgraft && only.includes("resume")) await printToTerminal(await measureResume(pgraft));
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {
-  const defaults: Options = { rounds: 5, scale: 60, tables: 100, members: 3, sessions: 2000, rate: 500, seconds: 10 };
   const given = parseArgs(Deno.args, {
-    boolean: ["help", "trace"],
-    string: ["only", "dir", ...Object.keys(defaults)],
+    boolean: ["help", "trace", "apart"],
+    string: ["only", "dir", ...Object.keys(DEFAULTS)],
     alias: { help: "h" },
   });
   if (given.help) return await printToTerminal(USAGE);
-  const options = { ...defaults };
-  for (const name of Object.keys(defaults) as (keyof Options)[]) options[name] = Number(given[name] ?? defaults[name]);
+  const options = { ...DEFAULTS };
+  for (const name of Object.keys(DEFAULTS) as (keyof Options)[]) options[name] = Number(given[name] ?? DEFAULTS[name]);
   const only = given.only?.split(",") ?? Object.keys(OPERATIONS);
   const connections = only.includes("crowd") ? options.sessions + 100 : 100;
   const parameters = { shared_buffers: "1GB", max_wal_size: "4GB", max_connections: String(connections) };
@@ -369,11 +391,19 @@ async function main(interrupted: Promise<never>): Promise<void> {
   const backups = only.includes("resume") &&
     { ...stack.use(await makeTestTarget()).flags, "backup-test-interval": "0" };
   const flags = { ...given.trace && TRACE_FLAGS, ...backups };
-  const pgraft = stack.use(await ByPgraft.start(setup, [join(path, "pgraft")], flags));
-  const byHand = only.some((name) => name in OPERATIONS) ? stack.use(await ByHand.start(setup)) : null;
-  const results = await Promise.race([interrupted, measure(pgraft, byHand, only, options)]).catch((cause) => {
-    throw new Error(`The benchmark has ended early; the nodes wrote\n${pgraft.cluster.output()}`, { cause });
-  });
+  const needsFloor = only.some((name) => name in OPERATIONS);
+  const results = new Map<string, Rounds>();
+  {
+    await using pgraft = await ByPgraft.start(setup, [join(path, "pgraft")], flags);
+    await using byHand = needsFloor && !given.apart ? await ByHand.start(setup) : undefined;
+    await Promise.race([interrupted, measure(results, { pgraft, byHand }, only, options)]).catch((cause) => {
+      throw new Error(`The benchmark has ended early; the nodes wrote\n${pgraft.cluster.output()}`, { cause });
+    });
+  }
+  if (needsFloor && given.apart) {
+    await using byHand = await ByHand.start(setup);
+    await Promise.race([interrupted, measure(results, { byHand }, only, options)]);
+  }
   await printToTerminal(formatResults(results));
 }
 
