@@ -30,6 +30,7 @@ import {
   isOpenPrimary,
   type Job,
   type LocalView,
+  MAX_START_FAILURES,
   type ServerView,
 } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
@@ -303,7 +304,7 @@ export class Jobs {
     const { pg, ports, state, store, log, options, view } = this.#ctx;
     // A backup and a standby both begin at an earlier checkpoint. Their copy would have to replay the WAL that has
     // stopped the last one, or the statement that has filled the disk.
-    const needsPrimary = this.#isUnproven || this.#server.deaths > 0 ||
+    const needsPrimary = this.#isUnproven || this.#server.deaths >= MAX_START_FAILURES ||
       discards === true && (view?.freeBytes ?? 0) < DISK_ROOM_BYTES;
     const standbys = needsPrimary && this.#failed.clones === 0
       ? []

@@ -86,7 +86,7 @@ class Scene {
 }
 
 Deno.test("R29: a backup is the source unless the last copy has never streamed, or has died in its replay", async () => {
-  for (const [streams, deaths, next] of [[false, 0, "member"], [true, 5, "member"], [true, 0, "backup"]] as const) {
+  for (const [streams, deaths, next] of [[false, 0, "member"], [true, 5, "member"], [true, 1, "backup"]] as const) {
     const scene = new Scene();
     assertEquals(await scene.clone(), "backup");
     if (streams) scene.jobs.observeProgress(streamingAt(PRIMARY_LSN));

@@ -41,6 +41,9 @@ const SEGMENT_ROOM_BYTES = 16 << 20;
 /** A standby with less would be full again right after it took over. */
 export const DISK_ROOM_BYTES = 256 << 20;
 
+/** After this many failed starts the data is considered damaged. */
+export const MAX_START_FAILURES = 5;
+
 /** The active epoch's phase and grant. */
 export interface ActiveEpoch {
   readonly phase: ActivePhase;

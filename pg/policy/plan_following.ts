@@ -25,6 +25,7 @@ import {
   knownPosition,
   lacksRoomForWal,
   markDataUngranted,
+  MAX_START_FAILURES,
   planLogins,
   planSlots,
   stopBrokenServer,
@@ -147,9 +148,6 @@ function planGap(
 function isDamaged({ failedStarts, deaths = 0 }: LocalView): boolean {
   return Math.max(failedStarts, deaths) >= MAX_START_FAILURES;
 }
-
-/** After this many failed starts the data is considered damaged. */
-const MAX_START_FAILURES = 5;
 
 function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { phase: { epoch }, grant } = active;
