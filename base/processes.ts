@@ -22,6 +22,8 @@ const WRITE_AND_ENTER = 0o3;
  */
 export const V8_FLAGS = "--v8-flags=--max-semi-space-size=4,--initial-old-space-size=48";
 
+/** A node may have no PATH. */
+const SETSID = ["/usr/bin/setsid", "/bin/setsid"].find((path) => existsSync(path)) ?? "setsid";
 const READLINK = { readlink: { parameters: ["buffer", "buffer", "u32"], result: "i32" } } as const;
 
 /** Lists the PIDs of all processes. */
@@ -166,7 +168,7 @@ export interface CommandLine {
 export function inOwnSession(program: string, args: readonly string[]): CommandLine {
   if (program.includes("/")) Deno.statSync(program);
   const steps = normalNice() - getPriority(0);
-  return { program: "setsid", args: [...steps > 0 ? ["nice", "-n", String(steps)] : [], program, ...args] };
+  return { program: SETSID, args: [...steps > 0 ? ["nice", "-n", String(steps)] : [], program, ...args] };
 }
 
 /** A user of the operating system. */
