@@ -1,4 +1,3 @@
-import { readdir } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import {
   canChange,
@@ -20,7 +19,14 @@ import type { Binaries } from "./binaries.ts";
 import { type ControlData, readCatalogVersion, readControl } from "./control_file.ts";
 import { freeBytesAt, locationsOf, makePrivate, removeWithTablespaces, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { type CommandOptions, killProcessesIn, runCommand, settleWithin, type SubprocessResult } from "./processes.ts";
+import {
+  type CommandOptions,
+  killProcessesIn,
+  MAX_OUTPUT_CHARS,
+  runCommand,
+  settleWithin,
+  type SubprocessResult,
+} from "./processes.ts";
 import { clientEnvironment } from "./session_settings.ts";
 import { linkTarget, WalDisk } from "./wal_disk.ts";
 
@@ -35,6 +41,7 @@ const STATFS_TIMEOUT_MS = 2_000;
 export const PROBE_FILE = "pgsql_tmp_pgraft_probe";
 /** In the data directory, so that clones and rewinds copy it with the data. */
 const MARK_FILE = "pgraft_copy";
+const LIST_TIMEOUT_MS = 30_000;
 const INIT_FORK = "_init";
 /** The page header has a WAL position and a checksum, which differ between equal pages. */
 const PAGE_HEADER_BYTES = 24;
@@ -246,11 +253,14 @@ export class DataDir {
    * `DATABASE_OID/FILENODE`.
    */
   async listFilledUnlogged(): Promise<string[]> {
-    const tablespaces = await childrenOf(await childrenOf([this.file("pg_tblspc")]));
-    const databases = await childrenOf([this.file("base"), ...tablespaces]);
+    // Reading the name of every table's file would keep Raft's thread busy while writes are down.
+    const args = ["-L", this.file("base"), this.file("pg_tblspc"), "-name", `*${INIT_FORK}`];
+    const found = await runCommand("find", args, { timeoutMs: LIST_TIMEOUT_MS });
+    if (found.code !== 0 || found.stdout.length >= MAX_OUTPUT_CHARS) {
+      throw new Error("The unlogged files were not listed");
+    }
     const filled: string[] = [];
-    for (const file of await childrenOf(databases)) {
-      if (!file.endsWith(INIT_FORK)) continue;
+    for (const file of found.stdout.split("\n").filter((line) => line !== "")) {
       const path = file.slice(0, -INIT_FORK.length);
       if (await isFilled(path)) filled.push(path.split("/").slice(-2).join("/"));
     }
@@ -408,14 +418,6 @@ async function writeAndSync(path: string): Promise<void> {
   using file = await Deno.open(path, { write: true, create: true, mode: 0o600 });
   await file.write(Uint8Array.of(0));
   await file.syncData();
-}
-
-async function childrenOf(directories: readonly string[]): Promise<string[]> {
-  const lists = directories.map(async (directory) => {
-    const names = await readdir(directory).catch((error) => error.code === "ENOTDIR" ? [] : Promise.reject(error));
-    return names.map((name) => join(directory, name));
-  });
-  return (await Promise.all(lists)).flat();
 }
 
 /** Recovery copies the init fork over a relation. A table's is empty, and an index has content only with its table. */

@@ -24,7 +24,7 @@ export const INSTANCE_POLL_MS = 5;
 /** How long a killed process may take to exit; it may be blocked in I/O. */
 export const KILL_TIMEOUT_MS = 10_000;
 /** Only this much of the end of a command's output is kept. */
-const MAX_OUTPUT_CHARS = 256 * 1024;
+export const MAX_OUTPUT_CHARS = 256 * 1024;
 /** A client's title has its address. The rest of it, role and database, can be chosen to look like a helper's. */
 export const CLIENT_ADDRESS = /\(\d+\)|\[local\]/;
 

@@ -1,4 +1,3 @@
-import { readdir } from "node:fs/promises";
 import {
   destroy,
   destroyPath,
@@ -90,8 +89,7 @@ export class Wal {
 
   /** Reads only the newest files: each change of primary leaves some more. */
   async #listHistory(): Promise<HistoryFiles> {
-    const timelines = (await readdir(this.#directory))
-      .filter((name) => /^[0-9A-F]{8}\.history$/.test(name))
+    const timelines = (await listWalFiles(this.#data.path, /^[0-9A-F]{8}\.history$/))
       .map((name) => parseInt(name, 16))
       .sort((a, b) => b - a);
     const idle: number[] = [];
@@ -187,8 +185,8 @@ export class Wal {
     if (!control || lsn <= 0) return null;
     const { segmentBytes } = control;
     const wanted = segmentOf(lsn - 1, segmentBytes);
-    const timelines = (await readdir(this.#directory)).filter((name) =>
-      /^[0-9A-F]{24}(\.partial)?$/.test(name) && segmentOfName(name, segmentBytes) === wanted
+    const timelines = (await listWalFiles(this.#data.path, /^[0-9A-F]{24}(\.partial)?$/)).filter((name) =>
+      segmentOfName(name, segmentBytes) === wanted
     ).map((name) => parseInt(name.slice(0, 8), 16));
     return timelines.length === 0 ? null : Math.max(...timelines);
   }
@@ -201,9 +199,7 @@ export class Wal {
     if (!control || lsn <= 0) return null;
     const { segmentBytes } = control;
     const there = new Set(
-      (await readdir(this.#directory)).filter((name) => /^[0-9A-F]{24}$/.test(name)).map((name) =>
-        segmentOfName(name, segmentBytes)
-      ),
+      (await listWalFiles(this.#data.path, /^[0-9A-F]{24}$/)).map((name) => segmentOfName(name, segmentBytes)),
     );
     let oldest = segmentOf(lsn - 1, segmentBytes);
     if (!there.has(oldest)) return null;
