@@ -340,11 +340,12 @@ async function measure(
   only: readonly string[],
   options: Options,
 ): Promise<void> {
-  const add = (name: string, { startMs, ms }: Span, isFloor: boolean): void => {
+  const add = async (name: string, { startMs, ms }: Span, isFloor: boolean): Promise<void> => {
     const rounds = results.get(name) ?? { pgraft: [], floorMs: [] };
     results.set(name, rounds);
     if (isFloor) rounds.floorMs.push(ms);
     else rounds.pgraft.push({ ms, trace: pgraft?.trace(startMs, ms) ?? "" });
+    await printToTerminal(`${name}${isFloor ? ", the floor" : ""}: ${formatFigure(ms)} ms\n`);
   };
   const contenders = [pgraft, byHand].filter((one) => one !== undefined);
   for (const contender of contenders) await fill(contender, options).then(() => checkpointAll(contender, options));
@@ -354,18 +355,18 @@ async function measure(
     for (const operation of names.flatMap((name) => OPERATIONS[name] ?? [])) {
       for (const contender of contenders) {
         const spans = await operation(contender, options);
-        for (const [name, span] of Object.entries(spans)) add(name, span, contender === byHand);
+        for (const [name, span] of Object.entries(spans)) await add(name, span, contender === byHand);
         await contender.settle();
       }
     }
     if (byHand && only.includes("power") && options.members > 1) {
       await using _load = await prepare(byHand, options);
       await byHand.killAll();
-      add(POWER_OF_ALL, await time(() => byHand.powerOnAll()), true);
+      await add(POWER_OF_ALL, await time(() => byHand.powerOnAll()), true);
     }
     if (!pgraft || !only.includes("crowd")) continue;
     for (const sessions of [options.sessions, 0]) {
-      add("crowd", await switchOverInCrowd(pgraft, sessions), sessions === 0);
+      await add("crowd", await switchOverInCrowd(pgraft, sessions), sessions === 0);
     }
   }
   results.get(POWER_OF_ALL)?.pgraft.push(...results.get("power")?.pgraft.map(({ ms }) => ({ ms, trace: "" })) ?? []);
