@@ -49,6 +49,8 @@ const BOOTSTRAP_FAILED_MS = 30_000;
 
 /** After so many tries that brought a copy no further, it is cloned. */
 const MAX_FETCHES_IN_VAIN = 10;
+/** After each, PostgreSQL gets time to ask its upstream for the rest. */
+const FETCH_IN_VAIN_PAUSE_MS = 500;
 /** How often a clone compares its backup target with the growth of the WAL. */
 const PACE_INTERVAL_MS = 1000;
 
@@ -117,6 +119,7 @@ export class Jobs {
     | "mayDiscard"
     | "rewindFailed"
     | "mayFetchWal"
+    | "fetchedFromLsn"
     | "replayedArchiveLsn"
     | "caughtUpLsn"
   > {
@@ -131,6 +134,7 @@ export class Jobs {
       mustClone: this.mustClone,
       mayDiscard: this.#requested?.discards ?? false,
       rewindFailed: this.#rewindFailed,
+      fetchedFromLsn: this.#fetched.lsn,
       mayFetchWal: ports.hasArchive() && this.#archiveLackedBy !== copyInEpoch(saved),
     };
   }
@@ -502,7 +506,7 @@ export class Jobs {
     }
     this.#fetched = { lsn: fromLsn, tries: lsn === fromLsn ? tries + 1 : 1 };
     for (const file of files) await pg.wal.putWalFile(file);
-    if (files.length > 0) return;
+    if (files.length > 0) return lsn === fromLsn ? await this.#ctx.waker.sleep(FETCH_IN_VAIN_PAUSE_MS) : undefined;
     this.#archiveLackedBy = copyInEpoch(store.saved);
     this.#fetched = { lsn: 0, tries: 0 };
     if (isTooSlow) this.#warnOfSlowTarget();

@@ -13,14 +13,15 @@ const HURRY_MS = 1000;
 
 /** Stops a standby that only a new start brings further. */
 export function planRestart(state: ClusterState, view: LocalView): AgentStep | null {
-  const { server, stuckMs, restartedEpoch } = view;
+  const { server, stuckMs, noProgressMs, restartedEpoch } = view;
   if (server.kind !== "standby") return null;
   // It has paused its replay. A start raises these settings to the values in pg_control (T30).
   if (server.pausedFor?.length) {
     return { kind: "stop", mode: "fast", why: `The primary has higher values of ${server.pausedFor.join(", ")}` };
   }
   const epoch = newestEpoch(state);
-  return stuckMs >= view.deadlines.stuckMs && restartedEpoch !== epoch && server.replayDone
+  // One that replays WAL from the archive is on an earlier timeline for a good reason.
+  return Math.min(stuckMs, noProgressMs) >= view.deadlines.stuckMs && restartedEpoch !== epoch && server.replayDone
     ? { kind: "stop_stuck", epoch }
     : null;
 }

@@ -70,9 +70,10 @@ Deno.test("replaced data is deleted only while its successor streams, and no job
 Deno.test("a standby is restarted for settings below the primary's, and once in an epoch if it is stuck (T30)", () => {
   const state = openState();
   assertEquals(stepsOf(state, testView(2, { server: standby({ pausedFor: ["max_connections"] }) })), ["stop"]);
-  assertEquals(stepsOf(state, testView(2, { stuckMs: 2999 })), ["idle"]);
-  assertEquals(stepsOf(state, testView(2, { stuckMs: 3000 })), ["stop_stuck"]);
-  assertEquals(stepsOf(state, testView(2, { stuckMs: 3000, restartedEpoch: 1 })), ["idle"]);
+  assertEquals(stepsOf(state, testView(2, { stuckMs: 2999, noProgressMs: 3000 })), ["idle"]);
+  assertEquals(stepsOf(state, testView(2, { stuckMs: 3000, noProgressMs: 3000 })), ["stop_stuck"]);
+  assertEquals(stepsOf(state, testView(2, { stuckMs: 3000, noProgressMs: 0 })), ["idle"], "it replays the archive");
+  assertEquals(stepsOf(state, testView(2, { stuckMs: 3000, noProgressMs: 3000, restartedEpoch: 1 })), ["idle"]);
 });
 
 Deno.test("a replay that was paused by hand is resumed only without a stream (T37)", () => {

@@ -117,7 +117,8 @@ function planStarting(
   if (saved.upstream === null || rendered.upstream === null) {
     return { kind: "recover_from", epoch, upstream: winner.id };
   }
-  const gap = end?.isShort ? planGap(state, active, view, end.lsn, replayLsn ?? 0) : null;
+  const isReplaying = noProgressMs < view.deadlines.stuckMs;
+  const gap = end?.isShort && planGap(state, active, view, { endLsn: end.lsn, replayLsn: replayLsn ?? 0, isReplaying });
   if (gap) return gap;
   return end?.isShort && replayLsn !== undefined && noProgressMs >= view.deadlines.rewoundNoProgressMs
     ? planClone(state, active, view)
@@ -132,13 +133,14 @@ function planGap(
   state: ClusterState,
   active: ActiveEpoch,
   view: LocalView,
-  endLsn: Lsn,
-  replayLsn: Lsn,
+  { endLsn, replayLsn, isReplaying }: { readonly endLsn: Lsn; readonly replayLsn: Lsn; readonly isReplaying: boolean },
 ): AgentStep | null {
   const { upstreamOldestLsn: toLsn, mayFetchWal } = view;
   const { phase: { epoch }, grant } = active;
   if (toLsn === null || endLsn >= toLsn || !grant.promoted) return null;
   if (!mayFetchWal) return planClone(state, active, view);
+  // The archive's last record may go on in the upstream's first segment. PostgreSQL asks for that when it gets there.
+  if (isReplaying && view.fetchedFromLsn === endLsn) return null;
   return replayLsn === 0 || endLsn - replayLsn < FETCH_AHEAD_BYTES
     ? { kind: "fetch_wal", epoch, fromLsn: endLsn, toLsn }
     : null;
@@ -208,7 +210,7 @@ function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalV
   const { endLsn, isEndKnown, replayLsn, replayDone, timeline } = server;
   if (server.isReplayBlocked && view.areCommitsWaiting) return { kind: "unblock_replay" };
   if (isEndKnown && isBeyondBranch(state, view.saved.epoch, timeline, endLsn)) return planClone(state, active, view);
-  const gap = isEndKnown && planGap(state, active, view, endLsn, replayLsn);
+  const gap = isEndKnown && planGap(state, active, view, { endLsn, replayLsn, isReplaying: !replayDone });
   if (gap) return gap;
   if (!server.unanswered) {
     if (view.rendered.rule !== 0) return { kind: "set_rule", rule: null };

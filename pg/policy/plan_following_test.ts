@@ -296,6 +296,10 @@ Deno.test("missing WAL comes from the archive, a window at a time, before anythi
   const at = (patch: ViewPatch): AgentStep => nextStep(state, testView(3, { saved: FOLLOWING, ...lacking, ...patch }));
   const server = standby({ streaming: false });
   assertEquals(at({ server }), { kind: "fetch_wal", epoch: 2, fromLsn: 100, toLsn: 2 ** 30 });
+  const behind = { ...server, replayLsn: 50, replayDone: false };
+  assertEquals(at({ server: behind }).kind, "fetch_wal");
+  assertEquals(at({ server: behind, fetchedFromLsn: 100 }).kind, "idle", "the last record ends in the upstream's WAL");
+  assertEquals(at({ server, fetchedFromLsn: 100 }).kind, "fetch_wal");
   assertEquals(at({ server, mayFetchWal: false }).kind, "clone");
   assertEquals(at({ server, upstreamOldestLsn: 100 }).kind, "idle");
   const ahead = { ...server, endLsn: 2 ** 29, timeline: 3, replayDone: false };

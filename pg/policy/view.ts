@@ -311,6 +311,8 @@ export interface LocalView {
   readonly upstreamOldestLsn: Lsn | null;
   /** Whether there is an archive, and it has not turned out to lack the WAL that this copy needs next. */
   readonly mayFetchWal: boolean;
+  /** Where this copy's WAL ended before the last fetch from the archive. */
+  readonly fetchedFromLsn?: Lsn;
   /** How far this agent has copied the archive for the current attempt; 0 for not at all (R43). */
   readonly replayedArchiveLsn: Lsn;
   /** The same for the current catch-up (R16). */
