@@ -10,7 +10,8 @@ import { forEachInParallel, numbersBetween, sendSignal } from "../../../base/mod
 import { buildBundle } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { makeTestTarget, untilBackups } from "../../kits/postgres/backup_kit.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import {
   type Ledger,
   LEDGER_TABLE,
@@ -286,8 +287,11 @@ async function measureIdle({ cluster }: ByPgraft): Promise<string> {
 async function measureResume(pgraft: ByPgraft): Promise<string> {
   const { cluster } = pgraft;
   await pgraft.settle();
-  await untilRestorable(cluster);
-  await runBackupCtl(cluster, "create --full");
+  await using target = await makeTestTarget();
+  await runCtl(cluster, `backup setup ${target.path} --test-interval 0 --yes`);
+  const restorable = (): Promise<unknown> =>
+    untilBackups(cluster, "a backup is done", ({ archive }) => archive?.restorable_from_ms).catch(() => null);
+  const { ms: backupMs } = await time(async () => void await poll(restorable));
   const startMs = performance.now();
   const node = await pgraft.beginClone();
   const shareOf = async (): Promise<number | null> => {
@@ -305,7 +309,9 @@ async function measureResume(pgraft: ByPgraft): Promise<string> {
   await poll(() => node.agent.process().output().includes("Cloned from backup") || null);
   await pgraft.settle();
   const percent = (share: number): string => `${formatFigure(100 * share)} %`;
-  return `A clone from the backup, killed at ${percent(stopped)}, went on at ${percent(resumed)}: it fetched ` +
+  return `A backup took ${formatFigure(backupMs / 1000)} s. A clone from it, killed at ${
+    percent(stopped)
+  }, went on at ${percent(resumed)}: it fetched ` +
     `${percent(stopped - resumed)} more, and streamed after ${formatFigure((performance.now() - startMs) / 1000)} s\n`;
 }
 
@@ -389,9 +395,9 @@ async function main(interrupted: Promise<never>): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const { path } = stack.use(await stagingFolder());
   await buildBundle(path);
-  const backups = only.includes("resume") &&
-    { ...stack.use(await makeTestTarget()).flags, "backup-test-interval": "0" };
-  const flags = { ...given.trace && TRACE_FLAGS, ...backups };
+  // The nodes' user may be unable to reach this process's own, and would then start no backup workers.
+  await Deno.link(Deno.execPath(), join(path, "deno")).catch(() => Deno.copyFile(Deno.execPath(), join(path, "deno")));
+  const flags = { ...given.trace && TRACE_FLAGS };
   const needsFloor = only.some((name) => name in OPERATIONS);
   const results = new Map<string, Rounds>();
   {
