@@ -145,6 +145,7 @@ function decideVote(core: Core, request: VoteRequest): void {
       return;
     }
     sendReply(core, request, request.term, { kind: "pre_vote_response", granted: true, removedAt: 0 });
+    yieldToEarlierMember(core, request);
     return;
   }
   if (request.term > core.term) becomeFollower(core, request.term, 0);
@@ -158,6 +159,18 @@ function decideVote(core: Core, request: VoteRequest): void {
   core.votedFor = request.from;
   resetElectionDeadline(core);
   sendReplyWhenDurable(core, request, { kind: "vote_response", granted: true, removedAt: 0 });
+}
+
+/**
+ * On a busy machine, two members' pre-votes cross, and both would vote for themselves. The one with the higher ID gives
+ * up its round. It does so only in its first tries, because the other may be unable to win.
+ */
+function yieldToEarlierMember(core: Core, { from }: VoteRequest): void {
+  if (!core.fast || core.role !== "pre_candidate" || from > core.id || core.fastTries > FAST_TRIES_BEFORE_BACKOFF) {
+    return;
+  }
+  becomeFollower(core, core.term, 0);
+  scheduleFastRetry(core, core.options.heartbeatIntervalMs);
 }
 
 /** Campaigns at once if the leader is gone. Called when this node's log is more up to date than the candidate's. */

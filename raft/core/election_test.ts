@@ -25,6 +25,7 @@ import {
   testDisk,
   testMessage,
 } from "../../tests/kits/raft/core/fixtures.ts";
+import { FAST_TRIES_BEFORE_BACKOFF } from "./types.ts";
 import type { Message, VoteRequest } from "./messages.ts";
 
 type Ask = Partial<VoteRequest> & Pick<VoteRequest, "kind" | "term">;
@@ -274,40 +275,34 @@ Deno.test("when the leader's process is gone the others need no timeout to repla
   assertEquals(coreAt(cluster, 2).role, "leader");
 });
 
-Deno.test("survivors whose votes are split do not wait for the vote of the one that is gone", () => {
-  const cluster = startCores("1 2 3");
-  electNode(cluster, 1);
-  elapse(cluster, 200);
-  const { term } = coreAt(cluster, 1);
-  crash(cluster, 1);
-  for (const id of [2, 3]) {
-    stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
-  }
-  cluster.nowMs += 30;
-  for (const id of [2, 3]) stepCore(cluster, id, { kind: "tick" });
-  deliverAll(cluster);
-  const votes = [2, 3].map((id) => {
-    const { term, votedFor } = coreAt(cluster, id).durableHardState;
-    return { term, votedFor };
-  });
-  assertEquals(votes, [{ term: term + 1, votedFor: 2 }, { term: term + 1, votedFor: 3 }]);
-  elapse(cluster, 300);
-  assert([2, 3].some((id) => coreAt(cluster, id).role === "leader"));
-});
-
-Deno.test("a split vote is repeated soon while the third member is still starting", () => {
+/** Nodes 2 and 3 ask for pre-votes at the same moment, after their leader has crashed. */
+function crossPreVotes(fastTries: number): TestCluster {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
   elapse(cluster, 200);
   crash(cluster, 1);
   for (const id of [2, 3]) stepCore(cluster, id, { kind: "peer_gone", peer: 1 });
+  coreAt(cluster, 3).fastTries = fastTries;
   cluster.nowMs += 30;
   for (const id of [2, 3]) stepCore(cluster, id, { kind: "tick" });
-  for (const id of [2, 3]) stepCore(cluster, id, { kind: "peer_present", peer: 1 });
+  return cluster;
+}
+
+Deno.test("of two survivors whose pre-votes cross, the one with the lower ID wins at once", () => {
+  const cluster = crossPreVotes(0);
   deliverAll(cluster);
-  assertEquals([2, 3].map((id) => coreAt(cluster, id).role), ["candidate", "candidate"]);
-  elapse(cluster, 300);
-  assert([2, 3].some((id) => coreAt(cluster, id).role === "leader"));
+  assertEquals([2, 3].map((id) => coreAt(cluster, id).role), ["leader", "follower"]);
+});
+
+Deno.test("survivors whose votes are split wait neither for one that is gone, nor for one that is starting", () => {
+  for (const kind of ["peer_gone", "peer_present"] as const) {
+    const cluster = crossPreVotes(FAST_TRIES_BEFORE_BACKOFF);
+    for (const id of [2, 3]) stepCore(cluster, id, { kind, peer: 1 });
+    deliverAll(cluster);
+    assertEquals([2, 3].map((id) => coreAt(cluster, id).durableHardState.votedFor), [2, 3]);
+    elapse(cluster, 300);
+    assert([2, 3].some((id) => coreAt(cluster, id).role === "leader"), kind);
+  }
 });
 
 Deno.test("a leader without a quorum steps down within T, also after it was frozen", () => {
