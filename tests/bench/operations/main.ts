@@ -305,7 +305,8 @@ async function measureResume(pgraft: ByPgraft): Promise<string> {
   );
   node.restart();
   await poll(() => node.agent.process().output().includes("Cloning from") || null);
-  const resumed = await poll(shareOf, 20);
+  // The share is 0 until the files that were kept are counted.
+  const resumed = await poll(async () => await shareOf() || null, 20);
   await poll(() => node.agent.process().output().includes("Cloned from backup") || null);
   await pgraft.settle();
   const percent = (share: number): string => `${formatFigure(100 * share)} %`;
