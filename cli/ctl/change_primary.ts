@@ -26,17 +26,15 @@ import {
   TARGET_TYPE,
 } from "./session.ts";
 
-/** A node responds within a minute. The rest is a margin for the network. */
-const CHANGE_TIMEOUT = "75s";
+/** A node responds within a minute, but a switchover may first have thousands of idle sessions to inspect. */
+const TIMEOUTS = { failover: "75s", switchover: "5min" };
 const HOUR_MS = 3_600_000;
 const HISTORY = "pgraft ctl history";
 
-const TIMEOUT = optionWithDefault(
-  secondsType("TIME", 1, HOUR_MS),
-  CHANGE_TIMEOUT,
-  "How long to wait for the new primary",
-  { short: "t" },
-);
+const timeoutOption = (kind: keyof typeof TIMEOUTS) =>
+  optionWithDefault(secondsType("TIME", 1, HOUR_MS), TIMEOUTS[kind], "How long to wait for the new primary", {
+    short: "t",
+  });
 
 /** Formats the unsealed nodes and uncovered sync rules of a refused failover, one per line. */
 function lossHints(session: CtlSession, { problem: { body: { missing = [], rules = [] } } }: ApiFailure): string[] {
@@ -197,7 +195,7 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
     candidate: CANDIDATE,
     leader: valueOption(NODE_TYPE, "Refuse unless this node is the primary"),
     ...SCHEDULE_OPTIONS,
-    timeout: TIMEOUT,
+    timeout: timeoutOption("switchover"),
   },
   args: { target: TARGET },
   run: async ({ options, args }, session) => {
@@ -214,7 +212,7 @@ export const DEMOTE_COMMAND: CliCommand = ctlCommand({
   summary: "Switch over to the best standby, if a node is the primary",
   about: ["It fails if another node is the primary. So two operators who run it cause one switchover."],
   examples: { "pgraft ctl demote node1": "Make node1 a standby" },
-  options: { ...SCHEDULE_OPTIONS, timeout: TIMEOUT },
+  options: { ...SCHEDULE_OPTIONS, timeout: timeoutOption("switchover") },
   args: { from: requiredArgument(NODE_TYPE, "The primary's ID or name") },
   run: ({ options, args: { from } }, session) => switchOver(session, options, null, from),
 });
@@ -240,7 +238,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     skipArchive: flagOption("With --allow-data-loss: replay nothing from the archive, and give up what only it has"),
     candidate: CANDIDATE,
     ...CONFIRM_OPTIONS,
-    timeout: TIMEOUT,
+    timeout: timeoutOption("failover"),
   },
   args: { target: TARGET },
   run: async ({ options, args }, session) => {

@@ -199,10 +199,10 @@ Deno.test("switchover leaves all of its time to the node that answers", async ()
 });
 
 Deno.test("help of switchover and failover shows one timeout, longer than a node takes", async () => {
-  for (const verb of ["switchover", "failover"]) {
+  for (const [verb, timeout] of Object.entries({ switchover: "5min", failover: "75s" })) {
     const { out } = await runMain(["ctl", verb, "--help"]);
     assertEquals(out.match(/--timeout TIME/g)?.length, 1);
-    assertStringIncludes(out, "default 75s");
+    assertStringIncludes(out, `default ${timeout}`);
   }
 });
 

@@ -22,7 +22,14 @@ import {
   type ZoneSides,
   zoneSidesOf,
 } from "../cluster/mod.ts";
-import { areSessionsHeld, findLackedSlots, isStopPrepared, isTargetReady, plannedStopOf } from "./planned_stop.ts";
+import {
+  areSessionsHeld,
+  findLackedSlots,
+  isStopPrepared,
+  isTargetReady,
+  plannedStopOf,
+  routerPatienceMs,
+} from "./planned_stop.ts";
 import { isMet, isUnheard, type PolicyFinding, type PolicyInput, type PrimaryReport } from "./report.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
@@ -49,7 +56,8 @@ function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput)
   if (phase.kind !== "open" || !phase.switchover) return null;
   const { epoch, switchover: { number, target } } = phase;
   const isThere = target === null || input.observations.get(target)?.agent === "alive";
-  if (!isThere || input.phaseMs >= SWITCHOVER.cancelMs) return { type: "cancel_switchover", epoch, number };
+  const cancelMs = Math.max(SWITCHOVER.cancelMs, SWITCHOVER.cancelMs / 2 + routerPatienceMs(input.observations));
+  if (!isThere || input.phaseMs >= cancelMs) return { type: "cancel_switchover", epoch, number };
   if (!maySwitchOver(state, input)) return null;
   const from = primaryId(state);
   const { upgrade } = state;

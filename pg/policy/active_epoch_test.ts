@@ -205,6 +205,22 @@ Deno.test("a switchover begins after the checkpoint, and is dropped when its tar
   });
 });
 
+Deno.test("a switchover is not cancelled while a router inspects a crowd (R32)", () => {
+  const state = applyAccepted(openState(), { type: "switchover", epoch: 1, target: 3 });
+  const typeAfter = (phaseMs: number, patienceMs: number): string | undefined => {
+    const router = { stop: "switchover 1", stage: "waiting", patienceMs } as const;
+    const seen = {
+      1: alive(primaryReport({ standbys: streaming(2, 3), switchover: 1 })),
+      2: alive(report(2)),
+      3: alive(report(3, { router })),
+    };
+    return decide(state, policyInput(seen, { phaseMs })).command?.type;
+  };
+  assertEquals(typeAfter(45_000, 6000), "cancel_switchover");
+  assertEquals(typeAfter(100_000, 100_000), undefined);
+  assertEquals(typeAfter(130_000, 100_000), "cancel_switchover");
+});
+
 Deno.test("a member that left the group leaves the rule, and is forgotten then (R18)", () => {
   const seen = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: alive(report(2)) };
   const next = (state: ClusterState): ClusterCommand | null =>

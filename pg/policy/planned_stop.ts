@@ -102,3 +102,8 @@ export function findLackedSlots(state: ClusterState, { observations }: PolicyInp
     return slots.length === 0 ? [] : { kind: "lacks_slots", member, slots };
   });
 }
+
+/** The longest time that any router may take to hold its sessions. It grows with their number. */
+export function routerPatienceMs(observations: Observations): number {
+  return Math.max(0, ...liveRouters(observations).map(({ patienceMs }) => patienceMs));
+}

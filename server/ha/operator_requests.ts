@@ -27,7 +27,7 @@ import {
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { isOpenPrimary, MAY_HAVE_OWN_WAL, whyUnconfirmed } from "../../pg/policy/mod.ts";
+import { isOpenPrimary, MAY_HAVE_OWN_WAL, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { namesIn } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
@@ -300,14 +300,16 @@ export async function waitForEpochAfter(ha: Ha, since: Epoch): Promise<PrimaryCh
 
 /** Waits until an epoch after `since` is open, or the switchover is cancelled. */
 export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId | null): Promise<PrimaryChangeResult> {
-  const state = await waitForClusterState(
-    ha,
-    CHANGE_TIMEOUT_MS,
-    ({ phase }) => phase.kind === "open" && (phase.epoch > since || phase.switchover === null),
-  );
+  const isOver = ({ phase }: ClusterState): boolean =>
+    phase.kind === "open" && (phase.epoch > since || phase.switchover === null);
+  await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOver);
+  // Thousands of idle sessions take longer to inspect.
+  const state = await waitForClusterState(ha, routerPatienceMs(ha.reports.observations()), isOver);
   const { phase } = state;
   const primary = currentPrimary(state)?.id ?? 0;
-  if (phase.kind !== "open") throw new Problem("outcome_unknown", "No primary has opened in time; see /v1/explain");
+  if (phase.kind !== "open" || !isOver(state)) {
+    throw new Problem("outcome_unknown", "No primary has opened in time; see /v1/explain");
+  }
   if (phase.epoch === since) {
     throw new Problem("conflict", "The switchover was cancelled before the primary stopped; see /v1/explain");
   }

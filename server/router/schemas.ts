@@ -12,7 +12,7 @@ const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
 const NAME = v.pipe(v.string(), v.maxLength(200));
 const TEXT = v.pipe(v.string(), v.maxLength(8192));
 /** `quiet_timeout`, the inspection of idle sessions and `hold_timeout` at their highest, and some slack. */
-const MAX_TIME_TO_HOLD_MS = 56_000;
+const MAX_TIME_TO_HOLD_MS = 231_000;
 
 const SESSION_ANSWER = v.object({
   /** The primary's sessions by `movable` or the obstacle, whose text completes the phrase "a session that". */

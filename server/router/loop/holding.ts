@@ -18,6 +18,8 @@ const SHORT_TRANSACTION_MS = 100;
 const LOGIN_WAIT_MS = 500;
 /** If the stop has not ended this long after all sessions were held, they are released. */
 const MAX_HELD_MS = 10_000;
+/** The queue of idle sessions is waited for as long as it moves. A database's search may take this long. */
+const MAX_STANDSTILL_MS = 12_000;
 /** How many sessions a loop inspects at a time. Resting ones leave room for those whose clients are active. */
 const MAX_INSPECTING = { resting: 4, active: 8 };
 
@@ -30,6 +32,8 @@ const HOLDING_POLL_MS = 2;
 const SESSIONS_PER_POLL_MS = 50;
 /** How often they are checked during an inspection, while clients work. */
 const INSPECTING_POLL_MS = 10;
+/** In a crowd that would take the processor from the inspections themselves. */
+const SESSIONS_PER_INSPECTING_MS = 10;
 
 /** Queries an idle session's state, and records the verdict in the round. Relaying resumes afterwards. */
 function* inspect(
@@ -49,6 +53,7 @@ function* inspect(
   round.cursors.delete(session);
   if (isObstacle && found.reason === "cursor") round.cursors.set(session, found);
   else if (found) {
+    round.progressMs = loop.nowMs;
     round.verdicts.set(
       session,
       isObstacle ? found : unloggedObstacle(found.facts, filledFilesOf(found.facts), session.user) ?? "movable",
@@ -107,7 +112,9 @@ export function watchIntervalMs({ round, moving, isHolding, sessions }: Loop): n
     INSPECTING_POLL_MS,
   );
   if (moving.size > 0 || isHolding) return pollMs;
-  return round === null ? Infinity : INSPECTING_POLL_MS;
+  return round === null
+    ? Infinity
+    : Math.max(INSPECTING_POLL_MS, Math.floor(sessions.size / SESSIONS_PER_INSPECTING_MS));
 }
 
 /** Returns the round that is in progress, or begins one. */
@@ -121,6 +128,7 @@ export function beginRound(loop: Loop): InspectionRound {
   }
   return loop.round = {
     startMs: loop.nowMs,
+    progressMs: loop.nowMs,
     verdicts: new Map(),
     cursors: new Map(),
     inspecting: new Set(),
@@ -260,10 +268,10 @@ function isWorking(session: Session): boolean {
 function advanceStop(
   loop: Loop,
   stop: LoopStop,
-  { startMs, verdicts }: InspectionRound,
+  { startMs, progressMs, verdicts }: InspectionRound,
   concerned: readonly Session[],
 ): void {
-  const { nowMs, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
+  const { nowMs, sessions, shared, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
   const heldMs = nowMs - stop.holdMs;
   if (stop.stage === "holding") {
     const isAwaited = (session: Session): boolean => {
@@ -282,8 +290,8 @@ function advanceStop(
         ? nowMs - one.busySinceMs <= SHORT_TRANSACTION_MS && verdicts.has(one)
         : verdicts.has(one) || !one.isIdle && one.stage !== "inspecting" || !!knownObstacle(one);
     const isQueued = (one: Session): boolean => !isWorking(one) && !isReady(one);
-    const hasQueue = nowMs - startMs < quietTimeoutMs + inspectionBudgetMs(loop.sessions.size) &&
-      concerned.some(isQueued);
+    const hasQueue = nowMs - startMs < quietTimeoutMs + inspectionBudgetMs(sessions.size * shared.loops()) &&
+      nowMs - progressMs < MAX_STANDSTILL_MS && concerned.some(isQueued);
     const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs && !hasQueue ||
       loop.searching === 0 && concerned.every(isReady);
     stop.stage = isQuiet ? "quiet" : "waiting";

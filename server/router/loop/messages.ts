@@ -17,8 +17,8 @@ export function inspectionBudgetMs(sessions: number): number {
   return Math.min(sessions * INSPECTION.eachMs, INSPECTION.maxMs);
 }
 
-/** The servers inspect for all routers at once. The leader cancels a switchover after 45 s. */
-const INSPECTION = { eachMs: 100, maxMs: 25_000 };
+/** The servers inspect for all routers at once. */
+const INSPECTION = { eachMs: 250, maxMs: 200_000 };
 
 /** `[router]`, without the settings that only decide the routing table. */
 export type RouterSettings = Omit<

@@ -103,6 +103,8 @@ export interface LoopStop {
 /** One pass over the sessions on some members, for a survey or before a hold. */
 export interface InspectionRound {
   readonly startMs: number;
+  /** When it began, or an inspection last led to a verdict. */
+  progressMs: number;
   readonly verdicts: Map<Session, MoveObstacle | "movable">;
   /** The sessions that had a held cursor at their last inspection. They get no verdict while they may close it. */
   readonly cursors: Map<Session, MoveObstacle>;
