@@ -25,8 +25,9 @@ import {
   testDisk,
   testMessage,
 } from "../../tests/kits/raft/core/fixtures.ts";
-import { FAST_TRIES_BEFORE_BACKOFF } from "./types.ts";
 import type { Message, VoteRequest } from "./messages.ts";
+import { becomeCandidate } from "./roles.ts";
+import { FAST_TRIES_BEFORE_BACKOFF } from "./types.ts";
 
 type Ask = Partial<VoteRequest> & Pick<VoteRequest, "kind" | "term">;
 
@@ -305,6 +306,17 @@ Deno.test("survivors whose votes are split wait neither for one that is gone, no
   }
 });
 
+Deno.test("a leader that a candidate without a majority has deposed is elected again at once", () => {
+  const cluster = startCores("1 2 3");
+  const { term } = electNode(cluster, 1);
+  elapse(cluster, 200);
+  // Node 3 has won its pre-vote just before the others heard of node 1.
+  becomeCandidate(coreAt(cluster, 3), false);
+  elapse(cluster, 300);
+  const leader = coreAt(cluster, 1);
+  assertEquals([leader.role, leader.term], ["leader", term + 2]);
+});
+
 Deno.test("a leader without a quorum steps down within T, also after it was frozen", () => {
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
@@ -366,7 +378,7 @@ Deno.test("a leader hears of no other election while it leads, and of a later te
   const answer = cluster.sent.at(-1);
   assertEquals([answer?.kind, answer?.term], ["heartbeat_response", 2]);
   deliverOne(cluster, testMessage(2, 1, 9, { kind: "heartbeat_response", round: 0 }));
-  assertEquals([leader.role, leader.term], ["follower", 9]);
+  assertEquals([leader.role, leader.term], ["pre_candidate", 9]);
 });
 
 Deno.test("neither a pre-vote for another term nor an own vote for a past one counts", () => {

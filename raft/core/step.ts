@@ -182,7 +182,12 @@ function enterTerm(core: Core, message: Message): boolean {
     answerOldLeader(core, message);
     return false;
   }
-  if (message.term > core.term) becomeFollower(core, message.term, 0);
+  if (message.term > core.term) {
+    const isDeposed = core.leader !== null && core.leader.transfer === null;
+    becomeFollower(core, message.term, 0);
+    // The others may still follow this node, and refuse the candidate for a whole timeout. Any other leader ends this.
+    if (isDeposed) scheduleFastElection(core);
+  }
   return true;
 }
 
