@@ -1,6 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { GROWTH_PLOT, renderGrowthPlot } from "./growth.ts";
 import { TABLE_PAGES } from "./tables.ts";
 
 for (const [path, text] of Object.entries(TABLE_PAGES)) {
@@ -8,3 +9,7 @@ for (const [path, text] of Object.entries(TABLE_PAGES)) {
     assertEquals(await Deno.readTextFile(join(REPOSITORY_ROOT, path)), text);
   });
 }
+
+Deno.test("docs/growth.svg is current (deno task docs growth writes it)", async () => {
+  assertEquals(await Deno.readTextFile(GROWTH_PLOT), await renderGrowthPlot());
+});
