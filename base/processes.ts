@@ -51,7 +51,7 @@ export function cwdOf(pid: number): string | null {
   }
 }
 
-/** The other processes that work in a directory. The C library takes a fifth of the time of Deno's calls for each. */
+/** The other processes that work in a directory. The C library needs one call for each, and throws nothing. */
 export function pidsIn(directory: string): number[] {
   const wanted = Buffer.from(directory);
   const found = Buffer.alloc(wanted.length + 1);
