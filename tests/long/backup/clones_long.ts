@@ -115,7 +115,25 @@ async function resumes(cluster: PgCluster, s3: S3Server): Promise<void> {
 }
 
 async function joins(cluster: PgCluster): Promise<void> {
+  await untilRestorable(cluster);
+  await runBackupCtl(cluster, "create --full");
+  const { primary } = await cluster.settled();
+  const readLog = (): Promise<string> => Deno.readTextFile(join(primary.agent.directory, "run", "server.log"));
+  const { length } = await readLog();
+
   const added = await cluster.add(4);
+  await untilReplayed(cluster, added);
+
+  const commands = [...(await readLog()).slice(length).matchAll(/received replication command: (\w+)(.*)/g)];
+  const starts = commands.flatMap(([, name, rest = ""]) =>
+    name === "START_REPLICATION" ? /\w+\/\w+/.exec(rest) ?? [] : []
+  );
+  assertEquals(commands.filter(([, name]) => name === "BASE_BACKUP"), []);
+  assert(starts.length > 0);
+  const walBytes = await onPrimary(cluster, `select pg_current_wal_lsn() - '${starts[0]}'`);
+  const dataBytes = await onPrimary(cluster, "select sum(pg_database_size(oid)) from pg_database");
+  // deno-lint-ignore no-console
+  console.log(`The clone of ${dataBytes} bytes has read ${walBytes} bytes of WAL from the primary`);
   await assertSameAsPrimary(cluster, added);
   assertMatch(added.agent.output(), /Cloned from backup/);
   await cluster.remove(added);
@@ -160,11 +178,11 @@ Deno.test("R29: a clone comes from the backup", async (t) => {
     "backup-s3-region": s3.region,
     "backup-s3-credentials-file": credentials,
   };
-  const parameters = { wal_keep_size: "0", allow_in_place_tablespaces: "on" };
+  const parameters = { wal_keep_size: "0", allow_in_place_tablespaces: "on", log_replication_commands: "on" };
   await withPgCluster({ flags, parameters }, async (cluster) => {
     await runSteps(t, cluster, [
       ["after a switchover, and goes on after a restart and a failover", (cluster) => resumes(cluster, s3)],
-      ["on a node that joins", joins],
+      ["on a node that joins, and the primary sends it only WAL", joins],
       ["before a damaged one", (cluster) => skipsDamaged(cluster, s3)],
       ["or from a standby if a tablespace is newer than the backup", skipsOlderThanTablespace],
       ["or if the target fails", (cluster) => takesStandby(cluster, s3)],
