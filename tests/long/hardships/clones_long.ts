@@ -212,3 +212,27 @@ Deno.test("a standby that starts well and dies late in its replay, every time, i
     await untilState(cluster, standby, /cloning/);
     await cluster.settled();
   }));
+
+test("R29: a restart tries a standby again that has kept dying, and whose clone fails", () =>
+  withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const standby = present((await cluster.standbys())[0], "a standby");
+    // The node may not remove what root has put there, so each clone fails.
+    await Deno.mkdir(`${standby.dataDir}.pgraft-new/kept/kept`, { recursive: true });
+    const location = join(cluster.root, "space");
+    const makeLocation = (): Promise<void> => Deno.mkdir(location).then(() => giveToNodes(location));
+    await runCtl(cluster, `nodes stop ${standby.id} --yes`);
+    await makeLocation();
+    await primary.query("create table filler as select generate_series(1, 1500000)", LONG_STATEMENT_MS);
+    await primary.query(`create tablespace gone location '${location}'`);
+    await primary.query("drop tablespace gone");
+    await Deno.remove(location, { recursive: true });
+    await tryCtl(cluster, `nodes start ${standby.id} --timeout 1`);
+    await untilLogged(standby, /The clone failed/);
+
+    await makeLocation();
+    await runCtl(cluster, `restart ${standby.id} --yes --timeout 30`);
+
+    await cluster.settled();
+    assertNotMatch(standby.agent.process().output(), /Cloned from[^]*Cloned from/);
+  }));
