@@ -200,13 +200,18 @@ export class DataDir {
     for (const oid of await listNames(this.file("pg_tblspc"))) {
       const location = await linkTarget(this.file(`pg_tblspc/${oid}`));
       if (location === null) continue;
-      const version = `PG_${this.options.binaries.major}_${await readCatalogVersion(path)}`;
+      const version = await this.#versionDirectory();
       if (await pathExists(this.file(`pg_tblspc/${oid}/${version}`))) continue;
       return `The tablespace in "${location}" is missing: ` +
         "mount its disk, or rebuild a standby with pgraft ctl nodes reinit. " +
         `To start without its data, create the directory "${join(location, version)}"`;
     }
     return null;
+  }
+
+  /** The name of this data's own directory in each tablespace. */
+  async #versionDirectory(): Promise<string> {
+    return `PG_${this.options.binaries.major}_${await readCatalogVersion(this.path)}`;
   }
 
   async inspect(): Promise<DataState> {
@@ -253,8 +258,11 @@ export class DataDir {
    * `DATABASE_OID/FILENODE`.
    */
   async listFilledUnlogged(): Promise<string[]> {
+    // A tablespace's directory may also hold other copies, or a lost+found that only root can read.
+    const version = await this.#versionDirectory();
+    const spaces = (await listNames(this.file("pg_tblspc"))).map((oid) => this.file(`pg_tblspc/${oid}/${version}`));
     // Reading the name of every table's file would keep Raft's thread busy while writes are down.
-    const args = ["-L", this.file("base"), this.file("pg_tblspc"), "-name", `*${INIT_FORK}`];
+    const args = ["-L", this.file("base"), ...spaces, "-name", `*${INIT_FORK}`];
     const found = await runCommand("find", args, { timeoutMs: LIST_TIMEOUT_MS });
     if (found.code !== 0 || found.stdout.length >= MAX_OUTPUT_CHARS) {
       throw new Error("The unlogged files were not listed");

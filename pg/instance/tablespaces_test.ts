@@ -59,6 +59,29 @@ async function streams(made: TestInstance, source: TestInstance): Promise<void> 
 }
 
 longTest(
+  "the unlogged files of a tablespace are listed, whatever else its directory holds",
+  () =>
+    withKit(async (kit) => {
+      const { source: { instance }, location } = await withSpace(kit);
+      await instance.query("create unlogged table public.u tablespace space as select 1");
+      const [row] = await instance.query<{ path: string }>(
+        "select pg_catalog.pg_relation_filepath('public.u') as path",
+      );
+      await instance.stop("fast");
+      const formerVersion = join(location, "PG_13_202007201", "5");
+      await Deno.mkdir(formerVersion, { recursive: true });
+      await Deno.writeTextFile(join(formerVersion, "99_init"), "");
+      await Deno.writeTextFile(join(formerVersion, "99"), "rows");
+      await Deno.mkdir(join(location, "lost+found"), { mode: 0o000 });
+      try {
+        assertEquals(await instance.data.listFilledUnlogged(), [row?.path.split("/").slice(-2).join("/")]);
+      } finally {
+        await Deno.remove(join(location, "lost+found"));
+      }
+    }),
+);
+
+longTest(
   "a member is cloned repeatedly with its tablespaces, although their locations are in use",
   () =>
     withKit(async (kit) => {
