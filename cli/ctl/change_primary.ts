@@ -183,7 +183,7 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
     "The target is checked first: it must stream, be close behind, and not be tagged nofailover. " +
     "The routers hold their sessions and move them along; --dry-run counts those that would end. " +
     "The old primary comes back as a standby. Returns once the new " +
-    "primary is open. If the target can't take over, the old primary goes on. A node waits a minute for the end.",
+    "primary is open. If the target can't take over, the old primary goes on. Thousands of idle sessions may take minutes.",
     "A scheduled switchover fails if another node has become the primary by then.",
   ],
   examples: {
