@@ -1,4 +1,4 @@
-# PostgreSQL with pgraft. docs/docker.md explains how to build and run it.
+# PostgreSQL with pgraft. docs/start/docker.md explains how to build and run it.
 
 # A Debian image.
 ARG BASE=debian:13-slim

@@ -1,4 +1,4 @@
-# A cluster of three. docs/docker.md explains it.
+# A cluster of three. docs/start/docker.md explains it.
 # Other services connect to db:7432 or router:7432, and programs on this machine to localhost:5432.
 # For a link to the page, run: docker compose exec pg1 pgraft ctl page
 x-node: &node

@@ -24,7 +24,7 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
   about: [
     "It names the routers of all members, so it stays right through a failover, and has no password. " +
     "With --role or --member it prints the direct address of one PostgreSQL instead, as patronictl does.",
-    "The forms libpq and url give up a silent machine within seconds. docs/connect.md says what to add to the others, " +
+    "The forms libpq and url give up a silent machine within seconds. docs/guides/connect.md says what to add to the others, " +
     "and which option to leave out for a large upload.",
   ],
   examples: {

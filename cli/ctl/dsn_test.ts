@@ -22,7 +22,7 @@ Deno.test("each form of a connection string quotes odd names, and brackets IPv6 
 });
 
 Deno.test("the guides' strings for several machines have the options of the printed one", () => {
-  for (const block of ["docs/getting-started.md#write", "docs/router.md#connect"]) {
+  for (const block of ["docs/start/getting-started.md#write", "docs/guides/router.md#connect"]) {
     assertStringIncludes(docBlock(block), LIBPQ);
   }
 });

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values. helm upgrade applies all of them to a running cluster, except storage.
+# docs/start/kubernetes.md explains these values. helm upgrade applies all of them to a running cluster, except storage.
 
 image:
   repository: pgraft

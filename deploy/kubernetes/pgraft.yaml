@@ -1,4 +1,4 @@
-# "deno task docs manifest" writes this file from deploy/chart. See docs/kubernetes.md.
+# "deno task docs manifest" writes this file from deploy/chart. See docs/start/kubernetes.md.
 ---
 # Raft and PostgreSQL's own port are for the pods of this release only.
 apiVersion: networking.k8s.io/v1

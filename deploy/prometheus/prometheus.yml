@@ -1,4 +1,4 @@
-# Scrapes one pgraft cluster. See docs/monitoring.md.
+# Scrapes one pgraft cluster. See docs/guides/monitoring.md.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

@@ -1,4 +1,4 @@
-# pgraft's alerts. See docs/monitoring.md.
+# pgraft's alerts. See docs/guides/monitoring.md.
 # "deno task docs monitoring" writes this file from tests/tools/docs/monitoring/alerts.ts.
 groups:
   - name: pgraft
@@ -307,7 +307,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The router keeps refusing clients"
-          description: "Run `pgraft ctl router status` on that node, and look the alert's `reason` up in `docs/messages.md`."
+          description: "Run `pgraft ctl router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`."
 
       - alert: PgraftMixedVersions
         expr: count by (job) (count by (job, version) (pgraft_node_info)) > 1

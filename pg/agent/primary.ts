@@ -168,7 +168,7 @@ export class Primary {
     for (const role of await pg.logins.setReplicationRoles(members, { timeoutMs: LOGINS_TIMEOUT_MS })) {
       log(
         "error",
-        `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/security.md`,
+        `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/guides/security.md`,
       );
     }
   }

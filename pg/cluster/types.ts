@@ -23,7 +23,7 @@ export type CopyIncarnation = number;
 /** A PostgreSQL timeline ID. */
 export type Timeline = number;
 
-/** One data directory of a member (docs/rules.md, R3). */
+/** One data directory of a member (docs/internals/rules.md, R3). */
 export interface Copy {
   readonly id: MemberId;
   readonly incarnation: CopyIncarnation;

@@ -48,7 +48,7 @@ export function syncRaceFixedIn(version: string): string | null {
 export function endOfLifeWarning(major: number): string | null {
   return major >= OLDEST_MAINTAINED_MAJOR
     ? null
-    : `PostgreSQL ${major} gets no more security fixes: upgrade to ${OLDEST_MAINTAINED_MAJOR} or later, as docs/upgrade.md describes`;
+    : `PostgreSQL ${major} gets no more security fixes: upgrade to ${OLDEST_MAINTAINED_MAJOR} or later, as docs/guides/upgrade.md describes`;
 }
 
 /** Distributions have a directory for each major version. The newest comes first. */

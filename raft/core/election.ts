@@ -88,7 +88,7 @@ export function onVoteRequest(core: Core, request: VoteRequest): void {
   decideVote(core, request);
 }
 
-/** A node without a configuration grants no vote (docs/rules.md, R34). A pre-vote must be for a new term. */
+/** A node without a configuration grants no vote (docs/internals/rules.md, R34). A pre-vote must be for a new term. */
 function isPremature(core: Core, request: VoteRequest): boolean {
   if (configurationOf(core).members.length === 0) return true;
   return request.kind === "pre_vote" && request.term === core.term;

@@ -141,7 +141,7 @@ function onMessage(core: Core, message: Message): void {
 
 /**
  * Whether a message is for this incarnation and, if it is a response, from the incarnation in the configuration. Votes
- * and acknowledgements of a wiped member's old incarnation must not count (docs/rules.md, R34).
+ * and acknowledgements of a wiped member's old incarnation must not count (docs/internals/rules.md, R34).
  */
 function hasExpectedIncarnations(core: Core, message: Message): boolean {
   if (message.to !== core.id || message.from === core.id) return false;

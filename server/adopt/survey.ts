@@ -101,7 +101,7 @@ export async function surveyServer(server: ForeignServer): Promise<ServerFacts> 
   }
   if (isSuperuser !== "on") {
     throw new Error(
-      "The server must be asked by a superuser. Where there is none, as on RDS, use a subscription: see docs/adopt.md",
+      "The server must be asked by a superuser. Where there is none, as on RDS, use a subscription: see docs/start/adopt.md",
     );
   }
   // pgraft's own session settings would hide the server's.

@@ -136,7 +136,7 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
         `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
         `${majorityOf(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
         `Start ${names}, or mend the network between the nodes; ` +
-        `where they are lost for good: ${recoveryCommand(evidence)} (docs/operations.md)`,
+        `where they are lost for good: ${recoveryCommand(evidence)} (docs/guides/operations.md)`,
       ];
     }
     case "no_database":
@@ -154,7 +154,7 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
       return [
         "no_primary",
         "Not writable: no member has usable data",
-        "See why each member has failed, and mount what is missing. Only if the data is lost, restore a backup (docs/backup.md)",
+        "See why each member has failed, and mount what is missing. Only if the data is lost, restore a backup (docs/guides/backup.md)",
       ];
     case "choosing":
       return [
@@ -166,7 +166,7 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
       return [
         "no_primary",
         `Not writable. ${describeEpochEnd(claim.detail, nameOf)}`,
-        "It opens by itself once that is cured. On its machine, pgraft's OS user can log in as any role over the local socket (docs/troubleshooting.md)",
+        "It opens by itself once that is cured. On its machine, pgraft's OS user can log in as any role over the local socket (docs/disasters/troubleshooting.md)",
       ];
     case "promoting":
       return ["no_primary", `Not writable: ${name} becomes the primary`];
@@ -246,7 +246,7 @@ function adviceForStandbys({ state, observations, nameOf }: Evidence): string {
     const unconfirmed = whyUnconfirmed(observations, id);
     return unconfirmed ? `${nameOf(id)}: ${UNCONFIRMED_TEXTS[unconfirmed]}` : [];
   });
-  return [...causes, "Bring a standby back, or see synchronous_mode in docs/failover.md"].join(". ");
+  return [...causes, "Bring a standby back, or see synchronous_mode in docs/guides/failover.md"].join(". ");
 }
 
 /** Says which members can't connect to a standby that streams; null if all can. */

@@ -242,7 +242,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
     yield warning(
       "no_tls",
       `other machines reach ${name} without TLS`,
-      `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/security.md, then:`,
+      `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/guides/security.md, then:`,
       commandsFor({ name, runs }).restart,
     );
   },

@@ -66,7 +66,7 @@ order by blocking desc, state = 'idle', state_ms desc, pid limit ${MAX_SESSIONS}
 /**
  * A cancel ends a commit's wait for standbys, and the client reads that as success (T1). A cancel that arrives while
  * the commit is flushed stays pending, and does the same. So one statement rules both out and signals. PostgreSQL
- * offers nothing atomic: docs/guarantees.md names what remains.
+ * offers nothing atomic: docs/reference/guarantees.md names what remains.
  */
 const CANCEL = `
 select case when waits_for_standbys then 'waits_for_standbys'

@@ -18,7 +18,7 @@ export interface WebhookTarget {
 
 export type ToldFinding = Pick<SymptomJson, "code" | "severity" | "member" | "title" | "text" | "command">;
 
-/** What happened. docs/alerts.md describes the fields. */
+/** What happened. docs/guides/alerts.md describes the fields. */
 export type News =
   & { readonly severity: SymptomJson["severity"]; readonly text: string }
   & (

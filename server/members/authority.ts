@@ -242,7 +242,7 @@ export function limitObjection({ certificate }: ClusterAuthority, hosts: readonl
   });
   if (outside === undefined) return null;
   return `The cluster's certificate authority may not sign for ${outside}: ` +
-    'stay within the networks and domains that its first node was given, or see "Certificates" in docs/init.md';
+    'stay within the networks and domains that its first node was given, or see "Certificates" in docs/start/init.md';
 }
 
 /** Issues a certificate that is valid for both server and client authentication. */

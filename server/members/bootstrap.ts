@@ -58,8 +58,8 @@ export function bootstrapIdOf(clusterId: string, initialMembers: readonly Initia
 }
 
 /**
- * Decides whether an empty node may bootstrap the cluster (R34 in docs/rules.md). Every initial member must have
- * answered "empty" with the same bootstrap id, or one that had all those answers must have bootstrapped already.
+ * Decides whether an empty node may bootstrap the cluster (R34 in docs/internals/rules.md). Every initial member must
+ * have answered "empty" with the same bootstrap id, or one that had all those answers must have bootstrapped already.
  *
  * @param members All initial members, as this node's configuration has them.
  * @param answers The other members' responses; null for no response.

@@ -29,7 +29,7 @@ const SHARED_SECRETS: Readonly<Record<string, SharedSecret>> = {
   authority: {
     path: ({ raft }) => raft.tlsCaKey,
     what: "the key of the certificate authority",
-    change: 'Replace the authority: see "Certificates" in docs/init.md',
+    change: 'Replace the authority: see "Certificates" in docs/start/init.md',
   },
   backup_target: {
     path: ({ backup }) => backup.target === null ? null : backup.s3CredentialsFile ?? "",
@@ -95,7 +95,7 @@ export function listStillKnown(facts: RemovalFacts): StillKnownJson[] {
     ...sharedFiles(facts),
     ...silent.map((member) => ({
       what: `It may share tokens and keys with ${member}, which did not answer`,
-      change: 'Check the files of that node: see "Who is a member" in docs/security.md',
+      change: 'Check the files of that node: see "Who is a member" in docs/guides/security.md',
     })),
     {
       what: "It may have the API tokens that were sent to it",

@@ -133,7 +133,8 @@ export interface RoutingSettings {
 export function computeRoutingTable(state: ClusterState, seen: Observations, rules: RoutingSettings): RoutingTable {
   const { phase, members, upgrade } = state;
   const grant = "epoch" in phase ? grantOf(state, phase.epoch) : null;
-  // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in docs/rules.md).
+  // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in
+  // docs/internals/rules.md).
   const winner = phase.kind === "sealing" ? 0 : grant?.winner.id ?? 0;
   const readers = [...members.keys()].filter((id) => id !== winner);
   const epoch = phase.kind === "open" ? phase.epoch : 0;

@@ -1,5 +1,5 @@
 /**
- * `deno task stand [options] [SCRIPT…]` runs the fault stand, which `docs/faults.md` describes.
+ * `deno task stand [options] [SCRIPT…]` runs the fault stand, which `docs/guides/faults.md` describes.
  *
  * @module
  */

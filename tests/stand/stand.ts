@@ -14,7 +14,7 @@ import { runSystemProgram, STAND_PORTS, type StandLayout, StandRefusal } from ".
 
 /**
  * The fault stand: a cluster whose nodes have their own network, disk and clock, and clients that keep a ledger.
- * `docs/faults.md` describes it.
+ * `docs/guides/faults.md` describes it.
  */
 
 /** Generous for a slow machine, and shorter than the clients' statement timeout. */

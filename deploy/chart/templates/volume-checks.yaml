@@ -8,7 +8,7 @@
 
 {{- $hasData := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" .Release.Name) | empty | not }}
 {{- if and $hasData (not $v.existingSecret) (not (lookup "v1" "Secret" .Release.Namespace (include "pgraft.secret" .))) }}
-{{- fail (printf "The volumes of %s exist, and its Secret %s is gone. A new one would not fit the pods or the backups: create it from your copy. If there is none, make one as docs/kubernetes.md shows for existingSecret." .Release.Name (include "pgraft.secret" .)) }}
+{{- fail (printf "The volumes of %s exist, and its Secret %s is gone. A new one would not fit the pods or the backups: create it from your copy. If there is none, make one as docs/start/kubernetes.md shows for existingSecret." .Release.Name (include "pgraft.secret" .)) }}
 {{- end }}
 
 {{- $templates := dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
@@ -22,6 +22,6 @@
 {{- range $templates }}
 {{- $volume := get $volumes .metadata.name }}{{ $class := .spec.storageClassName | default "" }}
 {{- if or (include "pgraft.sizeDiffers" (list .spec $volume.size)) (ne $class ($volume.storageClass | default "")) }}
-{{- fail (printf "The StatefulSet %s makes %s volumes with the size %s and the storageClass %q, and Kubernetes can't change that. Set the values under storage back, or follow \"Grow the volumes\" in docs/kubernetes.md." $.Release.Name .metadata.name .spec.resources.requests.storage $class) }}
+{{- fail (printf "The StatefulSet %s makes %s volumes with the size %s and the storageClass %q, and Kubernetes can't change that. Set the values under storage back, or follow \"Grow the volumes\" in docs/start/kubernetes.md." $.Release.Name .metadata.name .spec.resources.requests.storage $class) }}
 {{- end }}
 {{- end }}

@@ -14,7 +14,7 @@ export interface Contender {
   start(binDir: string): Promise<ComparedCluster>;
 }
 
-/** What `docs/comparison.md` compares. */
+/** What `docs/internals/comparison.md` compares. */
 export const CONTENDERS: readonly Contender[] = [
   { name: "pgraft", programs: [[Deno.execPath(), ...RUN_PGRAFT]], start: startPgraft },
   { name: "patroni", programs: [["patroni"], ["etcd"]], start: (binDir) => startPatroni({ binDir }) },

@@ -300,10 +300,13 @@ async function reportsWithoutSecrets(scene: Scene): Promise<void> {
   const file = join(cluster.root, "report.json");
   await until(
     () =>
-      runBesideNode(near.agent, docBlock("docs/troubleshooting.md#look") + docBlock("docs/troubleshooting.md#read")),
+      runBesideNode(
+        near.agent,
+        docBlock("docs/disasters/troubleshooting.md#look") + docBlock("docs/disasters/troubleshooting.md#read"),
+      ),
     { what: "the examples succeed" },
   );
-  await runBesideNode(near.agent, docBlock("docs/troubleshooting.md#report", { "report.json": file }));
+  await runBesideNode(near.agent, docBlock("docs/disasters/troubleshooting.md#report", { "report.json": file }));
   assertEquals(present((await Deno.stat(file)).mode, "a mode") & 0o777, 0o600);
   await shows(scene, `report ${file}`, /does not exist yet/, /exit 1$/);
   const text = await until(async () => {

@@ -14,7 +14,7 @@ export const TEST_IMAGE = Deno.env.get("TEST_IMAGE") ?? "localhost/pgraft-test:1
 const CLUSTER_TIMEOUT_MS = 90_000;
 
 /** Builds the image with a documented command, from the stand-in base. */
-export async function buildTestImage(block = "docs/docker.md#build", tag = TEST_IMAGE): Promise<void> {
+export async function buildTestImage(block = "docs/start/docker.md#build", tag = TEST_IMAGE): Promise<void> {
   const base = await ensureBaseImage();
   const script = docBlock(block, {
     "docker build": `podman build --network host --build-arg BASE=${base}`,

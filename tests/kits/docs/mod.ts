@@ -35,7 +35,7 @@ export function docBlocks(page: string): DocBlock[] {
 /**
  * Returns the text of one named block.
  *
- * @param reference The page and the name, as in `docs/docker.md#build`.
+ * @param reference The page and the name, as in `docs/start/docker.md#build`.
  * @param replacements Texts to replace, such as a port or a directory. Each must occur in the block.
  * @returns The text.
  * @throws {Error} If the block or a text to replace is missing.

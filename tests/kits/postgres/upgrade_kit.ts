@@ -27,12 +27,12 @@ async function privateCopyOf(from: string): Promise<string> {
 
 /** Spelled out, because a check of the documentation searches the tests for each reference. */
 const BLOCKS = {
-  rehearse: "docs/upgrade.md#rehearse",
-  major: "docs/upgrade.md#major",
-  "keep-old": "docs/upgrade.md#keep-old",
-  status: "docs/upgrade.md#status",
-  rollback: "docs/upgrade.md#rollback",
-  finish: "docs/upgrade.md#finish",
+  rehearse: "docs/guides/upgrade.md#rehearse",
+  major: "docs/guides/upgrade.md#major",
+  "keep-old": "docs/guides/upgrade.md#keep-old",
+  status: "docs/guides/upgrade.md#status",
+  rollback: "docs/guides/upgrade.md#rollback",
+  finish: "docs/guides/upgrade.md#finish",
 };
 
 /** A block of the guide, with the new programs of this machine. */

@@ -48,8 +48,8 @@ ln -s ${binDir}/postgres ${binDir}/initdb ${binDir}/pg_* ../../17/bin/psql ../..
 }
 
 async function install(machine: TestContainer, major: number): Promise<void> {
-  await sh(machine, guide("docs/adopt.md#install"));
-  await sh(machine, docBlock("docs/linux.md#install"));
+  await sh(machine, guide("docs/start/adopt.md#install"));
+  await sh(machine, docBlock("docs/start/linux.md#install"));
   await installSshUser(machine);
   if (NEW_BIN_DIR && major === 18) await addNewPrograms(machine, NEW_BIN_DIR);
 }
@@ -114,8 +114,9 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           await createServer(first, major);
           await using ledger = startClients();
           const before = await query(first, SETTINGS_SQL);
-          const adopt = (): Promise<string> => sh(first, `${guide("docs/adopt.md#local", { "10.0.0.1": one })} --yes`);
-          const dryRun = await sh(first, guide("docs/adopt.md#local-check", { "10.0.0.1": one }));
+          const adopt = (): Promise<string> =>
+            sh(first, `${guide("docs/start/adopt.md#local", { "10.0.0.1": one })} --yes`);
+          const dryRun = await sh(first, guide("docs/start/adopt.md#local-check", { "10.0.0.1": one }));
           await ledger.untilAcknowledged(5, ADOPTION_LIMITS.timeoutMs);
           const since = ledger.rows().length;
           await adopt();
@@ -123,7 +124,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
           await reportPause(ledger, since);
           assertOnlyListedDiffer(before, await query(first, SETTINGS_SQL), dryRun);
           assertEquals(await sh(first, `systemctl is-enabled ${unit} pgraft`), "masked\nenabled");
-          await sh(first, guide("docs/adopt.md#undo"));
+          await sh(first, guide("docs/start/adopt.md#undo"));
           await assertNothingLost(ledger, first);
           assertEquals(await query(first, SETTINGS_SQL), before);
           assertEquals(
@@ -133,7 +134,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
 
           const tokens = [...(await adopt()).matchAll(/--join (\S+)/g)];
           for (const [at, machine] of [second, third].entries()) {
-            await sh(machine, guide("docs/adopt.md#join", { TOKEN: tokens[at]?.[1] ?? "" }));
+            await sh(machine, guide("docs/start/adopt.md#join", { TOKEN: tokens[at]?.[1] ?? "" }));
           }
           await until(
             async () =>
@@ -153,25 +154,30 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
         await t.step("from another machine, under writes", async () => {
           await createServer(third, major);
           await sh(third, `cd /; sudo -u postgres pgbench -iq -s ${Deno.env.get("TEST_SCALE") ?? 1}`);
-          await sh(third, `cd /; ${guide("docs/adopt.md#source", { "10.0.0.0/24": one.replace(/\d+$/, "0/24") })}`);
+          await sh(
+            third,
+            `cd /; ${guide("docs/start/adopt.md#source", { "10.0.0.0/24": one.replace(/\d+$/, "0/24") })}`,
+          );
           await sh(second, "systemctl unmask ssh; systemctl start ssh");
           await using ledger = startClients();
           const operate = (line: string): Promise<string> =>
             podman("exec", "-u", "admin", "-e", `PGPASSWORD=${PASSWORD}`, first.name, "sh", "-ec", line);
-          const from = guide("docs/adopt.md#from", {
+          const from = guide("docs/start/adopt.md#from", {
             "10.0.0.9": three,
             "10.0.0.1": one,
             "10.0.0.2,10.0.0.3": two,
             "--password": "--yes",
           });
           await operate(`${from} --accept archive_mode`);
-          assertMatch(await operate(guide("docs/adopt.md#status")), /node2 streams/);
+          assertMatch(await operate(guide("docs/start/adopt.md#status")), /node2 streams/);
           const inodes = (): Promise<string[]> =>
             Promise.all([first, second].map((m) => sh(m, "stat -c '%i %w' /var/lib/pgraft/pg/base/1/PG_VERSION")));
           const copied = await inodes();
           const cutOver = sh(
             first,
-            `sudo -iu admin ${guide("docs/adopt.md#cut-over")} >/tmp/cut-over 2>&1 || { cat /tmp/cut-over; exit 1; }`,
+            `sudo -iu admin ${
+              guide("docs/start/adopt.md#cut-over")
+            } >/tmp/cut-over 2>&1 || { cat /tmp/cut-over; exit 1; }`,
           );
           await Promise.race([
             cutOver,
@@ -181,7 +187,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
             }),
           ]);
           const since = ledger.rows().length;
-          await sh(third, guide("docs/adopt.md#stop").replaceAll("17", String(major)));
+          await sh(third, guide("docs/start/adopt.md#stop").replaceAll("17", String(major)));
           await cutOver;
           await assertNothingLost(ledger, second);
           await reportPause(ledger, since);

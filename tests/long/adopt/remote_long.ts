@@ -110,7 +110,7 @@ Deno.test("nothing opens without the proof, and the move is called off without a
       /not said that it shut down cleanly[^]*Nothing has opened/,
     );
     assertMatch(
-      await source.adopt(docBlock("docs/adopt.md#at", { "pgraft adopt": "", "0/5000028": `$(${POSITION})` }), 1),
+      await source.adopt(docBlock("docs/start/adopt.md#at", { "pgraft adopt": "", "0/5000028": `$(${POSITION})` }), 1),
       /Nothing has opened/,
     );
     await source.control("start");

@@ -137,7 +137,7 @@ async function assertContested(cluster: PgCluster): Promise<[own: string, rival:
 async function choose(cluster: PgCluster, branch: string): Promise<void> {
   await runCtl(
     cluster,
-    docBlock("docs/backup.md#choose", { "5c1e07ab": branch }).trim().replace("sudo pgraft ctl ", ""),
+    docBlock("docs/guides/backup.md#choose", { "5c1e07ab": branch }).trim().replace("sudo pgraft ctl ", ""),
   );
   await untilRestorable(cluster);
 }
@@ -224,7 +224,7 @@ Deno.test(
 Deno.test(
   needing("a recovery that is practised as the guide says writes nothing to the target", "unshare", "ip"),
   withRealCluster(3, async (cluster, target) => {
-    const setup = docBlock("docs/backup.md#read-only", { "/mnt/backups/shop": target.path }).replace("sudo ", "")
+    const setup = docBlock("docs/guides/backup.md#read-only", { "/mnt/backups/shop": target.path }).replace("sudo ", "")
       .trim();
     await writeRows(cluster);
     await using copy = await recoverOnCopy(cluster, setup);

@@ -50,12 +50,12 @@ async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   const { agent } = cluster.node(2);
   await runCtl(cluster, "backup setup --test-interval 0");
   assertMatch(
-    await runBesideNode(agent, docBlock("docs/backup.md#setup", { "/mnt/backups/shop": path })),
+    await runBesideNode(agent, docBlock("docs/guides/backup.md#setup", { "/mnt/backups/shop": path })),
     /Backups go to/,
   );
   await untilSound(cluster, path);
   assertMatch(
-    await runBesideNode(agent, docBlock("docs/backup.md#settings")),
+    await runBesideNode(agent, docBlock("docs/guides/backup.md#settings")),
     /^keep_for +30d +the cluster's configuration$/m,
   );
   await untilRestorable(cluster);
@@ -99,7 +99,10 @@ async function mendsTheMarker(cluster: PgCluster, { path }: TestTarget): Promise
 
 async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void> {
   const { archive } = await untilRestorable(cluster);
-  await runBesideNode(cluster.node(1).agent, docBlock("docs/backup.md#off", { "backup off": "backup off --yes" }));
+  await runBesideNode(
+    cluster.node(1).agent,
+    docBlock("docs/guides/backup.md#off", { "backup off": "backup off --yes" }),
+  );
   await untilBackups(cluster, "backups are off", ({ archive, health }) => archive === null && health === null);
   assert(await pathExists(join(path, "archives", archive?.id ?? "none")));
   assertMatch(await Deno.readTextFile(join(path, "ended", archive?.id ?? "none")), /went on without backups/);
@@ -125,7 +128,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
   await Deno.writeTextFile(file, withSecret(s3.secretAccessKey));
   await runBesideNode(
     cluster.node(1).agent,
-    docBlock("docs/backup.md#setup-s3", {
+    docBlock("docs/guides/backup.md#setup-s3", {
       "s3://backups/shop": bucket,
       "--s3-region eu-west-1": `${where} --yes`,
       "/media/safe/s3-credentials": file,

@@ -3,8 +3,8 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
-Deno.test("the command of docs/comparison.md measures three faults, and pgraft loses no row", async () => {
-  const script = docBlock("docs/comparison.md#compare", {
+Deno.test("the command of docs/internals/comparison.md measures three faults, and pgraft loses no row", async () => {
+  const script = docBlock("docs/internals/comparison.md#compare", {
     "deno": `'${Deno.execPath()}'`,
     "--rounds 3": "--rounds 1",
     ",patroni-tuned,pg_auto_failover-tuned": "",

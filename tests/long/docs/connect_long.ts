@@ -60,12 +60,12 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
 
   await t.step("a standby's operator is the superuser on the primary, and nobody else is", async () => {
     assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
-    await run(docBlock("docs/connect.md#create"));
+    await run(docBlock("docs/guides/connect.md#create"));
     assertMatch(await ctl("hba add late 'hostssl shop shop all reject' 2>&1"), /never applies.*--before clients1/);
     await ctl("hba remove late --yes");
-    const rules = await run(docBlock("docs/connect.md#rules").replace("10.0.0.0/24", "127.0.0.0/8"));
+    const rules = await run(docBlock("docs/guides/connect.md#rules").replace("10.0.0.0/24", "127.0.0.0/8"));
     assertNotMatch(rules + await ctl("doctor || true"), /never applies/);
-    assertMatch(await run(docBlock("docs/connect.md#query")), /count \n-+\n +0/);
+    assertMatch(await run(docBlock("docs/guides/connect.md#query")), /count \n-+\n +0/);
     assertMatch(await ctl("query 'select user, pg_is_in_recovery()'"), /boss +f/);
     const copied = await run(
       `seq 1000000 > rows; pgraft ctl sql -d shop -- -qc '\\copy notes from rows' -c '\\copy notes to back' -c 'drop table notes'
@@ -100,49 +100,51 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
     assertMatch(await ctl("extension add intarray", 1), /intarray .* missing on node ?\d/i);
     assertMatch(await ctl("extension add pg_trmg", 1), /did you mean pg_trgm/);
     assertMatch(await ctl("extension add pg_trgm -d ap", 1), /did you mean app/);
-    await run(docBlock("docs/extensions.md#add"));
-    assertMatch(await run(docBlock("docs/extensions.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
+    await run(docBlock("docs/guides/extensions.md#add"));
+    assertMatch(await run(docBlock("docs/guides/extensions.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
     await ctl("config set shared_preload_libraries=auto_explain");
     assertMatch(await ctl("extension add pg_prewarm --preload", 2), /becomes auto_explain,pg_prewarm/);
-    assertMatch(await run(docBlock("docs/extensions.md#preload")), /pg_prewarm is ready/);
+    assertMatch(await run(docBlock("docs/guides/extensions.md#preload")), /pg_prewarm is ready/);
     for (const id of [1, 2, 3]) {
       assertMatch(await ctl(`query -m ${id} 'show shared_preload_libraries'`), /auto_explain,pg_prewarm/);
     }
     assertMatch(await ctl("extension add pg_prewarm --preload -d shop"), /is ready/);
-    await run(docBlock("docs/extensions.md#update"));
+    await run(docBlock("docs/guides/extensions.md#update"));
     await ctl(
       "query -d app 'create table t (a text); create index fuzzy on public.t using gin (a public.gin_trgm_ops)'",
     );
     assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), /used by: index public.fuzzy\. /);
     await ctl("query -d app 'drop table t'");
-    await run(docBlock("docs/extensions.md#drop"));
+    await run(docBlock("docs/guides/extensions.md#drop"));
     assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), /no installed extension/);
   });
 
   await t.step("each form connects while the first host, which was the primary, is silent or dead", async () => {
-    assertMatch(await run(AS_SHOP + docBlock("docs/connect.md#read")), /\n [tf]\n/);
+    assertMatch(await run(AS_SHOP + docBlock("docs/guides/connect.md#read")), /\n [tf]\n/);
     if (!(await ctl("leader")).includes("Primary: node1")) await ctl("switchover 1 --yes");
     firstNode.signal("SIGSTOP");
     await eventually("pgraft ctl leader", /Primary: node[23]/);
-    assertMatch(await run(docBlock("docs/connect.md#psql")), /shop[^]*shop/);
+    assertMatch(await run(docBlock("docs/guides/connect.md#psql")), /shop[^]*shop/);
     firstNode.signal("SIGKILL");
     await firstNode.ended;
     await run(`pgraft stop --postgres --config ${one.config}`);
     await eventually("pgraft ctl query 'select pg_is_in_recovery()'", /\nf/);
     assertMatch(await ctl("extension add pg_trgm", 1), /not known whether every member/);
-    assertMatch(await run(docBlock("docs/connect.md#dsn")), new RegExp(`port=${one.routerPort},\\d+,\\d+ `));
-    assertMatch(await run(docBlock("docs/connect.md#psql")), /shop[^]*shop/);
-    await run(docBlock("docs/connect.md#env"));
+    assertMatch(await run(docBlock("docs/guides/connect.md#dsn")), new RegExp(`port=${one.routerPort},\\d+,\\d+ `));
+    assertMatch(await run(docBlock("docs/guides/connect.md#psql")), /shop[^]*shop/);
+    await run(docBlock("docs/guides/connect.md#env"));
     assertMatch(
       await run("set -a; . ./.env; psql -Atc 'select user'; psql $DATABASE_URL -Atc 'select user'"),
       /^shop\nshop/,
     );
-    await Deno.writeTextFile(join(root, "app.mjs"), docBlock("docs/connect.md#node"));
+    await Deno.writeTextFile(join(root, "app.mjs"), docBlock("docs/guides/connect.md#node"));
     const config = join(REPOSITORY_ROOT, "deno.json");
     assertMatch(await run(`${Deno.execPath()} run -A --config ${config} --env-file=.env app.mjs`), /"shop"/);
     await Deno.writeTextFile(
       join(root, "App.java"),
-      `class App { public static void main(String[] args) throws Exception { ${docBlock("docs/connect.md#jdbc")} } }`,
+      `class App { public static void main(String[] args) throws Exception { ${
+        docBlock("docs/guides/connect.md#jdbc")
+      } } }`,
     );
     const java =
       "JDBC_URL=$(pgraft ctl dsn -U shop -d shop --format jdbc) java -cp /usr/share/java/postgresql.jar App.java";
@@ -167,7 +169,7 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
     );
     await ctl("database drop shop --end-sessions --yes");
     await ctl("database create shop");
-    assertMatch(await run(docBlock("docs/connect.md#drop")), /nothing was changed[^]*The user shop is dropped/);
+    assertMatch(await run(docBlock("docs/guides/connect.md#drop")), /nothing was changed[^]*The user shop is dropped/);
     await eventually(SLEEPERS, /count +0/);
     assert(!(await run("pgraft ctl user list; pgraft ctl database list")).includes("shop"));
   });

@@ -22,29 +22,29 @@ export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promi
   };
   await t.step("looking at the cluster", () =>
     follow(
-      "docs/production.md#check",
-      "docs/troubleshooting.md#first",
-      "docs/troubleshooting.md#doctor",
-      "docs/troubleshooting.md#look",
-      "docs/troubleshooting.md#read",
-      "docs/troubleshooting.md#report",
-      "docs/sessions.md#dry-run",
-      "docs/upgrade.md#check",
+      "docs/start/production.md#check",
+      "docs/disasters/troubleshooting.md#first",
+      "docs/disasters/troubleshooting.md#doctor",
+      "docs/disasters/troubleshooting.md#look",
+      "docs/disasters/troubleshooting.md#read",
+      "docs/disasters/troubleshooting.md#report",
+      "docs/guides/sessions.md#dry-run",
+      "docs/guides/upgrade.md#check",
     ));
   await t.step("changing settings and keys", () =>
     follow(
-      "docs/router.md#drain",
-      "docs/router.md#setting",
-      "docs/sessions.md#declare",
-      "docs/failover.md#pause",
-      "docs/failover.md#tags",
-      "docs/security.md#rotate-key",
+      "docs/guides/router.md#drain",
+      "docs/guides/router.md#setting",
+      "docs/guides/sessions.md#declare",
+      "docs/guides/failover.md#pause",
+      "docs/guides/failover.md#tags",
+      "docs/guides/security.md#rotate-key",
     ));
   await t.step("switchovers and restarts", async () => {
-    for (const alternative of docBlock("docs/failover.md#switchover").trim().split("\n")) {
+    for (const alternative of docBlock("docs/guides/failover.md#switchover").trim().split("\n")) {
       await run(`${UNTIL_FIRST_IS_PRIMARY}\n${alternative}`);
     }
-    await follow("docs/logical.md#wal-level", "docs/upgrade.md#minor");
+    await follow("docs/guides/logical.md#wal-level", "docs/guides/upgrade.md#minor");
     assertMatch(await run("pgraft ctl config show"), /wal_level\W+logical/);
     await run(UNTIL_FIRST_IS_PRIMARY);
   });

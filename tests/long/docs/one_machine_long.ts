@@ -15,18 +15,18 @@ async function assertPrints(blocks: string[], expected: RegExp): Promise<void> {
   });
 }
 
-Deno.test(`docs/one-machine.md works from top to bottom (${MACHINES_NEED})`, { ignore }, () =>
+Deno.test(`docs/start/one-machine.md works from top to bottom (${MACHINES_NEED})`, { ignore }, () =>
   assertPrints([
-    docBlock("docs/one-machine.md#from-source"),
-    docBlock("docs/one-machine.md#start"),
-    docBlock("docs/one-machine.md#connect"),
-    docBlock("docs/one-machine.md#fail"),
-    docBlock("docs/one-machine.md#stop"),
+    docBlock("docs/start/one-machine.md#from-source"),
+    docBlock("docs/start/one-machine.md#start"),
+    docBlock("docs/start/one-machine.md#connect"),
+    docBlock("docs/start/one-machine.md#fail"),
+    docBlock("docs/start/one-machine.md#stop"),
     "wait",
   ], /INSERT 0 1/));
 
 Deno.test(
-  `the three nodes of docs/node.md share a key (${MACHINES_NEED})`,
+  `the three nodes of docs/reference/node.md share a key (${MACHINES_NEED})`,
   { ignore },
-  () => assertPrints([docBlock("docs/node.md#three-nodes")], /^blue$/m),
+  () => assertPrints([docBlock("docs/reference/node.md#three-nodes")], /^blue$/m),
 );

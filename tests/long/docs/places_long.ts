@@ -25,11 +25,11 @@ const CLIENTS = {
 };
 
 async function newToken(member: DocMachine): Promise<string> {
-  return joinTokensIn(await member.retry(docBlock("docs/operations.md#token"))).join();
+  return joinTokensIn(await member.retry(docBlock("docs/guides/operations.md#token"))).join();
 }
 
 function join(machine: DocMachine, token: string, flags: string): Promise<string> {
-  return machine.run(docBlock("docs/operations.md#grow", { TOKEN: `${token} ${flags}` }));
+  return machine.run(docBlock("docs/guides/operations.md#grow", { TOKEN: `${token} ${flags}` }));
 }
 
 function refusal(machine: DocMachine, token: string, flags = ""): Promise<string> {
@@ -40,7 +40,9 @@ async function replace(member: DocMachine, machine: DocMachine, name: string): P
   await member.retry(
     `{ pgraft ctl status || true; } | grep 'pgraft on ${name} does not answer' || ! pgraft ctl nodes list | grep ${name}`,
   );
-  return await machine.run(docBlock("docs/operations.md#replace", { TOKEN: await newToken(member), node2: name }));
+  return await machine.run(
+    docBlock("docs/guides/operations.md#replace", { TOKEN: await newToken(member), node2: name }),
+  );
 }
 
 function untilStreaming(member: DocMachine, count: number): Promise<string> {
@@ -98,13 +100,13 @@ Deno.test(
       const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
 
       await step(t, "a join without a zone is refused, and its token stays valid", async () => {
-        const printed = await one.run(docBlock("docs/init.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }));
+        const printed = await one.run(docBlock("docs/start/init.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }));
         assertMatch(printed, /Add --node-zone NAME to each/);
         const [second = "", third = ""] = joinTokensIn(printed);
         assertMatch(await refusal(two, second), /names its zones \(a\).*--node-zone/);
         await Promise.all([join(two, second, "--node-zone b"), join(three, third, "--node-zone c")]);
         await untilStreaming(one, 2);
-        await one.run(docBlock("docs/layouts.md#survive"));
+        await one.run(docBlock("docs/guides/layouts.md#survive"));
         assertMatch(await refusal(four, await newToken(one)), /survive=zone.*--node-zone/);
         await untilMetric(two, "survives_zone 1");
         await untilMetric(two, "commits_in_one_zone 0");
@@ -144,7 +146,7 @@ Deno.test(
       const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
 
       await step(t, "a join without a site is refused, and its token stays valid", async () => {
-        const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/init.md#first")));
+        const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/start/init.md#first")));
         await join(two, second, "--node-site west");
         await untilStreaming(one, 1);
         assertMatch(await refusal(three, third), /names its sites \(main, west\).*--node-site/);
@@ -173,7 +175,7 @@ Deno.test(
         }
         await one[Symbol.asyncDispose]();
         const recover = (machine: DocMachine): Promise<string> =>
-          machine.run(`${docBlock("docs/operations.md#recover-site").trim()} --lost node1 || true`);
+          machine.run(`${docBlock("docs/guides/operations.md#recover-site").trim()} --lost node1 || true`);
         const output = await recover(two);
         assertMatch(output.includes("Run the command on node3") ? await recover(four) : output, /opens site west/);
       });
@@ -191,7 +193,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
   await withMachines(async ({ add }) => {
     const [one, two, witness] = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")];
     const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
-    const first = docBlock("docs/init.md#first", { "10.0.0.1": `10.0.0.1 --backup-target ${target.path}` });
+    const first = docBlock("docs/start/init.md#first", { "10.0.0.1": `10.0.0.1 --backup-target ${target.path}` });
     const [second = "", third = ""] = joinTokensIn(await one.run(first));
     await join(two, second, "");
     await join(witness, third, "--postgresql-managed false");
@@ -202,7 +204,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
         await restartWith(machine, `/^.node.$/a zone = ${zone}`);
         await one.retry(`pgraft ctl health; pgraft ctl status | grep -E 'node. +${zone} '`);
       }
-      await one.run(docBlock("docs/layouts.md#survive"));
+      await one.run(docBlock("docs/guides/layouts.md#survive"));
       await untilMetric(witness, "survives_zone 1");
       await one.retry("pgraft ctl backup create");
     });
@@ -235,7 +237,10 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
     await t.step("a restore keeps survive=zone, and says that the nodes need zones", async () => {
       await five.run(`echo '${await one.run("cat /var/lib/pgraft/backup_keys")}' > backup_keys`);
       for (const machine of [one, two, witness, four]) await machine[Symbol.asyncDispose]();
-      const restore = docBlock("docs/backup.md#restore", { "s3://backups/shop": target.path, "/media/safe": "." });
+      const restore = docBlock("docs/guides/backup.md#restore", {
+        "s3://backups/shop": target.path,
+        "/media/safe": ".",
+      });
       const printed = await five.run(restore);
       await five.run("systemctl start pgraft");
       await five.retry("{ pgraft ctl status || true; } | tr -s ' \\n' ' ' | grep 'the zone of node1 is not known'");

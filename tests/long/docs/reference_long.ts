@@ -12,37 +12,39 @@ const ignore = !canMakeNetworks();
 
 async function connect({ run, retry }: DocMachine): Promise<void> {
   await retry(routedSql("create database app"));
-  await run(docBlock("docs/node.md#psql"));
-  await run(docBlock("docs/sql.md#files"));
+  await run(docBlock("docs/reference/node.md#psql"));
+  await run(docBlock("docs/guides/sql.md#files"));
   await run(`${docBlock("docs/reference/api.md#variables")}
     curl -f -H "$AUTH" "$API/v1/status"`);
 }
 
 async function configure({ run, retry }: DocMachine): Promise<void> {
-  await run(docBlock("docs/configuration.md#versions"));
+  await run(docBlock("docs/guides/configuration.md#versions"));
   await retry(`test $(${routedSql("show work_mem")}) = 64MB`);
-  await run(docBlock("docs/configuration.md#adopt"));
-  await run(docBlock("docs/configuration.md#hba"));
+  await run(docBlock("docs/guides/configuration.md#adopt"));
+  await run(docBlock("docs/guides/configuration.md#hba"));
   await run(
-    `echo a-password > shop.password; cat > cluster.yaml <<'END'\n${docBlock("docs/configuration.md#wanted")}END`,
+    `echo a-password > shop.password; cat > cluster.yaml <<'END'\n${
+      docBlock("docs/guides/configuration.md#wanted")
+    }END`,
   );
-  await run(docBlock("docs/configuration.md#apply", { "cluster.yaml": "cluster.yaml --yes" }));
+  await run(docBlock("docs/guides/configuration.md#apply", { "cluster.yaml": "cluster.yaml --yes" }));
 }
 
 async function useCertificates({ run, retry }: DocMachine): Promise<void> {
-  const certificate = docBlock("docs/security.md#certificate");
-  await run(docBlock("docs/security.md#ca") + certificate);
+  const certificate = docBlock("docs/guides/security.md#certificate");
+  await run(docBlock("docs/guides/security.md#ca") + certificate);
   await run(`systemctl disable --now pgraft
     printf 'tls_%s = /etc/pgraft/%s\n' cert node1.crt key node1.key ca ca.crt >> /etc/pgraft/pgraft.conf
     systemctl enable --now pgraft`);
-  await retry(docBlock("docs/security.md#https"));
+  await retry(docBlock("docs/guides/security.md#https"));
   const readSerial = "openssl x509 -noout -serial -in node1.crt";
   const old = await run(readSerial);
   await run(certificate.replace(/^install .*/m, ""));
   const renewed = await run(readSerial);
   assertNotEquals(renewed, old);
-  await run(docBlock("docs/operations.md#renew"));
-  await retry(`{ ${docBlock("docs/operations.md#presented")} } | grep ${renewed}`);
+  await run(docBlock("docs/guides/operations.md#renew"));
+  await retry(`{ ${docBlock("docs/guides/operations.md#presented")} } | grep ${renewed}`);
 }
 
 Deno.test(
@@ -69,7 +71,7 @@ Deno.test(
       runuser -u postgres -- $(pg_config --bindir)/initdb /var/lib/old/pg
       printf '%s\n' '[node]' 'id = 1' '[cluster]' 'members = 1@10.0.0.1:7400' \
         '[postgresql]' 'data_dir = /var/lib/old/pg' > node1.conf`);
-      assertMatch(await run(docBlock("docs/postgresql.md#adopt")), /wal_log_hints/);
+      assertMatch(await run(docBlock("docs/guides/postgresql.md#adopt")), /wal_log_hints/);
     }),
 );
 
@@ -82,10 +84,10 @@ Deno.test("a real cluster accepts the requests of docs/reference/api.md", async 
   assertEquals(shown.map(request), sent.map(request));
 });
 
-Deno.test("the commands of docs/simulator.md work, with fewer seeds and planted bugs", async () => {
+Deno.test("the commands of docs/internals/simulator.md work, with fewer seeds and planted bugs", async () => {
   const fewer = { "--seeds 2000": "--seeds 3", "# 200 seeds": "--seeds 3" };
-  const script = docBlock("docs/simulator.md#raft", { ...fewer, "--planted": "--planted pg_lowest_wins" }) +
-    docBlock("docs/simulator.md#pg", fewer) + docBlock("docs/simulator.md#archive", fewer);
+  const script = docBlock("docs/internals/simulator.md#raft", { ...fewer, "--planted": "--planted pg_lowest_wins" }) +
+    docBlock("docs/internals/simulator.md#pg", fewer) + docBlock("docs/internals/simulator.md#archive", fewer);
   await using process = startProcess({
     name: "simulators",
     command: "bash",

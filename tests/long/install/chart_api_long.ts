@@ -115,7 +115,7 @@ async function refuseTakenNames(kube: Kubernetes): Promise<void> {
   await space.run(label("db-shop", "db"));
   await space.helm("upgrade");
   assertStringIncludes(await space.run("kubectl get secret db-shop -o 'jsonpath={.data.uri}' | base64 -d"), ":theirs@");
-  await space.run(docBlock("docs/kubernetes.md#uninstall"));
+  await space.run(docBlock("docs/start/kubernetes.md#uninstall"));
   await space.helm("install");
 
   await space.run(`${label("db-tls", "db")}; kubectl annotate secret db-tls cert-manager.io/certificate-name=web`);
@@ -188,16 +188,16 @@ async function growVolumes(kube: Kubernetes): Promise<void> {
   }
   await assertRejects(() => space.helm("upgrade", "--set storage.wal.size="), Error, "set storage.wal.size back");
 
-  await space.run(docBlock("docs/kubernetes.md#grow-claims"));
+  await space.run(docBlock("docs/start/kubernetes.md#grow-claims"));
   assertStringIncludes(await space.helm("upgrade"), "data-db-2 has 20Gi, but a new one would get 10Gi");
-  await space.run(docBlock("docs/kubernetes.md#grow-claims", { "/data-": "/wal-", "20Gi": "2Gi" }));
-  await space.addValues(`${docBlock("docs/kubernetes.md#size")}  wal: { size: 2Gi }`);
-  assertEquals((await space.run(docBlock("docs/kubernetes.md#grow-statefulset"))).match(/The claim.*/), null);
+  await space.run(docBlock("docs/start/kubernetes.md#grow-claims", { "/data-": "/wal-", "20Gi": "2Gi" }));
+  await space.addValues(`${docBlock("docs/start/kubernetes.md#size")}  wal: { size: 2Gi }`);
+  assertEquals((await space.run(docBlock("docs/start/kubernetes.md#grow-statefulset"))).match(/The claim.*/), null);
   await space.run(`kubectl wait statefulset/db --for='jsonpath={.status.updatedReplicas}=3' --timeout=${TIMEOUT_MS}ms`);
   assertEquals(await space.run(identities), before);
 
   // No kubelet confirms that the pod has stopped.
-  await space.run(docBlock("docs/kubernetes.md#lost-volume", { "pod/db-1": "pvc/wal-db-1 pod/db-1 --force" }));
+  await space.run(docBlock("docs/start/kubernetes.md#lost-volume", { "pod/db-1": "pvc/wal-db-1 pod/db-1 --force" }));
   await until(async () => await space.run(SIZES) === "20Gi 20Gi 20Gi 2Gi 2Gi 2Gi" || null, {
     what: "the new claims have the new sizes",
     timeoutMs: TIMEOUT_MS,

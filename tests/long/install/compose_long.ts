@@ -27,7 +27,7 @@ function nodesOf({ project }: DockerShell): TestContainer[] {
 }
 
 async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddress & { password: string }> {
-  await shell.run(docBlock("docs/docker.md#secrets"));
+  await shell.run(docBlock("docs/start/docker.md#secrets"));
   return { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
 }
 
@@ -37,16 +37,16 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), PAGE_PORT: String(pagePort) });
   await assertRejects(() => shell.run("docker compose up"), Error, "into the file .env");
   const place = await writeSecrets(shell, port);
-  await shell.run(docBlock("docs/docker.md#up"));
+  await shell.run(docBlock("docs/start/docker.md#up"));
   const nodes = nodesOf(shell);
   await untilContainersServe(nodes);
-  assertMatch(await shell.run(docBlock("docs/docker.md#look")), /pg3[^]*CREATE TABLE/);
+  assertMatch(await shell.run(docBlock("docs/start/docker.md#look")), /pg3[^]*CREATE TABLE/);
   await using ledger = await startRoutedLedger([place]);
 
   await t.step("the first start and ctl page print links that sign in", async () => {
     for (
       const [script, right] of [["docker compose logs pg1 2>&1", "read"], [
-        docBlock("docs/docker.md#page"),
+        docBlock("docs/start/docker.md#page"),
         "administer",
       ]] as const
     ) {
@@ -65,7 +65,7 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
   });
 
   await t.step("replication uses TLS, and a client can verify the shared names", async () => {
-    await shell.run(docBlock("docs/docker.md#authority"));
+    await shell.run(docBlock("docs/start/docker.md#authority"));
     for (const host of ["db", "router"]) {
       const login = `host=${host} port=7432 sslmode=verify-full sslrootcert=/tmp/ca.crt`;
       const sql = "select bool_and(ssl) from pg_stat_ssl join pg_stat_replication using (pid)";
@@ -82,9 +82,9 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
     await ledger.untilAcknowledged(20);
     const primary = nodes.indexOf(await untilContainersServe(nodes));
     const name = `pg${primary + 1}`;
-    await shell.run(docBlock("docs/docker.md#kill", { pg1: name }));
+    await shell.run(docBlock("docs/start/docker.md#kill", { pg1: name }));
     await assertNoRowLost(ledger, place);
-    await shell.run(docBlock("docs/docker.md#back", { pg1: name }));
+    await shell.run(docBlock("docs/start/docker.md#back", { pg1: name }));
     await untilContainersServe(nodes);
   });
 
@@ -92,7 +92,7 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
     await using session = await openTestSession(port, { ...OVER_TLS, user: "postgres", password: place.password });
     await session.value("set app.tenant = 'a'");
     const before = ledger.rows().length;
-    await shell.run(docBlock("docs/docker.md#update"));
+    await shell.run(docBlock("docs/start/docker.md#update"));
     await untilContainersServe(nodes);
     assertEquals(await session.value("show app.tenant"), "a");
     assertEquals(ledger.rows().slice(before, -1).filter(({ outcome }) => outcome !== "acknowledged"), []);
@@ -114,9 +114,11 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
       );
       return jobs.some(({ state }) => state === "done") && (archive?.archived_at_ms ?? 0) > nowMs || null;
     });
-    assertMatch(await shell.run(docBlock("docs/docker.md#key")), /The copy has all keys/);
+    assertMatch(await shell.run(docBlock("docs/start/docker.md#key")), /The copy has all keys/);
     await shell.run(`docker compose down --timeout 0; docker volume rm ${shell.project}_pg{1,2,3}`);
-    await shell.run(docBlock("docs/docker.md#mount-key", { "sudo ": "" }) + docBlock("docs/backup.md#restore-compose"));
+    await shell.run(
+      docBlock("docs/start/docker.md#mount-key", { "sudo ": "" }) + docBlock("docs/guides/backup.md#restore-compose"),
+    );
     await untilContainersServe(nodes);
     assertEquals(await queryWhenOpen(place, "table kept"), ["42"]);
   });
@@ -124,7 +126,7 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
   await t.step("the profile adds Prometheus and Grafana", async () => {
     await shell.run("mkdir -p deploy/prometheus");
     // Their images can't be pulled here.
-    const listed = await shell.run(docBlock("docs/docker.md#monitoring", { "up -d": "config --services" }));
+    const listed = await shell.run(docBlock("docs/start/docker.md#monitoring", { "up -d": "config --services" }));
     assertEquals(listed.split("\n").toSorted(), [
       "grafana",
       "pg1",
@@ -141,7 +143,7 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
 containerTest("the guides work on compose.yaml:", ["docker-compose"], async (t) => {
   await buildTestImage();
   await using shell = await openDockerShell({ POSTGRES_PORT: String(freePort()) });
-  await shell.run(docBlock("docs/docker.md#secrets") + docBlock("docs/docker.md#up"));
+  await shell.run(docBlock("docs/start/docker.md#secrets") + docBlock("docs/start/docker.md#up"));
   await untilContainersServe(nodesOf(shell));
   const first = containerNamed(`${shell.project}-pg1-1`);
   await followGuides(t, {
@@ -155,10 +157,10 @@ containerTest("one node grows to three, which then outlive it", ["docker-compose
   const port = freePort();
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), PAGE_PORT: String(freePort()) });
   const place = await writeSecrets(shell, port);
-  await shell.run(docBlock("docs/docker.md#single"));
+  await shell.run(docBlock("docs/start/docker.md#single"));
   await using ledger = await startRoutedLedger([place]);
   await ledger.untilAcknowledged(20);
-  await shell.run(docBlock("docs/docker.md#up"));
+  await shell.run(docBlock("docs/start/docker.md#up"));
   await untilContainersServe(nodesOf(shell));
   await until(() => shell.run("docker compose exec pg1 pgraft ctl restart --check pg1"), { what: "pg1 can be spared" });
   await shell.run("docker compose kill pg1");

@@ -52,10 +52,10 @@ containerTest("the guide to backups works on compose.yaml:", ["docker-compose", 
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port), PAGE_PORT: String(freePort()) });
   const container = (service: string): TestContainer => containerNamed(`${shell.project}-${service}-1`);
   const nodes = ["pg1", "pg2", "pg3"].map(container);
-  await shell.run(`${docBlock("docs/docker.md#secrets")}\n${PREPARE}`);
+  await shell.run(`${docBlock("docs/start/docker.md#secrets")}\n${PREPARE}`);
   const place = { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
   await writeOverride(shell, { PGRAFT_BACKUP_TARGET: "" });
-  await shell.run(docBlock("docs/docker.md#up"));
+  await shell.run(docBlock("docs/start/docker.md#up"));
   await untilContainersServe(nodes);
   await queryWhenOpen(place, "create role app login password 'of app'");
   await queryWhenOpen(place, "create database shop owner app");
@@ -78,7 +78,7 @@ containerTest("the guide to backups works on compose.yaml:", ["docker-compose", 
       assertMatch(await elsewhere(`${line} --address 127.0.0.1 --dir /srv/verified`), /--join/);
       const key = "./safe/backup_keys:/run/secrets/backup_keys:ro";
       await writeOverride(shell, { PGRAFT_BACKUP_TARGET: "/mnt/backups/shop" }, key);
-      await shell.run(docBlock("docs/backup.md#restore-compose"));
+      await shell.run(docBlock("docs/guides/backup.md#restore-compose"));
       await untilContainersServe(nodes);
     },
   });

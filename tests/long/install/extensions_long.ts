@@ -49,7 +49,9 @@ async function survivesFailover(): Promise<void> {
   }
   const primary = await untilContainersServe(nodes);
   const standby = present(nodes.find((node) => node !== primary), "a standby");
-  const add = docBlock("docs/extensions.md#vector", { "docker compose exec pg1": `podman exec ${standby.name}` });
+  const add = docBlock("docs/guides/extensions.md#vector", {
+    "docker compose exec pg1": `podman exec ${standby.name}`,
+  });
   assertMatch(await runTool(["sh", "-ec", add]), /The extension vector is ready in the database postgres/);
   const router = await routerOf(standby);
   await queryWhenOpen(
@@ -90,7 +92,7 @@ async function keepsVersion(): Promise<void> {
 }
 
 containerTest("an image with more packages", [], async (t) => {
-  await buildTestImage("docs/extensions.md#image", IMAGE);
+  await buildTestImage("docs/guides/extensions.md#image", IMAGE);
   await t.step("has PgBouncer", async () => {
     assertMatch(await podman("run", "--rm", "--network=none", IMAGE, "pgbouncer", "--version"), /^PgBouncer/);
   });

@@ -31,7 +31,7 @@ class Release {
 
   async upgrade(yaml: string): Promise<void> {
     await this.addValues(yaml);
-    await this.run(docBlock("docs/kubernetes.md#upgrade"));
+    await this.run(docBlock("docs/start/kubernetes.md#upgrade"));
   }
 
   retry(script: string): Promise<string> {
@@ -44,7 +44,7 @@ class Release {
   }
 
   async startApplication(): Promise<void> {
-    const variable = docBlock("docs/kubernetes.md#variable");
+    const variable = docBlock("docs/start/kubernetes.md#variable");
     const env = variable + variable.replace("DATABASE_URL", "READ_URL").replace("uri", "ro-uri");
     await this.run(`kubectl create -f - <<'END'
 apiVersion: v1
@@ -91,15 +91,15 @@ ${env.replaceAll(/^(?=.)/gm, "    ")}END`);
 
 async function install(release: Release): Promise<void> {
   await release.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted");
-  await release.addValues(`${docBlock("docs/kubernetes.md#images")}  drainSeconds: 5
+  await release.addValues(`${docBlock("docs/start/kubernetes.md#images")}  drainSeconds: 5
 resources: { requests: { cpu: 100m, memory: 512Mi }, limits: { memory: 1Gi } }
 storage: { wal: { size: 4Gi } }`);
   const startMs = performance.now();
-  await release.run(docBlock("docs/kubernetes.md#install"));
+  await release.run(docBlock("docs/start/kubernetes.md#install"));
   await release.startApplication();
   // deno-lint-ignore no-console
   console.log(`From helm install to the application's first commit: ${Math.round(performance.now() - startMs)} ms`);
-  assertMatch(await release.run(docBlock("docs/kubernetes.md#status")), /db-2/);
+  assertMatch(await release.run(docBlock("docs/start/kubernetes.md#status")), /db-2/);
   await release.retry("kubectl exec db-0 -- pgraft ctl status | grep 'Survives the loss of any one zone'");
   assertEquals(await release.sql("show shared_buffers"), "256MB");
   await release.run(
@@ -109,7 +109,7 @@ storage: { wal: { size: 4Gi } }`);
   await assertRejects(() =>
     release.inApplication(`psql "$DATABASE_URL&sslmode=disable&channel_binding=disable" -c ''`)
   );
-  const page = docBlock("docs/kubernetes.md#page", { " 8008 &": " :8008 >forward & trap 'kill $!' EXIT" });
+  const page = docBlock("docs/start/kubernetes.md#page", { " 8008 &": " :8008 >forward & trap 'kill $!' EXIT" });
   await release.run(
     `${page}until port=$(grep -om1 '127.0.0.1:[0-9]*' forward); do sleep 0.1; done; curl -fk https://$port/page`,
   );
@@ -135,7 +135,7 @@ END`);
   await release.upgrade(`backup: { target: /backups, claimName: backups, settings: { keep_for: 30d } }
 spread: { machines: prefer }
 image: { tag: 17-next }`);
-  await release.run(docBlock("docs/kubernetes.md#keep-secret"));
+  await release.run(docBlock("docs/start/kubernetes.md#keep-secret"));
 }
 
 async function destroyAndRestore(release: Release): Promise<void> {
@@ -143,12 +143,12 @@ async function destroyAndRestore(release: Release): Promise<void> {
   await release.check();
   const rows = await release.sql("select id from ledger");
   await release.run(`kubectl delete pod app; kubectl exec db-0 -- pgraft ctl backup create
-    ${docBlock("docs/kubernetes.md#uninstall")}
+    ${docBlock("docs/start/kubernetes.md#uninstall")}
     kubectl get secret db-cluster db-app; kubectl get pvc data-db-0 wal-db-0
     kubectl delete pod -l app.kubernetes.io/instance=db --grace-period=1
     kubectl delete secret db-cluster db-app; kubectl delete pvc -l app.kubernetes.io/instance=db
     kubectl create -f db-cluster.yaml`);
-  await release.run(docBlock("docs/kubernetes.md#restore") + docBlock("docs/kubernetes.md#keep-secret"));
+  await release.run(docBlock("docs/start/kubernetes.md#restore") + docBlock("docs/start/kubernetes.md#keep-secret"));
   await release.startApplication();
   const restored = new Set((await release.sql("select id from ledger")).split("\n"));
   assertEquals(rows.split("\n").filter((id) => !restored.has(id)), []);
@@ -173,15 +173,17 @@ containerTest("the chart keeps an application writing through a cluster's life",
     () => release.withoutErrors(() => addBackups(release)),
   );
   await step("nor do new users, and a parameter that needs a restart", async () => {
-    await release.withoutErrors(() => release.upgrade(docBlock("docs/kubernetes.md#settings")));
+    await release.withoutErrors(() => release.upgrade(docBlock("docs/start/kubernetes.md#settings")));
     assertEquals(await release.sql("show max_connections"), "200");
     const uri = await release.run("kubectl get secret db-shop -o 'jsonpath={.data.uri}' | base64 -d");
     await release.inApplication(`psql '${uri}' -c "select similarity('a', 'b')"`);
   });
   await step("nor do larger volumes", () =>
     release.withoutErrors(async () => {
-      await release.addValues(`${docBlock("docs/kubernetes.md#size")}  wal: { size: 4Gi }`);
-      await release.run(docBlock("docs/kubernetes.md#grow-claims") + docBlock("docs/kubernetes.md#grow-statefulset"));
+      await release.addValues(`${docBlock("docs/start/kubernetes.md#size")}  wal: { size: 4Gi }`);
+      await release.run(
+        docBlock("docs/start/kubernetes.md#grow-claims") + docBlock("docs/start/kubernetes.md#grow-statefulset"),
+      );
     }));
   await step("a wrong value fails the upgrade with a sentence, and one that is removed is reset", async () => {
     await assertRejects(() => release.upgrade("parameters: { work_men: 1MB }"));
@@ -231,7 +233,7 @@ containerTest("the chart keeps an application writing through a cluster's life",
   await step("all is destroyed, and comes back from the backups", () => destroyAndRestore(release));
   await step("a lost volume is cloned, although restore.to is still set", async () => {
     await release.untilHealthy();
-    await release.run(docBlock("docs/kubernetes.md#lost-volume", { "db-1": "db-0" }));
+    await release.run(docBlock("docs/start/kubernetes.md#lost-volume", { "db-1": "db-0" }));
     await release.untilHealthy();
     await release.check();
   });
@@ -242,8 +244,8 @@ containerTest("the plain manifest runs with secrets made by hand", KUBERNETES_PR
   await using kube = await startKubernetes();
   await kube.loadImage(TEST_IMAGE, "pgraft:17");
   await kube.run(
-    docBlock("docs/kubernetes.md#own-secrets") +
-      docBlock("docs/kubernetes.md#manifest", {
+    docBlock("docs/start/kubernetes.md#own-secrets") +
+      docBlock("docs/start/kubernetes.md#manifest", {
         "deploy/kubernetes/pgraft.yaml": "<(sed s/500m/100m/ deploy/kubernetes/pgraft.yaml)",
       }),
   );

@@ -39,7 +39,7 @@ novelty = 1
   );
 
   await t.step("a link named ramd reads ramd's keys, and warns of others", async () => {
-    assertMatch(await run(docBlock("docs/from-ram.md#link")), /Ignoring novelty/);
+    assertMatch(await run(docBlock("docs/guides/from-ram.md#link")), /Ignoring novelty/);
     assertMatch(await run("ramd -c ramd.conf --novelty", 1), /no such flag/);
   });
 
@@ -60,8 +60,8 @@ novelty = 1
   });
 
   await t.step("import writes files that leave nothing to do", async () => {
-    await run(docBlock("docs/from-ram.md#import"));
-    await run(`echo 'scope: shop' >patroni.yml\n${docBlock("docs/from-patroni.md#import")}
+    await run(docBlock("docs/guides/from-ram.md#import"));
+    await run(`echo 'scope: shop' >patroni.yml\n${docBlock("docs/start/from-patroni.md#import")}
 grep 'name = shop' pgraft.conf; ! grep 'To do' pgraft.conf`);
   });
 });

@@ -21,7 +21,7 @@ async function isSigned({ headers, body }: Received, secret: string): Promise<bo
   return await crypto.subtle.verify("HMAC", key, signature, signed);
 }
 
-Deno.test("docs/alerts.md holds on a cluster made by init", async (t) => {
+Deno.test("docs/guides/alerts.md holds on a cluster made by init", async (t) => {
   const received: Received[] = [];
   let status: Received["status"] = 200;
   const released = Promise.withResolvers<void>();
@@ -72,10 +72,10 @@ Deno.test("docs/alerts.md holds on a cluster made by init", async (t) => {
       pgraft ctl webhook show`,
     );
     assertMatch(refusals, /must begin with https.*Connection refused.*Nothing was changed.*There is no webhook/s);
-    const set = await at(one, docBlock("docs/alerts.md#set", { "https://chat.example.com/hooks/KEY": url }));
+    const set = await at(one, docBlock("docs/guides/alerts.md#set", { "https://chat.example.com/hooks/KEY": url }));
     secret = /whsec_\S+/.exec(set)?.[0] ?? "";
     await add(three, "cedar");
-    const tested = await at(three, docBlock("docs/alerts.md#test"));
+    const tested = await at(three, docBlock("docs/guides/alerts.md#test"));
     await told(/^\[shop\] this is a test from cedar/);
     assert(!/hidden-key/.test(refusals + set + tested) && !tested.includes(secret));
   });
@@ -123,7 +123,7 @@ Deno.test("docs/alerts.md holds on a cluster made by init", async (t) => {
   await t.step("all was signed, no secret was logged, and off forgets it", async () => {
     for (const one of received) assert(await isSigned(one, secret), one.body);
     for (const { output } of processes) assert(!output().includes("hidden-key") && !output().includes(secret));
-    await at(one, docBlock("docs/alerts.md#off"));
+    await at(one, docBlock("docs/guides/alerts.md#off"));
     const file = async ({ config }: InitMachine): Promise<string> =>
       join(/^data_dir = (.*)$/m.exec(await Deno.readTextFile(config))?.[1] ?? "", "webhook.json");
     await until(async () => assert(!(await Deno.readTextFile(await file(three))).includes("hidden-key")), {

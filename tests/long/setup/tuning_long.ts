@@ -25,7 +25,9 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   const backups = join(shell.root, "backups");
   await run(`mkdir -m 777 ${backups}`);
 
-  const printed = await run(docBlock("docs/tuning.md#init", { "--address 10.0.0.1": flags(one, "2GB"), "8GB": "2GB" }));
+  const printed = await run(
+    docBlock("docs/guides/tuning.md#init", { "--address 10.0.0.1": flags(one, "2GB"), "8GB": "2GB" }),
+  );
   const [token = ""] = joinTokensIn(printed);
   const firstNode = serve(one);
 
@@ -36,7 +38,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     assertMatch(await query("select current_setting('shared_buffers') || current_setting('work_mem')"), /512MB32MB/);
     assertMatch(firstNode.output(), /shared_buffers = 512MB +a quarter/);
     assertNotMatch(await ctl("config show"), /restart/);
-    assertMatch(await block("docs/tuning.md#propose"), /work_mem = 32MB stays.*\nThere is nothing to change/);
+    assertMatch(await block("docs/guides/tuning.md#propose"), /work_mem = 32MB stays.*\nThere is nothing to change/);
     assertMatch(await ctl("doctor || true"), /backups +warning/);
   });
 
@@ -66,14 +68,14 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
   await t.step("ctl tune sizes to the smallest member, and keeps what an operator has set", async () => {
     await ctl("config set shared_preload_libraries=auto_explain");
     await query("alter system set random_page_cost = 3");
-    const proposal = await block("docs/tuning.md#propose");
+    const proposal = await block("docs/guides/tuning.md#propose");
     assertMatch(proposal, /random_page_cost = 3 stays/);
     await query("alter system reset random_page_cost");
     assertMatch(proposal, /~ shared_buffers = 256MB \(was 512MB\): a quarter[^]*work_mem = 32MB stays/);
     assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
     assertMatch(await ctl("tune --all --dry-run"), /work_mem = 4MB .*an operator's value/);
-    await block("docs/tuning.md#json");
-    await block("docs/tuning.md#accept");
+    await block("docs/guides/tuning.md#json");
+    await block("docs/guides/tuning.md#accept");
     await eventually(() => query("show shared_buffers", two), /256MB/);
     assertMatch(await ctl("tune --yes"), /work_mem = 32MB stays.*\nThere is nothing to change/);
     assertNotMatch(await ctl("doctor || true"), /memory|ALTER SYSTEM/);
@@ -83,7 +85,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     await run(on(one, `pgraft ctl query -m 1 "select 'marked'::int" || true`));
     await eventually(() => ctl("logs 1 --postgresql"), /postgres@postgres ERROR: .*"marked"/);
     await eventually(() => Deno.readTextFile(join(one.directory, "data/run/server.json")), /"message":".*marked/);
-    await block("docs/tuning.md#syslog");
+    await block("docs/guides/tuning.md#syslog");
     await eventually(() => query("show log_destination"), /stderr,syslog/);
   });
 });

@@ -1,5 +1,5 @@
 /**
- * `deno task sim --archive`: simulates the archive under faults. docs/simulator.md lists the options.
+ * `deno task sim --archive`: simulates the archive under faults. docs/internals/simulator.md lists the options.
  *
  * @module
  */

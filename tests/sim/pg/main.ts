@@ -5,7 +5,7 @@
  * - `--seed N` replays one, with a readable trace
  * - `--until-failure` ends at the first seed that fails
  * - `--upgrades` takes the seeds or scenarios in which an operator upgrades
- * - `--scenarios` runs the scripted scenarios for the rules in docs/rules.md
+ * - `--scenarios` runs the scripted scenarios for the rules in docs/internals/rules.md
  * - `--first R12,T3` begins with the scenarios of those rules and traps
  *
  * @module

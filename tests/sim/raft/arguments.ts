@@ -9,7 +9,7 @@ export class ArgumentsError extends Error {
  * @throws {ArgumentsError} Always.
  */
 export function rejectUnknownOption(word: string): never {
-  throw new ArgumentsError(`There is no "${word}": docs/simulator.md lists the options`);
+  throw new ArgumentsError(`There is no "${word}": docs/internals/simulator.md lists the options`);
 }
 
 /**

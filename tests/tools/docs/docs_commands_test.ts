@@ -63,10 +63,10 @@ Deno.test("every shell block of the documentation has a name by which a test run
   assertEquals(PAGES.flatMap(blockProblems), []);
 });
 
-Deno.test("every shell block of docs/backup.md is in the walk that runs after init and on compose", () => {
+Deno.test("every shell block of docs/guides/backup.md is in the walk that runs after init and on compose", () => {
   const walk = read("tests/long/backup/guide.ts");
-  const left = docBlocks("docs/backup.md").filter(({ language, name }) =>
-    SHELLS.includes(language) && !walk.includes(`docBlock("docs/backup.md#${name}"`)
+  const left = docBlocks("docs/guides/backup.md").filter(({ language, name }) =>
+    SHELLS.includes(language) && !walk.includes(`docBlock("docs/guides/backup.md#${name}"`)
   );
   // The first two need a second cluster. The last is compose's own way back, which its test adds.
   assertEquals(left.map(({ name }) => name), ["read-only", "choose", "restore-compose"]);

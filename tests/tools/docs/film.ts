@@ -10,7 +10,7 @@ import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { filmSvg, type Frame } from "./film_svg.ts";
 
-const PICTURE = join(REPOSITORY_ROOT, "docs/failover.svg");
+const PICTURE = join(REPOSITORY_ROOT, "docs/pictures/failover.svg");
 /** How long the viewer gets to read each state. */
 const READ_MS = 3_500;
 const WAIT_MS = 120_000;

@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
-export const GROWTH_PLOT = join(REPOSITORY_ROOT, "docs/growth.svg");
+export const GROWTH_PLOT = join(REPOSITORY_ROOT, "docs/pictures/growth.svg");
 
 const SIZE = { width: 720, label: 190, bar: 460, row: 26, title: 30 };
 const COLORS = { pgraft: "#2563eb", floor: "#9ca3af" };
@@ -25,9 +25,9 @@ function drawPanel([title = "", ...cells]: readonly string[], columns: readonly 
   ];
 }
 
-/** Draws the first table of docs/growth.md. */
+/** Draws the first table of docs/internals/growth.md. */
 export async function renderGrowthPlot(): Promise<string> {
-  const page = await Deno.readTextFile(join(REPOSITORY_ROOT, "docs/growth.md"));
+  const page = await Deno.readTextFile(join(REPOSITORY_ROOT, "docs/internals/growth.md"));
   const [table = ""] = /(?:^\|.*\n)+/m.exec(page) ?? [];
   const [[, ...columns] = [], , ...rows] = table.trim().split("\n").map((line) =>
     line.split("|").slice(1, -1).map((cell) => cell.trim())

@@ -9,7 +9,7 @@ await runNamedProgram("docs", import.meta.url, {
   api: ["the routes in docs/reference/api.md, with responses from a local cluster", "./api_reference/main.ts"],
   ctl: ["the commands in docs/reference/ctl.md", "./ctl_reference.ts"],
   film: ["the failover in the README, from a run of the demo", "./film.ts"],
-  growth: ["the plot of docs/growth.md, from its table", "./growth.ts"],
+  growth: ["the plot of docs/internals/growth.md, from its table", "./growth.ts"],
   manifest: ["deploy/kubernetes/pgraft.yaml, from the chart; needs helm", "./manifest.ts"],
   monitoring: ["the alert rules, the dashboard and docs/reference/metrics.md", "./monitoring/generate.ts"],
   tables: ["rights.md, settings.md and sql.md in docs/reference", "./tables.ts"],

@@ -11,7 +11,7 @@ export async function renderManifest(): Promise<string> {
     cwd: REPOSITORY_ROOT,
   });
   const lines = text.split("\n").filter((line) => !/^(?:# Source:|\s*$)/.test(line));
-  return `# "deno task docs manifest" writes this file from deploy/chart. See docs/kubernetes.md.\n${
+  return `# "deno task docs manifest" writes this file from deploy/chart. See docs/start/kubernetes.md.\n${
     lines.join("\n")
   }\n`;
 }

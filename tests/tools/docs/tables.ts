@@ -42,19 +42,19 @@ function page(title: string, introduction: string, body: string): string {
 export const TABLE_PAGES: Readonly<Record<string, string>> = {
   "docs/reference/rights.md": page(
     "Rights",
-    "This table says which right a token needs for each route. [Security](../security.md#rights) explains the rights.",
+    "This table says which right a token needs for each route. [Security](../guides/security.md#rights) explains the rights.",
     rights(),
   ),
   "docs/reference/settings.md": page(
     "Settings of a node",
     "A node reads these settings from `/etc/pgraft/pgraft.conf`. Each is also a flag and a variable: `listen` in\n" +
       "`[api]` is `--api-listen` and `PGRAFT_API_LISTEN`. `pgraft serve --check` shows the values of your node and where\n" +
-      "each comes from. [`pgraft ctl config set`](../configuration.md) changes a shared setting on all nodes.",
+      "each comes from. [`pgraft ctl config set`](../guides/configuration.md) changes a shared setting on all nodes.",
     settings(),
   ),
   "docs/reference/sql.md": page(
     "SQL functions and views",
-    "These belong to the extension `pgraft`. [SQL](../sql.md) shows how to install and use it.",
+    "These belong to the extension `pgraft`. [SQL](../guides/sql.md) shows how to install and use it.",
     referenceMarkdown(),
   ),
 };

@@ -10,6 +10,6 @@ for (const [path, text] of Object.entries(TABLE_PAGES)) {
   });
 }
 
-Deno.test("docs/growth.svg is current (deno task docs growth writes it)", async () => {
+Deno.test("docs/pictures/growth.svg is current (deno task docs growth writes it)", async () => {
   assertEquals(await Deno.readTextFile(GROWTH_PLOT), await renderGrowthPlot());
 });

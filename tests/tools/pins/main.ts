@@ -42,7 +42,7 @@ if (import.meta.main) {
   const newer = await findNewerPackages();
   const lines = newer.length === 0 ? ["The pins are the newest on npm"] : [
     ...newer.map((one) => `Newer than the pins: ${one}`),
-    "Edit pg/embedded/deno.json and docs/node.md, and run deno install --lockfile-only in pg/embedded",
+    "Edit pg/embedded/deno.json and docs/reference/node.md, and run deno install --lockfile-only in pg/embedded",
   ];
   await Deno.stdout.write(new TextEncoder().encode(`${lines.join("\n")}\n`));
   Deno.exitCode = newer.length === 0 ? 0 : 1;

@@ -1,6 +1,6 @@
 /**
- * A reader of a directory target that follows docs/backup-format.md, and uses no code of pgraft. If a test with it
- * fails after a change of the format, change the page first, and then this.
+ * A reader of a directory target that follows docs/reference/backup-format.md, and uses no code of pgraft. If a test
+ * with it fails after a change of the format, change the page first, and then this.
  */
 import { Buffer } from "node:buffer";
 import { createDecipheriv, createHash, hkdfSync } from "node:crypto";

@@ -41,9 +41,9 @@ function explains(quote: string, text: string): boolean {
   return quote.length < MIN_QUOTE_CHARS ? text === quote : text.includes(quote);
 }
 
-Deno.test("docs/messages.md explains every logged warning, error and code, and quotes nothing that is gone", () => {
+Deno.test("docs/reference/messages.md explains every logged warning, error and code, and quotes nothing that is gone", () => {
   const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
-  const quotes = quotesOf(read("docs/messages.md"));
+  const quotes = quotesOf(read("docs/reference/messages.md"));
   const files = FOLDERS.flatMap((folder) =>
     readdirSync(join(REPOSITORY_ROOT, folder), { recursive: true }).map((name) => `${folder}/${name}`)
   ).filter((path) => /(?<!_test)\.ts$/.test(path) && !path.includes("node_modules")).map((path) => ({

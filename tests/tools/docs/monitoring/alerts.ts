@@ -344,7 +344,8 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: 'rate(pgraft_router_refused_total{reason!~"bad_startup|startup_timeout|not_allowed"}[2m]) > 0',
     after: "5m",
     summary: "The router keeps refusing clients",
-    advice: "Run `pgraft ctl router status` on that node, and look the alert's `reason` up in `docs/messages.md`.",
+    advice:
+      "Run `pgraft ctl router status` on that node, and look the alert's `reason` up in `docs/reference/messages.md`.",
   },
   {
     name: "PgraftMixedVersions",
