@@ -1,5 +1,5 @@
 import { isDeepStrictEqual } from "node:util";
-import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
+import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http/server-sent-event-stream";
 import type { NameOf } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import {

@@ -1,4 +1,4 @@
-import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
+import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http/server-sent-event-stream";
 import type { RaftServer } from "../../raft/mod.ts";
 import { type ByteString, textToByteString } from "../../raft/node/mod.ts";
 import type { CallerLoad } from "../platform/http/caller_load.ts";

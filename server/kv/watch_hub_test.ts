@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import type { ServerSentEventMessage } from "@std/http";
+import type { ServerSentEventMessage } from "@std/http/server-sent-event-stream";
 import * as v from "valibot";
 import { Problem } from "../platform/http/problem.ts";
 import type { NodeStage } from "../platform/local_node.ts";
