@@ -23,6 +23,7 @@ RUN mkdir /runtime && case $PROGRAM in \
   esac
 COPY . .
 RUN deno task package "$PROGRAM" && if [ -d dist/bundle ]; then mv dist/bundle /out; else mv dist /out; fi
+RUN deno task package notice /out && install -m 644 LICENSE /out
 
 FROM ${BASE} AS postgresql
 ARG PG_MAJOR=17

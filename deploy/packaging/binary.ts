@@ -2,7 +2,7 @@ import { join } from "node:path";
 import { BUNDLE_FLAGS, SIDE_MODULES } from "../../base/mod.ts";
 import { VERSION } from "../../cli/mod.ts";
 import { bundleProgram } from "./bundle.ts";
-import { thirdPartyNotices } from "./dependencies.ts";
+import { readDependencies, thirdPartyNotices } from "./dependencies.ts";
 import { readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
 
 /** Compiles the bundle, with the flags that its launcher has. */
@@ -24,7 +24,7 @@ export async function rehearseCompile(): Promise<void> {
 /** Adds the licenses to a folder that holds the binary, and packs it into another folder. */
 export async function archiveBinary(from: string, to: string): Promise<void> {
   await stageText(join(from, "LICENSE"), await readSourceText("LICENSE"));
-  await stageText(join(from, "NOTICE"), await thirdPartyNotices());
+  await stageText(join(from, "NOTICE"), thirdPartyNotices(await readDependencies()));
   const archive = join(to, `pgraft-${VERSION}-${Deno.build.target}.tar.gz`);
   // Root keeps the archive's owner when it unpacks.
   await runBuildTool("tar", ["--owner=0", "--group=0", "-czf", archive, "pgraft", "LICENSE", "NOTICE"], { cwd: from });

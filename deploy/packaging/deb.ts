@@ -8,7 +8,7 @@ import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { VERSION } from "../../cli/mod.ts";
 import { buildBundle } from "./bundle.ts";
-import { thirdPartyNotices } from "./dependencies.ts";
+import { readDependencies, thirdPartyNotices } from "./dependencies.ts";
 import { sampleConfiguration } from "./sample_config.ts";
 import { fillTemplate, readSourceText, runBuildTool, SOURCE_ROOT, stageText, stagingFolder } from "./tools.ts";
 
@@ -57,7 +57,7 @@ async function stageContent(root: string): Promise<void> {
     await Deno.copyFile(join(SOURCE_ROOT, path), join(root, DOC_FOLDER, path));
   }
   await stageText(join(root, "usr/share/pgraft/pgraft.conf.sample"), sampleConfiguration());
-  await stageText(join(root, DOC_FOLDER, "NOTICE"), await thirdPartyNotices());
+  await stageText(join(root, DOC_FOLDER, "NOTICE"), thirdPartyNotices(await readDependencies()));
 }
 
 async function stageControl(root: string, architecture: string): Promise<void> {

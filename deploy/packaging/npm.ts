@@ -6,7 +6,7 @@
 import { join } from "node:path";
 import { VERSION } from "../../cli/mod.ts";
 import { buildBundle } from "./bundle.ts";
-import { thirdPartyNotices } from "./dependencies.ts";
+import { readDependencies, thirdPartyNotices } from "./dependencies.ts";
 import { readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
 
 const RUNTIMES = ["linux-x64-glibc", "linux-arm64-glibc", "darwin-x64", "darwin-arm64"];
@@ -40,7 +40,7 @@ export async function buildNpmPackage(folder: string): Promise<string> {
     "package.json": packageJson(),
     "README.md": await readSourceText("README.md"),
     "LICENSE": await readSourceText("LICENSE"),
-    "NOTICE": await thirdPartyNotices(),
+    "NOTICE": thirdPartyNotices(await readDependencies()),
   };
   for (const [name, text] of Object.entries(files)) {
     await stageText(join(root.path, name), text);

@@ -11,18 +11,21 @@ import { messageOf } from "../../base/mod.ts";
 import { VERSION } from "../../cli/mod.ts";
 import { archiveBinary, compileBinary, rehearseCompile } from "./binary.ts";
 import { buildDeb } from "./deb.ts";
-import { billOfMaterials } from "./dependencies.ts";
+import { billOfMaterials, type Dependencies, readDependencies } from "./dependencies.ts";
 import { buildNpmPackage } from "./npm.ts";
 import { releaseNotes, releaseObstacles, type ReleaseSource } from "./release_rules.ts";
 import { DIST, printBuilt, readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
 
-async function readSource(): Promise<ReleaseSource> {
+async function readSource({ hasStandIns }: Dependencies): Promise<ReleaseSource> {
   const tags = await runBuildTool("git", ["tag", "--points-at", "HEAD"]);
+  // `deno task jsr` changes these two files.
+  const changes = await runBuildTool("git", ["status", "--porcelain", "--", ":!deno.json", ":!deno.lock"]);
   return {
     version: VERSION,
     changelog: await readSourceText("CHANGELOG.md"),
     tags: tags.split("\n"),
-    isClean: await runBuildTool("git", ["status", "--porcelain"]) === "",
+    isClean: changes === "",
+    hasStandIns,
   };
 }
 
@@ -82,7 +85,8 @@ async function release(args: string[]): Promise<void> {
     args,
     options: { check: { type: "boolean", default: false }, out: { type: "string", default: join(DIST, "release") } },
   }).values;
-  const source = await readSource();
+  const dependencies = await readDependencies();
+  const source = await readSource(dependencies);
   const obstacles = releaseObstacles(source);
   for (const line of obstacles) await printBuilt(`Before a release: ${line}`);
   if (!check && obstacles.length > 0) {
@@ -95,7 +99,7 @@ async function release(args: string[]): Promise<void> {
     await releaseDeb(built.path);
     await releaseBinary(built.path, { check });
   }
-  await stageText(join(built.path, `pgraft-${VERSION}.cdx.json`), await billOfMaterials());
+  await stageText(join(built.path, `pgraft-${VERSION}.cdx.json`), billOfMaterials(dependencies));
   const sums = await deliver(built.path, out);
   await stageText(join(out, "SHA256SUMS"), sums);
   await stageText(join(out, "NOTES.md"), `${releaseNotes(source)}\n`);

@@ -6,18 +6,20 @@ const READY: ReleaseSource = {
   changelog: "## [Unreleased]\n\n## [1.2.0] - 2027-01-05\n\n### Added\n\n- b\n\n## [1.1.0]\n\n- a\n",
   tags: ["v1.2.0"],
   isClean: true,
+  hasStandIns: false,
 };
 
 Deno.test("the notes of a release are its own section of the changelog", () => {
   assertEquals(releaseNotes(READY), "### Added\n\n- b");
 });
 
-Deno.test("a release needs its notes, a clean tree and its tag", () => {
+Deno.test("a release needs its notes, a clean tree, its tag and the published @std packages", () => {
   const cases: [Partial<ReleaseSource>, string[]][] = [
     [{}, []],
     [{ changelog: "## [1.2.0-rc.1]\n\n- a\n" }, ["Add the section [1.2.0] to CHANGELOG.md"]],
     [{ isClean: false }, ["Commit all changes"]],
     [{ tags: ["v1.1.0"] }, ["Tag the commit as v1.2.0"]],
+    [{ hasStandIns: true }, ["Replace the stand-ins for @std: deno task jsr"]],
   ];
   for (const [change, expected] of cases) {
     assertEquals(releaseObstacles({ ...READY, ...change }), expected);

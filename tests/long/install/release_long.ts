@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { VERSION } from "../../../cli/mod.ts";
+import manifest from "../../../deno.json" with { type: "json" };
 import { containerTest } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runTool } from "../../kits/programs.ts";
@@ -14,6 +15,7 @@ containerTest(
     // Keeps the compiler from downloading its runtime.
     const said = await runInSourceTree(`export DENORT_BIN=/nonexistent\n${check}`);
     assertMatch(said, /The binary is NOT built/);
+    assertEquals(said.includes("Replace the stand-ins"), "links" in manifest);
 
     const verify = docBlock("docs/releasing.md#verify");
     const verified = await runTool(["sh", "-ec", verify], { cwd: out.path, env: { LC_ALL: "C" } });

@@ -8,23 +8,19 @@
  * @module
  */
 import { cp } from "node:fs/promises";
-import { join, relative } from "node:path";
-import manifest from "../../../deno.json" with { type: "json" };
+import { relative } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const NOT_COPIED = [".git", ".env", "coverage", "dist", "node_modules"];
-const STEPS = [["check"], ["task", "test", ...Deno.args, "--quick"]];
+const STEPS = [["task", "jsr"], ["check"], ["task", "test", ...Deno.args, "--quick"]];
 
-async function copyWithoutLinks(copy: string): Promise<void> {
+async function copyCheckout(copy: string): Promise<void> {
   await cp(REPOSITORY_ROOT, copy, {
     recursive: true,
     filter: (path) => !NOT_COPIED.includes(relative(REPOSITORY_ROOT, path)),
   });
   // Under root, the nodes run as another user.
   await Deno.chmod(copy, 0o755);
-  // The copy's lock file keeps the versions of npm's packages, and gains those of JSR.
-  const { links: _links, ...unlinked } = { ...manifest, lock: { frozen: false } };
-  await Deno.writeTextFile(join(copy, "deno.json"), JSON.stringify(unlinked, null, 2));
 }
 
 /** Runs the steps up to the first failure, and returns its exit code. */
@@ -43,7 +39,7 @@ async function runSteps(cwd: string): Promise<number> {
 
 const copy = await Deno.makeTempDir({ prefix: "pgraft-jsr-" });
 try {
-  await copyWithoutLinks(copy);
+  await copyCheckout(copy);
   Deno.exitCode = await runSteps(copy);
 } finally {
   await Deno.remove(copy, { recursive: true });
