@@ -29,6 +29,8 @@ interface StandOptions extends LabOptions {
   readonly layout: StandLayout;
   /** The command line of pgraft. */
   readonly program: readonly string[];
+  /** The command line with which the nodes start at first, if it is another. */
+  readonly firstProgram?: readonly string[] | undefined;
   /** Whether the nodes archive to a directory that no fault reaches. */
   readonly hasBackups?: boolean;
   /** False for measurements: a clock that can be set slows every process. */
@@ -94,7 +96,7 @@ export class Stand implements AsyncDisposable {
 
   /** Starts the cluster and its clients, and waits until it is healthy. */
   async start(): Promise<void> {
-    const { say, network, machines, options: { layout, program, hasBackups } } = this;
+    const { say, network, machines, options: { layout, program, firstProgram, hasBackups } } = this;
     const root = this.root = this.#stack.adopt(await createLabDirectory("pgraft-stand-"), removeStandDirectory);
     for (const swept of await removeStaleDirectories(root, removeStandDirectory)) {
       await say(`Cleared away ${swept}, left by a stand that was killed`);
@@ -119,7 +121,7 @@ export class Stand implements AsyncDisposable {
         directory: join(disk.path, "node"),
       });
       const machine = this.#stack.use(new StandMachine(node, disk, clock, network.enter(id)));
-      machine.install(program);
+      machine.install(firstProgram ?? program);
       machines.push(machine);
     }
     const nodes = machines.map(({ node }) => node);

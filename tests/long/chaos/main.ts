@@ -27,8 +27,8 @@ const USAGE = `Usage: deno task test:long chaos [options]   (as root)
   --every S      seconds from one round's start to the next, at least (15)
   --megabytes N  the size of the database (1000)
   --postgres V   the major version (the newest installed)
-  --other FILE   another version of pgraft, to which nodes change and back;
-                 then there are no backups
+  --other FILE   an older version of pgraft, which makes the cluster; nodes
+                 change between the two, and there are no backups
 `;
 const SAMPLE_MS = 50;
 const LOG_LINES = 60;
@@ -117,7 +117,8 @@ async function main(): Promise<number> {
   const major = given.postgres ? Number(given.postgres) : null;
   await isolateStand({ major, say });
   const shape = layout ? `--layout ${layout}` : `--nodes ${nodes}`;
-  const replay = `deno task test:long chaos --minutes ${minutes} ${shape} --megabytes ${megabytes} --seed ${seed}`;
+  const replay = `deno task test:long chaos --minutes ${minutes} ${shape} --megabytes ${megabytes} --seed ${seed}` +
+    (given.other === undefined ? "" : ` --other ${given.other}`);
   await say(replay);
   using stop = new StopListener();
   const recorder = createChaosRecorder(() => performance.now());
@@ -125,6 +126,8 @@ async function main(): Promise<number> {
     layout: parseStandLayout(nodes, "", spread),
     major,
     program: [Deno.execPath(), ...RUN_PGRAFT],
+    // A new cluster has the feature level of the version that makes it, and an older one could not join that.
+    firstProgram: given.other === undefined ? undefined : [await Deno.realPath(given.other)],
     say,
     signal: stop.signal,
     hasBackups: given.other === undefined,
