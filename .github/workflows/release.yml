@@ -1,4 +1,5 @@
 # See docs/releasing.md. A tag publishes; a manual run only rehearses.
+# To update an action, look its tag up with git ls-remote, and change the hash and the comment together.
 name: release
 
 on:
@@ -9,8 +10,67 @@ on:
 permissions:
   contents: read
 
+env:
+  REGISTRY: ${{ vars.CONTAINER_REGISTRY }}
+  PG_MAJOR: 17
+
 jobs:
-  build:
+  # The versions of the @std packages are chosen once, so that all jobs test and build the same code.
+  prepare:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    outputs:
+      image: ${{ steps.names.outputs.image }}
+    steps:
+      - uses: actions/checkout@93cb6efe18208431cddfb8368fd83d5badbf9bfd # v5.0.1
+        with:
+          persist-credentials: false
+      - uses: denoland/setup-deno@667a34cdef165d8d2b2e98dde39547c9daac7282 # v2.0.4
+        with:
+          deno-version: 2.9.6
+      - name: Name the image, and pack the chart
+        id: names
+        run: |
+          : "${REGISTRY:?Set the repository variable CONTAINER_REGISTRY; see docs/releasing.md}"
+          version=$(jq -r .version deno.json)
+          image=$REGISTRY/${GITHUB_REPOSITORY,,}:$version-pg$PG_MAJOR
+          echo "image=$image" >>"$GITHUB_OUTPUT"
+          .ci/chart "$version" "$image" dist/chart
+      - run: deno task jsr
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        with:
+          name: jsr
+          path: |
+            deno.json
+            deno.lock
+          if-no-files-found: error
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        with:
+          name: chart
+          path: dist/chart
+          if-no-files-found: error
+
+  test:
+    needs: prepare
+    runs-on: ubuntu-24.04
+    # The tests need Debian's packages, and root with namespaces and a container engine.
+    container:
+      image: node:24-bookworm
+      options: --privileged --init --shm-size=6g --volume /var/lib/containers
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@93cb6efe18208431cddfb8368fd83d5badbf9bfd # v5.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: jsr
+      - name: Require the packages of JSR
+        run: grep -q '"@std/assert@' deno.lock
+      - run: .ci/run
+
+  files:
+    needs: prepare
     strategy:
       fail-fast: false
       matrix:
@@ -24,24 +84,95 @@ jobs:
       - uses: denoland/setup-deno@667a34cdef165d8d2b2e98dde39547c9daac7282 # v2.0.4
         with:
           deno-version: 2.9.6
-      # On Linux, this fails unless the compiled binary passes pgraft demo --check.
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: jsr
+      # This fails if the program has the stand-ins, and on Linux unless the compiled binary passes pgraft demo --check.
       - run: deno task release ${{ github.event_name != 'push' && '--check' || '' }}
         env:
           DEBEMAIL: ${{ vars.DEBEMAIL }}
-      - name: Try the image's compiled form
-        if: runner.os == 'Linux'
+      - name: Require what a rehearsal may lack
         run: |
-          docker build --build-arg PROGRAM=binary -t pgraft:binary .
-          docker run --rm pgraft:binary pgraft demo --check
+          grep -q '"name": "@std/cli"' dist/release/*.cdx.json
+          [[ $RUNNER_OS != Linux ]] || ls dist/release/*.tar.gz
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
-          name: ${{ matrix.runner }}
+          name: files-${{ matrix.runner }}
           path: dist/release
           if-no-files-found: error
 
-  github:
+  image:
+    needs: prepare
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { runner: ubuntu-24.04, arch: amd64 }
+          - { runner: ubuntu-24.04-arm, arch: arm64 }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@93cb6efe18208431cddfb8368fd83d5badbf9bfd # v5.0.1
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: jsr
+      - name: Build and try both forms, and keep the bundle
+        run: |
+          for form in bundle binary; do
+            docker build --build-arg PG_MAJOR --build-arg "PROGRAM=$form" -t "pgraft:$form" .
+            # Only a build with the packages of JSR names them.
+            docker run --rm --entrypoint grep "pgraft:$form" '^@std/cli ' /usr/lib/pgraft/NOTICE
+            docker run --rm "pgraft:$form" pgraft demo --check
+          done
+          docker tag pgraft:bundle "$IMAGE-$ARCH"
+          docker save --output "image-$ARCH.tar" "$IMAGE-$ARCH"
+        env:
+          IMAGE: ${{ needs.prepare.outputs.image }}
+          ARCH: ${{ matrix.arch }}
+      - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
+        with:
+          name: image-${{ matrix.arch }}
+          path: image-*.tar
+          if-no-files-found: error
+
+  # This publishes first, so that no release is announced without its image.
+  registry:
     if: github.event_name == 'push'
-    needs: build
+    needs: [prepare, test, files, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      packages: write
+    env:
+      IMAGE: ${{ needs.prepare.outputs.image }}
+    steps:
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          pattern: image-*
+          merge-multiple: true
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: chart
+      - name: Log in
+        run: |
+          docker login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+          helm registry login "$REGISTRY" --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
+        env:
+          TOKEN: ${{ github.token }}
+      - name: Push the images that were tried, and one manifest for both
+        run: |
+          for arch in amd64 arm64; do
+            docker load --input "image-$arch.tar"
+            docker push "$IMAGE-$arch"
+          done
+          docker buildx imagetools create --tag "$IMAGE" "$IMAGE-amd64" "$IMAGE-arm64"
+          docker buildx imagetools inspect "$IMAGE"
+      - run: helm push pgraft-chart-*.tgz "oci://$REGISTRY/${GITHUB_REPOSITORY_OWNER,,}/charts"
+
+  github:
+    needs: registry
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
@@ -51,12 +182,16 @@ jobs:
     steps:
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
+          pattern: files-*
           path: built
+      - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
+        with:
+          name: chart
+          path: release
       - name: Verify and collect the files
         run: |
           for folder in built/*; do (cd "$folder" && sha256sum --check SHA256SUMS); done
-          mkdir release
-          cp built/*/*.{tar.gz,deb} built/ubuntu-24.04/*.{tgz,cdx.json} release
+          cp built/*/*.{tar.gz,deb} built/files-ubuntu-24.04/*.{tgz,cdx.json} release
           cd release
           sha256sum pgraft* >SHA256SUMS
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
@@ -64,7 +199,7 @@ jobs:
           subject-path: release/*
       - run: >-
           gh release create "$GITHUB_REF_NAME" release/* --verify-tag
-          --notes-file built/ubuntu-24.04/NOTES.md
+          --notes-file built/files-ubuntu-24.04/NOTES.md
           --prerelease=${{ contains(github.ref_name, '-') }}
         env:
           GH_TOKEN: ${{ github.token }}
@@ -79,7 +214,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@37930b1c2abaa49bbe596cd826c3c89aef350131 # v7.0.0
         with:
-          name: ubuntu-24.04
+          name: files-ubuntu-24.04
       - uses: actions/setup-node@48b55a011bda9f5d6aeb4c2d9c7362e8dae4041e # v6.4.0
         with:
           node-version: 24

@@ -1,5 +1,6 @@
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { loadAll } from "js-yaml";
+import { stagingFolder } from "../../../deploy/packaging/tools.ts";
 import { needing, runTool } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { MANIFEST_FILE, renderManifest } from "../../tools/docs/manifest.ts";
@@ -90,4 +91,16 @@ Deno.test(needing("the pod of a removed member, which is still stopping, holds u
     const stubs = `getent() { :; }; pgraft() { if [ $2 = apply ]; then echo applied; else ${listMembers}; fi; }`;
     assertEquals(await runTool(["bash", "-ec", `${stubs}\n${script}`]), expected, listMembers);
   }
+});
+
+Deno.test(needing("the chart of a release has its version, and runs only its image", "helm"), async () => {
+  await using folder = await stagingFolder();
+  const image = "registry.example:5000/owner/pgraft:1.2.0-rc.1-pg17";
+  await runTool([".ci/chart", "1.2.0-rc.1", image, folder.path], { cwd: REPOSITORY_ROOT });
+  const chart = `${folder.path}/pgraft-chart-1.2.0-rc.1.tgz`;
+
+  const about = await runTool(["helm", "show", "chart", chart]);
+  assertEquals(about.match(/^(appV|v)ersion: .*/gm), ["appVersion: 1.2.0-rc.1", "version: 1.2.0-rc.1"]);
+  const objects = await runTool(["helm", "template", "db", chart]);
+  assertEquals(new Set(objects.match(/(?<= image: ").*(?=")/g)), new Set([image]));
 });
