@@ -75,6 +75,17 @@ export function sliceLog(log: Log, from: Index, maxEntries: number, maxBytes: nu
   return log.entries.slice(start, end);
 }
 
+/** The index after which the longest run of entries begins that ends at `last`, bounded by number and size. */
+export function indexBeforeTail(log: Log, last: Index, maxEntries: number, maxBytes: number): Index {
+  let bytes = 0;
+  let index = last;
+  for (; index > Math.max(log.baseIndex, last - maxEntries); index--) {
+    bytes += entrySize(entryAt(log, index));
+    if (bytes > maxBytes) break;
+  }
+  return index;
+}
+
 /** Creates an entry at the next index and appends it. */
 export function appendNew(log: Log, term: Term, kind: EntryKind, data: Uint8Array): Entry {
   const entry: Entry = { index: lastIndex(log) + 1, term, kind, data };

@@ -21,6 +21,7 @@ import {
 import { testConfiguration, testDisk, testEntry, testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
+import type { CoreOptions } from "./types.ts";
 
 const META = { index: 9, term: 1, configuration: testConfiguration("1 2 3"), configurationIndex: 1, sizeBytes: 8 };
 
@@ -66,8 +67,8 @@ Deno.test("a snapshot arrives though the leader takes newer ones meanwhile", () 
 });
 
 /** A group whose leader has compacted 30 entries that member 3 lacks. */
-function clusterWithLaggard(sizeBytes: number): TestCluster {
-  const cluster = startCores("1 2 3");
+function clusterWithLaggard(sizeBytes: number, options: Partial<CoreOptions> = {}): TestCluster {
+  const cluster = startCores("1 2 3", options);
   electNode(cluster, 1);
   elapse(cluster, 100);
   isolate(cluster, 3);
@@ -184,9 +185,13 @@ Deno.test("compaction keeps a few entries, more for a member that is sent a snap
     { sending: false, more: 10, base: 40 },
     { sending: true, more: 10, base: 32 },
     { sending: true, more: 25, base: 37 },
+    // An entry counts as 33 bytes.
+    { sending: false, more: 10, base: 41, trailingBytes: 65 },
+    { sending: true, more: 10, base: 32, trailingBytes: 65 },
+    { sending: true, more: 10, base: 37, maxTrailingBytes: 165 },
   ];
-  for (const { sending, more, base } of table) {
-    const cluster = clusterWithLaggard(40);
+  for (const { sending, more, base, ...options } of table) {
+    const cluster = clusterWithLaggard(40, options);
     coreNode(cluster, 1).autoSnapshot = !sending;
     if (sending) deliverAll(cluster);
     else elapse(cluster, 300);
@@ -194,7 +199,7 @@ Deno.test("compaction keeps a few entries, more for a member that is sent a snap
     proposeAt(cluster, 1, more);
     deliverAll(cluster);
     snapshotNode(cluster, 1);
-    assertEquals(coreAt(cluster, 1).log.baseIndex, base, JSON.stringify({ sending, more }));
+    assertEquals(coreAt(cluster, 1).log.baseIndex, base, JSON.stringify({ sending, more, ...options }));
   }
 });
 

@@ -2,7 +2,7 @@ import { invariant } from "../../base/mod.ts";
 import { compactConfigurations } from "./configuration.ts";
 import type { CoreInput } from "./effects.ts";
 import { advanceCommit, appendAsLeader } from "./entries.ts";
-import { clearLog, dropLogPrefix, lastIndex, termAt } from "./log.ts";
+import { clearLog, dropLogPrefix, indexBeforeTail, lastIndex, termAt } from "./log.ts";
 import type { SnapshotChunk, SnapshotResponse } from "./messages.ts";
 import { type Requester, send, sendReply, sendReplyWhenDurable } from "./outbox.ts";
 import { becomeProbe, becomeReplicate, becomeSnapshot, type Progress, recordAck } from "./progress.ts";
@@ -204,11 +204,12 @@ export function onSnapshotTaken(core: Core, snapshot: SnapshotMeta): void {
   if (core.snapshot && core.snapshot.index >= snapshot.index) return;
   core.snapshot = snapshot;
   compactConfigurations(core.configurations, snapshot.index);
-  const { trailingEntries, maxTrailingEntries } = core.options;
-  let keepFrom = snapshot.index - trailingEntries;
+  const { trailingEntries, trailingBytes, maxTrailingEntries, maxTrailingBytes } = core.options;
+  let keepFrom = indexBeforeTail(core.log, snapshot.index, trailingEntries, trailingBytes);
   for (const { state } of core.leader?.progress.values() ?? []) {
     if (state.kind !== "snapshot") continue;
     keepFrom = Math.min(keepFrom, state.snapshot.index);
   }
-  compactLog(core, Math.max(keepFrom, snapshot.index - maxTrailingEntries));
+  const oldest = indexBeforeTail(core.log, snapshot.index, maxTrailingEntries, maxTrailingBytes);
+  compactLog(core, Math.max(keepFrom, oldest));
 }

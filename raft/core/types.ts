@@ -122,6 +122,10 @@ export interface CoreOptions {
   readonly trailingEntries: number;
   /** The maximum number of trailing entries while a member receives a snapshot. */
   readonly maxTrailingEntries: number;
+  /** The limit on the size of `trailingEntries`. */
+  readonly trailingBytes: number;
+  /** The limit on the size of `maxTrailingEntries`. */
+  readonly maxTrailingBytes: number;
 }
 
 /** The default options. */
@@ -141,6 +145,8 @@ export const DEFAULT_CORE_OPTIONS: CoreOptions = {
   snapshotRetryMs: 1000,
   trailingEntries: 10000,
   maxTrailingEntries: 100000,
+  trailingBytes: 8 << 20,
+  maxTrailingBytes: 256 << 20,
 };
 
 /** Asserts that the options are consistent. */

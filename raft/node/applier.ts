@@ -24,6 +24,8 @@ import type { DiskSnapshotWriter, DriverPorts } from "./types.ts";
 const APPLY_BATCH_ENTRIES = 512;
 /** At this multiple of the snapshot distance, `minLogBytes` no longer applies. */
 const MAX_DISTANCE_RATIO = 5;
+/** Entries of this total size make a snapshot due, however few they are, because the log is in memory. */
+const MAX_DISTANCE_BYTES = 16 << 20;
 /** How long a full disk delays the next snapshot. */
 const DISK_FULL_PAUSE_MS = 10_000;
 
@@ -34,7 +36,7 @@ const MACHINE_SECTION = 1;
 
 /** When to take snapshots, and how to read them. */
 export interface SnapshotPolicy {
-  /** The minimum number of entries between two snapshots; 0 disables them. */
+  /** The minimum number of entries between two snapshots, unless they are large; 0 disables them. */
   distanceEntries: number;
   /**
    * The minimum log size for a snapshot, unless `MAX_DISTANCE_RATIO` times the distance is reached. Without it, a small
@@ -58,6 +60,8 @@ export function callStateMachine<T>(what: string, run: () => T): T {
 /** The replicated state: the state machine and the client sessions. */
 export class Applier {
   applied: Index = 0;
+  /** The size of the entries that were applied since a snapshot was begun or restored. */
+  appliedBytes = 0;
   sessions = new Sessions();
   /** Whether a snapshot is being restored. No entry is applied meanwhile. */
   restoring = false;
@@ -82,6 +86,7 @@ export class Applier {
       observer.applying?.(entry);
       if (entry.kind === "command") this.#applyCommand(entry, startedAtMs);
       this.applied = entry.index;
+      this.appliedBytes += entry.data.length;
     }
     observer.applied?.(count, nowMs() - startedAtMs);
     return this.applied < commit;
@@ -154,6 +159,7 @@ export class Applier {
         callStateMachine(what, () => restore.done());
         this.sessions = sessions;
         this.applied = index;
+        this.appliedBytes = 0;
         restored();
       });
     readFrom(0, new Uint8Array());
@@ -190,21 +196,23 @@ function splitFrames(
 }
 
 /**
- * Whether enough entries were applied, and the log is as large as the last snapshot.
+ * Whether enough entries or bytes were applied, and the log is as large as the last snapshot.
  *
  * @param unreadableIndex The index of a snapshot that could not be read for another member, or 0.
  */
 export function isSnapshotDue(
   { distanceEntries, minLogBytes }: SnapshotPolicy,
   { snapshot, log }: Pick<Core, "snapshot" | "log">,
-  applied: Index,
+  { applied, appliedBytes }: Pick<Applier, "applied" | "appliedBytes">,
   unreadableIndex: Index,
 ): boolean {
   const distance = applied - (snapshot?.index ?? 0);
   // Replace a damaged snapshot at once: a member that needs it cannot catch up until then.
   if (snapshot?.index === unreadableIndex && distance > 0) return true;
   const isLong = log.sizeBytes >= minLogBytes || distance >= distanceEntries * MAX_DISTANCE_RATIO;
-  return distanceEntries > 0 && distance >= distanceEntries && isLong && log.sizeBytes >= (snapshot?.sizeBytes ?? 0);
+  const stateBytes = snapshot?.sizeBytes ?? 0;
+  const isFar = distance >= distanceEntries && isLong && log.sizeBytes >= stateBytes;
+  return distanceEntries > 0 && (isFar || appliedBytes >= Math.max(MAX_DISTANCE_BYTES, stateBytes));
 }
 
 /** Takes this node's snapshots, reads them for other members, and receives the leader's. */
@@ -237,7 +245,7 @@ export class Snapshots {
 
   get isDue(): boolean {
     return this.#core.nowMs >= this.#notBeforeMs &&
-      isSnapshotDue(this.policy, this.#core, this.#applier.applied, this.#unreadableIndex);
+      isSnapshotDue(this.policy, this.#core, this.#applier, this.#unreadableIndex);
   }
 
   /** Writes a snapshot while further entries are applied, unless one is in progress or there is nothing new. */
@@ -251,6 +259,7 @@ export class Snapshots {
     const { disk, observer, nowMs } = this.#ports;
     const startedAtMs = nowMs();
     this.#isTaking = true;
+    this.#applier.appliedBytes = 0;
     const frames = this.#applier.frames();
     const first = frames.next();
     const fail = (error: Error, writer?: DiskSnapshotWriter): void => {

@@ -258,6 +258,16 @@ Deno.test("all nodes restart over files with everything that was acknowledged", 
   });
 });
 
+Deno.test("a few large entries do not pile up in the log", async () => {
+  await withGroup({ size: 1, storeOf: memoryStores() }, async (group) => {
+    const { server } = await groupLeader(group);
+    const large = put("key", "x".repeat(1_000_000));
+    for (let count = 0; count < 20; count++) await server.proposeOperation(large);
+
+    await untilGroup(group, "a shorter log", () => server.status().logSizeBytes < 13_000_000);
+  });
+});
+
 Deno.test("a node that is stopped while it opens its store stays stopped, and releases the store", async () => {
   await withTempDirectory((path) =>
     withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {

@@ -14,6 +14,7 @@ interface Case {
   readonly name: string;
   readonly applied: number;
   readonly logBytes: number;
+  readonly appliedBytes?: number;
   readonly stateBytes?: number;
   readonly unreadableIndex?: number;
   readonly due: boolean;
@@ -25,6 +26,18 @@ const CASES: readonly Case[] = [
   { name: "a short log at the distance", applied: 110, logBytes: 4095, due: false },
   { name: "a short log of many entries", applied: 150, logBytes: 100, due: true },
   { name: "one entry less than many", applied: 149, logBytes: 100, due: false },
+  { name: "a few large entries", applied: 101, logBytes: 100, appliedBytes: 16 << 20, due: true },
+  {
+    name: "a few entries that are a byte smaller",
+    applied: 101,
+    logBytes: 100,
+    appliedBytes: (16 << 20) - 1,
+    due: false,
+  },
+  {
+    name: "a few large entries and a larger state",
+    ...{ applied: 101, logBytes: 100, appliedBytes: 16 << 20, stateBytes: 17 << 20, due: false },
+  },
   {
     name: "a state that is larger than the log",
     ...{ applied: 150, logBytes: 8000, stateBytes: 8001, due: false },
@@ -44,11 +57,11 @@ const CASES: readonly Case[] = [
 ];
 
 for (const { name, applied, logBytes, due, ...rest } of CASES) {
-  const { stateBytes = 1, unreadableIndex = 0 } = rest;
+  const { appliedBytes = 0, stateBytes = 1, unreadableIndex = 0 } = rest;
   Deno.test(`isSnapshotDue() says ${due ? "yes" : "no"} to ${name}`, () => {
     const data = new Uint8Array(logBytes - OVERHEAD_BYTES);
     const log = createLog(100, 1, [{ index: 101, term: 1, kind: "command", data }]);
     const core = { snapshot: snapshotOf(100, stateBytes), log };
-    assertEquals(isSnapshotDue(POLICY, core, applied, unreadableIndex), due);
+    assertEquals(isSnapshotDue(POLICY, core, { applied, appliedBytes }, unreadableIndex), due);
   });
 }

@@ -236,7 +236,8 @@ export interface RaftClusterConfig {
   readonly electionTimeoutMs?: number;
   /**
    * The minimum number of entries between two snapshots; 0 disables them. A snapshot also waits until the log is as
-   * large as the state, and has 16 MiB or five times this many entries.
+   * large as the state, and has 16 MiB or five times this many entries. Fewer entries are enough once they have
+   * 16 MiB and the size of the state.
    *
    * @default {10000}
    */

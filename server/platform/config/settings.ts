@@ -218,7 +218,7 @@ export const RAFT_SETTINGS = {
     isShared: true,
     type: integerType({ min: 100, max: 100_000_000 }),
     default: "10000",
-    help: "The fewest entries between two snapshots of the replicated state",
+    help: "The fewest entries between two snapshots of the replicated state, unless they exceed 16 MB",
     aliases: [
       "snapshot_distance",
       "raft.snapshot_threshold",

@@ -36,8 +36,8 @@ export const SNAPSHOT_BUGS: readonly RaftBug[] = [
     edits: [
       {
         file: "raft/core/snapshots.ts",
-        old: "compactLog(core, Math.max(keepFrom, snapshot.index - maxTrailingEntries));",
-        new: "compactLog(core, Math.max(core.commit, keepFrom, snapshot.index - maxTrailingEntries));",
+        old: "compactLog(core, Math.max(keepFrom, oldest));",
+        new: "compactLog(core, Math.max(core.commit, keepFrom, oldest));",
       },
     ],
   },
