@@ -54,7 +54,7 @@ async function recover(
     const { lines, lost } = recovery;
     await io.err(
       formatLines(...lines) +
-        "If they ever start again with their old data, they can open a second primary: docs/guides/operations.md says how to bar them\n",
+        "If they ever start again with their old data, they can open a second primary: docs/disasters/lost-majority.md says how to bar them\n",
     );
     if (dryRun) {
       await io.err("Dry run: nothing was changed.\n");

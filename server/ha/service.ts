@@ -136,7 +136,7 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
         `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
         `${majorityOf(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
         `Start ${names}, or mend the network between the nodes; ` +
-        `where they are lost for good: ${recoveryCommand(evidence)} (docs/guides/operations.md)`,
+        `where they are lost for good: ${recoveryCommand(evidence)} (docs/disasters/lost-majority.md)`,
       ];
     }
     case "no_database":
@@ -154,7 +154,7 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
       return [
         "no_primary",
         "Not writable: no member has usable data",
-        "See why each member has failed, and mount what is missing. Only if the data is lost, restore a backup (docs/guides/backup.md)",
+        "See why each member has failed, and mount what is missing. Only if the data is lost, restore a backup (docs/disasters/restore.md)",
       ];
     case "choosing":
       return [
@@ -166,7 +166,7 @@ function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceC
       return [
         "no_primary",
         `Not writable. ${describeEpochEnd(claim.detail, nameOf)}`,
-        "It opens by itself once that is cured. On its machine, pgraft's OS user can log in as any role over the local socket (docs/disasters/troubleshooting.md)",
+        "It opens by itself once that is cured. On its machine, pgraft's OS user can log in as any role over the local socket (docs/disasters/no-primary.md)",
       ];
     case "promoting":
       return ["no_primary", `Not writable: ${name} becomes the primary`];

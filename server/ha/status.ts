@@ -37,7 +37,7 @@ export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
       ...ha.node.leftBehind &&
         {
           text: `${REMOVED_SERVICE.text}. ${ha.node.leftBehind}`,
-          next: "Delete nothing here: docs/guides/operations.md says how to save its commits and bring it back",
+          next: "Delete nothing here: docs/disasters/lost-site.md says how to save its commits and bring it back",
         },
     };
   }

@@ -95,7 +95,7 @@ export function listStillKnown(facts: RemovalFacts): StillKnownJson[] {
     ...sharedFiles(facts),
     ...silent.map((member) => ({
       what: `It may share tokens and keys with ${member}, which did not answer`,
-      change: 'Check the files of that node: see "Who is a member" in docs/guides/security.md',
+      change: "Check the files of that node: see docs/disasters/leaked-secret.md",
     })),
     {
       what: "It may have the API tokens that were sent to it",

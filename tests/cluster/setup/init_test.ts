@@ -22,7 +22,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
   const eventually = (what: string, look: () => Promise<string>, pattern = /^/): Promise<void> =>
     until(async () => assertMatch(await look(), pattern), { what, timeoutMs: 180_000, vain: shell.failure });
   const query = (at: InitMachine, sql: string): Promise<string> =>
-    run(docBlock("docs/start/init.md#login", {
+    run(docBlock("docs/start/linux.md#login", {
       "ctl status": `ctl --config ${at.config} status`,
       "/etc/pgraft": one.directory,
       "10.0.0.1": "127.0.0.1",
@@ -31,7 +31,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
       "select current_user": sql,
     }));
   const joinAs = (at: InitMachine, token: string, code = 0): Promise<string> =>
-    run(docBlock("docs/start/init.md#join", { TOKEN: `${token} ${at.flags}`, ...NO_SERVICE }), code);
+    run(docBlock("docs/start/linux.md#join", { TOKEN: `${token} ${at.flags}`, ...NO_SERVICE }), code);
   const newToken = async (): Promise<string> => {
     const script = docBlock("docs/start/init.md#token", { ctl: `ctl --config ${two.config}` });
     return joinTokensIn(await until(() => run(script), { what: "a token is made" })).join();
@@ -39,7 +39,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
   const streaming = (at: InitMachine): Promise<void> =>
     eventually("two standbys stream", () => ctl(at, "status"), /streaming[^]*streaming/);
 
-  const first = docBlock("docs/start/init.md#first", { "--address 10.0.0.1": one.flags, ...NO_SERVICE });
+  const first = docBlock("docs/start/linux.md#first", { "--address 10.0.0.1": one.flags, ...NO_SERVICE });
   const printed = await run(`umask 077\n${first}`);
   const [second = "", third = ""] = joinTokensIn(printed);
   const firstNode = serve(one);

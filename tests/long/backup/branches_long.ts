@@ -137,7 +137,7 @@ async function assertContested(cluster: PgCluster): Promise<[own: string, rival:
 async function choose(cluster: PgCluster, branch: string): Promise<void> {
   await runCtl(
     cluster,
-    docBlock("docs/guides/backup.md#choose", { "5c1e07ab": branch }).trim().replace("sudo pgraft ctl ", ""),
+    docBlock("docs/disasters/two-clusters.md#choose", { "5c1e07ab": branch }).trim().replace("sudo pgraft ctl ", ""),
   );
   await untilRestorable(cluster);
 }

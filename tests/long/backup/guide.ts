@@ -1,5 +1,5 @@
 /**
- * Follows docs/guides/backup.md from the first block to the loss of the cluster, on any way of installing.
+ * Follows the pages about backups from the first block to the loss of the cluster, on any way of installing.
  *
  * @module
  */
@@ -53,13 +53,13 @@ async function usesABucket(site: GuideSetup): Promise<void> {
   const { endpoint, region } = site.s3;
   // The test restore of each new archive would only take time.
   const more = `${region} --s3-endpoint ${endpoint} --test-interval 0`;
-  await site.onMember(docBlock("docs/guides/backup.md#setup-s3", { "eu-west-1": more }));
+  await site.onMember(docBlock("docs/guides/backup-targets.md#setup-s3", { "eu-west-1": more }));
   await untilSound(site);
   await site.onMember(docBlock("docs/guides/backup.md#confirm"));
   const listed = await site.elsewhere(
     `export PGRAFT_BACKUP_S3_ENDPOINT=${endpoint} PGRAFT_BACKUP_S3_REGION=${region}
     export PGRAFT_BACKUP_S3_CREDENTIALS_FILE=/media/safe/s3-credentials
-    ${docBlock("docs/guides/backup.md#archive-list")}`,
+    ${docBlock("docs/guides/backup-targets.md#archive-list")}`,
   );
   assertMatch(listed, /It can restore:[^]* full /);
   await site.onMember(docBlock("docs/guides/backup.md#off", { "backup off": "backup off --yes" }));
@@ -72,7 +72,7 @@ async function usesABucket(site: GuideSetup): Promise<void> {
 async function usesADirectory(site: GuideSetup): Promise<void> {
   await site.onMember(docBlock("docs/guides/backup.md#setup"));
   await untilSound(site);
-  await site.onMember(docBlock("docs/guides/backup.md#rotate", { rotate: "rotate --yes" }));
+  await site.onMember(docBlock("docs/disasters/leaked-secret.md#rotate", { rotate: "rotate --yes" }));
   await untilSound(site);
   await site.onMember(docBlock("docs/guides/backup.md#confirm"));
   await site.onMember(docBlock("docs/guides/backup.md#keep"));
@@ -88,7 +88,12 @@ async function usesADirectory(site: GuideSetup): Promise<void> {
 
 async function rescuesATable(site: GuideSetup): Promise<void> {
   await asApp(site, "create table orders as select generate_series(1, 7) as id");
-  for (const block of [docBlock("docs/guides/backup.md#rescue-table"), docBlock("docs/guides/backup.md#rescue")]) {
+  for (
+    const block of [
+      docBlock("docs/disasters/dropped-table.md#rescue-table"),
+      docBlock("docs/disasters/dropped-table.md#rescue"),
+    ]
+  ) {
     const before = await untilSound(site);
     await asApp(site, "drop table orders");
     await untilSound(site);
@@ -96,7 +101,7 @@ async function rescuesATable(site: GuideSetup): Promise<void> {
       ${block.replace("14:05:30", before).trim()} >$said 2>&1 &
       trap 'kill $! || true; wait; cat $said; rm $said' EXIT
       until grep -q 'It is open' $said; do kill -0 $!; sleep 0.2; done
-      ${docBlock("docs/guides/backup.md#copy-back")}`);
+      ${docBlock("docs/disasters/dropped-table.md#copy-back")}`);
     assertEquals(await asApp(site, "select count(*) from orders"), "7");
   }
 }
@@ -121,19 +126,19 @@ async function doesWithoutPgraft(site: GuideSetup): Promise<void> {
         pg_ctl -D /srv/copy status; sleep 0.2
       done`);
   assertMatch(
-    await ledgerAfter(docBlock("docs/guides/backup.md#archive-export", { "14:05:30": before })),
+    await ledgerAfter(docBlock("docs/guides/backup-targets.md#archive-export", { "14:05:30": before })),
     /^ledger\|15$/m,
   );
-  assertMatch(await ledgerAfter(docBlock("docs/guides/backup.md#archive-recover")), /^ledger\|21$/m);
-  const dump = docBlock("docs/guides/backup.md#archive-waldump", { "000000020000000000000003": segment });
+  assertMatch(await ledgerAfter(docBlock("docs/guides/backup-targets.md#archive-recover")), /^ledger\|21$/m);
+  const dump = docBlock("docs/guides/backup-targets.md#archive-waldump", { "000000020000000000000003": segment });
   assertMatch(await withArchive(dump), /COMMIT .* rels: /);
 }
 
 async function losesEverything(site: GuideSetup): Promise<void> {
   await site.destroy();
-  const unverified = docBlock("docs/guides/backup.md#unverified", IN_DIRECTORY).trim();
+  const unverified = docBlock("docs/disasters/restore.md#unverified", IN_DIRECTORY).trim();
   assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), /forged object is not noticed[^]*--join/);
-  await site.comeBack(docBlock("docs/guides/backup.md#restore", IN_DIRECTORY).trim());
+  await site.comeBack(docBlock("docs/disasters/restore.md#restore", IN_DIRECTORY).trim());
   await eventually("the application logs in", () => asApp(site, "select"));
   assertEquals(await asApp(site, LEDGER), "21");
   assertEquals(await site.onMember("pgraft ctl kv get greeting"), "hello");

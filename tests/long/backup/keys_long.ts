@@ -51,7 +51,10 @@ async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<vo
   // A backup replaces each one that was forged.
   const { length } = (await untilRestorable(cluster)).backups;
   await runBackupCtl(cluster, "create before");
-  await runBesideNode(cluster.node(1).agent, docBlock("docs/guides/backup.md#rotate", { rotate: "rotate --yes" }));
+  await runBesideNode(
+    cluster.node(1).agent,
+    docBlock("docs/disasters/leaked-secret.md#rotate", { rotate: "rotate --yes" }),
+  );
   const [old] = await untilKeys(cluster, 2);
   await untilBackups(
     cluster,
@@ -104,7 +107,7 @@ Deno.test("an archive without any set-up", async (t) => {
     () =>
       withRestoredCluster(
         { size: 1, flags: { ...flags, "backup-encrypt": "true" } },
-        docBlock("docs/guides/backup.md#unverified", { "s3://backups/shop": target.path }),
+        docBlock("docs/disasters/restore.md#unverified", { "s3://backups/shop": target.path }),
         (cluster) => warnsUntilConfirmed(cluster, target),
       ),
   );

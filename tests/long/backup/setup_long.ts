@@ -128,7 +128,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
   await Deno.writeTextFile(file, withSecret(s3.secretAccessKey));
   await runBesideNode(
     cluster.node(1).agent,
-    docBlock("docs/guides/backup.md#setup-s3", {
+    docBlock("docs/guides/backup-targets.md#setup-s3", {
       "s3://backups/shop": bucket,
       "--s3-region eu-west-1": `${where} --yes`,
       "/media/safe/s3-credentials": file,

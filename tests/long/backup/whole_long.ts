@@ -39,7 +39,11 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
     eventually(`record ${number} is there`, () => run(`ls ${target.path}/*/cluster/*${number}-*.b`));
   const restore = (changes: Record<string, string>, code = 0): Promise<string> =>
     run(
-      docBlock("docs/guides/backup.md#restore", { "s3://backups/shop": target.path, "/media/safe": root, ...changes })
+      docBlock("docs/disasters/restore.md#restore", {
+        "s3://backups/shop": target.path,
+        "/media/safe": root,
+        ...changes,
+      })
         .trim() +
         ` ${one.flags}`,
       code,

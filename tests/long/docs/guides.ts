@@ -38,7 +38,7 @@ export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promi
       "docs/guides/sessions.md#declare",
       "docs/guides/failover.md#pause",
       "docs/guides/failover.md#tags",
-      "docs/guides/security.md#rotate-key",
+      "docs/disasters/leaked-secret.md#rotate-key",
     ));
   await t.step("switchovers and restarts", async () => {
     for (const alternative of docBlock("docs/guides/failover.md#switchover").trim().split("\n")) {

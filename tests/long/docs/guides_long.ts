@@ -14,11 +14,11 @@ const HEALTHY = "pgraft ctl health; pgraft ctl restart --check node1";
 async function setUp({ add }: DocNetwork): Promise<Machines> {
   const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
   const [one, ...others] = machines;
-  const said = await one.run(docBlock("docs/start/getting-started.md#first"));
+  const said = await one.run(docBlock("docs/start/linux.md#first"));
   const tokens = said.match(/pgraft_join_\S+/g) ?? [];
   await one.retry("curl -fsk https://127.0.0.1:8008/readyz");
   for (const [at, machine] of others.entries()) {
-    await machine.run(docBlock("docs/start/getting-started.md#join", { TOKEN: tokens[at] ?? "" }));
+    await machine.run(docBlock("docs/start/linux.md#join", { TOKEN: tokens[at] ?? "" }));
   }
   await one.retry(`${HEALTHY}; test $(pgraft ctl replication status | grep -c streaming) = 2`);
   return machines;
@@ -36,8 +36,8 @@ async function getStarted([one, two]: Machines): Promise<void> {
 
 async function connect([one]: Machines): Promise<void> {
   await one.run(LOGIN + docBlock("docs/guides/router.md#connect"));
-  await one.run(docBlock("docs/guides/failover.md#psql"));
-  await one.run(docBlock("docs/guides/security.md#rotate-secret"));
+  await one.run(docBlock("docs/reference/node.md#psql"));
+  await one.run(docBlock("docs/disasters/leaked-secret.md#rotate-secret"));
   await one.run(docBlock("docs/guides/security.md#tokens"));
   await one.retry(HEALTHY);
   await one.run(`umask 077; pgraft ctl token create admin --right administer > admin.token

@@ -51,7 +51,7 @@ async function untilMissed(member: DocMachine, id: number): Promise<void> {
 
 async function replace(member: DocMachine, machine: DocMachine, name: string): Promise<string> {
   return await machine.run(
-    docBlock("docs/guides/operations.md#replace", { TOKEN: await newToken(member), node2: name }),
+    docBlock("docs/disasters/node-lost.md#replace", { TOKEN: await newToken(member), node2: name }),
   );
 }
 
@@ -66,7 +66,7 @@ async function found(
   for (const machine of machines) await machine.run("echo 10.0.0.1 pg1.example.com db.example.com >> /etc/hosts");
   const tokens = joinTokensIn(await one.run(first));
   for (const [at, machine] of others.entries()) await machine.run(join(tokens[at] ?? ""));
-  assertMatch(await one.retry(docBlock("docs/start/init.md#login")), /^ app$/m);
+  assertMatch(await one.retry(docBlock("docs/start/linux.md#login")), /^ app$/m);
   await one.retry(
     `PGPASSWORD=$(cat /etc/pgraft/first_user.password) psql -h 127.0.0.1 -p 7432 -U app -c "alter role app password 'app'"`,
   );
@@ -83,8 +83,8 @@ Deno.test(
   { ignore },
   (t) =>
     withMachines(async (network) => {
-      const join = (TOKEN: string): string => docBlock("docs/start/init.md#join", { TOKEN });
-      const [one, two, three] = await found(network, docBlock("docs/start/init.md#first"), join);
+      const join = (TOKEN: string): string => docBlock("docs/start/linux.md#join", { TOKEN });
+      const [one, two, three] = await found(network, docBlock("docs/start/linux.md#first"), join);
       const four = await network.add("10.0.0.4");
       const five = await network.add("10.0.0.5");
       const late = await network.add("10.0.0.6");
@@ -222,15 +222,17 @@ Deno.test(
     withMachines(async (network) => {
       const certificate = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pg1 \\
       -addext subjectAltName=DNS:pg1.example.com -addext basicConstraints=CA:FALSE -keyout node1.key -out node1.crt
-      ${docBlock("docs/guides/operations.md#renew")}`;
+      ${docBlock("docs/disasters/expired-certificate.md#renew")}`;
       const first = certificate + docBlock("docs/start/init.md#own-certificate") + START;
-      const machines = await found(network, first, (TOKEN) => docBlock("docs/start/init.md#join", { TOKEN }));
+      const machines = await found(network, first, (TOKEN) => docBlock("docs/start/linux.md#join", { TOKEN }));
       const [one, two, three] = machines;
 
       await step(t, "the API's own certificate is renewed", async () => {
         await one.run(certificate);
         await one.retry(
-          `{ ${docBlock("docs/guides/operations.md#presented")} } | grep $(openssl x509 -noout -serial -in node1.crt)`,
+          `{ ${
+            docBlock("docs/disasters/expired-certificate.md#presented")
+          } } | grep $(openssl x509 -noout -serial -in node1.crt)`,
         );
       });
 
@@ -239,12 +241,14 @@ Deno.test(
         await commitRow(machines, 2);
         for (const lost of [two, three]) await lost.run("ip link set eth0 down");
         await one.retry("pgraft ctl status | grep '^Not writable: 1 of 3 nodes are reached and 2 are needed'");
-        for (const lost of [two, three]) await lost.run(docBlock("docs/guides/operations.md#bar"));
+        for (const lost of [two, three]) await lost.run(docBlock("docs/disasters/lost-majority.md#bar"));
         // The command asks only in a terminal.
-        await one.run(`echo node2,node3 | script -qec '${docBlock("docs/guides/operations.md#recover")}' /dev/null`);
+        await one.run(
+          `echo node2,node3 | script -qec '${docBlock("docs/disasters/lost-majority.md#recover")}' /dev/null`,
+        );
         await one.retry(`${PSQL} -c 'insert into t values (3)'`);
-        assertMatch(await one.run(docBlock("docs/guides/operations.md#logs")), /forced/);
-        await one.run(docBlock("docs/guides/operations.md#debug"));
+        assertMatch(await one.run(docBlock("docs/disasters/troubleshooting.md#logs")), /forced/);
+        await one.run(docBlock("docs/disasters/troubleshooting.md#debug"));
       });
 
       await step(t, "the lost nodes come back on their machines, and keep their old data aside", async () => {

@@ -41,7 +41,7 @@ async function replace(member: DocMachine, machine: DocMachine, name: string): P
     `{ pgraft ctl status || true; } | grep 'pgraft on ${name} does not answer' || ! pgraft ctl nodes list | grep ${name}`,
   );
   return await machine.run(
-    docBlock("docs/guides/operations.md#replace", { TOKEN: await newToken(member), node2: name }),
+    docBlock("docs/disasters/node-lost.md#replace", { TOKEN: await newToken(member), node2: name }),
   );
 }
 
@@ -100,7 +100,7 @@ Deno.test(
       const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
 
       await step(t, "a join without a zone is refused, and its token stays valid", async () => {
-        const printed = await one.run(docBlock("docs/start/init.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }));
+        const printed = await one.run(docBlock("docs/start/linux.md#first", { "10.0.0.1": "10.0.0.1 --node-zone a" }));
         assertMatch(printed, /Add --node-zone NAME to each/);
         const [second = "", third = ""] = joinTokensIn(printed);
         assertMatch(await refusal(two, second), /names its zones \(a\).*--node-zone/);
@@ -146,7 +146,7 @@ Deno.test(
       const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
 
       await step(t, "a join without a site is refused, and its token stays valid", async () => {
-        const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/start/init.md#first")));
+        const [second = "", third = ""] = joinTokensIn(await one.run(docBlock("docs/start/linux.md#first")));
         await join(two, second, "--node-site west");
         await untilStreaming(one, 1);
         assertMatch(await refusal(three, third), /names its sites \(main, west\).*--node-site/);
@@ -175,7 +175,7 @@ Deno.test(
         }
         await one[Symbol.asyncDispose]();
         const recover = (machine: DocMachine): Promise<string> =>
-          machine.run(`${docBlock("docs/guides/operations.md#recover-site").trim()} --lost node1 || true`);
+          machine.run(`${docBlock("docs/disasters/lost-site.md#recover-site").trim()} --lost node1 || true`);
         const output = await recover(two);
         assertMatch(output.includes("Run the command on node3") ? await recover(four) : output, /opens site west/);
       });
@@ -193,7 +193,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
   await withMachines(async ({ add }) => {
     const [one, two, witness] = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")];
     const [four, five] = [await add("10.0.0.4"), await add("10.0.0.5")];
-    const first = docBlock("docs/start/init.md#first", { "10.0.0.1": `10.0.0.1 --backup-target ${target.path}` });
+    const first = docBlock("docs/start/linux.md#first", { "10.0.0.1": `10.0.0.1 --backup-target ${target.path}` });
     const [second = "", third = ""] = joinTokensIn(await one.run(first));
     await join(two, second, "");
     await join(witness, third, "--postgresql-managed false");
@@ -237,7 +237,7 @@ Deno.test(`a cluster that had no places gets them, and is restored (${MACHINES_N
     await t.step("a restore keeps survive=zone, and says that the nodes need zones", async () => {
       await five.run(`echo '${await one.run("cat /var/lib/pgraft/backup_keys")}' > backup_keys`);
       for (const machine of [one, two, witness, four]) await machine[Symbol.asyncDispose]();
-      const restore = docBlock("docs/guides/backup.md#restore", {
+      const restore = docBlock("docs/disasters/restore.md#restore", {
         "s3://backups/shop": target.path,
         "/media/safe": ".",
       });

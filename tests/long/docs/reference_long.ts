@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { assertEquals, assertNotEquals } from "@std/assert";
 import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks, startProcess } from "../../kits/nodes/mod.ts";
@@ -43,8 +43,8 @@ async function useCertificates({ run, retry }: DocMachine): Promise<void> {
   await run(certificate.replace(/^install .*/m, ""));
   const renewed = await run(readSerial);
   assertNotEquals(renewed, old);
-  await run(docBlock("docs/guides/operations.md#renew"));
-  await retry(`{ ${docBlock("docs/guides/operations.md#presented")} } | grep ${renewed}`);
+  await run(docBlock("docs/disasters/expired-certificate.md#renew"));
+  await retry(`{ ${docBlock("docs/disasters/expired-certificate.md#presented")} } | grep ${renewed}`);
 }
 
 Deno.test(
@@ -58,20 +58,6 @@ Deno.test(
       await t.step("connections", () => connect(one));
       await t.step("configuration", () => configure(one));
       await t.step("certificates", () => useCertificates(one));
-    }),
-);
-
-Deno.test(
-  `the documented dry run accepts an existing database (${MACHINES_NEED})`,
-  { ignore },
-  () =>
-    withMachines(async ({ add }) => {
-      const { run } = await add("10.0.0.1");
-      await run(`install -d -o postgres /var/lib/old
-      runuser -u postgres -- $(pg_config --bindir)/initdb /var/lib/old/pg
-      printf '%s\n' '[node]' 'id = 1' '[cluster]' 'members = 1@10.0.0.1:7400' \
-        '[postgresql]' 'data_dir = /var/lib/old/pg' > node1.conf`);
-      assertMatch(await run(docBlock("docs/guides/postgresql.md#adopt")), /wal_log_hints/);
     }),
 );
 

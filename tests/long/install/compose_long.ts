@@ -117,7 +117,8 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
     assertMatch(await shell.run(docBlock("docs/start/docker.md#key")), /The copy has all keys/);
     await shell.run(`docker compose down --timeout 0; docker volume rm ${shell.project}_pg{1,2,3}`);
     await shell.run(
-      docBlock("docs/start/docker.md#mount-key", { "sudo ": "" }) + docBlock("docs/guides/backup.md#restore-compose"),
+      docBlock("docs/start/docker.md#mount-key", { "sudo ": "" }) +
+        docBlock("docs/disasters/restore.md#restore-compose"),
     );
     await untilContainersServe(nodes);
     assertEquals(await queryWhenOpen(place, "table kept"), ["42"]);

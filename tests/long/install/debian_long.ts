@@ -76,7 +76,7 @@ async function formsCluster(machines: Machines): Promise<void> {
   }
   await sh(await untilSettled(machines), docBlock("docs/start/linux.md#row"));
   assertMatch(await sh(first, docBlock("docs/start/linux.md#status")), /Status: "/);
-  await until(() => sh(first, docBlock("docs/start/init.md#login", { "10.0.0.1": "127.0.0.1" })), {
+  await until(() => sh(first, docBlock("docs/start/linux.md#login", { "10.0.0.1": "127.0.0.1" })), {
     what: "a client logs in through the router",
     timeoutMs: TIMEOUT_MS,
   });

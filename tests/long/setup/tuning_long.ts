@@ -74,7 +74,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     assertMatch(proposal, /~ shared_buffers = 256MB \(was 512MB\): a quarter[^]*work_mem = 32MB stays/);
     assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
     assertMatch(await ctl("tune --all --dry-run"), /work_mem = 4MB .*an operator's value/);
-    await block("docs/guides/tuning.md#json");
+    await block("docs/guides/postgresql.md#json");
     await block("docs/guides/tuning.md#accept");
     await eventually(() => query("show shared_buffers", two), /256MB/);
     assertMatch(await ctl("tune --yes"), /work_mem = 32MB stays.*\nThere is nothing to change/);
@@ -85,7 +85,7 @@ Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
     await run(on(one, `pgraft ctl query -m 1 "select 'marked'::int" || true`));
     await eventually(() => ctl("logs 1 --postgresql"), /postgres@postgres ERROR: .*"marked"/);
     await eventually(() => Deno.readTextFile(join(one.directory, "data/run/server.json")), /"message":".*marked/);
-    await block("docs/guides/tuning.md#syslog");
+    await block("docs/guides/postgresql.md#syslog");
     await eventually(() => query("show log_destination"), /stderr,syslog/);
   });
 });

@@ -1,4 +1,4 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertGreater } from "@std/assert";
 import { globSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { findUnknownUsage } from "../../kits/cli/usage_kit.ts";
@@ -63,13 +63,30 @@ Deno.test("every shell block of the documentation has a name by which a test run
   assertEquals(PAGES.flatMap(blockProblems), []);
 });
 
-Deno.test("every shell block of docs/guides/backup.md is in the walk that runs after init and on compose", () => {
-  const walk = read("tests/long/backup/guide.ts");
-  const left = docBlocks("docs/guides/backup.md").filter(({ language, name }) =>
-    SHELLS.includes(language) && !walk.includes(`docBlock("docs/guides/backup.md#${name}"`)
+Deno.test("every block that a test names exists, also if that test is a long one", () => {
+  const references = [...TESTS.matchAll(/"((?:docs\/[\w/-]+|README)\.md)#([\w-]+)"/g)];
+  const missing = references.filter(([, page = "", name]) =>
+    !PAGES.includes(page) || !docBlocks(page).some((block) => block.name === name)
   );
-  // The first two need a second cluster. The last is compose's own way back, which its test adds.
-  assertEquals(left.map(({ name }) => name), ["read-only", "choose", "restore-compose"]);
+  assertEquals(missing.map(([reference]) => reference), []);
+});
+
+Deno.test("the page of each disaster begins with its numbered steps", () => {
+  const pages = find("docs/disasters/*.md");
+  assertGreater(pages.length, 10);
+  assertEquals(pages.filter((page) => !/^# .+\n\n1\. /.test(read(page))), []);
+});
+
+Deno.test("every shell block about backups is in the walk that runs after init and on compose", () => {
+  const walk = read("tests/long/backup/guide.ts");
+  const pages = ["guides/backup", "guides/backup-targets", "disasters/dropped-table", "disasters/restore"];
+  const left = pages.map((page) => `docs/${page}.md`).flatMap((page) =>
+    docBlocks(page).filter(({ language, name }) =>
+      SHELLS.includes(language) && !walk.includes(`docBlock("${page}#${name}"`)
+    )
+  );
+  // The first needs a second cluster. The other is compose's own way back, which its test adds.
+  assertEquals(left.map(({ name }) => name), ["read-only", "restore-compose"]);
 });
 
 Deno.test("every pgraft command and flag that the documentation names exists", () => {
