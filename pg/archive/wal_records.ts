@@ -26,6 +26,14 @@ export interface NotableWalRecord {
   readonly textAt: number;
 }
 
+/** The commit of a transaction, or of a prepared one. */
+export interface CommitRecord {
+  readonly lsn: Lsn;
+  readonly atMs: number;
+  /** What follows the time in its data; empty for a commit without details. */
+  readonly details: Uint8Array;
+}
+
 /** Finds the records in consecutive segments. PostgreSQL checks their content when it replays them. */
 interface WalScanner {
   /** Returns the notable records that end in a segment, up to `endLsn`. */
@@ -34,6 +42,8 @@ interface WalScanner {
   lastRecordLsn(): Lsn;
   /** Whether a notable record goes on in the next segment. */
   isInNotableRecord(): boolean;
+  /** Whether a commit may go on in the next segment. */
+  mayBeInCommit(): boolean;
 }
 
 /** The record that is being read. It may span pages and segments. */
@@ -44,7 +54,7 @@ interface Cursor {
   /** What follows the header of a notable record. */
   body: number[];
   lastRecordLsn: Lsn;
-  readonly onCommit: ((lsn: Lsn, atMs: number) => void) | undefined;
+  readonly onCommit: ((commit: CommitRecord) => void) | undefined;
 }
 
 function isWantedCommit({ operation, onCommit }: Cursor): boolean {
@@ -60,8 +70,10 @@ function dataOf({ body }: Cursor): Uint8Array {
 }
 
 /** A commit's data begins with its time, in microseconds since 2000. */
-function commitTimeMs(cursor: Cursor): number {
-  return Date.UTC(2000, 0) + Number(new DataView(dataOf(cursor).buffer).getBigInt64(0, true)) / 1000;
+function commitOf(cursor: Cursor): CommitRecord {
+  const data = dataOf(cursor);
+  const atMs = Date.UTC(2000, 0) + Number(new DataView(data.buffer).getBigInt64(0, true)) / 1000;
+  return { lsn: cursor.lsn, atMs, details: data.subarray(8) };
 }
 
 function notableRecordOf(cursor: Cursor): NotableWalRecord | null {
@@ -101,7 +113,7 @@ function scanPage(cursor: Cursor, page: Uint8Array, pageLsn: Lsn, found: Notable
     cursor.lastRecordLsn = cursor.lsn;
     const record = notableRecordOf(cursor);
     if (record) found.push(record);
-    if (isWantedCommit(cursor)) cursor.onCommit?.(cursor.lsn, commitTimeMs(cursor));
+    if (isWantedCommit(cursor)) cursor.onCommit?.(commitOf(cursor));
     at += Math.ceil(count / 8) * 8;
   }
 }
@@ -120,6 +132,7 @@ export function createWalScanner(onCommit?: Cursor["onCommit"]): WalScanner {
     },
     lastRecordLsn: () => cursor.lastRecordLsn,
     isInNotableRecord: () => KINDS.has(cursor.operation) && cursor.lsn > cursor.lastRecordLsn,
+    mayBeInCommit: () => (cursor.operation === -1 || isWantedCommit(cursor)) && cursor.lsn > cursor.lastRecordLsn,
   };
 }
 

@@ -65,7 +65,7 @@ async function writeWal(plan: RestorePlan, destination: UnpackDestination): Prom
   const { history, segmentBytes } = wal;
   const { startLsn } = backup;
   let endLsn = stop.kind === "lsn" ? stop.lsn : stretch.endLsn;
-  const scanner = createWalScanner((lsn, atMs) => {
+  const scanner = createWalScanner(({ lsn, atMs }) => {
     if (stop.kind === "time" && atMs > stop.atMs && lsn >= startLsn) {
       endLsn = Math.min(endLsn, Math.max(lsn, backup.endLsn));
     }
