@@ -93,46 +93,24 @@ function netmaskOf(size: number, bits: number): Uint8Array {
   });
 }
 
+/** A comment; or a token, and the comma that joins the next one to its field. A quote may be left open. */
+const TOKEN = /#.*|((?:"[^"]*"?|[^\s,"#])+)(,?)/gs;
+
+/** A quoted part of a token. Inside it, a doubled quote is a literal quote. */
+const QUOTED = /"((?:""|[^"])*)"?/g;
+
 /** Splits a line into fields, and each field into its comma-separated tokens. */
 function fieldsOf(line: string): HbaToken[][] {
   const fields: HbaToken[][] = [];
   let follows = false;
-  for (let at = 0; at < line.length;) {
-    while (/[\s,]/.test(line[at] ?? "")) at++;
-    const word = readWord(line, at);
-    if (word.text === "" && !word.isQuoted) break;
-    const last = fields.at(-1);
-    if (follows && last) last.push(word);
-    else fields.push([word]);
-    follows = line[word.end] === ",";
-    at = word.end;
+  for (const [, written, comma] of line.matchAll(TOKEN)) {
+    if (written === undefined) break;
+    const text = written.replaceAll(QUOTED, (_all, inside) => inside.replaceAll('""', '"'));
+    if (!follows) fields.push([]);
+    fields.at(-1)?.push({ text, isQuoted: written.startsWith('"') });
+    follows = comma === ",";
   }
   return fields;
-}
-
-function readWord(line: string, start: number): HbaToken & { readonly end: number } {
-  let text = "";
-  let isQuoted = false;
-  let isInside = false;
-  let at = start;
-  for (; at < line.length; at++) {
-    const char = line[at] ?? "";
-    if (!isInside && /[\s,]/.test(char)) break;
-    if (!isInside && char === "#") return { text, isQuoted, end: line.length };
-    if (char !== '"') {
-      text += char;
-      continue;
-    }
-    // Inside quotes, a doubled quote is a literal quote.
-    if (isInside && line[at + 1] === '"') {
-      text += char;
-      at++;
-      continue;
-    }
-    isInside = !isInside;
-    isQuoted ||= text === "";
-  }
-  return { text, isQuoted, end: at };
 }
 
 /** Whether a rule certainly matches every login that a later one would. */
