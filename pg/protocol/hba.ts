@@ -86,7 +86,7 @@ function networkOf(
 }
 
 /** Returns the netmask of `size` bytes for a prefix length. */
-function netmaskOf(size: number, bits: number): Uint8Array {
+export function netmaskOf(size: number, bits: number): Uint8Array {
   return Uint8Array.from({ length: size }, (_, at) => {
     const own = Math.min(8, Math.max(0, bits - 8 * at));
     return 256 - 2 ** (8 - own);

@@ -11,6 +11,7 @@ import {
   X509Certificate,
 } from "node:crypto";
 import { ipBytes, present } from "../../base/mod.ts";
+import { isInNetwork, netmaskOf } from "../../pg/protocol/mod.ts";
 
 /** The curve of all keys: P-256, which every TLS library supports. */
 export const KEY_CURVE = "prime256v1";
@@ -152,13 +153,9 @@ function subtree(limit: string): Buffer {
   const [host = "", length] = limit.split("/");
   const ip = ipBytes(host);
   if (!ip) return sequence(der(DER_TAG.dnsName, Buffer.from(host)));
-  const bits = Number(length ?? 8 * ip.length);
-  const mask = ip.map((_, at) => 0xff00 >> Math.min(Math.max(bits - 8 * at, 0), 8));
-  return sequence(der(DER_TAG.ipAddress, masked(ip, mask), mask));
-}
-
-function masked(ip: Uint8Array, mask: Uint8Array): Uint8Array {
-  return ip.map((byte, at) => byte & (mask[at] ?? 0));
+  const mask = netmaskOf(ip.length, Number(length ?? 8 * ip.length));
+  const network = ip.map((byte, at) => byte & (mask[at] ?? 0));
+  return sequence(der(DER_TAG.ipAddress, network, mask));
 }
 
 /**
@@ -229,7 +226,8 @@ function limitsOf(certificate: X509Certificate): Buffer[] {
 function isWithin(host: string, limit: Buffer): boolean {
   const ip = ipBytes(host);
   if (!ip) return `.${host}`.endsWith(`.${limit.toString().replace(/^\./, "")}`);
-  return limit.length === 2 * ip.length && limit.subarray(0, ip.length).equals(masked(ip, limit.subarray(ip.length)));
+  const half = limit.length / 2;
+  return isInNetwork(ip, limit.subarray(0, half), limit.subarray(half));
 }
 
 /** Describes a host that the CA's name constraints exclude; null if there is none. */
