@@ -107,6 +107,11 @@ export async function probePort(address: HostPort, signal: AbortSignal): Promise
   }
 }
 
+/** Whether any process listens at an address, even a frozen one. */
+export async function isListening(address: HostPort, timeoutMs: number): Promise<boolean> {
+  return (await probePort(address, AbortSignal.timeout(timeoutMs))).kind === "listening";
+}
+
 /** A Unix socket path that is within the kernel's length limit. */
 export interface SocketPath extends Disposable {
   readonly path: string;

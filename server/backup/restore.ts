@@ -3,9 +3,9 @@ import {
   formatHostPort,
   formatLsn,
   type HostPort,
+  isListening,
   listNames,
   pollUntil,
-  probePort,
   systemClock,
 } from "../../base/mod.ts";
 import { ArchiveDamage, type BackupKey, type RestorePlan, withKeys } from "../../pg/archive/mod.ts";
@@ -128,7 +128,7 @@ async function refuseUsedNode(config: NodeConfig): Promise<void> {
 
 async function findListening(addresses: readonly HostPort[]): Promise<HostPort | null> {
   for (const address of addresses) {
-    if ((await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS))).kind === "listening") return address;
+    if (await isListening(address, PROBE_TIMEOUT_MS)) return address;
   }
   return null;
 }

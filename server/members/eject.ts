@@ -9,7 +9,6 @@ import {
   type NameOf,
   parseHostPort,
   pathExists,
-  probePort,
 } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
@@ -42,7 +41,7 @@ import { readEjectionStage, writeEjectionStage } from "./ejected.ts";
 import { lockLocalNode } from "./local_commands.ts";
 import { REMOVAL_FILE } from "./membership.ts";
 import { APPLY_TIMEOUT_MS, openGroup } from "./recovery.ts";
-import { REACH_TIMEOUT_MS } from "./site_recovery.ts";
+import { answeringOf } from "./site_recovery.ts";
 
 const ONLY_ONE = "All other nodes must stay off for good, and only one copy may be ejected: " +
   "otherwise two servers take writes, and nothing can merge them";
@@ -74,7 +73,7 @@ type KnownCluster =
 /** An address at which nothing may answer. */
 interface OtherAddress {
   readonly what: string;
-  readonly address: HostPort | null;
+  readonly address: HostPort;
 }
 
 /**
@@ -151,10 +150,10 @@ function listOtherAddresses({ node, cluster: file }: NodeConfig, cluster: KnownC
   }
   const { members, state, nameOf } = cluster;
   return [
-    ...members.filter(isOther).map(({ id, address }) => ({
-      what: `the agent of ${nameOf(id)}`,
-      address: parseHostPort(address),
-    })),
+    ...members.filter(isOther).flatMap(({ id, address: text }) => {
+      const address = parseHostPort(text);
+      return address ? { what: `the agent of ${nameOf(id)}`, address } : [];
+    }),
     ...[...state.members.values()].filter(isOther).map(({ id, host, port }) => ({
       what: `the PostgreSQL of ${nameOf(id)}`,
       address: { host, port },
@@ -164,15 +163,11 @@ function listOtherAddresses({ node, cluster: file }: NodeConfig, cluster: KnownC
 
 /** Any process that listens counts, even a frozen one. */
 async function refuseAnswering(config: NodeConfig, cluster: KnownCluster): Promise<void> {
-  const probes = listOtherAddresses(config, cluster).map(async ({ what, address }) => {
-    if (address === null) return [];
-    const { kind } = await probePort(address, AbortSignal.timeout(REACH_TIMEOUT_MS));
-    return kind === "listening" ? [`${what} at ${formatHostPort(address)}`] : [];
-  });
-  const answering = (await Promise.all(probes)).flat();
+  const answering = await answeringOf(listOtherAddresses(config, cluster), ({ address }) => address);
   if (answering.length === 0) return;
+  const places = answering.map(({ what, address }) => `${what} at ${formatHostPort(address)}`);
   throw new Error(
-    `Other members still answer: ${answering.join(", ")}. ${ONLY_ONE}. ` +
+    `Other members still answer: ${places.join(", ")}. ${ONLY_ONE}. ` +
       "On each, disable the service and run pgraft stop --postgres",
   );
 }

@@ -8,12 +8,12 @@ import {
   decodeJson,
   formatHostPort,
   ipBytes,
+  isListening,
   isLoopback,
   messageOf,
   parseHostPort,
   pathExists,
   pause,
-  probePort,
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
@@ -252,7 +252,7 @@ async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<N
   }
   await refuseEjectedDatabase(config);
   for (const address of [config.raft.listen, ...config.postgresql.managed ? [config.postgresql.listen] : []]) {
-    if ((await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS))).kind !== "listening") continue;
+    if (!await isListening(address, PROBE_TIMEOUT_MS)) continue;
     throw new Error(
       `${name} still listens at ${formatHostPort(address)}: stop its service, or run pgraft stop --postgres`,
     );

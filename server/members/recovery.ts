@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import {
   destroy,
+  type HostPort,
   type Lsn,
   type NameOf,
   nodeArgument,
@@ -8,7 +9,6 @@ import {
   pathExists,
   pause,
   pollUntil,
-  probePort,
   type Result,
   systemClock,
 } from "../../base/mod.ts";
@@ -44,8 +44,8 @@ import { LOST_SITE } from "./lost_site.ts";
 import { REMOVAL_FILE } from "./membership.ts";
 import { generateNextSecret } from "./secret.ts";
 import {
+  answeringOf,
   openSiteSurvey,
-  REACH_TIMEOUT_MS,
   readWalEnd,
   type SiteSurvey,
   survivorsOf,
@@ -253,7 +253,7 @@ async function refuseBeforeSuspending(config: NodeConfig, isForSite: boolean): P
     id,
     address,
   }));
-  const answering = await answeringOf(others);
+  const answering = await answeringOf(others, raftAddressOf);
   if (answering.length > 0) throw new Error(describeAnsweringMembers(nameOf, answering));
 }
 
@@ -292,7 +292,7 @@ async function checkRecoverable(
   const survey = {
     id,
     members,
-    answering: (await answeringOf(others)).map((member) => member.id),
+    answering: (await answeringOf(others, raftAddressOf)).map((member) => member.id),
     state: machine.get(CLUSTER),
     nameOf: namesIn(machine),
     ...site && { site },
@@ -313,13 +313,8 @@ async function readLocalCopy(config: NodeConfig, state: ClusterState): Promise<M
   return end ? [{ id: config.node.id, position: positionOf(state, end.epoch, end.lsn) }] : [];
 }
 
-/** Returns the members at whose address any process listens, even a frozen one. */
-async function answeringOf<M extends Pick<Member, "address">>(members: readonly M[]): Promise<M[]> {
-  const probes = await Promise.all(members.map(({ address }) => {
-    const hostPort = parseHostPort(address);
-    return hostPort && probePort(hostPort, AbortSignal.timeout(REACH_TIMEOUT_MS));
-  }));
-  return members.filter((_, at) => probes[at]?.kind === "listening");
+function raftAddressOf({ address }: Pick<Member, "address">): HostPort | null {
+  return parseHostPort(address);
 }
 
 async function proposeRecovery(

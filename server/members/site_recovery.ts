@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { type NameOf, pollUntil, probePort, Scope, systemClock } from "../../base/mod.ts";
+import { type HostPort, isListening, type NameOf, pollUntil, Scope, systemClock } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
   type ClusterState,
@@ -77,12 +77,13 @@ export function serveStanding({ node, local, reports }: Ha): void {
   });
 }
 
-async function servingOf(state: ClusterState, ids: readonly NodeId[]): Promise<NodeId[]> {
-  const probes = await Promise.all(ids.map((id) => {
-    const member = state.members.get(id);
-    return member && probePort(member, AbortSignal.timeout(REACH_TIMEOUT_MS));
-  }));
-  return ids.filter((_, at) => probes[at]?.kind === "listening");
+/** Returns those at whose address any process listens, even a frozen one. */
+export async function answeringOf<T>(
+  all: readonly T[],
+  addressOf: (one: T) => HostPort | null | undefined,
+): Promise<T[]> {
+  const answers = await Promise.all(all.map(addressOf).map((one) => one && isListening(one, REACH_TIMEOUT_MS)));
+  return all.filter((_, at) => answers[at]);
 }
 
 /**
@@ -124,7 +125,10 @@ export async function openSiteSurvey(
     return pollUntil(once, { clock: systemClock(), ...RETRY });
   };
   return async () => {
-    const [serving, answers] = await Promise.all([servingOf(state, ids), Promise.all(former.members.map(ask))]);
+    const [serving, answers] = await Promise.all([
+      answeringOf(ids, (id) => state.members.get(id)),
+      Promise.all(former.members.map(ask)),
+    ]);
     const standings = new Map(ids.flatMap((id, at) => answers[at] ? [[id, answers[at]] as const] : []));
     return { name, inside, kept, standings, serving };
   };
