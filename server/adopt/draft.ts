@@ -2,16 +2,14 @@
 import { join } from "node:path";
 import { formatHostPort, isLoopback, isUnspecified, messageOf, parseHostPort } from "../../base/mod.ts";
 import { type Imported, isPatroniTrue, mergeImported } from "../compat/import.ts";
-import { INIT_FILES } from "../members/init.ts";
-import { loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
+import { configOfSettings, INIT_FILES, listenHostFor, PORTS } from "../members/init.ts";
+import type { SettingTexts } from "../platform/config/report.ts";
 import { NODE_SETTINGS } from "../platform/config/settings.ts";
 import { carryParameters, carryRules, type Difference, hasOwnHba, listDifferences } from "./differences.ts";
-import { requireValidConfig } from "./machine.ts";
 import type { AdoptionMember, AdoptionPlan, MemberSurvey, Source } from "./messages.ts";
 import { slotPrefix } from "./remote_server.ts";
 import { fromAllMembers, type RunMemberStep } from "./transport.ts";
 
-const PORTS = { raft: 7400, api: 8008 };
 const FLAG_TAGS = ["nofailover", "noloadbalance", "nosync", "clonefrom"];
 /** Patroni's default priority is 1, and pgraft's 100. */
 const PRIORITY_OFFSET = 99;
@@ -59,11 +57,6 @@ export interface AdoptionDraft {
 
 type Found = MemberSurvey & AdoptionMember & { readonly id: number };
 
-function everywhere(host: string): string {
-  if (isLoopback(host)) return host;
-  return host.includes(":") ? "::" : "0.0.0.0";
-}
-
 /** The standbys must reach PostgreSQL where they do now, and a mistake would show only in the last step. */
 function listenProblems({ node, host }: Found, given: SettingTexts): string[] {
   const [now, then] = [node.settings, { ...node.settings, ...given }].map((one) =>
@@ -71,8 +64,8 @@ function listenProblems({ node, host }: Found, given: SettingTexts): string[] {
   );
   if (!now || !then) return [];
   const isKept = then.host === now.host && !isUnspecified(now.host);
-  if (then.port === now.port && (isKept || then.host === everywhere(host))) return [];
-  const listen = formatHostPort({ ...now, host: everywhere(host) });
+  if (then.port === now.port && (isKept || then.host === listenHostFor(host))) return [];
+  const listen = formatHostPort({ ...now, host: listenHostFor(host) });
   return [`PostgreSQL would not listen where the members reach it: give --postgresql-listen ${listen}`];
 }
 
@@ -113,8 +106,8 @@ function addressesOf({ source, host, server: { running } }: Found): SettingTexts
   const isOnlyThere = source.kind === "local" && running["listen_addresses"]?.value === host;
   const port = Number(running["port"]?.value);
   return {
-    "postgresql.listen": formatHostPort({ host: isOnlyThere ? host : everywhere(host), port }),
-    "api.listen": formatHostPort({ host: everywhere(host), port: PORTS.api }),
+    "postgresql.listen": formatHostPort({ host: isOnlyThere ? host : listenHostFor(host), port }),
+    "api.listen": formatHostPort({ host: listenHostFor(host), port: PORTS.api }),
     "api.auto_tls": "true",
     // The sockets of nodes on one machine would collide.
     ...source.kind === "remote" && isLoopback(host) && { "postgresql.public_socket": "false" },
@@ -135,7 +128,7 @@ function configOf(one: Found, primary: Found, all: readonly Found[], { given, di
       "cluster.adopt": "true",
       "cluster.secret_file": join(directory, INIT_FILES.secret),
       ...all.length === 1 && { "cluster.bootstrap_file": join(nodeDir, "may_bootstrap") },
-      "raft.listen": formatHostPort({ host: everywhere(one.host), port }),
+      "raft.listen": formatHostPort({ host: listenHostFor(one.host), port }),
       "raft.auto_tls": "true",
       "postgresql.superuser": one.server.superuser,
       "postgresql.os_user": one.user,
@@ -237,7 +230,7 @@ export async function draftAdoption(ask: RunMemberStep, request: AdoptionRequest
     config: configOf(one, primary, all, request),
   }));
   const { server, source: { kind } } = primary;
-  const { config } = requireValidConfig(await loadSettingTexts(configOf(primary, primary, all, request).settings));
+  const config = await configOfSettings(configOf(primary, primary, all, request).settings);
   const reach = (member: AdoptionMember): AdoptionMember | null =>
     kind !== "patroni" && member.name === primary.name ? null : member;
   const machines = await fromAllMembers(nodes.map(async ({ member, source, server, config: { settings } }) => {

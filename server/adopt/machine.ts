@@ -2,8 +2,7 @@
 import { basename, join } from "node:path";
 import { currentUserAndGroup, formatLsn, messageOf, pidsIn, pollUntil, systemClock } from "../../base/mod.ts";
 import { clientEnvironment, conninfo, runCommand, type ShutdownCheckpoint } from "../../pg/instance/mod.ts";
-import { nodeAccount, type ValidConfig } from "../members/host_checks.ts";
-import type { LoadConfigResult } from "../platform/config/load.ts";
+import { nodeAccount } from "../members/host_checks.ts";
 import { becomeUser } from "../platform/os/user.ts";
 
 /** The limit for one program or one wait on a member. A checkpoint takes longest. */
@@ -63,12 +62,6 @@ export function continueAs(user: string): void {
   Deno.chdir("/");
   if (Deno.uid() === 0) return becomeUser(nodeAccount(user), { lowPorts: false });
   if (currentUserAndGroup().user !== user) throw new Error(`The database is ${user}'s: run this as ${user} or as root`);
-}
-
-/** Returns a configuration, or throws its errors. */
-export function requireValidConfig(loaded: LoadConfigResult): ValidConfig {
-  if (loaded.ok) return loaded;
-  throw new Error(loaded.errors.map(({ message }) => message).join("; "));
 }
 
 /** Whether a server runs in a directory. Another process that works there does not count. */

@@ -6,14 +6,14 @@ import { refuseSyncRace, validatePostgresSettings } from "../ha/local_postgres.t
 import { checkPortsAvailable } from "../members/host_checks.ts";
 import { withoutUnmadeTls } from "../members/secret.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { loadSettingTexts } from "../platform/config/report.ts";
 import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
 import { listenHttp1 } from "../platform/http/listener.ts";
 import { programProblems, roomProblems } from "./compatibility.ts";
-import { continueAs, ForeignServer, requireValidConfig, waitOnMember } from "./machine.ts";
+import { continueAs, ForeignServer, waitOnMember } from "./machine.ts";
 import type { StepInput, StepOutput } from "./messages.ts";
 import type { AdoptionFiles } from "./record.ts";
 import { isOwnService, ownServiceProblems } from "./services.ts";
+import { configOfSettings } from "../members/init.ts";
 
 const MEET_TIMEOUT_MS = 30_000;
 const CALL_TIMEOUT_MS = 3000;
@@ -56,7 +56,7 @@ function copyChecks(
 /** Checks a node's future settings against this machine, and reports all problems at once. */
 export async function checkMember(files: AdoptionFiles, input: StepInput<"check">): Promise<StepOutput<"check">> {
   const { source, server, isPrepared } = input;
-  const { config } = requireValidConfig(await loadSettingTexts(input.settings));
+  const config = await configOfSettings(input.settings);
   const { postgresql, cluster, api } = config;
   const problems: string[] = [];
   const run = async (check: Check): Promise<void> => {
@@ -92,7 +92,7 @@ export async function checkMember(files: AdoptionFiles, input: StepInput<"check"
  * only when there is no way back. All members run this at once.
  */
 export async function meetMembers({ id, settings }: StepInput<"meet">): Promise<void> {
-  const { node, cluster, raft, postgresql } = requireValidConfig(await loadSettingTexts(settings)).config;
+  const { node, cluster, raft, postgresql } = await configOfSettings(settings);
   continueAs(postgresql.osUser);
   const others = cluster.members.filter((member) => member.id !== node.id);
   const unheard = new Set(others.map((member) => `/${id}/${member.id}`));
@@ -117,7 +117,7 @@ export async function meetMembers({ id, settings }: StepInput<"meet">): Promise<
     }));
     await waitOnMember(
       `the others to reach port ${raft.listen.port}`,
-      () => Promise.resolve(unheard.size === 0),
+      () => unheard.size === 0,
       MEET_TIMEOUT_MS,
     );
   } finally {

@@ -5,14 +5,13 @@ import { nullIfMissing, pathExists, removeIfThere, syncPath, writePrivateFile } 
 import { createInstance, findBinaries, type Instance } from "../../pg/instance/mod.ts";
 import { formatImported, type Imported } from "../compat/import.ts";
 import { instanceOptions } from "../ha/local_postgres.ts";
-import { nodeAccount, type ValidConfig } from "../members/host_checks.ts";
-import { INIT_FILES } from "../members/init.ts";
+import { nodeAccount } from "../members/host_checks.ts";
+import { INIT_FILES, loadConfigFile } from "../members/init.ts";
 import { withoutUnmadeTls } from "../members/secret.ts";
-import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readFileIfThere } from "../platform/config/secret_file.ts";
 import { createConfigFiles, makeConfigDirectory, type NewConfigFile } from "../platform/os/root_files.ts";
-import { continueAs, requireValidConfig, waitOnMember } from "./machine.ts";
+import { continueAs, waitOnMember } from "./machine.ts";
 import { ADOPTION_DECISION, ADOPTION_RECORD, type AdoptionRecord, type StepOutput } from "./messages.ts";
 
 const RECORD = "adoption.json";
@@ -123,15 +122,14 @@ export class AdoptionFiles {
   }
 
   /** Reads the configuration that the attempt has written. */
-  async load(): Promise<ValidConfig> {
-    const args = ["--config", this.configFile];
-    return requireValidConfig(await loadConfiguration({ args, env: {}, readFile: readFileIfThere }));
+  async config(): Promise<NodeConfig> {
+    return (await loadConfigFile(this.configFile)).config;
   }
 
   /** Becomes the node's user, and opens its PostgreSQL. */
   async enterNode(user: string): Promise<AdoptingNode> {
     continueAs(user);
-    const { config } = await this.load();
+    const config = await this.config();
     const binaries = await findBinaries(config.postgresql.binDir, config.postgresql.version);
     const options = instanceOptions(await withoutUnmadeTls(config), { binaries, log: () => {} });
     return { config, instance: await createInstance(options), workDir: workDirOf(config) };

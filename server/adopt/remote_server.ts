@@ -87,7 +87,7 @@ export async function surveyRemoteServer(
 ): Promise<MemberSurvey> {
   const user = given["postgresql.os_user"] ?? ownUser ?? POSTGRESQL_SETTINGS.osUser.default ?? "";
   continueAs(user);
-  const kept = attempt !== null && { passfile: join(workDirOf((await files.load()).config), PASS_FILE) };
+  const kept = attempt !== null && { passfile: join(workDirOf(await files.config()), PASS_FILE) };
   const { dir } = await findBinaries(given["postgresql.bin_dir"] ?? null);
   const server = await surveyServer(new ForeignServer(dir, { ...connection, ...kept }, password));
   const tablespaces = server.needs.tablespaces.map(({ location }) => location);

@@ -28,7 +28,7 @@ import {
 } from "../../pg/instance/mod.ts";
 import type { MemberJson } from "../ha/schemas.ts";
 import { checkHost, checkPortsAvailable } from "../members/host_checks.ts";
-import { firstJoinTokens, prepareDataDirectory } from "../members/init.ts";
+import { firstJoinTokens, loadConfigFile, prepareDataDirectory, requireValidConfig } from "../members/init.ts";
 import { queryLocalCluster } from "../members/local_commands.ts";
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -46,7 +46,6 @@ import {
   awaitReplay,
   continueAs,
   ForeignServer,
-  requireValidConfig,
   runOnMember,
   shutDown,
   startDetached,
@@ -229,7 +228,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     await files.create(record, config, secret);
     using _lock = await files.lock();
     const written = await prepareDataDirectory(files.configFile);
-    requireValidConfig(await checkHost(await files.load(), { withSecrets: true }));
+    requireValidConfig(await checkHost(await loadConfigFile(files.configFile), { withSecrets: true }));
     await makePrivate(workDirOf(written));
     const { source } = record;
     if (source.kind === "remote") await keepPassword(workDirOf(written), password);
@@ -244,7 +243,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   confirmPause: forward(async (record) => await (await openPatroni(record)).confirmPause(record.plan)),
   stopPatroni: forward(async (record, { files }) => {
     await disableUnit(sourceOf(record, "patroni"));
-    checkPortsAvailable((await files.load()).config);
+    checkPortsAvailable(await files.config());
   }),
   stopPrimary: forward(async ({ user }, { files }) => {
     const { instance } = await files.enterNode(user);
@@ -280,13 +279,13 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     if (record === null || !await pathExists(here.files.configFile) || await here.files.decision() === "back") return;
     const parts = await here.loadParts();
     continueAs(record.user);
-    await requireAlone((await here.files.load()).config, record.plan, parts);
+    await requireAlone(await here.files.config(), record.plan, parts);
   },
   releaseServer: back(async (record, { files, loadParts }) => {
     const parts = await loadParts();
     if (await isOwnService(files.directory)) await systemctl("disable", "--now", OWN_SERVICE);
     continueAs(record.user);
-    const { config } = await files.load();
+    const config = await files.config();
     if (await pathExists(workDirOf(config))) {
       await releaseServer(await files.enterNode(record.user), sourceOf(record, "local"), record.plan, parts);
     }
@@ -295,7 +294,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     const source = sourceOf(record, "local");
     if (source.unit) await enableUnit(source.unit);
     continueAs(record.user);
-    await awaitFormerServer((await files.load()).config, source);
+    await awaitFormerServer(await files.config(), source);
   }),
 
   follow: forward(async (record, { files }) => {
@@ -337,13 +336,13 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     const record = await recordOf(input, here);
     if (record === null || !await pathExists(here.files.configFile) || await here.files.decision() !== null) return;
     continueAs(record.user);
-    if (await pathExists(workDirOf((await here.files.load()).config))) {
+    if (await pathExists(workDirOf(await here.files.config()))) {
       await (await openCopy(record, here)).requireSource(record.plan);
     }
   },
   removeCopy: back(async (record, here) => {
     continueAs(record.user);
-    if (await pathExists(workDirOf((await here.files.load()).config))) {
+    if (await pathExists(workDirOf(await here.files.config()))) {
       await (await openCopy(record, here)).remove(record.plan);
     }
   }),
@@ -356,7 +355,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   // Makes the stopped server's data this node's copy.
   keepData: forward(async (record, { files }, { end }) => {
     continueAs(record.user);
-    if (await isManaged(join((await files.load()).config.node.dataDir, "ha"))) return;
+    if (await isManaged(join((await files.config()).node.dataDir, "ha"))) return;
     const node = await files.enterNode(record.user);
     if (await pathExists(join(node.workDir, KEPT_FILE))) return;
     await replaceSettings(node);
@@ -370,7 +369,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     await files.decide(end);
     const isService = await isOwnService(files.directory);
     if (isService) await systemctl("enable", "--now", OWN_SERVICE);
-    else if (!await isNodeRunning((await files.load()).config.node.dataDir)) {
+    else if (!await isNodeRunning((await files.config()).node.dataDir)) {
       // Neither the source's password nor a setting that the dry run has not seen.
       const env = Object.fromEntries(Object.entries(Deno.env.toObject()).filter(([name]) => !name.startsWith("PG")));
       await startDetached([...ownCommand(), "serve", "--config", files.configFile], {
@@ -385,7 +384,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
     continueAs(user);
     const timeoutMs = source.kind === "local" ? ALONE_OPEN_MS : undefined;
     await untilMembers(
-      (await files.load()).config,
+      await files.config(),
       "the primary to open",
       (members) => members.some(isOpenPrimary),
       timeoutMs,
@@ -404,7 +403,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   // Another folder is the data directory, or may hold a tablespace or backups, which also need their keys.
   clear: back(async ({ user }, { files }) => {
     continueAs(user);
-    const { dataDir } = (await files.load()).config.node;
+    const { dataDir } = (await files.config()).node;
     for (const name of await listNames(dataDir)) {
       const path = join(dataDir, name);
       const { isDirectory, isSymlink } = await Deno.lstat(path);

@@ -52,7 +52,7 @@ import { generateClusterSecret, makeOwnCertificate, readApiPin, readOwnSecret } 
 
 /** Together with the first node, these tokens make a cluster of three. */
 const FIRST_TOKENS = 2;
-const PORTS = { raft: 7400, api: 8008, postgresql: 5432 } as const;
+export const PORTS = { raft: 7400, api: 8008, postgresql: 5432 } as const;
 /** The first node may still be starting. */
 const JOIN_TIMEOUT_MS = 120_000;
 const CALL_TIMEOUT_MS = 15_000;
@@ -72,13 +72,21 @@ export interface InitializedNode {
 
 type ClusterSecrets = Pick<Admission, "secret" | "caCertificates" | "caKey">;
 
-function valid(loaded: LoadConfigResult): ValidConfig {
+/** Returns a configuration, or throws its errors. Without `withOrigins` they do not say where each setting is from. */
+export function requireValidConfig(loaded: LoadConfigResult, withOrigins = false): ValidConfig {
   if (loaded.ok) return loaded;
-  throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
+  throw new Error(loaded.errors.map((one) => withOrigins ? formatConfigProblem(one) : one.message).join("; "));
 }
 
-async function loadFile(configFile: string): Promise<ValidConfig> {
-  return valid(await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readFileIfThere }));
+/** Reads a node's file, and nothing else. */
+export async function loadConfigFile(configFile: string): Promise<ValidConfig> {
+  const loaded = await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readFileIfThere });
+  return requireValidConfig(loaded, true);
+}
+
+/** The configuration that settings give. Throws their errors. */
+export async function configOfSettings(settings: SettingTexts): Promise<NodeConfig> {
+  return requireValidConfig(await loadSettingTexts(settings)).config;
 }
 
 function secretFile(name: string, text: string): NewConfigFile {
@@ -90,14 +98,14 @@ function secretFile(name: string, text: string): NewConfigFile {
  * it writes there.
  */
 export async function prepareDataDirectory(configFile: string): Promise<NodeConfig> {
-  const loaded = await loadFile(configFile);
+  const loaded = await loadConfigFile(configFile);
   const { config } = loaded;
   if (Deno.uid() === 0) await dropRootPrivileges(loaded, { runs: true });
   await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
   const { bootstrapFile } = config.cluster;
   if (bootstrapFile !== null) await writePrivateFile(bootstrapFile, "");
   await makeOwnCertificate(config);
-  return valid(await checkHost(loaded, { withSecrets: false })).config;
+  return requireValidConfig(await checkHost(loaded, { withSecrets: false }), true).config;
 }
 
 async function writeNode(
@@ -245,7 +253,7 @@ export async function initJoiningNode(
 async function findReplacedNode({ directory, replaces }: NodeChoices): Promise<NodeConfig | null> {
   const file = join(directory, INIT_FILES.config);
   if (replaces === undefined || !await pathExists(file)) return null;
-  const { config } = await loadFile(file);
+  const { config } = await loadConfigFile(file);
   const { name } = config.node;
   if (name !== replaces) {
     throw new Error(`${file} belongs to ${name}, not to ${replaces}: check the name and the machine`);
@@ -282,9 +290,7 @@ export async function checkInitDirectory(directory: string, isReplacement = fals
 
 /** Checks the settings of a new node, and this machine against them. Changes nothing, and opens no file. */
 export async function checkNewNode(settings: SettingTexts, mayHaveData = false): Promise<NodeConfig> {
-  const loaded = await loadSettingTexts(settings);
-  if (!loaded.ok) throw new Error(loaded.errors.map(({ message }) => message).join("; "));
-  const { config } = loaded;
+  const config = await configOfSettings(settings);
   const { node, postgresql, cluster } = config;
   if (Deno.uid() === 0) nodeAccount(postgresql.osUser);
   await refuseUnwritable(node.dataDir);
@@ -342,10 +348,16 @@ function sharesMachine(host: string): boolean {
   return host.startsWith("127.") && host !== "127.0.0.1";
 }
 
+/** Where a node with this address listens: everywhere, unless it is on loopback. */
+export function listenHostFor(host: string): string {
+  if (isLoopback(host)) return host;
+  return host.includes(":") ? "::" : "0.0.0.0";
+}
+
 /** Merges the defaults, the operator's settings, and those that the operator may not change. */
 function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts): SettingTexts {
   const { directory, host, settings } = choices;
-  const everywhere = host.includes(":") ? "::" : "0.0.0.0";
+
   const listeners: Record<string, string> = {};
   const fixed: Record<string, string> = {
     ...own,
@@ -354,7 +366,7 @@ function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts):
   };
   for (const [section, port] of Object.entries(PORTS)) {
     if (section === "postgresql" && !hasPostgres(choices)) continue;
-    listeners[`${section}.listen`] = formatHostPort({ host: isLoopback(host) ? host : everywhere, port });
+    listeners[`${section}.listen`] = formatHostPort({ host: listenHostFor(host), port });
     if (section === "api" && "api.tls_cert" in settings) continue;
     if (section === "postgresql" && settings["postgresql.auto_tls"] === "false") continue;
     fixed[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
