@@ -129,7 +129,7 @@ export class Bootstrap {
       await initdb(data, firstContent, signal);
       await this.#refuseBadRules(staging);
       // This replaces the limits that initdb has left in pg_control, which would count as a floor (T30).
-      const limits = new Map([...this.#files.loweredSettings].map(([name, value]) => [name, String(value)]));
+      const limits = this.#files.loweredSettings;
       const result = await runSingle(
         binaries,
         staging,

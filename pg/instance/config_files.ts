@@ -293,9 +293,9 @@ export class ConfigFiles {
   }
 
   /** The settings for a start with the configured limits, even if those in pg_control and in the files are higher. */
-  get loweredSettings(): Map<string, string | number> {
+  get loweredSettings(): Map<string, string> {
     const given = { parameters: this.#parameters, least: new Map(), major: this.#options.binaries.major };
-    return new Map<string, string | number>([...fixedSettings(given), ...this.limits]);
+    return new Map([...fixedSettings(given), ...this.limits].map(([name, value]) => [name, String(value)]));
   }
 
   /** The limits that are higher in pg_control than configured. Only a primary can lower them (T30). */

@@ -535,7 +535,7 @@ export class Instance {
     const { data, files, wal, processes } = this;
     await this.stop("fast");
     await this.#prepareStart();
-    const settings = new Map([
+    const settings = new Map<string, string | number>([
       ...lowers ? files.loweredSettings : fixedSettings(await files.given()),
       ["hot_standby", "off"],
       ["restore_command", "exit 1"],

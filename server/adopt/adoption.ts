@@ -40,6 +40,10 @@ function withAdvice(cause: unknown, advice: string): Error {
   return new Error(`${messageOf(cause)}\n${advice}`, { cause });
 }
 
+function hasCaughtUp(progress: StepOutput<"progress">): boolean {
+  return progress.kind === "streaming" && progress.lagBytes <= MAX_LAG_BYTES;
+}
+
 function formatProgress(progress: StepOutput<"progress">): string {
   switch (progress.kind) {
     case "copying":
@@ -105,6 +109,11 @@ export class Adoption {
     return fromAllMembers(members.map((member) => this.#ask(member, step, input)));
   }
 
+  /** Returns the decision in force, which is the wanted one if there was none. Null only asks. */
+  #decision(wanted: StepOutput<"decide">): Promise<StepOutput<"decide">> {
+    return this.#ask(this.#plan.primary, "decide", { id: this.#plan.id, wanted });
+  }
+
   /** Prepares the steps during which clients wait. */
   #warmUp(members: readonly AdoptionMember[], ...steps: StepName[]): void {
     for (const member of members) {
@@ -150,7 +159,7 @@ export class Adoption {
     // The decision is final, and without the source the copies must stay fit for a cut-over.
     if (source === "remote") await this.#ask(primary, "requireSource", { id });
     if (source === "local") await this.#ask(primary, "requireAlone", { id });
-    else if (await this.#ask(primary, "decide", { id, wanted: "back" }) !== "back") {
+    else if (await this.#decision("back") !== "back") {
       throw new Error("The last step has begun, so there is no way back: if it was cut off, run pgraft adopt --finish");
     }
     return await this.#goBack();
@@ -159,7 +168,7 @@ export class Adoption {
   /** Completes what an interrupted command had begun. That is never a cut-over that was not decided. */
   async finish(at: Lsn | null): Promise<AdoptionOutcome> {
     const { id, source, primary } = this.#plan;
-    const decided = await this.#ask(primary, "decide", { id, wanted: null });
+    const decided = await this.#decision(null);
     if (decided === "back") throw new Error("The attempt is being undone: run pgraft adopt --undo");
     if (source === "local") {
       return await this.#adoptLocal().catch((error) => {
@@ -183,8 +192,7 @@ export class Adoption {
   }
 
   async #requireCopies(): Promise<void> {
-    const { id, source, primary } = this.#plan;
-    if (source !== "remote" || await this.#ask(primary, "decide", { id, wanted: null }) !== null) {
+    if (this.#plan.source !== "remote" || await this.#decision(null) !== null) {
       throw new Error("No copy is waiting for a cut-over here: see pgraft ctl status");
     }
   }
@@ -225,7 +233,7 @@ export class Adoption {
     await fromAllMembers(nodes.map(({ member, config }) => this.#ask(member, "configure", { id, config })));
     await this.#askAll(this.#all, "checkpoint", { id });
     const { all, lines } = await this.status();
-    if (!all.every((one) => one.kind === "streaming" && one.lagBytes <= MAX_LAG_BYTES)) {
+    if (!all.every(hasCaughtUp)) {
       throw new Error(
         [...lines, "Not all copies have caught up, so leave the source running: pgraft adopt --finish waits for them"]
           .join("\n"),
@@ -264,9 +272,9 @@ export class Adoption {
 
   /** Opens the cluster after a shutdown that no command has watched. The operator has read its position from the source. */
   async cutOverAt(checkpointLsn: Lsn): Promise<AdoptionOutcome> {
-    const { id, primary, systemId, timeline, source } = this.#plan;
+    const { systemId, timeline, source } = this.#plan;
     if (source !== "remote") throw new Error("Only an adoption with --from has a cut-over");
-    if (await this.#ask(primary, "decide", { id, wanted: null }) !== null) return await this.finish(checkpointLsn);
+    if (await this.#decision(null) !== null) return await this.finish(checkpointLsn);
     return await this.#takeCopies({ systemId, timeline, checkpointLsn }, true);
   }
 
@@ -320,7 +328,7 @@ export class Adoption {
         for (const line of lines) if (!shown.includes(line)) await this.#say(line);
         shown = lines;
         if (all.some(({ kind }) => kind === "stopped")) throw new Error("A copy has stopped");
-        if (all.every((one) => one.kind === "streaming" && one.lagBytes <= MAX_LAG_BYTES)) return { kind: "streaming" };
+        if (all.every(hasCaughtUp)) return { kind: "streaming" };
       }
     } catch (error) {
       throw withAdvice(
@@ -358,8 +366,7 @@ export class Adoption {
   }
 
   async #decide(end: ShutdownCheckpoint): Promise<void> {
-    const { id, primary } = this.#plan;
-    const decided = await this.#ask(primary, "decide", { id, wanted: end }).catch((error) => {
+    const decided = await this.#decision(end).catch((error) => {
       throw withAdvice(
         error,
         "PostgreSQL is down on all members. Run pgraft adopt --undo: it goes back, or tells you to finish",

@@ -1,8 +1,8 @@
 /** What `pgraft adopt` and the steps on the members tell each other, and what the members keep of it. */
 import * as v from "valibot";
 
-const TEXTS = v.record(v.string(), v.string());
-const LINES = v.pipe(v.array(v.string()), v.readonly());
+export const TEXTS = v.record(v.string(), v.string());
+export const LINES = v.pipe(v.array(v.string()), v.readonly());
 const IMPORTED = v.object({ settings: TEXTS, notes: LINES });
 /** The name of a host or a unit becomes an argument, so it must not look like an option. */
 const WORD = v.pipe(v.string(), v.regex(/^[\w:][\w.:@\\-]*$/));
@@ -59,6 +59,9 @@ export const ADOPTION_DECISION = v.union([v.literal("back"), CHECKPOINT]);
 /** With a null version the locale only has to exist. An empty one is compared: the library tells none, as musl. */
 export const COLLATION = v.object({ provider: v.string(), locale: v.string(), version: v.nullable(v.string()) });
 
+export const TABLESPACES = v.array(v.object({ location: v.string(), bytes: v.number() }));
+export const SLOTS = v.array(v.object({ name: v.string(), isLogical: v.boolean(), isActive: v.boolean() }));
+
 /** What a copy of the database needs of its machine. */
 const NEEDS = v.object({
   major: v.number(),
@@ -66,7 +69,7 @@ const NEEDS = v.object({
   bytes: v.number(),
   libraries: LINES,
   collations: v.array(COLLATION),
-  tablespaces: v.array(v.object({ location: v.string(), bytes: v.number() })),
+  tablespaces: TABLESPACES,
 });
 
 /** What a running server says about itself. */
@@ -81,7 +84,7 @@ const SERVER_FACTS = v.object({
   parameters: TEXTS,
   hba: v.string(),
   ident: v.string(),
-  slots: v.array(v.object({ name: v.string(), isLogical: v.boolean(), isActive: v.boolean() })),
+  slots: SLOTS,
   senders: v.number(),
   /** Some of the unlogged tables and sequences. */
   unlogged: LINES,

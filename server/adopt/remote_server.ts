@@ -157,7 +157,7 @@ export class Copy {
   /** Begins the copy, or starts its standby. Does nothing while either makes progress. */
   async follow(): Promise<void> {
     const { workDir, instance: { data } } = this.#node;
-    if (await this.#isPaused()) await shutDown(data.options.binaries.dir, data.path);
+    if (await this.#isPaused()) await shutDown(this.#source.binDir, data.path);
     if (this.#isCopying || this.#isRunning) return;
     const slot = quoteLiteral(this.#remote.slot);
     if (!await pathExists(data.file("PG_VERSION"))) {
@@ -174,7 +174,7 @@ export class Copy {
         "-ec",
         FOLLOW_SCRIPT,
         "sh",
-        data.options.binaries.dir,
+        this.#source.binDir,
         data.path,
         data.staging,
         source,
@@ -191,7 +191,7 @@ export class Copy {
     await writePrivateFile(hbaFile, "local all all trust\n");
     const settings = new Map([
       ...userSettings({ parameters: data.options.parameters, least: new Map(), major: data.options.binaries.major }),
-      ...[...files.loweredSettings].map(([name, value]) => [name, String(value)] as const),
+      ...files.loweredSettings,
       ...await pathExists(data.file("PG_VERSION")) ? fixedSettings(await files.given()) : [],
       ...Object.entries({
         primary_conninfo: this.#source.conninfo({ application_name: this.#remote.slot }),
@@ -265,7 +265,7 @@ export class Copy {
     const stop = new AbortController();
     let ending: string | null = null;
     const receiving = runCommand(
-      join(data.options.binaries.dir, "pg_receivewal"),
+      join(this.#source.binDir, "pg_receivewal"),
       ["-d", this.#source.conninfo({ application_name: name }), "-D", walDir, "--no-loop", "--no-password"],
       { timeoutMs: MEMBER_WAIT_MS, signal: stop.signal },
     ).then(({ stderr }) => lastLines(stderr), () => `it was still open after ${MEMBER_WAIT_MS / 1000} s`).then((why) =>
@@ -311,7 +311,7 @@ export class Copy {
   async stopAt(end: ShutdownCheckpoint): Promise<void> {
     const { data, bootstrap } = this.#node.instance;
     if (this.#isRunning) await awaitReplay(this.#standby, end);
-    await shutDown(data.options.binaries.dir, data.path);
+    await shutDown(this.#source.binDir, data.path);
     await bootstrap.adoptStandby(end, { isDryRun: true });
     const segmentBytes = (await data.control())?.segmentBytes ?? 0;
     const last = await recordAt(data.path, segmentBytes, end.checkpointLsn);
@@ -340,8 +340,8 @@ export class Copy {
   async leaveRecovery(): Promise<void> {
     const { data, files } = this.#node.instance;
     await removeIfThere(data.file("standby.signal"));
-    const settings = new Map([...files.loweredSettings].map(([name, value]) => [name, String(value)]));
-    const { code, stderr } = await runSingle(data.options.binaries, data.path, [], settings);
+
+    const { code, stderr } = await runSingle(data.options.binaries, data.path, [], files.loweredSettings);
     if (code !== 0) throw new Error(`The copy could not end its recovery: ${lastLines(stderr)}`);
   }
 

@@ -131,6 +131,12 @@ function sourceOf<K extends Source["kind"]>({ source }: AdoptionRecord, kind: K)
   return source as SourceOf<K>;
 }
 
+/** Becomes the node's user. False if the attempt was cut off before it made its directory. */
+async function hasWorkDir({ user }: AdoptionRecord, files: AdoptionFiles): Promise<boolean> {
+  continueAs(user);
+  return await pathExists(workDirOf(await files.config()));
+}
+
 function openPatroni(record: AdoptionRecord): Promise<LocalPatroni> {
   return LocalPatroni.open(sourceOf(record, "patroni"), record.user);
 }
@@ -284,9 +290,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   releaseServer: back(async (record, { files, loadParts }) => {
     const parts = await loadParts();
     if (await isOwnService(files.directory)) await systemctl("disable", "--now", OWN_SERVICE);
-    continueAs(record.user);
-    const config = await files.config();
-    if (await pathExists(workDirOf(config))) {
+    if (await hasWorkDir(record, files)) {
       await releaseServer(await files.enterNode(record.user), sourceOf(record, "local"), record.plan, parts);
     }
   }),
@@ -335,14 +339,12 @@ const MEMBER_STEPS: { readonly [N in StepName]: Step<StepInput<N>, StepOutput<N>
   requireSource: async (input, here) => {
     const record = await recordOf(input, here);
     if (record === null || !await pathExists(here.files.configFile) || await here.files.decision() !== null) return;
-    continueAs(record.user);
-    if (await pathExists(workDirOf(await here.files.config()))) {
+    if (await hasWorkDir(record, here.files)) {
       await (await openCopy(record, here)).requireSource(record.plan);
     }
   },
   removeCopy: back(async (record, here) => {
-    continueAs(record.user);
-    if (await pathExists(workDirOf(await here.files.config()))) {
+    if (await hasWorkDir(record, here.files)) {
       await (await openCopy(record, here)).remove(record.plan);
     }
   }),

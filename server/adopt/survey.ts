@@ -2,11 +2,10 @@
 import * as v from "valibot";
 import { librariesOf } from "../../pg/instance/mod.ts";
 import type { ForeignServer } from "./machine.ts";
-import { COLLATION, type ServerFacts } from "./messages.ts";
+import { COLLATION, LINES, type ServerFacts, SLOTS, TABLESPACES, TEXTS } from "./messages.ts";
 
 const OLDEST_MAJOR = 14;
 const MAX_UNLOGGED = 10;
-const LINES = v.array(v.string());
 
 const SETTINGS = v.array(v.object({
   name: v.string(),
@@ -24,15 +23,15 @@ const SERVER = v.object({
   wal_file: v.nullable(v.string()),
   platform: v.string(),
   superuser: v.string(),
-  parameters: v.nullable(v.record(v.string(), v.string())),
+  parameters: v.nullable(TEXTS),
   hba: v.string(),
   ident: v.nullable(v.string()),
   changed: LINES,
   has_errors: v.boolean(),
-  slots: v.array(v.object({ name: v.string(), isLogical: v.boolean(), isActive: v.boolean() })),
+  slots: SLOTS,
   senders: v.number(),
   databases: LINES,
-  tablespaces: v.array(v.object({ location: v.string(), bytes: v.number() })),
+  tablespaces: TABLESPACES,
 });
 
 /** The role that initdb made can't be dropped, unlike one that was made for the adoption. */
