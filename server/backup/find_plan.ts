@@ -176,7 +176,7 @@ export async function findRestorePlan(
   choice: RestoreChoice,
 ): Promise<FoundPlan> {
   const { to, archive: only, from, unverified } = choice;
-  const target = openForRestore(access, () => ({ keys, encrypts: false, waivers: choice }));
+  const target = openForRestore(access, keys, choice);
   const ids = await requireArchives(access.name, target, only);
   const candidates: Candidate[] = [];
   const unread = new Map<string, string>();

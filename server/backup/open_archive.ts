@@ -103,7 +103,7 @@ async function chooseArchives(
   choice: ArchiveChoice,
 ): Promise<{ readonly id: string; readonly store: ObjectStore }[]> {
   const keys = await keysOf(source);
-  const target = openForRestore(access, () => ({ keys, encrypts: false, waivers: choice }));
+  const target = openForRestore(access, keys, choice);
   const ids = await requireArchives(access.name, target, choice.archive);
   return ids.filter((id) => id === (choice.archive ?? id)).map((id) => ({ id, store: target.archive(id) }));
 }

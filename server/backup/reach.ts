@@ -33,22 +33,21 @@ import {
   readLocalKeys,
 } from "./member.ts";
 import { closingKeyOf, readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
-import type { Protection } from "./envelope.ts";
-import { accessTarget, openForRestore, openTarget, type TargetAccess } from "./target.ts";
+import { accessTarget, type BackupTarget, openForRestore, readMarker, type TargetAccess } from "./target.ts";
 
 const MAX_READS = 8;
 
 async function readReach(
+  target: BackupTarget,
   access: TargetAccess,
-  protection: () => Protection,
   { id, marker, segmentBytes }: StoredIdentity,
   own: Branch | null,
 ): Promise<{ readonly reach: ArchiveReach; readonly branch: FoundBranch | null }> {
-  const store = openForRestore(access, protection).archive(id);
+  const store = target.archive(id);
   const { branch, ...timelines } = await surveyBranch(store, id, own);
   const { history } = timelines;
   // A directory that is not mounted is empty too.
-  if (history.length === 0 && (await openTarget(access, protection))?.marker !== marker) {
+  if (history.length === 0 && (await readMarker(access))?.id !== marker) {
     throw new Error(`${access.name} does not hold it; is it mounted?`);
   }
   if (history.length === 0) return { reach: { ...timelines, stretches: [] }, branch };
@@ -67,7 +66,7 @@ async function readReach(
 async function lookIntoTarget<T>(
   config: NodeConfig,
   machine: NodeMachine,
-  read: (access: TargetAccess, protection: () => Protection) => Promise<T>,
+  read: (target: BackupTarget, access: TargetAccess) => Promise<T>,
 ): Promise<Result<T>> {
   const { target } = config.backup;
   if (target === null) return { ok: false, reason: `node ${config.node.id} has no backup target` };
@@ -77,7 +76,7 @@ async function lookIntoTarget<T>(
     const { kept, given } = await readLocalKeys(config);
     const keys = withKeys(withKeys(machine.get(ARCHIVE).keys, kept, false), given, true);
     using access = await accessTarget(target, config.backup, scope.signal);
-    return await read(access, () => ({ keys, encrypts: false, waivers: null }));
+    return await read(openForRestore(access, keys), access);
   };
   try {
     // A hung mount heeds no signal.
@@ -90,15 +89,15 @@ async function lookIntoTarget<T>(
 
 /** The cluster may have begun an archive while the survivor was down. That of a restored copy must never count. */
 async function findNewestArchive(
+  target: BackupTarget,
   access: TargetAccess,
-  protection: () => Protection,
   machine: NodeMachine,
 ): Promise<StoredIdentity | null> {
   const known = archiveOfDatabase(machine);
   const { systemId, bootstrappedAtMs = 0 } = machine.get(CLUSTER);
-  const target = openForRestore(access, protection);
+
   const ids = await listArchives(target);
-  if (!known && ids.length === 0 && !await openTarget(access, protection)) {
+  if (!known && ids.length === 0 && !await readMarker(access)) {
     throw new Error(`${access.name} has no marker; is it mounted?`);
   }
   const later: StoredIdentity[] = [];
@@ -116,16 +115,16 @@ async function findNewestArchive(
 export async function surveyArchiveForRecovery(config: NodeConfig, machine: NodeMachine): ReturnType<SurveyArchive> {
   const { archive: known } = machine.get(ARCHIVE);
   const hasNone = !known && (config.backup.target === null || machine.get(CLUSTER).systemId === null);
-  const read = hasNone ? null : await lookIntoTarget(config, machine, async (access, protection) => {
-    const identity = await findNewestArchive(access, protection, machine);
+  const read = hasNone ? null : await lookIntoTarget(config, machine, async (target, access) => {
+    const identity = await findNewestArchive(target, access, machine);
     if (identity === null) return null;
     const { reach, branch } = await readReach(
+      target,
       access,
-      protection,
       identity,
       known?.id === identity.id ? known.branch : null,
     );
-    const store = openForRestore(access, protection).archive(identity.id);
+    const store = target.archive(identity.id);
     const listed = await listCatalog(store);
     const backups: BaseBackup[] = [];
     await forEachInParallel(listed.filter((id) => !findBackup(known?.backups ?? [], id)), MAX_READS, async (id) => {
@@ -141,8 +140,7 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
   return {
     reach: read?.ok === false ? read : surveyed && { ok: true, value: surveyed.reach },
     async announceRemoval(members, expiresAtMs): Promise<string | null> {
-      const written = await lookIntoTarget(config, machine, async (access, protection) => {
-        const target = openForRestore(access, protection);
+      const written = await lookIntoTarget(config, machine, async (target) => {
         const { archive } = machine.get(ARCHIVE);
         // If those members in fact run, their health then fails, before a cut makes them obey.
         if (archive && expiresAtMs === null) await writeHeartbeat(target.archive(archive.id), archive.branch);
@@ -154,7 +152,7 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
       const closing = await lookIntoTarget(
         config,
         machine,
-        (access, protection) => openForRestore(access, protection).store.read(closingKeyOf(endLsn)),
+        ({ store }) => store.read(closingKeyOf(endLsn)),
       );
       return closing.ok && closing.value !== null;
     },
@@ -163,7 +161,7 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
       const notice = await lookIntoTarget(
         config,
         machine,
-        (access, protection) => readRemovalNotice(openForRestore(access, protection).store, member, known?.branch),
+        ({ store }) => readRemovalNotice(store, member, known?.branch),
       );
       return notice.ok && notice.value !== null ? `${removalKeyOf(member)} in the backup target` : null;
     },
@@ -188,7 +186,7 @@ export async function readArchiveReach(
   const read = await lookIntoTarget(
     config,
     machine,
-    (access, protection) => readReach(access, protection, archive, archive.branch),
+    (target, access) => readReach(target, access, archive, archive.branch),
   );
   return read.ok ? { ok: true, value: read.value.reach } : read;
 }

@@ -4,6 +4,7 @@ import {
   ArchiveDamage,
   type ArchiveIdentity,
   ARCHIVES_FOLDER,
+  type BackupKey,
   createJsonObject,
   type ObjectStore,
   storeOfArchive,
@@ -18,7 +19,7 @@ import {
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { withOwnObjects } from "./object_names.ts";
-import { Envelopes, type Protection, withEncoding } from "./envelope.ts";
+import { Envelopes, type Protection, type Waivers, withEncoding } from "./envelope.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
 const MARKER_KEY = "pgraft-target.json";
@@ -98,7 +99,7 @@ async function openStore(
   );
 }
 
-async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
+export async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
   const bytes = await raw.read(MARKER_KEY);
   if (bytes === null) return null;
   const { success, output } = v.safeParse(MARKER, new TextDecoder().decode(bytes));
@@ -135,8 +136,12 @@ export async function openTarget(access: TargetAccess, protection: () => Protect
 }
 
 /** Opens a target to read from it, which needs no marker. */
-export function openForRestore(access: TargetAccess, protection: () => Protection): BackupTarget {
-  return targetWith({ id: "", cluster: "" }, access, protection);
+export function openForRestore(
+  access: TargetAccess,
+  keys: readonly BackupKey[],
+  waivers: Waivers | null = null,
+): BackupTarget {
+  return targetWith({ id: "", cluster: "" }, access, () => ({ keys, encrypts: false, waivers }));
 }
 
 function targetWith(

@@ -2,11 +2,11 @@ import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { messageOf, present, removeIfThere, writePrivateFile } from "../../base/mod.ts";
 import {
-  ArchiveDamage,
   ARCHIVES_FOLDER,
   type ArchiveState,
   type BackupPolicy,
   isEncrypting,
+  nullIfDamaged,
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
@@ -35,6 +35,7 @@ import {
   markerIsGone,
   openForRestore,
   openTarget,
+  readMarker,
   requireWritableTarget,
   type TargetAccess,
   UnfitTarget,
@@ -47,17 +48,13 @@ const MAX_ACCESSES = 16;
 const LOG = logger("backup");
 
 /** Whether an object of an archive passes its proof. A directory that is not mounted has none. */
-async function holdsArchive(access: TargetAccess, id: string, protection: () => Protection): Promise<boolean> {
-  const { store } = openForRestore(access, protection);
+async function holdsArchive({ store }: BackupTarget, id: string): Promise<boolean> {
   const keys = [`${ARCHIVES_FOLDER}/${id}`];
   for (const folder of [`${id}/history`, `${id}/catalog`]) {
     keys.push(...(await store.list(folder)).map((name) => `${folder}/${name}`));
   }
   for (const key of keys) {
-    const content = await store.read(key).catch((error) =>
-      error instanceof ArchiveDamage ? null : Promise.reject(error)
-    );
-    if (content !== null) return true;
+    if (await store.read(key).catch(nullIfDamaged) !== null) return true;
   }
   return false;
 }
@@ -67,19 +64,18 @@ async function holdsArchive(access: TargetAccess, id: string, protection: () => 
  *
  * @throws {Error} If the target is another cluster's, or no longer has the archive.
  */
-export async function expectedMarker(
+async function expectedMarker(
   access: TargetAccess,
   cluster: string,
   { archive, keys }: ArchiveState,
 ): Promise<string | null> {
   const { name } = access;
-  const protection = (): Protection => ({ keys, encrypts: false, waivers: null });
-  const target = await openTarget(access, protection);
+  const target = await readMarker(access);
   if (target && target.cluster !== cluster) {
     throw new Error(`${name} belongs to the cluster ${target.cluster}: give this one a directory or prefix of its own`);
   }
-  if (archive?.target !== name) return target?.marker ?? null;
-  if (target ? target.marker === archive.marker : await holdsArchive(access, archive.id, protection)) {
+  if (archive?.target !== name) return target?.id ?? null;
+  if (target ? target.id === archive.marker : await holdsArchive(openForRestore(access, keys), archive.id)) {
     return archive.marker;
   }
   throw markerIsGone(name);
