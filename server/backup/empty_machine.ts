@@ -1,6 +1,6 @@
 import { dirname } from "node:path";
 import { present } from "../../base/mod.ts";
-import { type BackupKey, withKeys } from "../../pg/archive/mod.ts";
+import type { BackupKey } from "../../pg/archive/mod.ts";
 import { readPlannedManifest } from "../../pg/backup/mod.ts";
 import { removeBootstrapFile } from "../members/bootstrap.ts";
 import {
@@ -15,7 +15,7 @@ import { keepBackupSetup, withKeptCredentials } from "../platform/config/backup_
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readClusterPast } from "./cluster_records.ts";
 import { findRestorePlan } from "./find_plan.ts";
-import { keepKeys, readLocalKeys } from "./member.ts";
+import { keepKeys, readRestoreKeys } from "./member.ts";
 import { type NamedSecrets, withNamedSecrets } from "./named_secrets.ts";
 import type { RestoreOptions } from "./restore.ts";
 import { accessTarget } from "./target.ts";
@@ -37,8 +37,7 @@ interface FormerCluster {
 }
 
 async function surveyTarget(config: NodeConfig, target: string, options: RestoreOptions): Promise<FormerCluster> {
-  const local = await readLocalKeys(config);
-  const keys = withKeys(local.kept, local.given, true);
+  const keys = await readRestoreKeys(config);
   using access = await accessTarget(target, config.backup, options.signal);
   const { plan, notes, identity } = await findRestorePlan(access, keys, options);
   const { superuser } = await readPlannedManifest(plan);

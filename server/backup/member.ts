@@ -206,6 +206,12 @@ export async function readLocalKeys({ node, backup: { keyFile } }: NodeConfig): 
   return { kept: await readKeptKeys(node.dataDir), given: await readGivenKeys(keyFile) };
 }
 
+/** The keys with which a restore on this machine reads the archive, oldest first. */
+export async function readRestoreKeys(config: NodeConfig): Promise<BackupKey[]> {
+  const { kept, given } = await readLocalKeys(config);
+  return withKeys(kept, given, true);
+}
+
 /** What gives a cluster the local keys that it lacks. */
 export function changesForLocalKeys(ring: readonly BackupKey[], { kept, given }: LocalKeys): KeyChange[] {
   return [{ keys: kept, replaces: false }, { keys: given, replaces: true }].filter(({ keys }) =>

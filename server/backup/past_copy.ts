@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { formatLsn, quoteLiteral } from "../../base/mod.ts";
-import { findTableDrops, type RestoreTarget, type TableDrop, withKeys } from "../../pg/archive/mod.ts";
+import { findTableDrops, type RestoreTarget, type TableDrop } from "../../pg/archive/mod.ts";
 import {
   checkDestination,
   databaseOfMainFork,
@@ -21,9 +21,9 @@ import {
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan, type FoundPlan, type RestoreChoice } from "./find_plan.ts";
-import { readLocalKeys } from "./member.ts";
+import { readRestoreKeys } from "./member.ts";
 import { describeState } from "./restore.ts";
-import { requireScratchDirectory, temporaryDestinationOf } from "./scratch_directories.ts";
+import { lockRestore, requireScratchDirectory, temporaryDestinationOf } from "./scratch_directories.ts";
 import { accessTarget } from "./target.ts";
 
 /** Each commit that only seemed to drop the table costs a whole restore. */
@@ -117,10 +117,9 @@ export class PastCopy implements AsyncDisposable {
     if (!postgresql.managed) throw new Error("This node is a witness: run this on one with PostgreSQL");
     if (backup.target === null) throw new Error("This node knows no backup target: run pgraft ctl backup setup TARGET");
     using held = new DisposableStack();
-    const { kept, given } = await readLocalKeys(config);
+    const keys = await readRestoreKeys(config);
     const access = held.use(await accessTarget(backup.target, backup, signal, onProgress));
-    const find = (to: RestoreTarget): Promise<FoundPlan> =>
-      findRestorePlan(access, withKeys(kept, given, true), { ...options, to });
+    const find = (to: RestoreTarget): Promise<FoundPlan> => findRestorePlan(access, keys, { ...options, to });
     const first = await find(options.to);
     const { major, superuser } = await readPlannedManifest(first.plan);
     const binaries = await binariesOfMajor(config, major);
@@ -132,8 +131,7 @@ export class PastCopy implements AsyncDisposable {
       signal,
       onProgress,
     };
-    const lock = held.use(await Deno.open(join(destination.socketDir, "restore.lock"), { create: true, write: true }));
-    if (!await lock.tryLock(true)) throw new Error("Another restore or preview runs on this node: end it first");
+    await lockRestore(destination, held);
     await requireScratchDirectory(destination);
     return new PastCopy(destination, superuser, options, find, first, held.move());
   }

@@ -8,7 +8,7 @@ import {
   pollUntil,
   systemClock,
 } from "../../base/mod.ts";
-import { ArchiveDamage, type BackupKey, type RestorePlan, withKeys } from "../../pg/archive/mod.ts";
+import { ArchiveDamage, type BackupKey, type RestorePlan } from "../../pg/archive/mod.ts";
 import {
   type BackupManifest,
   checkDestination,
@@ -29,10 +29,10 @@ import { markRestored } from "../members/restored.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readClusterPast } from "./cluster_records.ts";
 import { findRestorePlan, type RestoreChoice } from "./find_plan.ts";
-import { keepKeys, readLocalKeys } from "./member.ts";
+import { keepKeys, readRestoreKeys } from "./member.ts";
 import { restoredClusterOf } from "./restored_cluster.ts";
 import { readKeySnapshot } from "./saved_keys.ts";
-import { temporaryDestinationOf } from "./scratch_directories.ts";
+import { lockRestore, temporaryDestinationOf } from "./scratch_directories.ts";
 import { accessTarget } from "./target.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
@@ -41,7 +41,7 @@ const FIRST_NODE_WAIT_MS = 7 * 86_400_000;
 const NOT_RESTORED =
   "Not restored: the members, the replicated log, scheduled jobs, Raft's timing, the archive_* parameters, and the settings of backups, such as their schedule and retention";
 
-/** Options of {@linkcode restoreLocalNode} and {@linkcode previewRestore}. */
+/** What an operator asks of the restore of a node. */
 export interface RestoreOptions extends RestoreChoice {
   /** Whether this node bootstraps the cluster, whatever its ID. */
   readonly isHere: boolean;
@@ -59,7 +59,7 @@ interface Prepared {
 }
 
 /** `stack` takes the target and the node's restore lock. */
-export async function prepare(
+async function prepare(
   config: NodeConfig,
   { signal, onProgress, ...choice }: RestoreOptions,
   stack: DisposableStack,
@@ -67,8 +67,7 @@ export async function prepare(
   const { backup, postgresql, node } = config;
   if (!postgresql.managed) throw new Error("This node is a witness: restore on one with PostgreSQL");
   if (backup.target === null) throw new Error("No archive is named: give --target, or set target in [backup]");
-  const { kept, given } = await readLocalKeys(config);
-  const keys = withKeys(kept, given, true);
+  const keys = await readRestoreKeys(config);
   const { plan, notes } = await findRestorePlan(
     stack.use(await accessTarget(backup.target, backup, signal, onProgress)),
     keys,
@@ -92,8 +91,7 @@ export async function prepare(
     signal,
     onProgress,
   };
-  const lock = stack.use(await Deno.open(join(destination.socketDir, "restore.lock"), { create: true, write: true }));
-  if (!await lock.tryLock(true)) throw new Error("Another restore or preview runs on this node: end it first");
+  await lockRestore(destination, stack);
   await removeTemporaryCopy(destination.dataDir);
   // The image sets the version for an empty volume before it knows that of the backup.
   if ((postgresql.version ?? binaries.major) !== binaries.major) await rememberBinaries(instance.data.runDir, binaries);

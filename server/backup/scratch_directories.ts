@@ -37,3 +37,12 @@ export async function requireScratchDirectory({ dataDir }: Pick<TemporaryServerO
     );
   });
 }
+
+/** Keeps a second restore or preview off the node, until `held` is disposed of. */
+export async function lockRestore(
+  { socketDir }: Pick<TemporaryServerOptions, "socketDir">,
+  held: DisposableStack,
+): Promise<void> {
+  const lock = held.use(await Deno.open(join(socketDir, "restore.lock"), { create: true, write: true }));
+  if (!await lock.tryLock(true)) throw new Error("Another restore or preview runs on this node: end it first");
+}
