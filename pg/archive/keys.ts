@@ -1,4 +1,4 @@
-import { decodeJson, encodeJson, type Lsn, numbersBetween } from "../../base/mod.ts";
+import { decodeJson, encodeJson, type Lsn, numbersBetween, present } from "../../base/mod.ts";
 import {
   type BaseBackup,
   type Bytes,
@@ -116,10 +116,10 @@ export async function listCatalog(store: ObjectStore): Promise<string[]> {
 }
 
 /** What a backup lacks of its own objects, given the keys in its folder; null if it has all. */
-export function findLackedKey({ id, parts }: BaseBackup, present: ReadonlySet<string>): string | null {
+export function findLackedKey({ id, parts }: BaseBackup, there: ReadonlySet<string>): string | null {
   const { manifest, manifestCopy, part } = backupKeys(id);
-  if (!present.has(manifest) && !present.has(manifestCopy)) return manifest;
-  return numbersBetween(0, parts).map(part).find((key) => !present.has(key)) ?? null;
+  if (!there.has(manifest) && !there.has(manifestCopy)) return manifest;
+  return numbersBetween(0, parts).map(part).find((key) => !there.has(key)) ?? null;
 }
 
 export function storedIdentityOf(archive: WalArchive): StoredIdentity {
@@ -178,6 +178,20 @@ export async function readJsonObject<T>(store: ObjectStore, key: string): Promis
   return decodeJson(await readObject(store, key));
 }
 
+/** Reads the first sound copy of an object. If all are missing or damaged, it throws what is wrong with the first. */
+export async function readAnyCopy<T>(keys: readonly string[], read: (key: string) => Promise<T>): Promise<T> {
+  let first: ArchiveDamage | null = null;
+  for (const key of keys) {
+    try {
+      return await read(key);
+    } catch (error) {
+      if (!(error instanceof ArchiveDamage)) throw error;
+      first ??= error;
+    }
+  }
+  throw present(first, "a copy");
+}
+
 /** Stores a value, unless its key is taken. */
 export function createJsonObject(store: ObjectStore, key: string, value: object): Promise<"created" | "exists"> {
   return store.create(key, encodeJson(value));
@@ -203,5 +217,11 @@ export function storeOfArchive(store: ObjectStore, id: string): ObjectStore {
 /** For `catch()`: other errors, such as a target that is away, say nothing about the object. */
 export function nullIfDamaged(error: unknown): null {
   if (error instanceof ArchiveDamage) return null;
+  throw error;
+}
+
+/** Like {@linkcode nullIfDamaged}, for a caller that wants to say what is damaged. */
+export function damageOf(error: unknown): ArchiveDamage {
+  if (error instanceof ArchiveDamage) return error;
   throw error;
 }

@@ -20,6 +20,7 @@ import {
   listCatalog,
   listKeys,
   nullIfDamaged,
+  readAnyCopy,
   readJsonObject,
   type WalObject,
 } from "./keys.ts";
@@ -95,11 +96,8 @@ export interface RestorePlan {
 
 /** Throws unless the backup has all its objects. */
 export async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
-  const { entries: [first = "", second = ""], folder } = backupKeys(id);
-  const entry = await readJsonObject<CatalogEntry>(store, first).catch((error) =>
-    nullIfDamaged(error) ??
-      readJsonObject<CatalogEntry>(store, second).catch((again) => nullIfDamaged(again) ?? Promise.reject(error))
-  );
+  const { entries, folder } = backupKeys(id);
+  const entry = await readAnyCopy(entries, (key) => readJsonObject<CatalogEntry>(store, key));
   const lacked = findLackedKey(entry, new Set(await listKeys(store, folder)));
   if (lacked === null) return entry;
   throw new ArchiveDamage(`Backup ${id} can't be used: the object ${entry.identity.id}/${lacked} is missing`);

@@ -2,6 +2,7 @@ import { forEachInParallel, formatLsn, type Lsn } from "../../base/mod.ts";
 import { branchIdOf } from "./branches.ts";
 import {
   ArchiveDamage,
+  damageOf,
   historyKey,
   listArchivedTimelines,
   listArchivedWal,
@@ -152,7 +153,7 @@ async function assemble(
   const before = failed.size;
   await forEachInParallel(needed, MAX_DOWNLOADS, async ({ object, ...piece }) => {
     const key = walObjectKey(object);
-    const bytes = await store.read(key).catch((error) => nullIfDamaged(error) ?? error as ArchiveDamage);
+    const bytes = await store.read(key).catch(damageOf);
     if (bytes instanceof ArchiveDamage) failed.set(key, bytes);
     else if (bytes?.length !== object.endLsn - object.startLsn) failed.set(key, null);
     else into.set(bytes.subarray(0, Math.min(piece.endLsn, endLsn) - piece.startLsn), piece.startLsn - startLsn);

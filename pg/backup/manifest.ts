@@ -1,7 +1,14 @@
 import { createHash } from "node:crypto";
 import * as v from "valibot";
 import { decodeJson, encodeJson, formatTimeLeft } from "../../base/mod.ts";
-import { ArchiveDamage, backupKeys, type BaseBackup, type ObjectStore, readObject } from "../archive/mod.ts";
+import {
+  ArchiveDamage,
+  backupKeys,
+  type BaseBackup,
+  type ObjectStore,
+  readAnyCopy,
+  readObject,
+} from "../archive/mod.ts";
 import type { ConfigVersion } from "../cluster/mod.ts";
 import { type BackupListing, CLOCK, type Piece } from "../instance/mod.ts";
 
@@ -61,14 +68,7 @@ export async function readManifest(
   { id, manifestDigest }: Pick<BaseBackup, "id" | "manifestDigest">,
 ): Promise<BackupManifest> {
   const { manifest, manifestCopy } = backupKeys(id);
-  try {
-    return await readManifestAt(store, manifest, manifestDigest);
-  } catch (first) {
-    if (!(first instanceof ArchiveDamage)) throw first;
-    return await readManifestAt(store, manifestCopy, manifestDigest).catch((second) => {
-      throw second instanceof ArchiveDamage ? first : second;
-    });
-  }
+  return await readAnyCopy([manifest, manifestCopy], (key) => readManifestAt(store, key, manifestDigest));
 }
 
 async function readManifestAt(store: ObjectStore, key: string, manifestDigest: string): Promise<BackupManifest> {

@@ -1,8 +1,8 @@
 import { messageOf, numbersBetween, present } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
-  ArchiveDamage,
   type ArchivedWal,
+  damageOf,
   formatWalHistory,
   headOfHistory,
   Heartbeats,
@@ -167,8 +167,7 @@ export class Archiving {
       })),
     ).catch((error) => {
       // Only a target that is away is worth waiting for.
-      if (!(error instanceof ArchiveDamage)) throw error;
-      LOG.warning("Archived WAL can't be used", { why: error.message });
+      LOG.warning("Archived WAL can't be used", { why: damageOf(error).message });
       return [];
     });
   };

@@ -10,11 +10,14 @@ import { present } from "../../base/mod.ts";
 import {
   ArchiveDamage,
   createJsonObject,
+  damageOf,
   headOfHistory,
   type Heartbeats,
   isContested,
   isEncrypting,
+  nullIfDamaged,
   type ObjectStore,
+  readAnyCopy,
   readJsonObject,
   type WalHistory,
 } from "../../pg/archive/mod.ts";
@@ -83,23 +86,13 @@ async function listRecords(store: ObjectStore, history: WalHistory): Promise<Lis
   }, []);
 }
 
-/** Returns the error if no copy can be trusted. A target that is away is no damage, and throws. */
-async function readRecord(store: ObjectStore, { keys }: ListedRecord): Promise<ClusterRecord | ArchiveDamage> {
-  let damage: ArchiveDamage | null = null;
-  for (const key of keys) {
-    try {
-      return await readJsonObject<ClusterRecord>(store, key);
-    } catch (error) {
-      if (!(error instanceof ArchiveDamage)) throw error;
-      damage = error;
-    }
-  }
-  return present(damage, "a copy");
+/** Throws {@linkcode ArchiveDamage} if no copy can be trusted. */
+function readRecord(store: ObjectStore, { keys }: ListedRecord): Promise<ClusterRecord> {
+  return readAnyCopy(keys, (key) => readJsonObject<ClusterRecord>(store, key));
 }
 
 async function readIfSound(store: ObjectStore, listed: ListedRecord | undefined): Promise<ClusterRecord | null> {
-  const record = listed ? await readRecord(store, listed) : null;
-  return record instanceof ArchiveDamage ? null : record;
+  return listed ? await readRecord(store, listed).catch(nullIfDamaged) : null;
 }
 
 /** A copy must not write to the archive of the cluster that it came from, and those commands may hold credentials. */
@@ -186,7 +179,7 @@ export async function readClusterPast(store: ObjectStore, history: WalHistory, a
   const at = listed.findLastIndex((one) => one.atMs <= atMs);
   const [chosen, next] = [listed[at], listed[at + 1]];
   if (!chosen) return { record: null, newest, doubts: ["The archive lacks the cluster's record of that time"] };
-  const record = await readRecord(store, chosen);
+  const record = await readRecord(store, chosen).catch(damageOf);
   if (record instanceof ArchiveDamage) return { record: null, newest, doubts: [record.message] };
   // A token replaces an earlier one of its name.
   const made = record.tokens.filter(({ createdAtMs }) => createdAtMs <= atMs);

@@ -9,6 +9,7 @@ import {
   ArchiveDamage,
   backupKeys,
   createJsonObject,
+  damageOf,
   type ObjectStore,
   readJsonObject,
   readObject,
@@ -80,7 +81,6 @@ export async function readKeySnapshot(store: ObjectStore, backup: string): Promi
     }
     return { revision, count, commands };
   } catch (error) {
-    if (error instanceof ArchiveDamage) return error;
-    throw error;
+    return damageOf(error);
   }
 }

@@ -1,11 +1,12 @@
 import * as v from "valibot";
 import { forEachInParallel } from "../../base/mod.ts";
 import {
-  ArchiveDamage,
+  type ArchiveDamage,
   type ArchiveIdentity,
   ARCHIVES_FOLDER,
   type BackupKey,
   createJsonObject,
+  damageOf,
   type ObjectStore,
   storeOfArchive,
 } from "../../pg/archive/mod.ts";
@@ -169,10 +170,9 @@ function targetWith(
       const onProgress = retry?.onProgress ?? (() => {});
       const store = targetWith(marker, { ...access, retry: { signal, onProgress } }, protection).archive(archive);
       await forEachInParallel(keys, concurrencyOf(store), async (key) => {
-        await runDataTask(store, { kind: "check_object", key }, signal).catch((error) => {
-          if (!(error instanceof ArchiveDamage)) throw error;
-          damaged.set(key, error);
-        });
+        await runDataTask(store, { kind: "check_object", key }, signal).catch((error) =>
+          damaged.set(key, damageOf(error))
+        );
       });
       return damaged;
     },
