@@ -417,6 +417,11 @@ export function formatWalHistory(history: WalHistory): string {
   }).join("");
 }
 
+/** The bytes of a history file. */
+export function encodeWalHistory(history: WalHistory): Bytes {
+  return new TextEncoder().encode(formatWalHistory(history));
+}
+
 /** The history of one of a history's timelines; empty if it has no such timeline. */
 export function historyUpTo(history: WalHistory, timeline: number): WalHistory {
   return history.slice(0, history.findIndex((one) => one.timeline === timeline) + 1);

@@ -13,7 +13,7 @@ import {
 } from "../../base/mod.ts";
 import {
   createWalScanner,
-  formatWalHistory,
+  encodeWalHistory,
   type RestorePlan,
   timelineEndLsn,
   type WalHistory,
@@ -97,7 +97,7 @@ async function writeWal(plan: RestorePlan, destination: UnpackDestination): Prom
   }
   for (const [at, { timeline, beginLsn }] of history.entries()) {
     if (at === 0 || beginLsn >= endLsn) continue;
-    await write(historyFileName(timeline), new TextEncoder().encode(formatWalHistory(history.slice(0, at + 1))));
+    await write(historyFileName(timeline), encodeWalHistory(history.slice(0, at + 1)));
   }
   return { endLsn, newLocations };
 }

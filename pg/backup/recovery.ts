@@ -17,7 +17,9 @@ import {
 } from "../../base/mod.ts";
 import {
   ArchiveDamage,
+  type ArchivedWal,
   createWalScanner,
+  encodeWalHistory,
   formatWalHistory,
   headOfHistory,
   historyUpTo,
@@ -258,14 +260,15 @@ export async function restoreForStandby(
     };
     for (const { timeline } of history) await write(historyFileName(timeline));
     for (const segment of numbersBetween(segmentOf(startLsn, segmentBytes), Math.ceil(endLsn / segmentBytes))) {
-      await write(nameInHistory(plan, segment));
+      await write(segmentFileName(plan.wal, segment));
       onWal(Math.min(endLsn, (segment + 1) * segmentBytes) - startLsn);
     }
     feed.requireNothingWithheld();
   });
 }
 
-function nameInHistory({ wal: { history, segmentBytes } }: RestorePlan, segment: number): string {
+/** The name of the file that has a segment of a history. */
+export function segmentFileName({ history, segmentBytes }: ArchivedWal, segment: number): string {
   return walSegmentName(timelineOfSegment(history, segment, segmentBytes), segment, segmentBytes);
 }
 
@@ -297,12 +300,12 @@ class WalFeed {
     const { backup: { startLsn }, stretch: { endLsn }, wal: { history, segmentBytes } } = this.#plan;
     if (name.endsWith(".history")) {
       const wanted = historyUpTo(history, parseInt(name, 16));
-      return wanted.length > 1 ? new TextEncoder().encode(formatWalHistory(wanted)) : null;
+      return wanted.length > 1 ? encodeWalHistory(wanted) : null;
     }
     const segment = segmentOfName(name, segmentBytes);
     const segmentLsn = segment * segmentBytes;
     const isArchived = segment >= segmentOf(startLsn, segmentBytes) && segmentLsn < endLsn &&
-      name === nameInHistory(this.#plan, segment);
+      name === segmentFileName(this.#plan.wal, segment);
     if (!isArchived) return null;
     // A record that begins in this segment may have to be changed, which is only known at its end.
     const isNeeded = (one: number): boolean =>

@@ -3,18 +3,18 @@ import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
   damageOf,
-  formatWalHistory,
+  encodeWalHistory,
   headOfHistory,
   Heartbeats,
   NO_ARCHIVE,
   type ObjectStore,
   openArchivedWal,
-  timelineOfSegment,
   type WalArchive,
+  type WalHistory,
 } from "../../pg/archive/mod.ts";
-import { removeTemporaryCopy } from "../../pg/backup/mod.ts";
+import { removeTemporaryCopy, segmentFileName } from "../../pg/backup/mod.ts";
 import type { ArchiveReplay } from "../../pg/cluster/mod.ts";
-import { historyFileName, segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
+import { historyFileName, segmentOf, type WalFile } from "../../pg/instance/mod.ts";
 import { LOST_SITE } from "../members/lost_site.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
@@ -48,6 +48,18 @@ function createHeartbeats(member: BackupMember, targets: TargetCheck): Heartbeat
       return result;
     },
   });
+}
+
+/** Reads some segments at once, with zeros from `endLsn` on. */
+function readSegmentFiles(
+  wal: ArchivedWal,
+  segments: readonly number[],
+  endLsn = Infinity,
+): Promise<WalFile[]> {
+  return Promise.all(segments.map(async (segment) => ({
+    name: segmentFileName(wal, segment),
+    bytes: await wal.readSegment(segment, Math.min(endLsn, (segment + 1) * wal.segmentBytes)),
+  })));
 }
 
 /** A member's work with the backup target. Its code is loaded only in a cluster that has had one. */
@@ -139,6 +151,11 @@ export class Archiving {
     this.#mayBeFenced = false;
   }
 
+  async #openWal(archive: WalArchive, history: WalHistory): Promise<ArchivedWal> {
+    const target = await this.#targets.require(archive);
+    return await openArchivedWal(target.archive(archive.id), history, archive.segmentBytes);
+  }
+
   close(): void {
     this.#targets.close();
   }
@@ -155,17 +172,10 @@ export class Archiving {
       return wanted.filter((segment) => (segment + 1) * segmentBytes <= endLsn);
     };
     if (this.#listed?.epoch !== epoch || foundIn(this.#listed.wal).length === 0) {
-      const store = (await this.#targets.require(archive)).archive(archive.id);
-      const history = historyOfEpoch(this.#member.ha.state(), epoch);
-      this.#listed = { epoch, wal: await openArchivedWal(store, history, segmentBytes) };
+      this.#listed = { epoch, wal: await this.#openWal(archive, historyOfEpoch(this.#member.ha.state(), epoch)) };
     }
     const { wal } = this.#listed;
-    return await Promise.all(
-      foundIn(wal).map(async (segment) => ({
-        name: walSegmentName(timelineOfSegment(wal.history, segment, segmentBytes), segment, segmentBytes),
-        bytes: await wal.readSegment(segment, (segment + 1) * segmentBytes),
-      })),
-    ).catch((error) => {
+    return await readSegmentFiles(wal, foundIn(wal)).catch((error) => {
       // Only a target that is away is worth waiting for.
       LOG.warning("Archived WAL can't be used", { why: damageOf(error).message });
       return [];
@@ -177,22 +187,14 @@ export class Archiving {
     const archive = present(this.#member.state().archive, "the archive");
     const { history } = replay;
     const { segmentBytes } = archive;
-    if (this.#replayed?.replay !== replay) {
-      const store = (await this.#targets.require(archive)).archive(archive.id);
-      this.#replayed = { replay, wal: await openArchivedWal(store, history, segmentBytes) };
-    }
+    if (this.#replayed?.replay !== replay) this.#replayed = { replay, wal: await this.#openWal(archive, history) };
     const { wal } = this.#replayed;
     const first = segmentOf(fromLsn, segmentBytes);
     const endLsn = Math.min(replay.endLsn, (first + MAX_SEGMENTS) * segmentBytes);
-    const segments = await Promise.all(
-      [...numbersBetween(first, Math.ceil(endLsn / segmentBytes))].map(async (segment) => ({
-        name: walSegmentName(timelineOfSegment(history, segment, segmentBytes), segment, segmentBytes),
-        bytes: await wal.readSegment(segment, Math.min(endLsn, (segment + 1) * segmentBytes)),
-      })),
-    );
+    const segments = await readSegmentFiles(wal, [...numbersBetween(first, Math.ceil(endLsn / segmentBytes))], endLsn);
     const reached = history.filter(({ beginLsn }) => beginLsn < endLsn);
     const { timeline } = headOfHistory(reached);
-    const bytes = new TextEncoder().encode(formatWalHistory(reached));
+    const bytes = encodeWalHistory(reached);
     return { segments, endLsn, timeline, history: { name: historyFileName(timeline), bytes } };
   };
 }
