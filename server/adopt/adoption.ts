@@ -40,6 +40,13 @@ function withAdvice(cause: unknown, advice: string): Error {
   return new Error(`${messageOf(cause)}\n${advice}`, { cause });
 }
 
+/** For `catch()`: throws the error with the advice. */
+function advising(advice: string): (cause: unknown) => never {
+  return (cause) => {
+    throw withAdvice(cause, advice);
+  };
+}
+
 function hasCaughtUp(progress: StepOutput<"progress">): boolean {
   return progress.kind === "streaming" && progress.lagBytes <= MAX_LAG_BYTES;
 }
@@ -171,9 +178,9 @@ export class Adoption {
     const decided = await this.#decision(null);
     if (decided === "back") throw new Error("The attempt is being undone: run pgraft adopt --undo");
     if (source === "local") {
-      return await this.#adoptLocal().catch((error) => {
-        throw withAdvice(error, "PostgreSQL may be down. Mend this and run pgraft adopt --finish again, or run --undo");
-      });
+      return await this.#adoptLocal().catch(
+        advising("PostgreSQL may be down. Mend this and run pgraft adopt --finish again, or run --undo"),
+      );
     }
     if (decided === null && source === "remote") return await this.#follow();
     if (decided === null) {
@@ -283,9 +290,9 @@ export class Adoption {
     await this.#say(
       `The source has shut down at ${formatLsn(end.checkpointLsn)}. Each member proves that it has that record`,
     );
-    await this.#askAll(this.#all, "stopCopy", { id, end, isVouched }).catch((error) => {
-      throw withAdvice(error, `${NOT_OPENED}. Then pgraft adopt --finish lets the copies stream again`);
-    });
+    await this.#askAll(this.#all, "stopCopy", { id, end, isVouched }).catch(
+      advising(`${NOT_OPENED}. Then pgraft adopt --finish lets the copies stream again`),
+    );
     try {
       await this.#askAll(this.#all, "keepData", { id, end });
       await this.#ask(primary, "requireSourceDown", { id, end, isVouched });
@@ -366,12 +373,9 @@ export class Adoption {
   }
 
   async #decide(end: ShutdownCheckpoint): Promise<void> {
-    const decided = await this.#decision(end).catch((error) => {
-      throw withAdvice(
-        error,
-        "PostgreSQL is down on all members. Run pgraft adopt --undo: it goes back, or tells you to finish",
-      );
-    });
+    const decided = await this.#decision(end).catch(
+      advising("PostgreSQL is down on all members. Run pgraft adopt --undo: it goes back, or tells you to finish"),
+    );
     if (decided === "back") throw new Error("Somebody has run pgraft adopt --undo meanwhile");
   }
 
@@ -410,24 +414,19 @@ export class Adoption {
   }
 
   async #goForward(end: ShutdownCheckpoint): Promise<AdoptionOutcome> {
-    await this.#askAll(this.#all, "keepData", { id: this.#plan.id, end }).catch((error) => {
-      throw this.#unfinished(error, end);
-    });
+    await this.#askAll(this.#all, "keepData", { id: this.#plan.id, end }).catch(advising(this.#howToFinish(end)));
     return await this.#open(end);
   }
 
   async #open(end: ShutdownCheckpoint): Promise<AdoptionOutcome> {
     await this.#say("Starting pgraft on each member: this is the last step, with no way back");
-    return await this.#start(end).catch((error) => {
-      throw this.#unfinished(error, end);
-    });
+    return await this.#start(end).catch(advising(this.#howToFinish(end)));
   }
 
-  #unfinished(error: unknown, { checkpointLsn }: ShutdownCheckpoint): Error {
-    const advice = this.#plan.source === "patroni"
+  #howToFinish({ checkpointLsn }: ShutdownCheckpoint): string {
+    return this.#plan.source === "patroni"
       ? "Do not start Patroni. Mend this, and run pgraft adopt --finish"
       : `Do not start the source. Mend this, and run pgraft adopt --finish --at ${formatLsn(checkpointLsn)}`;
-    return withAdvice(error, advice);
   }
 
   async #start(end: ShutdownCheckpoint): Promise<AdoptionOutcome> {
