@@ -95,10 +95,14 @@ const NAME = v.pipe(
   v.regex(BACKUP_NAME_PATTERN, "a name has up to 63 letters, digits and _ . -, and starts with a letter"),
 );
 
+function hasDryRunParameter(_body: string, query: URLSearchParams): boolean {
+  return ["true", ""].includes(query.get("dry_run") ?? "false");
+}
+
 export const BACKUP_API = {
   "GET /v1/backups": { access: "read", summary: "The archive, its backups and their jobs", response: BACKUPS_RESPONSE },
   "DELETE /v1/backups/:backup": {
-    isDryRun: (_body, query) => ["true", ""].includes(query.get("dry_run") ?? "false"),
+    isDryRun: hasDryRunParameter,
     access: "administer",
     summary: "Delete a backup that no other needs",
     params: {
@@ -186,7 +190,7 @@ export type BackupSettingsChange = JsonOf<typeof SETTINGS_CHANGE>;
 export const BACKUP_SETUP_API = {
   "GET /v1/backup-settings": { access: "read", summary: "The backup settings", response: BACKUP_SETTINGS_RESPONSE },
   "PATCH /v1/backup-settings": {
-    isDryRun: (_body, query) => ["true", ""].includes(query.get("dry_run") ?? "false"),
+    isDryRun: hasDryRunParameter,
     access: "administer",
     summary: "Change the backup settings of all nodes, after each has checked the target",
     params: { dry_run: booleanParameter("Only check the change") },

@@ -49,6 +49,7 @@ import {
   readWalEnd,
   type SiteSurvey,
   survivorsOf,
+  type SurvivorView,
   whyNotRecoverSite,
 } from "./site_recovery.ts";
 
@@ -336,16 +337,7 @@ async function proposeRecovery(
 }
 
 /** The facts from which a recovery after quorum loss is planned. */
-export interface RecoverySurvey {
-  /** The survivor. */
-  readonly id: NodeId;
-  /** All members, the survivor among them. */
-  readonly members: readonly Pick<Member, "id" | "address" | "role">[];
-  /** Members at whose address something listens. */
-  readonly answering: readonly NodeId[];
-  /** The state that the survivor has. */
-  readonly state: ClusterState;
-  readonly nameOf: NameOf;
+export interface RecoverySurvey extends SurvivorView {
   /** Absent if the survivor knows of no archive. */
   readonly archive?: ArchiveFinding;
   /** Present if the survivor's site goes on with it. */
@@ -465,8 +457,7 @@ export function recoveryCommands(survey: RecoverySurvey, atMs: number): ClusterC
   const id = successorOf(survey);
   const { phase, members } = state;
   const own = members.get(id);
-  if (own === undefined || phase.kind === "unformed") return [];
-  if (phase.kind === "bootstrapping") return [];
+  if (own === undefined || phase.kind === "unformed" || phase.kind === "bootstrapping") return [];
   const commands: ClusterCommand[] = [
     phase.kind === "sealing" && !site
       ? { type: "force", epoch: phase.epoch, target: id, ...archive && { archive }, atMs }

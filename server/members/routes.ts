@@ -151,6 +151,7 @@ async function admit(
   message: string,
   deadline: CallDeadline,
 ): Promise<string> {
+  const { node } = members;
   const secret = members.secret();
   const key = joinTokenKey(secret, tokenId);
   const request = decryptJoinMessage(key, message);
@@ -158,32 +159,32 @@ async function admit(
   if (joinTokenExpiryMs(tokenId) <= Date.now()) {
     throw new Problem("forbidden", `The join token has expired: ${NEW_TOKEN}`);
   }
-  members.node.requireMember();
-  const authority = await requireAuthority(members.node);
+  node.requireMember();
+  const authority = await requireAuthority(node);
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
-  if (await members.node.vouch(() => members.secret()) !== secret) throw invalidToken();
+  if (await node.vouch(() => members.secret()) !== secret) throw invalidToken();
   const replaces = await findReplaced(members, request);
-  refuseNewcomer(members.node, request, authority, replaces?.id);
-  requireReadyCluster(members.node);
+  refuseNewcomer(node, request, authority, replaces?.id);
+  requireReadyCluster(node);
   const place = placeNewcomer(members.ha, replaces?.id, request.place);
-  const warning = checkMachine(members.node, request);
+  const warning = checkMachine(node, request);
   const { attempt, raftAddress } = request;
-  const nodeId = await useToken(members, { tokenId, attempt, replaces }, deadline);
+  const nodeId = await useToken(node, { tokenId, attempt, replaces }, deadline);
   if (members.secret() !== secret) throw invalidToken();
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
   const admission: Admission = {
     attempt,
     nodeId,
-    clusterName: members.node.clusterName,
-    peers: members.node.raft.status().members.filter(({ id }) => id !== nodeId).map(({ address }) => address),
-    superuser: members.node.config.postgresql.superuser,
+    clusterName: node.clusterName,
+    peers: node.raft.status().members.filter(({ id }) => id !== nodeId).map(({ address }) => address),
+    superuser: node.config.postgresql.superuser,
     place,
     secret,
     caCertificates: authority.trusted,
     caKey: authority.key,
     warning,
-    tlsNames: [...members.node.config.raft.tlsNames],
-    certificateFiles: ownCertificateFiles(members.node),
+    tlsNames: [...node.config.raft.tlsNames],
+    certificateFiles: ownCertificateFiles(node),
   };
   return encryptJoinMessage(key, admission);
 }
@@ -271,13 +272,13 @@ function requireReadyCluster({ kind, machine }: LocalNode): void {
 }
 
 async function useToken(
-  members: Members,
+  node: LocalNode,
   use: Omit<UseJoinToken, "takenIds">,
   deadline: CallDeadline,
 ): Promise<number> {
-  const { raft, machine } = members.node;
+  const { raft, machine } = node;
   const takenIds = [...raft.status().members, ...machine.get(MEMBER_TABLE).values()].map(({ id }) => id);
-  const result = await members.node.proposer.propose(
+  const result = await node.proposer.propose(
     USED_JOIN_TOKENS,
     { ...use, takenIds },
     proposeLimitsFor(deadline),
@@ -288,7 +289,7 @@ async function useToken(
     case "used":
       throw new Problem(
         "forbidden",
-        `The join token was already used, for ${members.node.nameOf(result.nodeId)}: ${NEW_TOKEN}`,
+        `The join token was already used, for ${node.nameOf(result.nodeId)}: ${NEW_TOKEN}`,
       );
     case "full":
       throw new Problem(

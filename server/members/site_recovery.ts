@@ -143,23 +143,28 @@ export function survivorsOf(state: ClusterState, { kept, standings }: SiteSurvey
   });
 }
 
-interface Group {
+/** What a survivor knows of its cluster. */
+export interface SurvivorView {
+  /** The survivor. */
   readonly id: NodeId;
-  readonly members: readonly Pick<Member, "id" | "role">[];
+  /** All members, the survivor among them. */
+  readonly members: readonly Pick<Member, "id" | "address" | "role">[];
+  /** Members at whose address something listens. */
   readonly answering: readonly NodeId[];
+  /** The state that the survivor has. */
   readonly state: ClusterState;
   readonly nameOf: NameOf;
 }
 
 /** Returns why this member may not recover the site, with advice; null if it may. */
-export function whyNotRecoverSite(group: Group, site: SiteSurvey): string | null {
-  const { id, members, state, nameOf } = group;
+export function whyNotRecoverSite(view: SurvivorView, site: SiteSurvey): string | null {
+  const { id, members, state, nameOf } = view;
   const { name, inside, kept, standings } = site;
   if (!kept.includes(id)) return `${nameOf(id)} is no survivor in site ${name}: run the command on one that is`;
   if (inside.length === members.length) {
     return `All members are in site ${name} already: start them, or leave --site out`;
   }
-  const alive = whyNotLost(group, site);
+  const alive = whyNotLost(view, site);
   if (alive !== null) return alive;
   const silent = kept.filter((one) => !standings.has(one));
   if (silent.length > 0) {
@@ -177,7 +182,7 @@ export function whyNotRecoverSite(group: Group, site: SiteSurvey): string | null
 }
 
 function whyNotLost(
-  { members, answering, nameOf }: Group,
+  { members, answering, nameOf }: SurvivorView,
   { inside, kept, standings, serving }: SiteSurvey,
 ): string | null {
   for (const [id, { isLeader, isOpenPrimary }] of standings) {
