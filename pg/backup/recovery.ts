@@ -274,8 +274,6 @@ export function segmentFileName({ history, segmentBytes }: ArchivedWal, segment:
 
 /** Gives archived WAL to a recovery. */
 class WalFeed {
-  readonly #plan: RestorePlan;
-  readonly #destination: RestoreDestination;
   readonly #scope = new Scope();
   readonly #downloads = new Map<number, Promise<SegmentRead>>();
   readonly #scanner = createWalScanner();
@@ -285,9 +283,7 @@ class WalFeed {
   /** The segment in which a damaged object ends the WAL. That matters only if recovery needs more. */
   #cut: SegmentRead | null = null;
 
-  constructor(plan: RestorePlan, destination: RestoreDestination, redoLsn: Lsn) {
-    this.#plan = plan;
-    this.#destination = destination;
+  constructor(private readonly plan: RestorePlan, private readonly destination: RestoreDestination, redoLsn: Lsn) {
     this.#unscanned = segmentOf(redoLsn, plan.wal.segmentBytes);
   }
 
@@ -297,7 +293,7 @@ class WalFeed {
 
   /** Returns a file of the archive; null if there is none. */
   async provide(name: string): Promise<Uint8Array | null> {
-    const { backup: { startLsn }, stretch: { endLsn }, wal: { history, segmentBytes } } = this.#plan;
+    const { backup: { startLsn }, stretch: { endLsn }, wal: { history, segmentBytes } } = this.plan;
     if (name.endsWith(".history")) {
       const wanted = historyUpTo(history, parseInt(name, 16));
       return wanted.length > 1 ? encodeWalHistory(wanted) : null;
@@ -305,7 +301,7 @@ class WalFeed {
     const segment = segmentOfName(name, segmentBytes);
     const segmentLsn = segment * segmentBytes;
     const isArchived = segment >= segmentOf(startLsn, segmentBytes) && segmentLsn < endLsn &&
-      name === segmentFileName(this.#plan.wal, segment);
+      name === segmentFileName(this.plan.wal, segment);
     if (!isArchived) return null;
     // A record that begins in this segment may have to be changed, which is only known at its end.
     const isNeeded = (one: number): boolean =>
@@ -319,14 +315,14 @@ class WalFeed {
     }
     const usableBytes = (this.#withheld?.lsn ?? this.#cut?.endLsn ?? endLsn) - segmentLsn;
     if (usableBytes <= 0) return null;
-    await requireRestoreRoom(this.#destination, 0);
-    this.#destination.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
+    await requireRestoreRoom(this.destination, 0);
+    this.destination.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
     return withFlips((await this.#read(segment)).bytes, segmentLsn, this.#flips).fill(0, usableBytes);
   }
 
   /** Downloads a segment, and begins with the next ones. */
   async #read(segment: number): Promise<SegmentRead> {
-    const { wal, stretch: { endLsn } } = this.#plan;
+    const { wal, stretch: { endLsn } } = this.plan;
     const started = this.#downloads;
     const wanted = [
       ...numbersBetween(segment, Math.min(segment + SEGMENTS_AHEAD, Math.ceil(endLsn / wal.segmentBytes))),
@@ -349,12 +345,12 @@ class WalFeed {
   async #mayReplay(record: NotableWalRecord): Promise<boolean> {
     const { kind, text: location } = record;
     if (kind !== "create_tablespace" || location === "") return true;
-    if (this.#destination.purpose === "temporary") {
-      if (!location.startsWith("/") || !hasInPlaceTablespaces(this.#destination.binaries)) return false;
-      this.#flips.push(...flipsToInPlace(record, this.#plan.wal.segmentBytes));
+    if (this.destination.purpose === "temporary") {
+      if (!location.startsWith("/") || !hasInPlaceTablespaces(this.destination.binaries)) return false;
+      this.#flips.push(...flipsToInPlace(record, this.plan.wal.segmentBytes));
       return true;
     }
-    if ((await locationsOf(this.#destination.dataDir)).includes(location)) return true;
+    if ((await locationsOf(this.destination.dataDir)).includes(location)) return true;
     if ((await listNames(location)).length > 0) return false;
     // If this fails, PostgreSQL names the directory, and only if recovery comes so far.
     await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(nullIfSystemError);
@@ -363,12 +359,12 @@ class WalFeed {
 
   /** Throws if WAL that the plan needs is damaged, or was held back because its replay would do harm. */
   requireNothingWithheld(): void {
-    const { stop, mayEndEarly } = this.#plan;
+    const { stop, mayEndEarly } = this.plan;
     if (this.#cut && !this.#withheld) {
       const { endLsn, atMs, damage } = this.#cut;
       if (stop.kind === "time" ? stop.atMs <= atMs : stop.kind === "lsn" && stop.lsn <= endLsn) return;
       const what = `The WAL ends at ${formatLsn(endLsn)}. ${messageOf(damage)}`;
-      if (stop.kind === "latest" && mayEndEarly) return this.#destination.onProgress(what);
+      if (stop.kind === "latest" && mayEndEarly) return this.destination.onProgress(what);
       throw new ArchiveDamage(`${what}. To restore all before that, use --to latest --allow-short`);
     }
     if (!this.#withheld) return;
@@ -381,7 +377,7 @@ class WalFeed {
 
   /** Whether a recovery that ended here has replayed every record. */
   isEnd(lsn: Lsn): boolean {
-    const { wal, stretch } = this.#plan;
+    const { wal, stretch } = this.plan;
     return this.#unscanned * wal.segmentBytes >= (this.#cut?.endLsn ?? stretch.endLsn) &&
       lsn > this.#scanner.lastRecordLsn();
   }

@@ -71,22 +71,18 @@ export class Adoption {
   readonly #say: (line: string) => Promise<void>;
   /** An abort goes back after the running step, unless the last one has begun. */
   readonly #signal: AbortSignal;
-  readonly #plan: AdoptionPlan;
   readonly #all: readonly AdoptionMember[];
-  /** The member on this machine, if it is known. */
-  readonly #ownName: string | null;
 
   constructor(
     ports: AdoptionPorts,
-    plan: AdoptionPlan,
-    ownName = plan.source === "patroni" ? null : plan.primary.name,
+    private readonly plan: AdoptionPlan,
+    /** The member on this machine, if it is known. */
+    private readonly ownName: string | null = plan.source === "patroni" ? null : plan.primary.name,
   ) {
     this.#transport = ports;
     this.#say = ports.say;
     this.#signal = ports.signal;
-    this.#plan = plan;
     this.#all = [plan.primary, ...plan.standbys];
-    this.#ownName = ownName;
   }
 
   /** Finds the attempt that has left its record on this machine. */
@@ -102,7 +98,7 @@ export class Adoption {
     input: StepInput<N>,
     onReady?: () => void,
   ): Promise<StepOutput<N>> {
-    if (member.name !== this.#ownName) return this.#transport.ask(member, step, input, onReady);
+    if (member.name !== this.ownName) return this.#transport.ask(member, step, input, onReady);
     return this.#transport.ask(null, step, input, onReady).catch((cause) => {
       throw new Error(`${member.name}: ${messageOf(cause)}`, { cause });
     });
@@ -118,13 +114,13 @@ export class Adoption {
 
   /** Returns the decision in force, which is the wanted one if there was none. Null only asks. */
   #decision(wanted: StepOutput<"decide">): Promise<StepOutput<"decide">> {
-    return this.#ask(this.#plan.primary, "decide", { id: this.#plan.id, wanted });
+    return this.#ask(this.plan.primary, "decide", { id: this.plan.id, wanted });
   }
 
   /** Prepares the steps during which clients wait. */
   #warmUp(members: readonly AdoptionMember[], ...steps: StepName[]): void {
     for (const member of members) {
-      for (const step of steps) this.#transport.warmUp(member.name === this.#ownName ? null : member, step);
+      for (const step of steps) this.#transport.warmUp(member.name === this.ownName ? null : member, step);
     }
   }
 
@@ -135,7 +131,7 @@ export class Adoption {
 
   /** Adopts the source. For a server elsewhere, it goes as far as copies that stream. */
   async run(draft: AdoptionDraft, password: string | null): Promise<AdoptionOutcome> {
-    const { source, primary, standbys } = this.#plan;
+    const { source, primary, standbys } = this.plan;
     if (source !== "remote") this.#warmUp(this.#all, "keepData", "start");
     if (source === "patroni") {
       this.#warmUp([primary], "stopPrimary", "decide");
@@ -162,7 +158,7 @@ export class Adoption {
 
   /** Goes back to the source, and returns a sentence that says so. */
   async undo(): Promise<string> {
-    const { id, source, primary } = this.#plan;
+    const { id, source, primary } = this.plan;
     // The decision is final, and without the source the copies must stay fit for a cut-over.
     if (source === "remote") await this.#ask(primary, "requireSource", { id });
     if (source === "local") await this.#ask(primary, "requireAlone", { id });
@@ -174,7 +170,7 @@ export class Adoption {
 
   /** Completes what an interrupted command had begun. That is never a cut-over that was not decided. */
   async finish(at: Lsn | null): Promise<AdoptionOutcome> {
-    const { id, source, primary } = this.#plan;
+    const { id, source, primary } = this.plan;
     const decided = await this.#decision(null);
     if (decided === "back") throw new Error("The attempt is being undone: run pgraft adopt --undo");
     if (source === "local") {
@@ -199,7 +195,7 @@ export class Adoption {
   }
 
   async #requireCopies(): Promise<void> {
-    if (this.#plan.source !== "remote" || await this.#decision(null) !== null) {
+    if (this.plan.source !== "remote" || await this.#decision(null) !== null) {
       throw new Error("No copy is waiting for a cut-over here: see pgraft ctl status");
     }
   }
@@ -207,14 +203,14 @@ export class Adoption {
   /** Says how far each copy is, one line for each. */
   async status(): Promise<{ readonly lines: string[]; readonly all: StepOutput<"progress">[] }> {
     await this.#requireCopies();
-    const all = await this.#askAll(this.#all, "progress", { id: this.#plan.id });
+    const all = await this.#askAll(this.#all, "progress", { id: this.plan.id });
     return { all, lines: all.map((one, at) => `${this.#all[at]?.name} ${formatProgress(one)}`) };
   }
 
   /** Surveys the source again, because it may have changed while the copies streamed. */
   redraft({ source }: AdoptionRecord, request: AdoptionRequest): Promise<AdoptionDraft> {
-    const { id, primary, standbys, given, accepted } = this.#plan;
-    if (source.kind !== "remote" || this.#ownName !== primary.name) {
+    const { id, primary, standbys, given, accepted } = this.plan;
+    if (source.kind !== "remote" || this.ownName !== primary.name) {
       throw new Error("A cut-over runs on the machine on which pgraft adopt --from ran");
     }
     return draftAdoption(this.#transport.ask, {
@@ -229,7 +225,7 @@ export class Adoption {
 
   /** Has the operator shut the source down, and opens the cluster. */
   async cutOver({ plan, nodes }: AdoptionDraft): Promise<AdoptionOutcome> {
-    const { id, systemId, timeline } = this.#plan;
+    const { id, systemId, timeline } = this.plan;
     if (plan.systemId !== systemId || plan.timeline !== timeline) {
       throw new Error(
         "The source has failed over or was restored since it was copied: run pgraft adopt --undo, and start again",
@@ -246,12 +242,12 @@ export class Adoption {
           .join("\n"),
       );
     }
-    this.#warmUp([this.#plan.primary], "requireSourceDown", "decide");
+    this.#warmUp([this.plan.primary], "requireSourceDown", "decide");
     return await this.#takeCopies(await this.#awaitShutdown(), false);
   }
 
   async #awaitShutdown(): Promise<ShutdownCheckpoint> {
-    const { id, primary } = this.#plan;
+    const { id, primary } = this.plan;
     const told: Promise<void>[] = [];
     const shutdown = this.#ask(primary, "awaitShutdown", { id }, () => {
       told.push(
@@ -279,14 +275,14 @@ export class Adoption {
 
   /** Opens the cluster after a shutdown that no command has watched. The operator has read its position from the source. */
   async cutOverAt(checkpointLsn: Lsn): Promise<AdoptionOutcome> {
-    const { systemId, timeline, source } = this.#plan;
+    const { systemId, timeline, source } = this.plan;
     if (source !== "remote") throw new Error("Only an adoption with --from has a cut-over");
     if (await this.#decision(null) !== null) return await this.finish(checkpointLsn);
     return await this.#takeCopies({ systemId, timeline, checkpointLsn }, true);
   }
 
   async #takeCopies(end: ShutdownCheckpoint, isVouched: boolean): Promise<AdoptionOutcome> {
-    const { id, primary } = this.#plan;
+    const { id, primary } = this.plan;
     await this.#say(
       `The source has shut down at ${formatLsn(end.checkpointLsn)}. Each member proves that it has that record`,
     );
@@ -319,7 +315,7 @@ export class Adoption {
   }
 
   async #removeFiles(): Promise<void> {
-    const { id, primary, standbys } = this.#plan;
+    const { id, primary, standbys } = this.plan;
     await this.#askAll(this.#all, "clear", { id });
     await this.#askAll(standbys, "forget", { id });
     await this.#ask(primary, "forget", { id });
@@ -328,7 +324,7 @@ export class Adoption {
   /** Starts the copies, and shows their progress until all have caught up. They go on without this command. */
   async #follow(): Promise<AdoptionOutcome> {
     try {
-      await this.#askAll(this.#all, "follow", { id: this.#plan.id });
+      await this.#askAll(this.#all, "follow", { id: this.plan.id });
       for (let shown: readonly string[] = [];; await pause(systemClock(), PROGRESS_EVERY_MS, this.#signal)) {
         this.#signal.throwIfAborted();
         const { all, lines } = await this.status();
@@ -346,7 +342,7 @@ export class Adoption {
   }
 
   async #adoptLocal(): Promise<AdoptionOutcome> {
-    const { id, primary } = this.#plan;
+    const { id, primary } = this.plan;
     await this.#begin("Stopping PostgreSQL and disabling its service: clients wait from here");
     const end = await this.#ask(primary, "stopServer", { id });
     await this.#ask(primary, "keepData", { id, end });
@@ -356,7 +352,7 @@ export class Adoption {
 
   /** Every step up to the last. None changes a file of PostgreSQL, beyond shutting it down. */
   async #stopPatroni(): Promise<ShutdownCheckpoint> {
-    const { id, primary, standbys } = this.#plan;
+    const { id, primary, standbys } = this.plan;
     await this.#begin("Pausing Patroni: nothing fails over from here on");
     await this.#ask(primary, "pause", { id });
     await this.#askAll(this.#all, "confirmPause", { id });
@@ -381,7 +377,7 @@ export class Adoption {
 
   /** The records stay until every member has gone back. */
   async #goBack(): Promise<string> {
-    const { id, source, primary } = this.#plan;
+    const { id, source, primary } = this.plan;
     await this.#say("Going back");
     try {
       if (source === "patroni") await this.#restorePatroni();
@@ -402,7 +398,7 @@ export class Adoption {
 
   /** An unreachable standby does not keep the others down. */
   async #restorePatroni(): Promise<void> {
-    const { id, primary, standbys } = this.#plan;
+    const { id, primary, standbys } = this.plan;
     const restored = standbys.map((one) => this.#ask(one, "restorePatroni", { id }));
     const resume = async (): Promise<void> => {
       await this.#ask(primary, "restorePatroni", { id });
@@ -414,7 +410,7 @@ export class Adoption {
   }
 
   async #goForward(end: ShutdownCheckpoint): Promise<AdoptionOutcome> {
-    await this.#askAll(this.#all, "keepData", { id: this.#plan.id, end }).catch(advising(this.#howToFinish(end)));
+    await this.#askAll(this.#all, "keepData", { id: this.plan.id, end }).catch(advising(this.#howToFinish(end)));
     return await this.#open(end);
   }
 
@@ -424,13 +420,13 @@ export class Adoption {
   }
 
   #howToFinish({ checkpointLsn }: ShutdownCheckpoint): string {
-    return this.#plan.source === "patroni"
+    return this.plan.source === "patroni"
       ? "Do not start Patroni. Mend this, and run pgraft adopt --finish"
       : `Do not start the source. Mend this, and run pgraft adopt --finish --at ${formatLsn(checkpointLsn)}`;
   }
 
   async #start(end: ShutdownCheckpoint): Promise<AdoptionOutcome> {
-    const plan = this.#plan;
+    const plan = this.plan;
     const { id, primary } = plan;
     // The cluster is bootstrapped only when all nodes run (R34), so no standby can come too late for epoch 1.
     const [started] = await this.#askAll(this.#all, "start", { id, end });

@@ -4,6 +4,7 @@ import { canChange, formatHostPort, listNames, messageOf, pathExists, systemCloc
 import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../pg/instance/mod.ts";
 import { refuseSyncRace, validatePostgresSettings } from "../ha/local_postgres.ts";
 import { checkPortsAvailable } from "../members/host_checks.ts";
+import { configOfSettings } from "../members/init.ts";
 import { withoutUnmadeTls } from "../members/secret.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
@@ -13,7 +14,6 @@ import { continueAs, ForeignServer, waitOnMember } from "./machine.ts";
 import type { StepInput, StepOutput } from "./messages.ts";
 import type { AdoptionFiles } from "./record.ts";
 import { isOwnService, ownServiceProblems } from "./services.ts";
-import { configOfSettings } from "../members/init.ts";
 
 const MEET_TIMEOUT_MS = 30_000;
 const CALL_TIMEOUT_MS = 3000;

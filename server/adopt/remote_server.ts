@@ -124,15 +124,11 @@ function isShutdown({ manager, operation }: WalRecord): boolean {
 
 /** This member's copy of the source. It is a plain standby that admits no client, and no agent knows it yet. */
 export class Copy {
-  readonly #node: AdoptingNode;
-  readonly #remote: SourceOf<"remote">;
   readonly #source: ForeignServer;
   readonly #standby: ForeignServer;
 
-  constructor(node: AdoptingNode, remote: SourceOf<"remote">) {
+  constructor(private readonly node: AdoptingNode, private readonly remote: SourceOf<"remote">) {
     const { workDir, instance: { data: { options, socketDir } } } = node;
-    this.#node = node;
-    this.#remote = remote;
     this.#source = new ForeignServer(options.binaries.dir, {
       ...remote.connection,
       passfile: join(workDir, PASS_FILE),
@@ -141,11 +137,11 @@ export class Copy {
   }
 
   get #isCopying(): boolean {
-    return pidsIn(this.#node.workDir).length > 0;
+    return pidsIn(this.node.workDir).length > 0;
   }
 
   get #isRunning(): boolean {
-    return pidsIn(this.#node.instance.data.path).length > 0;
+    return pidsIn(this.node.instance.data.path).length > 0;
   }
 
   /** Replay pauses when the source raises a limit that a standby must match (T30). The stream goes on meanwhile. */
@@ -156,10 +152,10 @@ export class Copy {
 
   /** Begins the copy, or starts its standby. Does nothing while either makes progress. */
   async follow(): Promise<void> {
-    const { workDir, instance: { data } } = this.#node;
-    if (await this.#isPaused()) await shutDown(this.#source.binDir, data.path);
+    const { workDir, instance: { data } } = this.node;
+    if (await this.#isPaused()) await shutDown(data.options.binaries.dir, data.path);
     if (this.#isCopying || this.#isRunning) return;
-    const slot = quoteLiteral(this.#remote.slot);
+    const slot = quoteLiteral(this.remote.slot);
     if (!await pathExists(data.file("PG_VERSION"))) {
       await this.#removeFiles(data.staging, { kind: "scratch" });
       await this.#source.query(
@@ -167,18 +163,18 @@ export class Copy {
       );
     }
     await this.#writeSettings();
-    const source = this.#source.conninfo({ application_name: this.#remote.slot });
+    const source = this.#source.conninfo({ application_name: this.remote.slot });
     await startDetached(
       [
         "/bin/sh",
         "-ec",
         FOLLOW_SCRIPT,
         "sh",
-        this.#source.binDir,
+        data.options.binaries.dir,
         data.path,
         data.staging,
         source,
-        this.#remote.slot,
+        this.remote.slot,
       ],
       { logFile: join(workDir, LOG_FILE), directory: workDir },
     );
@@ -186,7 +182,7 @@ export class Copy {
 
   /** The standby has the cluster's parameters, but reaches only the source, and only this user reaches it. */
   async #writeSettings(): Promise<void> {
-    const { workDir, instance: { data, files } } = this.#node;
+    const { workDir, instance: { data, files } } = this.node;
     const hbaFile = join(workDir, "pg_hba.conf");
     await writePrivateFile(hbaFile, "local all all trust\n");
     const settings = new Map([
@@ -194,8 +190,8 @@ export class Copy {
       ...files.loweredSettings,
       ...await pathExists(data.file("PG_VERSION")) ? fixedSettings(await files.given()) : [],
       ...Object.entries({
-        primary_conninfo: this.#source.conninfo({ application_name: this.#remote.slot }),
-        primary_slot_name: this.#remote.slot,
+        primary_conninfo: this.#source.conninfo({ application_name: this.remote.slot }),
+        primary_slot_name: this.remote.slot,
         wal_receiver_status_interval: "1s",
         listen_addresses: "",
         port: "1",
@@ -213,13 +209,13 @@ export class Copy {
   }
 
   async #logTail(): Promise<string> {
-    const text = await readTextFileIfExists(join(this.#node.workDir, LOG_FILE)) ?? "";
+    const text = await readTextFileIfExists(join(this.node.workDir, LOG_FILE)) ?? "";
     return lastLines(text.slice(-LOG_TAIL_BYTES).trim().split("\n").slice(-2).join("\n"));
   }
 
   /** The lag is what the source says, so that a broken link does not look like a standby that has caught up. */
   async progress(): Promise<StepOutput<"progress">> {
-    const name = quoteLiteral(this.#remote.slot);
+    const name = quoteLiteral(this.remote.slot);
     if (this.#isCopying) {
       const [bytes = 0, totalBytes = 0] = (await this.#source.query(
         `select backup_streamed, backup_total from pg_catalog.pg_stat_progress_basebackup join pg_catalog.pg_stat_replication using (pid) where application_name = ${name}`,
@@ -256,12 +252,12 @@ export class Copy {
    * @param onReady Called once a shutdown can't be missed.
    */
   async awaitShutdown(onReady: () => Promise<void>): Promise<Lsn> {
-    const { workDir, instance: { data } } = this.#node;
+    const { workDir, instance: { data } } = this.node;
     const segmentBytes = (await data.control())?.segmentBytes ?? 0;
     const scratch = await Deno.makeTempDir({ dir: workDir });
     const walDir = join(scratch, "pg_wal");
     await makePrivate(walDir);
-    const name = `${this.#remote.slot}_${Deno.pid}`;
+    const name = `${this.remote.slot}_${Deno.pid}`;
     const stop = new AbortController();
     let ending: string | null = null;
     const receiving = runCommand(
@@ -309,9 +305,9 @@ export class Copy {
 
   /** Stops the standby, and proves that its WAL ends with the source's shutdown checkpoint. */
   async stopAt(end: ShutdownCheckpoint): Promise<void> {
-    const { data, bootstrap } = this.#node.instance;
+    const { data, bootstrap } = this.node.instance;
     if (this.#isRunning) await awaitReplay(this.#standby, end);
-    await shutDown(this.#source.binDir, data.path);
+    await shutDown(data.options.binaries.dir, data.path);
     await bootstrap.adoptStandby(end, { isDryRun: true });
     const segmentBytes = (await data.control())?.segmentBytes ?? 0;
     const last = await recordAt(data.path, segmentBytes, end.checkpointLsn);
@@ -321,7 +317,7 @@ export class Copy {
 
   /** Throws if the source answers. Silence may be a broken link, so it counts only if the operator vouches for the stop. */
   async requireSourceDown(isVouched: boolean): Promise<void> {
-    const { host = "", port = "" } = this.#remote.connection;
+    const { host = "", port = "" } = this.remote.connection;
     const address = { host, port: Number(port) };
     let answers = false;
     await waitOnMember(`${formatHostPort(address)} to refuse connections, as a source that is down does`, async () => {
@@ -338,7 +334,7 @@ export class Copy {
 
   /** Makes the stopped standby a stopped primary on the same timeline, so that the other copies can follow it. */
   async leaveRecovery(): Promise<void> {
-    const { data, files } = this.#node.instance;
+    const { data, files } = this.node.instance;
     await removeIfThere(data.file("standby.signal"));
 
     const { code, stderr } = await runSingle(data.options.binaries, data.path, [], files.loweredSettings);
@@ -347,7 +343,7 @@ export class Copy {
 
   /** Throws unless the source shows that it still has the database. Returns false if no copy can have begun. */
   async requireSource({ systemId }: AdoptionPlan): Promise<boolean> {
-    if (!await pathExists(join(this.#node.workDir, PASS_FILE))) return false;
+    if (!await pathExists(join(this.node.workDir, PASS_FILE))) return false;
     const found = await this.#source.query("select system_identifier from pg_catalog.pg_control_system()").catch(
       messageOf,
     );
@@ -362,7 +358,7 @@ export class Copy {
    * set up anew no longer knows its own.
    */
   async remove(plan: AdoptionPlan): Promise<void> {
-    const { workDir, instance: { data } } = this.#node;
+    const { workDir, instance: { data } } = this.node;
     if (!await this.requireSource(plan)) return;
     await killProcessesIn(workDir);
     await killProcessesIn(data.path);
@@ -380,9 +376,9 @@ export class Copy {
 
   /** The tablespaces' directories were empty before. */
   async #removeFiles(path: string, reason: Parameters<typeof destroyPath>[1]): Promise<void> {
-    for (const location of this.#remote.tablespaces) {
+    for (const location of this.remote.tablespaces) {
       for (const name of await listNames(location)) {
-        if (name.startsWith(`PG_${this.#node.instance.data.options.binaries.major}_`)) {
+        if (name.startsWith(`PG_${this.node.instance.data.options.binaries.major}_`)) {
           await destroyPath(join(location, name), reason);
         }
       }

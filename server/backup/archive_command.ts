@@ -100,8 +100,6 @@ function progressOf(copy: ServingCopy, names: readonly string[], flushedLsn: Lsn
  * 4. Commits the oldest file that is still ready or owed as the progress, for the next primary.
  */
 export class ArchiveCommand {
-  readonly #member: BackupMember;
-  readonly #backlog: Pick<WalBacklog, "read">;
   #epoch = 0;
   /** Whether `archive_mode` is on in that epoch. With `always`, each standby archives by itself. */
   #isOn = false;
@@ -109,13 +107,10 @@ export class ArchiveCommand {
   #isResumed = false;
   #owed = new Map<string, OwedFile>();
 
-  constructor(member: BackupMember, backlog: Pick<WalBacklog, "read">) {
-    this.#member = member;
-    this.#backlog = backlog;
-  }
+  constructor(private readonly member: BackupMember, private readonly backlog: Pick<WalBacklog, "read">) {}
 
   async run(copy: ServingCopy): Promise<void> {
-    const member = this.#member;
+    const { member } = this;
     const { epoch } = copy;
     if (this.#epoch !== epoch) await this.#begin(copy);
     let progress: CommandProgress | null = null;
@@ -131,10 +126,10 @@ export class ArchiveCommand {
   }
 
   async #begin(copy: ServingCopy): Promise<void> {
-    const [row] = await this.#member.local.instance.query<{ mode: string }>(
+    const [row] = await this.member.local.instance.query<{ mode: string }>(
       "select pg_catalog.current_setting('archive_mode') as mode",
     );
-    const { command } = this.#member.state();
+    const { command } = this.member.state();
     const isResumed = command?.systemId === copy.systemId;
     const owed = isResumed ? owedFiles(copy, command) : [];
     this.#owed = new Map(owed.map((file) => [file.name, file]));
@@ -153,7 +148,7 @@ export class ArchiveCommand {
     const isStray = (name: string): boolean => this.#isResumed && parseInt(name.slice(0, 8), 16) < timeline;
     const stray = others.filter(isStray);
     if (this.#owed.size + stray.length === 0) return ready;
-    const [row] = await this.#member.query<ArchiverStats>(ARCHIVER);
+    const [row] = await this.member.query<ArchiverStats>(ARCHIVER);
     const stats = present(row, "the archiver's statistics");
     for (const name of stray) {
       // No later primary archives .partial and .backup files. Let archive_command try once.
@@ -183,9 +178,9 @@ export class ArchiveCommand {
 
   /** The former primary may have archived a file just before it went, and some commands refuse one that they have. */
   async #withdraw(copy: ServingCopy, file: OwedFile, { archived }: ArchiverStats): Promise<void> {
-    const { clock } = this.#member.node;
+    const { clock } = this.member.node;
     // An old segment keeps its .ready file. Else a checkpoint may recycle it, and the backlog drop its copy before the retry.
-    const safeLsn = await this.#member.walEnd(copy) - this.#member.settings.maxBacklogBytes / 2;
+    const safeLsn = await this.member.walEnd(copy) - this.member.settings.maxBacklogBytes / 2;
     if ((file.segment ?? Infinity) * copy.segmentBytes < safeLsn) return;
     await this.#markDone(file.name);
     if (archived > file.refusedAt) file.refusals += 1;
@@ -198,7 +193,7 @@ export class ArchiveCommand {
   }
 
   async #offerDue(copy: ServingCopy, stats: ArchiverStats): Promise<void> {
-    const { clock } = this.#member.node;
+    const { clock } = this.member.node;
     const waiting = [...this.#owed.values()].filter(({ offeredAt }) => offeredAt === null);
     const room = Math.max(0, MAX_OFFERED - (this.#owed.size - waiting.length));
     const due = waiting.filter(({ dueMs, refusedAt }) => dueMs <= clock.nowMs() || stats.archived > refusedAt)
@@ -221,12 +216,12 @@ export class ArchiveCommand {
 
   /** Marks a file as ready. Returns false if no member has it. */
   async #offer(copy: ServingCopy, { name, segment }: OwedFile): Promise<boolean> {
-    const path = this.#member.walPath(name);
+    const path = this.member.walPath(name);
     const status = this.#statusPath(name);
     // Without this mark, no checkpoint removes the file.
     await removeIfThere(`${status}.done`);
     if (!await pathExists(path)) {
-      const bytes = segment === null ? null : await this.#backlog.read(copy, wholeSegmentOf(copy, segment));
+      const bytes = segment === null ? null : await this.backlog.read(copy, wholeSegmentOf(copy, segment));
       if (bytes === null) return false;
       await writePrivateFile(path, bytes, `${path}.pgraft-new`);
     }
@@ -240,6 +235,6 @@ export class ArchiveCommand {
   }
 
   #statusPath(name: string): string {
-    return this.#member.walPath("archive_status", name);
+    return this.member.walPath("archive_status", name);
   }
 }

@@ -126,10 +126,6 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
 
 /** Uploads the primary's WAL. */
 export class Archiver {
-  readonly #member: BackupMember;
-  readonly #targets: TargetCheck;
-  readonly #backlog: WalBacklog;
-  readonly #heartbeats: Heartbeats;
   /** The archive and the epoch whose history is known to be in the target. */
   #claimed = "";
   #claimedCopy: ServingCopy | null = null;
@@ -140,16 +136,16 @@ export class Archiver {
   /** From the archive's position up to here, the WAL has only probes. */
   #idle = { claim: "", lsn: 0 };
 
-  constructor(member: BackupMember, targets: TargetCheck, backlog: WalBacklog, heartbeats: Heartbeats) {
-    this.#heartbeats = heartbeats;
-    this.#member = member;
-    this.#targets = targets;
-    this.#backlog = backlog;
-  }
+  constructor(
+    private readonly member: BackupMember,
+    private readonly targets: TargetCheck,
+    private readonly backlog: WalBacklog,
+    private readonly heartbeats: Heartbeats,
+  ) {}
 
   /** Archives what is flushed now. */
   async run(copy: ServingCopy): Promise<void> {
-    const member = this.#member;
+    const { member } = this;
     const { epoch } = copy;
     if (member.state().archive?.epoch !== epoch) return;
     const flushed = { atMs: Date.now(), lsn: await member.walEnd(copy) };
@@ -159,7 +155,7 @@ export class Archiver {
       const { archive } = member.state();
       if (archive?.epoch !== epoch || archive.position.lsn >= flushed.lsn) return;
       try {
-        await this.#uploadNext(copy, await this.#heartbeats.requireWriter(archive), flushed);
+        await this.#uploadNext(copy, await this.heartbeats.requireWriter(archive), flushed);
       } catch (error) {
         const why = messageOf(error);
         if (member.node.signal.aborted || member.node.stage === "removed" || why === archive.trouble) return;
@@ -171,7 +167,7 @@ export class Archiver {
 
   /** Archives the last WAL of a fenced primary, and confirms its end. It can commit nothing in Raft any more (R48). */
   async finish(target: BackupTarget): Promise<void> {
-    const [member, copy] = [this.#member, this.#claimedCopy];
+    const [member, copy] = [this.member, this.#claimedCopy];
     const { clock, signal, config } = member.node;
     const { archive } = member.state();
     if (!copy || !archive || this.#claimed !== `${archive.id} ${archive.epoch}` || archive.branch.isCopy) return;
@@ -194,8 +190,8 @@ export class Archiver {
 
   /** An idle database would cost a request each second. Its commits are all archived, so only the time moves on. */
   async #skipProbes(copy: ServingCopy, { lsn: endLsn, atMs }: FlushedWal): Promise<boolean> {
-    const { archive, keys } = this.#member.state();
-    if (!archive || !this.#heartbeats.mayWrite(archive) || archive.branch.isCopy) return false;
+    const { archive, keys } = this.member.state();
+    if (!archive || !this.heartbeats.mayWrite(archive) || archive.branch.isCopy) return false;
     const { id, epoch, position, segmentBytes, trouble } = archive;
     const { timeline } = headOfHistory(archive.history);
     const claim = `${id} ${epoch}`;
@@ -206,10 +202,10 @@ export class Archiver {
     const isSmall = endLsn - startLsn <= MAX_PROBE_BYTES &&
       segmentOf(endLsn, segmentBytes) === segmentOf(position.lsn, segmentBytes);
     if (isAwaited || trouble !== null || !isSteady || !isSmall || endLsn < startLsn) return false;
-    const bytes = await this.#backlog.read(copy, { timeline, startLsn, endLsn });
+    const bytes = await this.backlog.read(copy, { timeline, startLsn, endLsn });
     if (!bytes || !hasOnlyProbes(bytes, startLsn)) return false;
     this.#idle = { claim, lsn: endLsn };
-    await this.#member.propose({
+    await this.member.propose({
       type: "advance",
       epoch,
       archive: id,
@@ -220,7 +216,7 @@ export class Archiver {
   }
 
   async #uploadNext(copy: ServingCopy, archive: WalArchive, flushed: FlushedWal): Promise<void> {
-    const member = this.#member;
+    const { member } = this;
     const { id, epoch, position, segmentBytes } = archive;
     if (segmentBytes > MAX_SEGMENT_BYTES) {
       throw new Error(
@@ -228,7 +224,7 @@ export class Archiver {
       );
     }
     if (archive.branch.isCopy) return await beginArchive(member, copy, archive);
-    const target = await this.#targets.require(archive);
+    const target = await this.targets.require(archive);
     const store = target.archive(id);
     await target.confirm();
     const claim = `${id} ${epoch}`;
@@ -241,7 +237,7 @@ export class Archiver {
     const keyId = member.state().keys.at(-1)?.id;
     const timeline = keyId === this.#keyId ? position.timeline : 0;
     const objects = nextWalObjects({ ...archive, position: { ...position, timeline } }, flushed);
-    const to = await uploadWalObjects(store, objects, (range) => this.#backlog.read(copy, range));
+    const to = await uploadWalObjects(store, objects, (range) => this.backlog.read(copy, range));
     await target.confirm();
     this.#claimed = claim;
     this.#claimedCopy = copy;
@@ -253,7 +249,7 @@ export class Archiver {
   }
 
   async #skipMissing(archive: WalArchive, toLsn: Lsn): Promise<void> {
-    const member = this.#member;
+    const { member } = this;
     const nowMs = member.node.clock.nowMs();
     const missing = this.#missing ??= { sinceMs: nowMs, allAskedMs: nowMs };
     if (!archivingMembers(member.ha.state()).every((id) => member.roleIn(archive.epoch, id))) {

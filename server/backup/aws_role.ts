@@ -40,24 +40,17 @@ function findSource(): RoleSource {
 
 /** The role that AWS gives this machine, container or pod. */
 export class AwsRole {
-  readonly #region: string;
-  readonly #clock: Clock;
-  readonly #signal: AbortSignal;
   #keys: RoleKeys | null = null;
   #renewing: Promise<RoleKeys> | null = null;
   #askedAtMs = -Infinity;
 
-  constructor(region: string, clock: Clock, signal: AbortSignal) {
-    this.#region = region;
-    this.#clock = clock;
-    this.#signal = signal;
-  }
+  constructor(private readonly region: string, private readonly clock: Clock, private readonly signal: AbortSignal) {}
 
   /** Renews the credentials shortly before they expire. While that fails, the old ones serve to their end. */
   async keys(): Promise<RoleKeys> {
     const old = this.#keys;
     const leftMs = (): number => (old?.expiration?.getTime() ?? Infinity) - Date.now();
-    const isPausing = this.#clock.nowMs() - this.#askedAtMs < RENEW_PAUSE_MS;
+    const isPausing = this.clock.nowMs() - this.#askedAtMs < RENEW_PAUSE_MS;
     if (old && leftMs() > (isPausing ? 0 : RENEW_BEFORE_MS)) return old;
     try {
       return this.#keys = await (this.#renewing ??= this.#renew().finally(() => this.#renewing = null));
@@ -68,11 +61,11 @@ export class AwsRole {
   }
 
   async #renew(): Promise<RoleKeys> {
-    const [source, clock, signal] = [findSource(), this.#clock, this.#signal];
+    const [source, clock, signal] = [findSource(), this.clock, this.signal];
     const library = await importAwsModule<{ fetchRoleKeys: typeof fetchRoleKeys }>();
     let why = "no answer in time";
     try {
-      const keys = await withTimeout(library.fetchRoleKeys(source, this.#region), {
+      const keys = await withTimeout(library.fetchRoleKeys(source, this.region), {
         clock,
         signal,
         timeoutMs: TIMEOUT_MS,

@@ -192,30 +192,27 @@ export async function readClusterPast(store: ObjectStore, history: WalHistory, a
 
 /** The primary's step. While nothing changes, it goes to the target once an hour. */
 export class ClusterRecorder {
-  readonly #member: BackupMember;
-  readonly #targets: TargetCheck;
-  readonly #heartbeats: Heartbeats;
   /** What the last update was made from. */
   #recorded: readonly unknown[] = [];
   #dueMs = 0;
 
-  constructor(member: BackupMember, targets: TargetCheck, heartbeats: Heartbeats) {
-    this.#heartbeats = heartbeats;
-    this.#member = member;
-    this.#targets = targets;
-  }
+  constructor(
+    private readonly member: BackupMember,
+    private readonly targets: TargetCheck,
+    private readonly heartbeats: Heartbeats,
+  ) {}
 
   async run({ epoch }: ServingCopy): Promise<void> {
-    const { ha, node } = this.#member;
-    const { archive, keys } = this.#member.state();
-    if (archive?.epoch !== epoch || !this.#heartbeats.mayWrite(archive) || archive.branch.isCopy) return;
+    const { ha, node } = this.member;
+    const { archive, keys } = this.member.state();
+    if (archive?.epoch !== epoch || !this.heartbeats.mayWrite(archive) || archive.branch.isCopy) return;
     const { history, position } = archive;
     // Until it has claimed its timeline, a new branch may yet need another archive.
     if (archive.branch.parent !== null && position.timeline !== headOfHistory(history).timeline) return;
     const { configs, encrypts } = this.#state();
     const inputs = [archive.id, epoch, keys.at(-1)?.id, configs, node.state(TOKENS), encrypts];
     if (node.clock.nowMs() < this.#dueMs && inputs.every((one, at) => one === this.#recorded[at])) return;
-    const target = await this.#targets.require(archive);
+    const target = await this.targets.require(archive);
     await target.confirm();
     const starts = archive.backups.map(({ startedAtMs }) => startedAtMs);
     await updateClusterRecords(target.archive(archive.id), () => ha.confirm().then(() => this.#state()), {
@@ -229,11 +226,11 @@ export class ClusterRecorder {
   }
 
   #state(): RecordedState {
-    const { ha, node } = this.#member;
+    const { ha, node } = this.member;
     return {
       configs: ha.state().configs,
       tokens: [...node.state(TOKENS).values()].filter(({ isSession }) => !isSession),
-      encrypts: isEncrypting(this.#member.state(), archivingMembers(ha.state())),
+      encrypts: isEncrypting(this.member.state(), archivingMembers(ha.state())),
     };
   }
 }

@@ -91,24 +91,14 @@ async function binariesOfMajor(config: NodeConfig, major: number): Promise<Binar
 
 /** A past state of the database beside this machine's node. Disposal removes it. */
 export class PastCopy implements AsyncDisposable {
-  readonly #options: CopyOptions;
-  readonly #find: (to: RestoreTarget) => Promise<FoundPlan>;
-  readonly #first: FoundPlan;
-  readonly #held: DisposableStack;
-
   private constructor(
     readonly destination: TemporaryServerOptions,
     readonly superuser: string,
-    options: CopyOptions,
-    find: (to: RestoreTarget) => Promise<FoundPlan>,
-    first: FoundPlan,
-    held: DisposableStack,
-  ) {
-    this.#options = options;
-    this.#find = find;
-    this.#first = first;
-    this.#held = held;
-  }
+    private readonly options: CopyOptions,
+    private readonly find: (to: RestoreTarget) => Promise<FoundPlan>,
+    private readonly first: FoundPlan,
+    private readonly held: DisposableStack,
+  ) {}
 
   /** Finds the archive, the programs and the place. Nothing is restored yet. */
   static async prepare(config: NodeConfig, options: CopyOptions): Promise<PastCopy> {
@@ -137,17 +127,17 @@ export class PastCopy implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    using _held = this.#held;
+    using _held = this.held;
     await removeTemporaryCopy(this.destination.dataDir);
   }
 
   /** Leaves a copy that is shut down. Returns its state in words, or null after a dry run. */
   async restore(): Promise<string | null> {
-    const { beforeDrop, database, signal, onProgress } = this.#options;
-    if (!beforeDrop) return await this.#restore(this.#first);
-    const { major, databaseNames } = await readPlannedManifest(this.#first.plan);
+    const { beforeDrop, database, signal, onProgress } = this.options;
+    if (!beforeDrop) return await this.#restore(this.first);
+    const { major, databaseNames } = await readPlannedManifest(this.first.plan);
     const names = Object.values(databaseNames);
-    const drops = findTableDrops(this.#first.plan.wal, major, beforeDrop.name, () => {
+    const drops = findTableDrops(this.first.plan.wal, major, beforeDrop.name, () => {
       signal.throwIfAborted();
       onProgress(`Searching the WAL for the drop of ${beforeDrop.name}`);
     });
@@ -159,7 +149,7 @@ export class PastCopy implements AsyncDisposable {
         throw new Error(`The drop is not in the last commits before ${when}: give --time`);
       }
       onProgress(`A commit at ${when} has dropped tables, and probably ${beforeDrop.name}`);
-      if (await this.#restore(await this.#find({ kind: "lsn", lsn: drop.lsn })) === null) return null;
+      if (await this.#restore(await this.find({ kind: "lsn", lsn: drop.lsn })) === null) return null;
       const found = await this.#findDropped(drop, beforeDrop);
       if (found) {
         return `Restored to just before the commit at ${when}, which dropped ${found.table.sql} in ${found.database}`;
@@ -190,7 +180,7 @@ export class PastCopy implements AsyncDisposable {
       const [row] = await queryIn("postgres")<{ database: string }>(
         `select datname as database from pg_catalog.pg_database where oid = ${drop.databaseOid}`,
       );
-      if (!row || row.database !== (this.#options.database ?? row.database)) return null;
+      if (!row || row.database !== (this.options.database ?? row.database)) return null;
       const query = queryIn(row.database);
       await rollBackPrepared(query);
       const table = (await findTables(query, wanted)).find(({ oid }) => drop.oids.includes(oid));
@@ -200,7 +190,7 @@ export class PastCopy implements AsyncDisposable {
 
   /** Returns the state in words; null after a dry run. */
   async #restore({ plan, notes }: FoundPlan): Promise<string | null> {
-    const { database, isDryRun, onProgress } = this.#options;
+    const { database, isDryRun, onProgress } = this.options;
     for (const note of notes) onProgress(note);
     const manifest = await readPlannedManifest(plan);
     const databases = Object.entries(manifest.databaseNames);

@@ -222,8 +222,6 @@ async function upload(call: Call, key: string, bytes: Bytes, needsDraft: boolean
  * that create one key at the same moment both may succeed, and the later object stays.
  */
 export class RcloneStore implements ObjectStore, AsyncDisposable {
-  readonly #remote: string;
-  readonly #clock: Clock;
   readonly #closing = new AbortController();
   readonly #signal: AbortSignal;
   /** The one for new calls, and those that finish old ones. */
@@ -233,9 +231,7 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
   #needsDrafts: boolean | null = null;
 
   /** @param remote Such as `azure:backups/shop`. */
-  constructor(remote: string, signal: AbortSignal, clock: Clock = systemClock()) {
-    this.#remote = remote;
-    this.#clock = clock;
+  constructor(private readonly remote: string, signal: AbortSignal, private readonly clock: Clock = systemClock()) {
     this.#signal = AbortSignal.any([signal, this.#closing.signal]);
   }
 
@@ -277,17 +273,17 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
   #daemon(): Daemon {
     if (this.#current?.hasEnded === false) return this.#current;
     for (const old of this.#daemons) if (old.hasEnded) this.#daemons.delete(old);
-    this.#daemons.add(this.#current = new Daemon(this.#clock));
+    this.#daemons.add(this.#current = new Daemon(this.clock));
     return this.#current;
   }
 
   async #call<T>(verb: string, sizeBytes: number, run: (call: Call) => Promise<T>): Promise<T> {
     this.#signal.throwIfAborted();
-    const [daemon, fs] = [this.#daemon(), this.#remote];
+    const [daemon, fs] = [this.#daemon(), this.remote];
     daemon.calls += 1;
     try {
       return await withDeadline(
-        this.#clock,
+        this.clock,
         TIMEOUT_MS + slowestTransferMs(sizeBytes),
         this.#signal,
         (signal) =>

@@ -73,10 +73,6 @@ async function assign(member: BackupMember, copy: ServingCopy, archive: WalArchi
 
 /** What the primary does about jobs, old backups and the audit. */
 export class Scheduler {
-  readonly #member: BackupMember;
-  readonly #targets: TargetCheck;
-  readonly #backlog: WalBacklog;
-  readonly #heartbeats: Heartbeats;
   /** When the member of the running job was last there. */
   #seen = { job: "", atMs: 0 };
   /** The job for which the last audit was made. Each waits for one, so that it builds on nothing that is gone. */
@@ -85,16 +81,16 @@ export class Scheduler {
   #walKeptFor = "";
   #tails = { dueMs: 0, lsn: 0 };
 
-  constructor(member: BackupMember, targets: TargetCheck, backlog: WalBacklog, heartbeats: Heartbeats) {
-    this.#heartbeats = heartbeats;
-    this.#member = member;
-    this.#targets = targets;
-    this.#backlog = backlog;
-  }
+  constructor(
+    private readonly member: BackupMember,
+    private readonly targets: TargetCheck,
+    private readonly backlog: WalBacklog,
+    private readonly heartbeats: Heartbeats,
+  ) {}
 
   /** Starts, assigns and watches jobs, and lets backups expire. */
   async run(copy: ServingCopy): Promise<void> {
-    const member = this.#member;
+    const { member } = this;
     const { ha, node: { clock } } = member;
     const { archive } = member.state();
     if (archive?.epoch !== copy.epoch) return;
@@ -103,7 +99,7 @@ export class Scheduler {
     if (job === null) {
       const policy = this.#policy();
       if (policy === null) return;
-      const expiry = this.#heartbeats.hasLooked(archive) && dueExpiry(archive, policy, atMs);
+      const expiry = this.heartbeats.hasLooked(archive) && dueExpiry(archive, policy, atMs);
       if (expiry) return await member.propose(expiry);
       const task = dueBackupTask(archive, policy, atMs);
       if (task) await member.propose({ type: "request", task, atMs });
@@ -122,29 +118,29 @@ export class Scheduler {
 
   /** Removes the objects which the state no longer needs, and audits the rest. One loop does both, so they never race. */
   async tendTarget(copy: ServingCopy): Promise<void> {
-    const { archive } = this.#member.state();
+    const { archive } = this.member.state();
     if (archive?.epoch !== copy.epoch) return;
     const job = activeBackupJob(archive);
     try {
-      const target = await this.#targets.require(archive);
+      const target = await this.targets.require(archive);
       // Also while uploads fail: a removal needs no room, and may be what they wait for.
-      await this.#cleanUp(target, await this.#heartbeats.requireLook(archive));
+      await this.#cleanUp(target, await this.heartbeats.requireLook(archive));
       await this.#auditIfDue(target, copy);
     } catch (error) {
       if (job?.state !== "waiting" || this.#auditedFor === job.id) throw error;
-      await this.#member.propose({ type: "fail", id: job.id, atMs: Date.now(), text: messageOf(error) });
+      await this.member.propose({ type: "fail", id: job.id, atMs: Date.now(), text: messageOf(error) });
     }
   }
 
   /** Lets the archive from before a major upgrade expire. That may take long, so it has a loop of its own. */
   async expireFormer({ epoch }: ServingCopy): Promise<void> {
-    const member = this.#member;
+    const { member } = this;
     const { archive, former } = member.state();
     const policy = this.#policy();
     if (archive?.epoch !== epoch || policy === null || activeUpgrade(member.ha.state())) return;
     const old = former.find(({ isExpired }) => isExpired) ?? dueFormerArchive(member.state(), policy, Date.now());
-    if (!old || isContested(old) || isContested(await this.#heartbeats.requireLook(archive))) return;
-    const target = await this.#targets.require(archive);
+    if (!old || isContested(old) || isContested(await this.heartbeats.requireLook(archive))) return;
+    const target = await this.targets.require(archive);
     // This may be a copy whose original has stayed on the old version.
     if (hasNewRival(old.branch, await listHeartbeats(target.archive(old.id)))) return;
     // After this entry, nobody can mark one of its backups to keep.
@@ -156,7 +152,7 @@ export class Scheduler {
   }
 
   #policy(): BackupPolicy | null {
-    return commonBackupPolicy(this.#member.state(), archivingMembers(this.#member.ha.state()));
+    return commonBackupPolicy(this.member.state(), archivingMembers(this.member.ha.state()));
   }
 
   async #cleanUp(target: BackupTarget, archive: WalArchive): Promise<void> {
@@ -164,20 +160,20 @@ export class Scheduler {
     for (const id of isContested(archive) ? [] : archive.garbage) {
       await removeBackupObjects(store, id);
       await target.confirm();
-      await this.#member.propose({ type: "removed", id });
+      await this.member.propose({ type: "removed", id });
     }
     const standalones = archive.backups.filter(({ isStandalone }) => isStandalone).length;
     const keptFor = `${isContested(archive)} ${oldestNeededLsn(archive)} ${standalones}`;
     if (this.#walKeptFor !== keptFor) await removeNeedlessWal(store, archive, "wal");
     this.#walKeptFor = keptFor;
-    const nowMs = this.#member.node.clock.nowMs();
+    const nowMs = this.member.node.clock.nowMs();
     if (nowMs < this.#tails.dueMs || archive.position.lsn === this.#tails.lsn) return;
     this.#tails = { dueMs: nowMs + TAIL_CLEANUP_INTERVAL_MS, lsn: archive.position.lsn };
     await removeNeedlessWal(store, archive, "tail");
   }
 
   async #auditIfDue(target: BackupTarget, copy: ServingCopy): Promise<void> {
-    const member = this.#member;
+    const { member } = this;
     const { epoch } = copy;
     const { archive } = member.state();
     if (archive?.epoch !== epoch) return;
@@ -192,10 +188,10 @@ export class Scheduler {
       throw new Error(archive.trouble);
     }
     // This also shows that a directory is still mounted, before anything is written again.
-    await this.#heartbeats.beat(archive);
-    const now = await this.#heartbeats.requireWriter(archive);
+    await this.heartbeats.beat(archive);
+    const now = await this.heartbeats.requireWriter(archive);
     if (now.branch.isCopy) return;
-    const found = await auditArchive(target.archive(archive.id), now, (range) => this.#backlog.read(copy, range));
+    const found = await auditArchive(target.archive(archive.id), now, (range) => this.backlog.read(copy, range));
     const listed = await listArchives(target);
     await target.confirm();
     await member.propose({ type: "audit", epoch, atMs, ...found });
