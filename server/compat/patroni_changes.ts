@@ -4,6 +4,7 @@ import {
   currentPrimary,
   type NamedHbaRule,
   newestEpoch,
+  primaryId,
   type SyncMode,
   type TaskOutcome,
 } from "../../pg/cluster/mod.ts";
@@ -279,7 +280,7 @@ async function requireIdle(ha: Ha, id: number): Promise<void> {
 async function restart(ha: Ha, body: RestartBody): Promise<RouteResponse> {
   const { id } = ha.node;
   await requireIdle(ha, id);
-  const isPrimary = currentPrimary(ha.state())?.id === id;
+  const isPrimary = primaryId(ha.state()) === id;
   const report = ha.reports.report(id);
   const unmet = unmetRestartCondition(body, {
     role: isPrimary ? "primary" : "replica",

@@ -1,5 +1,5 @@
 import { messageOf, pause } from "../../base/mod.ts";
-import { activeSite, type ClusterState, currentPrimary, nameOf, newestEpoch } from "../../pg/cluster/mod.ts";
+import { activeSite, type ClusterState, nameOf, newestEpoch, primaryId } from "../../pg/cluster/mod.ts";
 import { nextVoteChange, type Observations, type PlacedNode } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -253,7 +253,7 @@ export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
 
 /** Lists the members to restart. The primary is last, so that it switches over to a standby that was restarted. */
 export function membersToRestart({ nodes, role, pending }: RestartAction, { state, observations }: JobView): number[] {
-  const isPrimary = (id: number): boolean => currentPrimary(state)?.id === id;
+  const isPrimary = (id: number): boolean => primaryId(state) === id;
   return [...state.members.keys()].filter((id) =>
     (nodes?.includes(id) ?? true) && (role === null || isPrimary(id) === (role === "primary")) &&
     (!pending || Boolean(observations.get(id)?.report?.config.pendingRestart.length))
@@ -296,7 +296,7 @@ function continueSwitchover(
   const { phase, history } = state;
   if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
   if (phase.epoch === job.epoch) return action;
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
   return primary !== former && primary === (action.target ?? primary)
     ? end("done", `${nameOf(state, primary)} is the primary in epoch ${phase.epoch}`)
@@ -307,7 +307,7 @@ function continueSwitchover(
 function continueSiteSwitch(job: ScheduledJob, site: string, { state, observations, nodes }: JobView): JobStep {
   const { phase } = state;
   if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   if (activeSite(state) === site) {
     const change = nextVoteChange(state, nodes, primary);
     if (!change) return end("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
@@ -331,7 +331,7 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   const task = state.members.get(id)?.task;
   if (!task || task.number <= job.afterTask) {
     if (state.paused && job.atMs !== null) return end("failed", "The cluster was paused meanwhile");
-    if (action.role === "standby" && currentPrimary(state)?.id === id) return advance({ queue }, view);
+    if (action.role === "standby" && primaryId(state) === id) return advance({ queue }, view);
     const why = whyNotSettled(state, observations, id);
     return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
   }

@@ -20,6 +20,7 @@ import {
   newestRule,
   NO_TAGS,
   patchMember,
+  primaryId,
   relationTo,
   siteOf,
   type Tags,
@@ -89,11 +90,11 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   }
   if (phase.switchover) throw new Problem("conflict", "A switchover is under way already");
   // The command names the epoch, so this also holds when it is applied.
-  const primary = currentPrimary(state)?.id;
+  const primary = primaryId(state);
   if (from !== undefined && from !== primary) {
     throw new Problem(
       "conflict",
-      `${ha.node.nameOf(primary ?? 0)} is the primary, not ${ha.node.nameOf(from)}; nothing was changed`,
+      `${ha.node.nameOf(primary)} is the primary, not ${ha.node.nameOf(from)}; nothing was changed`,
     );
   }
   const asked = target === null ? [...state.members.keys()] : [target];
@@ -131,7 +132,7 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
 function whyIneligible(ha: Ha, id: MemberId): string | null {
   const state = ha.state();
   const name = ha.node.nameOf(id);
-  if (currentPrimary(state)?.id === id) return `${name} is the primary`;
+  if (primaryId(state) === id) return `${name} is the primary`;
   const member = state.members.get(id);
   if (member?.isRemote) {
     return `${name} is in another site: pgraft ctl site switch ${siteOf(member)} moves the primary there`;
@@ -306,7 +307,7 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
   // Thousands of idle sessions take longer to inspect.
   const state = await waitForClusterState(ha, routerPatienceMs(ha.reports.observations()), isOver);
   const { phase } = state;
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   if (phase.kind !== "open" || !isOver(state)) {
     throw new Problem("outcome_unknown", "No primary has opened in time; see /v1/explain");
   }
@@ -368,7 +369,7 @@ export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
   }
   if (force) return;
   refuseUnfitRemoval(ha, id);
-  if (isPrimary(state, id)) throw new Problem("conflict", `${ha.node.nameOf(id)} is the primary; switch over first`);
+  if (primaryId(state) === id) throw new Problem("conflict", `${ha.node.nameOf(id)} is the primary; switch over first`);
   if (2 * voters.filter((one) => node.isReachable(one)).length <= voters.length) {
     throw new Problem(
       "conflict",
@@ -451,7 +452,7 @@ export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Pro
   const { id, kind, inPlace = false, discards } = request;
   await ha.confirm();
   checkMemberTask(ha, request);
-  if (kind === "restart" && !inPlace && isPrimary(ha.state(), id)) await switchOver(ha, null);
+  if (kind === "restart" && !inPlace && primaryId(ha.state()) === id) await switchOver(ha, null);
   const isChecked = (kind === "restart" || kind === "reinit") && !request.allowDowntime;
   const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastTask } };
   await proposeRequest(ha, { type: "task", id, kind, inPlace, ...options, atMs: Date.now() });
@@ -472,7 +473,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
   const next = applyCommand(state, { type: "task", id, kind, inPlace, atMs: Date.now() }).result;
   if (next.kind === "refused") throw new Problem("conflict", next.why);
   if (kind !== "restart" && kind !== "reinit") return;
-  if (isPrimary(state, id)) {
+  if (primaryId(state) === id) {
     if (kind === "reinit") {
       throw new Problem(
         "conflict",
@@ -489,7 +490,7 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
 /** Refuses what the reports show already. The member's agent has the last word (R4). */
 function checkDiscard(ha: Ha, id: MemberId): void {
   const state = ha.state();
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   if (ha.reports.isLost(primary) || !isOpenPrimary(state, ha.reports.report(primary))) {
     throw new Problem(
       "conflict",
@@ -506,7 +507,7 @@ function checkDiscard(ha: Ha, id: MemberId): void {
 export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean): Promise<void> {
   await ha.confirm();
   memberOf(ha, id);
-  if (maintenance && isPrimary(ha.state(), id)) await switchOver(ha, null);
+  if (maintenance && primaryId(ha.state()) === id) await switchOver(ha, null);
   await proposeRequest(ha, { type: "maintenance", id, maintenance });
 }
 
@@ -518,14 +519,14 @@ export function checkMemberStop(ha: Ha, id: MemberId): void {
   const why = whyNotSettled(state, ha.reports.observations(), id);
   if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} can't be stopped now. ${why}`);
   refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
-  if (isPrimary(state, id)) checkSwitchover(ha, null);
+  if (primaryId(state) === id) checkSwitchover(ha, null);
 }
 
 /** Puts a member into maintenance, and keeps its PostgreSQL stopped until that ends. A primary switches over first. */
 export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
   await ha.confirm();
   checkMemberStop(ha, id);
-  if (isPrimary(ha.state(), id)) await switchOver(ha, null, id);
+  if (primaryId(ha.state()) === id) await switchOver(ha, null, id);
   await proposeRequest(ha, { type: "maintenance", id, maintenance: true, stopped: true });
 }
 
@@ -533,10 +534,6 @@ export function memberOf(ha: Ha, id: MemberId): DataMember {
   const member = ha.state().members.get(id);
   if (member) return member;
   throw new Problem("not_found", `${ha.node.knownName(id) ?? `Node ${id}`} is no data member`);
-}
-
-function isPrimary(state: ClusterState, id: MemberId): boolean {
-  return currentPrimary(state)?.id === id;
 }
 
 /** An agent that is down would run the task at some unexpected later time. */
@@ -566,7 +563,7 @@ function whyUnsafe(ha: Ha): string | null {
     if (isSlow) return `${ha.node.nameOf(id)} has much WAL left to replay`;
   }
   const seen = ha.reports.observations();
-  const stopsWrites = wouldStopWrites(state, seen, currentPrimary(state)?.id ?? 0, { stopped: true });
+  const stopsWrites = wouldStopWrites(state, seen, primaryId(state), { stopped: true });
   return whyNotSettled(state, seen, null) ?? (stopsWrites ? "Commits would wait until the crashed node is back" : null);
 }
 

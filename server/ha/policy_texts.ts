@@ -4,7 +4,7 @@
  * @module
  */
 import { formatLsn, type NameOf } from "../../base/mod.ts";
-import { type ClusterState, currentPrimary, type MemberId, nameOf } from "../../pg/cluster/mod.ts";
+import { type ClusterState, type MemberId, nameOf, primaryId } from "../../pg/cluster/mod.ts";
 import { type Observations, type PolicyFinding, targetOf } from "../../pg/policy/mod.ts";
 import {
   describeDamage,
@@ -31,7 +31,7 @@ export function explainFinding(state: ClusterState, observations: Observations, 
   const { phase, flushed } = state;
   const named = (id: MemberId): string => nameOf(state, id);
   const list = (ids: readonly MemberId[]): string => ids.map(named).join(", ");
-  const name = named("member" in finding ? finding.member : currentPrimary(state)?.id ?? 0);
+  const name = named("member" in finding ? finding.member : primaryId(state));
   const target = named(phase.kind === "sealing" ? targetOf(phase) ?? 0 : 0);
   const say = (text: string, code: string = finding.kind): Explanation => ({ member: null, code, text });
   const sayOf = (member: MemberId, text: string): Explanation => ({ member, code: finding.kind, text });

@@ -9,7 +9,6 @@ import {
   type ClusterState,
   copyOf,
   countedMembers,
-  currentPrimary,
   type DataMember,
   isUncommitted,
   type MemberId,
@@ -17,6 +16,7 @@ import {
   nameOf,
   newestRule,
   patchMember,
+  primaryId,
   requiredStandbyCount,
   siteOf,
   type SyncMode,
@@ -83,7 +83,7 @@ export function whyIrreplaceable(state: ClusterState, id: MemberId, report: Agen
     return `${nameOf(state, id)} is being removed: let pgraft ctl nodes remove finish, then try again`;
   }
   if (copyOf(state, id) === null) return null;
-  if (currentPrimary(state)?.id === id) {
+  if (primaryId(state) === id) {
     return `${nameOf(state, id)} is the primary: ` +
       "run pgraft ctl switchover and stop it, or if it is down, wait for the failover";
   }
@@ -121,7 +121,7 @@ export function wouldModeStopWrites(state: ClusterState, observations: Observati
 
 /** Whether the members that serve can meet the sync rule that the leader would choose for them (R6, R45). */
 function canCommit(state: ClusterState, observations: Observations): boolean {
-  const primary = state.members.get(currentPrimary(state)?.id ?? 0);
+  const primary = state.members.get(primaryId(state));
   if (!primary) return false;
   const required = requiredStandbyCount(state);
   if (required === 0) return true;
@@ -154,7 +154,7 @@ export function chooseSiteTarget(
   const reason = whyNoSiteSwitch(state, observations, nodes, site);
   if (reason !== null) return { ok: false, reason };
   const able = countedMembers(withActiveSite(state, site)).filter(isEligible).map(({ id }) => id);
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   // A clean shutdown sends its last WAL only to the standbys that stream from it (T25).
   const value = able.find((id) => observations.get(id)?.report?.following?.upstream === primary) ?? able[0];
   return value === undefined
@@ -174,7 +174,7 @@ function whyNoSiteSwitch(
   if (state.paused) return "Failover is paused; run pgraft ctl resume first";
   const missing = there.find(({ isReached }) => !isReached);
   if (missing) return `${nameOf(state, missing.id)} of site ${site} does not answer; start it, or remove it`;
-  const primary = currentPrimary(state)?.id ?? 0;
+  const primary = primaryId(state);
   // The loss of a node in the present site may be the very reason to leave it.
   const members = new Map([...state.members].filter(([id, one]) => id === primary || siteOf(one) === site));
   const unsettled = whyNotSettled({ ...state, members }, observations, null);

@@ -8,6 +8,7 @@ import {
   type MemberTask,
   newestGrant,
   newestRule,
+  primaryId,
   type Tags,
 } from "../../pg/cluster/mod.ts";
 import {
@@ -155,7 +156,7 @@ function subscriptionTrouble({ members }: ClusterState, report: AgentReport | nu
 
 /** Returns why no client can log in on the primary, or null. */
 export function whyPrimaryRefusesLogins(ha: Ha): string | null {
-  const id = currentPrimary(ha.state())?.id ?? 0;
+  const id = primaryId(ha.state());
   return ha.reports.report(id)?.loginsRefused ?? null;
 }
 
@@ -240,7 +241,7 @@ export function tagsToJson({ failoverPriority, cascadeFrom, ...flags }: Tags): T
 /** A server counts as primary only if it runs as one and the replicated state names it. */
 function roleOf(state: ClusterState, { id }: DataMember, report: AgentReport | null): MemberJson["role"] {
   if (!report) return "none";
-  const isGranted = currentPrimary(state)?.id === id;
+  const isGranted = primaryId(state) === id;
   if (report.role === "primary") return isGranted ? "primary" : "none";
   return report.role;
 }

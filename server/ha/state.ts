@@ -3,8 +3,8 @@ import {
   type ClusterCommand,
   type ClusterState,
   type CommandResult,
-  currentPrimary,
   EMPTY_STATE,
+  primaryId,
 } from "../../pg/cluster/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type NodeMachine, type StatePart, valuePart } from "../platform/state/machine.ts";
@@ -44,7 +44,7 @@ export function onClusterChange(node: LocalNode, listener: () => void): () => vo
 /** The epoch in which this node is the open primary; 0 while it is not. */
 export function ownOpenEpoch(node: LocalNode): number {
   const state = node.state(CLUSTER);
-  return state.phase.kind === "open" && currentPrimary(state)?.id === node.id ? state.phase.epoch : 0;
+  return state.phase.kind === "open" && primaryId(state) === node.id ? state.phase.epoch : 0;
 }
 
 /** Encodes the state for a snapshot. */

@@ -1,5 +1,5 @@
 import { parseByteSize } from "../../base/mod.ts";
-import { currentPrimary } from "../../pg/cluster/mod.ts";
+import { currentPrimary, primaryId } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../raft/mod.ts";
 import { type Parameter, stringParameter } from "../platform/http/contract.ts";
@@ -125,7 +125,7 @@ function isPrimary(ha: Ha): boolean {
   const { id, raft } = ha.node;
   if (!ha.reports.isStarted || raft.leadership().leaderId === 0) return false;
   const { phase } = ha.state();
-  return phase.kind === "open" && currentPrimary(ha.state())?.id === id && acceptsClients(ha.reports.report(id));
+  return phase.kind === "open" && primaryId(ha.state()) === id && acceptsClients(ha.reports.report(id));
 }
 
 /** Null if this node is no standby that clients should read from. */

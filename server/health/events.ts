@@ -2,13 +2,7 @@ import { isDeepStrictEqual } from "node:util";
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http/server-sent-event-stream";
 import type { NameOf } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
-import {
-  type ClusterPhase,
-  type ClusterState,
-  currentPrimary,
-  type DataMember,
-  newestGrant,
-} from "../../pg/cluster/mod.ts";
+import { type ClusterPhase, type ClusterState, type DataMember, newestGrant, primaryId } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { Leadership, MemberStatus } from "../../raft/mod.ts";
 import { diffParameters, flattenConfigVersion } from "../ha/cluster_config.ts";
@@ -326,7 +320,7 @@ function phaseEvent(nameOf: NameOf, phase: ClusterPhase): EventDraft {
 function openPrimary(state: ClusterState): { id: number; epoch: number } {
   const { phase } = state;
   if (phase.kind !== "open") return { id: 0, epoch: 0 };
-  return { id: currentPrimary(state)?.id ?? 0, epoch: phase.epoch };
+  return { id: primaryId(state), epoch: phase.epoch };
 }
 
 function* dataMemberEvents(nameOf: NameOf, id: number, was?: DataMember, is?: DataMember): Generator<EventDraft> {
@@ -475,7 +469,6 @@ function observedStateToJson(
   { stage, raft, cluster, isDiskFull, members }: ObservedState,
 ): Omit<JsonOf<typeof NOW_EVENT>, "node"> {
   const { phase, paused, mode } = cluster;
-  const primary = phase.kind === "open" ? currentPrimary(cluster) : null;
   const grant = newestGrant(cluster);
   return {
     stage,
@@ -486,7 +479,7 @@ function observedStateToJson(
     disk_full: isDiskFull,
     phase: phase.kind,
     epoch: grant?.epoch ?? 0,
-    primary: primary?.id ?? 0,
+    primary: openPrimary(cluster).id,
     paused,
     mode,
   };
