@@ -3,7 +3,6 @@ import { requirePrimaryId } from "../ha/responses.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
-import { namesIn } from "../platform/state/parts.ts";
 import {
   type CatalogChange,
   changeCatalog,
@@ -94,13 +93,13 @@ export function catalogRoutes(ha: Ha): Route[] {
       return { extensions, missing: found.missing };
     },
     "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
-      const plan = planExtension(await survey(call, body.database), body, namesIn(ha.node.machine));
+      const plan = planExtension(await survey(call, body.database), body, ha.node.nameOf);
       if (isDryRun) return plan;
       if (plan.restart.length > 0) {
         const libraries = plan.preload.join(", ");
         throw new Problem(
           "conflict",
-          `PostgreSQL on ${plan.restart.map((id) => ha.node.nameOf(id)).join(", ")} has not loaded ${libraries}: ` +
+          `PostgreSQL on ${plan.restart.map(ha.node.nameOf).join(", ")} has not loaded ${libraries}: ` +
             "see pgraft ctl config show, and run pgraft ctl extension add again",
         );
       }

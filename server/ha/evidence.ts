@@ -1,7 +1,7 @@
 import { type MemberId, type Place, siteOf } from "../../pg/cluster/mod.ts";
 import type { Voter } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
 import type { Evidence } from "./service.ts";
 
@@ -14,7 +14,7 @@ export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.s
     state: ha.state(),
     observations,
     group,
-    nameOf: namesIn(node.machine),
+    nameOf: node.nameOf,
     secondSite: secondSiteOf(ha, members),
   };
 }

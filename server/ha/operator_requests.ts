@@ -30,7 +30,6 @@ import {
 import type { Instance } from "../../pg/instance/mod.ts";
 import { isOpenPrimary, MAY_HAVE_OWN_WAL, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { namesIn } from "../platform/state/parts.ts";
 import type { Ha } from "./ha.ts";
 import { describeArchive, describeEpochEnd, describeRule, describeWinner } from "./history_texts.ts";
 import { refuseUnfitLayout, refuseUnfitRemoval } from "./layout.ts";
@@ -125,7 +124,7 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
   return lagBytes > MAX_TARGET_LAG_BYTES
     ? `${name} is ${lagBytes} bytes behind`
-    : whyUnreachable({ observations: ha.reports.observations(), nameOf: namesIn(ha.node.machine) }, id);
+    : whyUnreachable({ observations: ha.reports.observations(), nameOf: ha.node.nameOf }, id);
 }
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */
@@ -175,7 +174,7 @@ export async function surveyArchive(
   const reach = await askReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
   if (reach === null) return;
   const found = findInArchive(ha.state(), reach, survivors(), request);
-  if ("refusal" in found) throw new Problem("conflict", describeArchive(found.refusal, namesIn(ha.node.machine)));
+  if ("refusal" in found) throw new Problem("conflict", describeArchive(found.refusal, ha.node.nameOf));
   return found;
 }
 
@@ -280,7 +279,7 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
   const uncovered = rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))).join("; ");
   throw new Problem(
     "conflict",
-    `Acknowledged commits could be lost: ${missing.map((id) => ha.node.nameOf(id)).join(", ")} can't be sealed, ` +
+    `Acknowledged commits could be lost: ${missing.map(ha.node.nameOf).join(", ")} can't be sealed, ` +
       `and what is left does not cover: ${uncovered}. ` +
       missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
         `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
@@ -316,7 +315,7 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
   }
   const record = state.history.find(({ epoch }) => epoch === phase.epoch) ?? null;
   if (target !== null && primary !== target) {
-    const why = describeWinner(record?.why, namesIn(ha.node.machine));
+    const why = describeWinner(record?.why, ha.node.nameOf);
     throw new Problem(
       "conflict",
       `${ha.node.nameOf(primary)} is the primary now, not ${ha.node.nameOf(target)}: ${why}`,

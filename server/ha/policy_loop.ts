@@ -12,7 +12,7 @@ import { decide, type Decision, isStopPrepared, type Observation, type PolicyInp
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { describeEpochEnd } from "./history_texts.ts";
 import { explainFinding } from "./policy_texts.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
@@ -155,7 +155,7 @@ export class PolicyLoop {
     const state = this.#node.state(CLUSTER);
     const why = findings.map((one) => explainFinding(state, input.observations, one).text).join("; ");
     const key = `${command.type} ${"epoch" in command ? command.epoch : ""} ${why}`;
-    if (key !== this.#lastLogged) logDecision(command, why, namesIn(this.#node.machine));
+    if (key !== this.#lastLogged) logDecision(command, why, this.#node.nameOf);
     this.#lastLogged = key;
     const result = await this.#node.internal.propose(CLUSTER, command, {
       timeoutMs: PROPOSE_TIMEOUT_MS,

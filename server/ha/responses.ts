@@ -21,7 +21,6 @@ import {
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
-import { namesIn } from "../platform/state/parts.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./cluster_config.ts";
 import { explainMembers } from "./explain_members.ts";
 import type { Ha } from "./ha.ts";
@@ -134,7 +133,7 @@ function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPo
   if (report?.trouble) return { trouble: describeTrouble(ha.state(), id, report.trouble), code: troubleCodeOf(report) };
   if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
   return {
-    trouble: whyUnreachable({ observations, nameOf: namesIn(ha.node.machine) }, id) ??
+    trouble: whyUnreachable({ observations, nameOf: ha.node.nameOf }, id) ??
       subscriptionTrouble(ha.state(), report),
     code: "fault",
   };
@@ -275,7 +274,7 @@ export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
     epoch: "epoch" in state.phase ? state.phase.epoch : 0,
     paused: state.paused,
     mode: state.mode,
-    rules: state.rules.map((rule) => describeRule(rule, namesIn(ha.node.machine))),
+    rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
     flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next: decision.command?.type ?? null,
     findings: decision.findings.map((one) => explainFinding(state, input.observations, one)),
@@ -290,7 +289,7 @@ export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
 export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
-  const named = namesIn(ha.node.machine);
+  const named = ha.node.nameOf;
   const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
   const { barrierAtMs, openedAtMs } = record;
   return {

@@ -6,7 +6,6 @@ import { requireRight } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { Question } from "../platform/peers/question.ts";
-import { namesIn } from "../platform/state/parts.ts";
 import { setSynchronousMode } from "./cluster_config.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
 import type { Ha } from "./ha.ts";
@@ -141,7 +140,7 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       const nodes = dryRun(ha, body);
       if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
       const archive = await surveyArchive(ha, askReach, { target: body.target, skipArchive: body.skip_archive });
-      return { nodes, ...archive && { archive: describeArchive(archive.verdict, namesIn(node.machine)) } };
+      return { nodes, ...archive && { archive: describeArchive(archive.verdict, node.nameOf) } };
     },
     "POST /v1/nodes/:id/stop": async ({ id }, call) => {
       const ha = await shared.confirmedFor(call);

@@ -11,7 +11,6 @@ import {
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
-import { namesIn } from "../platform/state/parts.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
 import type { Ha } from "./ha.ts";
 import { describeUpgradeEvent, upgradeNotes } from "./history_texts.ts";
@@ -28,7 +27,7 @@ export function upgradeToJson({ node }: Ha): UpgradeJson | null {
   const { upgrade } = node.state(CLUSTER);
   if (!upgrade) return null;
   const { number, stage, formerMajor, to, isDryRun, author, rehearsalMs, kept, isAnalyzed, steps } = upgrade;
-  const nameOf = namesIn(node.machine);
+  const { nameOf } = node;
   const [pausedAtMs, openAtMs] = [beganAtMs(upgrade, "paused"), beganAtMs(upgrade, "open")];
   return {
     number,

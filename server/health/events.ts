@@ -18,7 +18,6 @@ import type { NOW_EVENT } from "../platform/http/schemas.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { EVENT_KINDS, type EventDraft, type EventJournal } from "../platform/observe/event_journal.ts";
-import { namesIn } from "../platform/state/parts.ts";
 import { HEALTH_API } from "./schemas.ts";
 
 /** More are refused as busy. */
@@ -124,7 +123,7 @@ export class EventRecorder {
   #take(change: Partial<ObservedState>): void {
     const before = this.seen;
     this.seen = { ...before, ...change };
-    for (const event of eventsBetween(before, this.seen, namesIn(this.node.machine))) this.node.journal.record(event);
+    for (const event of eventsBetween(before, this.seen, this.node.nameOf)) this.node.journal.record(event);
   }
 }
 

@@ -32,7 +32,7 @@ function observed(): { world: World; journal: EventJournal; recorder: EventRecor
   const journal = new EventJournal();
   const node = {
     journal,
-    machine: { get: () => new Map() },
+    nameOf: (id: number) => `node ${id}`,
     stage: "running",
     waitingFor: null,
     isDiskFull: false,

@@ -264,9 +264,7 @@ export class LocalNode {
     return { ...zone && { zone }, ...site && site !== DEFAULT_SITE && { site } };
   }
 
-  nameOf(id: NodeId): string {
-    return namesIn(this.machine)(id);
-  }
+  readonly nameOf = (id: NodeId): string => namesIn(this.machine)(id);
 
   /** A removed member keeps its name, with a mark if its replacement has the same. */
   knownName(id: NodeId): string | undefined {
