@@ -3,8 +3,8 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import type { Ha } from "./ha.ts";
 import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
-import type { LayoutJson } from "./schemas.ts";
-import type { ServiceCode } from "./service.ts";
+import type { LayoutJson, ServiceJson } from "./schemas.ts";
+import { SERVICE_CODES } from "./service.ts";
 
 const ROLES = ["primary", "standby", "none"] as const;
 
@@ -86,29 +86,11 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
 ];
 
 /** The cluster's availability, as one node sees it. */
-export interface ClusterAvailability {
-  readonly code: string;
-  readonly writable: boolean;
-  readonly spareNodes: number;
+export interface ClusterAvailability extends ServiceJson {
   /** The streaming standbys that may become primary; null with fewer than two data members. */
   readonly failoverCandidates: number | null;
   readonly layout: LayoutJson | undefined;
 }
-
-/** Every code has a series, so that a graph has no gaps. */
-const NO_SERVICE: Readonly<Record<ServiceCode, number>> = {
-  writable: 0,
-  unprotected: 0,
-  protection_unknown: 0,
-  commits_wait: 0,
-  logins_refused: 0,
-  wraparound: 0,
-  primary_silent: 0,
-  no_primary: 0,
-  no_database: 0,
-  no_leader: 0,
-  no_majority: 0,
-};
 
 export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = [
   gaugeOf(
@@ -119,12 +101,14 @@ export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = 
   gaugeOf(
     "pgraft_cluster_service",
     "1 for the code that says whether clients can write, or why not",
-    (now) => Object.entries({ ...NO_SERVICE, [now.code]: 1 }).map(([code, value]) => ({ labels: { code }, value })),
+    // Every code has a series, so that a graph has no gaps.
+    (now) =>
+      [...new Set([...SERVICE_CODES, now.code])].map((code) => ({ labels: { code }, value: +(code === now.code) })),
   ),
   gaugeOf(
     "pgraft_cluster_spare_nodes",
     "How many more nodes may fail; always 0 in mode off",
-    ({ spareNodes }) => spareNodes,
+    (now) => now.spare_nodes,
   ),
   gaugeOf(
     "pgraft_cluster_failover_candidates",

@@ -39,10 +39,9 @@ import {
   type HistoryRecordJson,
   type MemberJson,
   type MemberPostgresJson,
-  type ServiceJson,
   type TagsJson,
 } from "./schemas.ts";
-import { describeService, type Evidence, UNCONFIRMED_TEXTS, whyUnreachable } from "./service.ts";
+import { UNCONFIRMED_TEXTS, whyUnreachable } from "./service.ts";
 import { describeTrouble, troubleCodeOf } from "./trouble_texts.ts";
 
 /** The open primary for `/v1/cluster`; null if there is none. */
@@ -58,12 +57,6 @@ export function primaryToJson(ha: Ha): ClusterJson["primary"] {
     timeline: grant.timeline,
     lsn: formatLsn(report?.primary?.flushLsn ?? grant.startLsn),
   };
-}
-
-/** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */
-export function serviceToJson(evidence: Evidence): ServiceJson {
-  const { code, writable, spareNodes, text, next } = describeService(evidence);
-  return { code, writable, spare_nodes: spareNodes, text, next };
 }
 
 /** The sync rule for `/v1/cluster`; null if there is none. */

@@ -25,6 +25,7 @@ import {
 } from "../../pg/policy/mod.ts";
 import { describeEpochEnd } from "./history_texts.ts";
 import { whyNotSettled, whyUnfitForZones } from "./request_checks.ts";
+import type { ServiceJson } from "./schemas.ts";
 import { troubleTextOf } from "./trouble_texts.ts";
 
 const BRING_BACK = "Bring the missing nodes back";
@@ -36,35 +37,24 @@ export const UNCONFIRMED_TEXTS = {
 } as const;
 
 /** Whether clients can write, and if not, why. */
-export type ServiceCode =
-  | "writable"
+export const SERVICE_CODES = [
+  "writable",
   /** Writable, but the loss of a node could stop writes. */
-  | "unprotected"
+  "unprotected",
   /** Writable, and the evidence that it would survive the loss of a node is missing or old. */
-  | "protection_unknown"
+  "protection_unknown",
   /** Commits wait for standbys that do not stream. */
-  | "commits_wait"
+  "commits_wait",
   /** PostgreSQL serves, and clients can't log in. */
-  | "logins_refused"
+  "logins_refused",
   /** PostgreSQL refuses writes until a vacuum. */
-  | "wraparound"
-  | "primary_silent"
-  | "no_primary"
-  | "no_database"
-  | "no_leader"
-  | "no_majority";
-
-/** The cluster's availability to clients, as far as this node knows. */
-export interface Service {
-  readonly code: ServiceCode;
-  readonly writable: boolean;
-  /** How many more nodes, in any combination, may fail before writes stop for longer than a failover. */
-  readonly spareNodes: number;
-  /** One sentence for an operator. */
-  readonly text: string;
-  /** Advice for the operator; null if no action is needed. */
-  readonly next: string | null;
-}
+  "wraparound",
+  "primary_silent",
+  "no_primary",
+  "no_database",
+  "no_leader",
+  "no_majority",
+] as const;
 
 /** What a node knows of its cluster. */
 export interface Evidence {
@@ -82,12 +72,12 @@ export function recoveryCommand({ secondSite }: Pick<Evidence, "secondSite">): s
 }
 
 /** Describes the cluster's availability to clients, with advice. */
-export function describeService(evidence: Evidence): Service {
+export function describeService(evidence: Evidence): ServiceJson {
   const { state, observations, group, nameOf } = evidence;
   const claim = claimWritable(state, observations, group);
   if (claim.kind !== "writable") {
     const [code, text, next = null] = describeOutage(claim, evidence);
-    return { code, writable: false, spareNodes: 0, text, next };
+    return { code, writable: false, spare_nodes: 0, text, next };
   }
   const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
   const isExpected = countLocalMembers(state) > 1 && state.mode !== "off" && !state.paused;
@@ -103,7 +93,7 @@ export function describeService(evidence: Evidence): Service {
   );
   const next = currentReport(observations, claim.primary)?.agentRefused ?? unreachable ??
     (lack && adviceFor(lack, evidence));
-  return { code, writable: true, spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${rest}`, next };
+  return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${rest}`, next };
 }
 
 /** Says what the cluster survives, in a sentence without a period. */
@@ -119,7 +109,10 @@ export function describeSpare(code: string, spareNodes: number): string {
  * primary that is silent or slow is "Not known to be writable", and "Reads work" means that only writes are affected.
  * There is no advice for what ends by itself, such as an election or a promotion.
  */
-function describeOutage(claim: Writability, evidence: Evidence): [code: ServiceCode, text: string, next?: string] {
+function describeOutage(
+  claim: Writability,
+  evidence: Evidence,
+): [code: typeof SERVICE_CODES[number], text: string, next?: string] {
   const { group: { voters }, nameOf } = evidence;
   const name = "primary" in claim ? nameOf(claim.primary) : "";
   const lookThere = `Look at ${name}: its pgraft and its PostgreSQL`;

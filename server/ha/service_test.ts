@@ -13,7 +13,8 @@ import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import { decide } from "../../pg/policy/decide.ts";
 import type { Observation, StandbyView } from "../../pg/policy/report.ts";
 import { type GroupView, whyUnconfirmed } from "../../pg/policy/service.ts";
-import { describeService, type Service, whyNotRestart } from "./service.ts";
+import type { ServiceJson } from "./schemas.ts";
+import { describeService, whyNotRestart } from "./service.ts";
 
 /** A group of nodes 1 to `size`, of which the missing ones are not reached. */
 function group(size: number, missing: readonly number[] = []): GroupView {
@@ -33,7 +34,7 @@ function serviceOf(
   state: ClusterState,
   seen: Readonly<Record<number, Observation>> = HEALTHY,
   view: GroupView = group(3),
-): Service {
+): ServiceJson {
   return describeService({
     state,
     observations: policyInput(seen).observations,
@@ -42,7 +43,7 @@ function serviceOf(
   });
 }
 
-function fiveNodes(...left: readonly number[]): Service {
+function fiveNodes(...left: readonly number[]): ServiceJson {
   const ids = [1, 2, 3, 4, 5];
   const state = openState({ members: membersById(...ids.map((id) => member(id))), rules: [rule([2, 3, 4, 5], 2)] });
   const seen = {
@@ -55,12 +56,12 @@ function fiveNodes(...left: readonly number[]): Service {
 
 Deno.test("a whole cluster is writable, and says how many nodes may fail", () => {
   const service = serviceOf(openState());
-  assertEquals([service.code, service.spareNodes], ["writable", 1]);
+  assertEquals([service.code, service.spare_nodes], ["writable", 1]);
   assertEquals(service.text, "Writable on node 1. Survives the loss of one node");
   assertEquals(service.next, null);
-  assertEquals(fiveNodes(2, 3, 4, 5).spareNodes, 2);
-  assertEquals(fiveNodes(2, 3, 4).spareNodes, 1);
-  assertEquals(fiveNodes(2, 3).spareNodes, 0);
+  assertEquals(fiveNodes(2, 3, 4, 5).spare_nodes, 2);
+  assertEquals(fiveNodes(2, 3, 4).spare_nodes, 1);
+  assertEquals(fiveNodes(2, 3).spare_nodes, 0);
 });
 
 Deno.test("a missing majority is named first, with the nodes that are missing", () => {
@@ -78,7 +79,7 @@ Deno.test("an election is no missing majority", () => {
 
 Deno.test("without an open primary nothing is called writable", () => {
   const closed = { 1: alive(primaryReport({ open: false })) };
-  const cases: readonly [Service, string][] = [
+  const cases: readonly [ServiceJson, string][] = [
     [serviceOf(EMPTY_STATE), "no_database"],
     [serviceOf(sealingState()), "no_primary"],
     [serviceOf(grantedState()), "no_primary"],
@@ -109,7 +110,7 @@ Deno.test("two copies and a witness survive the loss of one copy in mode quorum,
   const members = membersById(member(1), member(2));
   const rules = [rule([2], 1)];
   const seen = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: HEALTHY[2] };
-  const spare = (mode: "quorum" | "strict"): number => serviceOf(openState({ members, rules, mode }), seen).spareNodes;
+  const spare = (mode: "quorum" | "strict"): number => serviceOf(openState({ members, rules, mode }), seen).spare_nodes;
   assertEquals([spare("quorum"), spare("strict")], [1, 0]);
 });
 
@@ -153,13 +154,13 @@ Deno.test("the primary must not fail while no standby may replace it", () => {
     { ...member(2), maintenance: true },
     { ...member(3), tags: { ...member(3).tags, nofailover: true } },
   );
-  const { spareNodes, next } = serviceOf(openState({ members }));
+  const { spare_nodes: spareNodes, next } = serviceOf(openState({ members }));
   assertEquals([spareNodes, next], [0, "No standby may become the primary; pgraft ctl explain says why"]);
 });
 
 Deno.test("three copies of which one is being cloned survive no further loss", () => {
   const seen = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: HEALTHY[2] };
-  assertEquals(serviceOf(openState({ rules: [rule([2], 1)] }), seen).spareNodes, 0);
+  assertEquals(serviceOf(openState({ rules: [rule([2], 1)] }), seen).spare_nodes, 0);
 });
 
 Deno.test("survival is unknown while a connection between the standbys is missing or old", () => {
@@ -171,14 +172,14 @@ Deno.test("survival is unknown while a connection between the standbys is missin
     ["it keeps failing", alive(report(3, { connectedMs: {}, unreachable: [2] })), "unprotected"],
   ] as const;
   for (const [name, third, expected] of cases) {
-    const { code, spareNodes } = serviceOf(openState(), { ...HEALTHY, 3: third });
+    const { code, spare_nodes: spareNodes } = serviceOf(openState(), { ...HEALTHY, 3: third });
     assertEquals([code, spareNodes], [expected, expected === "writable" ? 1 : 0], name);
   }
 });
 
 Deno.test("a standby that may not win does not hinder one that may, and can take WAL from it", () => {
   const members = membersById(member(1), member(2), { ...member(3), maintenance: true });
-  assertEquals(serviceOf(openState({ members })).spareNodes, 1);
+  assertEquals(serviceOf(openState({ members })).spare_nodes, 1);
   const lacksSource = { ...HEALTHY, 2: alive(report(2, { connectedMs: {} })) };
   assertEquals(serviceOf(openState({ members }), lacksSource).code, "protection_unknown");
 });
@@ -187,7 +188,7 @@ Deno.test("a second site does not lessen what the first survives", () => {
   const members = membersById(member(1), member(2), member(3), member(4, { site: "far", isRemote: true }));
   const near = (id: number, other: number): Observation => alive(report(id, { connectedMs: { [other]: 0 } }));
   const seen = { ...HEALTHY, 2: near(2, 3), 3: near(3, 2), 4: alive(report(4, { connectedMs: {} })) };
-  assertEquals(serviceOf(openState({ members }), seen).spareNodes, 1);
+  assertEquals(serviceOf(openState({ members }), seen).spare_nodes, 1);
 });
 
 Deno.test("a report of an earlier epoch is no evidence that clients can write", () => {
@@ -203,7 +204,7 @@ Deno.test("a loss is not survived if the primary that is left does not reach the
     ["node 1", { 1: primary([3]), 2: HEALTHY[2] }],
   ] as const;
   for (const [name, seen] of cases) {
-    const { code, spareNodes, next } = serviceOf(state, seen);
+    const { code, spare_nodes: spareNodes, next } = serviceOf(state, seen);
     assertEquals([code, spareNodes], ["unprotected", 0], name);
     assertStringIncludes(next ?? "", `${name} does not reach node 3`);
   }
@@ -212,7 +213,7 @@ Deno.test("a loss is not survived if the primary that is left does not reach the
 Deno.test("a voter that can't write its Raft log is not counted on for a majority", () => {
   const voters = group(3).voters.map((one) => ({ ...one, isDiskFull: one.id === 3 }));
   const view = { hasLeader: true, voters };
-  const { code, spareNodes, next } = serviceOf(openState(), HEALTHY, view);
+  const { code, spare_nodes: spareNodes, next } = serviceOf(openState(), HEALTHY, view);
   assertEquals([code, spareNodes], ["unprotected", 0]);
   assertStringIncludes(next ?? "", "Make room on the disk of node 3");
   const { observations } = policyInput(HEALTHY);

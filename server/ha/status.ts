@@ -10,17 +10,9 @@ import { evidenceOf } from "./evidence.ts";
 import type { Ha } from "./ha.ts";
 import { layoutToJson } from "./layout.ts";
 import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
-import {
-  acceptsClients,
-  lagOf,
-  REMOVED_SERVICE,
-  replayLagOf,
-  serviceToJson,
-  syncToJson,
-  tagsToJson,
-} from "./responses.ts";
+import { acceptsClients, lagOf, REMOVED_SERVICE, replayLagOf, syncToJson, tagsToJson } from "./responses.ts";
 import type { ServiceJson } from "./schemas.ts";
-import { countFailoverCandidates } from "./service.ts";
+import { countFailoverCandidates, describeService } from "./service.ts";
 import { CLUSTER } from "./state.ts";
 
 const STANDBYS = ["sync", "quorum", "async"] as const;
@@ -43,15 +35,13 @@ export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   }
   if (!ha.reports.isStarted) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
-  return serviceToJson(evidenceOf(ha, raft));
+  return describeService(evidenceOf(ha, raft));
 }
 
 /** The values for the metrics of the cluster. */
 function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailability | null {
   return service && {
-    code: service.code,
-    writable: service.writable,
-    spareNodes: service.spare_nodes,
+    ...service,
     failoverCandidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
     layout: layoutToJson(ha, service.writable),
   };
