@@ -1,6 +1,6 @@
 import { commandWord, didYouMean, findNearestWord, messageOf, quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
 import { type Instance, InstanceError } from "../../pg/instance/mod.ts";
-import { type InspectQuery, jsonQueryOf } from "../ha/inspect.ts";
+import { type InspectQuery, withInspectQuery } from "../ha/inspect.ts";
 import type { InputOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { CATALOG_API, DatabasesJson, UsersJson } from "./schemas.ts";
@@ -74,17 +74,12 @@ export async function inDatabase<T>(
   return await inKnownDatabase(instance, database, use);
 }
 
-export async function inKnownDatabase<T>(
+export function inKnownDatabase<T>(
   instance: Pick<Instance, "open">,
   database: string,
   use: (query: InspectQuery) => Promise<T>,
 ): Promise<T> {
-  const connection = await instance.open({ timeoutMs: WAIT_TIMEOUT_MS, database });
-  try {
-    return await use(jsonQueryOf((text, params) => connection.run(text, params, WAIT_TIMEOUT_MS)));
-  } finally {
-    await connection.end();
-  }
+  return withInspectQuery(instance, { timeoutMs: WAIT_TIMEOUT_MS, database }, use);
 }
 
 const NAMES = {

@@ -27,7 +27,7 @@ export function createInspectConnection(
     return await turns.run(() => {
       waiting -= 1;
       if (clock.nowMs() - askedMs > MAX_TURN_WAIT_MS) throw busy();
-      return lend(instance(), use);
+      return withInspectQuery(instance(), { timeoutMs: QUERY_TIMEOUT_MS }, use);
     });
   };
 }
@@ -36,10 +36,15 @@ function busy(): Problem {
   return new Problem("busy", "PostgreSQL is still answering earlier requests");
 }
 
-async function lend<T>(instance: Pick<Instance, "open">, use: (query: InspectQuery) => Promise<T>): Promise<T> {
-  const connection = await instance.open({ timeoutMs: QUERY_TIMEOUT_MS });
+/** Lends a new connection, and ends it afterwards. The timeout applies to the login and to each query. */
+export async function withInspectQuery<T>(
+  instance: Pick<Instance, "open">,
+  options: { readonly timeoutMs: number; readonly database?: string },
+  use: (query: InspectQuery) => Promise<T>,
+): Promise<T> {
+  const connection = await instance.open(options);
   try {
-    return await use(jsonQueryOf((text, params) => connection.run(text, params, QUERY_TIMEOUT_MS)));
+    return await use(jsonQueryOf((text, params) => connection.run(text, params, options.timeoutMs)));
   } finally {
     await connection.end();
   }
