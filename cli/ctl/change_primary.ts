@@ -12,7 +12,7 @@ import {
   valueOption,
   type Values,
 } from "../command.ts";
-import { commandFailure, compact, escapeLine, usageFailure } from "../io.ts";
+import { compact, escapeLine, usageFailure } from "../io.ts";
 import { ApiFailure } from "./client.ts";
 import { formatPhases } from "./postgres.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
@@ -64,12 +64,6 @@ async function changePrimary(
 ): Outcome {
   try {
     const answer = await session.client.call(route, { body }, HISTORY);
-    if (route === "POST /v1/switchover" && answer.record?.from === answer.primary) {
-      throw commandFailure(
-        `No standby took over: ${session.nameOf(answer.primary)} is the primary again`,
-        `${HISTORY} --json says why`,
-      );
-    }
     return await session.printSuccess(answer, changeLines(session, answer).map(escapeLine));
   } catch (error) {
     throw error instanceof ApiFailure ? error.with(lossHints(session, error)) : error;

@@ -54,10 +54,7 @@ export function ramdChangeRoutes(members: Members): Route[] {
       params: MEMBER_ID,
     }, async ({ id }, call) => {
       requireRamdNode(members.ha, id);
-      const ha = members.ha.forCall(call);
-      const result = await switchOver(ha, null, id);
-      if (result.primary !== id) return switched(result);
-      throw new Problem("conflict", `Node ${id} is the primary again; see /v1/failover/history`);
+      return switched(await switchOver(members.ha.forCall(call), null, id));
     }),
     defineRoute("POST /api/v1/failover", {
       access: "administer",
