@@ -29,7 +29,7 @@ import {
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { isOpenPrimary, MAY_HAVE_OWN_WAL, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
-import { Problem } from "../platform/http/problem.ts";
+import { Problem, refuseIf } from "../platform/http/problem.ts";
 import type { Ha } from "./ha.ts";
 import { describeArchive, describeEpochEnd, describeRule, describeWinner } from "./history_texts.ts";
 import { refuseUnfitLayout, refuseUnfitRemoval } from "./layout.ts";
@@ -397,8 +397,7 @@ export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
   await proposeRequest(ha, { type: "leave", id });
   const isOut = (now: ClusterState): boolean => whyNotRemovable(now, id) === null;
   const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);
-  const why = whyNotRemovable(state, id);
-  if (why !== null) throw new Problem("conflict", why);
+  refuseIf(whyNotRemovable(state, id));
 }
 
 /** Why a leaving member cannot be removed yet; null if it can. */

@@ -1,7 +1,7 @@
 import type * as v from "valibot";
 import { countsForQuorum, currentPrimary, type TaskKind } from "../../pg/cluster/mod.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
-import { Problem } from "../platform/http/problem.ts";
+import { Problem, refuseIf } from "../platform/http/problem.ts";
 import { requireRight } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -257,26 +257,22 @@ function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
       `The time must be within the next year; on this node it is ${new Date(nowMs).toISOString()}`,
     );
   }
-  refuse(whyNoNewJob(ha.node.state(SCHEDULE), atMs));
+  refuseIf(whyNoNewJob(ha.node.state(SCHEDULE), atMs));
   if (action.kind === "switchover") {
     checkSwitchover(ha, action.target, action.from ?? undefined);
     return primaryIds(ha);
   }
   if (action.kind === "site") {
     const target = chooseSiteTarget(state, observations, view.nodes, action.site);
-    if (!target.ok) refuse(target.reason);
+    if (!target.ok) refuseIf(target.reason);
     return primaryIds(ha);
   }
   const unknown = action.nodes?.find((id) => !state.members.has(id));
   if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is no data member`);
   const nodes = membersToRestart(action, view);
-  if (atMs === null) refuse(whyNotSettled(state, observations, nodes[0] ?? null));
+  if (atMs === null) refuseIf(whyNotSettled(state, observations, nodes[0] ?? null));
   if (!action.inPlace && primaryIds(ha).some((id) => nodes.includes(id))) checkSwitchover(ha, null);
   return nodes;
-}
-
-function refuse(why: string | null): void {
-  if (why !== null) throw new Problem("conflict", why);
 }
 
 function describeAction(action: JobAction): string {
@@ -303,7 +299,6 @@ export function jobToJson({ id, action, atMs, author, state, text, restarted }: 
 
 /** Returns the primary that a drill would crash, or throws why there can be none now. */
 function drillTarget(ha: Ha): ReturnType<typeof checkDrill> {
-  const why = whyNoNewJob(ha.node.state(SCHEDULE), null);
-  if (why !== null) throw new Problem("conflict", why);
+  refuseIf(whyNoNewJob(ha.node.state(SCHEDULE), null));
   return checkDrill(ha);
 }

@@ -12,7 +12,7 @@ import { AGENT_IS_SILENT } from "../ha/schemas.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { type TroubleCode, troubleCodeOf, troubleTextOf } from "../ha/trouble_texts.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { Problem } from "../platform/http/problem.ts";
+import { busyProblem, Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { NOW_EVENT } from "../platform/http/schemas.ts";
 import { followStream } from "../platform/http/streams.ts";
@@ -387,11 +387,7 @@ export class EventStreams {
       ? Math.max(journal.oldest() - 1, journal.last() - last)
       : positionOf(journal, known);
     if (this.#count >= MAX_EVENT_SUBSCRIBERS) {
-      throw new Problem(
-        "busy",
-        `${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`,
-        { headers: { "retry-after": "1" } },
-      );
+      throw busyProblem(`${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`);
     }
     // Without a position, all retained events are sent.
     let isForeign = position === null;

@@ -2,7 +2,7 @@ import { every, systemClock, type Timer } from "../../base/mod.ts";
 import { historyRecordToJson } from "../ha/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
 import type { Right } from "../platform/http/contract.ts";
-import { Problem } from "../platform/http/problem.ts";
+import { busyProblem } from "../platform/http/problem.ts";
 import { bindRoutes, jsonResponse, type Route, type RouteResponse } from "../platform/http/route.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -103,8 +103,7 @@ export class OverviewStreams {
   follow(right: Right, signal: AbortSignal): RouteResponse {
     const listeners = this.#listeners;
     if (listeners.size >= MAX_OVERVIEW_STREAMS) {
-      const detail = `${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`;
-      throw new Problem("busy", detail, { headers: { "retry-after": "1" } });
+      throw busyProblem(`${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`);
     }
     if (listeners.size === 0) this.#lines.clear();
     const endMs = performance.now() + STREAM_LIFE_MS;

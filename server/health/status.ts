@@ -8,7 +8,7 @@ import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/sc
 import { whyNotRestart } from "../ha/service.ts";
 import { serviceStatusOf } from "../ha/status.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { Problem } from "../platform/http/problem.ts";
+import { Problem, refuseIf } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { StatusJson } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -26,8 +26,7 @@ export function clusterRoutes(ha: Ha, cluster: () => Promise<ClusterJson>): Rout
       const raft = ha.node.status();
       if (node !== null) requireNode(ha.node, node);
 
-      const why = whyNotRestart(evidenceOf(ha, raft), node);
-      if (why !== null) throw new Problem("conflict", why);
+      refuseIf(whyNotRestart(evidenceOf(ha, raft), node));
       return { allowed: true };
     },
   });

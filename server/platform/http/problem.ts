@@ -59,3 +59,8 @@ export class Problem extends Error {
 export function busyProblem(detail: string): Problem {
   return new Problem("busy", detail, { headers: { "retry-after": "1" } });
 }
+
+/** Throws a conflict if a check has found an objection. */
+export function refuseIf(why: string | null): void {
+  if (why !== null) throw new Problem("conflict", why);
+}
