@@ -67,7 +67,7 @@ export class EventRecorder {
       raft: null,
       members: [],
       postgres: new Map(),
-      ...this.#replicated(),
+      cluster: node.state(CLUSTER),
     };
   }
 
@@ -76,21 +76,21 @@ export class EventRecorder {
     const { node } = this;
     const { stage, waitingFor, isDiskFull } = node;
     const raft = node.raftRuns ? node.raft.leadership() : null;
-    const replicated = this.#replicated();
+    const cluster = node.state(CLUSTER);
     const members = raft && raft.configurationIndex !== this.seen.raft?.configurationIndex
       ? node.raft.status().members
       : this.seen.members;
-    if (this.#replay !== "caught up") this.seen = { ...this.seen, ...replicated, members };
+    if (this.#replay !== "caught up") this.seen = { ...this.seen, cluster, members };
     const { seen } = this;
-    const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull && seen.cluster === replicated.cluster &&
+    const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull && seen.cluster === cluster &&
       isSameRaft(seen.raft, raft);
-    if (!isSame) this.#take({ stage, waitingFor, isDiskFull, raft, members, ...replicated });
+    if (!isSame) this.#take({ stage, waitingFor, isDiskFull, raft, members, cluster });
     if (this.#replay !== "behind" || !raft?.leaderId) return;
     this.#replay = "asking";
     // A linearizable read proves that all entries committed before it are applied.
     node.background.spawn(() =>
       node.raft.read(() => {
-        this.seen = { ...this.seen, ...this.#replicated() };
+        this.seen = { ...this.seen, cluster: node.state(CLUSTER) };
         this.#replay = "caught up";
       }).catch(() => this.#replay = "behind")
     );
@@ -114,10 +114,6 @@ export class EventRecorder {
       postgres.set(id, now);
     }
     if (hasChanged) this.#take({ postgres });
-  }
-
-  #replicated(): Pick<ObservedState, "cluster"> {
-    return { cluster: this.node.state(CLUSTER) };
   }
 
   #take(change: Partial<ObservedState>): void {

@@ -68,8 +68,6 @@ export const SESSIONS_RESPONSE = responseSchema("The sessions of clients and of 
   totals: v.array(v.object({ ...OF_MEMBER, sessions: UINT })),
   missing: MISSING,
 });
-/** The sessions of the members. */
-export type SessionsJson = JsonOf<typeof SESSIONS_RESPONSE>;
 
 const SIGNAL_RESPONSE = responseSchema("The signal was sent", {
   pid: UINT,
