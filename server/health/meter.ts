@@ -24,7 +24,7 @@ import type { Members } from "../members/members.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import { parseCertificates } from "../platform/http/tls.ts";
-import type { CollectedMetric } from "../platform/observe/metrics.ts";
+import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
 import type { Routing } from "../router/service.ts";
 import {
@@ -117,7 +117,7 @@ export class Meter {
     this.vitals = shareResult(() => this.#measureVitals(), { nowMs: () => clock.nowMs(), forMs: SHARED_MS });
     collectors.read(
       () => ({ disks: this.#diskUsage(), isRaftDiskFull: node.isDiskFull, server: this.#server.value }),
-      GAUGES.map((one) => ({ ...one, type: "gauge" })),
+      GAUGES,
     );
     defineListenerMetrics(collectors, () => {
       const { api, raft, postgresql } = this.#expiry();
@@ -335,7 +335,7 @@ async function readAuthorityExpiry(path: string | null): Promise<Date | null> {
   return ends.length === 0 ? null : new Date(Math.max(...ends));
 }
 
-type Gauge = Omit<CollectedMetric<Pick<Measured, "disks" | "server" | "isRaftDiskFull">>, "type">;
+type Gauge = CollectedMetric<Pick<Measured, "disks" | "server" | "isRaftDiskFull">>;
 
 function perDisk(field: "freeBytes" | "sizeBytes"): Gauge["read"] {
   return ({ disks }) =>
@@ -352,40 +352,28 @@ function perSlot(read: (slot: SlotFacts) => number): Gauge["read"] {
 }
 
 const GAUGES: readonly Gauge[] = [
-  {
-    name: "pgraft_disk_free_bytes",
-    help: "Free space by directory: node, postgresql or wal",
-    read: perDisk("freeBytes"),
-  },
-  { name: "pgraft_disk_size_bytes", help: "Size of the file system by directory", read: perDisk("sizeBytes") },
-  {
-    name: "pgraft_disk_full",
-    help: "Whether writes to the Raft log wait for space",
-    read: ({ isRaftDiskFull }) => +isRaftDiskFull,
-  },
-  {
-    name: "pgraft_postgresql_connections",
-    help: "Client sessions of this node's PostgreSQL, including pgraft's own",
-    read: ({ server }) => server?.connections ?? null,
-  },
-  {
-    name: "pgraft_postgresql_connection_limit",
-    help: "max_connections without the reserved connections",
-    read: ({ server }) => server?.connectionLimit ?? null,
-  },
-  {
-    name: "pgraft_postgresql_slot_active",
-    help: "Whether the replication slot is in use",
-    read: perSlot(({ active }) => +active),
-  },
-  {
-    name: "pgraft_postgresql_slot_retained_bytes",
-    help: "WAL that the replication slot keeps on this node",
-    read: perSlot(({ retained_bytes: bytes }) => bytes),
-  },
-  {
-    name: "pgraft_postgresql_slot_lost",
-    help: "Whether PostgreSQL has removed WAL that the replication slot needs",
-    read: perSlot((slot) => +(slot.wal_status === "lost")),
-  },
+  gaugeOf("pgraft_disk_free_bytes", "Free space by directory: node, postgresql or wal", perDisk("freeBytes")),
+  gaugeOf("pgraft_disk_size_bytes", "Size of the file system by directory", perDisk("sizeBytes")),
+  gaugeOf("pgraft_disk_full", "Whether writes to the Raft log wait for space", ({ isRaftDiskFull }) => +isRaftDiskFull),
+  gaugeOf(
+    "pgraft_postgresql_connections",
+    "Client sessions of this node's PostgreSQL, including pgraft's own",
+    ({ server }) => server?.connections ?? null,
+  ),
+  gaugeOf(
+    "pgraft_postgresql_connection_limit",
+    "max_connections without the reserved connections",
+    ({ server }) => server?.connectionLimit ?? null,
+  ),
+  gaugeOf("pgraft_postgresql_slot_active", "Whether the replication slot is in use", perSlot(({ active }) => +active)),
+  gaugeOf(
+    "pgraft_postgresql_slot_retained_bytes",
+    "WAL that the replication slot keeps on this node",
+    perSlot(({ retained_bytes: bytes }) => bytes),
+  ),
+  gaugeOf(
+    "pgraft_postgresql_slot_lost",
+    "Whether PostgreSQL has removed WAL that the replication slot needs",
+    perSlot((slot) => +(slot.wal_status === "lost")),
+  ),
 ];
