@@ -22,7 +22,6 @@ import {
   createPaint,
   escapeLine,
   EXIT,
-  formatLines,
   listenForInterrupt,
   type Paint,
   ProgressPrinter,
@@ -188,7 +187,7 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
       using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
       const source = await loadSource(context, args.settings, options.target, signal);
       const progress = new ProgressPrinter(io);
-      try {
+      return await progress.follow("Nothing was exported", signal, async () => {
         const lines = await exportFromTarget(source, {
           ...options,
           to: options.to?.(io.now()) ?? null,
@@ -196,13 +195,9 @@ export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
           tablespaces: new Map(options.tablespaceMapping),
           isDryRun: options.dryRun,
           onProgress: progress.print,
-        }).finally(() => progress.printed);
-        await io.out(formatLines(...lines));
-        return EXIT.ok;
-      } catch (error) {
-        await io.err(formatLines(`Nothing was exported. ${signal.aborted ? "It was interrupted" : messageOf(error)}`));
-        return signal.aborted ? EXIT.interrupted : EXIT.failure;
-      }
+        });
+        await progress.printResult(...lines);
+      });
     },
   }),
   defineCommand({

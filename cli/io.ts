@@ -246,6 +246,26 @@ export class ProgressPrinter {
     this.#last = text;
     this.printed = this.printed.then(() => this.io.err(formatLines(text))).catch(nullIfSystemError);
   };
+
+  /** Prints a result on standard output, after the progress so far. */
+  async printResult(...lines: readonly string[]): Promise<void> {
+    await this.printed;
+    await this.io.out(formatLines(...lines));
+  }
+
+  /** Runs work that leaves nothing behind if it fails, as `undone` then says. Returns the exit code. */
+  async follow(undone: string, signal: AbortSignal, work: () => Promise<unknown>): Promise<number> {
+    try {
+      await work();
+      return EXIT.ok;
+    } catch (error) {
+      if (error instanceof CommandFailure) throw error;
+      this.print(`${undone}. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
+      return signal.aborted ? EXIT.interrupted : EXIT.failure;
+    } finally {
+      await this.printed;
+    }
+  }
 }
 
 /** The usual remedy for an unreadable file gives it to the caller, which would take it from the node's own user. */

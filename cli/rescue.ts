@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import { clipIdentifier, messageOf, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
+import { clipIdentifier, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
 import type { RestoreTarget } from "../pg/archive/mod.ts";
 import type { RestoreChoice } from "../server/backup/find_plan.ts";
 import type { TableName } from "../server/backup/past_copy.ts";
@@ -16,7 +16,7 @@ import {
 } from "./command.ts";
 import { CtlClient } from "./ctl/client.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
-import { EXIT, formatLines, listenForInterrupt, ProgressPrinter, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
+import { listenForInterrupt, ProgressPrinter, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
 import { loadLocalConfig } from "./node_flags.ts";
 import { previewText, SHARED_OPTIONS, WANTED_STATE_TYPE } from "./restore.ts";
 
@@ -91,8 +91,7 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
   const server = await import("../server/mod.ts");
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
   const progress = new ProgressPrinter(io);
-  const print = (text: string): Promise<void> => progress.printed.then(() => io.out(formatLines(text)));
-  try {
+  return await progress.follow("Nothing was restored", signal, async () => {
     using client = new CtlClient({
       addresses: [{ socket: config.api.socket }],
       token: null,
@@ -112,14 +111,8 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
       signal,
       onProgress: progress.print,
     };
-    await server.previewRestore(config, options, (open) => print(previewText(open)));
-    return EXIT.ok;
-  } catch (error) {
-    progress.print(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
-    return signal.aborted ? EXIT.interrupted : EXIT.failure;
-  } finally {
-    await progress.printed;
-  }
+    await server.previewRestore(config, options, (open) => progress.printResult(previewText(open)));
+  });
 }
 
 export const PREVIEW_COMMANDS: readonly CliCommand[] = [

@@ -1,4 +1,4 @@
-import { messageOf, parseDurationMs, parseLsn, parseTimestamp, resetPriority, type ValueType } from "../base/mod.ts";
+import { parseDurationMs, parseLsn, parseTimestamp, resetPriority, type ValueType } from "../base/mod.ts";
 import type { OpenPreview } from "../server/backup/preview.ts";
 import type { RestoreOptions } from "../server/backup/restore.ts";
 import {
@@ -18,7 +18,7 @@ import {
 import { timeOfDay } from "./ctl/schedule.ts";
 import { CONFIRM_OPTIONS } from "./ctl/session.ts";
 import { MACHINE_TYPE } from "./init.ts";
-import { CommandFailure, EXIT, formatLines, listenForInterrupt, ProgressPrinter, TERMINAL_SIGNALS } from "./io.ts";
+import { listenForInterrupt, ProgressPrinter, TERMINAL_SIGNALS } from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS, resolveSecretFlags } from "./node_flags.ts";
 import { type NodeRequest, restoreNode } from "./restore_node.ts";
 
@@ -72,7 +72,6 @@ async function restore(
   const server = await import("../server/mod.ts");
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
   const progress = new ProgressPrinter(io);
-  const print = (text: string): Promise<void> => progress.printed.then(() => io.out(formatLines(text)));
   const options = {
     to: to(io.now()),
     archive,
@@ -87,7 +86,7 @@ async function restore(
     signal,
     onProgress: progress.print,
   };
-  try {
+  return await progress.follow("Nothing was restored", signal, async () => {
     const { settings, paths } = resolveSecretFlags(node.settings);
     const secrets = await server.readNamedSecrets(paths);
     if (preview) {
@@ -98,17 +97,10 @@ async function restore(
         config,
         secrets,
         config.node.dataDir,
-        (config) => server.previewRestore(config, options, (open) => print(previewText(open))),
+        (config) => server.previewRestore(config, options, (open) => progress.printResult(previewText(open))),
       );
-    } else await print(await restoreNode({ ...node, settings }, secrets, options, context));
-    return EXIT.ok;
-  } catch (error) {
-    if (error instanceof CommandFailure) throw error;
-    progress.print(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
-    return signal.aborted ? EXIT.interrupted : EXIT.failure;
-  } finally {
-    await progress.printed;
-  }
+    } else await progress.printResult(await restoreNode({ ...node, settings }, secrets, options, context));
+  });
 }
 
 export const RESTORE_COMMAND: CliCommand = defineCommand({
