@@ -101,19 +101,15 @@ export function settingsToSend(
 
 /** Each step looks at the cluster as the steps before have left it. */
 class Applying {
-  readonly #session: CtlSession;
-  readonly #wanted: Wanted;
-  readonly #passwords: ReadonlyMap<string, string>;
-
-  constructor(session: CtlSession, wanted: Wanted, passwords: ReadonlyMap<string, string>) {
-    this.#session = session;
-    this.#wanted = wanted;
-    this.#passwords = passwords;
-  }
+  constructor(
+    private readonly session: CtlSession,
+    private readonly wanted: Wanted,
+    private readonly passwords: ReadonlyMap<string, string>,
+  ) {}
 
   /** Lists what differs now, as far as that can be known before the first change. */
   async preview(): Promise<string[]> {
-    const { members, hba } = this.#wanted;
+    const { members, hba } = this.wanted;
     const catalog = [...await this.#users(), ...await this.#databases()].flatMap(({ lines }) => lines);
     // The cluster refuses rules that name a user or database which does not exist yet.
     const checksRules = !catalog.some((line) => line.startsWith("+"));
@@ -123,7 +119,7 @@ class Applying {
       await this.#backup(),
       await this.#upgrade(),
     ];
-    const known = (await this.#session.client.cluster()).members.map(({ name }) => name);
+    const known = (await this.session.client.cluster()).members.map(({ name }) => name);
     return [
       ...catalog,
       ...members?.filter((name) => !known.includes(name)).map((name) => `${name} is no member, and is waited for`) ??
@@ -135,11 +131,11 @@ class Applying {
 
   /** Returns whether anything has changed. */
   async run(): Promise<boolean> {
-    const { parameters, tune } = this.#wanted;
+    const { parameters, tune } = this.wanted;
     let hasChanged = false;
     const carryOut = async (changes: Promise<readonly Change[]>): Promise<void> => {
       for (const { lines, run } of await changes) {
-        for (const line of lines) await this.#session.note(escapeLine(line));
+        for (const line of lines) await this.session.note(escapeLine(line));
         await run();
         hasChanged ||= lines.length > 0;
       }
@@ -148,7 +144,7 @@ class Applying {
     await this.#untilServing([]);
     await carryOut(this.#users());
     await carryOut(this.#databases());
-    await this.#untilServing(this.#wanted.members ?? []);
+    await this.#untilServing(this.wanted.members ?? []);
     await carryOut(this.#removals());
     await carryOut(this.#settings(true));
     if (tune) await carryOut(this.#tuning());
@@ -161,7 +157,7 @@ class Applying {
   }
 
   async #untilServing(names: readonly string[]): Promise<void> {
-    const session = this.#session;
+    const session = this.session;
     const whyNot = ({ service, members }: ClusterJson): string | null => {
       if (!service?.writable) return `Waiting for a primary: ${service?.text ?? "there is no database yet"}`;
       const late = names.filter((name) =>
@@ -186,14 +182,14 @@ class Applying {
   }
 
   async #users(): Promise<Change[]> {
-    const { client } = this.#session;
-    if (this.#passwords.size === 0) return [];
+    const { client } = this.session;
+    if (this.passwords.size === 0) return [];
     const { users } = await client.call("GET /v1/users");
-    return Object.entries(this.#wanted.users).map(([name, { superuser, createdb }]) => {
+    return Object.entries(this.wanted.users).map(([name, { superuser, createdb }]) => {
       const user = users.find((one) => one.name === name);
       // With its salt, the same password gives the same verifier. Sessions could not move with another.
       const verifier = createScramVerifier(
-        present(this.#passwords.get(name), "a password"),
+        present(this.passwords.get(name), "a password"),
         user?.salt ? Uint8Array.fromBase64(user.salt) : undefined,
       );
       const body = { name, verifier, superuser, createdb, alter: user !== undefined };
@@ -208,8 +204,8 @@ class Applying {
   }
 
   async #databases(): Promise<Change[]> {
-    const { client } = this.#session;
-    const wanted = Object.entries(this.#wanted.databases);
+    const { client } = this.session;
+    const wanted = Object.entries(this.wanted.databases);
     if (wanted.length === 0) return [];
     const { databases } = await client.call("GET /v1/databases");
     return wanted.flatMap(([name, { owner }]) => {
@@ -222,8 +218,8 @@ class Applying {
   }
 
   async #removals(): Promise<Change[]> {
-    const { client } = this.#session;
-    const names = this.#wanted.members;
+    const { client } = this.session;
+    const names = this.wanted.members;
     if (!names) return [];
     const { members } = await client.cluster();
     const successor = members.find(({ name, kind }) => names.includes(name) && kind === "data");
@@ -247,7 +243,7 @@ class Applying {
 
   /** Another standby takes over if the target is slow (R32). That will do if it stays a member. */
   async #movePrimary(target: number, staying: readonly string[]): Promise<void> {
-    const { client } = this.#session;
+    const { client } = this.session;
     for (let tries = 1;; tries++) {
       try {
         return void await client.call("POST /v1/switchover", { body: { target } });
@@ -255,27 +251,27 @@ class Applying {
         const { members, primary } = await client.cluster();
         if (members.some(({ id, name }) => id === primary?.id && staying.includes(name))) return;
         if (tries === SWITCHOVER.tries || !(error instanceof ApiFailure)) throw error;
-        await pause(systemClock(), SWITCHOVER.retryMs, this.#session.signal);
+        await pause(systemClock(), SWITCHOVER.retryMs, this.session.signal);
       }
     }
   }
 
   async #settings(withRules: boolean): Promise<Change[]> {
-    const { parameters, hba } = this.#wanted;
+    const { parameters, hba } = this.wanted;
     if (!parameters && !hba) return [];
-    const given = settingsToSend(await fetchConfig(this.#session, null), withRules ? this.#wanted : { parameters });
+    const given = settingsToSend(await fetchConfig(this.session, null), withRules ? this.wanted : { parameters });
     return await this.#configure(configChangeBody(given), "ctl apply");
   }
 
   async #tuning(): Promise<Change[]> {
-    const answer = await this.#session.client.call("GET /v1/tuning");
+    const answer = await this.session.client.call("GET /v1/tuning");
     const changes = answer.parameters.filter((one) => one.value !== one.current && !one.by_operator);
     const parameters = Object.fromEntries(changes.map(({ name, value }) => [name, value]));
     return await this.#configure({ parameters }, tuningComment(changes));
   }
 
   async #configure(body: BodyFor<"POST /v1/config">, comment: string): Promise<Change[]> {
-    const session = this.#session;
+    const session = this.session;
     const { changes, version } = await session.client.call("POST /v1/config", { body: { ...body, dry_run: true } });
     const run = async (): Promise<void> => {
       const { members } = await session.client.call("POST /v1/config", {
@@ -289,7 +285,7 @@ class Applying {
   }
 
   async #restart(): Promise<Change[]> {
-    const session = this.#session;
+    const session = this.session;
     const { members } = await fetchConfig(session, null);
     const names = new Set(members.flatMap((one) => [...one.pending_restart, ...one.pending_primary]));
     const job = { kind: "restart", pending: true, in_place: members.length === 1 } as const;
@@ -300,9 +296,9 @@ class Applying {
   }
 
   async #extensions(): Promise<Change[]> {
-    const session = this.#session;
+    const session = this.session;
     const changes: Change[] = [];
-    for (const [database, { extensions }] of Object.entries(this.#wanted.databases)) {
+    for (const [database, { extensions }] of Object.entries(this.wanted.databases)) {
       if (extensions.length === 0) continue;
       const found = await session.client.call("GET /v1/extensions", { database });
       for (const name of extensions) {
@@ -317,8 +313,8 @@ class Applying {
   }
 
   async #upgrade(): Promise<Change[]> {
-    const session = this.#session;
-    const to = this.#wanted.upgrade_to;
+    const session = this.session;
+    const to = this.wanted.upgrade_to;
     if (to === undefined) return [];
     const { members, primary } = await session.client.cluster();
     const from = parseInt(members.find(({ id }) => id === primary?.id)?.postgresql_version ?? "", 10);
@@ -342,8 +338,8 @@ class Applying {
   }
 
   async #backup(): Promise<Change[]> {
-    const { client } = this.#session;
-    const settings = this.#wanted.backup;
+    const { client } = this.session;
+    const settings = this.wanted.backup;
     if (!settings) return [];
     const before = await client.call("GET /v1/backup-settings");
     const isSame = (key: string, value: string): boolean =>

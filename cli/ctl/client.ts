@@ -197,14 +197,12 @@ export class CtlClient implements Disposable {
   readonly nodeTimeoutMs: number;
   /** Whether the nodes are reached by Unix sockets, and so run on this machine. */
   readonly isLocal: boolean;
-  readonly #options: ClientOptions;
   readonly #held = new DisposableStack();
   /** The node that answered last comes first. */
   readonly #endpoints: Endpoint[];
 
-  constructor(options: ClientOptions) {
+  constructor(private readonly options: ClientOptions) {
     const { addresses, timeoutMs } = options;
-    this.#options = options;
     const byName = new Map(addresses.map((one) => this.#connect(one)).map((one) => [one.name, one]));
     this.#endpoints = [...byName.values()];
     this.nodeTimeoutMs = timeoutMs / byName.size;
@@ -212,7 +210,7 @@ export class CtlClient implements Disposable {
   }
 
   #connect(address: ApiAddress): Endpoint {
-    const { tls } = this.#options;
+    const { tls } = this.options;
     const open = (more?: Deno.CreateHttpClientOptions): Deno.HttpClient =>
       // Over HTTP/2 the platform's client stalls for 40 ms in bodies over 1 KiB.
       this.#held.use(Deno.createHttpClient({ http2: false, ...tls, ...more }));
@@ -230,14 +228,14 @@ export class CtlClient implements Disposable {
     ...[request, checkCommand]: RequestArguments<N, [checkCommand?: string]>
   ): Promise<ResponseFrom<N>> {
     const { response }: Contract = API[name];
-    const call = new Call(this.#options, this.#endpoints, { ...requestTo(name, request), checkCommand });
+    const call = new Call(this.options, this.#endpoints, { ...requestTo(name, request), checkCommand });
     return await call.run(response ?? v.unknown()) as ResponseFrom<N>;
   }
 
   /** Returns the response body as a stream. */
   async stream(path: string, headers = {}): Promise<ReadableStream> {
     const request = { method: "GET", path, headers, isIdempotent: true, isStream: true } as const;
-    const body = await new Call(this.#options, this.#endpoints, request).run(v.unknown());
+    const body = await new Call(this.options, this.#endpoints, request).run(v.unknown());
     if (body instanceof ReadableStream) return body;
     throw commandFailure("The node answered with no stream");
   }
@@ -293,9 +291,6 @@ function responseMarginMs(limitMs: number): number {
 
 /** One request, with all its attempts. */
 class Call {
-  readonly #options: ClientOptions;
-  readonly #endpoints: Endpoint[];
-  readonly #request: ApiRequest;
   readonly #isChange: boolean;
   readonly #timeoutMs: number;
   readonly #deadlineMs: number;
@@ -307,18 +302,19 @@ class Call {
   #isUncertain = false;
 
   /** Moves the endpoint that answers to the front of `endpoints`. */
-  constructor(options: ClientOptions, endpoints: Endpoint[], request: ApiRequest) {
+  constructor(
+    private readonly options: ClientOptions,
+    private readonly endpoints: Endpoint[],
+    private readonly request: ApiRequest,
+  ) {
     const { timeoutMs, shortTimeoutMs } = options;
-    this.#options = options;
-    this.#endpoints = endpoints;
-    this.#request = request;
     this.#isChange = request.method !== "GET";
     this.#timeoutMs = request.isIdempotent && !request.isLong ? Math.min(timeoutMs, shortTimeoutMs) : timeoutMs;
     this.#deadlineMs = performance.now() + this.#timeoutMs;
   }
 
   async run(schema: v.GenericSchema): Promise<unknown> {
-    const { signal, onRetry } = this.#options;
+    const { signal, onRetry } = this.options;
     for (let round = 1;; round++) {
       const answer = await this.#tryEachNode();
       if (answer !== null) return this.#validate(schema, answer.body);
@@ -339,8 +335,8 @@ class Call {
 
   /** Returns null if no node gave a final result. */
   async #tryEachNode(): Promise<{ readonly body: unknown } | null> {
-    const request = this.#request;
-    const endpoints = [...this.#endpoints];
+    const request = this.request;
+    const endpoints = [...this.endpoints];
     for (const [at, endpoint] of endpoints.entries()) {
       const { name } = endpoint;
       const leftMs = this.#leftMs();
@@ -350,7 +346,7 @@ class Call {
       const isOnly = request.isLong || !request.isIdempotent;
       const outcome = await this.#attempt(endpoint, isOnly ? leftMs : leftMs / (endpoints.length - at));
       if (outcome.kind === "answer") {
-        this.#endpoints.sort((a, b) => Number(b === endpoint) - Number(a === endpoint));
+        this.endpoints.sort((a, b) => Number(b === endpoint) - Number(a === endpoint));
         return outcome;
       }
       // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
@@ -369,12 +365,12 @@ class Call {
   }
 
   #attempt({ origin, http }: Endpoint, limitMs: number): Promise<AttemptOutcome> {
-    const { token, clusterName, signal: interrupt } = this.#options;
-    const { method, path, body = null, isStream } = this.#request;
+    const { token, clusterName, signal: interrupt } = this.options;
+    const { method, path, body = null, isStream } = this.request;
     const headers = {
       accept: isStream ? "text/event-stream" : "application/json",
       [NAMES_HEADER]: "1",
-      ...this.#request.headers,
+      ...this.request.headers,
       ...clusterName && { "x-pgraft-cluster": encodeURIComponent(clusterName) },
       ...token && { authorization: `Bearer ${token}` },
       ...this.#isChange && {
@@ -396,7 +392,7 @@ class Call {
           body,
         });
         const names = parseJsonBody(response.headers.get(NAMES_HEADER) ?? "");
-        if (v.is(NAMES, names)) this.#options.onNames?.(new Map(names));
+        if (v.is(NAMES, names)) this.options.onNames?.(new Map(names));
         return isStream && response.ok ? { kind: "answer", body: response.body } : await readResponse(response);
       } catch (error) {
         if (interrupt.aborted) throw this.#interruption();
@@ -407,7 +403,7 @@ class Call {
 
   /** A change with an unreadable response must not look like a refused one. */
   #validate(schema: v.GenericSchema, body: unknown): unknown {
-    const { method, path } = this.#request;
+    const { method, path } = this.request;
     try {
       return validateResponse(schema, body, `The response to ${method} ${path}`);
     } catch (error) {
@@ -453,17 +449,17 @@ class Call {
     return new CommandFailure(
       this.#isChange ? "Interrupted; the change may have been applied" : "Interrupted",
       EXIT.interrupted,
-      [...this.#request.checkCommand ? [this.#checkHint()] : [], ...this.#changeHints()],
+      [...this.request.checkCommand ? [this.#checkHint()] : [], ...this.#changeHints()],
     );
   }
 
   #checkHint(): string {
-    return compact(["Check the result before you retry", this.#request.checkCommand]).join(": ");
+    return compact(["Check the result before you retry", this.request.checkCommand]).join(": ");
   }
 
   /** How to find out the outcome of a change. Reads and local requests have none. */
   #changeHints(): string[] {
-    if (!this.#isChange || this.#request.isLocal) return [];
+    if (!this.#isChange || this.request.isLocal) return [];
     return [`Whether it happened: pgraft ctl raft change ${this.#id} (--cancel prevents it from happening later)`];
   }
 }

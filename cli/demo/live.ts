@@ -39,8 +39,6 @@ const TIMEOUT_MS = 500;
 
 /** The interactive demo: a screen, keys, and the buttons of the page. */
 export class LiveDemo {
-  readonly #demo: Demo;
-  readonly #io: Io;
   readonly #quitting = new AbortController();
   readonly #signal: AbortSignal;
   readonly #events: ScreenEvent[] = [];
@@ -55,16 +53,14 @@ export class LiveDemo {
   /** The user's running action. */
   #acting: Promise<void> | null = null;
 
-  constructor(demo: Demo, io: Io) {
-    this.#demo = demo;
-    this.#io = io;
+  constructor(private readonly demo: Demo, private readonly io: Io) {
     this.#signal = AbortSignal.any([demo.signal, this.#quitting.signal]);
   }
 
   /** Runs until the user quits or interrupts. */
   async run(): Promise<void> {
-    const io = this.#io;
-    this.#view = await this.#demo.view();
+    const io = this.io;
+    this.#view = await this.demo.view();
     try {
       await io.out(io.outIsTerminal ? `${SHOW.hideCursor}\x1b[2J` : `${this.#render().join("\n")}\n`);
       await Promise.race([
@@ -75,7 +71,7 @@ export class LiveDemo {
             this.#lost = await this.#countLost().catch(() => this.#lost);
           }),
           this.#servePage(),
-          openInBrowser(this.#demo.pageUrl, io, this.#signal).then((isOpen) => this.#isPageOpen = isOpen),
+          openInBrowser(this.demo.pageUrl, io, this.#signal).then((isOpen) => this.#isPageOpen = isOpen),
         ]),
         this.#handleInput(),
       ]);
@@ -94,7 +90,7 @@ export class LiveDemo {
   }
 
   #screen(): DemoScreen {
-    const { postgres, root, password, pageUrl, nodes, writer, silentMs } = this.#demo;
+    const { postgres, root, password, pageUrl, nodes, writer, silentMs } = this.demo;
     return {
       programs: postgres.words,
       root,
@@ -111,15 +107,15 @@ export class LiveDemo {
   }
 
   #render(): string[] {
-    return renderDemoScreen(this.#screen(), createPaint(this.#io.color));
+    return renderDemoScreen(this.#screen(), createPaint(this.io.color));
   }
 
   /** Updates the last event's write gap. Returns the event when its measurement ends. */
   #measure(): ScreenEvent | null {
     const event = this.#measured;
     const primary = this.#view?.primary;
-    if (event) event.gapMs = this.#demo.gapMs;
-    if (!event || !primary || this.#demo.sinceMark < ROWS_AFTER) return null;
+    if (event) event.gapMs = this.demo.gapMs;
+    if (!event || !primary || this.demo.sinceMark < ROWS_AFTER) return null;
     const { id, epoch } = primary;
     event.outcome = `node${id} is the primary${epoch === this.#formerEpoch ? " as before" : `, in epoch ${epoch}`}`;
     this.#measured = null;
@@ -127,25 +123,25 @@ export class LiveDemo {
   }
 
   async #refresh(): Promise<void> {
-    this.#view = await this.#demo.view();
+    this.#view = await this.demo.view();
     const over = this.#measure();
-    if (this.#io.outIsTerminal) {
+    if (this.io.outIsTerminal) {
       // Redraw in place, to avoid flicker.
       const lines = fitToTerminal(this.#render(), Deno.consoleSize());
-      await this.#io.out(`\x1b[H${lines.join("\x1b[K\r\n")}\x1b[K\r\n\x1b[J`);
-    } else if (over) await this.#io.out(`${eventLine(over)}\n`);
+      await this.io.out(`\x1b[H${lines.join("\x1b[K\r\n")}\x1b[K\r\n\x1b[J`);
+    } else if (over) await this.io.out(`${eventLine(over)}\n`);
   }
 
   /** Verifies that the primary has every row that was acknowledged before the session began. */
   async #countLost(): Promise<number> {
-    const { last, doubtful, acknowledged } = this.#demo.writer;
-    using session = await this.#demo.connectToPrimary(CONNECT_TIMEOUT_MS);
-    return (await this.#demo.verify(session, { last, doubtful, acknowledged })).lost;
+    const { last, doubtful, acknowledged } = this.demo.writer;
+    using session = await this.demo.connectToPrimary(CONNECT_TIMEOUT_MS);
+    return (await this.demo.verify(session, { last, doubtful, acknowledged })).lost;
   }
 
   /** Carries out what the page's buttons ask for, and tells the page what the client sees. */
   #servePage(): Promise<void> {
-    const { nodes } = this.#demo;
+    const { nodes } = this.demo;
     let doneRevision = 0;
     return this.#repeat(PAGE_POLL_MS, async (polls) => {
       if (polls % POLLS_PER_REPORT === 0) {
@@ -161,12 +157,12 @@ export class LiveDemo {
   }
 
   async #handleInput(): Promise<void> {
-    for await (const action of readActions(this.#io, this.#signal)) {
+    for await (const action of readActions(this.io, this.#signal)) {
       if (action === "quit") return;
       // Ignore keys during an action: the user pressed them with an outdated screen.
       if (this.#acting) continue;
       this.#perform(action);
-      if (!this.#io.inIsTerminal) await this.#acting;
+      if (!this.io.inIsTerminal) await this.#acting;
     }
     // The input has ended, so wait for a signal.
     await untilInterrupted(this.#signal).catch(nullIf(CommandFailure));
@@ -178,13 +174,13 @@ export class LiveDemo {
     this.#measured = null;
     const primary = this.#view?.primary;
     this.#formerEpoch = primary?.epoch;
-    this.#demo.mark();
-    this.#acting = act(action, this.#demo.nodes, primary?.id).then((what) => {
+    this.demo.mark();
+    this.#acting = act(action, this.demo.nodes, primary?.id).then((what) => {
       this.#measured = { what, gapMs: 0, outcome: "" };
       this.#events.push(this.#measured);
     }, async (error) => {
       this.#note = escapeLine(messageOf(error));
-      if (!this.#io.outIsTerminal) await this.#io.out(`${this.#note}\n`).catch(nullIfSystemError);
+      if (!this.io.outIsTerminal) await this.io.out(`${this.#note}\n`).catch(nullIfSystemError);
     }).finally(() => this.#acting = null);
   }
 }

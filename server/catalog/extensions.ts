@@ -55,17 +55,14 @@ export interface LackingExtension {
 /** Finds the extensions that a database has, and whose files this member lacks. A standby has the same catalog. */
 export class ExtensionWatch {
   lacking: readonly LackingExtension[] = [];
-  readonly #ha: Ha;
   #dueAtMs = -Infinity;
   #looking: Promise<void> | null = null;
 
-  constructor(ha: Ha) {
-    this.#ha = ha;
-  }
+  constructor(private readonly ha: Ha) {}
 
   /** Begins a look if one is due, and does not wait for it. */
   tick(): void {
-    if (this.#ha.node.clock.nowMs() >= this.#dueAtMs) this.#looking ??= this.#look();
+    if (this.ha.node.clock.nowMs() >= this.#dueAtMs) this.#looking ??= this.#look();
   }
 
   /** Looks now. Never rejects. */
@@ -81,14 +78,14 @@ export class ExtensionWatch {
       found.push(...rows ?? this.lacking.filter(({ database }) => database === name));
     }
     if (databases) this.lacking = found;
-    const pauses = databases?.length ?? (this.#ha.servingInstance() ? 1 : 0);
-    this.#dueAtMs = this.#ha.node.clock.nowMs() + pauses * PAUSE_PER_DATABASE_MS;
+    const pauses = databases?.length ?? (this.ha.servingInstance() ? 1 : 0);
+    this.#dueAtMs = this.ha.node.clock.nowMs() + pauses * PAUSE_PER_DATABASE_MS;
     this.#looking = null;
   }
 
   /** Null if the server can't be asked, which has its own finding. */
   async #query<T>(database: string, sql: string): Promise<T[] | null> {
-    const instance = this.#ha.node.signal.aborted ? null : this.#ha.servingInstance();
+    const instance = this.ha.node.signal.aborted ? null : this.ha.servingInstance();
     return instance && await inKnownDatabase(instance, database, (query) => query<T>(sql)).catch(() => null);
   }
 }

@@ -51,17 +51,15 @@ type AgentServices =
 
 /** Connects the agent of this node's PostgreSQL to Raft and to the other agents. */
 export class LocalAgent {
-  readonly #node: LocalNode;
-  readonly #local: LocalPostgres | null;
-  readonly #reports: AgentReports;
   readonly #sendReport: SendNote<AgentReport>;
   /** Null on a witness, and until the node is a member. */
   #running: { readonly agent: Agent; readonly hook: RoleHook } | null = null;
 
-  constructor(node: LocalNode, local: LocalPostgres | null, reports: AgentReports) {
-    this.#node = node;
-    this.#local = local;
-    this.#reports = reports;
+  constructor(
+    private readonly node: LocalNode,
+    private readonly local: LocalPostgres | null,
+    private readonly reports: AgentReports,
+  ) {
     const openBackup = createBackupSource(local?.instance ?? null);
     node.peers.downloads.push((name) =>
       Promise.resolve(name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null)
@@ -81,7 +79,7 @@ export class LocalAgent {
   }
 
   async start({ routerReport, checkRemoval, ...services }: AgentServices): Promise<void> {
-    const [node, local, reports, sendReport] = [this.#node, this.#local, this.#reports, this.#sendReport];
+    const [node, local, reports, sendReport] = [this.node, this.local, this.reports, this.#sendReport];
     if (!local) return;
     // This node may lead before its own agent has reported, and must wait for that copy as for any other (R38).
     reports.presence(node.id, true);

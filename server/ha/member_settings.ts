@@ -55,17 +55,14 @@ type Parameters = Readonly<Record<string, string>>;
 
 /** What the cluster's configuration asks of each data member. */
 export class MemberSettings {
-  readonly #node: LocalNode;
-  readonly #local: LocalPostgres | null;
-  readonly #reports: AgentReports;
-  readonly #agent: LocalAgent;
   readonly #questions;
 
-  constructor(node: LocalNode, local: LocalPostgres | null, reports: AgentReports, agent: LocalAgent) {
-    this.#node = node;
-    this.#local = local;
-    this.#reports = reports;
-    this.#agent = agent;
+  constructor(
+    private readonly node: LocalNode,
+    private readonly local: LocalPostgres | null,
+    private readonly reports: AgentReports,
+    private readonly agent: LocalAgent,
+  ) {
     const longTimeout = { timeoutMs: CHECK_TIMEOUT_MS };
     this.#questions = {
       check: new Question(node, "check_parameters", (next: Parameters) => this.#check(next), longTimeout),
@@ -92,9 +89,9 @@ export class MemberSettings {
 
   /** A witness asks a member that has PostgreSQL. */
   checkRules(rules: readonly NamedHbaRule[]): Promise<CheckedRules> {
-    const { id } = this.#node;
-    const other = this.#members().find((one) => !this.#reports.isLost(one.id));
-    return this.#questions.rules.ask(this.#local ? id : other?.id ?? id, [...rules]);
+    const { id } = this.node;
+    const other = this.#members().find((one) => !this.reports.isLost(one.id));
+    return this.#questions.rules.ask(this.local ? id : other?.id ?? id, [...rules]);
   }
 
   /** What `ALTER SYSTEM` has set on each member. */
@@ -108,15 +105,15 @@ export class MemberSettings {
   }
 
   #members(): { id: number; name: string }[] {
-    return [...this.#node.state(CLUSTER).members.keys()].map((id) => ({ id, name: this.#node.nameOf(id) }));
+    return [...this.node.state(CLUSTER).members.keys()].map((id) => ({ id, name: this.node.nameOf(id) }));
   }
 
   #askAll<I, O>(question: Question<I, O>, input: I): Promise<GatheredAnswers<O>> {
-    return question.askEach(this.#members(), input, (id) => id !== this.#node.id && this.#reports.isLost(id));
+    return question.askEach(this.#members(), input, (id) => id !== this.node.id && this.reports.isLost(id));
   }
 
   #instance(): Instance {
-    return present(this.#local, "a member with PostgreSQL").instance;
+    return present(this.local, "a member with PostgreSQL").instance;
   }
 
   async #checkRules(rules: readonly NamedHbaRule[]): Promise<CheckedRules> {
@@ -128,7 +125,7 @@ export class MemberSettings {
 
   async #check(next: Parameters): Promise<string | null> {
     const { files } = this.#instance();
-    const current = newestConfig(this.#node.state(CLUSTER))?.parameters ?? {};
+    const current = newestConfig(this.node.state(CLUSTER))?.parameters ?? {};
     const why = await files.checkParameters(new Map(Object.entries(next)));
     // What is wrong already must not block every other change.
     if (why !== null && why !== await files.checkParameters(new Map(Object.entries(current)))) {
@@ -137,7 +134,7 @@ export class MemberSettings {
     const changed = Object.entries(next).filter(([name, value]) => value !== current[name]);
     if (changed.some(([name]) => name === "shared_buffers")) {
       // The node's share of the machine is advice. The whole machine is a limit.
-      const { config } = this.#node;
+      const { config } = this.node;
       const whole = { ...config, postgresql: { ...config.postgresql, memory: null, nodesPerMachine: 1 } };
       const misfit = findMisfit({ ...await measureMachine(whole), hasStatements: null }, next);
       if (misfit?.isFatal) return `${misfit.text}; ${misfit.setting} would fit`;
@@ -148,7 +145,7 @@ export class MemberSettings {
 
   /** Only a session looks into the catalog, as for a tablespace or an encoding. A library may refuse to load there. */
   async #tryInSession(values: readonly [string, string][], libraries: readonly string[]): Promise<string | null> {
-    if (this.#reports.report(this.#node.id)?.role === "none") return null;
+    if (this.reports.report(this.node.id)?.role === "none") return null;
     const session = await this.#instance().open(QUERY);
     try {
       for (const [name, value] of values) await session.run(TRY_VALUE, [name, value], QUERY.timeoutMs);
@@ -179,9 +176,9 @@ export class MemberSettings {
   }
 
   async #awaitVersion(version: number, names: readonly string[]): Promise<MemberConfigJson> {
-    const { id, clock, signal } = this.#node;
+    const { id, clock, signal } = this.node;
     const report = await pollUntil(() => {
-      const seen = this.#reports.report(id);
+      const seen = this.reports.report(id);
       if (!seen || seen.role === "none") throw new Error("PostgreSQL does not run there");
       const hasRules = Math.max(seen.hbaVersion ?? 0, seen.hbaRefusedVersion ?? 0) >= version;
       return seen.config.version >= version && !seen.config.isStale && hasRules ? seen : null;
@@ -195,7 +192,7 @@ export class MemberSettings {
     const instance = this.#instance();
     for (const name of hiding) await instance.query(`alter system reset ${quoteIdentifier(name)}`, [], QUERY);
     await instance.reload({ of: "settings" });
-    this.#agent.settingsChanged();
+    this.agent.settingsChanged();
     return memberConfigToJson({ version, ...await instance.status.viewConfiguration(QUERY) });
   }
 }

@@ -26,20 +26,17 @@ const LOG = logger("ha");
 
 /** While this node leads, it keeps the votes in the primary's site, and the primary in the preferred zone. */
 export class Placement {
-  readonly #ha: Ha;
   #soundSinceMs: number | null = null;
   #delayMs = RETURN_DELAY.firstMs;
 
-  constructor(ha: Ha) {
-    this.#ha = ha;
-  }
+  constructor(private readonly ha: Ha) {}
 
   /** Runs until the node stops. Without sites and without a preferred zone it does not poll. */
   async run(): Promise<void> {
-    const { node } = this.#ha;
+    const { node } = this.ha;
     const hasWork = (): boolean =>
       node.raft.leadership().role === "leader" &&
-      (Boolean(newestConfig(this.#ha.state())?.cluster.preferredZone) ||
+      (Boolean(newestConfig(this.ha.state())?.cluster.preferredZone) ||
         node.state(MEMBER_TABLE).values().some(({ site }) => site));
     while (!node.signal.aborted) {
       if (!hasWork()) this.#soundSinceMs = null;
@@ -55,10 +52,10 @@ export class Placement {
   }
 
   async #moveVote(): Promise<boolean> {
-    const { raft, id: leader } = this.#ha.node;
+    const { raft, id: leader } = this.ha.node;
     // A new leader may not have applied the last switch of site yet (R10).
-    await this.#ha.confirm();
-    const change = nextVoteChange(this.#ha.state(), placedNodes(this.#ha), leader);
+    await this.ha.confirm();
+    const change = nextVoteChange(this.ha.state(), placedNodes(this.ha), leader);
     if (!change) return false;
     const { kind, id } = change;
     if (kind === "promote") await raft.promoteMember(id, "voter", CHANGE);
@@ -69,7 +66,7 @@ export class Placement {
   }
 
   async #returnPrimary(): Promise<void> {
-    const ha = this.#ha;
+    const ha = this.ha;
     const target = this.#returnTarget();
     const nowMs = ha.node.clock.nowMs();
     this.#soundSinceMs = target === null ? null : this.#soundSinceMs ?? nowMs;
@@ -83,7 +80,7 @@ export class Placement {
   }
 
   #returnTarget(): MemberId | null {
-    const ha = this.#ha;
+    const ha = this.ha;
     const [state, observations] = [ha.state(), ha.reports.observations()];
     const members = new Map([...state.members].filter(([, { isRemote }]) => !isRemote));
     const isBusy = dueJob(ha.node.state(SCHEDULE), Date.now()) ||

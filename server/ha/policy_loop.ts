@@ -39,8 +39,6 @@ const YIELD = { waitMs: 1000, share: 0.25, everyMs: 30_000 };
 
 /** Runs the failover policy while this node is the Raft leader. */
 export class PolicyLoop {
-  readonly #node: LocalNode;
-  readonly #reports: AgentReports;
   readonly #waker: Waker;
   /** The last term in which this leader applied an entry of that term (R10). */
   #confirmedTerm: Term = 0;
@@ -48,9 +46,7 @@ export class PolicyLoop {
   #lastLogged = "";
   #yieldedAtMs = -Infinity;
 
-  constructor(node: LocalNode, reports: AgentReports) {
-    this.#node = node;
-    this.#reports = reports;
+  constructor(private readonly node: LocalNode, private readonly reports: AgentReports) {
     this.#waker = new Waker(node.clock);
     reports.listeners.push(this.#waker.wake);
   }
@@ -58,13 +54,13 @@ export class PolicyLoop {
   /** Runs until the signal aborts. It continues while the node stops, since its own agent may need a switchover. */
   async run(signal: AbortSignal): Promise<void> {
     const { wake } = this.#waker;
-    const unsubscribe = onClusterChange(this.#node, wake);
+    const unsubscribe = onClusterChange(this.node, wake);
     signal.addEventListener("abort", wake);
-    this.#phase = { name: "", sinceMs: this.#node.clock.nowMs() };
+    this.#phase = { name: "", sinceMs: this.node.clock.nowMs() };
     while (!signal.aborted) {
       try {
         // Starved nodes would elect one leader after the other, and routers admit nobody meanwhile (R39).
-        this.#node.settings.stretchElections(this.#reports.starvedMs);
+        this.node.settings.stretchElections(this.reports.starvedMs);
         if (await this.#mayDecide()) {
           await this.#decide();
           await this.#yieldIfStarved();
@@ -79,19 +75,19 @@ export class PolicyLoop {
 
   /** Evaluates the policy on this node's view, without proposing anything. */
   evaluate(): { readonly input: PolicyInput; readonly decision: Decision } {
-    const { raft, clock, config: { cluster }, electionTimeoutMs } = this.#node;
-    const state = this.#node.state(CLUSTER);
+    const { raft, clock, config: { cluster }, electionTimeoutMs } = this.node;
+    const state = this.node.state(CLUSTER);
     const { phase } = state;
     // A pending switchover has its own deadline, so it counts as a separate phase here.
     const switchover = phase.kind === "open" ? phase.switchover?.number ?? 0 : 0;
     const epoch = "epoch" in phase ? phase.epoch : 0;
-    const observations = this.#reports.observations();
+    const observations = this.reports.observations();
     const name = `${phase.kind} ${epoch} ${switchover} ${isStopPrepared(state, observations)}`;
     const nowMs = clock.nowMs();
     if (name !== this.#phase.name) this.#phase = { name, sinceMs: nowMs };
     // A replacement leaves Raft for a moment. Forgetting the member then would lower k until its clone is done (R6).
     const replaced = [...state.members.values()].filter(({ id, leaving }) =>
-      !leaving && this.#node.state(MEMBER_TABLE).get(id)?.isReplaced
+      !leaving && this.node.state(MEMBER_TABLE).get(id)?.isReplaced
     );
     const input: PolicyInput = {
       observations,
@@ -109,36 +105,36 @@ export class PolicyLoop {
 
   /** Every router needs a prompt leader to admit clients. Unlike a failover, this ends no session. */
   async #yieldIfStarved(): Promise<void> {
-    const { id, raft, clock } = this.#node;
-    const waitMs = this.#reports.report(id)?.cpuWaitMs ?? 0;
+    const { id, raft, clock } = this.node;
+    const waitMs = this.reports.report(id)?.cpuWaitMs ?? 0;
     if (waitMs < YIELD.waitMs || clock.nowMs() - this.#yieldedAtMs < YIELD.everyMs) return;
-    const { phase, members } = this.#node.state(CLUSTER);
+    const { phase, members } = this.node.state(CLUSTER);
     if (phase.kind !== "open") return;
     const [target] =
-      [...this.#reports.observations()].find(([one, { report, reportMs }]) =>
+      [...this.reports.observations()].find(([one, { report, reportMs }]) =>
         !members.get(one)?.isRemote &&
         report?.state === "streaming" && reportMs < REPORT_OVERDUE_MS && (report.cpuWaitMs ?? 0) <= YIELD.share * waitMs
       ) ?? [];
     if (target === undefined) return;
     this.#yieldedAtMs = clock.nowMs();
-    LOG.info(`This node is short of processor time, and hands the leadership to ${this.#node.nameOf(target)}`);
+    LOG.info(`This node is short of processor time, and hands the leadership to ${this.node.nameOf(target)}`);
     await raft.transferLeadership(target);
   }
 
   /** A follower needs no timer: it is woken when it becomes the leader. */
   #sleepMs(): number | undefined {
-    const node = this.#node;
+    const node = this.node;
     if (node.raft.leadership().role !== "leader") return undefined;
     return policyPollIntervalMs(
       node.state(CLUSTER),
-      this.#reports.observations(),
+      this.reports.observations(),
       node.clock.nowMs() - this.#phase.sinceMs,
     );
   }
 
   /** A leader may decide only after it has applied all entries committed before its term (R10). */
   async #mayDecide(): Promise<boolean> {
-    const { raft } = this.#node;
+    const { raft } = this.node;
     const { role, term } = raft.leadership();
     if (role !== "leader") return false;
     if (this.#confirmedTerm === term) return true;
@@ -152,12 +148,12 @@ export class PolicyLoop {
   async #decide(): Promise<void> {
     const { input, decision: { command, findings } } = this.evaluate();
     if (!command) return;
-    const state = this.#node.state(CLUSTER);
+    const state = this.node.state(CLUSTER);
     const why = findings.map((one) => explainFinding(state, input.observations, one).text).join("; ");
     const key = `${command.type} ${"epoch" in command ? command.epoch : ""} ${why}`;
-    if (key !== this.#lastLogged) logDecision(command, why, this.#node.nameOf);
+    if (key !== this.#lastLogged) logDecision(command, why, this.node.nameOf);
     this.#lastLogged = key;
-    const result = await this.#node.internal.propose(CLUSTER, command, {
+    const result = await this.node.internal.propose(CLUSTER, command, {
       timeoutMs: PROPOSE_TIMEOUT_MS,
       forward: false,
     });

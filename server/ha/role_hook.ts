@@ -23,17 +23,12 @@ interface RoleTransition {
 export class RoleHook implements AsyncDisposable {
   /** The state of the latest run; null before the first. */
   last: RoleChange | null = null;
-  readonly #node: LocalNode;
-  readonly #log: InstanceLog;
   readonly #scope = new Scope();
   #role: ClientVisibleRole | null = null;
   #next: RoleTransition | null = null;
   #running: Promise<void> | null = null;
 
-  constructor(node: LocalNode, log: InstanceLog) {
-    this.#node = node;
-    this.#log = log;
-  }
+  constructor(private readonly node: LocalNode, private readonly log: InstanceLog) {}
 
   /** Receives the local agent's report. */
   observe(report: AgentReport): void {
@@ -45,7 +40,7 @@ export class RoleHook implements AsyncDisposable {
   /** Runs the command for the role `none`, and waits a while for it. */
   async serverStopped(): Promise<void> {
     this.#request({ role: "none", epoch: 0, timeline: 0 });
-    if (this.#running) await withTimeout(this.#running, { clock: this.#node.clock, timeoutMs: STOP_TIMEOUT_MS });
+    if (this.#running) await withTimeout(this.#running, { clock: this.node.clock, timeoutMs: STOP_TIMEOUT_MS });
   }
 
   /** Kills a running command. */
@@ -54,7 +49,7 @@ export class RoleHook implements AsyncDisposable {
   }
 
   #request(transition: RoleTransition): void {
-    const command = this.#node.config.postgresql.onRoleChange;
+    const command = this.node.config.postgresql.onRoleChange;
     if (command === null || transition.role === this.#role) return;
     this.#role = transition.role;
     this.#next = transition;
@@ -63,7 +58,7 @@ export class RoleHook implements AsyncDisposable {
   }
 
   async #work(command: string): Promise<void> {
-    const { clock } = this.#node;
+    const { clock } = this.node;
     for (let next = this.#next; next !== null; next = this.#next) {
       this.#next = null;
       const { role } = next;
@@ -75,8 +70,8 @@ export class RoleHook implements AsyncDisposable {
       const tookMs = Math.round(clock.nowMs() - begunMs);
       const change = this.last = { ...begun, ...end, tookMs };
       const fields = { tookMs, ...end.said !== "" && { said: end.said } };
-      if (end.state === "done" && end.exitCode === 0) this.#log("info", `on_role_change for ${role} is done`, fields);
-      else this.#log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
+      if (end.state === "done" && end.exitCode === 0) this.log("info", `on_role_change for ${role} is done`, fields);
+      else this.log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
     }
   }
 
@@ -85,7 +80,7 @@ export class RoleHook implements AsyncDisposable {
     { role, epoch, timeline }: RoleTransition,
     former: string,
   ): Promise<Pick<RoleChange, "state" | "exitCode" | "said">> {
-    const { id, name, clusterName, clock, config } = this.#node;
+    const { id, name, clusterName, clock, config } = this.node;
     let child: Deno.ChildProcess;
     try {
       const { program, args } = inOwnSession(command, [role]);

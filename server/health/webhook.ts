@@ -95,8 +95,6 @@ class Outbox {
  * keeps a node from using that state, it tells by itself, through an outbox in a file.
  */
 export class Webhook {
-  readonly #node: LocalNode;
-  readonly #cluster: () => ClusterJson;
   readonly #waker: Waker;
   readonly #sharedBox: Outbox;
   readonly #ownBox: Outbox;
@@ -104,9 +102,7 @@ export class Webhook {
   #own = NO_WEBHOOK;
   #seen: readonly unknown[] = [];
 
-  constructor(node: LocalNode, cluster: () => ClusterJson) {
-    this.#node = node;
-    this.#cluster = cluster;
+  constructor(private readonly node: LocalNode, private readonly cluster: () => ClusterJson) {
     this.#waker = new Waker(node.clock);
     this.#path = join(node.config.node.dataDir, WEBHOOK_FILE);
     this.#sharedBox = new Outbox(node, () => node.state(WEBHOOK), (command) => node.internal.propose(WEBHOOK, command));
@@ -114,24 +110,24 @@ export class Webhook {
   }
 
   get failure(): string | null {
-    return this.#node.state(WEBHOOK).failure ?? this.#own.failure;
+    return this.node.state(WEBHOOK).failure ?? this.#own.failure;
   }
 
   /** Call it at each change of Raft's state. */
   observe(): void {
-    const now = [this.#node.state(WEBHOOK), this.#node.state(CLUSTER).history];
+    const now = [this.node.state(WEBHOOK), this.node.state(CLUSTER).history];
     if (now.some((one, at) => one !== this.#seen[at])) this.#waker.wake();
     this.#seen = now;
   }
 
   async run(): Promise<void> {
-    const { clock, signal } = this.#node;
+    const { clock, signal } = this.node;
     signal.addEventListener("abort", this.#waker.wake);
     // The cluster's state replaces a file that is missing or damaged.
     this.#own = await Deno.readTextFile(this.#path).then(JSON.parse).catch(() => NO_WEBHOOK);
     while (!signal.aborted) {
-      const isOn = this.#own.target !== null || this.#node.state(WEBHOOK).target !== null;
-      if (isOn && this.#node.stage === "running") {
+      const isOn = this.#own.target !== null || this.node.state(WEBHOOK).target !== null;
+      if (isOn && this.node.stage === "running") {
         for (const step of [this.#followTarget, this.#speakForNode, this.#speakForCluster]) {
           await step.call(this).catch((error) => LOG.debug("The webhook must wait", { reason: messageOf(error) }));
         }
@@ -141,7 +137,7 @@ export class Webhook {
   }
 
   async #followTarget(): Promise<void> {
-    const node = this.#node;
+    const node = this.node;
     if (node.raft.leadership().leaderId === 0 || isDeepStrictEqual(node.state(WEBHOOK).target, this.#own.target)) {
       return;
     }
@@ -150,11 +146,11 @@ export class Webhook {
   }
 
   async #speakForNode(): Promise<void> {
-    const { name: member, raft, isDiskFull } = this.#node;
+    const { name: member, raft, isDiskFull } = this.node;
     const own = (code: string, title: string, text: string): ToldFinding[] => [
       { code, severity: "problem", member, title, text, command: "pgraft ctl status" },
     ];
-    const seen = (): string => this.#cluster().service?.text ?? "It reaches no majority";
+    const seen = (): string => this.cluster().service?.text ?? "It reaches no majority";
     await this.#ownBox.compare([
       ...raft.leadership().leaderId === 0 ? own("no_leader", `${member} has no leader`, seen()) : [],
       ...isDiskFull ? own("raft_disk", `${member} can't write its Raft log`, "Its disk is full") : [],
@@ -163,7 +159,7 @@ export class Webhook {
   }
 
   async #speakForCluster(): Promise<void> {
-    const [node, box] = [this.#node, this.#sharedBox];
+    const [node, box] = [this.node, this.#sharedBox];
     if (node.raft.leadership().role !== "leader" || node.state(WEBHOOK).target === null) return box.forget();
     // A new leader may not have applied what the former one has delivered.
     let { epoch, count } = await node.read(() => node.state(WEBHOOK));
@@ -171,7 +167,7 @@ export class Webhook {
       if (record.epoch <= epoch || record.openedAtMs === null) continue;
       await box.add(newsOfChange(record, (id) => node.knownName(id) ?? node.nameOf(id)), count++, record.openedAtMs);
     }
-    const { findings } = this.#cluster();
+    const { findings } = this.cluster();
     await box.compare(findingsToTell(findings), symptomsOf(findings));
     await box.send();
   }
