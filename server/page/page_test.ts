@@ -4,6 +4,8 @@ import { present } from "../../base/mod.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { AUDIT_RESPONSE, SESSIONS_RESPONSE } from "../health/schemas.ts";
 import { browserOrigins, isMemberOrigin } from "../platform/http/access.ts";
+import { settingAction } from "./browser/actions.js";
+import { state } from "./browser/state.js";
 import { deedText, sessionTree } from "./browser/views.js";
 import { PAGE_FILES } from "./files.ts";
 import { pageDocument } from "./routes.ts";
@@ -89,4 +91,25 @@ Deno.test("deedText() says in a sentence who did what", () => {
     text({ call: "POST /v1/config", request: "parameters=(work_mem) comment expected_version=3" }),
     "ann asked to change the configuration (parameters work_mem).",
   );
+});
+
+Deno.test("the page changes every setting of the cluster as one, and not as a parameter", async () => {
+  const bodies: unknown[] = [];
+  const server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, async (request) => {
+    if (request.method === "GET") return Response.json({ cluster: { survive: "node" } });
+    bodies.push(await request.json());
+    return Response.json({ changes: [] });
+  });
+  Object.assign(state, { connection: { origin: `http://127.0.0.1:${server.addr.port}`, token: "t" } });
+  try {
+    await settingAction().plan({ name: "survive", value: "zone" });
+    await settingAction().plan({ name: "work_mem", value: "8MB" });
+  } finally {
+    Object.assign(state, { connection: null });
+    await server.shutdown();
+  }
+  assertEquals(bodies, [
+    { cluster: { survive: "zone" }, dry_run: true },
+    { parameters: { work_mem: "8MB" }, dry_run: true },
+  ]);
 });

@@ -344,7 +344,6 @@ export function replaceAction({ id, name }) {
   };
 }
 
-const CLUSTER_SETTINGS = ["synchronous_mode", "maximum_lag_on_failover", "stall_timeout", "kv_quota"];
 const HBA_PREFIX = "hba.";
 const NOT_ROLLED_BACK =
   "Its commit is not rolled back: others can read it, and a failover may lose it. Its client sees no success.";
@@ -378,11 +377,11 @@ async function planConfigChange(route, body) {
  * @param {string} name
  * @param {string | null} value
  */
-function settingBody(name, value) {
+async function settingBody(name, value) {
   if (name.startsWith(HBA_PREFIX)) return { hba: { [name.slice(HBA_PREFIX.length)]: value } };
   if (value !== null && name === "hba_order") return { hba_order: value.split(/\s*,\s*/) };
-  const isOwn = value !== null && CLUSTER_SETTINGS.includes(name);
-  return { [isOwn ? "cluster" : "parameters"]: { [name]: value } };
+  const { cluster } = await call("GET /v1/config");
+  return { [name in cluster ? "cluster" : "parameters"]: { [name]: value } };
 }
 
 /**
@@ -405,8 +404,8 @@ export function settingAction(name = "", value = "") {
       const what = value.trim() || !name ? `${word}=${pastedWord(value.trim() || "VALUE")}` : `--unset ${word}`;
       return `pgraft ctl config set ${what}${comment ? ` --comment ${pastedWord(comment)}` : ""}`;
     },
-    plan: ({ name = "", value = "", comment }) =>
-      planConfigChange("POST /v1/config", { ...settingBody(name.trim(), value.trim() || null), comment }),
+    plan: async ({ name = "", value = "", comment }) =>
+      planConfigChange("POST /v1/config", { ...await settingBody(name.trim(), value.trim() || null), comment }),
   };
 }
 
