@@ -15,7 +15,8 @@ const USERS_RESPONSE = responseSchema("The roles that may log in, without those 
 /** The users of PostgreSQL. */
 export type UsersJson = JsonOf<typeof USERS_RESPONSE>["users"];
 
-const ALTER = described(v.optional(v.boolean(), false), "Change the one that exists, instead of creating it");
+const FLAG = v.optional(v.boolean(), false);
+const ALTER = described(FLAG, "Change the one that exists, instead of creating it");
 
 const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
   databases: v.array(
@@ -50,8 +51,8 @@ export const CATALOG_API = {
     summary: "Create a user, given a SCRAM verifier",
     body: v.strictObject({
       ...PASSWORD_BODY.entries,
-      superuser: v.optional(v.boolean(), false),
-      createdb: v.optional(v.boolean(), false),
+      superuser: FLAG,
+      createdb: FLAG,
       alter: ALTER,
     }),
   },
@@ -84,7 +85,7 @@ export const CATALOG_API = {
   "POST /v1/extensions": {
     ...CHECKED_CHANGE,
     summary: "Create an extension, if every member has its files and has loaded what it needs",
-    body: v.strictObject({ name: NAME, database: DATABASE, preload: v.optional(v.boolean(), false) }),
+    body: v.strictObject({ name: NAME, database: DATABASE, preload: FLAG }),
     response: responseSchema("What was done, or is to do", {
       name: v.string(),
       created: described(v.array(v.string()), "It and those that it requires, unless the database had them"),
@@ -100,7 +101,7 @@ export const CATALOG_API = {
       kind: v.picklist(["user", "database", "extension"]),
       name: NAME,
       database: DATABASE,
-      end_sessions: v.optional(v.boolean(), false),
+      end_sessions: FLAG,
     }),
     response: responseSchema("What went, or would go", { name: v.string(), effects: v.array(v.string()) }),
   },

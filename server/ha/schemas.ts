@@ -391,6 +391,7 @@ export const DRILL_RESPONSE = responseSchema("The failover that followed the cra
 
 const MAX_AUTHOR_CHARS = 100;
 const MAX_COMMENT_CHARS = 500;
+const FLAG = v.optional(v.boolean(), false);
 /** The author and the comment of a configuration change. */
 const AUTHOR_FIELDS = {
   author: v.optional(v.pipe(v.string(), v.maxLength(MAX_AUTHOR_CHARS)), ""),
@@ -401,7 +402,7 @@ export const PARAMETER_VALUES = v.record(v.string(), v.nullable(v.union([v.strin
 const CHANGE_FIELDS = {
   ...AUTHOR_FIELDS,
   expected_version: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1))),
-  dry_run: v.optional(v.boolean(), false),
+  dry_run: FLAG,
 };
 
 export const ROLLBACK_BODY = v.strictObject({
@@ -412,7 +413,6 @@ export const ROLLBACK_BODY = v.strictObject({
 const DRY_RUN_TEXT = v.pipe(v.string(), v.parseJson(), v.object({ dry_run: v.literal(true) }));
 
 const NODE = v.optional(v.nullable(MEMBER_ID_FIELD), null);
-const FLAG = v.optional(v.boolean(), false);
 const JOB_FIELDS = {
   at_ms: v.optional(v.nullable(v.pipe(v.number(), v.integer())), null),
   author: AUTHOR_FIELDS.author,
@@ -489,8 +489,8 @@ export const HA_API = {
     summary: "Fail over to a standby",
     body: v.strictObject({
       target: v.optional(MEMBER_ID_FIELD),
-      allow_data_loss: v.optional(v.boolean(), false),
-      skip_archive: v.optional(v.boolean(), false),
+      allow_data_loss: FLAG,
+      skip_archive: FLAG,
     }),
     response: NEW_PRIMARY_RESPONSE,
     isLong: true,
