@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { endOf, messageOf, Scope, withTimeout } from "../base/mod.ts";
+import { endOf, messageOf, pause, Scope, withTimeout } from "../base/mod.ts";
 import type { OnStop } from "../pg/agent/mod.ts";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
@@ -14,6 +14,7 @@ import { patroniStatusRoutes } from "./compat/patroni_status.ts";
 import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
 import { createMetricAliases, ramdStatusRoutes } from "./compat/ramd_status.ts";
 import { configRoutes } from "./ha/config_routes.ts";
+import { defineLevelRaise } from "./ha/feature_level.ts";
 import { Ha } from "./ha/ha.ts";
 import { SCHEDULE } from "./ha/jobs.ts";
 import { findPostgres, type LocalPostgres } from "./ha/local_postgres.ts";
@@ -55,7 +56,8 @@ import { AUDIT_FILE } from "./platform/observe/audit.ts";
 import { logAtDebug, logger } from "./platform/observe/logger.ts";
 import { processRoutes } from "./platform/observe/routes.ts";
 import { createConfiguredDirectory, markDirectory, refuseOtherFormat } from "./platform/os/data_directory.ts";
-import type { StatePart } from "./platform/state/machine.ts";
+import { NO_LEVEL } from "./platform/state/level.ts";
+import { LEVEL, type StatePart } from "./platform/state/machine.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "./platform/state/parts.ts";
 import { routerRoutes } from "./router/routes.ts";
 import { Routing } from "./router/service.ts";
@@ -67,6 +69,8 @@ import { SqlServices } from "./sql/services.ts";
 const HAND_OVER_TIMEOUT_MS = 1000;
 /** How long a whole stop may take. Stopping PostgreSQL includes a switchover and a fast shutdown. */
 const STOP_TIMEOUTS_MS = { keep: 30_000, leave_to_guard: 30_000, stop: 150_000 } as const;
+const MARK_RETRY_MS = 10_000;
+const LEVEL_WAIT_MS = 600_000;
 const LOG = logger("node");
 
 /** The parts of the replicated state. */
@@ -141,7 +145,7 @@ export class Node {
       ...pageRoutes(members, roleRoutes(ha)),
       ...haRoutes(ha, defineReachQuestion(node), service),
       ...configRoutes(ha, backupSettings.commit),
-      ...upgradeRoutes(ha),
+      ...upgradeRoutes(ha, defineLevelRaise(node, () => routing.attached?.levels() ?? [])),
       ...membershipRoutes(members),
       ...backupRoutes(ha),
       ...backupSettings.routes(),
@@ -226,6 +230,7 @@ export class Node {
     background.spawn(() => health.run());
     background.spawn(() => health.webhook.run());
     background.spawn(() => this.#forkNotice.run());
+    background.spawn(() => markLevels(node));
     const started = this.sql.listen().then(() => this.membership.startRaft()).then(() => this.#watchRaft());
     // A stop must not interrupt a bootstrap halfway.
     scope.spawn(() => endOf(started));
@@ -281,6 +286,21 @@ export class Node {
   #end(reason: Error | null): void {
     this.local.scope.abort();
     this.#reason.resolve(reason);
+  }
+}
+
+/** Keeps the directory's level at the state's, so that an older build refuses it before it takes part in anything. */
+async function markLevels(node: LocalNode): Promise<void> {
+  for (let marked = NO_LEVEL; !node.signal.aborted;) {
+    if (!await node.waitFor(() => node.state(LEVEL) !== marked, LEVEL_WAIT_MS)) continue;
+    const level = node.state(LEVEL);
+    try {
+      await markDirectory(node.config.node.dataDir, level);
+      marked = level;
+    } catch (error) {
+      LOG.debug("Could not write the feature level yet", { reason: messageOf(error) });
+      await pause(node.clock, MARK_RETRY_MS, node.signal);
+    }
   }
 }
 

@@ -21,7 +21,7 @@ import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
 import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, OPTIONAL_NODE_ARGUMENT } from "./session.ts";
 import { formatElapsed, waitTimeoutOption } from "./status.ts";
 
-const COLUMNS = ["ID", "NAME", "ROLE", "PGRAFT", "PROTOCOL", "POSTGRESQL"];
+const COLUMNS = ["ID", "NAME", "ROLE", "PGRAFT", "MAX LEVEL", "POSTGRESQL"];
 /** The new primary records the gap shortly after it has opened. */
 const GAP_WAIT = { timeoutMs: 5000, everyMs: 100 };
 
@@ -130,7 +130,7 @@ interface NodeVersions {
   readonly name: string;
   readonly role: string;
   readonly pgraft: string;
-  readonly protocol: number | null;
+  readonly max_level: number | null;
   readonly postgresql: string | null;
 }
 
@@ -144,15 +144,15 @@ async function readVersions({ client }: CtlSession): Promise<NodeVersions[]> {
       name,
       role: kind === "witness" ? kind : role,
       pgraft: node?.version ?? "",
-      protocol: node?.protocol ?? null,
+      max_level: node?.max_level ?? null,
       postgresql: postgresql_version ?? null,
     };
   });
 }
 
 function versionLines(nodes: readonly NodeVersions[], { paint }: CtlSession): string[] {
-  const rows = nodes.map(({ id, name, role, pgraft, protocol, postgresql }) =>
-    [id, name, role, pgraft, protocol, postgresql].map(formatCell)
+  const rows = nodes.map(({ id, name, role, pgraft, max_level, postgresql }) =>
+    [id, name, role, pgraft, max_level, postgresql].map(formatCell)
   );
   return tableLines(COLUMNS, rows, paint);
 }
@@ -165,7 +165,7 @@ function isOlder(version: string | null, other: string | null): boolean {
 }
 
 function isBehind(node: NodeVersions, other: NodeVersions): boolean {
-  return isOlder(node.pgraft, other.pgraft) || (node.protocol ?? 0) < (other.protocol ?? 0) ||
+  return isOlder(node.pgraft, other.pgraft) || (node.max_level ?? 0) < (other.max_level ?? 0) ||
     isOlder(node.postgresql, other.postgresql);
 }
 
@@ -186,15 +186,19 @@ export async function checkUpgrade(session: CtlSession): Outcome {
   const next = behind[0] ?? ordered[0]?.id;
   if (next === undefined) throw commandFailure("The cluster has no members yet");
   const why = await whyWait(session, next);
+  const { level } = await session.client.call("GET /v1/nodes");
+  const canRise = nodes.every(({ max_level }) => (max_level ?? 0) > level);
   const lines = [
     ...versionLines(nodes, session),
     "",
+    `The cluster is at feature level ${level}`,
+    ...canRise ? ["When you trust this version, run pgraft ctl upgrade level"] : [],
     behind.length === 0
       ? `All nodes run the same versions. An upgrade begins with ${session.nameOf(next)}`
       : `Still to upgrade: ${behind.join(", ")}. ${session.nameOf(next)} is next`,
     why === null ? "The cluster may go on" : `Wait: ${escapeLine(why)}`,
   ];
-  const body = { nodes, behind, next, allowed: why === null, why };
+  const body = { nodes, level, behind, next, allowed: why === null, why };
   await session.printSuccess(body, lines);
   return why === null ? EXIT.ok : EXIT.failure;
 }

@@ -162,6 +162,26 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
+    path: "ctl upgrade level",
+    summary: "Turn on what a new version of pgraft brings, and give up the way back to the old one",
+    about: ["It raises the cluster's feature level. Every member must answer, and run the new version."],
+    examples: { "pgraft ctl upgrade level": "When you trust the new version of pgraft" },
+    options: CONFIRM_OPTIONS,
+    run: async ({ options }, session) => {
+      const planned = await session.client.call("POST /v1/upgrade/level", { body: { dry_run: true } });
+      const { from, to } = planned;
+      if (from === to) {
+        return await session.printSuccess(planned, `Feature level ${from} is the newest that the members have`);
+      }
+      const warning = [
+        `The feature level rises from ${from} to ${to}. The old version of pgraft can't be put back then.`,
+      ];
+      if (!await session.mayProceed(options, warning)) return;
+      const answer = await session.client.call("POST /v1/upgrade/level", { body: {} }, "pgraft ctl upgrade --check");
+      await session.printSuccess(answer, `The cluster is at feature level ${answer.to}`);
+    },
+  }),
+  ctlCommand({
     path: "ctl upgrade status",
     summary: "Show the steps of the latest major upgrade, with their times",
     examples: { [STATUS_LINE]: "See how far it is" },

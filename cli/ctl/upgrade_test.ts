@@ -3,7 +3,7 @@ import type { UpgradeJson } from "../../server/ha/upgrade_schemas.ts";
 import { fakeProblem, type FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl, type CtlTestResult, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
-type Versions = readonly [pgraft: string, protocol: number, postgresql: string];
+type Versions = readonly [pgraft: string, max_level: number, postgresql: string];
 
 const NEW: Versions = ["0.10.0", 3, "17.10"];
 
@@ -18,7 +18,7 @@ function clusterOf(all: readonly Versions[]): FakeResponder {
         postgresql_version,
       })),
     },
-    "GET /v1/nodes": { nodes: all.map(([version, protocol], at) => ({ id: at + 1, version, protocol })) },
+    "GET /v1/nodes": { level: 2, nodes: all.map(([version, max_level], at) => ({ id: at + 1, version, max_level })) },
     "GET /v1/restart?node=1": { allowed: true },
     "GET /v1/restart?node=2": { allowed: true },
     "GET /v1/restart?node=3": fakeProblem(409, "conflict", { detail: "node 2 clones" }),
@@ -113,4 +113,10 @@ Deno.test("upgrade refuses an option that would be ignored, before it asks the c
     const { code, seen } = await ctl(["upgrade", ...line.split(" ")], upgradeThatEnds(OPEN));
     assertEquals([code, seen], [2, []], line);
   }
+});
+
+Deno.test("upgrade --check offers the next feature level only when all nodes have it", async () => {
+  const offers = async (all: Versions[]): Promise<boolean> =>
+    (await ctl(["upgrade", "--check"], clusterOf(all))).out.includes("run pgraft ctl upgrade level");
+  assertEquals([await offers([NEW, NEW, NEW]), await offers([NEW, NEW, ["0.9.0", 2, "17.10"]])], [true, false]);
 });

@@ -28,7 +28,7 @@ export interface SignedRequest {
   readonly nonce: string;
   /** Issued by the server for this request. */
   readonly challenge: string;
-  /** The {@linkcode WIRE_VERSION} of the request. */
+  /** The version of the protocol that the sender has chosen. */
   readonly version: number;
   /** The index of the caller's latest configuration if that lists the caller, otherwise 0. */
   readonly configurationIndex: Index;

@@ -14,7 +14,7 @@ import {
   withNodes,
 } from "../../tests/kits/raft/http/transport_kit.ts";
 import { encodeFrame } from "./codec.ts";
-import { CHALLENGE_PATH, VERSION_HEADER, WIRE_VERSION } from "./protocol.ts";
+import { CHALLENGE_PATH, VERSION_HEADER } from "./protocol.ts";
 
 /** Stands for node 9: answers every opening with these bytes. */
 interface FakePeer {
@@ -23,13 +23,13 @@ interface FakePeer {
   close(): Promise<void>;
 }
 
-function fakePeer(answer: (request: Request) => Response | Promise<Response>, version = WIRE_VERSION): FakePeer {
+function fakePeer(answer: (request: Request) => Response | Promise<Response>, version = "1-1"): FakePeer {
   const port = freePort();
   const abort = new AbortController();
   let openings = 0;
   const server = Deno.serve({ port, hostname: "127.0.0.1", signal: abort.signal, onListen: () => {} }, (request) => {
     if (request.url.endsWith(CHALLENGE_PATH)) {
-      const headers = { [VERSION_HEADER]: String(version) };
+      const headers = { [VERSION_HEADER]: version };
       return new Response(null, { status: 204, headers });
     }
     openings += 1;
@@ -154,7 +154,7 @@ Deno.test("createHttpTransport() refuses a request with an invalid Host header",
   });
 });
 
-for (const version of [2, WIRE_VERSION + 1]) {
+for (const version of ["8", "2-3"]) {
   Deno.test(`createHttpTransport() asks nothing of a peer of protocol ${version}`, async () => {
     const fake = fakePeer((request) => streamOf(proveStream(request, "b")), version);
     const node = await startTransportNode(1);

@@ -5,22 +5,20 @@ import {
   BOOT_HEADER,
   CHALLENGE_HEADER,
   CHALLENGE_PATH,
+  chooseVersion,
   HANDSHAKE_REFUSALS,
   HandshakeRefusedError,
   INCARNATION_HEADER,
   isHandshakeRefusal,
   NODE_HEADER,
-  otherProtocolError,
   parseAddress,
   type PeerContext,
   randomToken,
   readProof,
-  readWireVersion,
   REFUSAL_HEADER,
   type ServePeer,
   signedRequestHeaders,
   STREAM_PATH,
-  WIRE_VERSION,
 } from "./protocol.ts";
 
 /**
@@ -151,7 +149,7 @@ export class PeerClient {
     body: Uint8Array<ArrayBuffer>,
     signal: AbortSignal,
   ): Promise<[SignedRequest, Response]> {
-    const { self, authenticator, keys } = this.#context;
+    const { self, versions, authenticator, keys } = this.#context;
     const tls = await this.#dialer.tlsFor(parseAddress(peer.address), signal);
     const scheme = tls ? "https" : "http";
     const isStream = path === STREAM_PATH;
@@ -172,8 +170,7 @@ export class PeerClient {
     await challenge.body?.cancel();
     ensureAccepted(challenge, "A request for a challenge");
     const nodeId = Number(challenge.headers.get(NODE_HEADER));
-    const version = readWireVersion(challenge.headers);
-    if (version !== WIRE_VERSION) throw otherProtocolError(nodeId, version);
+    const version = chooseVersion(versions, challenge.headers);
 
     const method = isStream ? "GET" : "POST";
     const request: SignedRequest = {

@@ -13,7 +13,6 @@ import {
   identityHeaders,
   MESSAGE_PATH,
   NODE_HEADER,
-  otherProtocolError,
   pathOf,
   type PeerContext,
   PROOF_HEADER,
@@ -23,7 +22,6 @@ import {
   signedRequestOf,
   STREAM_PATH,
   VERSION_HEADER,
-  WIRE_VERSION,
 } from "./protocol.ts";
 
 /** How often a download that nobody reads is checked. */
@@ -72,7 +70,7 @@ export class PeerHandler {
   }
 
   readonly serve: ServePeer = async (request, { host, trust }) => {
-    const { self, authenticator, limits } = this.#context;
+    const { self, versions, authenticator, limits } = this.#context;
     const { names, isServing } = this.#options;
     if (!isServing()) return refuse("unavailable", "The node is not accepting requests now");
     const refusal = refuseBrowser(request, names);
@@ -83,7 +81,7 @@ export class PeerHandler {
       const headers = {
         [CHALLENGE_HEADER]: authenticator.challenge(),
         [NODE_HEADER]: String(self.nodeId),
-        [VERSION_HEADER]: String(WIRE_VERSION),
+        [VERSION_HEADER]: `${versions.min}-${versions.max}`,
       };
       return new Response(null, { status: 204, headers });
     }
@@ -98,7 +96,7 @@ export class PeerHandler {
   };
 
   async #authenticate(raw: Request, trust?: () => void): Promise<Response> {
-    const { self, authenticator, limits } = this.#context;
+    const { self, versions, authenticator, limits } = this.#context;
     const body = await this.#readBody(raw);
     if (body === null) {
       return refuse(
@@ -109,7 +107,9 @@ export class PeerHandler {
     const request = signedRequestOf(raw, body);
     if (request === null) return refuse("malformed", "The request does not identify its sender");
     const { from, to, version } = request;
-    if (version !== WIRE_VERSION) return refuse("other_protocol", otherProtocolError(from, version).message);
+    if (version < versions.min || version > versions.max) {
+      return refuse("other_protocol", `This node does not speak version ${version} of the protocol`);
+    }
     if (request.clusterId !== self.clusterId) return refuse("foreign_cluster", "This node belongs to another cluster");
     if (to !== self.nodeId || from === self.nodeId) return refuse("wrong_node", `This is node ${self.nodeId}`);
     const verdict = authenticator.verifyRequest(request, readProof(raw.headers));

@@ -28,7 +28,6 @@ import {
   type ServePeer,
   signedRequestHeaders,
   STREAM_PATH,
-  WIRE_VERSION,
 } from "./protocol.ts";
 
 const LIMITS = limitsFrom({ requestTimeoutMs: 50, maxServedRequests: 2 });
@@ -54,6 +53,7 @@ function fixture(
   const opened: number[] = [];
   const { serve: handler } = new PeerHandler({
     self: { clusterId: "c", nodeId: 2, incarnation: 9, bootId: "b" },
+    versions: { min: 1, max: 1 },
     authenticator,
     keys,
     limits: LIMITS,
@@ -90,7 +90,7 @@ async function claimBy({ handler }: Fixture, changes: Partial<SignedRequest> = {
     to: 2,
     nonce: randomToken(),
     challenge: response.headers.get(CHALLENGE_HEADER) ?? "",
-    version: WIRE_VERSION,
+    version: 1,
     configurationIndex: 0,
     body: new Uint8Array(0),
     ...changes,
@@ -142,8 +142,8 @@ Deno.test("PeerHandler refuses streams, and says why", async (t) => {
     ["no nonce", { nonce: "x" }, 400, "malformed"],
     ["an incarnation that is no number", { incarnation: -1 }, 400, "malformed"],
     ["an unknown peer too many", { from: 999 }, 503, "unavailable"],
-    ["a newer protocol", { version: WIRE_VERSION + 1 }, 400, "other_protocol"],
-    ["an earlier commit", { version: 2 }, 400, "other_protocol"],
+    ["a newer protocol", { version: 2 }, 400, "other_protocol"],
+    ["an older protocol", { version: 0 }, 400, "other_protocol"],
   ];
   for (const [what, changes, status, reason] of cases) {
     await t.step(what, async () => {

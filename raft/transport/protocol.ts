@@ -1,10 +1,13 @@
 import { type Clock, type HostPort, invariant, type Random, splitHostPort } from "../../base/mod.ts";
-import type { NodeId } from "../core/mod.ts";
 import type { Authenticator, AuthProof, MemberKeys, Responder, SignedRequest } from "./auth.ts";
 import { isNodeId } from "./codec.ts";
 
-/** The protocol version. It covers all that peers send each other, including the replicated state. */
-export const WIRE_VERSION = 8;
+/** The versions of a protocol that a node speaks. */
+export interface VersionRange {
+  readonly min: number;
+  readonly max: number;
+}
+
 /** The path that issues challenges. */
 export const CHALLENGE_PATH = "/raft/v1/challenge";
 /** The path that accepts single messages while no stream is established. */
@@ -24,6 +27,7 @@ export const CHALLENGE_HEADER = "raft-challenge";
 /** The HMAC. */
 export const PROOF_HEADER = "raft-proof";
 const SIGNATURE_HEADER = "raft-signature";
+/** A challenge has the responder's range, as `MIN-MAX`. A request has the version that its sender has chosen. */
 export const VERSION_HEADER = "raft-version";
 /** A {@linkcode HandshakeRefusal}. */
 export const REFUSAL_HEADER = "raft-refusal";
@@ -32,6 +36,7 @@ export const REFUSAL_HEADER = "raft-refusal";
 export interface PeerContext {
   /** The identity that this node presents. */
   readonly self: Omit<Responder, "content"> & { readonly clusterId: string };
+  readonly versions: VersionRange;
   readonly authenticator: Authenticator;
   /** Null if members authenticate by the secret alone. */
   readonly keys: Pick<MemberKeys, "memberOf" | "ownIndex"> | null;
@@ -53,7 +58,7 @@ export const HANDSHAKE_REFUSALS = {
   unknown_member: "it does not know this node as a member yet",
   wrong_key: "it knows this node by another key",
   removed: "this node was removed from the cluster",
-  other_protocol: "it speaks another protocol; run the same pgraft on all nodes",
+  other_protocol: "the two have no version of the protocol in common; run neighbouring versions of pgraft",
   untrusted: "one of the two does not accept the other's certificate",
 } as const;
 
@@ -74,11 +79,20 @@ export class HandshakeRefusedError extends Error {
   }
 }
 
-export function otherProtocolError(peer: NodeId, version: number): HandshakeRefusedError {
-  const what = version > WIRE_VERSION
-    ? `a newer pgraft, which speaks protocol ${version} instead of ${WIRE_VERSION}`
-    : `an earlier commit of pgraft, which does not speak protocol ${WIRE_VERSION}`;
-  return new HandshakeRefusedError("other_protocol", `Node ${peer} runs ${what}: run the same pgraft on all nodes`);
+/**
+ * Chooses the highest version that this node and the sender of a challenge both speak.
+ *
+ * @throws {HandshakeRefusedError} If there is none.
+ */
+export function chooseVersion(own: VersionRange, challenge: Headers): number {
+  const [, min = 0, max = 0] = /^(\d{1,9})-(\d{1,9})$/.exec(challenge.get(VERSION_HEADER) ?? "")?.map(Number) ?? [];
+  const version = Math.min(own.max, max);
+  if (version >= Math.max(own.min, min)) return version;
+  throw new HandshakeRefusedError(
+    "other_protocol",
+    `Node ${numberIn(challenge, NODE_HEADER)} runs a version that is too ${min > own.max ? "new" : "old"} for this ` +
+      "one: run neighbouring versions of pgraft",
+  );
 }
 
 /** The headers with which the sender of a request or a response proves who it is. */
@@ -110,11 +124,6 @@ export function signedRequestHeaders(request: SignedRequest, proof: AuthProof): 
 
 export function readProof(headers: Headers): AuthProof {
   return { mac: headers.get(PROOF_HEADER) ?? "", signature: headers.get(SIGNATURE_HEADER) ?? "" };
-}
-
-/** Returns the protocol that a peer speaks; 0 if it names none. */
-export function readWireVersion(headers: Headers): number {
-  return numberIn(headers, VERSION_HEADER) || 0;
 }
 
 function numberIn(headers: Headers, name: string): number {
@@ -152,7 +161,7 @@ export function signedRequestOf(request: Request, body: Uint8Array): SignedReque
     to,
     nonce,
     challenge: headers.get(CHALLENGE_HEADER) ?? "",
-    version: readWireVersion(headers),
+    version: numberIn(headers, VERSION_HEADER) || 0,
     configurationIndex: numberIn(headers, "raft-configuration") || 0,
     body,
   };

@@ -32,6 +32,7 @@ import {
   type PeerContext,
   randomToken,
   type ServePeer,
+  type VersionRange,
 } from "./protocol.ts";
 
 export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
@@ -44,6 +45,12 @@ export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
   readonly secret: Uint8Array | (() => Uint8Array);
   /** The members' keys. With them, the secret only lets new nodes ask to join. */
   readonly keys?: MemberKeys;
+  /**
+   * The versions of the application's protocol that this node speaks. Two nodes accept each other if they share one.
+   *
+   * @default {{ min: 1, max: 1 }}
+   */
+  readonly versions?: VersionRange;
   /** Where to listen; port 0 picks a free one. Without it only `handler` serves. */
   readonly listen?: HostPort;
   /**
@@ -113,7 +120,7 @@ export class HttpTransport implements RaftTransport {
   #listener: PeerListener | null = null;
 
   constructor(options: HttpTransportOptions) {
-    const { clusterId, nodeId, incarnation, secret, listen } = options;
+    const { clusterId, nodeId, incarnation, secret, listen, versions = { min: 1, max: 1 } } = options;
     const { keys = null, clock = systemClock(), random = systemRandom() } = options;
     const limits = limitsFrom(options.limits);
     const authenticator = new Authenticator({
@@ -124,7 +131,7 @@ export class HttpTransport implements RaftTransport {
     });
     const self = { clusterId, nodeId, incarnation, bootId: randomToken() };
     this.#options = options;
-    this.#context = { self, authenticator, keys, limits, clock, random };
+    this.#context = { self, versions, authenticator, keys, limits, clock, random };
     this.#dialer = options.wire ?? PLAINTEXT_DIALER;
     this.#client = new PeerClient(this.#context, this.#dialer);
     this.handler = new PeerHandler(this.#context, {

@@ -242,3 +242,22 @@ async function drain(reader: ReadableStreamDefaultReader<Uint8Array<ArrayBuffer>
     sum += value.length;
   }
 }
+
+Deno.test("nodes connect if their versions overlap, and else refuse each other", async () => {
+  const ranges = [{ min: 1, max: 1 }, { min: 1, max: 2 }, { min: 2, max: 3 }];
+  const nodes = await Promise.all(ranges.map((versions, at) => startTransportNode(at + 1, { versions })));
+  const [oldest, middle, newest] = nodes;
+  assert(oldest && middle && newest);
+  try {
+    introduce(nodes);
+    const isOpen = ({ receivingSinceMs, sending }: PeerStats): boolean => receivingSinceMs !== null && sending;
+    await waitFor(
+      "the middle one has both streams",
+      () => [...middle.transport.stats().values()].filter(isOpen).length === 2,
+    );
+    await waitFor("both have refused", () => oldest.refusals.length > 0 && newest.refusals.length > 0);
+    assertEquals([oldest.refusals[0], newest.refusals[0]], ["3 other_protocol", "1 other_protocol"]);
+  } finally {
+    await Promise.all(nodes.map(({ transport }) => transport.stop()));
+  }
+});

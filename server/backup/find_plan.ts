@@ -23,7 +23,7 @@ import {
   whyShort,
 } from "../../pg/archive/mod.ts";
 import type { Waivers } from "./envelope.ts";
-import { type BackupTarget, openForRestore, readEnding, type TargetAccess } from "./target.ts";
+import { type BackupTarget, openForRestore, readEnding, refuseNewerTarget, type TargetAccess } from "./target.ts";
 
 /** A plan, and what an operator should know about it. */
 export interface FoundPlan {
@@ -70,10 +70,12 @@ export async function listArchives({ store }: Pick<BackupTarget, "store">): Prom
 
 /** Like {@linkcode listArchives}, but throws if the target has no archive, or not the wanted one. */
 export async function requireArchives(
-  name: string,
+  access: TargetAccess,
   target: Pick<BackupTarget, "store">,
   wanted: string | null,
 ): Promise<string[]> {
+  const { name } = access;
+  await refuseNewerTarget(access);
   const ids = await listArchives(target);
   if (ids.length === 0) throw new Error(`${name} holds no archive of pgraft: check the target, and that it is mounted`);
   if (wanted === null || ids.includes(wanted)) return ids;
@@ -177,7 +179,7 @@ export async function findRestorePlan(
 ): Promise<FoundPlan> {
   const { to, archive: only, from, unverified } = choice;
   const target = openForRestore(access, keys, choice);
-  const ids = await requireArchives(access.name, target, only);
+  const ids = await requireArchives(access, target, only);
   const candidates: Candidate[] = [];
   const unread = new Map<string, string>();
   const identities: StoredIdentity[] = [];

@@ -104,7 +104,7 @@ async function chooseArchives(
 ): Promise<{ readonly id: string; readonly store: ObjectStore }[]> {
   const keys = await keysOf(source);
   const target = openForRestore(access, keys, choice);
-  const ids = await requireArchives(access.name, target, choice.archive);
+  const ids = await requireArchives(access, target, choice.archive);
   return ids.filter((id) => id === (choice.archive ?? id)).map((id) => ({ id, store: target.archive(id) }));
 }
 

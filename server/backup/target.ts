@@ -32,6 +32,13 @@ const MARKER = v.pipe(
   v.object({ format: v.literal(1), id: v.string(), cluster: v.string() }),
 );
 
+/** What every later format keeps in its marker, so that this build can say which version it needs. */
+const NEWER_MARKER = v.pipe(
+  v.string(),
+  v.parseJson(),
+  v.object({ format: v.pipe(v.number(), v.minValue(2)), since: v.pipe(v.string(), v.regex(/^[\w.-]{1,40}$/)) }),
+);
+
 /** The way to a target, which has not been looked at yet. */
 export interface TargetAccess extends Disposable {
   readonly name: string;
@@ -100,12 +107,23 @@ async function openStore(
   );
 }
 
-export async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
+/** Reads the marker's text, if there is one. Throws if the target has a format that this build does not know. */
+export async function refuseNewerTarget({ raw, name }: TargetAccess): Promise<string | null> {
   const bytes = await raw.read(MARKER_KEY);
-  if (bytes === null) return null;
-  const { success, output } = v.safeParse(MARKER, new TextDecoder().decode(bytes));
+  const text = bytes && new TextDecoder().decode(bytes);
+  const { success, output } = v.safeParse(NEWER_MARKER, text);
+  if (!success) return text;
+  throw new Error(
+    `${name} has backups of format ${output.format}, which need pgraft ${output.since} or later: install that`,
+  );
+}
+
+export async function readMarker(access: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
+  const text = await refuseNewerTarget(access);
+  if (text === null) return null;
+  const { success, output } = v.safeParse(MARKER, text);
   if (success) return output;
-  throw new Error(`${MARKER_KEY} in ${name} is damaged, or from a newer pgraft: upgrade, or put a copy of it back`);
+  throw new Error(`${MARKER_KEY} in ${access.name} is damaged: put a copy of it back`);
 }
 
 /** Leaves word in a target that the cluster goes on without one of its archives. */

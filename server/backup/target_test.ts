@@ -112,7 +112,7 @@ testTarget("a target that has lost its marker is refused, and gets no new one", 
   assertMatch(await problemsOf([{ target: name }], { ...NO_ARCHIVE, archive }), /no longer holds/);
   assertEquals(await raw.read("pgraft-target.json"), null);
   await createJsonObject(raw, "pgraft-target.json", { format: 2 });
-  await assertRejects(() => openAsWriter(name, KEYS), Error, "damaged, or from a newer");
+  await assertRejects(() => openAsWriter(name, KEYS), Error, "is damaged");
 });
 
 testTarget("a store that overwrites or forgets is refused", async (access) => {

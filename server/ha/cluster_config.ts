@@ -25,6 +25,7 @@ import type { SettingType } from "../platform/config/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { requireLevel } from "../platform/state/propose.ts";
 import { findRulesTrap, findValueTrap, withNearestMethod } from "./config_traps.ts";
 import type { Ha } from "./ha.ts";
 import { refuseUnfitLayout } from "./layout.ts";
@@ -311,7 +312,8 @@ function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: P
   const shared = new Map(Object.entries(current.shared ?? {}));
   for (const [name, text] of Object.entries(changes)) {
     const property = CLUSTER_PROPERTIES.find((one) => CLUSTER_SETTINGS[one].key === name);
-    const type = SHARED_SETTINGS.get(name)?.row.type;
+    const { type, level } = SHARED_SETTINGS.get(name)?.row ?? {};
+    if (text !== null) requireLevel(node, name, property ? CLUSTER_SETTINGS[property].level : level);
     if (property === "preferredZone" && text === null) next.preferredZone = null;
     else if (property) Reflect.set(next, property, parseSetting(name, CLUSTER_SETTINGS[property].type, text));
     else if (!type) {

@@ -228,7 +228,7 @@ export const NODE_RESPONSE = responseSchema("The member", {
   raft_address: v.string(),
   api: v.string(),
   version: v.string(),
-  protocol: described(v.nullable(UINT), "The protocol that the node speaks; null until it has said so"),
+  max_level: described(v.nullable(UINT), "The highest feature level of that version; null until the node has said so"),
   leader: v.boolean(),
   match_index: v.nullable(UINT),
   last_contact_ms: v.nullable(UINT),
@@ -238,6 +238,7 @@ export const NODE_RESPONSE = responseSchema("The member", {
 export type NodeJson = JsonOf<typeof NODE_RESPONSE>;
 
 export const NODES_RESPONSE = responseSchema("The members", {
+  level: described(UINT, "The cluster's feature level"),
   nodes: v.array(v.object(NODE_RESPONSE.entries)),
   configuration_index: UINT,
 });

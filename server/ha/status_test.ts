@@ -1,5 +1,4 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { WIRE_VERSION } from "../../raft/transport/mod.ts";
 import { type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
 
 Deno.test("a node shows itself, its cluster and its members", () =>
@@ -72,7 +71,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       raft_address,
       api,
       version: "1.2.3",
-      protocol: WIRE_VERSION,
+      max_level: 1,
       leader: true,
       last_contact_ms: 0,
       active: true,

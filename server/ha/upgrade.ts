@@ -12,6 +12,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
+import type { RaiseLevel } from "./feature_level.ts";
 import type { Ha } from "./ha.ts";
 import { describeUpgradeEvent, upgradeNotes } from "./history_texts.ts";
 import { proposeRequest } from "./operator_requests.ts";
@@ -62,7 +63,7 @@ function requireUpgrade(ha: Ha): Upgrade {
 }
 
 /** The routes of a major upgrade (R44). They only propose: the leader and the agents do the rest. */
-export function upgradeRoutes(shared: Ha): Route[] {
+export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel): Route[] {
   const { node } = shared;
   const count = new Question(node, "count_commits", async (fromLsn: Lsn) => {
     const counted = await shared.requireInstance().wal.countDiscardedWal(fromLsn);
@@ -119,6 +120,7 @@ export function upgradeRoutes(shared: Ha): Route[] {
       });
       return { upgrade: upgradeToJson(ha) };
     },
+    "POST /v1/upgrade/level": ({ body }, { deadline }) => raiseLevel(deadline, body.dry_run),
     "POST /v1/upgrade/cancel": (_input, call) => take(call, { step: "fail", why: { kind: "cancelled" } }),
     "POST /v1/upgrade/finish": (_input, call) => take(call, { step: "finish" }),
     "POST /v1/upgrade/rollback": async ({ body }, call) => {

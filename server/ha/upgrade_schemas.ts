@@ -77,6 +77,12 @@ export const UPGRADE_API = {
     }),
     response: RESPONSE,
   },
+  "POST /v1/upgrade/level": {
+    access: "administer",
+    summary: "Raise the cluster's feature level, once all members have a new version of pgraft",
+    body: v.strictObject({ dry_run: v.optional(v.boolean(), false) }),
+    response: responseSchema("The feature level before and after", { from: UINT, to: UINT }),
+  },
   "POST /v1/upgrade/cancel": {
     access: "administer",
     summary: "Give up an upgrade that is not committed",

@@ -112,7 +112,7 @@ function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
   const { members, leaderId, configurationIndex } = node.status();
   const nodes = members.map((member) => {
     const { id, incarnation, role } = member;
-    const { api = "", version = "", protocol = null } = node.state(MEMBER_TABLE).get(id) ?? {};
+    const { api = "", version = "", maxLevel = null } = node.state(MEMBER_TABLE).get(id) ?? {};
     return {
       id,
       incarnation,
@@ -121,14 +121,14 @@ function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
       raft_address: member.address,
       api,
       version,
-      protocol,
+      max_level: maxLevel,
       leader: id === leaderId,
       match_index: member.matchIndex,
       last_contact_ms: node.lastContactMs(member),
       active: node.isReachable(member),
     };
   });
-  return { nodes, configuration_index: configurationIndex };
+  return { level: node.machine.level, nodes, configuration_index: configurationIndex };
 }
 
 function requireNode(node: LocalNode, id: number): NodeJson {

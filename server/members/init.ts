@@ -42,6 +42,7 @@ import {
   createJoinToken,
   decryptJoinMessage,
   encryptJoinMessage,
+  introduce,
   type JoinToken,
   namedPlace,
   parseJoinToken,
@@ -501,7 +502,7 @@ export async function redeemJoinToken(
   const deadlineMs = clock.nowMs() + JOIN_TIMEOUT_MS;
   let why = "";
   while (clock.nowMs() < deadlineMs) {
-    const message = encryptJoinMessage(token.key, { ...node, attempt, nowMs: Date.now() });
+    const message = encryptJoinMessage(token.key, { ...node, ...introduce(node.name), attempt });
     const outcome = await callPinned(token, message);
     if (outcome.kind === "accepted") {
       const admission = decryptJoinMessage(token.key, outcome.message);

@@ -32,7 +32,7 @@ Deno.test("POST /v1/join", (t) =>
     });
 
     await t.step("gives a replacement the place of the last member that had its name", async () => {
-      const removed = { name: "db", api: "", kind: "witness", version: "1.2.3", protocol: 1 } as const;
+      const removed = { name: "db", api: "", kind: "witness", version: "1.2.3", maxLevel: 1 } as const;
       await node.internal.propose(MEMBER_TABLE, { ...removed, id: 7, zone: "a" });
       await node.internal.propose(MEMBER_TABLE, { ...removed, id: 8, zone: "b", site: "west" });
       const { token } = await create();

@@ -3,13 +3,13 @@ import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, 
 import * as v from "valibot";
 import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHostPort } from "../../base/mod.ts";
 import type { Place } from "../../pg/cluster/mod.ts";
-import { WIRE_VERSION } from "../../raft/transport/mod.ts";
 import { MACHINE } from "../ha/tuning.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { NAME_TYPE } from "../platform/config/value_types.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { valuePart } from "../platform/state/machine.ts";
-import type { MemberTable } from "../platform/state/parts.ts";
+import { type LevelRange, LEVELS, whyUnfit } from "../platform/state/level.ts";
+import { LEVEL, type NodeMachine, valuePart } from "../platform/state/machine.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 
 const EXPIRY_BYTES = 6;
 const ID_BYTES = 14;
@@ -17,7 +17,7 @@ const KEY_BYTES = 16;
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 const CIPHER = "aes-128-gcm";
-const TOKEN_TEXT = /^pgraft_join_(?:(\d+)_)?([\w-]{83})@(\S+)$/;
+const TOKEN_TEXT = /^pgraft_join_([\w-]{83})@(\S+)$/;
 /** Failover needs no time of day, but the expiry of tokens and `now()` after a failover do. */
 const MAX_CLOCK_OFFSET_MS = 300_000;
 const MINUTE_MS = 60_000;
@@ -68,22 +68,17 @@ export function createJoinToken(
   id.writeUIntBE(expiresAtMs, 0, EXPIRY_BYTES);
   const key = joinTokenKey(secret, id.toString("hex"));
   const bytes = Buffer.concat([id, key, pin]);
-  return `pgraft_join_${WIRE_VERSION}_${bytes.toString("base64url")}@${formatHostPort(address)}`;
+  return `pgraft_join_${bytes.toString("base64url")}@${formatHostPort(address)}`;
 }
 
 /** Parses the text of a token. The error does not quote it. */
 export function parseJoinToken(text: string): JoinToken {
-  const [, protocol, encoded = "", hostPort = ""] = TOKEN_TEXT.exec(text) ?? [];
+  const [, encoded = "", hostPort = ""] = TOKEN_TEXT.exec(text) ?? [];
   const address = parseHostPort(hostPort);
   if (address === null) {
     throw new Error(
       "That is no join token: copy all of pgraft_join_…@HOST:PORT, which pgraft ctl join-token prints on a member",
     );
-  }
-  // Otherwise the token would be used up for a node that the members refuse.
-  if (Number(protocol) !== WIRE_VERSION) {
-    const what = Number(protocol) > WIRE_VERSION ? "a newer" : "an earlier commit of";
-    throw new Error(`The join token comes from ${what} pgraft: run the same pgraft on all nodes`);
   }
   const bytes = Buffer.from(encoded, "base64url");
   return {
@@ -121,6 +116,17 @@ export interface NodeIntroduction {
   readonly name?: string | undefined;
   /** Its wall-clock time. */
   readonly nowMs?: number;
+  readonly levels?: LevelRange | undefined;
+}
+
+export function introduce(name: string | undefined): NodeIntroduction & { readonly nowMs: number } {
+  return { name, nowMs: Date.now(), levels: LEVELS };
+}
+
+/** Describes a new node whose version can't run at the cluster's feature level; null if it can. */
+export function levelObjection(levels: LevelRange | undefined, machine: NodeMachine): string | null {
+  const why = levels && whyUnfit(levels, machine.get(LEVEL));
+  return why ? `The cluster ${why}` : null;
 }
 
 /** The place that a node's settings name. It has the default site only if the operator has written that. */
@@ -162,14 +168,15 @@ export function addressObjection(address: string): string | null {
 }
 
 /** Returns why a member turns a new node away; null if it does not. */
-export function newcomerObjection({ name, nowMs }: NodeIntroduction, member: {
+export function newcomerObjection({ name, nowMs, levels }: NodeIntroduction, member: {
   readonly id: number;
-  readonly table: MemberTable;
+  readonly machine: NodeMachine;
   /** The members, without one that the new node replaces. */
   readonly others: readonly { readonly id: number }[];
 }): string | null {
-  const named = member.others.flatMap(({ id }) => member.table.get(id) ?? []);
-  return nameObjection(name, named) ?? (nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id));
+  const named = member.others.flatMap(({ id }) => member.machine.get(MEMBER_TABLE).get(id) ?? []);
+  return levelObjection(levels, member.machine) ?? nameObjection(name, named) ??
+    (nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id));
 }
 
 /** A redeemed join token. */
@@ -222,6 +229,7 @@ export const ADMISSION_REQUEST = v.object({
   /** Set if it takes the place of the node that has its name. */
   replacesAs: v.optional(v.picklist(["data", "witness"])),
   nowMs: v.number(),
+  levels: v.optional(v.object({ min: v.number(), max: v.number() })),
 });
 
 /** What a member responds, encrypted with the token. */

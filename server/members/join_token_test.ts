@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
+import { assert, assertEquals, assertRejects } from "@std/assert";
 import type { X509Certificate } from "node:crypto";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { applyTo } from "../../tests/kits/server/node_kit.ts";
@@ -35,12 +35,6 @@ function tokenFor(host: string, port: number): JoinToken {
     }),
   );
 }
-
-Deno.test("a join token of another protocol is refused before it is used", () => {
-  const rest = `${"A".repeat(83)}@a:8008`;
-  assertThrows(() => parseJoinToken(`pgraft_join_${rest}`), Error, "an earlier commit");
-  assertThrows(() => parseJoinToken(`pgraft_join_999_${rest}`), Error, "a newer pgraft");
-});
 
 Deno.test("a join message opens only unchanged, with the secret and the expiry of its token", () => {
   const { id, key, address } = tokenFor("fd00::1", 8008);

@@ -23,6 +23,8 @@ import { CLUSTER_SECRET, isBlocked, MEMBER_TABLE } from "../platform/state/parts
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
 import {
   addressObjection,
+  introduce,
+  levelObjection,
   namedPlace,
   newcomerObjection,
   type NodeIntroduction,
@@ -93,8 +95,7 @@ export class Members {
       ...this.bootstrapState,
       // A member that joined later knows no initial members, but it knows that the cluster exists (R34).
       bootstrapped: this.bootstrapState.bootstrapped ?? (node.hasJoined ? [] : null),
-      name: node.name,
-      nowMs: Date.now(),
+      ...introduce(node.name),
       place: namedPlace(node.config),
     }), { isForNewcomers: true });
     this.#request = peers.define("membership", (call: MembershipCall, caller) => this.#serveRequest(call, caller), {
@@ -161,12 +162,12 @@ export class Members {
   ): Promise<void> {
     const objection = addressObjection(address);
     if (objection !== null) throw refusal?.(objection) ?? new Problem("bad_request", objection);
-    const { incarnation, key, place } = await this.queryBootstrap({ id, address }).catch((error) => {
+    const { incarnation, key, place, levels } = await this.queryBootstrap({ id, address }).catch((error) => {
       const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
       throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
     });
-    const misplaced = whyMisplaced(this.ha, id, place);
-    if (misplaced !== null) throw new Problem("conflict", misplaced);
+    const unfit = levelObjection(levels, this.node.machine) ?? whyMisplaced(this.ha, id, place);
+    if (unfit !== null) throw new Problem("conflict", unfit);
     if (role === "voter") role = joiningRole(this.ha, place);
     await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, deadline);
   }
@@ -304,7 +305,7 @@ export class Members {
     const former = request.kind === "join" ? members.find(({ id }) => id === request.id) : undefined;
     if (request.kind === "join" && former?.incarnation !== request.incarnation) {
       const others = members.filter((member) => member !== former);
-      const objection = newcomerObjection(call, { id: node.id, table: node.state(MEMBER_TABLE), others }) ??
+      const objection = newcomerObjection(call, { id: node.id, machine: node.machine, others }) ??
         whyMisplaced(this.ha, request.id, request.place);
       if (objection !== null) throw new Problem("conflict", objection);
       if (former) await this.#beginReplacement(former, request.address);

@@ -10,13 +10,14 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import type { NodeId } from "../../raft/mod.ts";
-import { HandshakeRefusedError, WIRE_VERSION } from "../../raft/transport/mod.ts";
+import { HandshakeRefusedError } from "../../raft/transport/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { Environment } from "../platform/config/sources.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { LEVELS } from "../platform/state/level.ts";
 import { MEMBER_TABLE, type MemberInfo } from "../platform/state/parts.ts";
 import {
   type BootstrapDecision,
@@ -30,7 +31,7 @@ import {
   removeBootstrapFile,
   saveInitialMembers,
 } from "./bootstrap.ts";
-import { clockObjection, nameObjection } from "./join_token.ts";
+import { clockObjection, introduce, nameObjection } from "./join_token.ts";
 import type { Members } from "./members.ts";
 import { keepAuthority, makeOwnCertificate } from "./secret.ts";
 
@@ -135,7 +136,7 @@ export class OwnMembership {
         const address = addresses[at % addresses.length];
         if (!address) break;
         try {
-          node.peers.learnMembers(await this.#members.requestJoin(address, { name: node.name, nowMs: Date.now() }));
+          node.peers.learnMembers(await this.#members.requestJoin(address, introduce(node.name)));
           this.#progress(`Join accepted by ${address}; waiting for the leader`);
         } catch (error) {
           if (!signal.aborted) this.#progress(`Requesting to join through ${address}: ${messageOf(error)}`);
@@ -176,7 +177,7 @@ export class OwnMembership {
           version,
           ...zone && { zone },
           ...site && { site },
-          protocol: WIRE_VERSION,
+          maxLevel: LEVELS.max,
           runs: runsAs(Deno.env.toObject()),
           ...kind === "data" && { router },
         };
@@ -377,8 +378,13 @@ export async function tryToRenewCertificate(config: NodeConfig): Promise<string 
 }
 
 /** Once the peer has bootstrapped, this node is a member or asks to join. */
-function objectionTo(id: NodeId, { bootstrapped, name, nowMs }: BootstrapResponse, ownName: string): string | null {
+function objectionTo(
+  id: NodeId,
+  { bootstrapped, name, nowMs, levels }: BootstrapResponse,
+  ownName: string,
+): string | null {
   if (bootstrapped !== null || nowMs === undefined) return null;
+  if (levels?.max !== LEVELS.max) return `Node ${id} runs another version of pgraft: begin with the same on all nodes`;
   return nameObjection(ownName, [{ id, name }]) ?? clockObjection(Date.now() - nowMs, id);
 }
 

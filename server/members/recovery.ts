@@ -194,10 +194,11 @@ export async function openQuorumRecovery(
         latest = closed;
       }
       const secret = await generateNextSecret(config);
-      await latest.catchUp(proposerOf(group.raft));
-      await proposeRecovery(config, group, latest.survey, secret);
+      const proposer = proposerOf(group.raft, machine);
+      await latest.catchUp(proposer);
+      await proposeRecovery(config, group, proposer, latest.survey, secret);
       if (site) {
-        await proposerOf(group.raft).propose(LOST_SITE, {
+        await proposer.propose(LOST_SITE, {
           epoch: newestEpoch(machine.get(CLUSTER)),
           atMs: Date.now(),
           members,
@@ -321,6 +322,7 @@ function raftAddressOf({ address }: Pick<Member, "address">): HostPort | null {
 async function proposeRecovery(
   { node: { id, dataDir } }: NodeConfig,
   { raft, former }: SingleMemberCluster,
+  proposer: Proposer,
   survey: RecoverySurvey,
   secret: string,
 ): Promise<void> {
@@ -328,7 +330,6 @@ async function proposeRecovery(
   const keys = await openKeyRing(dataDir);
   const listed = former.members.find((member) => member.id === id)?.key;
   await raft.rekeyMember(id, await keys.next(listed));
-  const proposer = proposerOf(raft);
   await proposer.propose(CLUSTER_SECRET, secret);
   for (const command of recoveryCommands(survey, Date.now())) {
     const result = await proposer.propose(CLUSTER, command);

@@ -247,7 +247,7 @@ function refuseNewcomer(
   const objection = twin
     ? `${namesIn(machine)(twin.id)} has the address ${twin.address} already: ` +
       "give another --address, or --replace with its name"
-    : newcomerObjection(request, { id, table: machine.get(MEMBER_TABLE), others }) ??
+    : newcomerObjection(request, { id, machine, others }) ??
       limitObjection(authority, [...address ? [address.host] : [], ...request.tlsNames ?? []]);
   if (objection !== null) throw new Problem("conflict", objection);
 }

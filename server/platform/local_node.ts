@@ -24,10 +24,9 @@ import { logger, type LogLevel, LogLevelControl } from "./observe/logger.ts";
 import type { RecentLogEvent } from "./observe/logging.ts";
 import { NodeMetrics, PROPOSAL_OUTCOMES } from "./observe/node_metrics.ts";
 import { Peers } from "./peers/peers.ts";
-import type { PartOperation } from "./state/envelope.ts";
 import { NodeMachine, type StatePart } from "./state/machine.ts";
 import { MEMBER_TABLE, type MemberInfo, namesIn } from "./state/parts.ts";
-import { Proposer, proposerOf } from "./state/propose.ts";
+import { type Proposal, Proposer, proposerOf } from "./state/propose.ts";
 
 /** An idle peer pings four times in this time. */
 const PEER_SILENCE_MS = 1000;
@@ -49,7 +48,6 @@ export interface NodeHost {
   recentLogs(): readonly RecentLogEvent[];
   /** Changes the log level. */
   setLevel(level: LogLevel): void;
-  /** From now on, the log calls members by these names. */
   /** Reads the configuration file again. */
   readonly reloadConfig: () => Promise<ReloadOutcome>;
 }
@@ -160,7 +158,7 @@ export class LocalNode {
         else LOG.info("The disk has space again");
       },
     });
-    this.internal = proposerOf(this.raft);
+    this.internal = proposerOf(this.raft, this.machine);
   }
 
   /** The settings in force. Read a shared one at each use. */
@@ -316,7 +314,7 @@ export class LocalNode {
     return this.peers.http.stats().get(id)?.silentMs ?? null;
   }
 
-  async #commit(operation: PartOperation, options: ProposeOptions): Promise<Uint8Array> {
+  async #commit(operation: Proposal, options: ProposeOptions): Promise<Uint8Array> {
     this.requireMember();
     try {
       const result = await this.internal.commit(operation, options);

@@ -7,6 +7,7 @@
 import { createHash } from "node:crypto";
 import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
+import type { RouterLevel } from "../ha/feature_level.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { HbaCheckSettings } from "./loop/hba_check.ts";
 import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionQuery } from "./loop/messages.ts";
@@ -120,6 +121,10 @@ export class AttachedRouters {
   /** Each router's progress towards a planned stop. */
   reports(): RouterReport[] {
     return this.#present(FORGOTTEN_MS).flatMap(({ poll }) => poll.report ?? []);
+  }
+
+  levels(): RouterLevel[] {
+    return this.#present(FORGOTTEN_MS).map(({ caller, poll }) => ({ caller, maxLevel: poll.levels.max }));
   }
 
   /** Queries the sessions of the routers that follow this node. */

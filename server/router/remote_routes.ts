@@ -1,6 +1,7 @@
 import { type Clock, messageOf, pause, present, Scope, withDeadline } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
+import { LEVELS } from "../platform/state/level.ts";
 import { POLL_MS, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
 import type { SessionQuery } from "./loop/messages.ts";
 import { EMPTY_ROUTING_TABLE, type Routes } from "./route_table.ts";
@@ -29,7 +30,8 @@ const QUESTION_TIMEOUT_MS = 15_000;
 const BEHIND_MS = 5000;
 /** How often a router without routes says why. */
 const WAIT_LINE_MS = 30_000;
-const REFUSED = [401, 403];
+/** The statuses for a wrong token, and for a version that does not fit the cluster's feature level. */
+const REFUSED = [401, 403, 412];
 
 const LOG = logger("router");
 
@@ -64,13 +66,14 @@ export class RemoteRoutes implements RouteSource {
     for (const url of options.apis) this.#link(url);
   }
 
-  /** The last routes and what came with them; null before the first, and while the token is refused. */
+  /** The last routes and what came with them; null before the first, and while the router is refused. */
   get sent(): SentRoutes | null {
     return this.#routes;
   }
 
   routes(): Routes {
-    const table = this.#routes?.table ?? { ...EMPTY_ROUTING_TABLE, why: "The cluster refuses this router's token" };
+    const table = this.#routes?.table ??
+      { ...EMPTY_ROUTING_TABLE, why: "The cluster refuses this router's token or version" };
     return { table, hba: new Map(this.#routes?.hba) };
   }
 
@@ -158,6 +161,7 @@ export class RemoteRoutes implements RouteSource {
   async #exchange(link: NodeLink, part: Partial<RouterPoll>): Promise<void> {
     const poll: RouterPoll = {
       router: this.#id,
+      levels: LEVELS,
       sequence: ++this.#sequence,
       version: "",
       confirm: false,

@@ -5,6 +5,8 @@ import { bindRoutes, defineRoute, jsonResponse, type Route } from "../platform/h
 import { READY_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { whyUnfit } from "../platform/state/level.ts";
+import { LEVEL } from "../platform/state/machine.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { alternatePlaces } from "./dsn.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
@@ -48,7 +50,11 @@ export function routerRoutes(routing: Routing): Route[] {
       summary: "For a router that runs alone: report, and wait for new routes",
       body: POLL_BODY,
       answers: FOR_ROUTERS,
-    }, async ({ body }, { identity }) => jsonResponse(await requireAttached(routing).poll(body, identity.caller))),
+    }, async ({ body }, { identity }) => {
+      const why = whyUnfit(body.levels, routing.ha.node.state(LEVEL));
+      if (why !== null) throw new Problem("precondition_failed", `The cluster ${why}`);
+      return jsonResponse(await requireAttached(routing).poll(body, identity.caller));
+    }),
     defineRoute("POST /v1/routers/ask", {
       access: "route",
       isWaiting: true,

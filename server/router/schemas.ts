@@ -29,6 +29,8 @@ export type SessionAnswer = JsonOf<typeof SESSION_ANSWER>;
 export const POLL_BODY = v.object({
   /** A random ID of the router's process. */
   router: NAME,
+  /** The feature levels of its version. */
+  levels: v.object({ min: COUNT, max: COUNT }),
   /** Orders the router's requests. */
   sequence: COUNT,
   /** The version of the routes that the router has from this node. Empty asks for an immediate response. */

@@ -3,7 +3,7 @@ import { Scope } from "../../base/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
 import { type AuditedCall, type AuditLog, AuditTrail } from "../platform/observe/audit.ts";
-import { proposerOf } from "../platform/state/propose.ts";
+import { proposerOn } from "../../tests/kits/server/node_kit.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
 
@@ -104,7 +104,7 @@ Deno.test("a slow startup call does not delay the login", async () => {
   const done = Promise.withResolvers<void>();
   const context = await contextBeforeBootstrap();
   const raft = { read: () => done.promise } as unknown as RaftServer;
-  Object.assign(context.node, { stage: "running", raft, internal: proposerOf(raft) });
+  Object.assign(context.node, { stage: "running", raft, internal: proposerOn(raft) });
   await withSocket(context, async (path) => {
     const { conn, told } = await bring(path, "pgraft_log_sync_with_leader");
     using _ = conn;
@@ -126,7 +126,7 @@ Deno.test("a change whose client has gone before a leader took it is not wanted 
       return new Promise(() => {});
     },
   } as unknown as RaftServer;
-  Object.assign(context.node, { stage: "running", raft, internal: proposerOf(raft) });
+  Object.assign(context.node, { stage: "running", raft, internal: proposerOn(raft) });
   await withSocket(context, async (path) => {
     const { conn } = await bring(path, "pgraft_kv_reset");
     const isWanted = await asked.promise;

@@ -23,7 +23,6 @@ import {
   PROOF_HEADER,
   signedRequestOf,
   STREAM_PATH,
-  WIRE_VERSION,
 } from "../../raft/transport/mod.ts";
 import type { HttpListenerStats } from "../../server/platform/http/connection_table.ts";
 import type { LocalNode } from "../../server/platform/local_node.ts";
@@ -160,7 +159,7 @@ function asked(random: Random, proof: string): FuzzRequest {
       ["raft-boot", TOKEN],
       ["raft-to", "1"],
       ["raft-nonce", TOKEN],
-      ["raft-version", `${WIRE_VERSION - Number(oneIn(random, 10))}`],
+      ["raft-version", `${1 - Number(oneIn(random, 10))}`],
       [CHALLENGE_HEADER, CHALLENGE],
       [PROOF_HEADER, proof],
     ],

@@ -252,6 +252,8 @@ export interface SettingDefinition<T> {
   readonly derived?: string;
   /** Whether `ctl config set` can set it for all nodes. Read it from `node.config` at each use. */
   readonly isShared?: boolean;
+  /** The feature level that has added a setting of the cluster; 1 without one. */
+  readonly level?: number;
   /** One line for the help, without a period. */
   readonly help: string;
   readonly aliases?: readonly SettingAlias[];

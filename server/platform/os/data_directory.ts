@@ -1,5 +1,5 @@
 /**
- * The format number of a node's data directory. It covers every file in there, and is the one of the Raft log.
+ * A node's data directory. Its file `format` has the feature level, which covers every file in there.
  *
  * @module
  */
@@ -14,7 +14,7 @@ import {
   writeAll,
   writePrivateFile,
 } from "../../../base/mod.ts";
-import { FORMAT_VERSION } from "../../../raft/log/mod.ts";
+import { type Level, LEVELS, NO_LEVEL, whyUnfit } from "../state/level.ts";
 
 const FILE = "format";
 /** The folders that hold a node's state. Either may be a disk of its own. */
@@ -30,44 +30,37 @@ function isMarked(directory: string): Promise<boolean> {
   return Deno.lstat(join(directory, FILE)).then(() => true, () => false);
 }
 
-function earlierCommit(directory: string): Error {
-  return new Error(
-    `${directory} was written by an earlier commit of pgraft, whose format this one cannot read: run that commit, or choose an empty data_dir in [node]`,
-  );
-}
-
-/** Refuses a directory with state and without a format number. It opens no file, so root may call it. */
+/** Refuses a directory with state and without a format. It opens no file, so root may call it. */
 export async function refuseUnmarkedDirectory(directory: string): Promise<void> {
   for (const folder of STATE_FOLDERS) {
     // If the folder is unreadable, that is reported when the node uses it.
     const names = await listNames(join(directory, folder)).catch(() => []);
     const hasState = names.some((name) => name !== "lost+found");
-    if (hasState && !await isMarked(directory)) throw earlierCommit(directory);
+    if (hasState && !await isMarked(directory)) throw unknownFormat(directory);
   }
 }
 
-/** Refuses a directory that is neither new nor of this program's format. Changes nothing. */
-export async function refuseOtherFormat(directory: string): Promise<void> {
-  if (!await isMarked(directory)) return await refuseUnmarkedDirectory(directory);
+function unknownFormat(directory: string): Error {
   const path = join(directory, FILE);
-  const text = (await Deno.readTextFile(path)).trim();
-  if (!/^\d{1,9}$/.test(text)) {
-    throw new Error(`${path} holds no format number: put a copy of it back, or choose an empty data_dir in [node]`);
-  }
-  const format = Number(text);
-  if (format < FORMAT_VERSION) throw earlierCommit(directory);
-  if (format === FORMAT_VERSION) return;
-  throw new Error(
-    `${directory} was written by a newer pgraft, in format ${format} instead of ${FORMAT_VERSION}: run that version`,
-  );
+  return new Error(`${path} is missing or damaged: copy it from another member, or choose an empty data_dir in [node]`);
 }
 
-/** Creates a node's directory with its format number, unless it has one. Call it before any state is written. */
-export async function markDirectory(directory: string): Promise<void> {
-  await refuseOtherFormat(directory);
-  if (await isMarked(directory)) return;
+/** Refuses a directory that this build can't use, and changes nothing. Returns its level; null if it is new. */
+export async function refuseOtherFormat(directory: string): Promise<number | null> {
+  if (!await isMarked(directory)) return await refuseUnmarkedDirectory(directory).then(() => null);
+  const [, level, since = ""] =
+    /^level (\d{1,9}) since (\S*)\n$/.exec(await Deno.readTextFile(join(directory, FILE))) ?? [];
+  if (level === undefined) throw unknownFormat(directory);
+  const why = whyUnfit(LEVELS, { level: Number(level), since });
+  if (why !== null) throw new Error(`${directory} ${why}`);
+  return Number(level);
+}
+
+/** Creates a node's directory, or raises its level. Call it before any state is written. */
+export async function markDirectory(directory: string, { level, since }: Level = NO_LEVEL): Promise<void> {
+  if ((await refuseOtherFormat(directory) ?? -1) >= level) return;
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 });
-  await writePrivateFile(join(directory, FILE), `${FORMAT_VERSION}\n`);
+  await writePrivateFile(join(directory, FILE), `level ${level} since ${since}\n`);
 }
 
 /**

@@ -1,6 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
-import { FORMAT_VERSION } from "../../../raft/log/mod.ts";
+import { NEWEST_LEVEL } from "../state/level.ts";
 import { markDirectory, refuseOtherFormat } from "./data_directory.ts";
 
 type Files = Readonly<Record<string, string>>;
@@ -19,11 +19,10 @@ async function withFiles(files: Files, run: (directory: string) => Promise<void>
 }
 
 const REFUSED: readonly [what: string, files: Files, says: string][] = [
-  ["a log without a number", { "raft/1.log": "" }, "an earlier commit"],
-  ["an agent without a number", { "ha/agent.json": "{}" }, "an earlier commit"],
-  ["a lower number", { format: "1\n" }, "an earlier commit"],
-  ["a higher number", { format: `${FORMAT_VERSION + 1}\n` }, "a newer pgraft"],
-  ["a damaged number", { format: "" }, "holds no format number"],
+  ["a log without a format", { "raft/1.log": "" }, "is missing or damaged"],
+  ["an agent without a format", { "ha/agent.json": "{}" }, "is missing or damaged"],
+  ["a damaged format", { format: "" }, "is missing or damaged"],
+  ["a higher level", { format: "level 1000 since 7.1.0\n" }, "needs pgraft 7.1.0 or later"],
 ];
 
 for (const [what, files, says] of REFUSED) {
@@ -38,6 +37,8 @@ Deno.test("a new data directory is marked, and accepted with its state from then
   withFiles({ "node.crt": "", "raft/lost+found/x": "" }, async (directory) => {
     await markDirectory(directory);
     await Deno.writeTextFile(join(directory, "raft", "1.log"), "");
-    await refuseOtherFormat(directory);
-    assertEquals(await Deno.readTextFile(join(directory, "format")), `${FORMAT_VERSION}\n`);
+    assertEquals(await refuseOtherFormat(directory), 0);
+    await markDirectory(directory, NEWEST_LEVEL);
+    await markDirectory(directory);
+    assertEquals(await refuseOtherFormat(directory), NEWEST_LEVEL.level);
   }));

@@ -14,6 +14,7 @@ import { logTlsFailures } from "../http/credentials.ts";
 import { Problem, type ProblemCode } from "../http/problem.ts";
 import type { TlsStore } from "../http/tls.ts";
 import { logger } from "../observe/logger.ts";
+import { LEVELS } from "../state/level.ts";
 import { createPeerDialer } from "./dialer.ts";
 import { type KeyRing, type KnownMember, KnownMembers, type MemberList, openKeyRing } from "./member_keys.ts";
 
@@ -145,6 +146,7 @@ export class Peers {
       incarnation,
       clusterId: cluster.name,
       secret,
+      versions: LEVELS,
       keys: this.membership,
       listen: { host, port },
       names: [host, raft.advertise.host],
@@ -187,7 +189,7 @@ export class Peers {
 
   /**
    * Registers a remote procedure, and returns the function that calls it on a member. Input and output travel as JSON,
-   * and are not validated, since peers are authenticated and share a protocol version.
+   * and are not validated, since peers are authenticated. A peer may be one version older, so a new field is optional.
    */
   define<I, O>(
     name: string,

@@ -4,9 +4,13 @@ import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore, Term } fr
 import { PIECE_BYTES } from "../../../raft/node/mod.ts";
 import { decodePartOperation, type PartOperation } from "./envelope.ts";
 import { type ChangeState, IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, IdempotencyTable } from "./idempotency.ts";
+import { type Level, NO_LEVEL, requireKnownLevel } from "./level.ts";
 
 /** The section of a snapshot that holds the idempotency keys. The others have the IDs of their parts. */
 const IDEMPOTENCY_SECTION = 0;
+
+/** The result of a command that can't be refused. */
+export const DONE = { kind: "done" } as const;
 
 export interface Codec<T> {
   encode(value: T): Uint8Array;
@@ -24,7 +28,7 @@ export const MAP_CODEC = {
 interface AppliedEntry {
   readonly index: Index;
   readonly term: Term;
-  /** Gives the state of the other parts. */
+  /** Gives the feature level, and the state of the other parts. */
   readonly machine: NodeMachine;
 }
 
@@ -33,10 +37,14 @@ export interface StatePart<S = unknown, C = unknown, R = unknown> {
   /** From 1 to 127. Log entries and snapshots hold it, so it never changes. */
   readonly id: number;
   readonly name: string;
+  /** The feature level that has added the part; 1 without one. */
+  readonly level?: number;
+  /** The feature level that a command needs, if that may be a later one than the part's. */
+  levelOf?(command: C): number;
   readonly commands: Codec<C>;
   readonly results: Codec<R>;
   create(machine: NodeMachine): S;
-  /** Must be deterministic. */
+  /** Must be deterministic. What it does at a released feature level never changes, not even to mend a defect. */
   apply(state: S, command: C, entry: AppliedEntry): { readonly state: S; readonly result: R };
   /** Captures the state now. The pieces are read later. */
   snapshot(state: S, index: Index): Iterable<Uint8Array>;
@@ -45,7 +53,7 @@ export interface StatePart<S = unknown, C = unknown, R = unknown> {
 
 /** Defines a part whose state is a small immutable value, and whose commands and results are JSON. */
 export function valuePart<S, C, R>(
-  { empty, codec = JSON_CODEC, ...part }: Pick<StatePart<S, C, R>, "id" | "name" | "apply"> & {
+  { empty, codec = JSON_CODEC, ...part }: Pick<StatePart<S, C, R>, "id" | "name" | "level" | "levelOf" | "apply"> & {
     readonly empty: S;
     readonly codec?: Codec<NoInfer<S>>;
   },
@@ -66,6 +74,21 @@ export function valuePart<S, C, R>(
   };
 }
 
+/** The feature level only rises. With `isFirst`, a command counts only in a cluster that has none yet. */
+export const LEVEL: StatePart<Level, Level & { readonly isFirst?: true }, typeof DONE> = {
+  id: 5,
+  name: "level",
+  commands: JSON_CODEC,
+  results: JSON_CODEC,
+  create: () => NO_LEVEL,
+  apply: (state, { level, since, isFirst }) => {
+    const rises = isFirst ? state.level === NO_LEVEL.level : level > state.level;
+    return { state: rises ? requireKnownLevel({ level, since }) : state, result: DONE };
+  },
+  snapshot: (state) => [encodeJson(state)],
+  restore: (state) => ({ piece: (bytes) => state = requireKnownLevel(decodeJson(bytes)), done: () => state }),
+};
+
 /** A node's replicated state: the parts of all features, and the results of calls with an idempotency key. */
 export class NodeMachine implements RaftStateMachine {
   readonly #parts: ReadonlyMap<number, StatePart>;
@@ -73,10 +96,17 @@ export class NodeMachine implements RaftStateMachine {
   #idempotency = new IdempotencyTable();
   #applied: Index = 0;
 
-  constructor(parts: readonly StatePart[]) {
+  constructor(features: readonly StatePart[]) {
+    // The level leads a snapshot, so that an older build names it before it fails on anything else.
+    const parts = [LEVEL, ...features];
     this.#parts = new Map(parts.map((part) => [part.id, part]));
     invariant(this.#parts.size === parts.length, "each part has its own ID");
     for (const part of parts) this.#states[part.id] = part.create(this);
+  }
+
+  /** The feature level, as far as it is applied here. */
+  get level(): number {
+    return this.get(LEVEL).level;
   }
 
   /** A part's state, as far as it is applied here. */
@@ -108,8 +138,8 @@ export class NodeMachine implements RaftStateMachine {
 
   createSnapshot(index: Index): Iterable<Uint8Array> {
     return joinSections([
+      ...this.#partsAtLevel().map((part) => [part.id, part.snapshot(this.get(part), index)] as const),
       [IDEMPOTENCY_SECTION, this.#idempotency.snapshot()],
-      ...this.#parts.values().map((part) => [part.id, part.snapshot(this.get(part), index)] as const),
     ]);
   }
 
@@ -125,15 +155,20 @@ export class NodeMachine implements RaftStateMachine {
       },
       done: () => {
         results.done();
-        for (const [id, restore] of restores) this.#states[id] = restore.done();
+        for (const { id } of this.#partsAtLevel()) this.#states[id] = restores.get(id)?.done();
         this.#idempotency = idempotency;
         this.#applied = index;
       },
     };
   }
 
+  /** The parts that exist at the state's level. It is lazy, so a restore has set the level before the others are judged. */
+  #partsAtLevel(): IteratorObject<StatePart> {
+    return this.#parts.values().filter(({ level = 0 }) => level <= this.level);
+  }
+
   #apply({ part: id, data }: PartOperation, index: Index, term: Term): Uint8Array {
-    if (id === 0) return encodeJson({ kind: "done" });
+    if (id === 0) return encodeJson(DONE);
     const part = this.#parts.get(id) ?? unknownPart(id);
     const { state, result } = part.apply(this.get(part), part.commands.decode(data), { index, term, machine: this });
     this.#states[id] = state;
@@ -142,7 +177,7 @@ export class NodeMachine implements RaftStateMachine {
 }
 
 function unknownPart(id: number): never {
-  throw new RangeError(`Part ${id} of the replicated state is unknown: run the same version on every member`);
+  throw new RangeError(`Part ${id} of the replicated state is unknown to this version of pgraft`);
 }
 
 /** Chains the pieces of several snapshots, and starts each piece with the number of its section. */

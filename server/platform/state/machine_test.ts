@@ -16,7 +16,7 @@ import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, type IdempotencyKey } from "./i
 import { NodeMachine } from "./machine.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE, type MemberInfo } from "./parts.ts";
 
-const INFO: MemberInfo = { id: 2, name: "node2", api: "10.0.0.2:8008", kind: "witness", version: "1.2.3", protocol: 1 };
+const INFO: MemberInfo = { id: 2, name: "node2", api: "10.0.0.2:8008", kind: "witness", version: "1.2.3", maxLevel: 1 };
 
 const REGISTER: ClusterCommand = {
   type: "register",

@@ -2,9 +2,7 @@ import type { NameOf } from "../../../base/mod.ts";
 import type { Place } from "../../../pg/cluster/mod.ts";
 import type { NodeId } from "../../../raft/mod.ts";
 import type { RunsAs } from "../http/schemas.ts";
-import { MAP_CODEC, type NodeMachine, valuePart } from "./machine.ts";
-
-const DONE = { kind: "done" };
+import { DONE, MAP_CODEC, type NodeMachine, valuePart } from "./machine.ts";
 
 /** The information that a node registers about itself. */
 export interface MemberInfo extends Place {
@@ -16,8 +14,8 @@ export interface MemberInfo extends Place {
   /** `witness`: without PostgreSQL. */
   readonly kind: "data" | "witness";
   readonly version: string;
-  /** The protocol that the node speaks. */
-  readonly protocol: number;
+  /** The highest feature level of that version. */
+  readonly maxLevel: number;
   /** A new node is taking its ID. Its place in the sync rule's count is kept until that node registers. */
   readonly isReplaced?: boolean;
   /** Where clients reach its router. A port that is off is null. */

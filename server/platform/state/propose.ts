@@ -6,11 +6,18 @@ import { Problem } from "../http/problem.ts";
 import type { RouteCall } from "../http/route.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import { BEGUN_FINGERPRINT, CANCELLED_FINGERPRINT, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
-import type { StatePart } from "./machine.ts";
+import { NEWEST_LEVEL, NO_LEVEL } from "./level.ts";
+import { LEVEL, type NodeMachine, type StatePart } from "./machine.ts";
+import { MEMBER_TABLE, namesIn } from "./parts.ts";
+
+/** An operation, with the feature level that it needs. */
+export interface Proposal extends PartOperation {
+  readonly level: number;
+}
 
 /** Changes the replicated state. */
 export class Proposer {
-  constructor(readonly commit: (operation: PartOperation, options: ProposeOptions) => Promise<Uint8Array>) {}
+  constructor(readonly commit: (operation: Proposal, options: ProposeOptions) => Promise<Uint8Array>) {}
 
   /**
    * Commits a command, and resolves with its result once it is applied here.
@@ -70,7 +77,7 @@ export class Proposer {
   }
 
   /** Commits an operation under its idempotency key. Returns null if another request has that key. */
-  async #claim(operation: PartOperation, deadline: CallDeadline): Promise<Uint8Array | null> {
+  async #claim(operation: Proposal, deadline: CallDeadline): Promise<Uint8Array | null> {
     const result = await this.commit(operation, proposeLimitsFor(deadline));
     if (result[0] === IDEMPOTENCY_OK) return result.subarray(1);
     if (!await this.cancel(present(operation.idempotencyKey, "a key").key, deadline)) return null;
@@ -78,10 +85,34 @@ export class Proposer {
   }
 }
 
-/** Proposes to Raft directly, without metrics and traces. */
-export function proposerOf(raft: Pick<RaftServer, "proposeOperation">): Proposer {
-  return new Proposer(async (operation, options) =>
-    (await raft.proposeOperation({ kind: "custom", data: encodePartOperation(operation) }, options)).result
+/** Proposes to Raft directly, without metrics and traces. A new cluster gets this build's newest level first. */
+export function proposerOf(raft: Pick<RaftServer, "proposeOperation" | "status">, machine: NodeMachine): Proposer {
+  const commit: Proposer["commit"] = async (operation, options) =>
+    (await raft.proposeOperation({ kind: "custom", data: encodePartOperation(operation) }, options)).result;
+  return new Proposer(async (operation, options) => {
+    if (machine.level === NO_LEVEL.level) {
+      await commit(operationOf(LEVEL, { ...NEWEST_LEVEL, isFirst: true }, null), options);
+    }
+    requireLevel({ raft, machine }, "That", operation.level);
+    return await commit(operation, options);
+  });
+}
+
+/** @throws {Problem} If the cluster is below a feature level. It names the members that are behind. */
+export function requireLevel(
+  { raft, machine }: { readonly raft: Pick<RaftServer, "status">; readonly machine: NodeMachine },
+  what: string,
+  level = 0,
+): void {
+  if (level <= machine.level) return;
+  const table = machine.get(MEMBER_TABLE);
+  const behind = raft.status().members.filter(({ id }) => (table.get(id)?.maxLevel ?? 0) < level);
+  const upgrade = behind.length > 0
+    ? `upgrade pgraft on ${behind.map(({ id }) => namesIn(machine)(id)).join(", ")}, and `
+    : "";
+  throw new Problem(
+    "conflict",
+    `${what} needs feature level ${level}, and the cluster is at ${machine.level}: ${upgrade}run pgraft ctl upgrade level`,
   );
 }
 
@@ -89,12 +120,13 @@ function operationOf<S, C, R>(
   part: StatePart<S, C, R>,
   command: C,
   idempotencyKey: IdempotencyKey | null,
-): PartOperation {
-  return { part: part.id, idempotencyKey, data: part.commands.encode(command) };
+): Proposal {
+  const level = Math.max(part.level ?? 0, part.levelOf?.(command) ?? 0);
+  return { part: part.id, level, idempotencyKey, data: part.commands.encode(command) };
 }
 
-function markOf(key: Uint8Array, fingerprint: Uint8Array): PartOperation {
-  return { part: 0, idempotencyKey: { key, fingerprint }, data: new Uint8Array() };
+function markOf(key: Uint8Array, fingerprint: Uint8Array): Proposal {
+  return { part: 0, level: 0, idempotencyKey: { key, fingerprint }, data: new Uint8Array() };
 }
 
 function fingerprintOf({ request, body }: RouteCall): Uint8Array {

@@ -62,7 +62,7 @@ function attempt(number: number): Entry {
   const fingerprint = new Uint8Array(16).fill(number);
   const idempotencyKey = { key: KEY, fingerprint };
   const run = async ({ propose }: Group): Promise<boolean> =>
-    (await propose({ ...PUT, idempotencyKey }, {}))[0] === IDEMPOTENCY_OK;
+    (await propose({ ...PUT, level: 0, idempotencyKey }, {}))[0] === IDEMPOTENCY_OK;
   return [`attempt ${number}`, run];
 }
 

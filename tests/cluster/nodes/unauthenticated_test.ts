@@ -1,6 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { WIRE_VERSION } from "../../../raft/transport/mod.ts";
 import { type ClusterNode, okValue, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";
 
@@ -9,7 +8,7 @@ const CLAIM: Readonly<Record<string, string>> = {
   "raft-cluster": "pgraft_cluster",
   "raft-from": "9",
   "raft-incarnation": "1",
-  "raft-version": String(WIRE_VERSION),
+  "raft-version": "1",
   "raft-boot": "0".repeat(32),
   "raft-to": "1",
   "raft-nonce": "0".repeat(32),

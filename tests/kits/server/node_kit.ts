@@ -4,8 +4,9 @@ import { Node } from "../../../server/node.ts";
 import { openCredentials } from "../../../server/platform/http/credentials.ts";
 import { type LocalNode, NO_HOST } from "../../../server/platform/local_node.ts";
 import { encodePartOperation } from "../../../server/platform/state/envelope.ts";
-import type { NodeMachine, StatePart } from "../../../server/platform/state/machine.ts";
-import { proposerOf } from "../../../server/platform/state/propose.ts";
+import { NEWEST_LEVEL } from "../../../server/platform/state/level.ts";
+import { LEVEL, NodeMachine, type StatePart } from "../../../server/platform/state/machine.ts";
+import { type Proposer, proposerOf } from "../../../server/platform/state/propose.ts";
 import type { BridgeContext } from "../../../server/sql/context.ts";
 import { configFrom } from "./config/config_kit.ts";
 
@@ -45,8 +46,15 @@ export function callPeersBy({ peers }: LocalNode, call: HttpTransport["call"]): 
 
 /** Makes a node run as a member of a Raft group that the test supplies. Returns its features. */
 export function runOn({ local, sql }: Node, raft: Partial<RaftServer>): BridgeContext {
-  Object.assign(local, { stage: "running", raft, internal: proposerOf(raft as RaftServer) });
+  Object.assign(local, { stage: "running", raft, internal: proposerOn(raft) });
   return sql.context;
+}
+
+/** Proposes to a Raft group that the test supplies, in a cluster that has its feature level. */
+export function proposerOn(raft: Partial<RaftServer>): Proposer {
+  const machine = new NodeMachine([]);
+  applyTo(machine, LEVEL, NEWEST_LEVEL);
+  return proposerOf(raft as RaftServer, machine);
 }
 
 /** Applies a command as the next entry, and returns its result. */

@@ -14,7 +14,6 @@ import {
   type SignedRequest,
   signedRequestHeaders,
   signedRequestOf,
-  WIRE_VERSION,
 } from "../../../../raft/transport/mod.ts";
 import { freePort } from "../../base/ports.ts";
 import { waitFor } from "../../base/wait.ts";
@@ -80,7 +79,7 @@ export async function sendRawRequest(
     to: 1,
     nonce: randomToken(),
     challenge: challenge.headers.get(CHALLENGE_HEADER) ?? "",
-    version: WIRE_VERSION,
+    version: 1,
     configurationIndex: 0,
     body: body ?? new Uint8Array(0),
   };

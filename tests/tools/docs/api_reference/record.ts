@@ -95,6 +95,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/router/risks"],
   ["POST", "/v1/routers/poll", {
     router: "r1",
+    levels: { min: 1, max: 1 },
     sequence: 1,
     version: "",
     confirm: false,

@@ -36,6 +36,7 @@ function example(path: string, body: object | null, response: object): ApiExampl
 export const UPGRADE_EXAMPLES: readonly ApiExample[] = [
   example("/v1/upgrade", { to: "18", keep_old: true }, { upgrade: BEGUN }),
   example("/v1/upgrade", null, { upgrade: BEGUN }),
+  example("/v1/upgrade/level", { dry_run: true }, { from: 1, to: 2 }),
   example("/v1/upgrade/cancel", {}, { upgrade: endedBy("failed", "An operator has cancelled it") }),
   example("/v1/upgrade/rollback", { dry_run: true }, { since_ms: AT_MS + 30_000, commits: 12 }),
   example("/v1/upgrade/finish", {}, {

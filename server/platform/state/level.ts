@@ -1,0 +1,40 @@
+/**
+ * Feature levels, which let nodes of different versions work together (docs/reference/compatibility.md).
+ *
+ * The replicated state has one level, and a build has a range. Whatever another build has to understand follows the
+ * state's level: what a reducer does, which commands and settings exist, and what is written to a disk.
+ *
+ * @module
+ */
+
+/** The levels at which a build can run. It replays the log of any level below them too. */
+export interface LevelRange {
+  readonly min: number;
+  readonly max: number;
+}
+
+/** A level with the first version of pgraft that has it, so that an older build can say what it needs. */
+export interface Level {
+  readonly level: number;
+  readonly since: string;
+}
+
+export const NEWEST_LEVEL: Level = { level: 1, since: "0.1.0" };
+export const LEVELS: LevelRange = { min: 1, max: NEWEST_LEVEL.level };
+
+/** That of a cluster before its first command, and of a node that has not applied that. */
+export const NO_LEVEL: Level = { level: 0, since: "" };
+
+/** Says why a build can't run at a level, as the end of a sentence about what has that level; null if it can. */
+export function whyUnfit({ min, max }: LevelRange, { level, since }: Level): string | null {
+  if (level > max) return `is at feature level ${level}, which needs pgraft ${since} or later: install that`;
+  if (level >= min || level === NO_LEVEL.level) return null;
+  return `is at feature level ${level}, but this pgraft needs ${min}: ` +
+    "put the previous version back, and run pgraft ctl upgrade level first";
+}
+
+/** Stops a node that would compute another state than the others. */
+export function requireKnownLevel(level: Level): Level {
+  if (level.level > LEVELS.max) throw new RangeError(`The cluster ${whyUnfit(LEVELS, level)}`);
+  return level;
+}
