@@ -22,6 +22,7 @@ const PROPOSAL_TIMEOUT_MS = 2000;
 export function createConsensus(members: Iterable<number>): Consensus {
   return {
     states: [EMPTY_STATE],
+    commands: [],
     results: [],
     members: new Set(members),
     learners: new Set(),
@@ -233,9 +234,10 @@ function replicate(sim: PgSim, leader: SimPgNode, one: SimProposal): void {
 }
 
 function commit(sim: PgSim, { command, done }: SimProposal): void {
-  const { states, results } = sim.consensus;
+  const { commands, states, results } = sim.consensus;
   const before = states.at(-1) ?? EMPTY_STATE;
   const { state, result } = applyCommand(before, command);
+  commands.push(command);
   states.push(state);
   results.push(result);
   const index = states.length - 1;

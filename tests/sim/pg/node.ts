@@ -256,6 +256,7 @@ export interface Consensus {
   /** The initial state, then the state after each committed entry. */
   readonly states: ClusterState[];
   readonly results: CommandResult[];
+  readonly commands: ClusterCommand[];
   readonly members: Set<number>;
   term: number;
   leader: number;

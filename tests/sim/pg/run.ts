@@ -1,5 +1,12 @@
 import { nextTick } from "node:process";
-import { countedMembers, NO_TAGS, type Place, requiredStandbyCount, zoneSidesOf } from "../../../pg/cluster/mod.ts";
+import {
+  type ClusterCommand,
+  countedMembers,
+  NO_TAGS,
+  type Place,
+  requiredStandbyCount,
+  zoneSidesOf,
+} from "../../../pg/cluster/mod.ts";
 import { EMPTY_DURABLE_STATE } from "../../../pg/policy/mod.ts";
 import {
   chance,
@@ -37,6 +44,8 @@ export interface PgSimReport {
   readonly simulatedMs: number;
   readonly events: number;
   readonly counts: ReadonlyMap<string, number>;
+  /** The committed log. */
+  readonly commands: readonly ClusterCommand[];
 }
 
 const FAULTS_MS = 60_000;
@@ -120,7 +129,7 @@ export async function simulatePg(options: PgSimOptions): Promise<PgSimReport> {
     await losePrimary(sim, (ms, holds) => runUntil(sim, ms, holds));
   }
   await checkPgRecovery(sim);
-  return { seed, simulatedMs: world.nowMs, events: world.ran, counts: sim.counts };
+  return { seed, simulatedMs: world.nowMs, events: world.ran, counts: sim.counts, commands: sim.consensus.commands };
 }
 
 /** Advances time until a condition holds. Returns false on timeout. */

@@ -1,0 +1,195 @@
+/**
+ * Commands that no simulator gives.
+ *
+ * @module
+ */
+import { present } from "../../base/mod.ts";
+import { storedIdentityOf } from "../../pg/archive/mod.ts";
+import { newestConfig } from "../../pg/cluster/mod.ts";
+import { textToByteString } from "../../raft/node/mod.ts";
+import { ARCHIVE } from "../../server/backup/member.ts";
+import { BACKUP_SETUP } from "../../server/backup/setup_state.ts";
+import { SCHEDULE } from "../../server/ha/jobs.ts";
+import { CLUSTER, openEpochOf } from "../../server/ha/state.ts";
+import { WEBHOOK } from "../../server/health/webhook_state.ts";
+import { encodeKvOperation, type KvOperation, type KvRecord } from "../../server/kv/operation.ts";
+import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
+import { USED_JOIN_TOKENS } from "../../server/members/join_token.ts";
+import { LOST_SITE } from "../../server/members/lost_site.ts";
+import { type NamedToken, TOKENS } from "../../server/platform/http/tokens.ts";
+import { NEWEST_LEVEL } from "../../server/platform/state/level.ts";
+import { LEVEL, type NodeMachine, type StatePart } from "../../server/platform/state/machine.ts";
+import { CLUSTER_SECRET, MEMBER_TABLE } from "../../server/platform/state/parts.ts";
+import { nextSqlOperation, SQL_QUEUE } from "../../server/sql/queue.ts";
+import { sampleBackup, usableTarget } from "../kits/pg/archive/archive_kit.ts";
+
+export interface PartCommand {
+  readonly part: StatePart;
+  readonly command: unknown;
+}
+
+/** Draws a whole number below a bound. */
+export type Draw = (bound: number) => number;
+
+export function commandsOf<S, C, R>(part: StatePart<S, C, R>, commands: readonly NoInfer<C>[]): PartCommand[] {
+  return commands.map((command) => ({ part, command }));
+}
+
+export const SAMPLE_KV_RECORD: KvRecord = {
+  key: textToByteString("loaded"),
+  value: textToByteString("value"),
+  createRevision: 3,
+  modRevision: 5,
+  version: 2,
+  createdAtMs: 1000,
+  updatedAtMs: 2000,
+};
+
+export function sampleToken(name: string, createdAtMs: number): NamedToken {
+  return { name, right: "read", prefix: "", hash: `hash of ${name}`, createdAtMs, expiresAtMs: null };
+}
+
+/** Commands for the parts beside the cluster and its archive. Most fit the state, and some are outdated. */
+export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
+  const atMs = machine.getLastAppliedIndex() * 3_600_000;
+  const [name, id, miss] = [`name${draw(6)}`, 1 + draw(4), Number(draw(5) === 0)];
+  const pick = <T>(items: readonly T[]): T | undefined => items[draw(items.length)];
+  const [key, value] = [textToByteString(name), textToByteString(`value${draw(3)}`)];
+  const revision = machine.get(KV).revision();
+  const { id: jobId = 0, revision: jobRevision = 0 } = pick(machine.get(SCHEDULE)) ?? {};
+  const { count, waiting } = machine.get(WEBHOOK);
+  const message = { id: `${atMs}`, timestamp: "", cluster: "shop", severity: "warning", text: "News" } as const;
+  const finding = {
+    code: "silent",
+    severity: "warning",
+    member: name,
+    title: "Silent",
+    text: "",
+    command: "",
+  } as const;
+  const outcome = { state: "done", sqlState: "", message: "", epoch: openEpochOf(machine) + miss, atMs } as const;
+  const restart = { kind: "restart", nodes: null, role: null, pending: false, inPlace: false } as const;
+  const operations: KvOperation[] = [
+    { type: "put", key, value, returnPrevious: miss === 1, atMs },
+    { type: "put", key, value, returnPrevious: true, atMs: undefined },
+    draw(8) === 0 ? { type: "delete_all" } : { type: "delete", key },
+    { type: "compare_and_set", key, expected: { type: "value", value }, value: miss ? null : key, atMs },
+    { type: "compare_and_set", key, expected: { type: "mod_revision", modRevision: miss * revision }, value, atMs },
+    { type: "compact", revision: draw(revision + 3) },
+    { type: "load", revision: draw(revision + 9), records: [SAMPLE_KV_RECORD] },
+  ];
+  return [
+    ...commandsOf(LEVEL, [NEWEST_LEVEL, { level: 1000, since: "later", isFirst: true }]),
+    ...commandsOf(KV, operations.map(encodeKvOperation)),
+    ...commandsOf(REPLICATED_LOG, [value]),
+    ...commandsOf(MEMBER_TABLE, [{ id, name, api: `${name}:8008`, kind: "data", version: "0.1.0", maxLevel: 1 }]),
+    ...commandsOf(CLUSTER_SECRET, [name, { block: `${miss}` }, { unblock: `${miss}` }]),
+    ...commandsOf(LOST_SITE, [{ epoch: id, atMs, members: [{ id, address: `${name}:7400`, incarnation: 7 }] }]),
+    ...commandsOf(TOKENS, [
+      { type: "create", token: sampleToken(name, atMs) },
+      { type: "create", token: { ...sampleToken(name, atMs), isSession: true, expiresAtMs: atMs + 1000 } },
+      { type: "revoke", name },
+    ]),
+    ...commandsOf(USED_JOIN_TOKENS, [
+      { tokenId: name, attempt: `${miss}`, replaces: id === 1 ? { id, incarnation: 7 } : null, takenIds: [1, id] },
+    ]),
+    ...commandsOf(SCHEDULE, [
+      { type: "add", request: { action: restart, atMs: miss ? null : atMs, createdAtMs: atMs, author: name } },
+      { type: "add", request: { action: { kind: "site", site: name }, atMs: id, createdAtMs: atMs, author: name } },
+      { type: "cancel", id: jobId, atMs },
+      { type: "update", id: jobId, revision: jobRevision + miss, progress: { state: "running" } },
+      { type: "update", id: jobId + miss, revision: jobRevision, progress: { state: "done", text: "Done" } },
+    ]),
+    ...commandsOf(BACKUP_SETUP, [
+      { type: "offer", member: id, texts: { "backup.target": `/${name}` }, credentials: miss ? null : name },
+      { type: "taken" },
+      { type: "prepare", way: name, credentials: name, former: null },
+      { type: "commit", credentials: miss ? null : name },
+    ]),
+    ...commandsOf(WEBHOOK, [
+      { type: "set", target: miss ? null : { url: `https://${name}`, secret: name }, epoch: id },
+      { type: "add", count: count + miss, message: { ...message, event: "finding.began", finding } },
+      { type: "add", count, message: { ...message, event: "finding.ended", finding } },
+      { type: "add", count, message: { ...message, event: "primary.changed", change: { epoch: id } } },
+      { type: "tried", id: pick(waiting)?.id ?? "", failure: miss ? "Refused" : null },
+    ]),
+    ...commandsOf(SQL_QUEUE, [
+      { type: "submit", kind: "custom", sql: `select '${name}'`, database: "postgres", role: "app", atMs },
+      { type: "finish", index: nextSqlOperation(machine.get(SQL_QUEUE))?.index ?? 0, outcome, sql: "select $1" },
+    ]),
+  ];
+}
+
+/** What operators and rare events do to the cluster and its archive, fitted to the state. */
+export function rareCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
+  const [cluster, { archive: current, former }] = [machine.get(CLUSTER), machine.get(ARCHIVE)];
+  const [epoch, id, atMs, isSet] = [openEpochOf(machine), 1 + draw(4), 1_000_000 * draw(100), draw(2) === 0];
+  const config = newestConfig(cluster);
+  const archive = current ?? former[0];
+  const [backup = "", job = ""] = [archive?.backups[draw(archive.backups.length)]?.id, archive?.jobs.at(-1)?.id];
+  const key = { id: `key${id}`, secret: `secret${id}` };
+  return [
+    ...commandsOf(CLUSTER, [
+      ...(["count", "leave", "stay", "forget", "exclude"] as const).map((type) => ({ type, id })),
+      { type: "leave", id, leftGroup: true },
+      { type: "away", id, away: isSet },
+      { type: "maintenance", id, maintenance: isSet, ...draw(2) === 0 && { stopped: true } },
+      { type: "task", id, kind: isSet ? "restart" : "reinit", inPlace: draw(2) === 0, atMs },
+      { type: "mode", mode: isSet ? "off" : "strict" },
+      { type: "pause", paused: isSet },
+      { type: "switchover", epoch, target: isSet ? id : null },
+      ...config
+        ? [
+          {
+            ...config,
+            type: "configure",
+            after: config.version - draw(2),
+            parameters: { work_mem: `${id}MB` },
+          } as const,
+        ]
+        : [],
+      ...(["commit", "release", "finish", "rollback"] as const).map((step) =>
+        ({ type: "upgrade", number: cluster.upgrade?.number ?? 0, step, atMs }) as const
+      ),
+    ]),
+    ...!archive ? [] : commandsOf(ARCHIVE, [
+      { type: "target", member: id, report: isSet ? usableTarget() : null },
+      { type: "keys", keys: [key], replaces: isSet, atMs },
+      { type: "keys_kept", ids: [key.id] },
+      { type: "end", epoch, isFollowed: isSet },
+      { type: "expire", epoch, archive: archive.id },
+      { type: "forget", epoch, archive: archive.id },
+      { type: "command", epoch, progress: null },
+      { type: "trouble", epoch, why: "No room" },
+      { type: "gap", epoch, toLsn: archive.position.lsn + 10_000 * draw(3), why: "Lost" },
+      { type: "request", task: isSet ? { kind: "test", backup } : { kind: "full", name: `name${id}` }, atMs },
+      { type: "progress", id: job, text: "Half" },
+      {
+        type: "fail",
+        id: job,
+        text: "Bad",
+        atMs,
+        fault: isSet ? { kind: "bad_page" } : { kind: "damage", backups: [backup] },
+      },
+      { type: "finish", id: job, text: "Good", atMs, result: { kind: "test", passed: [backup], isRestored: isSet } },
+      { type: "keep", id: backup, isKept: isSet },
+      { type: "delete", ids: [backup] },
+      { type: "trim", ids: [backup] },
+      { type: "choose", branch: `branch${id}` },
+      { type: "recover", found: null, branch: `branch${id}`, atMs },
+      {
+        type: "recover",
+        branch: `branch${id}`,
+        atMs,
+        found: {
+          identity: { ...storedIdentityOf(archive), ...isSet && { id: "other" } },
+          history: archive.history,
+          stretches: [{ startLsn: archive.firstLsn, endLsn: present(archive.position, "a position").lsn + 500, atMs }],
+          branch: null,
+          listed: [backup, "7"],
+          backups: [sampleBackup(7)],
+        },
+      },
+    ]),
+  ];
+}
