@@ -120,6 +120,21 @@ export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
   ];
 }
 
+/** The steps of a backup's job. */
+export function backupCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
+  const { archive } = machine.get(ARCHIVE);
+  if (!archive) return [];
+  const { position: { lsn, timeline }, jobs, backups } = archive;
+  const [id, atMs] = [jobs.at(-1)?.id ?? "", machine.getLastAppliedIndex() * 60_000];
+  const parent = draw(2) === 0 ? backups.at(-1)?.id ?? null : null;
+  const backup = sampleBackup(0, { id, parent, timeline, startLsn: lsn, endLsn: lsn + Number(draw(8) === 0) });
+  return commandsOf(ARCHIVE, [
+    { type: "request", task: { kind: "full", name: null }, atMs },
+    { type: "assign", epoch: openEpochOf(machine), id, member: 1 + draw(3), checkpointLsn: lsn },
+    { type: "finish", id, text: "Done", atMs, result: { kind: "backup", backup } },
+  ]);
+}
+
 /** What operators and rare events do to the cluster and its archive, fitted to the state. */
 export function rareCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
   const [cluster, { archive: current, former }] = [machine.get(CLUSTER), machine.get(ARCHIVE)];
@@ -127,6 +142,7 @@ export function rareCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
   const config = newestConfig(cluster);
   const archive = current ?? former[0];
   const [backup = "", job = ""] = [archive?.backups[draw(archive.backups.length)]?.id, archive?.jobs.at(-1)?.id];
+  const ofUpgrade = { type: "upgrade", number: cluster.upgrade?.number ?? 0, atMs } as const;
   const key = { id: `key${id}`, secret: `secret${id}` };
   return [
     ...commandsOf(CLUSTER, [
@@ -148,10 +164,11 @@ export function rareCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
           } as const,
         ]
         : [],
-      ...(["commit", "release", "finish", "rollback"] as const).map((step) =>
-        ({ type: "upgrade", number: cluster.upgrade?.number ?? 0, step, atMs }) as const
-      ),
+      ...(["commit", "release", "finish", "rollback"] as const).map((step) => ({ ...ofUpgrade, step })),
+      { ...ofUpgrade, step: isSet ? "removal_failed" : "analysis_failed", id, why: "No room" },
+      { ...ofUpgrade, step: "prepared", id, major: 18, rehearsalMs: null, hasChecksums: isSet, notes: [] },
     ]),
+    ...backupCommands(machine, draw),
     ...!archive ? [] : commandsOf(ARCHIVE, [
       { type: "target", member: id, report: isSet ? usableTarget() : null },
       { type: "keys", keys: [key], replaces: isSet, atMs },

@@ -2,7 +2,7 @@
  * Makes logs that take the reducers through as many of their cases as possible.
  *
  * The simulators' runs are the trunks. A run is kept if one of its commands does something that none before has done.
- * At each entry of such a run, other commands are tried on the state: its own earlier ones, and rare ones. One that does
+ * At each entry of such a run, other commands are tried on the state: its own earlier ones, the next with a wrong field, and rare ones. One that does
  * something new is put into the log if it changes nothing, and else ends a copy of the log so far.
  *
  * @module
@@ -23,10 +23,17 @@ import { createScenarioCluster } from "../sim/pg/scenario_cluster.ts";
 import { SCENARIOS } from "../sim/pg/scenarios.ts";
 import { UPGRADE_SCENARIOS } from "../sim/pg/scenarios_upgrade.ts";
 import { createWorld, randomBetween } from "../sim/raft/mod.ts";
-import { commandsOf, type Draw, type PartCommand, rareCommands, smallCommands } from "./sample_commands.ts";
+import {
+  backupCommands,
+  commandsOf,
+  type Draw,
+  type PartCommand,
+  rareCommands,
+  smallCommands,
+} from "./sample_commands.ts";
 
 const SEEDS = { faults: 10, upgrades: 6, archive: 4 };
-const RANDOM_STEPS = { small: 900, rare: 150 };
+const RANDOM_STEPS = { small: 900, backups: 60, rare: 200 };
 const EARLIER_TRIES = 20;
 const MAX_ARCHIVE_COMMANDS = 400;
 
@@ -67,6 +74,16 @@ function differences(before: unknown, after: unknown, depth: number): string[] {
   return Object.keys(after).flatMap((key) =>
     differences(before[key], after[key], depth - 1).map((path) => `${key}.${path}`)
   );
+}
+
+/** The command with one of its numbers or members off by one, or with another coverage. */
+function variantsOf({ part, command }: PartCommand): PartCommand[] {
+  return Object.entries(Object(command)).flatMap(([name, value]): unknown[] => {
+    if (typeof value === "number") return [value - 1, value + 1].map((other) => ({ [name]: other }));
+    if (name === "coverage") return ["covered", "time", "forced"].map((coverage) => ({ coverage }));
+    const id = Reflect.get(Object(value), "id");
+    return typeof id === "number" ? [id + 1, 99].map((other) => ({ [name]: { ...Object(value), id: other } })) : [];
+  }).map((change) => ({ part, command: { ...Object(command), ...Object(change) } }));
 }
 
 async function clusterRuns(): Promise<PartCommand[][]> {
@@ -112,7 +129,7 @@ function explore(run: readonly PartCommand[], seen: Set<string>, draw: Draw): Ui
   let length = 0;
   for (const [at, next] of run.entries()) {
     const earlier = Array.from({ length: EARLIER_TRIES }, () => run[draw(at + 3)] ?? next);
-    for (const other of [...earlier, ...rareCommands(log.machine, draw)]) {
+    for (const other of [...earlier, ...variantsOf(next), ...rareCommands(log.machine, draw)]) {
       const { effect, changes } = log.effectOf(other);
       if (!isNew(effect)) continue;
       if (changes) branches.push([...log.entries, encode(other)]);
@@ -124,12 +141,12 @@ function explore(run: readonly PartCommand[], seen: Set<string>, draw: Draw): Ui
   return length === 0 ? branches : [log.entries.slice(0, length), ...branches];
 }
 
-/** Goes on from a run with commands at random. Some have an idempotency key, which may be a used one. */
+/** Goes on from a run with some backups, and then with commands at random. Some have an idempotency key, or a used one. */
 function walk(run: readonly PartCommand[], steps: number, choices: typeof smallCommands, draw: Draw): Uint8Array[] {
   const log = new SampleLog();
   for (const one of run) log.add(one);
-  for (let step = 0; step < steps; step++) {
-    const commands = choices(log.machine, draw);
+  for (let step = -RANDOM_STEPS.backups; step < steps; step++) {
+    const commands = (step < 0 ? backupCommands : choices)(log.machine, draw);
     const key = { key: new Uint8Array(16).fill(draw(40)), fingerprint: new Uint8Array(16).fill(draw(2)) };
     log.add(present(commands[draw(commands.length)], "a command"), draw(10) === 0 ? key : null);
   }
