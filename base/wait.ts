@@ -102,21 +102,17 @@ function atLimit({ clock, timeoutMs, signal }: WaitLimits, run: () => void): () 
 export class Watchdog implements Disposable {
   readonly #abort = new AbortController();
   readonly signal: AbortSignal = this.#abort.signal;
-  readonly #clock: Clock;
-  readonly #parent: AbortSignal | undefined;
-  readonly #follow = (): void => this.#abort.abort(this.#parent?.reason);
+  readonly #follow = (): void => this.#abort.abort(this.parent?.reason);
   #timer: Timer | null = null;
 
-  constructor(clock: Clock, parent: AbortSignal | undefined) {
-    this.#clock = clock;
-    this.#parent = parent;
+  constructor(private readonly clock: Clock, private readonly parent: AbortSignal | undefined) {
     parent?.addEventListener("abort", this.#follow);
     if (parent?.aborted) this.#follow();
   }
 
   arm(timeoutMs: number, why = "Timed out"): void {
     this.disarm();
-    this.#timer = this.#clock.after(timeoutMs, () => this.abort(why));
+    this.#timer = this.clock.after(timeoutMs, () => this.abort(why));
   }
 
   disarm(): void {
@@ -129,19 +125,16 @@ export class Watchdog implements Disposable {
 
   [Symbol.dispose](): void {
     this.disarm();
-    this.#parent?.removeEventListener("abort", this.#follow);
+    this.parent?.removeEventListener("abort", this.#follow);
   }
 }
 
 /** Wakes one loop that sleeps. */
 export class Waker {
-  readonly #clock: Clock;
   #isWoken = false;
   #endSleep: (() => void) | null = null;
 
-  constructor(clock: Clock) {
-    this.#clock = clock;
-  }
+  constructor(private readonly clock: Clock) {}
 
   /** Ends the current sleep. If the loop is awake, its next sleep returns at once. Bound, to serve as a listener. */
   readonly wake = (): void => {
@@ -153,7 +146,7 @@ export class Waker {
   async sleep(timeoutMs?: number): Promise<void> {
     if (!this.#isWoken) {
       const { promise, resolve } = Promise.withResolvers<void>();
-      const timer = timeoutMs === undefined ? null : this.#clock.after(timeoutMs, resolve);
+      const timer = timeoutMs === undefined ? null : this.clock.after(timeoutMs, resolve);
       this.#endSleep = resolve;
       await promise;
       this.#endSleep = null;
@@ -285,25 +278,20 @@ export function* numbersBetween(first: number, end: number): Generator<number> {
  * deadline, met or not, and expires those that are overdue. No timer runs while idle.
  */
 export class Deadlines {
-  readonly timeoutMs: number;
-  readonly #clock: Clock;
   /** In order of expiry. */
   readonly #pending = new SequenceMap<{ readonly endsAtMs: number; readonly expire: () => void }>();
   #next = 0;
   #timer: Timer | null = null;
   #isStopped = false;
 
-  constructor(clock: Clock, timeoutMs: number) {
-    this.#clock = clock;
-    this.timeoutMs = timeoutMs;
-  }
+  constructor(private readonly clock: Clock, readonly timeoutMs: number) {}
 
   /** Starts a deadline. `expire` is called once, unless `met` is called first. */
   begin(expire: () => void): { readonly met: () => void } {
     const number = this.#next++;
     if (!this.#isStopped) {
-      this.#pending.set(number, { endsAtMs: this.#clock.nowMs() + this.timeoutMs, expire });
-      this.#timer ??= this.#clock.after(this.timeoutMs, () => this.#expireOverdue());
+      this.#pending.set(number, { endsAtMs: this.clock.nowMs() + this.timeoutMs, expire });
+      this.#timer ??= this.clock.after(this.timeoutMs, () => this.#expireOverdue());
     }
     return { met: () => this.#pending.delete(number) };
   }
@@ -316,10 +304,10 @@ export class Deadlines {
   }
 
   #expireOverdue(): void {
-    const nowMs = this.#clock.nowMs();
+    const nowMs = this.clock.nowMs();
     for (const [number, { endsAtMs, expire }] of this.#pending) {
       if (endsAtMs > nowMs) {
-        this.#timer = this.#clock.after(Math.ceil(endsAtMs - nowMs), () => this.#expireOverdue());
+        this.#timer = this.clock.after(Math.ceil(endsAtMs - nowMs), () => this.#expireOverdue());
         return;
       }
       this.#pending.delete(number);

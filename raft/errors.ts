@@ -33,8 +33,6 @@ export interface LeaderHint {
 /** An error that a caller of the library acts on, by `code`. */
 export class RaftError extends Error {
   override readonly name = "RaftError";
-  /** What went wrong. */
-  readonly code: RaftErrorCode;
   /** With `not_leader`: the leader, or null if none is known. */
   readonly leader: LeaderHint | null;
 
@@ -45,9 +43,13 @@ export class RaftError extends Error {
    * @param message What happened, to what, and what to do.
    * @param options The leader and the cause.
    */
-  constructor(code: RaftErrorCode, message: string, options: { leader?: LeaderHint | null; cause?: unknown } = {}) {
+  constructor(
+    /** What went wrong. */
+    readonly code: RaftErrorCode,
+    message: string,
+    options: { leader?: LeaderHint | null; cause?: unknown } = {},
+  ) {
     super(message, { cause: options.cause });
-    this.code = code;
     this.leader = options.leader ?? null;
   }
 }

@@ -36,13 +36,10 @@ const STARVED_MS = 400;
 
 /** What all parts of an agent share. */
 export class Context {
-  readonly options: AgentOptions;
   readonly pg: Postgres;
   readonly ports: AgentPorts;
   readonly clock: Clock;
   readonly log: InstanceLog;
-  readonly machine: Machine;
-  readonly store: Store;
   readonly waker: Waker;
   /** Owns the loops and all other background work. */
   readonly scope: Scope = new Scope();
@@ -57,14 +54,11 @@ export class Context {
   servedAtMs = -Infinity;
   readonly #running = new Set<string>();
 
-  constructor(options: AgentOptions, machine: Machine, store: Store) {
-    this.options = options;
+  constructor(readonly options: AgentOptions, readonly machine: Machine, readonly store: Store) {
     this.pg = options.instance;
     this.ports = options.ports;
     this.clock = options.clock;
     this.log = options.log;
-    this.machine = machine;
-    this.store = store;
     this.waker = new Waker(options.clock);
     this.failures = new Failures(options.log);
   }
@@ -150,7 +144,6 @@ export class Context {
 
 /** Consecutive failures. */
 export class Failures {
-  readonly #log: InstanceLog;
   /** The number of failed steps and jobs. */
   count = 0;
   /** The last error. */
@@ -163,19 +156,17 @@ export class Failures {
   #startWeight = 1;
   #alarm = "";
 
-  constructor(log: InstanceLog) {
-    this.#log = log;
-  }
+  constructor(private readonly log: InstanceLog) {}
 
   /** Counts a failure. A repeated error is logged once. */
   record(message: string, logLine = message): void {
-    if (message !== this.message) this.#log("warning", logLine);
+    if (message !== this.message) this.log("warning", logLine);
     this.count += 1;
     this.message = message;
   }
 
   choresEnded(errors: readonly string[]): void {
-    for (const message of new Set(errors)) if (!this.ofChores.includes(message)) this.#log("warning", message);
+    for (const message of new Set(errors)) if (!this.ofChores.includes(message)) this.log("warning", message);
     this.ofChores = errors;
   }
 
@@ -201,7 +192,7 @@ export class Failures {
 
   /** Logs an error that lasts until an operator acts, unless it was the last such one. */
   alarm(message: string): void {
-    if (message !== this.#alarm) this.#log("error", message);
+    if (message !== this.#alarm) this.log("error", message);
     this.#alarm = message;
   }
 }
@@ -258,7 +249,6 @@ export class Reports {
   readonly lateness: Lateness = new Lateness();
   /** The agent's and the postmaster's waits for a processor. */
   readonly cpuWait: Lateness = new Lateness();
-  readonly #ctx: Context;
   readonly #boot = crypto.randomUUID();
   #sequence = 0;
   #ownWaitMs = Infinity;
@@ -267,17 +257,15 @@ export class Reports {
   #isStopping = false;
   #serverStop: string | null = null;
 
-  constructor(ctx: Context) {
-    this.#ctx = ctx;
-  }
+  constructor(private readonly ctx: Context) {}
 
-  send(report: Report, madeAtMs = this.#ctx.nowMs): void {
+  send(report: Report, madeAtMs = this.ctx.nowMs): void {
     const lateMs = Math.round(this.lateness.worstMs);
     const cpuWaitMs = Math.floor(this.cpuWait.worstMs);
     const isServing = report.primary?.open || report.following?.streaming;
-    if (isServing && this.#ctx.state.phase.kind === "open") this.#ctx.servedAtMs = madeAtMs;
-    this.#last = { report, sentAtMs: this.#ctx.nowMs, madeAtMs };
-    this.#ctx.ports.broadcast({
+    if (isServing && this.ctx.state.phase.kind === "open") this.ctx.servedAtMs = madeAtMs;
+    this.#last = { report, sentAtMs: this.ctx.nowMs, madeAtMs };
+    this.ctx.ports.broadcast({
       ...report,
       boot: this.#boot,
       sequence: ++this.#sequence,
@@ -293,7 +281,7 @@ export class Reports {
    * agent that has not finished an observation for longer than a slow primary gets is as good as dead.
    */
   repeat(overdueMs: number): void {
-    const { nowMs, deadlines } = this.#ctx;
+    const { nowMs, deadlines } = this.ctx;
     const last = this.#last;
     if (last === null || nowMs - last.sentAtMs < overdueMs) return;
     if (
@@ -316,8 +304,8 @@ export class Reports {
 
   /** Records a tick of the agent's timer, which was due so long after the last. */
   tick(dueAfterMs: number): void {
-    const { nowMs, options, log } = this.#ctx;
-    const ownWaitMs = this.#ctx.machine.cpuWaitMs();
+    const { nowMs, options, log } = this.ctx;
+    const ownWaitMs = this.ctx.machine.cpuWaitMs();
     this.cpuWait.record(nowMs, Math.max(0, ownWaitMs - this.#ownWaitMs));
     this.#ownWaitMs = ownWaitMs;
     const { worstMs } = this.lateness;

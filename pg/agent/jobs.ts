@@ -72,8 +72,6 @@ const NONE_FAILED: FailedJobs = { epoch: 0, clones: 0, costly: 0, retryAtMs: -In
 
 /** Makes, replaces and repairs this node's copy. The long jobs run in the background, one at a time. */
 export class Jobs {
-  readonly #ctx: Context;
-  readonly #server: ServerControl;
   /** The clone that an operator has requested; null for none. */
   #requested: { readonly task: number; readonly discards: boolean } | null = null;
   /** The progress of the running clone, once it has begun to copy. */
@@ -106,10 +104,7 @@ export class Jobs {
   /** How far another member's WAL is copied, and for which catch-up. */
   #caughtUp: { readonly catchUp: CatchUp; readonly lsn: Lsn } | null = null;
 
-  constructor(ctx: Context, server: ServerControl) {
-    this.#ctx = ctx;
-    this.#server = server;
-  }
+  constructor(private readonly ctx: Context, private readonly server: ServerControl) {}
 
   view(): Pick<
     LocalView,
@@ -123,7 +118,7 @@ export class Jobs {
     | "replayedArchiveLsn"
     | "caughtUpLsn"
   > {
-    const { ports, saved, state, job, nowMs } = this.#ctx;
+    const { ports, saved, state, job, nowMs } = this.ctx;
     const isSourceLost = this.#sourceStandby !== null && !ports.isStreaming(this.#sourceStandby, job?.epoch ?? 0);
     return {
       ...!this.#abort.signal.aborted && { stall: { ms: nowMs - this.#progressAtMs, isSourceLost } },
@@ -141,7 +136,7 @@ export class Jobs {
 
   /** The progress of a clone, or of the WAL from the archive that follows it. */
   observeProgress(server: ServerView): CopyProgress | null {
-    if (!this.#ctx.job && (server.kind === "primary" || server.kind === "standby" && server.streaming)) {
+    if (!this.ctx.job && (server.kind === "primary" || server.kind === "standby" && server.streaming)) {
       this.#catchingUp = null;
       this.#pace = new Pace();
       this.#skipsBackups = this.#isUnproven = false;
@@ -166,7 +161,7 @@ export class Jobs {
 
   /** A new primary is a new source, and may need this member for its barrier (R21). */
   get #failed(): FailedJobs {
-    return this.#lastFailed.epoch === newestEpoch(this.#ctx.state) ? this.#lastFailed : NONE_FAILED;
+    return this.#lastFailed.epoch === newestEpoch(this.ctx.state) ? this.#lastFailed : NONE_FAILED;
   }
 
   /** When a failed job may start again. */
@@ -175,13 +170,13 @@ export class Jobs {
   }
 
   get isBootstrapFailed(): boolean {
-    const { failures, state, nowMs } = this.#ctx;
+    const { failures, state, nowMs } = this.ctx;
     return failures.count > 0 && state.phase.kind === "bootstrapping" && nowMs < this.retryAtMs + BOOTSTRAP_FAILED_MS;
   }
 
   /** Runs a job in the background. After a failure the next job is delayed. */
   start(step: Step<Exclude<Job["kind"], "upgrade">>): void {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     const job = ctx.job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
     this.#abort = new AbortController();
     this.#progressAtMs = ctx.nowMs;
@@ -200,11 +195,11 @@ export class Jobs {
   }
 
   #recordFailure({ kind, epoch }: Job, why: string): void {
-    const { failures, nowMs, options: { id } } = this.#ctx;
+    const { failures, nowMs, options: { id } } = this.ctx;
     const isCostly = this.#progress !== null;
     const message = isCostly
       ? `${why}. The next source is tried after a pause, ` +
-        `or at once after pgraft ctl nodes reinit ${argumentFor(this.#ctx.state, id)}`
+        `or at once after pgraft ctl nodes reinit ${argumentFor(this.ctx.state, id)}`
       : why;
     failures.record(message, `The ${kind} failed: ${message}`);
     const clones = this.#failed.clones + Number(kind === "clone");
@@ -228,20 +223,20 @@ export class Jobs {
 
   /** Aborts a stalled clone or rewind (R29). */
   abort(): void {
-    this.#ctx.log("warning", `Ending a ${this.#ctx.job?.kind} that has stalled`);
+    this.ctx.log("warning", `Ending a ${this.ctx.job?.kind} that has stalled`);
     this.#abort.abort();
   }
 
   /** Gives new data its identity: first in the data directory, then in the durable state (R3). */
   async #nameCopy(patch: Partial<DurableState>): Promise<void> {
-    const { pg, store, options } = this.#ctx;
+    const { pg, store, options } = this.ctx;
     const incarnation = randomIdentity(options.random);
     await pg.data.writeMark(String(incarnation));
     await store.update({ incarnation, upstream: null, ...patch });
   }
 
   async #initialize(bootstrapAttempt: number, signal: AbortSignal): Promise<void> {
-    const { pg, log, store, options } = this.#ctx;
+    const { pg, log, store, options } = this.ctx;
     if (options.adopt) {
       throw new Error("This node has no database to adopt: give adopt in [cluster] the same value on all nodes");
     }
@@ -256,7 +251,7 @@ export class Jobs {
 
   /** Adopts the existing database in place. */
   async #adopt(attempt: number): Promise<void> {
-    const { pg, log, store } = this.#ctx;
+    const { pg, log, store } = this.ctx;
     const data = await pg.data.inspect();
     if (data.kind !== "present") throw new Error("There is nothing to adopt");
     log("info", `Adopting the database ${data.systemId}`, { attempt });
@@ -269,14 +264,14 @@ export class Jobs {
 
   /** Proposes the new database as the cluster's. Only one bootstrap node is accepted (R34). */
   async announceBootstrap(attempt: number): Promise<void> {
-    const { pg, ports, log, store, saved: { incarnation }, options: { id, parameters, cluster, hba } } = this.#ctx;
+    const { pg, ports, log, store, saved: { incarnation }, options: { id, parameters, cluster, hba } } = this.ctx;
     const data = await pg.data.inspect();
     if (data.kind !== "present" || incarnation === null) {
       throw new Error("The new database is missing from the data directory");
     }
     const { systemId } = data;
     const isAdopted = store.saved.adopted === systemId;
-    const tuned = isAdopted ? undefined : await this.#ctx.options.tune?.();
+    const tuned = isAdopted ? undefined : await this.ctx.options.tune?.();
     const own = Object.fromEntries([...parameters].map(([name, value]) => [name.toLowerCase(), value]));
     const result = await ports.propose({
       type: "found",
@@ -297,7 +292,7 @@ export class Jobs {
 
   /** Keeps a directory that is not the cluster's under another name (R34). */
   async moveAside(why: string): Promise<void> {
-    const { pg, log, ports, store } = this.#ctx;
+    const { pg, log, ports, store } = this.ctx;
     const path = await pg.data.moveAside(`aside-${ports.wallMs()}`);
     log("warning", `${why}; the data directory is kept as ${path}`);
     await store.update({ ...NO_COPY, rewound: 0, bootstrapAttempt: 0 });
@@ -305,19 +300,19 @@ export class Jobs {
 
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
   async #clone({ epoch, source, lost, discards }: Step<"clone">, signal: AbortSignal): Promise<void> {
-    const { pg, ports, state, store, log, options, view } = this.#ctx;
+    const { pg, ports, state, store, log, options, view } = this.ctx;
     // A backup and a standby both begin at an earlier checkpoint. Their copy would have to replay the WAL that has
     // stopped the last one, or the statement that has filled the disk.
-    const needsPrimary = this.#isUnproven || this.#server.deaths >= MAX_START_FAILURES ||
+    const needsPrimary = this.#isUnproven || this.server.deaths >= MAX_START_FAILURES ||
       discards === true && (view?.freeBytes ?? 0) < DISK_ROOM_BYTES;
     const standbys = needsPrimary && this.#failed.clones === 0
       ? []
       : [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
     const primary = state.members.get(source);
     const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
-    const address = this.#ctx.addressOf(from);
+    const address = this.ctx.addressOf(from);
     const requested = this.#requested;
-    let origin = this.#ctx.nameOf(from);
+    let origin = this.ctx.nameOf(from);
     let isRestored = false;
     this.#catchingUp = null;
     this.#skipsBackups ||= needsPrimary;
@@ -325,7 +320,7 @@ export class Jobs {
     await this.#oldDataDropped;
     this.#mayHaveOldData = true;
     if (pg.processes.isOccupied()) await pg.stop("fast");
-    this.#server.forget();
+    this.server.forget();
     await pg.data.clearDropped();
     if (discards) await this.#discard(epoch, source);
     if (lost) await this.#reportDiscardedWal(epoch, lost);
@@ -333,7 +328,7 @@ export class Jobs {
     await store.update({ upstream: null, ...requested && { reinit: { task: requested.task, isCloned: false } } });
     await pg.rejoin.clone({
       source: address,
-      ...this.#ctx.login,
+      ...this.ctx.login,
       systemId: state.systemId,
       slotName: slotName(options.id),
       // The directory is about to be replaced and must lose its incarnation (R3).
@@ -347,7 +342,7 @@ export class Jobs {
         else {
           log("info", `Cloning from ${origin}`);
           this.#progress = null;
-          this.#progressAtMs = this.#ctx.nowMs;
+          this.#progressAtMs = this.ctx.nowMs;
           this.#sourceStandby = from === source ? null : from;
         }
         return isRestored;
@@ -357,13 +352,13 @@ export class Jobs {
     const reinit = requested && { reinit: { task: requested.task, isCloned: true } };
     await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0, ...reinit });
     this.#isUnproven = isRestored || from !== source;
-    this.#server.deaths = 0;
+    this.server.deaths = 0;
     this.#requested = null;
     log("info", `Cloned from ${origin}`);
   }
 
   #recordProgress(source: CopySource, doneBytes: number, totalBytes: number): void {
-    const { nowMs } = this.#ctx;
+    const { nowMs } = this.ctx;
     const last = this.#progress?.report;
     const isSame = last !== undefined && "id" in last.source && "id" in source && last.source.id === source.id;
     if (!this.#progress || !isSame) this.#progress = new Progress(source);
@@ -373,7 +368,7 @@ export class Jobs {
 
   /** Returns the ID of the backup that has filled the directory; null if none has, or the target was too slow. */
   async #fromBackup(epoch: Epoch, primary: MemberId, staging: Staging, signal: AbortSignal): Promise<string | null> {
-    const { ports, clock, view } = this.#ctx;
+    const { ports, clock, view } = this.ctx;
     const pace = this.#pace = new Pace();
     await using fetching = new Scope(signal);
     let last = { doneBytes: 0, lsn: this.#walEndOf(primary) };
@@ -402,7 +397,7 @@ export class Jobs {
   }
 
   #warnOfSlowTarget(): void {
-    this.#ctx.log(
+    this.ctx.log(
       "warning",
       "The backup target fails or is slower than the WAL grows, so the copy comes from a member",
     );
@@ -410,7 +405,7 @@ export class Jobs {
 
   /** Where a member has last reported its WAL to end; null if it is not heard. */
   #walEndOf(id: MemberId): Lsn | null {
-    return this.#ctx.ports.reportOf(id)?.position?.lsn ?? null;
+    return this.ctx.ports.reportOf(id)?.position?.lsn ?? null;
   }
 
   /**
@@ -418,11 +413,11 @@ export class Jobs {
    * is what a crash leaves behind: without it, the copy has no position.
    */
   async #discard(epoch: Epoch, primary: MemberId): Promise<void> {
-    const { pg, ports, state, store } = this.#ctx;
+    const { pg, ports, state, store } = this.ctx;
     // The stop may have taken long.
     if (newestEpoch(state) !== epoch || !isOpenPrimary(state, ports.reportOf(primary))) {
       throw new Error(
-        `${this.#ctx.nameOf(primary)} is not open as the primary, so the old copy is kept until one is`,
+        `${this.ctx.nameOf(primary)} is not open as the primary, so the old copy is kept until one is`,
       );
     }
     const reason = { kind: "held_by_primary", primary, epoch } as const;
@@ -433,21 +428,21 @@ export class Jobs {
 
   /** Removes the replaced data in the background once the clone streams (R29). */
   dropOldData(upstream: MemberId): void {
-    const { pg, warn, scope } = this.#ctx;
+    const { pg, warn, scope } = this.ctx;
     this.#mayHaveOldData = false;
     scope.spawn(() => this.#oldDataDropped = pg.data.dropOld({ kind: "clone_streams", upstream }).catch(warn));
   }
 
   /** Rewinds diverged WAL. The incarnation stays (R29). */
   async #rewind({ epoch, source, lost }: Step<"rewind">, signal: AbortSignal): Promise<void> {
-    const { pg, log, store } = this.#ctx;
-    const address = this.#ctx.addressOf(source);
-    log("info", `Rewinding to ${this.#ctx.nameOf(source)}`);
+    const { pg, log, store } = this.ctx;
+    const address = this.ctx.addressOf(source);
+    log("info", `Rewinding to ${this.ctx.nameOf(source)}`);
     await pg.stop("fast");
-    this.#server.forget();
+    this.server.forget();
     await this.#reportDiscardedWal(epoch, lost);
     const result = await pg.rejoin.rewind({
-      ...this.#ctx.login,
+      ...this.ctx.login,
       source: address,
       reason: { kind: "diverged", epoch, sinceLsn: lost.sinceLsn },
       timeoutMs: REWIND_TIMEOUT_MS,
@@ -462,12 +457,12 @@ export class Jobs {
     await pg.data.writeMark(String(store.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
     await store.update({ epoch, upstream: null, rewound: epoch });
-    log("info", `Rewound to ${this.#ctx.nameOf(source)}`);
+    log("info", `Rewound to ${this.ctx.nameOf(source)}`);
   }
 
   /** Reports the discarded WAL for the history (R29). */
   async #reportDiscardedWal(epoch: Epoch, { sinceLsn, mayBeAcknowledged }: DivergedWal): Promise<void> {
-    const { pg, ports, log, options: { id } } = this.#ctx;
+    const { pg, ports, log, options: { id } } = this.ctx;
     const count = { bytes: null, commits: null, ...await pg.wal.countDiscardedWal(sinceLsn) };
     if (mayBeAcknowledged && count.commits !== 0) {
       log(
@@ -484,7 +479,7 @@ export class Jobs {
    * (R12). The upstream has removed these segments, so no walreceiver writes to them.
    */
   async fetchWal({ epoch, fromLsn, toLsn }: Step<"fetch_wal">): Promise<void> {
-    const { pg, log, store, saved: { upstream }, nowMs: startMs } = this.#ctx;
+    const { pg, log, store, saved: { upstream }, nowMs: startMs } = this.ctx;
     if (!this.#catchingUp) {
       log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
     }
@@ -501,12 +496,12 @@ export class Jobs {
     } finally {
       // Only the time of the read counts, because no other source would help a slow replay. A failure counts a second.
       const fetchedBytes = files.reduce((sum, { bytes }) => sum + bytes.length, 0);
-      const ms = Math.max(this.#ctx.nowMs - startMs, fetchedBytes === 0 ? PACE_INTERVAL_MS : 0);
+      const ms = Math.max(this.ctx.nowMs - startMs, fetchedBytes === 0 ? PACE_INTERVAL_MS : 0);
       this.#pace.record({ fetchedBytes, writtenBytes: growthOf(endLsn, this.#walEndOf(upstream?.id ?? 0)), ms });
     }
     this.#fetched = { lsn: fromLsn, tries: lsn === fromLsn ? tries + 1 : 1 };
     for (const file of files) await pg.wal.putWalFile(file);
-    if (files.length > 0) return lsn === fromLsn ? await this.#ctx.waker.sleep(FETCH_IN_VAIN_PAUSE_MS) : undefined;
+    if (files.length > 0) return lsn === fromLsn ? await this.ctx.waker.sleep(FETCH_IN_VAIN_PAUSE_MS) : undefined;
     this.#archiveLackedBy = copyInEpoch(store.saved);
     this.#fetched = { lsn: 0, tries: 0 };
     if (isTooSlow) this.#warnOfSlowTarget();
@@ -516,7 +511,7 @@ export class Jobs {
 
   /** Copies the next segments that the archive has beyond this copy. It has no upstream, and is not sealed yet (R43). */
   async replayArchive({ epoch, replay, fromLsn }: Step<"replay_archive">): Promise<void> {
-    const { ports, log, state } = this.#ctx;
+    const { ports, log, state } = this.ctx;
     const wal = await this.#awaitWal(epoch, fromLsn, ports.readReplayedWal(replay, fromLsn));
     await this.#append(archivedEnd(state, replay).epoch, wal);
     this.#replayed = { epoch, lsn: wal.endLsn };
@@ -525,36 +520,36 @@ export class Jobs {
 
   /** Copies the next segment from a sealed member's agent. Its PostgreSQL may be stopped, or admit no login (R16, R37). */
   async catchUp({ epoch, catchUp, fromLsn }: Step<"catch_up">): Promise<void> {
-    const { ports, log } = this.#ctx;
+    const { ports, log } = this.ctx;
     const wal = await this.#awaitWal(epoch, fromLsn, ports.readMemberWal(catchUp, fromLsn));
     await this.#append(catchUp.epoch, wal);
     this.#caughtUp = { catchUp, lsn: wal.endLsn };
     log(
       "info",
-      `Took WAL from ${this.#ctx.nameOf(catchUp.source.id)}, ` +
+      `Took WAL from ${this.ctx.nameOf(catchUp.source.id)}, ` +
         `up to ${formatLsn(wal.endLsn)} of ${formatLsn(catchUp.lsn)}`,
     );
   }
 
   /** Adds WAL of an epoch's history to a copy without an upstream. */
   async #append(epoch: Epoch, { segments, timeline, history }: ReplayedWal): Promise<void> {
-    const { pg, store } = this.#ctx;
+    const { pg, store } = this.ctx;
     await store.update({ epoch });
     // Not earlier, or a promotion before the fork would name this timeline as its parent.
     if (await pg.wal.history(timeline) === null) {
       // A start aims at the newest timeline, also if the running server aims at that of a failed takeover.
-      await this.#server.stop("fast", `Its WAL goes on with timeline ${timeline}`);
+      await this.server.stop("fast", `Its WAL goes on with timeline ${timeline}`);
       if (timeline > await pg.wal.newestTimeline()) await pg.wal.createFillerHistory(timeline);
       await pg.wal.putWalFile(history);
     }
     for (const segment of segments) await pg.wal.putWalFile(segment);
     // An observation that began before the last file was there must not pass for the seal (R12).
-    this.#ctx.dataChanged();
+    this.ctx.dataChanged();
   }
 
   /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */
   async #restoreSegment(epoch: Epoch, lsn: Lsn): Promise<boolean> {
-    const { pg, ports, warn } = this.#ctx;
+    const { pg, ports, warn } = this.ctx;
     if (!ports.hasArchive()) return false;
     try {
       const [file] = await this.#readArchive(epoch, lsn, lsn + 1);
@@ -567,12 +562,12 @@ export class Jobs {
   }
 
   #readArchive(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]> {
-    return this.#awaitWal(epoch, fromLsn, this.#ctx.ports.readArchivedWal(epoch, fromLsn, toLsn));
+    return this.#awaitWal(epoch, fromLsn, this.ctx.ports.readArchivedWal(epoch, fromLsn, toLsn));
   }
 
   /** A new attempt, or the end of a catch-up, ends the wait: sealing must not wait for the archive or a lost member. */
   async #awaitWal<T>(epoch: Epoch, fromLsn: Lsn, reading: Promise<T>): Promise<T> {
-    const { ports, clock, scope, deadlines } = this.#ctx;
+    const { ports, clock, scope, deadlines } = this.ctx;
     await using waiting = new Scope(scope.signal);
     const catchUpOf = ({ phase }: ClusterState): CatchUp | null => phase.kind === "sealing" ? phase.catchUp : null;
     const catchUp = catchUpOf(ports.state());

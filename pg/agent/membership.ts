@@ -31,19 +31,15 @@ const LEAVE_POLL_MS = 10;
 export class MemberDuties {
   readonly #ctx: Context;
   readonly #parameters: ClusterParameters;
-  readonly #server: ServerControl;
-  readonly #jobs: Jobs;
   /** The number of the last started task; 0 for none. */
   startedTask = 0;
   readonly #pending = new Stopwatch();
   /** Whether an operator has requested a new password. */
   #mustRotate = false;
 
-  constructor({ ctx, parameters }: ServerParts, server: ServerControl, jobs: Jobs) {
+  constructor({ ctx, parameters }: ServerParts, private readonly server: ServerControl, private readonly jobs: Jobs) {
     this.#ctx = ctx;
     this.#parameters = parameters;
-    this.#server = server;
-    this.#jobs = jobs;
   }
 
   /** Keeps the member, its address and its password registered, and reports that its agent is back (R8). */
@@ -99,14 +95,14 @@ export class MemberDuties {
         await this.#parameters.refreshStatus();
         return DONE;
       case "restart":
-        this.#jobs.cancelClone();
+        this.jobs.cancelClone();
         // The operator may have mended what has made the copy look damaged.
-        this.#server.deaths = this.#ctx.failures.failedStarts = 0;
-        await this.#server.stop("fast", "An operator asks for a restart");
+        this.server.deaths = this.#ctx.failures.failedStarts = 0;
+        await this.server.stop("fast", "An operator asks for a restart");
         waker.wake();
         return null;
       case "reinit":
-        if (saved.reinit?.task !== number || !saved.reinit.isCloned) this.#jobs.requestClone(number, discards);
+        if (saved.reinit?.task !== number || !saved.reinit.isCloned) this.jobs.requestClone(number, discards);
         waker.wake();
         return null;
       case "password":
@@ -125,7 +121,7 @@ export class MemberDuties {
       case "password":
         return !this.#mustRotate && ports.isAdmitted(store.password.verifier);
       case "reinit":
-        return !this.#jobs.mustClone && server?.kind === "standby" && server.streaming;
+        return !this.jobs.mustClone && server?.kind === "standby" && server.streaming;
     }
   }
 

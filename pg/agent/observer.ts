@@ -74,8 +74,6 @@ export class Observer {
   isRestarting = false;
   /** Whether the server is a standby with `hot_standby` off. */
   isWarm = false;
-  readonly #ctx: Context;
-  readonly #files: ServerFiles;
   /** The last answer, which may be of an earlier run of the server. */
   #seen: ServerObservation | null = null;
   #slots: readonly string[] = [];
@@ -90,9 +88,7 @@ export class Observer {
   #watchedPid = 0;
   #hasOldHost = false;
 
-  constructor(ctx: Context, files: ServerFiles, reports: Reports) {
-    this.#ctx = ctx;
-    this.#files = files;
+  constructor(private readonly ctx: Context, private readonly files: ServerFiles, reports: Reports) {
     this.standby = new Standby(ctx);
     this.probe = new WriteProbe(ctx, reports);
   }
@@ -124,7 +120,7 @@ export class Observer {
 
   /** Classifies the server: by a query if it answers one, and else by its files and processes (R37). */
   async observeServer(): Promise<ServerView> {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     const { processes, status, wal } = ctx.pg;
     const postmaster = await processes.postmaster();
     if (!postmaster) {
@@ -158,7 +154,7 @@ export class Observer {
     this.#seen = this.logical = seen;
     this.#slots = seen.slots.filter(isSlotName).toSorted();
     const lsn = seen.flushLsn ?? seen.replayLsn ?? 0;
-    this.#files.recordDrift(seen.drift, lsn);
+    this.files.recordDrift(seen.drift, lsn);
     const { nowMs } = ctx;
     if (nowMs - this.#oldestCheckedAtMs >= OLDEST_WAL_INTERVAL_MS) {
       this.#oldestLsn = await wal.oldestLog(lsn);
@@ -173,7 +169,7 @@ export class Observer {
 
   /** How long a standby may be silent. */
   #standbyLimitMs(): number {
-    const { state, deadlines } = this.#ctx;
+    const { state, deadlines } = this.ctx;
     return (state.phase.kind === "open" ? deadlines.standbyStallMs : deadlines.stallMs) + this.probe.extraMs;
   }
 
@@ -186,7 +182,7 @@ export class Observer {
       };
     }
     if (!(error instanceof InstanceError)) throw error;
-    const outside = await this.#ctx.pg.status.viewFromOutside(pid);
+    const outside = await this.ctx.pg.status.viewFromOutside(pid);
     if (outside && admitsNoSession(outside)) return await this.#withoutSessions(pid, outside);
     if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#isShutDownByHand = true;
     // The queue of a frozen postmaster fills up, and then connections fail too.
@@ -195,16 +191,16 @@ export class Observer {
     if (!outside || outside.state === "stopping" || isRefused) return { kind: "starting" };
     this.#watchExit(pid);
     if (outside.state === "primary") return await this.#unresponsivePrimary(error.message);
-    const { nowMs } = this.#ctx;
+    const { nowMs } = this.ctx;
     this.#hungSinceMs = error.code === "timeout" ? this.#hungSinceMs ?? nowMs - OBSERVE_TIMEOUT_MS : null;
     const silentMs = Math.round(Math.max(nowMs - (this.#hungSinceMs ?? nowMs), this.probe.silentMs));
     return silentMs < this.#standbyLimitMs()
-      ? await this.standby.observeFromOutside(pid, outside, this.#files.written.upstream !== null, error.message)
+      ? await this.standby.observeFromOutside(pid, outside, this.files.written.upstream !== null, error.message)
       : { kind: "hung", detail: `PostgreSQL has not answered for ${silentMs} ms` };
   }
 
   #isOpenPrimary(): boolean {
-    return this.#ctx.server?.kind === "primary" && this.#files.rendered.hba === "open";
+    return this.ctx.server?.kind === "primary" && this.files.rendered.hba === "open";
   }
 
   /**
@@ -218,7 +214,7 @@ export class Observer {
     if (promoting) return promoting;
     this.isWarm = outside.state === "warm";
     const mayBeStandby = isInStandbyMode && replaying !== null && !this.isRestarting;
-    if (!mayBeStandby || this.#ctx.server?.kind !== "standby") {
+    if (!mayBeStandby || this.ctx.server?.kind !== "standby") {
       const { end } = await this.#endOfIdleServer(pid);
       if (!mayBeStandby || !end || end.isShort || replaying.endLsn < end.lsn && !receiver) {
         const replayLsn = replaying?.startLsn;
@@ -229,12 +225,12 @@ export class Observer {
     if (hung) return { kind: "hung", detail: hung };
     this.#watchExit(pid);
     const why = this.isWarm ? WARM_STANDBY : SNAPSHOT_PENDING;
-    return await this.standby.observeFromOutside(pid, outside, this.#files.written.upstream !== null, why);
+    return await this.standby.observeFromOutside(pid, outside, this.files.written.upstream !== null, why);
   }
 
   /** The end of WAL of a server that is stopped or starts, where a decision may need it. */
   async #endOfIdleServer(postmaster: number): Promise<{ readonly end?: WalEnd }> {
-    const { saved, job, view, state, options } = this.#ctx;
+    const { saved, job, view, state, options } = this.ctx;
     // The report of a primary's death must not wait for this.
     const hasJustFailed = primaryId(state) === options.id && newestGrant(state)?.promoted;
     const isWanted = !job && saved.incarnation !== null && view?.data.kind === "present" && !hasJustFailed;
@@ -244,7 +240,7 @@ export class Observer {
 
   /** A primary that answers no query is alive until its write probe says otherwise (R9). */
   async #unresponsivePrimary(unanswered: string): Promise<PrimaryServer> {
-    const { server, pg } = this.#ctx;
+    const { server, pg } = this.ctx;
     const last = server?.kind === "primary" ? server : {
       flushLsn: 0,
       timeline: await pg.wal.newestTimeline(),
@@ -254,12 +250,12 @@ export class Observer {
       syncWaiters: 0,
       confirmedLsn: 0,
     };
-    const sessions = this.#files.rendered.hba === "closed" ? 0 : last.sessions;
+    const sessions = this.files.rendered.hba === "closed" ? 0 : last.sessions;
     return { ...last, kind: "primary", sessions, unanswered, failing: this.probe.failing };
   }
 
   #primary({ timeline, sessions, syncWaiters, ...seen }: ServerObservation): PrimaryServer {
-    const { options, saved, state, nowMs } = this.#ctx;
+    const { options, saved, state, nowMs } = this.ctx;
     const flushLsn = seen.flushLsn ?? 0;
     const connected = seen.replication.flatMap(({ name, state, flushLsn }) => {
       const named = copyOfName(name);
@@ -278,7 +274,7 @@ export class Observer {
       const wait = this.#waits.get(id) ?? new Stopwatch();
       this.#waits.set(id, wait);
       const ms = wait.unchangedMs(own?.flushLsn ?? null, nowMs);
-      if (!own || ms >= this.#ctx.deadlines.silenceMs) absent.push({ id, ms });
+      if (!own || ms >= this.ctx.deadlines.silenceMs) absent.push({ id, ms });
     }
     const standbys = connected.map((one) =>
       absent.some(({ id }) => id === one.copy.id) ? { ...one, streaming: false } : one
@@ -303,16 +299,16 @@ export class Observer {
    * themselves would delay everything else.
    */
   #watchExit(pid: number): void {
-    const { pg, waker } = this.#ctx;
+    const { pg, waker } = this.ctx;
     if (this.#watchedPid === pid) return;
     this.#watchedPid = pid;
     // deno-lint-ignore house/owned-work -- The postmaster may outlive this agent.
     pg.processes.waitForExit(pid).then(async (hasExited) => {
       if (!hasExited) return;
-      const { job, view, state } = this.#ctx;
+      const { job, view, state } = this.ctx;
       // During a step, the processes may be ones that the agent has just started.
       if (waker.isSleeping() && !job && view && hasData(state, view)) {
-        await pg.processes.endOrphans().catch(this.#ctx.warn);
+        await pg.processes.endOrphans().catch(this.ctx.warn);
       }
       waker.wake();
     });
@@ -328,7 +324,7 @@ export class Observer {
    * a usable database as it is, and the plan decides on it.
    */
   async observeData({ kind }: ServerView): Promise<DataView> {
-    const { job, view, saved, pg, ports } = this.#ctx;
+    const { job, view, saved, pg, ports } = this.ctx;
     const isRunning = kind === "standby" || kind === "primary";
     const last = view?.data;
     if (isRunning && last?.kind === "present" && last.shutdownLsn === null) return last;
@@ -338,7 +334,7 @@ export class Observer {
       const why = kind === "stopped" && found.kind === "present" ? await pg.data.whyNotMounted() : null;
       if (why !== null) {
         // A clone into the mount point would be hidden by the older files when their disk is back.
-        const task = ports.state().members.get(this.#ctx.options.id)?.task;
+        const task = ports.state().members.get(this.ctx.options.id)?.task;
         return {
           kind: "unusable",
           why,
@@ -412,8 +408,6 @@ class WriteProbe {
   lacksIds = false;
   /** How long a standby's postmaster has answered no new connection; 0 if it has answered the last. */
   silentMs = 0;
-  readonly #ctx: Context;
-  readonly #reports: Reports;
   /** The successful probes that k standbys are not known to have flushed, oldest first. */
   #unconfirmed: readonly { readonly lsn: Lsn; readonly startedAtMs: number }[] = [];
   /** The end of the newest probe's record that they have flushed; 0 for none. */
@@ -426,9 +420,7 @@ class WriteProbe {
   #cannotFork = false;
   #cpuWaitMs = Infinity;
 
-  constructor(ctx: Context, reports: Reports) {
-    this.#ctx = ctx;
-    this.#reports = reports;
+  constructor(private readonly ctx: Context, private readonly reports: Reports) {
     this.acknowledgedAtMs = ctx.nowMs;
   }
 
@@ -438,18 +430,18 @@ class WriteProbe {
 
   /** What a deadline gets on top while processor time is short (R39). */
   get extraMs(): number {
-    const { lateness, cpuWait } = this.#reports;
-    return lateness.worstMs + starvedMs(this.#ctx.deadlines, cpuWait.worstMs);
+    const { lateness, cpuWait } = this.reports;
+    return lateness.worstMs + starvedMs(this.ctx.deadlines, cpuWait.worstMs);
   }
 
   #measureCpuWait(): void {
-    const totalMs = this.#ctx.pg.processes.cpuWaitMs();
-    this.#reports.cpuWait.record(this.#ctx.nowMs, Math.max(0, totalMs - this.#cpuWaitMs));
+    const totalMs = this.ctx.pg.processes.cpuWaitMs();
+    this.reports.cpuWait.record(this.ctx.nowMs, Math.max(0, totalMs - this.#cpuWaitMs));
     this.#cpuWaitMs = totalMs || Infinity;
   }
 
   async probeUntilStopped(): Promise<void> {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     while (!ctx.scope.signal.aborted) {
       if (ctx.server?.kind === "primary") await this.#probe().catch(ctx.warn);
       else if (ctx.nowMs >= this.#pingAtMs) await this.#ping().catch(ctx.warn);
@@ -459,7 +451,7 @@ class WriteProbe {
 
   /** A loop of its own, so that a hung disk does not delay the write probe. */
   async measureUntilStopped(): Promise<void> {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     while (!ctx.scope.signal.aborted) {
       const freeBytes = await ctx.pg.data.diskFreeBytes().catch(() => null);
       this.hasRoom = (freeBytes ?? 0) >= DISK_ROOM_BYTES;
@@ -473,13 +465,13 @@ class WriteProbe {
   /** Why no client can connect to this standby; null if that is not known. */
   whyUnreachable(): string | null {
     if (this.#cannotFork) return "The postmaster can't fork a process: raise the limit of processes, or free memory";
-    const limitMs = this.#ctx.deadlines.stallMs;
+    const limitMs = this.ctx.deadlines.stallMs;
     return this.silentMs < limitMs ? null : `The postmaster has answered no new connection for ${limitMs} ms or more`;
   }
 
   /** The agent's sessions and the stream go on while the postmaster is frozen. Only a new connection shows that. */
   async #ping(): Promise<void> {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     const { server, deadlines, nowMs: startedAtMs } = ctx;
     // A server whose queue of connections is full looks like one that starts.
     if (server?.kind !== "standby" && server?.kind !== "starting" && this.silentMs === 0) return;
@@ -502,8 +494,8 @@ class WriteProbe {
   async #probe(): Promise<void> {
     this.silentMs = 0;
     this.#cannotFork = false;
-    const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
-    const deadlineMs = (): number => this.#ctx.deadlines.stallMs + this.extraMs;
+    const { pg, ports, waker, nowMs: startedAtMs } = this.ctx;
+    const deadlineMs = (): number => this.ctx.deadlines.stallMs + this.extraMs;
     const timeoutMs = deadlineMs();
     const stops = this.#stops;
     const result = await pg.status.probe({ timeoutMs });
@@ -537,7 +529,7 @@ class WriteProbe {
    * the newest such probe.
    */
   confirm(standbys: readonly StandbyView[]): Lsn {
-    const rule = newestRule(this.#ctx.state);
+    const rule = newestRule(this.ctx.state);
     // An agent that restarts without a majority may know no rule. Any standby then shows that it is not isolated.
     const { standbys: named, required } = rule ?? { standbys: standbys.map(({ copy }) => copy), required: 1 };
     const newest = this.#unconfirmed.findLast(({ lsn }) =>

@@ -43,7 +43,6 @@ export class AgentReports {
   readonly listeners: ((isNews: boolean) => void)[] = [];
   /** The members, witnesses too, whose Raft log waited for space when they were last measured. */
   fullRaftDisks: readonly MemberId[] = [];
-  readonly #node: Pick<AgentOptions, "clock" | "electionTimeoutMs">;
   readonly #agents = new Map<MemberId, AgentRecord>();
   /** The members whose process is connected, and has not reported since. It may connect before this node has started. */
   readonly #starting = new Set<MemberId>();
@@ -53,9 +52,7 @@ export class AgentReports {
   /** It only grows while the shortage lasts, because each change restarts the election timer. */
   #starved = { ms: 0, atMs: -Infinity };
 
-  constructor(node: Pick<AgentOptions, "clock" | "electionTimeoutMs">) {
-    this.#node = node;
-  }
+  constructor(private readonly node: Pick<AgentOptions, "clock" | "electionTimeoutMs">) {}
 
   /** Whether the node runs as a member. Until then it ignores reports. */
   get isStarted(): boolean {
@@ -67,13 +64,13 @@ export class AgentReports {
    * failover, faster than the next primary could report it (R39).
    */
   get starvedMs(): number {
-    return this.#node.clock.nowMs() - this.#starved.atMs < STARVED_SILENCE.forMs ? this.#starved.ms : 0;
+    return this.node.clock.nowMs() - this.#starved.atMs < STARVED_SILENCE.forMs ? this.#starved.ms : 0;
   }
 
   /** An agent that is never heard counts as silent from now on. */
   start(): void {
     this.#agents.clear();
-    this.#startedAtMs = this.#node.clock.nowMs();
+    this.#startedAtMs = this.node.clock.nowMs();
   }
 
   /**
@@ -89,7 +86,7 @@ export class AgentReports {
     this.counts.all += 1;
     if (!isPostgresRunning(report)) this.counts.down += 1;
     agent.report = report;
-    agent.heardAtMs = this.#node.clock.nowMs();
+    agent.heardAtMs = this.node.clock.nowMs();
     agent.goneSinceMs = null;
     const { primary, position } = report;
     // A primary that answers no query goes on committing, and its report repeats the last position that was seen.
@@ -116,7 +113,7 @@ export class AgentReports {
   behindMs(id: MemberId): number | null {
     const position = this.report(id)?.position;
     const reached = position && this.#positions.findLast((one) => comparePositions(one, position) <= 0);
-    return reached ? this.#node.clock.nowMs() - reached.atMs : null;
+    return reached ? this.node.clock.nowMs() - reached.atMs : null;
   }
 
   /** Records that a member's process is up or gone. */
@@ -126,8 +123,8 @@ export class AgentReports {
     if (!this.isStarted) return;
     const agent = this.#agentOf(id);
     // Only a report proves that the agent is back: its process may still be starting.
-    if (isPresent) agent.presentAtMs = this.#node.clock.nowMs();
-    else agent.goneSinceMs ??= this.#node.clock.nowMs();
+    if (isPresent) agent.presentAtMs = this.node.clock.nowMs();
+    else agent.goneSinceMs ??= this.node.clock.nowMs();
     for (const listener of this.listeners) listener(true);
   }
 
@@ -146,7 +143,7 @@ export class AgentReports {
   }
 
   #agentOf(id: MemberId): AgentRecord {
-    const atMs = this.#startedAtMs ?? this.#node.clock.nowMs();
+    const atMs = this.#startedAtMs ?? this.node.clock.nowMs();
     const agent = this.#agents.get(id) ??
       { report: null, gist: "", heardAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
     if (this.isStarted) this.#agents.set(id, agent);
@@ -155,7 +152,7 @@ export class AgentReports {
 
   #observe(id: MemberId): Observation {
     const { heardAtMs, presentAtMs, goneSinceMs, report } = this.#agentOf(id);
-    const { clock, electionTimeoutMs } = this.#node;
+    const { clock, electionTimeoutMs } = this.node;
     const reportMs = clock.nowMs() - heardAtMs;
     // An agent that reports running late gets that much extra time, up to twice the timeout in total.
     const silentMs = Math.max(

@@ -60,7 +60,6 @@ export class Primary {
   readonly #files: ServerFiles;
   readonly #parameters: ClusterParameters;
   readonly #observer: Observer;
-  readonly #server: ServerControl;
   #barrierPassedAtMs = 0;
   /** The epoch in which a promotion with lower limits failed; 0 for none. */
   #loweringFailed = 0;
@@ -72,12 +71,11 @@ export class Primary {
   /** The failed steps of this winner, until it gets on. */
   #failed: { epoch: Epoch; count: number; firstAtMs: number; lastAtMs: number; error: unknown } | null = null;
 
-  constructor({ ctx, files, parameters, observer }: ServerParts, server: ServerControl) {
+  constructor({ ctx, files, parameters, observer }: ServerParts, private readonly server: ServerControl) {
     this.#ctx = ctx;
     this.#files = files;
     this.#parameters = parameters;
     this.#observer = observer;
-    this.#server = server;
   }
 
   view(): Pick<LocalView, "checkpointEpoch" | "checkpointed" | "checkpointingFor" | "openFailure"> {
@@ -136,7 +134,7 @@ export class Primary {
     const grant = grantOf(state, rule.epoch);
     await Promise.all([
       store.enterEpoch(rule.epoch, { ...grant && { promotesTo: grant.timeline } }),
-      this.#server.close({ names }),
+      this.server.close({ names }),
       grant && pg.wal.createFillerHistory(grant.timeline),
     ]);
     if (names === "") this.#files.mayHaveBeenEmpty = true;
@@ -197,10 +195,10 @@ export class Primary {
       if (!await this.#observer.standby.isPromoting()) await pg.wal.createFillerHistory(timeline);
       const timeoutMs = this.#ctx.deadlines.promotionMs;
       if (server?.kind === "standby") await this.#observer.standby.beginPromotion(server);
-      await pg.promote({ timeoutMs, meanwhile: () => this.#server.holdGuard() });
+      await pg.promote({ timeoutMs, meanwhile: () => this.server.holdGuard() });
     }
     this.#failed = null;
-    this.#server.hasPromotionDied = false;
+    this.server.hasPromotionDied = false;
     log("info", `Promoted to timeline ${timeline}`);
   }
 
@@ -216,7 +214,7 @@ export class Primary {
     if (mayLower) await this.#parameters.prepareStart();
     const names = mayLower ? (await pg.files.settingsToLower()).join(", ") : "";
     const lowers = names !== "";
-    if (!lowers && (!this.#server.hasPromotionDied || this.#observer.isWarm)) return false;
+    if (!lowers && (!this.server.hasPromotionDied || this.#observer.isWarm)) return false;
     log("info", `Restarting PostgreSQL during the promotion${lowers ? ` to lower ${names}` : ", without hot standby"}`);
     this.#observer.isRestarting = true;
     try {
@@ -229,7 +227,7 @@ export class Primary {
     } finally {
       this.#observer.isRestarting = false;
     }
-    await this.#server.holdGuard();
+    await this.server.holdGuard();
     this.#parameters.resetStatus();
     return true;
   }
@@ -285,7 +283,7 @@ export class Primary {
       );
     }
     this.#failed = null;
-    this.#server.barrierRule = rule.number;
+    this.server.barrierRule = rule.number;
     this.#barrierPassedAtMs = this.#observer.probe.acknowledgedAtMs = clock.nowMs();
     log("info", "A test commit is confirmed", { rule: rule.number });
   }

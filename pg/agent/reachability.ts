@@ -22,19 +22,14 @@ interface Link {
  * its address is wrong, which would otherwise show only when it becomes the primary.
  */
 export class Reachability {
-  readonly #ctx: Context;
-  readonly #probe: { readonly extraMs: number };
   #links = new Map<MemberId, Link>();
 
   /** @param probe Tells what a deadline gets on top while this node is short of processor time. */
-  constructor(ctx: Context, probe: { readonly extraMs: number }) {
-    this.#ctx = ctx;
-    this.#probe = probe;
-  }
+  constructor(private readonly ctx: Context, private readonly probe: { readonly extraMs: number }) {}
 
   report(): Partial<AgentReport> {
     const { connected = [], unreachable } = Object.groupBy(this.#links, ([, { state }]) => state);
-    const { nowMs } = this.#ctx;
+    const { nowMs } = this.ctx;
     return {
       connectedMs: Object.fromEntries(connected.map(([id, { sinceMs }]) => [id, Math.round(nowMs - sinceMs)])),
       ...unreachable && { unreachable: unreachable.map(([id]) => id) },
@@ -42,7 +37,7 @@ export class Reachability {
   }
 
   async checkUntilStopped(): Promise<void> {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     while (true) {
       const isSpare = primaryId(ctx.state) === ctx.options.id && this.#links.size > 1;
       await ctx.pause(delayToNextTick(ctx.nowMs, isSpare ? PRIMARY_INTERVAL_MS : INTERVAL_MS));
@@ -60,7 +55,7 @@ export class Reachability {
   }
 
   async #check(member: DataMember): Promise<Link> {
-    const { clock, scope, machine, nowMs } = this.#ctx;
+    const { clock, scope, machine, nowMs } = this.ctx;
     try {
       await withDeadline(clock, TIMEOUT_MS, scope.signal, (signal) => machine.ping(member, signal));
       return { state: "connected", sinceMs: nowMs };
@@ -68,7 +63,7 @@ export class Reachability {
       const before = this.#links.get(member.id);
       const sinceMs = before && before.state !== "connected" ? before.sinceMs : nowMs;
       // A starved node misses the timeout by its own fault, and must not blame the standby's port.
-      return { state: nowMs - sinceMs >= MIN_FAILING_MS + this.#probe.extraMs ? "unreachable" : "failing", sinceMs };
+      return { state: nowMs - sinceMs >= MIN_FAILING_MS + this.probe.extraMs ? "unreachable" : "failing", sinceMs };
     }
   }
 }

@@ -62,7 +62,6 @@ export class ServerFiles {
    */
   mayHaveBeenEmpty = true;
   readonly loginCheck: LoginChecker;
-  readonly #ctx: Context;
   #writtenAtMs: number;
   /** The replication password in the files; null if no agent has written any. */
   #password: string | null = null;
@@ -73,15 +72,14 @@ export class ServerFiles {
   #driftFromLsn = 0;
   #driftToLsn = 0;
 
-  constructor(ctx: Context) {
-    this.#ctx = ctx;
+  constructor(private readonly ctx: Context) {
     this.#writtenAtMs = ctx.nowMs;
     this.loginCheck = new LoginChecker(ctx);
   }
 
   /** Reads what an earlier agent has written, whose server may still run. */
   async load(): Promise<void> {
-    const found = await this.#ctx.machine.load<WrittenSettings>(SERVER_FILES_FILE).catch((error) =>
+    const found = await this.ctx.machine.load<WrittenSettings>(SERVER_FILES_FILE).catch((error) =>
       error instanceof SyntaxError ? null : Promise.reject(error)
     );
     if (!found) return;
@@ -103,13 +101,13 @@ export class ServerFiles {
 
   /** Rewrites the files, and returns whether any changed. Omitted fields keep their values. */
   async write(change: Partial<WrittenSettings> = {}): Promise<boolean> {
-    const { pg, login, machine, state } = this.#ctx;
+    const { pg, login, machine, state } = this.ctx;
     const former = this.written;
     const next = { ...former, ...change };
     // Slots are copied only from an upstream that is known to be an open primary (R35).
     if (change.upstream !== undefined) next.slots = { ...next.slots, syncs: false };
     const { names, ...others } = next;
-    pg.files.wantRules(wantedRules(this.#ctx));
+    pg.files.wantRules(wantedRules(this.ctx));
     const changed = await pg.files.render({
       ...login,
       ...others,
@@ -119,7 +117,7 @@ export class ServerFiles {
     if (next.hba !== former.hba) this.loginCheck.reset();
     this.written = next;
     this.#password = login.replicationPassword;
-    this.#writtenAtMs = this.#ctx.nowMs;
+    this.#writtenAtMs = this.ctx.nowMs;
     this.#drift = [];
     // No fsync is needed: after a machine crash the server starts with newly written files.
     await machine.saveUnsynced(SERVER_FILES_FILE, next);
@@ -129,12 +127,12 @@ export class ServerFiles {
   /** Rewrites the files and signals a reload, without waiting for it. */
   async apply(change: Partial<WrittenSettings> = {}): Promise<void> {
     await this.write(change);
-    await this.#ctx.pg.reload({ settle: false });
+    await this.ctx.pg.reload({ settle: false });
   }
 
   /** Lets this process's OS user log in as any role, to cure what keeps a primary from opening (R22). */
   async admitRepair(): Promise<void> {
-    const { pg, machine, log } = this.#ctx;
+    const { pg, machine, log } = this.ctx;
     const roles = await pg.logins.listForIdent(BRIEFLY).catch(() => machine.load<string[]>(ROLES_FILE)) ?? [];
     await this.apply({ hba: "repair", roles });
     log(
@@ -145,22 +143,22 @@ export class ServerFiles {
 
   /** Updates a running server's files when the member's replication login has changed. */
   async reconcileLogin(): Promise<void> {
-    const { isUp, login, pg } = this.#ctx;
+    const { isUp, login, pg } = this.ctx;
     if (!isUp || !this.isWritten || this.#password === login.replicationPassword) return;
     if (await this.write()) await pg.reload({ settle: false });
   }
 
   /** If the upstream has registered another address, makes the next plan configure it again. */
   forgetMovedUpstream(): void {
-    const member = this.#ctx.state.members.get(this.rendered.upstream?.id ?? 0);
+    const member = this.ctx.state.members.get(this.rendered.upstream?.id ?? 0);
     const { upstream } = this.written;
     if (member && (member.host !== upstream?.host || member.port !== upstream.port)) this.loaded({ upstream: null });
   }
 
   /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */
   async reloadSettings(): Promise<void> {
-    const fault = await this.#ctx.pg.reload({ of: "settings" });
-    if (fault !== null && fault !== this.#hbaFault) this.#ctx.log("warning", fault);
+    const fault = await this.ctx.pg.reload({ of: "settings" });
+    if (fault !== null && fault !== this.#hbaFault) this.ctx.log("warning", fault);
     this.#hbaFault = fault;
   }
 
@@ -172,12 +170,12 @@ export class ServerFiles {
   }
 
   get hasDrift(): boolean {
-    return this.#drift.length > 0 && this.#ctx.nowMs - this.#writtenAtMs >= DRIFT_MS;
+    return this.#drift.length > 0 && this.ctx.nowMs - this.#writtenAtMs >= DRIFT_MS;
   }
 
   /** Logs and reverts outside changes to owned settings (R27). */
   async undoDrift(): Promise<void> {
-    const { log } = this.#ctx;
+    const { log } = this.ctx;
     for (const { name, expected, actual } of this.#drift) {
       log("warning", `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`, {
         from: formatLsn(this.#driftFromLsn),
@@ -199,8 +197,6 @@ export class ClusterParameters {
   fault: string | null = null;
   /** Whether PostgreSQL was started and has not responded yet. */
   isStartPending = false;
-  readonly #ctx: Context;
-  readonly #files: ServerFiles;
   /** The version last written for the server; 0 for this node's own file. */
   #version = 0;
   /** Whether writing that version has failed halfway. Files may then have changed, and no reload has followed. */
@@ -218,13 +214,10 @@ export class ClusterParameters {
   /** The values with which a start has failed. A later version that still has them would fail too. */
   #failed: { readonly values: readonly (readonly [string, string | undefined])[]; readonly why: string } | null = null;
 
-  constructor(ctx: Context, files: ServerFiles) {
-    this.#ctx = ctx;
-    this.#files = files;
-  }
+  constructor(private readonly ctx: Context, private readonly files: ServerFiles) {}
 
   async load(): Promise<void> {
-    this.#proven = await this.#ctx.machine.load(PROVEN_CONFIG_FILE);
+    this.#proven = await this.ctx.machine.load(PROVEN_CONFIG_FILE);
   }
 
   view(otherFault: string | null): LocalView["config"] {
@@ -239,7 +232,7 @@ export class ClusterParameters {
 
   /** Writes the newest version to the server's files, and reloads a running server. */
   async reconcile(): Promise<void> {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     const newest = newestConfig(ctx.state);
     if (newest && (newest.version !== this.#version || this.#isHalfWritten)) await this.#apply(newest);
     const isDue = (this.#isStale || this.#pendingPrimary.length > 0) &&
@@ -248,7 +241,7 @@ export class ClusterParameters {
   }
 
   async #apply(newest: ConfigVersion): Promise<void> {
-    const { options, pg, log } = this.#ctx;
+    const { options, pg, log } = this.ctx;
     // The node's file applies only at bootstrap.
     const differing = [...options.parameters].filter(([name, value]) => newest.parameters[name.toLowerCase()] !== value)
       .map(([name]) => name);
@@ -263,9 +256,9 @@ export class ClusterParameters {
     this.#isHalfWritten = true;
     const changed = newest.version !== this.#version && await this.#write(newest);
     this.expireStatus();
-    const { isUp } = this.#ctx;
+    const { isUp } = this.ctx;
     // Some owned settings follow from the configuration.
-    const isRendered = isUp && this.#files.isWritten && await this.#files.write();
+    const isRendered = isUp && this.files.isWritten && await this.files.write();
     this.#isHalfWritten = false;
     if (!isUp || !(changed || isRendered || isRetry)) return;
     await pg.reload();
@@ -273,7 +266,7 @@ export class ClusterParameters {
   }
 
   async #write({ version, parameters }: ConfigVersion): Promise<boolean> {
-    const changed = await this.#ctx.pg.files.configure(new Map(Object.entries(parameters)));
+    const changed = await this.ctx.pg.files.configure(new Map(Object.entries(parameters)));
     this.#version = version;
     this.fault = null;
     if (this.#failed?.values.some(([name, value]) => parameters[name] !== value)) this.#failed = null;
@@ -282,13 +275,13 @@ export class ClusterParameters {
 
   /** Writes the newest version before a start. */
   async prepareStart(): Promise<void> {
-    const newest = newestConfig(this.#ctx.state);
+    const newest = newestConfig(this.ctx.state);
     if (newest && newest.version !== this.#version) await this.#write(newest);
   }
 
   /** Queries which settings are pending or were rejected. */
   async refreshStatus(): Promise<void> {
-    const { pg, log, nowMs } = this.#ctx;
+    const { pg, log, nowMs } = this.ctx;
     const before = this.#pendingRestart.join(", ");
     this.#queriedAtMs = nowMs;
     try {
@@ -320,13 +313,13 @@ export class ClusterParameters {
   /** Saves the version that PostgreSQL has started with as the new fallback. */
   async prove(): Promise<void> {
     this.isStartPending = false;
-    const config = this.#ctx.state.configs.find(({ version }) => version === this.#version);
+    const config = this.ctx.state.configs.find(({ version }) => version === this.#version);
     this.resetStatus();
     this.#triedAtStart = [];
     if (this.fault === null) this.#failed = null;
     if (!config || this.fault !== null || this.#proven?.version === config.version) return;
     const proven = { version: config.version, parameters: config.parameters };
-    await this.#ctx.machine.save(PROVEN_CONFIG_FILE, proven);
+    await this.ctx.machine.save(PROVEN_CONFIG_FILE, proven);
     this.#proven = proven;
   }
 
@@ -337,14 +330,14 @@ export class ClusterParameters {
   async revert(why: string): Promise<boolean> {
     const proven = this.#proven;
     if (!proven || proven.version === this.#version || this.fault !== null) return false;
-    await this.#ctx.pg.files.configure(new Map(Object.entries(proven.parameters)));
+    await this.ctx.pg.files.configure(new Map(Object.entries(proven.parameters)));
     this.fault =
       `PostgreSQL does not start with configuration ${this.#version} and has that of ${proven.version}: ${why}`;
-    const { parameters } = this.#ctx.state.configs.find(({ version }) => version === this.#version) ?? {};
+    const { parameters } = this.ctx.state.configs.find(({ version }) => version === this.#version) ?? {};
     const names = this.#triedAtStart.length > 0 ? this.#triedAtStart : this.#pendingRestart;
     const values = names.map((name) => [name, parameters?.[name]] as const);
     this.#failed = names.length > 0 ? { values, why: this.fault } : null;
-    this.#ctx.log("warning", this.fault);
+    this.ctx.log("warning", this.fault);
     return true;
   }
 }
@@ -363,21 +356,18 @@ class LoginChecker {
   /** Whether the last check has waited in vain, for a lock or for an answer. */
   isUnanswered = false;
   dueAtMs = -Infinity;
-  readonly #ctx: Context;
   /** The password of the role that checks logins; null until this primary has set one. */
   #password: string | null = null;
   #savedRoles = "[]";
 
-  constructor(ctx: Context) {
-    this.#ctx = ctx;
-  }
+  constructor(private readonly ctx: Context) {}
 
   /** Forgets the last check. The server is opening or closing. */
   reset(): void {
     this.parseError = this.#password = null;
     this.result = { kind: "ok" };
     this.isUnanswered = false;
-    this.dueAtMs = this.#ctx.nowMs + FIRST_CHECK_MS;
+    this.dueAtMs = this.ctx.nowMs + FIRST_CHECK_MS;
   }
 
   /**
@@ -386,7 +376,7 @@ class LoginChecker {
    * configuration.
    */
   async run(): Promise<boolean> {
-    const { pg, nowMs, log } = this.#ctx;
+    const { pg, nowMs, log } = this.ctx;
     const nextAtMs = this.dueAtMs = nowMs + CHECK_INTERVAL_MS;
     try {
       await this.#saveRoles();
@@ -415,18 +405,18 @@ class LoginChecker {
 
   /** By the time that they are needed, the agent may be unable to ask for them. */
   async #saveRoles(): Promise<void> {
-    const { pg, machine } = this.#ctx;
+    const { pg, machine } = this.ctx;
     const roles = await pg.logins.listForIdent(BRIEFLY);
     if (JSON.stringify(roles) === this.#savedRoles) return;
-    await machine.save(ROLES_FILE, roles).catch(this.#ctx.warn);
+    await machine.save(ROLES_FILE, roles).catch(this.ctx.warn);
     this.#savedRoles = JSON.stringify(roles);
   }
 
   async #tryLogin(): Promise<LoginCheck> {
-    const { server, pg: { logins, status } } = this.#ctx;
+    const { server, pg: { logins, status } } = this.ctx;
     if (server?.kind !== "primary") return { kind: "ok" };
     // A refusal is reported by itself, and says nothing about clients.
-    await status.tryLogin(BRIEFLY).catch(this.#ctx.debug);
+    await status.tryLogin(BRIEFLY).catch(this.ctx.debug);
     const first = this.#password === null ? null : await logins.checkLogin(this.#password);
     if (first && first.kind !== "refused") return first;
     // The role may have been dropped or changed, which says nothing about clients.
@@ -442,8 +432,6 @@ class LoginChecker {
 
 /** Brings the cluster's pg_hba rules to the local PostgreSQL. */
 export class ClientRules {
-  readonly #ctx: Context;
-  readonly #files: ServerFiles;
   #isChecking = false;
   /** The configuration version whose rules PostgreSQL parsed last. */
   #checkedVersion: number | null = null;
@@ -458,9 +446,7 @@ export class ClientRules {
   #refused: RulesFault | null = null;
   readonly #unanswered = new Stopwatch();
 
-  constructor(ctx: Context, files: ServerFiles) {
-    this.#ctx = ctx;
-    this.#files = files;
+  constructor(private readonly ctx: Context, private readonly files: ServerFiles) {
     this.#inForce = ctx.pg.files.acceptedRules;
   }
 
@@ -469,10 +455,10 @@ export class ClientRules {
    * The checks run in the background, so no change of primary waits for them.
    */
   async reconcile(): Promise<void> {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     if (this.#isChecking) return;
     if (this.#mustReload) {
-      if (this.#isOpen()) await this.#files.apply();
+      if (this.#isOpen()) await this.files.apply();
       this.#mustReload = false;
       this.#inForce = ctx.pg.files.acceptedRules;
     }
@@ -480,31 +466,31 @@ export class ClientRules {
     const wanted = wantedRules(ctx);
     const areRulesDue = (wanted.version !== this.#checkedVersion || nowMs >= this.#recheckAtMs) &&
       nowMs >= this.#retryAtMs;
-    const isLoginDue = this.#isOpen() && ctx.isAnswering && nowMs >= this.#files.loginCheck.dueAtMs;
+    const isLoginDue = this.#isOpen() && ctx.isAnswering && nowMs >= this.files.loginCheck.dueAtMs;
     if (!areRulesDue && !isLoginDue) return;
     this.#isChecking = true;
     ctx.scope.spawn(() => this.#check(areRulesDue ? wanted : null));
   }
 
   #isOpen(): boolean {
-    return this.#ctx.isUp && this.#files.rendered.hba === "open";
+    return this.ctx.isUp && this.files.rendered.hba === "open";
   }
 
   /** Checks rules, or without any a login. */
   async #check(wanted: HbaRuleSet | null): Promise<void> {
     try {
       if (wanted) await this.#checkRules(wanted);
-      else if (await this.#files.loginCheck.run()) this.#mustReload = true;
+      else if (await this.files.loginCheck.run()) this.#mustReload = true;
     } catch (error) {
-      this.#ctx.warn(error);
-      this.#retryAtMs = this.#ctx.nowMs + RETRY_MS;
+      this.ctx.warn(error);
+      this.#retryAtMs = this.ctx.nowMs + RETRY_MS;
     }
     this.#isChecking = false;
-    if (this.#mustReload) this.#ctx.waker.wake();
+    if (this.#mustReload) this.ctx.waker.wake();
   }
 
   async #checkRules(wanted: HbaRuleSet): Promise<void> {
-    const { pg, log, options: { hba } } = this.#ctx;
+    const { pg, log, options: { hba } } = this.ctx;
     // The image writes its first rules into the file at each start.
     const isOperators = hba.some(({ name }) => !name.startsWith("image_"));
     if (this.#checkedVersion === null && isOperators && JSON.stringify(hba) !== JSON.stringify(wanted.rules)) {
@@ -513,7 +499,7 @@ export class ClientRules {
     pg.files.wantRules(wanted);
     const fault = await pg.files.validateWantedRules();
     this.#checkedVersion = wanted.version;
-    this.#recheckAtMs = fault ? this.#ctx.nowMs + RECHECK_MS : Infinity;
+    this.#recheckAtMs = fault ? this.ctx.nowMs + RECHECK_MS : Infinity;
     if (fault && fault.why === this.#refused?.why) return;
     this.#refused = fault;
     this.#mustReload = true;
@@ -524,28 +510,28 @@ export class ClientRules {
 
   /** What is wrong with this node's rules, or null. */
   get fault(): string | null {
-    const { parseError } = this.#files.loginCheck;
+    const { parseError } = this.files.loginCheck;
     return this.#refused?.why ?? (parseError && `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
   }
 
   /** Why no client can log in on this node, or null. */
   whyLoginsFail(): string | null {
-    const { parseError, result } = this.#files.loginCheck;
+    const { parseError, result } = this.files.loginCheck;
     if (this.#refused?.isShut) return this.#refused.why;
     if (this.#inForce?.rules.length === 0) return "there is no pg_hba rule";
     if (result.kind === "refused") return this.fault ?? result.why;
     // A standby tries no login, so it cannot tell whether it still has the rules of a closed server.
-    return this.#ctx.server?.kind === "standby" && parseError !== null ? this.fault : null;
+    return this.ctx.server?.kind === "standby" && parseError !== null ? this.fault : null;
   }
 
   report(): Partial<AgentReport> {
-    const { isAnswering, nowMs } = this.#ctx;
-    const isUnanswered = this.#isOpen() && (!isAnswering || this.#files.loginCheck.isUnanswered);
+    const { isAnswering, nowMs } = this.ctx;
+    const isUnanswered = this.#isOpen() && (!isAnswering || this.files.loginCheck.isUnanswered);
     return {
       ...this.#unanswered.trueMs(isUnanswered, nowMs) >= MAX_UNANSWERED_MS && { areLoginsUnknown: true },
       ...this.#inForce && { hbaVersion: this.#inForce.version },
       ...this.#refused && { hbaRefusedVersion: this.#checkedVersion ?? 0 },
-      ...this.#files.loginCheck.result.kind === "full" && { isFull: true },
+      ...this.files.loginCheck.result.kind === "full" && { isFull: true },
     };
   }
 }

@@ -32,7 +32,6 @@ export class Standby {
   readonly upstream: UpstreamWatch;
   /** Whether the search for the end of WAL has more to read. */
   isReading = false;
-  readonly #ctx: Context;
   /** The startup process, if it waited for WAL. */
   #waitingPid: number | null = null;
   /** The last replay position that a query returned. */
@@ -40,8 +39,7 @@ export class Standby {
   /** The postmaster that this agent has asked to promote, in which epoch, and the standby that it was then. */
   #promoting: { readonly pid: number; readonly epoch: Epoch; readonly view: StandbyServer } | null = null;
 
-  constructor(ctx: Context) {
-    this.#ctx = ctx;
+  constructor(private readonly ctx: Context) {
     this.upstream = new UpstreamWatch(ctx.nowMs);
   }
 
@@ -51,11 +49,11 @@ export class Standby {
     const receiveLsn = seen.receiveLsn ?? 0;
     const replayLsn = seen.replayLsn ?? 0;
     // A walreceiver says so too for the moment before its upstream answers that the WAL is gone.
-    const { ports, saved: { upstream } } = this.#ctx;
+    const { ports, saved: { upstream } } = this.ctx;
     const oldestLsn = upstream && ports.reportOf(upstream.id)?.oldestLsn;
     const streaming = receiver?.status === "streaming" && Math.max(receiveLsn, replayLsn) >= (oldestLsn ?? 0);
     // If this query fails, the next observation asks again.
-    const pausedFor = seen.replayPaused && await this.#ctx.pg.status.settingsBelowPrimary(BRIEFLY).catch(() => null);
+    const pausedFor = seen.replayPaused && await this.ctx.pg.status.settingsBelowPrimary(BRIEFLY).catch(() => null);
     this.#waitingPid = seen.startupWaits ? seen.startupPid : null;
     this.#replayLsn = seen.replayLsn;
     return await this.#viewOf(postmaster, {
@@ -94,7 +92,7 @@ export class Standby {
       receiveLsn: flushLsn ?? 0,
       replayLsn: Math.max(this.#replayLsn ?? 0, replaying?.startLsn ?? 0),
       doneLsn: isReplayBlocked ? 0 : replaying?.endLsn ?? Infinity,
-      timeline: await this.#ctx.pg.wal.timelineAt(flushLsn ?? 0) ?? timeline,
+      timeline: await this.ctx.pg.wal.timelineAt(flushLsn ?? 0) ?? timeline,
       isReplayBlocked,
       sessions: 0,
       unanswered,
@@ -102,7 +100,7 @@ export class Standby {
   }
 
   async #viewOf(postmaster: number, { activity, receiveLsn, doneLsn, ...signs }: StandbySigns): Promise<StandbyServer> {
-    const { saved, state, pg, nowMs } = this.#ctx;
+    const { saved, state, pg, nowMs } = this.ctx;
     const promoting = this.viewDuringPromotion(postmaster);
     if (promoting) return promoting;
     const { upstream } = this;
@@ -139,14 +137,14 @@ export class Standby {
   }
 
   async #probePort(id: MemberId): Promise<PortState["kind"]> {
-    const { state, clock, machine } = this.#ctx;
+    const { state, clock, machine } = this.ctx;
     const member = state.members.get(id);
     return member ? await this.upstream.probePort(clock, (signal) => machine.probePort(member, signal)) : "unknown";
   }
 
   /** Goes on with the search for the end of WAL in the files; null until it has got there (R37). */
   async readWalEnd(postmaster: number, replayLsn: Lsn | null): Promise<WalEnd | null> {
-    const { saved, pg } = this.#ctx;
+    const { saved, pg } = this.ctx;
     const run = `${postmaster} ${saved.incarnation} ${postmaster ? 0 : saved.rewound}`;
     const end = await nullIfMissing(pg.wal.findWalEnd({ run, replayLsn }));
     this.isReading = end === "reading";
@@ -156,24 +154,24 @@ export class Standby {
   /** The new timeline is in the files before recovery ends. That must not look like a promotion without a grant. */
   viewDuringPromotion(postmaster: number): StandbyServer | null {
     const promoting = this.#promoting;
-    return promoting?.pid === postmaster && promoting.epoch === newestEpoch(this.#ctx.state) ? promoting.view : null;
+    return promoting?.pid === postmaster && promoting.epoch === newestEpoch(this.ctx.state) ? promoting.view : null;
   }
 
   /** From now on the standby counts as it was before, however long its promotion takes, until the epoch ends. */
   async beginPromotion(server: StandbyServer): Promise<void> {
-    const { pg, saved: { epoch } } = this.#ctx;
+    const { pg, saved: { epoch } } = this.ctx;
     // A promotion ends a pause.
     const { pausedFor: _, ...view } = server;
     this.#promoting = { pid: (await pg.processes.postmaster())?.pid ?? 0, epoch, view };
   }
 
   async isPromoting(): Promise<boolean> {
-    return this.viewDuringPromotion((await this.#ctx.pg.processes.postmaster())?.pid ?? -1) !== null;
+    return this.viewDuringPromotion((await this.ctx.pg.processes.postmaster())?.pid ?? -1) !== null;
   }
 
   /** Resumes a replay that was paused by hand, which blocks any change of upstream (R12, T37). */
   async resumeReplay(): Promise<void> {
-    const { pg, log } = this.#ctx;
+    const { pg, log } = this.ctx;
     log("info", "Resuming the replay that somebody has paused");
     await pg.query("select pg_catalog.pg_wal_replay_resume()", [], BRIEFLY);
   }
@@ -183,7 +181,7 @@ export class Standby {
    * asks for the new one, and the barrier waits as long. A signal ends that sleep.
    */
   hurry(): void {
-    if (this.#waitingPid !== null) this.#ctx.pg.processes.signal(this.#waitingPid, "SIGHUP");
+    if (this.#waitingPid !== null) this.ctx.pg.processes.signal(this.#waitingPid, "SIGHUP");
     this.#waitingPid = null;
   }
 
@@ -192,7 +190,7 @@ export class Standby {
    * the stream, so that a dead agent is not taken for a dead primary (R7).
    */
   async pingUnattended(overdueMs: number): Promise<void> {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     const { server, saved: { upstream }, nowMs: sentAtMs } = ctx;
     const member = ctx.state.members.get(upstream?.id ?? 0);
     if (server?.kind !== "standby" || !server.streaming) return;

@@ -22,13 +22,11 @@ function generatePassword(): MemberPassword {
 
 /** What an agent keeps across restarts: its pledge, the identity of its copy, and its password. */
 export class Store {
-  readonly #machine: Machine;
   #saved: DurableState;
   #password: MemberPassword;
   readonly #saving = new Mutex();
 
-  constructor(machine: Machine, saved: DurableState, password: MemberPassword) {
-    this.#machine = machine;
+  constructor(private readonly machine: Machine, saved: DurableState, password: MemberPassword) {
     this.#saved = saved;
     this.#password = password;
   }
@@ -55,7 +53,7 @@ export class Store {
     // One after the other: a job and the loop both save, and neither may undo the other's change.
     await this.#saving.run(async () => {
       const saved = patchDurableState(this.#saved, patch);
-      await this.#machine.save(STATE_FILE, saved);
+      await this.machine.save(STATE_FILE, saved);
       this.#saved = saved;
     });
   }
@@ -69,7 +67,7 @@ export class Store {
   async rotatePassword(register: (verifier: string) => Promise<unknown>): Promise<void> {
     const next = generatePassword();
     await register(next.verifier);
-    await this.#machine.save(PASSWORD_FILE, next);
+    await this.machine.save(PASSWORD_FILE, next);
     this.#password = next;
   }
 }

@@ -12,19 +12,14 @@ type Outcome = UpgradeCommand extends infer Each ? Each extends unknown ? Omit<E
 
 /** This member's part of a major upgrade (R44). One piece of work runs at a time. */
 export class Upgrading {
-  readonly #ctx: Context;
-  readonly #server: ServerControl;
   #running: UpgradeView["running"];
   #abort = new AbortController();
   #failedRemovals = 0;
 
-  constructor(ctx: Context, server: ServerControl) {
-    this.#ctx = ctx;
-    this.#server = server;
-  }
+  constructor(private readonly ctx: Context, private readonly server: ServerControl) {}
 
   view(): UpgradeView {
-    return { ...this.#ctx.pg.upgrade.view(), running: this.#running, failedRemovals: this.#failedRemovals };
+    return { ...this.ctx.pg.upgrade.view(), running: this.#running, failedRemovals: this.#failedRemovals };
   }
 
   abort(): void {
@@ -32,7 +27,7 @@ export class Upgrading {
   }
 
   start(work: UpgradeWork): void {
-    const ctx = this.#ctx;
+    const ctx = this.ctx;
     const abort = this.#abort = new AbortController();
     const upgrade = present(ctx.state.upgrade ?? null, "an upgrade");
     const signal = AbortSignal.any([ctx.scope.signal, abort.signal]);
@@ -58,7 +53,7 @@ export class Upgrading {
   }
 
   async #run(work: UpgradeWork, upgrade: Upgrade, signal: AbortSignal): Promise<void> {
-    const { pg, ports, log, options: { id } } = this.#ctx;
+    const { pg, ports, log, options: { id } } = this.ctx;
     const { to, primary, end, systemId } = upgrade;
     switch (work) {
       case "prepare": {
@@ -101,7 +96,7 @@ export class Upgrading {
   }
 
   #refuseBlocked(): void {
-    const [blocker] = this.#server.blockers;
+    const [blocker] = this.server.blockers;
     if (blocker === undefined) return;
     throw new Error(
       `It has not shut down cleanly, because this process did not end: ${blocker}. End what that waits for, and try again`,
@@ -109,20 +104,20 @@ export class Upgrading {
   }
 
   async #propose({ number }: Upgrade, outcome: Outcome): Promise<void> {
-    await this.#ctx.commit({ type: "upgrade", number, atMs: this.#ctx.ports.wallMs(), ...outcome });
+    await this.ctx.commit({ type: "upgrade", number, atMs: this.ctx.ports.wallMs(), ...outcome });
   }
 
   /** The new directory begins the new database's first epoch. That is saved first: it says nothing of the old one. */
   async swap(epoch: Epoch): Promise<void> {
-    const { pg, store, log } = this.#ctx;
+    const { pg, store, log } = this.ctx;
     await store.update({ epoch, upstream: null });
     await pg.upgrade.swap();
-    this.#server.forget();
+    this.server.forget();
     log("info", "The upgraded data is in place");
   }
 
   async usePrograms(programs: Programs): Promise<void> {
-    const { pg, log, failures } = this.#ctx;
+    const { pg, log, failures } = this.ctx;
     await pg.upgrade.usePrograms(programs);
     failures.failedStarts = 0;
     log("info", `Using the programs of PostgreSQL ${programs.major}`);

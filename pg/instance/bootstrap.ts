@@ -104,17 +104,12 @@ export const NO_CONTENT: BootstrapContent = {
 
 /** Creates a cluster's first database, or adopts an existing one. */
 export class Bootstrap {
-  readonly #data: DataDir;
-  readonly #wal: Wal;
-  readonly #processes: Processes;
-  readonly #files: ConfigFiles;
-
-  constructor(data: DataDir, wal: Wal, processes: Processes, files: ConfigFiles) {
-    this.#data = data;
-    this.#wal = wal;
-    this.#processes = processes;
-    this.#files = files;
-  }
+  constructor(
+    private readonly data: DataDir,
+    private readonly wal: Wal,
+    private readonly processes: Processes,
+    private readonly files: ConfigFiles,
+  ) {}
 
   /** Creates a new database atomically: a crash leaves no directory that looks complete. */
   initialize(
@@ -123,13 +118,13 @@ export class Bootstrap {
       readonly signal?: AbortSignal;
     } = {},
   ): Promise<{ readonly systemId: string }> {
-    const data = this.#data;
+    const data = this.data;
     const { binaries, replicationUser } = data.options;
     return data.install(async (staging) => {
       await initdb(data, firstContent, signal);
       await this.#refuseBadRules(staging);
       // This replaces the limits that initdb has left in pg_control, which would count as a floor (T30).
-      const limits = this.#files.loweredSettings;
+      const limits = this.files.loweredSettings;
       const result = await runSingle(
         binaries,
         staging,
@@ -140,7 +135,7 @@ export class Bootstrap {
       // Remove initdb's sample files, so that they are not backed up as the user's.
       await removeIfThere(join(staging, "pg_hba.conf"));
       await removeIfThere(join(staging, "pg_ident.conf"));
-      await this.#files.writeClosed(staging);
+      await this.files.writeClosed(staging);
       // This must precede standby.signal. It is the only time that the server is writable without a grant.
       await createBootstrapContent(data, firstContent, signal);
       await writeStandbySignal(staging);
@@ -156,7 +151,7 @@ export class Bootstrap {
 
   /** Refuses to make a database that nobody could log in to. */
   async #refuseBadRules(like: string): Promise<void> {
-    const fault = await this.#files.validateWantedRules(like);
+    const fault = await this.files.validateWantedRules(like);
     if (!fault?.isShut) return;
     throw new InstanceError(
       "bad_setting",
@@ -169,7 +164,7 @@ export class Bootstrap {
    * are backed up. Safe to interrupt and repeat, with `resumes`.
    */
   async adopt(how: { readonly resumes: boolean }): Promise<void> {
-    const data = this.#data;
+    const data = this.data;
     const { path, options } = data;
     const { superuser, replicationUser } = options;
     const problems = await listAdoptionProblems(options, how);
@@ -181,7 +176,7 @@ export class Bootstrap {
     }
     if (problems.length > 0) throw new InstanceError("foreign_data", problems.join("; "));
     await this.#refuseBadRules(path);
-    await this.#processes.removeStaleFiles();
+    await this.processes.removeStaleFiles();
     // pgraft left this file in an interrupted adoption or a former cluster. Single-user mode refuses it.
     if (await wasManaged(path)) await removeIfThere(data.file("standby.signal"));
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
@@ -197,7 +192,7 @@ export class Bootstrap {
     const hasGroup = await this.#hasRole(`rolname = ${quoteLiteral(replicationUser)}`);
     await this.#single([...groupStatements(replicationUser, hasGroup), "CHECKPOINT"]);
     await this.#warnOfOpenSchemas();
-    await this.#files.writeClosedStandby();
+    await this.files.writeClosedStandby();
     await syncPath(path);
   }
 
@@ -215,7 +210,7 @@ export class Bootstrap {
         "SELECT pg_catalog.has_schema_privilege('public', oid, 'CREATE') AS open FROM pg_catalog.pg_namespace WHERE nspname = 'public'",
       ], name).catch(messageOf);
       if (!/open = "t"/.test(said)) continue;
-      this.#data.options.log(
+      this.data.options.log(
         "warning",
         `Everybody may create in the schema public of the database "${name}", and a superuser who is there may run it unawares: REVOKE CREATE ON SCHEMA public FROM PUBLIC`,
       );
@@ -230,9 +225,9 @@ export class Bootstrap {
 
   /** Returns what single-user mode prints: the rows, each column with its name. */
   async #single(statements: readonly string[], database?: string): Promise<string> {
-    const { path, options } = this.#data;
+    const { path, options } = this.data;
     // Use pgraft's wal_level: a standby cannot replay WAL written with "minimal".
-    const settings = fixedSettings(await this.#files.given());
+    const settings = fixedSettings(await this.files.given());
     return outputOf(
       await runSingle(options.binaries, path, statements, settings, database),
       `Preparing the database in "${path}"`,
@@ -245,28 +240,28 @@ export class Bootstrap {
    * checks.
    */
   async adoptStandby(end: ShutdownCheckpoint, { isDryRun }: { readonly isDryRun: boolean }): Promise<void> {
-    const data = this.#data;
+    const data = this.data;
     const why = await this.whyNotAt(end);
     if (why !== null) throw new InstanceError("foreign_data", `"${data.path}" cannot be adopted as a standby: ${why}`);
     if (isDryRun) return;
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
-    await this.#files.writeClosed();
+    await this.files.writeClosed();
     await syncPath(data.path);
   }
 
   /** Why the data is not a stopped standby that has replayed a primary's WAL exactly to its end; null if it is. */
   async whyNotAt(end: ShutdownCheckpoint): Promise<string | null> {
-    const [pid] = pidsIn(this.#data.path);
+    const [pid] = pidsIn(this.data.path);
     if (pid !== undefined) return `process ${pid} works in it`;
-    const data = await this.#data.inspect();
+    const data = await this.data.inspect();
     if (data.kind === "empty") return "it is empty";
     if (data.kind === "unusable") return data.reason;
     if (data.systemId !== end.systemId) return "it holds another database";
-    if (data.controlState !== "shut down in recovery" || !await pathExists(this.#data.file("standby.signal"))) {
+    if (data.controlState !== "shut down in recovery" || !await pathExists(this.data.file("standby.signal"))) {
       return "it is not a standby that was shut down cleanly";
     }
     // The first primary takes the next number, so a stray history file could pass for its timeline (T27).
-    const newest = await this.#wal.newestTimeline();
+    const newest = await this.wal.newestTimeline();
     if (data.timeline !== end.timeline || newest !== end.timeline) {
       return `it is on timeline ${data.timeline} and knows ${newest}, and the primary is on ${end.timeline}`;
     }

@@ -111,7 +111,6 @@ export class ConfigFiles {
   /** The files named on pgraft's command line. Any other start uses the closed default files. */
   readonly hbaFile: string;
   readonly identFile: string;
-  readonly #data: DataDir;
   readonly #options: InstanceOptions;
   readonly #passFile: string;
   readonly #osUser = currentUserAndGroup().user;
@@ -124,9 +123,8 @@ export class ConfigFiles {
   /** The default of `max_slot_wal_keep_size`; null until the disk is measured (R41). */
   #retentionBytes: number | null = null;
 
-  constructor(data: DataDir) {
+  constructor(private readonly data: DataDir) {
     const { options } = data;
-    this.#data = data;
     this.#options = options;
     this.#passFile = join(data.runDir, "passfile");
     this.hbaFile = data.file("pgraft_hba.conf");
@@ -138,7 +136,7 @@ export class ConfigFiles {
   /** Copies the certificates, and loads the last accepted pg_hba rules, so that they survive restarts. */
   async prepare(): Promise<void> {
     await this.writeTls();
-    const text = await readTextFileIfExists(join(this.#data.runDir, ACCEPTED_FILE));
+    const text = await readTextFileIfExists(join(this.data.runDir, ACCEPTED_FILE));
     const kept: HbaRuleSet & { readonly major: number } | null = JSON.parse(text ?? "null");
     if (kept?.major === this.#options.binaries.major) this.#rules.accepted = kept;
   }
@@ -146,7 +144,7 @@ export class ConfigFiles {
   /** Writes the running server's configuration files, and returns whether any changed (R27). */
   async render(config: ServerFileSettings): Promise<boolean> {
     const options = this.#options;
-    const auto = this.#data.file("postgresql.auto.conf");
+    const auto = this.data.file("postgresql.auto.conf");
     // Write the password first: a walreceiver needs it for the new upstream.
     const isOtherLogin = await this.writePassFile(config, config.upstream);
     const settings = this.#ownedSettings(config);
@@ -232,7 +230,7 @@ export class ConfigFiles {
   /**
    * Writes the default files, which keep a server closed that pgraft did not start (R25). Returns whether any changed.
    */
-  async writeClosed(directory = this.#data.path): Promise<boolean> {
+  async writeClosed(directory = this.data.path): Promise<boolean> {
     const hba = join(directory, "pg_hba.conf");
     const ident = join(directory, "pg_ident.conf");
     await keepOriginal(hba);
@@ -247,7 +245,7 @@ export class ConfigFiles {
   /**
    * Ensures that any start of the directory is a closed standby (R25). Returns whether a configuration file changed.
    */
-  async writeClosedStandby(directory = this.#data.path): Promise<boolean> {
+  async writeClosedStandby(directory = this.data.path): Promise<boolean> {
     const changed = await this.writeClosed(directory);
     await writeStandbySignal(directory);
     return changed;
@@ -261,7 +259,7 @@ export class ConfigFiles {
 
   /** Returns PostgreSQL's error for invalid parameters; null if they are valid. Needs no server. */
   async checkParameters(parameters: ReadonlyMap<string, string>): Promise<string | null> {
-    const { runDir, path, options: { binaries, tls } } = this.#data;
+    const { runDir, path, options: { binaries, tls } } = this.data;
     const setup = { binaries, runDir, model: await templateDataDir(path, binaries) };
     return await findParameterFault(binaries, runDir, parameters) ??
       await findStartFault(setup, parameters, tls ? tlsPaths(this.#options) : null);
@@ -278,8 +276,8 @@ export class ConfigFiles {
   }
 
   /** The parameters in force, with the minimum limits from a directory's pg_control (T30). */
-  async given(directory = this.#data.path): Promise<UserParameters> {
-    const control = await this.#data.control(directory);
+  async given(directory = this.data.path): Promise<UserParameters> {
+    const control = await this.data.control(directory);
     return {
       parameters: this.#parameters,
       least: control?.leastSettings ?? new Map(),
@@ -306,7 +304,7 @@ export class ConfigFiles {
   }
 
   /** Writes the parameters in force where the server reads them; returns whether that changed anything. */
-  async writeParameters(directory = this.#data.path): Promise<boolean> {
+  async writeParameters(directory = this.data.path): Promise<boolean> {
     const given = await this.given(directory);
     if (this.#retentionBytes === null) await this.measureRetention(0);
     const tls = this.#options.tls ? tlsSettings(this.#options) : {};
@@ -327,7 +325,7 @@ export class ConfigFiles {
 
   /** Measures the disk, and returns whether the WAL retention limit of slots has changed (R41). */
   async measureRetention(neededBytes: number): Promise<boolean> {
-    const roomBytes = await nullIfMissing(measureRoom(this.#data));
+    const roomBytes = await nullIfMissing(measureRoom(this.data));
     if (roomBytes === null) return false;
     const bytes = retentionBytes(roomBytes, neededBytes);
     const former = this.#retentionBytes;
@@ -387,7 +385,7 @@ export class ConfigFiles {
       : { why: `PostgreSQL refuses the pg_hba rules: ${why}`, isShut: accepted === null };
     if (rules.fault || isSame && accepted?.version === wanted.version) return rules.fault;
     const kept = { ...wanted, major: this.#options.binaries.major };
-    await writeDurably(join(this.#data.runDir, ACCEPTED_FILE), `${JSON.stringify(kept)}\n`);
+    await writeDurably(join(this.data.runDir, ACCEPTED_FILE), `${JSON.stringify(kept)}\n`);
     rules.accepted = wanted;
     return null;
   }
@@ -396,8 +394,8 @@ export class ConfigFiles {
    * Returns why PostgreSQL would refuse the rules, or null. It needs no server, and is faster with a data directory
    * `like` the real one.
    */
-  async checkRules(rules: readonly NamedHbaRule[], like = this.#data.path): Promise<string | null> {
-    const { runDir, path, options: { binaries } } = this.#data;
+  async checkRules(rules: readonly NamedHbaRule[], like = this.data.path): Promise<string | null> {
+    const { runDir, path, options: { binaries } } = this.data;
     const faults = await checkHbaRules({ binaries, runDir, model: await templateDataDir(like, binaries) }, rules, path);
     return faults.length === 0
       ? null
@@ -409,7 +407,7 @@ export class ConfigFiles {
    * log.
    */
   async findUnreadableLines(): Promise<BadLine[]> {
-    const { stderr } = await showSetting(this.#options.binaries, this.#data.path, "server_version");
+    const { stderr } = await showSetting(this.#options.binaries, this.data.path, "server_version");
     return [...stderr.matchAll(SAID)].map(([, why = "", name = null, file = "", line]) => ({
       file,
       line: Number(line),
@@ -423,7 +421,7 @@ export class ConfigFiles {
    * whether there were any.
    */
   async disableFatalAlterations(why: string): Promise<boolean> {
-    const file = this.#data.file("postgresql.auto.conf");
+    const file = this.data.file("postgresql.auto.conf");
     const lines = (await readTextFileIfExists(file) ?? "").split("\n").flatMap((text, at) => {
       const [, name, quoted = ""] = /^([\w.]+) = '(.*)'$/.exec(text) ?? [];
       if (!name || this.rendered.has(name) || ownedReason(name)) return [];

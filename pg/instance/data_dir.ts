@@ -114,12 +114,6 @@ export interface PresentData extends Omit<ControlData, "leastSettings" | "backup
 
 /** An instance's data directory, with the copies beside it and the run directory. */
 export class DataDir {
-  readonly options: InstanceOptions;
-  /** As /proc shows it. */
-  readonly path: string;
-  readonly runDir: string;
-  /** The directory of the server's own socket, which only its OS user can enter. */
-  readonly socketDir: string;
   /** Every socket directory, ours first. */
   readonly socketDirs: readonly string[];
   /** Where new data is made before it is renamed into place. */
@@ -128,11 +122,14 @@ export class DataDir {
   /** The write of `syncsInTime` that is in flight. */
   #probing: Promise<void> | null = null;
 
-  constructor(options: InstanceOptions, path: string, runDir: string, socketDir: string) {
-    this.options = options;
-    this.path = path;
-    this.runDir = runDir;
-    this.socketDir = socketDir;
+  constructor(
+    readonly options: InstanceOptions,
+    /** As /proc shows it. */
+    readonly path: string,
+    readonly runDir: string,
+    /** The directory of the server's own socket, which only its OS user can enter. */
+    readonly socketDir: string,
+  ) {
     this.socketDirs = options.hasPublicSocket && canChange(PUBLIC_SOCKET_DIR)
       ? [socketDir, PUBLIC_SOCKET_DIR]
       : [socketDir];

@@ -27,17 +27,16 @@ export type InstanceErrorCode =
 /** Thrown by everything that touches the local PostgreSQL; never holds a password. */
 export class InstanceError extends Error {
   override readonly name = "InstanceError";
-  readonly code: InstanceErrorCode;
-  /** The SQLSTATE, if PostgreSQL returned one. */
-  readonly sqlState: string | null;
-  /** PostgreSQL's own words, or else the message. */
-  readonly serverMessage: string;
 
-  constructor(code: InstanceErrorCode, message: string, sqlState: string | null = null, serverMessage = message) {
+  constructor(
+    readonly code: InstanceErrorCode,
+    message: string,
+    /** The SQLSTATE, if PostgreSQL returned one. */
+    readonly sqlState: string | null = null,
+    /** PostgreSQL's own words, or else the message. */
+    readonly serverMessage: string = message,
+  ) {
     super(message);
-    this.serverMessage = serverMessage;
-    this.code = code;
-    this.sqlState = sqlState;
   }
 }
 

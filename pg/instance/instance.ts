@@ -140,7 +140,6 @@ export async function createInstance(options: InstanceOptions): Promise<Instance
 
 /** One local PostgreSQL server: its start, stop, reload, promotion and commits. */
 export class Instance {
-  readonly data: DataDir;
   readonly wal: Wal;
   readonly processes: Processes;
   readonly files: ConfigFiles;
@@ -155,9 +154,8 @@ export class Instance {
   /** The size of the server's log at the last start or promotion. */
   #logBytes = 0;
 
-  constructor(data: DataDir) {
+  constructor(readonly data: DataDir) {
     const { superuser, log } = data.options;
-    this.data = data;
     this.wal = new Wal(data);
     this.serverLog = new ServerLog(data);
     const processes = this.processes = new Processes(data, this.wal);

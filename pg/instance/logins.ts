@@ -70,17 +70,15 @@ export type LoginCheck =
 /** The members' replication roles, and the role that checks whether clients can log in. */
 export class MemberLogins {
   readonly #options: InstanceOptions;
-  readonly #connections: Connections;
 
-  constructor(options: InstanceOptions, connections: Connections) {
+  constructor(options: InstanceOptions, private readonly connections: Connections) {
     this.#options = options;
-    this.#connections = connections;
   }
 
   /** On a primary: creates or repairs the role of `checkLogin`, and returns its new password. */
   resetLoginCheckRole(): Promise<string> {
     const password = crypto.randomUUID();
-    return this.#connections.session({ timeoutMs: DEFAULT_QUERY_TIMEOUT_MS, settings: QUIET_SETTINGS }, async (run) => {
+    return this.connections.session({ timeoutMs: DEFAULT_QUERY_TIMEOUT_MS, settings: QUIET_SETTINGS }, async (run) => {
       const found = await run("select from pg_catalog.pg_roles where rolname = $1", LOGIN_CHECK_ROLE);
       const verb = found.length === 0 ? "CREATE" : "ALTER";
       // A random password needs no stretching, which would hold this thread for 10 ms at each check.
@@ -99,7 +97,7 @@ export class MemberLogins {
   /** The roles that may log in, superusers first, where pg_ident.conf must name each. */
   async listForIdent({ timeoutMs }: Timeout): Promise<string[]> {
     if (this.#options.binaries.major >= IDENT_ALL_MAJOR) return [];
-    const rows = await this.#connections.run<{ name: string }>(
+    const rows = await this.connections.run<{ name: string }>(
       "work",
       "select rolname as name from pg_catalog.pg_authid where rolcanlogin order by not rolsuper, oid limit $1::int",
       [MAX_LISTED_ROLES],
@@ -117,7 +115,7 @@ export class MemberLogins {
   async checkLogin(password: string): Promise<LoginCheck> {
     const { host, port } = this.#options.listen;
     try {
-      const connection = await this.#connections.open({
+      const connection = await this.connections.open({
         timeoutMs: DEFAULT_QUERY_TIMEOUT_MS,
         user: LOGIN_CHECK_ROLE,
         tcp: { host: LOOPBACK_FOR[host] ?? host, port, password },
@@ -137,7 +135,7 @@ export class MemberLogins {
    */
   setReplicationRoles(wanted: ReplicationRoles, { timeoutMs }: Timeout): Promise<string[]> {
     const group = this.#options.replicationUser;
-    return this.#connections.session({ timeoutMs, settings: QUIET_SETTINGS }, async (run, ownPid) => {
+    return this.connections.session({ timeoutMs, settings: QUIET_SETTINGS }, async (run, ownPid) => {
       const [server] = await run<{ isStandby: boolean }>(`select pg_catalog.pg_is_in_recovery() as "isStandby"`);
       const changed = server?.isStandby
         ? []
@@ -184,7 +182,7 @@ export class MemberLogins {
     while (!await settleWithin(LOCK_POLL_MS, changing)) {
       const blockers = `select pg_catalog.pg_terminate_backend(pid) from pg_catalog.pg_stat_activity
         where ${memberRoleSql("$1")} is not null and pid = any (pg_catalog.pg_blocking_pids($2))`;
-      await this.#connections.run("work", blockers, [group, pid], DEFAULT_QUERY_TIMEOUT_MS);
+      await this.connections.run("work", blockers, [group, pid], DEFAULT_QUERY_TIMEOUT_MS);
     }
     return await changing;
   }

@@ -144,16 +144,12 @@ export interface Guard {
 /** The postmaster of a data directory, its children, and its guard. */
 export class Processes {
   readonly socketPath: string;
-  readonly #data: DataDir;
-  readonly #wal: Wal;
   readonly #pidFile: string;
   readonly #occupants: Occupants;
   /** The cached postmaster, set once it listens. */
   #last: Postmaster | null = null;
 
-  constructor(data: DataDir, wal: Wal) {
-    this.#data = data;
-    this.#wal = wal;
+  constructor(private readonly data: DataDir, private readonly wal: Wal) {
     this.#pidFile = data.file("postmaster.pid");
     this.#occupants = new Occupants(data.path);
     this.socketPath = socketIn(data.socketDir, data.options.listen.port);
@@ -172,14 +168,14 @@ export class Processes {
     // The PID of a server in single-user mode is negative.
     const pid = parseInt(first, 10);
     if (!(pid > 0) || !this.has(pid)) return null;
-    this.#wal.forgetSearch();
+    this.wal.forgetSearch();
     const stat = readProcessStat(pid);
     if (stat === null) return null;
     // The port, the host and the first socket directory appear in the PID file once the server listens.
     const listens = socketDir !== "";
     const isForeign = listens &&
-      (Number(port) !== this.#data.options.listen.port || socketDir !== this.#data.socketDir);
-    const hasOldHost = listens && host !== this.#data.options.listen.host;
+      (Number(port) !== this.data.options.listen.port || socketDir !== this.data.socketDir);
+    const hasOldHost = listens && host !== this.data.options.listen.host;
     const found = { pid, startTime: stat.startTime, isForeign, hasOldHost };
     if (listens) this.#last = found;
     return found;
@@ -189,7 +185,7 @@ export class Processes {
   async requirePid(): Promise<number> {
     const postmaster = await this.postmaster();
     if (postmaster) return postmaster.pid;
-    throw new InstanceError("no_connection", `No PostgreSQL runs in "${this.#data.path}": start it`);
+    throw new InstanceError("no_connection", `No PostgreSQL runs in "${this.data.path}": start it`);
   }
 
   /**
@@ -236,7 +232,7 @@ export class Processes {
 
   /** Whether a process's working directory is the data directory. This guards against PID reuse. */
   has(pid: number): boolean {
-    return cwdOf(pid) === this.#data.path;
+    return cwdOf(pid) === this.data.path;
   }
 
   /** Signals one of the server's processes, unless it has exited. */
@@ -261,7 +257,7 @@ export class Processes {
   async killAll(): Promise<void> {
     // Repeat, because a dying postmaster may still fork a child.
     if (await holdsWithin(KILL_TIMEOUT_MS, () => !this.#occupants.kill())) return;
-    const { path } = this.#data;
+    const { path } = this.data;
     throw new InstanceError(
       "stop_failed",
       `Processes ${pidsIn(path).join(", ")} in "${path}" survive SIGKILL, so the disk hangs: ` +
@@ -274,7 +270,7 @@ export class Processes {
    * a server has started since.
    */
   async removeStaleFiles(): Promise<void> {
-    const { path, socketDir, socketDirs, options } = this.#data;
+    const { path, socketDir, socketDirs, options } = this.data;
     if (await this.postmaster()) return;
     await removeIfThere(this.#pidFile);
     for (const directory of socketDirs) {
@@ -309,14 +305,14 @@ export class Processes {
   /** Starts a guard that outlives this process (R8). Its token in the file takes over from any earlier guard. */
   async startGuard({ graceMs, heartbeatMs }: GuardOptions): Promise<Guard> {
     const token = crypto.randomUUID();
-    const takeover = join(this.#data.runDir, GUARD_TAKEOVER_FILE);
+    const takeover = join(this.data.runDir, GUARD_TAKEOVER_FILE);
     const { program, args } = inOwnSession("/bin/sh", [
       "-c",
       GUARD_SCRIPT,
       "pgraft-guard",
       token,
       takeover,
-      this.#data.path,
+      this.data.path,
       String(Math.ceil(graceMs / STEP_MS)),
       String(STOP_STEPS),
       heartbeatMs ? String(heartbeatMs / 1000) : "",

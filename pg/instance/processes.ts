@@ -219,20 +219,17 @@ export function isLoginLocked(dataDir: string, user: string, database: string): 
  * repeated only when all known ones have exited.
  */
 export class Occupants {
-  readonly #dataDir: string;
   #seen: number[] = [];
   #areKilled = false;
 
-  constructor(dataDir: string) {
-    this.#dataDir = dataDir;
-  }
+  constructor(private readonly dataDir: string) {}
 
   isAny(): boolean {
     for (let last = this.#seen.at(-1); last !== undefined; last = this.#seen.at(-1)) {
-      if (cwdOf(last) === this.#dataDir) return true;
+      if (cwdOf(last) === this.dataDir) return true;
       this.#seen.pop();
     }
-    this.#seen = pidsIn(this.#dataDir);
+    this.#seen = pidsIn(this.dataDir);
     this.#areKilled = false;
     return this.#seen.length > 0;
   }
@@ -240,7 +237,7 @@ export class Occupants {
   /** Kills those not yet killed. Returns whether any remain. */
   kill(): boolean {
     if (!this.#areKilled) {
-      this.#seen = pidsIn(this.#dataDir);
+      this.#seen = pidsIn(this.dataDir);
       // A subscription's worker that saw the postmaster die would confirm rows that no standby has (T40).
       for (const pid of this.#seen) sendSignal(pid, "SIGSTOP");
       for (const pid of this.#seen) sendSignal(pid, "SIGKILL");

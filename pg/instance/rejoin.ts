@@ -82,19 +82,15 @@ type RewindResult = { readonly kind: "done" } | { readonly kind: "failed"; reado
 
 /** Brings a stopped server's data onto another server's history, by a clone or a rewind (R29). */
 export class Rejoin {
-  readonly #data: DataDir;
-  readonly #processes: Processes;
-  readonly #files: ConfigFiles;
-
-  constructor(data: DataDir, processes: Processes, files: ConfigFiles) {
-    this.#data = data;
-    this.#processes = processes;
-    this.#files = files;
-  }
+  constructor(
+    private readonly data: DataDir,
+    private readonly processes: Processes,
+    private readonly files: ConfigFiles,
+  ) {}
 
   /** Copies another server's data into the staging directory, then renames that to the data directory. */
   async clone(options: CloneOptions): Promise<void> {
-    const data = this.#data;
+    const data = this.data;
     const { staging } = data;
     data.requireStopped("clone");
     await data.walDisk.requireUsable();
@@ -110,7 +106,7 @@ export class Rejoin {
       // From here on, the copy starts as a closed standby without an upstream, whoever starts it (R25).
       const auto = join(staging, "postgresql.auto.conf");
       await writeDurably(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED));
-      await this.#files.writeClosedStandby(staging);
+      await this.files.writeClosedStandby(staging);
       await syncPath(staging);
       await options.beforeReplacing?.();
       await data.setAside({ kind: "cloned", source: `${options.source.host}:${options.source.port}` });
@@ -124,10 +120,10 @@ export class Rejoin {
   /** Tries pg_basebackup, then the source's agent. */
   async #copy(options: CloneOptions): Promise<void> {
     const { openBackup, source, systemId, signal, onProgress } = options;
-    const { staging, walDisk, options: { binaries } } = this.#data;
-    await this.#data.clearStaging();
+    const { staging, walDisk, options: { binaries } } = this.data;
+    await this.data.clearStaging();
     await makePrivate(staging);
-    await this.#files.writePassFile(options, source);
+    await this.files.writePassFile(options, source);
     if (binaries.hasBaseBackup) {
       try {
         return await this.#runBaseBackup(options);
@@ -148,7 +144,7 @@ export class Rejoin {
     const from = `${source.host}:${source.port}`;
     await walDisk.place(staging);
     try {
-      await writeBackup(this.#data, staging, openBackup(signal), { systemId, from, onProgress });
+      await writeBackup(this.data, staging, openBackup(signal), { systemId, from, onProgress });
     } catch (error) {
       if (signal?.aborted) throw new InstanceError("aborted", `Cloning from ${from} was aborted`);
       if (error instanceof InstanceError && error.code !== "command_failed") throw error;
@@ -161,12 +157,12 @@ export class Rejoin {
 
   /** Reads pg_basebackup's progress, and stops it when the copy cannot fit. */
   async #runBaseBackup({ source, slotName, signal, onProgress }: CloneOptions): Promise<void> {
-    const data = this.#data;
+    const data = this.data;
     const freeBytes = await data.diskFreeBytes({ withWal: false });
     const walDir = await data.walDisk.newDirectory();
     const tooSmall = new AbortController();
     // The name is in no sync rule (T10).
-    const target = conninfo(this.#files.conninfo(source, "pgraft_clone"));
+    const target = conninfo(this.files.conninfo(source, "pgraft_clone"));
     try {
       const result = await data.run("pg_basebackup", [
         "-D",
@@ -218,7 +214,7 @@ export class Rejoin {
 
   /** Returns why it failed, or null. */
   async #tryRewind(options: RewindOptions): Promise<string | null> {
-    const data = this.#data;
+    const data = this.data;
     const { path } = data;
     data.requireStopped("rewind");
     const state = await data.inspect();
@@ -232,8 +228,8 @@ export class Rejoin {
     if (unmounted !== null) return unmounted;
     const shared = await findSharedTablespace(path);
     if (shared !== null) return `it would delete what else is in ${shared}`;
-    await this.#processes.removeStaleFiles();
-    await this.#files.writePassFile(options, options.source);
+    await this.processes.removeStaleFiles();
+    await this.files.writePassFile(options, options.source);
     // pg_rewind refuses a directory with a signal file if it must recover it first (T18).
     await removeIfThere(data.file("standby.signal"));
     await syncPath(path);
@@ -260,12 +256,12 @@ export class Rejoin {
         return "pg_rewind did not say where the WAL forks";
       }
       if (isNeeded) await removeHigherTimelines(data);
-      await this.#files.writeClosedStandby();
+      await this.files.writeClosedStandby();
       await removeIfThere(marker);
       await syncPath(data.file(".."));
       return isNeeded ? null : NOT_BELIEVED;
     } finally {
-      await this.#files.writeClosedStandby();
+      await this.files.writeClosedStandby();
     }
   }
 
@@ -274,13 +270,13 @@ export class Rejoin {
     { source, timeoutMs, signal }: RewindOptions,
     mode: "dry" | "real",
   ): Promise<{ code: number; said: string }> {
-    const { path } = this.#data;
-    const server = conninfo({ ...this.#files.conninfo(source, "pgraft_rewind"), dbname: "postgres" });
+    const { path } = this.data;
+    const server = conninfo({ ...this.files.conninfo(source, "pgraft_rewind"), dbname: "postgres" });
     const args = ["-D", path, `--source-server=${server}`, ...mode === "dry" ? ["--dry-run", "--progress"] : []];
     const planned = new AbortController();
     let said = "";
     try {
-      const { code } = await this.#data.run("pg_rewind", args, {
+      const { code } = await this.data.run("pg_rewind", args, {
         // The working directory lets the next agent find and kill an orphaned pg_rewind (R23).
         directory: path,
         timeoutMs,

@@ -59,35 +59,36 @@ interface Slot {
 /** Ends a running server's sessions and streams, and keeps its replication slots. */
 export class Sessions {
   readonly #dataDir: string;
-  readonly #processes: Processes;
-  readonly #connections: Connections;
   readonly #serverLog: string;
 
-  constructor(data: DataDir, processes: Processes, connections: Connections, serverLog: ServerLog) {
+  constructor(
+    data: DataDir,
+    private readonly processes: Processes,
+    private readonly connections: Connections,
+    serverLog: ServerLog,
+  ) {
     this.#dataDir = data.path;
-    this.#processes = processes;
-    this.#connections = connections;
     this.#serverLog = serverLog.path;
   }
 
   #run<T>(text: string, ...params: string[]): Promise<T[]> {
-    return this.#connections.run("work", text, params, TIMEOUT_MS);
+    return this.connections.run("work", text, params, TIMEOUT_MS);
   }
 
   /** Maps each process in `pg_stat_activity` to whether it is a client's session. */
   async #listActivity(timeoutMs: number): Promise<Map<number, boolean>> {
-    const rows = await this.#connections.run<{ pid: number; isSession: boolean }>(
+    const rows = await this.connections.run<{ pid: number; isSession: boolean }>(
       "work",
       `select pid, ${IS_SESSION} as "isSession" from pg_catalog.pg_stat_activity`,
       [],
       timeoutMs,
     );
-    const own = this.#connections.ownPids();
+    const own = this.connections.ownPids();
     return new Map(rows.map(({ pid, isSession }) => [pid, isSession && !own.includes(pid)]));
   }
 
   async #childrenAmong(pids: readonly number[]): Promise<number[]> {
-    const postmaster = await this.#processes.postmaster();
+    const postmaster = await this.processes.postmaster();
     return postmaster ? pids.filter((pid) => readProcessStat(pid)?.parent === postmaster.pid) : [];
   }
 
@@ -115,8 +116,8 @@ export class Sessions {
 
   /** Reloads without a query. Resolves when the postmaster has read its files, whether they were valid or not (R37). */
   async #signalReload(timeoutMs: number): Promise<void> {
-    sendSignal(await this.#processes.requirePid(), "SIGHUP");
-    if (hasReacted(await this.#processes.ping(timeoutMs))) return;
+    sendSignal(await this.processes.requirePid(), "SIGHUP");
+    if (hasReacted(await this.processes.ping(timeoutMs))) return;
     throw new InstanceError(
       "timeout",
       `The postmaster in "${this.#dataDir}" does not answer: see "${this.#serverLog}"`,
@@ -129,10 +130,10 @@ export class Sessions {
    */
   async closeBySignals({ timeoutMs }: Timeout): Promise<number> {
     await this.#signalReload(timeoutMs);
-    let left = clientsOf(this.#dataDir, await this.#processes.requirePid());
+    let left = clientsOf(this.#dataDir, await this.processes.requirePid());
     for (const { pid } of left) sendSignal(pid, "SIGTERM");
     await holdsWithin(timeoutMs, () => {
-      left = left.filter(({ pid }) => this.#processes.has(pid));
+      left = left.filter(({ pid }) => this.processes.has(pid));
       return left.length === 0;
     });
     return left.length;
@@ -140,11 +141,11 @@ export class Sessions {
 
   /** Terminates the sessions that a standby's replay waits for (R40). Returns how many there were. */
   async endReplayBlockers({ timeoutMs }: Timeout): Promise<number> {
-    const postmaster = await this.#processes.requirePid();
-    const blockers = await this.#connections.run<{ pid: number }>("work", BLOCKERS, [], timeoutMs).catch(() =>
+    const postmaster = await this.processes.requirePid();
+    const blockers = await this.connections.run<{ pid: number }>("work", BLOCKERS, [], timeoutMs).catch(() =>
       clientsOf(this.#dataDir, postmaster).filter(({ title }) => !/ (?:idle|streaming \S+)$/.test(title))
     );
-    for (const { pid } of blockers) this.#processes.signal(pid, "SIGTERM");
+    for (const { pid } of blockers) this.processes.signal(pid, "SIGTERM");
     // The startup process sleeps for up to a second between two checks of its blockers.
     for (const { pid } of helpersAmong(listTitles(this.#dataDir), "startup")) sendSignal(pid, "SIGHUP");
     return blockers.length;
@@ -161,7 +162,7 @@ export class Sessions {
     );
     const senders = all.filter(({ name }) => names.includes(name));
     for (const { pid } of senders) sendSignal(pid, "SIGTERM");
-    if (await holdsWithin(TIMEOUT_MS, () => !senders.some(({ pid }) => this.#processes.has(pid)))) return;
+    if (await holdsWithin(TIMEOUT_MS, () => !senders.some(({ pid }) => this.processes.has(pid)))) return;
     throw didNotEnd(`Walsenders of ${names.join(", ")}`, TIMEOUT_MS);
   }
 

@@ -257,32 +257,28 @@ interface RawView extends TextLsns<Omit<ServerObservation, "replication" | "repl
 
 /** Observes a running server, with or without a query. Its only write is the probe's commit. */
 export class Status {
-  readonly #data: DataDir;
-  readonly #processes: Processes;
-  readonly #files: ConfigFiles;
-  readonly #connections: Connections;
   #disksSyncedAtMs = -Infinity;
 
-  constructor(data: DataDir, processes: Processes, files: ConfigFiles, connections: Connections) {
-    this.#data = data;
-    this.#processes = processes;
-    this.#files = files;
-    this.#connections = connections;
-  }
+  constructor(
+    private readonly data: DataDir,
+    private readonly processes: Processes,
+    private readonly files: ConfigFiles,
+    private readonly connections: Connections,
+  ) {}
 
   #ask<T>({ timeoutMs }: Timeout, text: string, ...params: string[]): Promise<T[]> {
-    return this.#connections.run("control", text, params, timeoutMs);
+    return this.connections.run("control", text, params, timeoutMs);
   }
 
   /** Observes the server with one query. */
   async observe(limit: Timeout): Promise<ServerObservation> {
-    const { binaries, replicationUser } = this.#data.options;
-    const { rendered } = this.#files;
+    const { binaries, replicationUser } = this.data.options;
+    const { rendered } = this.files;
     const names = new Set([...OWNED_NAMES, ...rendered.keys()]);
     const [row] = await this.#ask<{ view: string }>(
       limit,
       observeSql(binaries.major),
-      this.#connections.ownPids().join(","),
+      this.connections.ownPids().join(","),
       [...names].join(","),
       replicationUser,
     );
@@ -314,14 +310,14 @@ export class Status {
 
   /** Looks at the server's files and processes; null before its start has come far enough (R37). */
   async viewFromOutside(postmaster: number): Promise<OutsideView | null> {
-    const status = await this.#processes.status(postmaster);
+    const status = await this.processes.status(postmaster);
     // PostgreSQL copies the label into pg_control before it renames it, so the label is looked for first.
-    const hasLabel = await pathExists(this.#data.file("backup_label"));
-    const control = await this.#data.control();
+    const hasLabel = await pathExists(this.data.file("backup_label"));
+    const control = await this.data.control();
     if (status === null || !control) return null;
     const { controlState, segmentBytes, timeline, backupStartLsn } = control;
     // A primary may have thousands of processes, and none of these.
-    const processes = controlState === "in production" ? [] : listTitles(this.#data.path);
+    const processes = controlState === "in production" ? [] : listTitles(this.data.path);
     const [receiver] = helpersAmong(processes, "walreceiver");
     const [{ title: replay = "" } = {}] = helpersAmong(processes, "startup");
     const [name] = /\b[0-9A-F]{24}\b/.exec(replay) ?? [];
@@ -344,17 +340,17 @@ export class Status {
 
   /** Why the agent's own last login was refused, with the cure; null if it was not. */
   get loginRefusal(): string | null {
-    return this.#connections.loginRefusal;
+    return this.connections.loginRefusal;
   }
 
   /** Logs in anew, because the open connections go on whatever happens to their role. It updates `loginRefusal`. */
   async tryLogin(limit: Timeout): Promise<void> {
-    await this.#connections.session(limit, () => Promise.resolve());
+    await this.connections.session(limit, () => Promise.resolve());
   }
 
   /** Checks what clients need: a new process, a commit, and every disk (R9). */
   async probe({ timeoutMs }: Timeout): Promise<ProbeResult> {
-    const { path } = this.#data;
+    const { path } = this.data;
     const [ping, first, isSynced] = await Promise.all([
       this.#pingUntilForked(timeoutMs),
       this.#commit(timeoutMs),
@@ -362,7 +358,7 @@ export class Status {
     ]);
     const isRefused = first.kind === "refused" || ping === "refused";
     // After a disk has failed, the PID file can't be read. The agent's observation reports that error.
-    if (isRefused && !await this.#processes.postmaster().catch(() => null)) {
+    if (isRefused && !await this.processes.postmaster().catch(() => null)) {
       return { kind: "gone", why: `No postmaster runs in "${path}"` };
     }
     // Retry once: `endSessions` also terminates connections that are being opened.
@@ -379,14 +375,14 @@ export class Status {
 
   async #pingUntilForked(timeoutMs: number): Promise<PingResult> {
     return await pollFor(timeoutMs, async () => {
-      const result = await this.#processes.ping(timeoutMs);
+      const result = await this.processes.ping(timeoutMs);
       return result === "cannot_fork" ? null : result;
     }, FORK_RETRY_MS) ?? "cannot_fork";
   }
 
   async #syncDisks(timeoutMs: number): Promise<boolean> {
     if (CLOCK.nowMs() - this.#disksSyncedAtMs < DISK_PROBE_INTERVAL_MS) return true;
-    if (!await this.#data.syncsInTime(timeoutMs)) return false;
+    if (!await this.data.syncsInTime(timeoutMs)) return false;
     this.#disksSyncedAtMs = CLOCK.nowMs();
     return true;
   }
@@ -394,7 +390,7 @@ export class Status {
   async #commit(timeoutMs: number, statement = LOCAL_COMMIT): Promise<ProbeResult> {
     const startedAtMs = CLOCK.nowMs();
     try {
-      const [row] = await this.#connections.run<{ lsn: string | null }>("probe", statement, [], timeoutMs);
+      const [row] = await this.connections.run<{ lsn: string | null }>("probe", statement, [], timeoutMs);
       const lsn = parseLsn(row?.lsn ?? "");
       return lsn === null
         ? { kind: "alive", why: "It is a standby" }
@@ -415,15 +411,15 @@ export class Status {
   async viewConfiguration(limit: Timeout): Promise<ConfigurationView> {
     const pending = await this.#ask<{ name: string }>(limit, PENDING);
     const faults = await this.#ask<{ fault: string }>(limit, FAULTS);
-    const { limits } = this.#files;
+    const { limits } = this.files;
     const rows = await this.#ask<{ name: string; has: number; standby: boolean }>(
       limit,
       LEAST,
       LEAST_SETTING_NAMES.join(","),
     );
-    const asked = (await this.#data.control())?.leastSettings;
+    const asked = (await this.data.control())?.leastSettings;
     const byRestart = new Set(pending.map(({ name }) => name));
-    if (!await this.#data.walDisk.isPlaced()) byRestart.add("wal_dir");
+    if (!await this.data.walDisk.isPlaced()) byRestart.add("wal_dir");
     const byPrimary: string[] = [];
     // A primary lowers a limit at a restart, a standby only once its WAL allows it (T30).
     for (const { name, has, standby } of rows) {
@@ -434,13 +430,13 @@ export class Status {
     return {
       pendingRestart: [...byRestart].toSorted(),
       pendingPrimary: byPrimary.toSorted(),
-      fault: [...faults.map(({ fault }) => fault), this.#files.tlsFault ?? []].flat().join("; ") || null,
+      fault: [...faults.map(({ fault }) => fault), this.files.tlsFault ?? []].flat().join("; ") || null,
     };
   }
 
   /** The limits that are lower on this standby than on its primary, which pauses replay (T30). */
   async settingsBelowPrimary(limit: Timeout): Promise<string[]> {
-    const control = await this.#data.control();
+    const control = await this.data.control();
     if (!control) return [];
     const rows = await this.#ask<{ name: string; value: string }>(
       limit,

@@ -154,10 +154,6 @@ export interface Preparation {
  * tables' files with the old one. So the old one can start until the new one has, and never afterwards.
  */
 export class MajorUpgrade {
-  readonly #data: DataDir;
-  readonly #connections: Connections;
-  readonly #bootstrap: Bootstrap;
-  readonly #wal: Wal;
   readonly #staging: string;
   readonly #newDir: string;
   /** The rehearsal's copy of the catalogs. */
@@ -172,11 +168,12 @@ export class MajorUpgrade {
   #names: Contents["relation"] = new Map();
   #files: StagedFiles = { isStaged: false, linked: null, hasFormer: false };
 
-  constructor(data: DataDir, connections: Connections, bootstrap: Bootstrap, wal: Wal) {
-    this.#wal = wal;
-    this.#data = data;
-    this.#connections = connections;
-    this.#bootstrap = bootstrap;
+  constructor(
+    private readonly data: DataDir,
+    private readonly connections: Connections,
+    private readonly bootstrap: Bootstrap,
+    private readonly wal: Wal,
+  ) {
     this.#staging = `${data.path}.pgraft-upgrade`;
     this.#newDir = join(this.#staging, "new");
     this.#copyDir = join(this.#staging, "copy");
@@ -186,7 +183,7 @@ export class MajorUpgrade {
   }
 
   view(): StagedFiles & { readonly major: number } {
-    return { ...this.#files, major: this.#data.options.binaries.major };
+    return { ...this.#files, major: this.data.options.binaries.major };
   }
 
   /** Ends what an earlier agent has left running, and makes the old directory whole again. */
@@ -205,12 +202,12 @@ export class MajorUpgrade {
 
   /** pg_upgrade runs its servers without a TCP port, so no client has reached them (R25). */
   async #endPrograms(): Promise<void> {
-    const { path } = this.#data;
+    const { path } = this.data;
     for (const directory of [this.#staging, this.#newDir, this.#copyDir]) await killProcessesIn(directory);
     const running = join(this.#staging, "running");
     if (await pathExists(running)) {
       await this.#stopOldServer();
-      this.#wal.forgetSearch();
+      this.wal.forgetSearch();
       await writeStandbySignal(path);
     }
     const control = join(path, CONTROL_FILE);
@@ -222,7 +219,7 @@ export class MajorUpgrade {
 
   /** A clean shutdown keeps the unlogged tables. */
   async #stopOldServer(): Promise<void> {
-    const { path } = this.#data;
+    const { path } = this.data;
     const pid = parseInt(await readTextFileIfExists(join(path, "postmaster.pid")) ?? "", 10);
     if (pidsIn(path).includes(pid)) sendSignal(pid, "SIGINT");
     if (!await holdsWithin(KILL_TIMEOUT_MS, () => pidsIn(path).length === 0)) await killProcessesIn(path);
@@ -231,7 +228,7 @@ export class MajorUpgrade {
   /** Checks the new programs against this member's data, and on the primary rehearses, while the server runs. */
   async prepare(request: UpgradeRequest, isPrimary: boolean, signal: AbortSignal): Promise<Preparation> {
     const { to } = request;
-    const { runDir, options: { binaries: old } } = this.#data;
+    const { runDir, options: { binaries: old } } = this.data;
     const binaries = await findBinaries(to.binDir, to.major);
     await checkPrograms(old, binaries);
     await this.discard();
@@ -249,7 +246,7 @@ export class MajorUpgrade {
     await this.#makeEmptyDatabase(binaries, request, signal);
     const settings = await this.#tryLibraries(binaries, contents, signal);
     await this.#tryHbaRules(binaries);
-    const { hasChecksums } = present(await this.#data.control(), "the pg_control of a running server");
+    const { hasChecksums } = present(await this.data.control(), "the pg_control of a running server");
     const lost = [
       ...await this.#noteOtherFiles(),
       ...await this.#noteLoss("physical slots", PHYSICAL_SLOTS),
@@ -276,7 +273,7 @@ export class MajorUpgrade {
   }
 
   async #noteOtherFiles(): Promise<string[]> {
-    const { path } = this.#data;
+    const { path } = this.data;
     const others = (await Array.fromAsync(Deno.readDir(path))).filter(({ name, isSymlink }) =>
       CARRIED_OVER.test(name) ? isSymlink : !OWN_FILES.test(name)
     );
@@ -289,8 +286,8 @@ export class MajorUpgrade {
 
   /** The new build may lack a method, as PAM or LDAP, and would then admit nobody. */
   async #tryHbaRules(binaries: Binaries): Promise<void> {
-    const { path, runDir } = this.#data;
-    const lines = (await Deno.readTextFile(this.#data.file("pgraft_hba.conf"))).split("\n");
+    const { path, runDir } = this.data;
+    const lines = (await Deno.readTextFile(this.data.file("pgraft_hba.conf"))).split("\n");
     const rules = lines.map((rule, at) => ({ name: `line ${at + 1}`, rule })).filter(({ rule }) => /^\s*\w/.test(rule));
     const [fault] = await checkHbaRules({ binaries, runDir, model: this.#newDir }, rules, path);
     if (!fault) return;
@@ -315,9 +312,9 @@ export class MajorUpgrade {
 
   /** The rehearsal links only within the staging directory. */
   async #tryLink(): Promise<void> {
-    const { path } = this.#data;
+    const { path } = this.data;
     const link = join(this.#staging, "link");
-    await Deno.link(this.#data.file("PG_VERSION"), link).catch((cause) => {
+    await Deno.link(this.data.file("PG_VERSION"), link).catch((cause) => {
       throw new Error(
         `The files in "${path}" can't be linked beside it (${messageOf(cause).split(" (os error")[0]}). ` +
           "If it is a mount point, move the data into a directory below that, and set data_dir in [postgresql]",
@@ -329,7 +326,7 @@ export class MajorUpgrade {
 
   /** The data directory is renamed after the commit, and would take them along. */
   async #refuseInnerPlaces(): Promise<void> {
-    const path = await Deno.realPath(this.#data.path);
+    const path = await Deno.realPath(this.data.path);
     const walLink = join(path, "pg_wal");
     const linked = [...await locationsOf(path), ...(await Deno.lstat(walLink)).isSymlink ? [walLink] : []];
     const mounts = parseMountPoints(await readTextFileIfExists("/proc/self/mountinfo") ?? "");
@@ -346,8 +343,8 @@ export class MajorUpgrade {
 
   /** From 17 on, pg_upgrade takes a logical slot along only if its consumer has confirmed all WAL at the shutdown. */
   async #requireConfirmingConsumers(signal: AbortSignal): Promise<void> {
-    if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) return;
-    const late = await this.#connections.session(QUERY, async (run) => {
+    if (this.data.options.binaries.major < SLOT_SYNC_MAJOR) return;
+    const late = await this.connections.session(QUERY, async (run) => {
       const [{ lsn = "" } = {}] = await run<{ lsn?: string }>(FLUSHED);
       let names: string[] = [];
       await pollUntil(async () => {
@@ -365,7 +362,7 @@ export class MajorUpgrade {
   }
 
   async #query<T>(database: string, text: string): Promise<T[]> {
-    const connection = await this.#connections.open({ ...QUERY, database });
+    const connection = await this.connections.open({ ...QUERY, database });
     try {
       return await connection.run<T>(text, [], QUERY.timeoutMs);
     } finally {
@@ -398,7 +395,7 @@ export class MajorUpgrade {
   }
 
   async #checkRoom({ major }: Binaries, { relation }: Contents): Promise<void> {
-    const data = this.#data;
+    const data = this.data;
     for (const location of await locationsOf(data.path)) {
       const taken = (await listNames(location)).find((name) => name.startsWith(`PG_${major}_`));
       if (taken) throw new Error(`The new version needs the name "${join(location, taken)}": move that directory away`);
@@ -413,7 +410,7 @@ export class MajorUpgrade {
   }
 
   async #makeEmptyDatabase(binaries: Binaries, request: UpgradeRequest, signal: AbortSignal): Promise<void> {
-    const data = this.#data;
+    const data = this.data;
     const { segmentBytes, hasChecksums } = present(await data.control(), "the pg_control of a running server");
     const [locale = {}] = await this.#query<Record<string, string>>("postgres", LOCALE);
     await this.#run(binaries, "initdb", signal, [
@@ -429,7 +426,7 @@ export class MajorUpgrade {
   }
 
   async #carryOver({ settings = {} }: UpgradeRequest): Promise<void> {
-    const { path } = this.#data;
+    const { path } = this.data;
     for (const name of await listNames(path)) {
       if (CARRIED_OVER.test(name)) {
         await cp(join(path, name), join(this.#newDir, name), { recursive: true, dereference: true });
@@ -487,7 +484,7 @@ export class MajorUpgrade {
 
   /** Before 17, pg_upgrade keeps a subscription but not its tables. Once enabled, it confirms rows and drops them. */
   async #checkSubscriptions(): Promise<void> {
-    if (this.#data.options.binaries.major >= SLOT_SYNC_MAJOR) return;
+    if (this.data.options.binaries.major >= SLOT_SYNC_MAJOR) return;
     const names = await this.#listNames(SUBSCRIPTIONS);
     if (names.length === 0) return;
     throw new Error(
@@ -498,16 +495,16 @@ export class MajorUpgrade {
 
   /** Why this copy could not start on the old version of a database; null if it could. */
   async whyNoWayBack(systemId: string | null): Promise<string | null> {
-    const data = await this.#data.inspect();
+    const data = await this.data.inspect();
     if (data.kind !== "present" || data.systemId !== systemId) return "its old data is gone or damaged";
-    const { dir, major } = this.#data.options.binaries;
+    const { dir, major } = this.data.options.binaries;
     return await findBinaries(dir, major).then(() => null, messageOf);
   }
 
   async #slotNotes(): Promise<string[]> {
     const slots = await this.#query<{ name: string; active: boolean }>("postgres", LOGICAL_SLOTS);
     if (slots.length === 0) return [];
-    if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) {
+    if (this.data.options.binaries.major < SLOT_SYNC_MAJOR) {
       const names = slots.map(({ name }) => name).join(", ");
       return [`These logical slots do not come along, and their consumers must begin anew: ${names}`];
     }
@@ -540,10 +537,10 @@ export class MajorUpgrade {
     { relation }: Contents,
     signal: AbortSignal,
   ): Promise<{ rehearsalMs: number; warnings: string[] }> {
-    const data = this.#data;
+    const data = this.data;
     const copyDir = this.#copyDir;
     await makePrivate(copyDir);
-    const frames = backupFrames(data, this.#connections, (path) => relation.has(relationOf(path) ?? ""));
+    const frames = backupFrames(data, this.connections, (path) => relation.has(relationOf(path) ?? ""));
     await writeBackup(data, copyDir, frames, {
       systemId: null,
       from: data.path,
@@ -570,7 +567,7 @@ export class MajorUpgrade {
 
   /** A backup has no slots, and pg_upgrade must check them in the rehearsal too. */
   async #slotStatements(): Promise<string> {
-    if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) return "\n";
+    if (this.data.options.binaries.major < SLOT_SYNC_MAJOR) return "\n";
     const slots = await this.#query<{ name: string; plugin: string }>("postgres", LOGICAL_SLOTS);
     return slots.map(({ name, plugin }) =>
       `select pg_catalog.pg_create_logical_replication_slot(${quoteLiteral(name)}, ${quoteLiteral(plugin)})\n`
@@ -579,8 +576,8 @@ export class MajorUpgrade {
 
   /** Makes the new directory from the stopped primary's, which stays as it is but for a few more WAL records. */
   async run(request: UpgradeRequest, signal: AbortSignal): Promise<void> {
-    const { path } = this.#data;
-    this.#data.requireStopped("upgrade");
+    const { path } = this.data;
+    this.data.requireStopped("upgrade");
     if (!await pathExists(this.#newDir)) throw new Error("Its preparation is gone");
     const binaries = await this.#find(request.to);
     await this.#carryOver(request);
@@ -588,7 +585,7 @@ export class MajorUpgrade {
     try {
       await removeIfThere(join(path, "standby.signal"));
       // Without a command, WAL stays until it is archived, and pg_upgrade waits for nobody.
-      const unarchived = ["archive_command=", ...this.#data.options.binaries.major < 15 ? [] : ["archive_library="]];
+      const unarchived = ["archive_command=", ...this.data.options.binaries.major < 15 ? [] : ["archive_library="]];
       await this.#runPgUpgrade(binaries, path, [...ALONE, ...unarchived], signal);
     } finally {
       await this.#endPrograms();
@@ -598,7 +595,7 @@ export class MajorUpgrade {
 
   /** The new directory for a standby; null if there is none. */
   send(): ReadableStream<Uint8Array<ArrayBuffer>> | null {
-    return this.#files.linked === null ? null : ReadableStream.from(upgradeFrames(this.#data.path, this.#newDir));
+    return this.#files.linked === null ? null : ReadableStream.from(upgradeFrames(this.data.path, this.#newDir));
   }
 
   /** Makes a standby's new directory, if it has replayed all of the primary's WAL. Nothing else proves equal rows. */
@@ -608,14 +605,14 @@ export class MajorUpgrade {
     open: () => AsyncIterable<Uint8Array>,
     request: UpgradeRequest,
   ): Promise<void> {
-    const why = await this.#bootstrap.whyNotAt(end);
+    const why = await this.bootstrap.whyNotAt(end);
     if (why !== null) throw new Error(`It can't prove that it has all of the primary's data: ${why}`);
     await this.discard();
     await makePrivate(this.#newDir);
     await this.#look();
-    await cp(this.#data.file(CONTROL_FILE), this.#proof);
-    await this.#data.walDisk.place(this.#newDir);
-    await receiveUpgrade(this.#data.path, this.#newDir, systemId, open());
+    await cp(this.data.file(CONTROL_FILE), this.#proof);
+    await this.data.walDisk.place(this.#newDir);
+    await receiveUpgrade(this.data.path, this.#newDir, systemId, open());
     await this.#carryOver(request);
     await this.#markLinked();
   }
@@ -624,14 +621,14 @@ export class MajorUpgrade {
     const newDir = this.#newDir;
     await Deno.writeTextFile(join(newDir, "standby.signal"), "", { mode: 0o600 });
     await syncFileSystems(newDir);
-    await writeDurably(this.#mark, present(await this.#data.control(newDir), "the new pg_control").systemId);
+    await writeDurably(this.#mark, present(await this.data.control(newDir), "the new pg_control").systemId);
     await this.#look();
   }
 
   /** Puts the new directory in place. The old one loses its pg_control first, so that nobody can start it any more. */
   async swap(): Promise<void> {
-    const { path } = this.#data;
-    this.#data.requireStopped("upgrade");
+    const { path } = this.data;
+    this.data.requireStopped("upgrade");
     const control = join(path, CONTROL_FILE);
     if (await pathExists(control)) {
       await this.#checkProof(control);
@@ -643,7 +640,7 @@ export class MajorUpgrade {
     }
     if (await pathExists(path)) await renameDurably(path, this.#formerDir);
     await renameDurably(this.#newDir, path);
-    this.#wal.forgetSearch();
+    this.wal.forgetSearch();
     await this.#look();
   }
 
@@ -655,15 +652,15 @@ export class MajorUpgrade {
   }
 
   async usePrograms(programs: Programs): Promise<void> {
-    const { options, runDir } = this.#data;
-    this.#data.requireStopped("change of programs");
+    const { options, runDir } = this.data;
+    this.data.requireStopped("change of programs");
     const binaries = await this.#find(programs);
     await rememberBinaries(runDir, binaries);
     options.binaries = binaries;
   }
 
   async #find({ major, binDir }: Programs): Promise<Binaries> {
-    return await findRememberedBinaries(this.#data.runDir, major) ??
+    return await findRememberedBinaries(this.data.runDir, major) ??
       await findBinaries(binDir, major).catch(() => findBinaries(null, major));
   }
 
@@ -672,7 +669,7 @@ export class MajorUpgrade {
    * coarse statistics soon. A second try would replace good ones with those, and from 18 on would take them for done.
    */
   async analyze(isFirstTry: boolean, signal: AbortSignal): Promise<string[]> {
-    const { socketDir, options: { binaries, listen, superuser } } = this.#data;
+    const { socketDir, options: { binaries, listen, superuser } } = this.data;
     await this.#run(binaries, "vacuumdb", signal, [
       `--host=${socketDir}`,
       `--port=${listen.port}`,
@@ -699,13 +696,13 @@ export class MajorUpgrade {
 
   /** vacuumdb and autovacuum pass them by. Before 18, analyzing one also analyzes its partitions. */
   async #analyzePartitioned(database: string, signal: AbortSignal): Promise<void> {
-    const [only, which] = this.#data.options.binaries.major < 18 ? ["", "not relispartition"] : ["only", "true"];
+    const [only, which] = this.data.options.binaries.major < 18 ? ["", "not relispartition"] : ["only", "true"];
     const block = `do $$ declare name pg_catalog.regclass; begin
       for name in select oid from pg_catalog.pg_class where relkind = 'p' and relpersistence <> 't' and ${which} loop
         execute pg_catalog.format('analyze ${only} %s', name);
         commit;
       end loop; end $$`;
-    const connection = await this.#connections.open({ ...QUERY, database });
+    const connection = await this.connections.open({ ...QUERY, database });
     const end = (): void => void connection.end();
     signal.addEventListener("abort", end);
     try {
@@ -724,7 +721,7 @@ export class MajorUpgrade {
     await syncPath(this.#staging);
     await this.#look();
     await this.#removeVersion(this.#newDir, { kind: "scratch" });
-    await this.#data.removeCopy(this.#copyDir, { kind: "scratch" });
+    await this.data.removeCopy(this.#copyDir, { kind: "scratch" });
     await destroyPath(this.#staging, { kind: "scratch" });
     await this.#look();
   }
@@ -736,7 +733,7 @@ export class MajorUpgrade {
 
   /** Removes a directory whose tablespaces are beside those of the other version. */
   async #removeVersion(directory: string, reason: Expendable): Promise<void> {
-    const data = this.#data;
+    const data = this.data;
     const major = await dataMajor(directory);
     const used = await dataMajor(data.path) === major ? await locationsOf(data.path) : [];
     for (const location of await locationsOf(directory)) {
@@ -754,12 +751,12 @@ export class MajorUpgrade {
     oldSettings: readonly string[],
     signal: AbortSignal,
   ): Promise<string> {
-    const { options, socketDir } = this.#data;
+    const { options, socketDir } = this.data;
     // Its servers have only a socket, whose name must differ from that of the node's server.
     const port = options.listen.port === 1 ? 2 : 1;
     const flagsFor = ({ major }: Binaries, settings: readonly string[]): string =>
       asFlags([...settings, ...major < LOGIN_TRIGGER_MAJOR ? [] : ["event_triggers=off"]]).join(" ");
-    const { checkpointLsn } = present(await this.#data.control(oldDir), "the old pg_control");
+    const { checkpointLsn } = present(await this.data.control(oldDir), "the old pg_control");
     const said = await this.#run(binaries, "pg_upgrade", signal, [
       "--link",
       // The files that its warnings name.
@@ -801,7 +798,7 @@ export class MajorUpgrade {
       stdin,
       directory,
       // Those of the running version, which pg_upgrade's old server must know.
-      env: clientEnvironment(this.#data.options.binaries.major, "superuser"),
+      env: clientEnvironment(this.data.options.binaries.major, "superuser"),
       timeoutMs: STEP_TIMEOUT_MS,
     });
     if (code === 0) return stdout;

@@ -73,13 +73,11 @@ export interface WalFile {
 
 /** The files in `pg_wal`: timelines, their fillers, and the segments. */
 export class Wal {
-  readonly #data: DataDir;
   readonly #directory: string;
   /** The search for the end of WAL, which each call resumes. */
   #search: { run: string; reader: WalReader } | null = null;
 
-  constructor(data: DataDir) {
-    this.#data = data;
+  constructor(private readonly data: DataDir) {
     this.#directory = data.file("pg_wal");
   }
 
@@ -89,7 +87,7 @@ export class Wal {
 
   /** Reads only the newest files: each change of primary leaves some more. */
   async #listHistory(): Promise<HistoryFiles> {
-    const timelines = (await listWalFiles(this.#data.path, /^[0-9A-F]{8}\.history$/))
+    const timelines = (await listWalFiles(this.data.path, /^[0-9A-F]{8}\.history$/))
       .map((name) => parseInt(name, 16))
       .sort((a, b) => b - a);
     const idle: number[] = [];
@@ -107,7 +105,7 @@ export class Wal {
   }
 
   async #newestOf({ newestReal }: HistoryFiles): Promise<number> {
-    const control = await this.#data.control();
+    const control = await this.data.control();
     return Math.max(1, newestReal, ...control ? [control.timeline, control.minRecoveryTimeline] : []);
   }
 
@@ -121,7 +119,7 @@ export class Wal {
     if (target <= newest || target - newest > MAX_FILLERS) {
       throw new InstanceError(
         "bad_setting",
-        `Timeline ${target} cannot be next in "${this.#data.path}", which is on ${newest}: choose a higher one, by ${MAX_FILLERS} at most`,
+        `Timeline ${target} cannot be next in "${this.data.path}", which is on ${newest}: choose a higher one, by ${MAX_FILLERS} at most`,
       );
     }
     for (const timeline of files.idle) {
@@ -150,9 +148,9 @@ export class Wal {
    * Its history file and its first segment hold nothing new, but would pass for a timeline that was promoted by hand.
    */
   async undoPromotion(timeline: number): Promise<boolean> {
-    const control = await this.#data.control();
+    const control = await this.data.control();
     if (!control || Math.max(control.timeline, control.minRecoveryTimeline) >= timeline) return false;
-    const { path } = this.#data;
+    const { path } = this.data;
     const history = historyFileName(timeline);
     const names = await listWalFiles(path, new RegExp(`^${history.slice(0, 8)}(?:\\.history|[0-9A-F]{16})$`));
     if (names.length === 0 || await this.newestTimeline() > timeline) return false;
@@ -181,11 +179,11 @@ export class Wal {
    * a timeline known only from its history file has none. The timeline that a standby reports may be outdated.
    */
   async timelineAt(lsn: Lsn): Promise<number | null> {
-    const control = await this.#data.control();
+    const control = await this.data.control();
     if (!control || lsn <= 0) return null;
     const { segmentBytes } = control;
     const wanted = segmentOf(lsn - 1, segmentBytes);
-    const timelines = (await listWalFiles(this.#data.path, /^[0-9A-F]{24}(\.partial)?$/)).filter((name) =>
+    const timelines = (await listWalFiles(this.data.path, /^[0-9A-F]{24}(\.partial)?$/)).filter((name) =>
       segmentOfName(name, segmentBytes) === wanted
     ).map((name) => parseInt(name.slice(0, 8), 16));
     return timelines.length === 0 ? null : Math.max(...timelines);
@@ -195,11 +193,11 @@ export class Wal {
    * The start of the contiguous local WAL that ends at `lsn`. Neither older WAL nor a `.partial` file can be streamed.
    */
   async oldestLog(lsn: Lsn): Promise<Lsn | null> {
-    const control = await this.#data.control();
+    const control = await this.data.control();
     if (!control || lsn <= 0) return null;
     const { segmentBytes } = control;
     const there = new Set(
-      (await listWalFiles(this.#data.path, /^[0-9A-F]{24}$/)).map((name) => segmentOfName(name, segmentBytes)),
+      (await listWalFiles(this.data.path, /^[0-9A-F]{24}$/)).map((name) => segmentOfName(name, segmentBytes)),
     );
     let oldest = segmentOf(lsn - 1, segmentBytes);
     if (!there.has(oldest)) return null;
@@ -212,7 +210,7 @@ export class Wal {
    * directory has no valid pg_control.
    */
   async findWalEnd({ run, replayLsn }: WalEndQuestion): Promise<FoundWalEnd | "reading" | null> {
-    const data = this.#data;
+    const data = this.data;
     // PostgreSQL copies the label into pg_control before it renames it, so the label is read first.
     const label = replayLsn === null ? await readTextFileIfExists(data.file("backup_label")) : null;
     const control = await data.control();
@@ -246,12 +244,12 @@ export class Wal {
    * Counts the WAL that a rewind or clone discards, from the start of a record on; null if that is not possible (R29).
    */
   async countDiscardedWal(fromLsn: Lsn): Promise<WalCount | null> {
-    const control = await this.#data.control();
+    const control = await this.data.control();
     if (!control) return null;
     const count = { bytes: 0, commits: 0 };
     const probes = new Set<number>();
     const reader = new WalReader(
-      this.#data.path,
+      this.data.path,
       control.segmentBytes,
       fromLsn,
       ({ bytes, xid, manager, operation, head }) => {
@@ -268,7 +266,7 @@ export class Wal {
   /** Durably copies all segments and histories into a new directory. */
   async copyTo(directory: string): Promise<void> {
     await Deno.mkdir(directory, { mode: 0o700 });
-    for (const name of await listWalFiles(this.#data.path, /^[0-9A-F]{8}/)) {
+    for (const name of await listWalFiles(this.data.path, /^[0-9A-F]{8}/)) {
       await Deno.copyFile(`${this.#directory}/${name}`, `${directory}/${name}`);
       await syncPath(`${directory}/${name}`);
     }

@@ -26,14 +26,10 @@ type Log = (level: "info" | "warning", message: string) => void;
  * leaves no orphan.
  */
 export class WalDisk {
-  readonly #dataDir: string;
   readonly #root: string | null;
-  readonly #log: Log;
 
-  constructor(dataDir: string, walDir: string | null, log: Log) {
-    this.#dataDir = dataDir;
+  constructor(private readonly dataDir: string, walDir: string | null, private readonly log: Log) {
     this.#root = walDir;
-    this.#log = log;
   }
 
   /** Why `wal_dir` can't take WAL; null if it can, or is not set. */
@@ -41,8 +37,8 @@ export class WalDisk {
     if (this.#root === null) return null;
     const root = await realPathOf(this.#root);
     const mounts = parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo"));
-    const isMounted = mounts.some((mount) => isWithin(root, mount) && !isWithin(this.#dataDir, mount));
-    if (!isMounted || isWithin(root, this.#dataDir)) {
+    const isMounted = mounts.some((mount) => isWithin(root, mount) && !isWithin(this.dataDir, mount));
+    if (!isMounted || isWithin(root, this.dataDir)) {
       return `No disk of its own is mounted for wal_dir "${root}": mount it, or take wal_dir out of [postgresql]`;
     }
     await Deno.mkdir(root, { recursive: true }).catch(nullIfSystemError);
@@ -62,14 +58,14 @@ export class WalDisk {
   }
 
   /** Whether a copy's WAL is where `wal_dir` says. Without the setting, the operator's own link counts too. */
-  async isPlaced(copy = this.#dataDir): Promise<boolean> {
+  async isPlaced(copy = this.dataDir): Promise<boolean> {
     const target = await linkTarget(join(copy, CURRENT));
     if (this.#root === null) return !OWN_NAME.test(basename(target ?? ""));
     return target !== null && isWithin(target, await realPathOf(this.#root));
   }
 
   /** Gives a new or stopped copy its WAL directory, and moves the WAL that it has there. */
-  async place(copy = this.#dataDir): Promise<void> {
+  async place(copy = this.dataDir): Promise<void> {
     await this.#endMove(copy);
     if (await this.isPlaced(copy)) return;
     const [current, next] = [join(copy, CURRENT), join(copy, NEXT)];
@@ -80,7 +76,7 @@ export class WalDisk {
       await makePrivate(target ?? next);
       await syncPath(dirname(target ?? next));
       if (await pathExists(current)) {
-        this.#log("info", `Moving the WAL to ${target ?? current}`);
+        this.log("info", `Moving the WAL to ${target ?? current}`);
         await copyDurably(current, next);
         // Synchronous, so that this process does nothing else while there is no pg_wal.
         Deno.renameSync(current, join(copy, FORMER));
@@ -98,7 +94,7 @@ export class WalDisk {
   }
 
   /** A crash between the two renames of a move leaves no `pg_wal`. */
-  async undoBrokenMove(copy = this.#dataDir): Promise<void> {
+  async undoBrokenMove(copy = this.dataDir): Promise<void> {
     const names = await listNames(copy).catch((): string[] => []);
     if (names.includes(FORMER) && !names.includes(CURRENT)) {
       await renameDurably(join(copy, FORMER), join(copy, CURRENT));
@@ -113,11 +109,11 @@ export class WalDisk {
   async #drop(copy: string, names: readonly string[], reason: Expendable): Promise<void> {
     for (const path of names.map((name) => join(copy, name))) {
       const target = await linkTarget(path);
-      const live = join(this.#dataDir, CURRENT);
+      const live = join(this.dataDir, CURRENT);
       // A directory that was copied by hand shares its link with the original.
       if (target !== null && (path === live || target !== await linkTarget(live))) {
         if (OWN_NAME.test(basename(target))) await destroyPath(target, reason);
-        else this.#log("warning", `The former WAL files stay in "${target}", as pgraft did not make that directory`);
+        else this.log("warning", `The former WAL files stay in "${target}", as pgraft did not make that directory`);
       }
       await destroyPath(path, reason);
     }
@@ -127,12 +123,12 @@ export class WalDisk {
   async reportStrays(): Promise<void> {
     if (this.#root === null) return;
     const strays = new Set((await listNames(this.#root)).filter((name) => OWN_NAME.test(name)));
-    const parent = dirname(this.#dataDir);
+    const parent = dirname(this.dataDir);
     for (const name of await listNames(parent)) {
       strays.delete(basename(await linkTarget(join(parent, name, CURRENT)) ?? ""));
     }
     for (const name of strays) {
-      this.#log("warning", `No data directory of this node links to the WAL in "${join(this.#root, name)}"`);
+      this.log("warning", `No data directory of this node links to the WAL in "${join(this.#root, name)}"`);
     }
   }
 }

@@ -42,9 +42,6 @@ export interface WalRecord {
  * arrived since.
  */
 export class WalReader {
-  readonly #dataDir: string;
-  readonly #segmentBytes: number;
-  readonly #visit: ((record: WalRecord) => void) | null;
   readonly #head: Uint8Array;
   readonly #headView: DataView;
   #endLsn: Lsn;
@@ -57,17 +54,14 @@ export class WalReader {
   #crc = 0;
 
   constructor(
-    dataDir: string,
-    segmentBytes: number,
+    private readonly dataDir: string,
+    private readonly segmentBytes: number,
     startLsn: Lsn,
-    visit: ((record: WalRecord) => void) | null = null,
+    private readonly visit: ((record: WalRecord) => void) | null = null,
     headBytes = HEAD_BYTES,
   ) {
     this.#head = new Uint8Array(visit ? headBytes : RECORD_HEADER_BYTES);
     this.#headView = new DataView(this.#head.buffer);
-    this.#dataDir = dataDir;
-    this.#segmentBytes = segmentBytes;
-    this.#visit = visit;
     this.#endLsn = this.#nextLsn = startLsn;
   }
 
@@ -78,7 +72,7 @@ export class WalReader {
 
   /** Reads up to roughly the given number of bytes. Returns whether it has reached the end of valid WAL. */
   async read(maxBytes: number): Promise<boolean> {
-    const names = await listWalFiles(this.#dataDir, /^[0-9A-F]{24}$/);
+    const names = await listWalFiles(this.dataDir, /^[0-9A-F]{24}$/);
     const limitLsn = this.#nextLsn + maxBytes;
     let size = READ_BYTES.first;
     while (this.#nextLsn < limitLsn) {
@@ -94,15 +88,15 @@ export class WalReader {
 
   async #readPages(names: readonly string[], size: number): Promise<boolean> {
     const startLsn = this.#nextLsn - this.#nextLsn % PAGE_BYTES;
-    const segment = segmentOf(startLsn, this.#segmentBytes);
-    const suffix = walSegmentName(0, segment, this.#segmentBytes).slice(8);
+    const segment = segmentOf(startLsn, this.segmentBytes);
+    const suffix = walSegmentName(0, segment, this.segmentBytes).slice(8);
     // A new timeline's first file begins with a copy of the old one's, so the newest has the current history.
     const name = names.findLast((one) => one.endsWith(suffix));
     if (name === undefined) return false;
     // A file that has gone since it was listed, as with its disk, is an error and not the end of WAL.
-    using file = await Deno.open(join(this.#dataDir, "pg_wal", name));
+    using file = await Deno.open(join(this.dataDir, "pg_wal", name));
     const bytes = new Uint8Array(size);
-    await file.seek(startLsn % this.#segmentBytes, Deno.SeekMode.Start);
+    await file.seek(startLsn % this.segmentBytes, Deno.SeekMode.Start);
     const length = await readFully(file, bytes);
     const view = new DataView(bytes.buffer);
     for (let at = 0; at + PAGE_BYTES <= length; at = this.#nextLsn - startLsn) {
@@ -164,9 +158,9 @@ export class WalReader {
     const operation = head.getUint8(RECORD.info) & 0xf0;
     this.#previousLsn = this.#recordLsn;
     this.#endLsn = manager === SWITCH.manager && operation === SWITCH.operation
-      ? Math.ceil(endLsn / this.#segmentBytes) * this.#segmentBytes
+      ? Math.ceil(endLsn / this.segmentBytes) * this.segmentBytes
       : endLsn;
-    this.#visit?.({
+    this.visit?.({
       previousLsn,
       endLsn: this.#endLsn,
       bytes: this.#seenBytes,

@@ -55,19 +55,19 @@ export function trailingZerosStart(bytes: Uint8Array, from: number): number {
 /** A file of the store has damage that no crash can explain. Nothing was changed. */
 export class CorruptLogError extends Error {
   override readonly name = "CorruptLogError";
-  /** The damaged or missing file. */
-  readonly file: string;
-  /** Where in the file the damage begins, in bytes. */
-  readonly offset: number;
 
   /** `what` describes the damage, as a sentence fragment. */
-  constructor(file: string, offset: number, what: string) {
+  constructor(
+    /** The damaged or missing file. */
+    readonly file: string,
+    /** Where in the file the damage begins, in bytes. */
+    readonly offset: number,
+    what: string,
+  ) {
     super(
       `File "${file}" is damaged at byte ${offset}: ${what}. Nothing was changed; ` +
         "delete the directory raft/, and the node takes the log from the others again. Never put an older copy of it back: the node could vote twice",
     );
-    this.file = file;
-    this.offset = offset;
   }
 }
 

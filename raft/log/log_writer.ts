@@ -273,21 +273,18 @@ async function discard(files: FileSystem, blank: BlankSegment): Promise<void> {
 
 /** Keeps one preallocated segment ready. */
 export class SegmentAllocator {
-  readonly #files: FileSystem;
-  /** The normal size of a segment. */
-  readonly #segmentBytes: number;
-  /** Receives background failures. */
-  readonly #warn: (message: string) => void;
   #spare: BlankSegment | null = null;
   #pending: Promise<void> | null = null;
   /** Only one background attempt per segment, so that a nearly full disk is not filled repeatedly. */
   #attempted = false;
 
-  constructor(files: FileSystem, segmentBytes: number, warn: (message: string) => void) {
-    this.#files = files;
-    this.#segmentBytes = segmentBytes;
-    this.#warn = warn;
-  }
+  constructor(
+    private readonly files: FileSystem,
+    /** The normal size of a segment. */
+    private readonly segmentBytes: number,
+    /** Receives background failures. */
+    private readonly warn: (message: string) => void,
+  ) {}
 
   /** Starts preallocating the next segment in the background, unless one is ready. */
   prepare(sequence: number): void {
@@ -313,10 +310,10 @@ export class SegmentAllocator {
 
   /** Reuses a blank segment found at startup. */
   async adopt(sequence: number): Promise<void> {
-    const file = await this.#files.open(logSegmentName(sequence));
+    const file = await this.files.open(logSegmentName(sequence));
     this.#spare = { sequence, file, sizeBytes: await file.size() };
     await file.syncData();
-    await this.#files.syncDirectory();
+    await this.files.syncDirectory();
   }
 
   /** Waits for background work and closes the spare file. */
@@ -328,22 +325,22 @@ export class SegmentAllocator {
 
   async #make(sequence: number, sizeBytes: number): Promise<void> {
     const found = this.#spare;
-    const blank = found ?? { sequence, file: await this.#files.create(logSegmentName(sequence)), sizeBytes: 0 };
+    const blank = found ?? { sequence, file: await this.files.create(logSegmentName(sequence)), sizeBytes: 0 };
     this.#spare = null;
     try {
-      this.#spare = await fill(this.#files, blank, sizeBytes, found === null);
+      this.#spare = await fill(this.files, blank, sizeBytes, found === null);
     } catch (error) {
-      await discard(this.#files, blank);
+      await discard(this.files, blank);
       throw error;
     }
   }
 
   async #makeAhead(sequence: number): Promise<void> {
     try {
-      await this.#make(sequence, this.#segmentBytes);
+      await this.#make(sequence, this.segmentBytes);
     } catch (error) {
       // take() retries and reports the error.
-      this.#warn(`The log's next segment is not ready: ${messageOf(error)}`);
+      this.warn(`The log's next segment is not ready: ${messageOf(error)}`);
     } finally {
       this.#pending = null;
     }

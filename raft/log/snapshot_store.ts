@@ -326,11 +326,8 @@ function encodeSnapshotTrailer(head: Uint8Array, contentBytes: number, blockCrcs
 
 /** Corruption at an offset. `withPathInErrors` catches it and adds the file's path. */
 class SnapshotDamageError extends Error {
-  readonly offset: number;
-
-  constructor(offset: number, what: string) {
+  constructor(readonly offset: number, what: string) {
     super(what);
-    this.offset = offset;
   }
 }
 

@@ -65,20 +65,15 @@ export class Applier {
   sessions = new Sessions();
   /** Whether a snapshot is being restored. No entry is applied meanwhile. */
   restoring = false;
-  readonly #ports: DriverPorts;
-  readonly #proposals: Proposals;
   /** Counts restores, so that a superseded restore can stop without effect. */
   #restores = 0;
 
-  constructor(ports: DriverPorts, proposals: Proposals) {
-    this.#ports = ports;
-    this.#proposals = proposals;
-  }
+  constructor(private readonly ports: DriverPorts, private readonly proposals: Proposals) {}
 
   /** Applies a bounded number of committed entries, and returns whether more remain. */
   applyCommitted({ log, commit }: Core): boolean {
     if (this.restoring || this.applied >= commit) return false;
-    const { observer, nowMs } = this.#ports;
+    const { observer, nowMs } = this.ports;
     const startedAtMs = nowMs();
     const count = Math.min(commit - this.applied, APPLY_BATCH_ENTRIES);
     for (let i = 0; i < count; i++) {
@@ -96,10 +91,10 @@ export class Applier {
     const command = decodeSessionCommand(data);
     if (command.kind === "open_session") {
       this.sessions.open(command.session, index);
-      return this.#proposals.onSessionOpened(command.session);
+      return this.proposals.onSessionOpened(command.session);
     }
     const { id, operation } = command;
-    const { machine } = this.#ports;
+    const { machine } = this.ports;
     // A failure stops the node: skipping the entry would make this replica diverge.
     const what = `on entry ${index} of term ${term} (${operation.kind}, ${operation.data.length} bytes)`;
     const result = this.sessions.applyOnce(id, index, () =>
@@ -109,16 +104,16 @@ export class Applier {
         if (last === index) return answer;
         throw new Error(`its last applied index is ${last} afterwards`);
       }));
-    if (result === "expired") return this.#proposals.onSessionExpired(id.session);
-    if (result === "acknowledged" || id.session !== this.#proposals.session) return;
-    this.#proposals.onApplied(id.sequence, { index, result }, nowMs);
+    if (result === "expired") return this.proposals.onSessionExpired(id.session);
+    if (result === "acknowledged" || id.session !== this.proposals.session) return;
+    this.proposals.onApplied(id.sequence, { index, result }, nowMs);
   }
 
   /** The frames of a snapshot. The first `next()` captures the state; entries may be applied before the second. */
   *frames(): Generator<Uint8Array, void> {
     const what = `in its snapshot at ${this.applied}`;
     const sessions = this.sessions.snapshot();
-    const pieces = callStateMachine(what, () => this.#ports.machine.createSnapshot(this.applied)[Symbol.iterator]());
+    const pieces = callStateMachine(what, () => this.ports.machine.createSnapshot(this.applied)[Symbol.iterator]());
     const read = (): IteratorResult<Uint8Array> => callStateMachine(what, () => pieces.next());
     try {
       // The machine's snapshot may be a generator, which captures nothing until it is read.
@@ -135,7 +130,7 @@ export class Applier {
    * `restoring`, which it does once the core knows of the snapshot.
    */
   restore({ index, sizeBytes }: SnapshotMeta, readBytes: number, restored: () => void): void {
-    const { machine, disk, fail } = this.#ports;
+    const { machine, disk, fail } = this.ports;
     this.restoring = true;
     const generation = ++this.#restores;
     const sessions = new Sessions();
@@ -217,11 +212,6 @@ export function isSnapshotDue(
 
 /** Takes this node's snapshots, reads them for other members, and receives the leader's. */
 export class Snapshots {
-  readonly policy: SnapshotPolicy;
-  readonly #core: Core;
-  readonly #applier: Applier;
-  readonly #ports: DriverPorts;
-  readonly #enqueue: (input: CoreInput) => void;
   #isTaking = false;
   #unreadableIndex = 0;
   /** The earliest time for the next snapshot after the disk was full. */
@@ -230,42 +220,36 @@ export class Snapshots {
   #incoming: { writer?: DiskSnapshotWriter } | null = null;
 
   constructor(
-    policy: SnapshotPolicy,
-    core: Core,
-    applier: Applier,
-    ports: DriverPorts,
-    enqueue: (input: CoreInput) => void,
-  ) {
-    this.policy = policy;
-    this.#core = core;
-    this.#applier = applier;
-    this.#ports = ports;
-    this.#enqueue = enqueue;
-  }
+    readonly policy: SnapshotPolicy,
+    private readonly core: Core,
+    private readonly applier: Applier,
+    private readonly ports: DriverPorts,
+    private readonly enqueue: (input: CoreInput) => void,
+  ) {}
 
   get isDue(): boolean {
-    return this.#core.nowMs >= this.#notBeforeMs &&
-      isSnapshotDue(this.policy, this.#core, this.#applier, this.#unreadableIndex);
+    return this.core.nowMs >= this.#notBeforeMs &&
+      isSnapshotDue(this.policy, this.core, this.applier, this.#unreadableIndex);
   }
 
   /** Writes a snapshot while further entries are applied, unless one is in progress or there is nothing new. */
   take(): void {
-    const { log, configurations, snapshot: last } = this.#core;
-    const { applied: index, restoring } = this.#applier;
+    const { log, configurations, snapshot: last } = this.core;
+    const { applied: index, restoring } = this.applier;
     if (this.#isTaking || restoring || index <= (last?.index ?? 0)) return;
     const term = termAt(log, index);
     invariant(term !== null, `entry ${index} was compacted before its snapshot`);
     const { configuration, index: configurationIndex } = configurationAt(configurations, index);
-    const { disk, observer, nowMs } = this.#ports;
+    const { disk, observer, nowMs } = this.ports;
     const startedAtMs = nowMs();
     this.#isTaking = true;
-    this.#applier.appliedBytes = 0;
-    const frames = this.#applier.frames();
+    this.applier.appliedBytes = 0;
+    const frames = this.applier.frames();
     const first = frames.next();
     const fail = (error: Error, writer?: DiskSnapshotWriter): void => {
       frames.return();
       this.#isTaking = false;
-      if (!(error instanceof DiskFullError)) return this.#ports.fail(error);
+      if (!(error instanceof DiskFullError)) return this.ports.fail(error);
       // A full disk is not fatal here: the log still has the entries, and a later snapshot may fit.
       writer?.abort();
       this.#notBeforeMs = nowMs() + DISK_FULL_PAUSE_MS;
@@ -278,7 +262,7 @@ export class Snapshots {
         if (snapshot instanceof Error) return fail(snapshot, writer);
         this.#isTaking = false;
         observer.snapshotTaken?.(snapshot.sizeBytes, nowMs() - startedAtMs);
-        this.#enqueue({ kind: "snapshot_taken", snapshot });
+        this.enqueue({ kind: "snapshot_taken", snapshot });
       });
     };
     disk.beginSnapshot(
@@ -289,13 +273,13 @@ export class Snapshots {
 
   readChunk(to: NodeId, snapshot: SnapshotMeta, offset: number): void {
     const { index } = snapshot;
-    this.#ports.disk.readSnapshot(index, offset, this.#core.options.snapshotChunkBytes, (result) => {
+    this.ports.disk.readSnapshot(index, offset, this.core.options.snapshotChunkBytes, (result) => {
       const failed = result instanceof Error;
       if (failed && this.#unreadableIndex !== index) {
         this.#unreadableIndex = index;
-        this.#ports.observer.snapshotUnreadable?.(index, result);
+        this.ports.observer.snapshotUnreadable?.(index, result);
       }
-      this.#enqueue({ kind: "chunk_read", to, snapshot, offset, data: failed ? null : result });
+      this.enqueue({ kind: "chunk_read", to, snapshot, offset, data: failed ? null : result });
     });
   }
 
@@ -309,13 +293,13 @@ export class Snapshots {
     const { index } = snapshot;
     const written = (error: Error | null): void => {
       if (this.#incoming !== incoming) return;
-      if (!error) return this.#enqueue({ kind: "chunk_written", index, nextOffset: offset + data.length });
-      if (!(error instanceof DiskFullError)) return this.#ports.fail(error);
+      if (!error) return this.enqueue({ kind: "chunk_written", index, nextOffset: offset + data.length });
+      if (!(error instanceof DiskFullError)) return this.ports.fail(error);
       this.discard();
-      this.#enqueue({ kind: "chunk_failed", index });
+      this.enqueue({ kind: "chunk_failed", index });
     };
     if (offset > 0) return incoming.writer?.write(data, written);
-    this.#ports.disk.beginSnapshot(snapshot, (writer) => {
+    this.ports.disk.beginSnapshot(snapshot, (writer) => {
       if (writer instanceof Error) return written(writer);
       if (this.#incoming !== incoming) return writer.abort();
       incoming.writer = writer;
@@ -332,11 +316,11 @@ export class Snapshots {
   install(installed: (snapshot: SnapshotMeta) => void): void {
     const writer = present(this.#incoming?.writer, "a received snapshot to install");
     this.#incoming = null;
-    this.#applier.restoring = true;
+    this.applier.restoring = true;
     writer.commit((snapshot) => {
-      if (snapshot instanceof Error) return this.#ports.fail(snapshot);
-      this.#applier.restore(snapshot, this.policy.readBytes, () => {
-        this.#ports.observer.snapshotInstalled?.(snapshot.sizeBytes);
+      if (snapshot instanceof Error) return this.ports.fail(snapshot);
+      this.applier.restore(snapshot, this.policy.readBytes, () => {
+        this.ports.observer.snapshotInstalled?.(snapshot.sizeBytes);
         installed(snapshot);
       });
     });

@@ -49,7 +49,6 @@ export class Driver {
   readonly inputs: CoreInput[] = [];
   /** Why the driver stopped; null while it runs. */
   stopped: RaftError | null = null;
-  readonly #ports: DriverPorts;
   /** Writes run one at a time, in order. */
   readonly #writes: DiskWrite[] = [];
   #isWriting = false;
@@ -60,11 +59,10 @@ export class Driver {
   #reportedState: readonly unknown[] = [];
 
   /** Starts as a follower. Nothing happens before the first `run`. */
-  constructor(stored: StoredLog, options: CoreOptions, policy: SnapshotPolicy, ports: DriverPorts) {
+  constructor(stored: StoredLog, options: CoreOptions, policy: SnapshotPolicy, private readonly ports: DriverPorts) {
     const { identity: { nodeId: id, incarnation }, ...log } = stored;
     const seed = randomBelow(ports.random, 0x7fffffff);
     const guarded = { ...ports, fail: (error: Error) => this.fail(error) };
-    this.#ports = ports;
     this.core = createCore({ ...log, id, incarnation, options, seed, nowMs: ports.nowMs() });
     this.proposals = new Proposals(ports);
     this.reads = new Reads(ports, 1 + randomBelow(ports.random, 0x7fffffff));
@@ -95,7 +93,7 @@ export class Driver {
   enqueue(input: CoreInput): void {
     if (this.stopped) return;
     this.inputs.push(input);
-    this.#ports.wake();
+    this.ports.wake();
   }
 
   /** One turn: processes queued inputs and expired timers, and executes the effects. */
@@ -129,12 +127,12 @@ export class Driver {
       ? cause
       : new RaftError("storage_failed", `The node has stopped: ${messageOf(cause)}`, { cause });
     this.stop(reason);
-    this.#ports.fail(reason);
+    this.ports.fail(reason);
   }
 
   #turn(): void {
     const { core, applier, proposals, reads, snapshots } = this;
-    const nowMs = this.#ports.nowMs();
+    const nowMs = this.ports.nowMs();
     step(core, nowMs, { kind: "tick" });
     for (const input of this.inputs.splice(0)) {
       step(core, nowMs, input);
@@ -153,7 +151,7 @@ export class Driver {
     this.operations.settle(nowMs);
     this.#report();
     if (snapshots.isDue) snapshots.take();
-    if (more) this.#ports.wake();
+    if (more) this.ports.wake();
   }
 
   /** Passes pending proposals and reads to the core, if a leader is known. Returns whether there were any. */
@@ -173,7 +171,7 @@ export class Driver {
   }
 
   #execute({ persist, messages, reads, refused, changes, transfers, probes, snapshots }: Effects): void {
-    const ports = this.#ports;
+    const ports = this.ports;
     const isLeader = this.core.role === "leader";
     if (persist) {
       // Batches that wait for an earlier write are merged into one write.
@@ -223,7 +221,7 @@ export class Driver {
     const [write] = this.#writes;
     if (this.#isWriting || !write) return;
     this.#isWriting = true;
-    const { disk, observer, nowMs } = this.#ports;
+    const { disk, observer, nowMs } = this.ports;
     const written = (error: Error | null): void => {
       this.#isWriting = false;
       if (error) return this.fail(error);
@@ -246,12 +244,12 @@ export class Driver {
     if (configuration !== this.#reportedConfiguration) {
       this.#reportedConfiguration = configuration;
       const peers = configuration.members.filter((member) => member.id !== id);
-      this.#ports.setPeers(new Map(peers.map((peer) => [peer.id, peer.address])), latest);
+      this.ports.setPeers(new Map(peers.map((peer) => [peer.id, peer.address])), latest);
     }
     const state = [role, term, leaderId, commit, snapshot, configuration, this.applier.applied];
     if (state.every((value, i) => value === this.#reportedState[i])) return;
     this.#reportedState = state;
-    this.#ports.changed();
+    this.ports.changed();
   }
 }
 

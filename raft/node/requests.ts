@@ -60,7 +60,6 @@ export class Proposals {
   /** 0 before the first proposal. */
   session = 0;
   sweepAtMs = Infinity;
-  readonly #ports: DriverPorts;
   /** By sequence number. */
   readonly #pending = new SequenceMap<PendingProposal>();
   /** The sequence numbers added since the last send; some may have completed already. */
@@ -72,9 +71,7 @@ export class Proposals {
   /** Whether older proposals may need to be resent. */
   #rescan = false;
 
-  constructor(ports: DriverPorts) {
-    this.#ports = ports;
-  }
+  constructor(private readonly ports: DriverPorts) {}
 
   get size(): number {
     return this.#pending.size;
@@ -90,7 +87,7 @@ export class Proposals {
     if (this.size >= MAX_PENDING_PROPOSALS) {
       return done(new RaftError("busy", `${MAX_PENDING_PROPOSALS} proposals of this node are under way; try again`));
     }
-    const nowMs = this.#ports.nowMs();
+    const nowMs = this.ports.nowMs();
     const sequence = this.#nextSequence++;
     this.#pending.set(sequence, {
       operation,
@@ -108,7 +105,7 @@ export class Proposals {
       this.#rescan = true;
     }
     this.sweepAtMs = Math.min(this.sweepAtMs, nowMs + PROPOSAL_SWEEP_MS);
-    this.#ports.wake();
+    this.ports.wake();
   }
 
   /**
@@ -117,7 +114,7 @@ export class Proposals {
    */
   takeUnsent(): Proposal[] {
     if (!this.#rescan && this.#fresh.length === 0) return [];
-    const nowMs = this.#ports.nowMs();
+    const nowMs = this.ports.nowMs();
     if (!this.#isSessionOpen) return this.#takeOpenSession(nowMs);
     const proposals: Proposal[] = [];
     const ackedBelow = this.#pending.lowest ?? this.#nextSequence;
@@ -143,7 +140,7 @@ export class Proposals {
 
   #takeOpenSession(nowMs: number): Proposal[] {
     if (this.#sessionSentAtMs !== UNSENT) return [];
-    this.session ||= randomIdentity(this.#ports.random);
+    this.session ||= randomIdentity(this.ports.random);
     this.#sessionSentAtMs = nowMs;
     return [{ id: OPEN_SESSION_ID, kind: "command", data: encodeOpenSession(this.session) }];
   }
@@ -172,7 +169,7 @@ export class Proposals {
     const waiter = this.#pending.get(sequence);
     if (!waiter) return;
     this.#pending.delete(sequence);
-    this.#ports.observer.committed?.(nowMs - waiter.proposedAtMs);
+    this.ports.observer.committed?.(nowMs - waiter.proposedAtMs);
     waiter.done(applied);
   }
 
@@ -183,7 +180,7 @@ export class Proposals {
     for (const [sequence, waiter] of this.#pending) {
       const result = results?.get(sequence);
       if (result) {
-        this.onApplied(sequence, { index, result }, this.#ports.nowMs());
+        this.onApplied(sequence, { index, result }, this.ports.nowMs());
       } else if (!results && waiter.open !== 0) {
         this.#fail(
           sequence,
@@ -271,7 +268,6 @@ export interface Waiter {
 export class Reads {
   size = 0;
   sweepAtMs = Infinity;
-  readonly #ports: DriverPorts;
   #nextRequestId: number;
   /** Reads for the next request. */
   #queued: Waiter[] = [];
@@ -282,8 +278,7 @@ export class Reads {
   #ready: { readonly index: Index; readers: Waiter[] }[] = [];
 
   /** @param firstRequestId Random, so that a response meant for an earlier process matches no request. */
-  constructor(ports: DriverPorts, firstRequestId: number) {
-    this.#ports = ports;
+  constructor(private readonly ports: DriverPorts, firstRequestId: number) {
     this.#nextRequestId = firstRequestId;
   }
 
@@ -292,11 +287,11 @@ export class Reads {
     if (this.size >= MAX_PENDING_READS) {
       return done(new RaftError("busy", `${MAX_PENDING_READS} reads are pending on this node; try again`));
     }
-    const nowMs = this.#ports.nowMs();
+    const nowMs = this.ports.nowMs();
     this.size += 1;
     this.#queued.push({ deadlineMs: nowMs + timeoutMs, done });
     this.sweepAtMs = Math.min(this.sweepAtMs, nowMs + READ_SWEEP_MS);
-    this.#ports.wake();
+    this.ports.wake();
   }
 
   /** Batches all queued reads into one request and returns its id; null without reads. */
@@ -410,15 +405,12 @@ const TRANSFER_ERRORS: Readonly<Record<Exclude<TransferOutcome, "started">, [Raf
 
 /** The pending membership changes and leadership transfers. */
 export class Operations {
-  readonly #core: Core;
   readonly #changes = new Map<number, PendingChange>();
   /** In request order. */
   #transfers: PendingTransfer[] = [];
   #nextRequestId = 1;
 
-  constructor(core: Core) {
-    this.#core = core;
-  }
+  constructor(private readonly core: Core) {}
 
   get isFull(): boolean {
     return this.#all().length >= MAX_PENDING_OPERATIONS;
@@ -436,7 +428,7 @@ export class Operations {
   }
 
   addTransfer(waiter: Waiter): void {
-    this.#transfers.push({ ...waiter, fromTerm: this.#core.term, started: false });
+    this.#transfers.push({ ...waiter, fromTerm: this.core.term, started: false });
   }
 
   onChange(outcome: MembershipOutcome): void {
@@ -448,7 +440,7 @@ export class Operations {
     }
     this.#changes.delete(outcome.requestId);
     const { reason } = outcome;
-    const { leaderId } = this.#core;
+    const { leaderId } = this.core;
     const code = reason === "not_leader" ? reason : "membership";
     const leader = leaderId === 0 ? null : { id: leaderId, address: "" };
     pending.done(new RaftError(code, `The membership was not changed: ${CHANGE_REFUSALS[reason]}`, { leader }));
@@ -466,7 +458,7 @@ export class Operations {
 
   /** Completes the operations that have finished or timed out. */
   settle(nowMs: number): void {
-    const { commit, log, leaderId, id, term } = this.#core;
+    const { commit, log, leaderId, id, term } = this.core;
     for (const [requestId, { entry, deadlineMs, done }] of this.#changes) {
       const isDecided = entry !== undefined && commit >= entry.index;
       if (!isDecided && nowMs < deadlineMs) continue;

@@ -509,8 +509,6 @@ class Server implements RaftServer {
 
 /** Runs a driver's turns on request and at its deadlines. */
 class Loop {
-  readonly #clock: Clock;
-  readonly #driver: Driver;
   #isScheduled = false;
   #immediate: ReturnType<typeof setImmediate> | undefined;
   #timer: Timer | undefined;
@@ -518,15 +516,12 @@ class Loop {
   #windowStartMs = -Infinity;
   #turnsInWindow = 0;
 
-  constructor(clock: Clock, driver: Driver) {
-    this.#clock = clock;
-    this.#driver = driver;
-  }
+  constructor(private readonly clock: Clock, private readonly driver: Driver) {}
 
   wake(): void {
-    if (this.#isScheduled || this.#driver.stopped) return;
+    if (this.#isScheduled || this.driver.stopped) return;
     this.#isScheduled = true;
-    const nowMs = this.#clock.nowMs();
+    const nowMs = this.clock.nowMs();
     if (nowMs - this.#windowStartMs >= WINDOW_MS) {
       this.#windowStartMs = nowMs;
       this.#turnsInWindow = 0;
@@ -543,20 +538,20 @@ class Loop {
 
   readonly #turn = (): void => {
     this.#isScheduled = false;
-    this.#driver.run();
+    this.driver.run();
     this.#arm();
   };
 
   #arm(): void {
-    const atMs = this.#driver.wakeAtMs;
-    if (this.#driver.stopped || atMs >= this.#timerAtMs) return;
+    const atMs = this.driver.wakeAtMs;
+    if (this.driver.stopped || atMs >= this.#timerAtMs) return;
     this.#timer?.cancel();
     this.#timerAtMs = atMs;
     // Rounded up: a timer that is early would find nothing due.
-    this.#timer = this.#clock.after(Math.max(0, Math.ceil(atMs - this.#clock.nowMs())), () => {
+    this.#timer = this.clock.after(Math.max(0, Math.ceil(atMs - this.clock.nowMs())), () => {
       this.#timerAtMs = Infinity;
       // The deadline may have moved since the timer was set; under load it usually has.
-      if (this.#driver.wakeAtMs > this.#clock.nowMs()) this.#arm();
+      if (this.driver.wakeAtMs > this.clock.nowMs()) this.#arm();
       else this.#turn();
     });
   }

@@ -61,13 +61,10 @@ export function createKvMachine(
 
 /** A replicated key-value store modelled on etcd. */
 export class KvMachine implements RaftStateMachine {
-  readonly #maxSizeBytes: () => number;
   #store = new KvStore();
   #applied: Index = 0;
 
-  constructor(maxSizeBytes: () => number) {
-    this.#maxSizeBytes = maxSizeBytes;
-  }
+  constructor(private readonly maxSizeBytes: () => number) {}
 
   get(key: ByteString): KvRecord | null {
     return this.#store.records.get(key);
@@ -196,7 +193,7 @@ export class KvMachine implements RaftStateMachine {
     if (value === null) return null;
     const before = this.get(key);
     const added = recordBytes({ key, value }) - (before ? recordBytes(before) : 0);
-    const limit = this.#maxSizeBytes();
+    const limit = this.maxSizeBytes();
     if (added <= 0 || this.sizeBytes() + added <= limit) return null;
     return refusal("full", `The store is full: ${limit} bytes are allowed; delete keys or raise the quota`);
   }

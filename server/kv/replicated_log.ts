@@ -14,17 +14,12 @@ const SNAPSHOT = new ListSnapshot(recordOf({}), ENTRY, ({ data }) => ENTRY_OVERH
 
 /** A replicated log. Positions start at 1 and have no gaps; the oldest entries are discarded. */
 export class ReplicatedLog {
-  readonly #retainEntries: number;
-  readonly #retainBytes: () => number;
   /** By position. */
   #entries = new SequenceMap<LogEntry>();
   #sizeBytes = 0;
 
   /** The limits must depend only on replicated state, or the replicas diverge. The newest entry is always kept. */
-  constructor(retainEntries: number, retainBytes: () => number) {
-    this.#retainEntries = retainEntries;
-    this.#retainBytes = retainBytes;
-  }
+  constructor(private readonly retainEntries: number, private readonly retainBytes: () => number) {}
 
   /** Returns null if the entry is not appended yet or was discarded. */
   read(position: number): LogEntry | null {
@@ -60,8 +55,8 @@ export class ReplicatedLog {
     const position = this.lastPosition() + 1;
     this.#add({ position, term, data });
     const entries = this.#entries;
-    const retainBytes = this.#retainBytes();
-    while (entries.size > 1 && (this.#sizeBytes > retainBytes || entries.size > this.#retainEntries)) {
+    const retainBytes = this.retainBytes();
+    while (entries.size > 1 && (this.#sizeBytes > retainBytes || entries.size > this.retainEntries)) {
       const oldest = present(this.read(this.firstPosition()), "the oldest entry");
       this.#sizeBytes -= oldest.data.length;
       entries.delete(oldest.position);
@@ -80,7 +75,7 @@ export class ReplicatedLog {
 
   /** The log stays as it is until the snapshot is complete. */
   restore(): SnapshotRestore {
-    const log = new ReplicatedLog(this.#retainEntries, this.#retainBytes);
+    const log = new ReplicatedLog(this.retainEntries, this.retainBytes);
     return SNAPSHOT.restore((entry) => log.#add(entry), () => {
       this.#entries = log.#entries;
       this.#sizeBytes = log.#sizeBytes;

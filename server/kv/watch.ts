@@ -131,15 +131,12 @@ interface Watcher extends StreamListener {
 
 /** Serves watchers. Each is only a cursor into the store's history, without a queue. */
 export class WatchHub {
-  readonly #node: WatchedNode;
   readonly #watchers = new Set<Watcher>();
   #nextId = 1;
   /** The hub listens for changes only while it has watchers. */
   #unsubscribe: (() => void) | null = null;
 
-  constructor(node: WatchedNode) {
-    this.#node = node;
-  }
+  constructor(private readonly node: WatchedNode) {}
 
   /** All watchers, oldest first. */
   list(): WatcherView[] {
@@ -152,7 +149,7 @@ export class WatchHub {
         headers: { "retry-after": "1" },
       });
     }
-    const node = this.#node;
+    const node = this.node;
     const kv = node.state(KV);
     const at = { id: this.#nextId++, told: 0, through: after };
     return followStream<ServerSentEventMessage>({
@@ -194,8 +191,8 @@ export class WatchHub {
   }
 
   #listen(): () => void {
-    const { raft, signal } = this.#node;
-    const kv = this.#node.state(KV);
+    const { raft, signal } = this.node;
+    const kv = this.node.state(KV);
     let last = kv.revision();
     const tellAll = (): void => [...this.#watchers].forEach((watcher) => watcher.changed());
     const unsubscribe = raft.onChange(() => {

@@ -9,14 +9,11 @@ export class ClientProtocolError extends Error {
 
 /** A client connection that is read message by message. Every wait has a timeout. */
 export class ClientConnection {
-  readonly #conn: Deno.Conn;
   readonly #reader = new MessageReader();
   readonly #chunk = new Uint8Array(CHUNK_BYTES);
   #isClosed = false;
 
-  constructor(conn: Deno.Conn) {
-    this.#conn = conn;
-  }
+  constructor(private readonly conn: Deno.Conn) {}
 
   /** The next message; null when the client has hung up. */
   next(maxBytes: number, timeoutMs: number, isFirst = false): Promise<RawMessage | null> {
@@ -28,7 +25,7 @@ export class ClientConnection {
       for (;;) {
         const message = this.#reader.take(check, isFirst);
         if (message) return message;
-        const size = await this.#conn.read(this.#chunk);
+        const size = await this.conn.read(this.#chunk);
         if (size === null) return null;
         this.#reader.push(this.#chunk.subarray(0, size));
       }
@@ -38,14 +35,14 @@ export class ClientConnection {
   write(text: RawText, timeoutMs: number): Promise<void> {
     const bytes = bytesOfRawText(text);
     return this.#within(timeoutMs, async () => {
-      for (let at = 0; at < bytes.length;) at += await this.#conn.write(bytes.subarray(at));
+      for (let at = 0; at < bytes.length;) at += await this.conn.write(bytes.subarray(at));
     });
   }
 
   close(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    this.#conn.close();
+    this.conn.close();
   }
 
   async #within<T>(timeoutMs: number, run: () => Promise<T>): Promise<T> {

@@ -48,16 +48,12 @@ type Query = <T>(text: string, params?: readonly unknown[], timeoutMs?: number) 
 
 /** Runs replicated SQL while this node is the primary, one operation after the other, until the node stops. */
 export class SqlExecutor {
-  readonly #ha: Ha;
-  readonly #instance: Instance;
   readonly #waker: Waker;
   readonly #open = new Set<DedicatedConnection>();
   /** The current operation, and the errors that interrupted its attempts here while the server stayed up. */
   #current = { index: 0, breaks: [] as unknown[] };
 
-  constructor(ha: Ha, instance: Instance) {
-    this.#ha = ha;
-    this.#instance = instance;
+  constructor(private readonly ha: Ha, private readonly instance: Instance) {
     this.#waker = new Waker(ha.node.clock);
     const { scope } = ha.node;
     scope.spawn(() => this.#run());
@@ -71,7 +67,7 @@ export class SqlExecutor {
   }
 
   async #run(): Promise<void> {
-    const { clock, signal } = this.#ha.node;
+    const { clock, signal } = this.ha.node;
     for (let failures = 0; !signal.aborted;) {
       try {
         if (this.#next()) await this.#runNext();
@@ -86,13 +82,13 @@ export class SqlExecutor {
   }
 
   #next(): SqlOperation | null {
-    const { node } = this.#ha;
+    const { node } = this.ha;
     const mayRun = node.hasJoined && !node.signal.aborted && ownOpenEpoch(node) !== 0;
     return mayRun ? nextSqlOperation(node.state(SQL_QUEUE)) : null;
   }
 
   async #runNext(): Promise<void> {
-    const ha = this.#ha;
+    const ha = this.ha;
     // The local state may be stale: another node may be the primary and have run the operation.
     await ha.confirm();
     const epoch = ownOpenEpoch(ha.node);
@@ -119,7 +115,7 @@ export class SqlExecutor {
     try {
       const verdict = await this.#connect(operation, { isForUsers: false }, (own) => this.#attempt(own, operation));
       // An earlier attempt may have committed without any standby's confirmation.
-      if (verdict.state === "done") await this.#instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
+      if (verdict.state === "done") await this.instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
       return verdict;
     } catch (error) {
       const sqlState = sqlStateOf(error);
@@ -143,7 +139,7 @@ export class SqlExecutor {
     }
     await removeOperationRole(own);
     // A cluster that is restored or loaded from a dump numbers its operations from the start.
-    const clusterId = String(this.#ha.state().bootstrappedAtMs);
+    const clusterId = String(this.ha.state().bootstrappedAtMs);
     const [row] = await own<{ isSuper: boolean | null; applied: boolean }>(READINESS, [index, role, clusterId]);
     const { isSuper, applied } = present(row, "PostgreSQL's answer");
     if (applied) return DONE;
@@ -184,7 +180,7 @@ export class SqlExecutor {
     who: { readonly user?: string; readonly isForUsers: boolean },
     use: (query: Query) => Promise<T>,
   ): Promise<T> {
-    const connection = await this.#instance.open({
+    const connection = await this.instance.open({
       timeoutMs: OWN_TIMEOUT_MS,
       database,
       ...who,

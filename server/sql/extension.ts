@@ -191,22 +191,18 @@ end $$`;
 
 /** Keeps the extension's files in place, and creates the extension in the control database on each new primary. */
 export class ExtensionInstaller {
-  readonly #node: LocalNode;
-  readonly #instance: Instance;
   readonly #tasks: TaskQueue;
   #doneEpoch = 0;
   #failures = 0;
   #hasFiles = false;
 
-  constructor(node: LocalNode, instance: Instance) {
-    this.#node = node;
-    this.#instance = instance;
+  constructor(private readonly node: LocalNode, private readonly instance: Instance) {
     this.#tasks = new TaskQueue(node.clock, node.scope);
   }
 
   /** Called when the primary may have changed. */
   groupChanged(): void {
-    if (ownOpenEpoch(this.#node) > this.#doneEpoch) this.#tasks.after(DELAY_MS, this.#create);
+    if (ownOpenEpoch(this.node) > this.#doneEpoch) this.#tasks.after(DELAY_MS, this.#create);
   }
 
   /** Called when the server responds, so that the extension's files can be installed. */
@@ -215,10 +211,10 @@ export class ExtensionInstaller {
   }
 
   readonly #create = async (): Promise<void> => {
-    const epoch = ownOpenEpoch(this.#node);
+    const epoch = ownOpenEpoch(this.node);
     if (epoch <= this.#doneEpoch) return;
     try {
-      const { action, form, version, files } = await installExtension(this.#instance, CONTROL_DATABASE);
+      const { action, form, version, files } = await installExtension(this.instance, CONTROL_DATABASE);
       if (action === "standby") throw new Error("The server is still a standby");
       if (action === "created") {
         LOG.info("The extension was created", {
@@ -228,7 +224,7 @@ export class ExtensionInstaller {
           ...files.kind === "not_writable" && { why: files.why },
         });
       }
-      await this.#instance.query(CREATE_STATEMENTS, [], { connection: "waits", timeoutMs: STATEMENT_TIMEOUT_MS });
+      await this.instance.query(CREATE_STATEMENTS, [], { connection: "waits", timeoutMs: STATEMENT_TIMEOUT_MS });
       this.#doneEpoch = epoch;
       this.#failures = 0;
     } catch (error) {
@@ -240,7 +236,7 @@ export class ExtensionInstaller {
   readonly #installFiles = async (): Promise<void> => {
     if (this.#hasFiles) return;
     try {
-      const { kind, directory, version } = await installFilesForInstance(this.#instance);
+      const { kind, directory, version } = await installFilesForInstance(this.instance);
       this.#hasFiles = true;
       if (kind !== "not_writable") return;
       const way = `as root, run pgraft ctl functions files ${directory}`;

@@ -184,7 +184,6 @@ function whyRefused(guc: Guc, text: string): string | null {
 
 /** Shows a node's settings in its PostgreSQL, and takes the changes that are made there to the cluster. */
 export class GucService {
-  readonly #ha: Ha;
   readonly #tasks: TaskQueue;
   /** The users' values last read from PostgreSQL's files; null before the first read. */
   #files: ReadonlyMap<string, string> | null = null;
@@ -196,15 +195,17 @@ export class GucService {
   #needsReload = false;
   #loggedReason = "";
 
-  constructor(ha: Ha, private readonly changeCluster: (settings: ParameterChanges) => Promise<unknown>) {
-    this.#ha = ha;
+  constructor(
+    private readonly ha: Ha,
+    private readonly changeCluster: (settings: ParameterChanges) => Promise<unknown>,
+  ) {
     this.#tasks = new TaskQueue(ha.node.clock, ha.node.scope);
   }
 
   /** Writes the defaults that PostgreSQL shows. Call it before PostgreSQL's first start. */
   async prepare(): Promise<void> {
     const defaults = this.#defaults();
-    if (await this.#ha.local?.instance.files.setPlaceholders(defaults)) this.#needsReload = true;
+    if (await this.ha.local?.instance.files.setPlaceholders(defaults)) this.#needsReload = true;
     this.#written = defaults;
   }
 
@@ -233,7 +234,7 @@ export class GucService {
       const refusal = this.#whyNotInForce(guc);
       return {
         name,
-        setting: show(guc, this.#ha.node),
+        setting: show(guc, this.ha.node),
         unit: kind === "live" && guc.setting.property.endsWith("Ms") ? "ms" : null,
         scope: kind === "live" || kind === "shown" ? "cluster" : "node",
         change: kind === "live" || kind === "restart" ? kind : "none",
@@ -248,8 +249,8 @@ export class GucService {
   readonly #writeLater = (): Promise<void> => this.prepare().catch(this.#retry);
 
   readonly #readLater = async (): Promise<void> => {
-    if (this.#ha.node.stage === "removed") return;
-    const { kind } = this.#ha.state().phase;
+    if (this.ha.node.stage === "removed") return;
+    const { kind } = this.ha.state().phase;
     // PostgreSQL is left alone during a failover.
     if (kind === "sealing" || kind === "granted") this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
     else await this.#read().catch(this.#retry);
@@ -267,7 +268,7 @@ export class GucService {
    * copy, may be older than the cluster's value. A removed line unsets the value, if that is still the line's.
    */
   async #read(): Promise<void> {
-    const { node, local } = this.#ha;
+    const { node, local } = this.ha;
     const rows = await local?.instance.query<{ name: string; setting: string | null }>(USERS_GUC_QUERY) ?? [];
     const [copied] = await local?.instance.query<{ modification: string | null }>(COPIED_AT_QUERY) ?? [];
     const [former, formerCopiedAt] = [this.#files, this.#copiedAt];
@@ -301,11 +302,11 @@ export class GucService {
   #refuse(guc: Guc, text: string | undefined, why: string): void {
     const reason = `${text === undefined ? "DEFAULT" : `"${text}"`} is refused: ${why}`;
     this.#refusals.set(guc, reason);
-    LOG.warning(`${guc.name} = ${reason}; it stays ${show(guc, this.#ha.node) || "empty"}`);
+    LOG.warning(`${guc.name} = ${reason}; it stays ${show(guc, this.ha.node) || "empty"}`);
   }
 
   #whyNotInForce(guc: Guc): string | null {
-    const { node } = this.#ha;
+    const { node } = this.ha;
     const text = this.#files?.get(guc.name);
     if (text === undefined || isInForce(guc, text, node)) return null;
     return this.#refusals.get(guc) ??
@@ -313,6 +314,6 @@ export class GucService {
   }
 
   #defaults(): Map<string, string> {
-    return new Map(GUCS.map((guc) => [guc.name, show(guc, this.#ha.node)]));
+    return new Map(GUCS.map((guc) => [guc.name, show(guc, this.ha.node)]));
   }
 }

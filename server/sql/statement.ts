@@ -127,11 +127,8 @@ const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
 
 /** A problem with an explicit SQLSTATE. */
 export class SqlProblem extends Problem {
-  readonly sqlState: string;
-
-  constructor(sqlState: string, message: string, hint?: string) {
+  constructor(readonly sqlState: string, message: string, hint?: string) {
     super("bad_request", message, hint === undefined ? {} : { extra: { hint } });
-    this.sqlState = sqlState;
   }
 }
 

@@ -41,15 +41,13 @@ function pathOf({ directory, port }: SocketPlace): string {
 
 /** Both ends of the tunnels of one data member. */
 export class SqlTunnels {
-  readonly #node: LocalNode;
   readonly #own: SocketPlace;
   readonly #scope: Scope;
   readonly #listeners = new Map<number, Promise<void>>();
   /** The local clients, by the name under which the other member downloads what they send. */
   readonly #clients = new Map<string, Deno.Conn>();
 
-  constructor(node: LocalNode, socketDir: string) {
-    this.#node = node;
+  constructor(private readonly node: LocalNode, socketDir: string) {
     this.#own = { directory: socketDir, port: node.config.postgresql.listen.port };
     const scope = this.#scope = new Scope(node.signal);
     node.background.onAbort(() => withTimeout(scope.close(), { clock: node.clock, timeoutMs: STOP_TIMEOUT_MS }));
@@ -58,7 +56,7 @@ export class SqlTunnels {
 
   /** Returns the socket on this machine that leads to a member's PostgreSQL. */
   async socketOf(id: number): Promise<SocketPlace> {
-    if (id === this.#node.id) return this.#own;
+    if (id === this.node.id) return this.#own;
     const place = { directory: join(this.#own.directory, "sql"), port: id };
     const listening = this.#listeners.get(id) ?? this.#listen(place);
     this.#listeners.set(id, listening);
@@ -87,7 +85,7 @@ export class SqlTunnels {
 
   async #carry(client: Deno.Conn, to: number): Promise<void> {
     using _client = client;
-    const name = `${this.#node.id}-${crypto.randomUUID()}`;
+    const name = `${this.node.id}-${crypto.randomUUID()}`;
     this.#clients.set(`sql-client-${name}`, client);
     const why = this.#clients.size > MAX_SESSIONS
       ? `${MAX_SESSIONS} such sessions are open already`
@@ -115,7 +113,7 @@ export class SqlTunnels {
   }
 
   #framesOf(connection: Deno.Conn): Frames {
-    const { clock } = this.#node;
+    const { clock } = this.node;
     const buffer = new Uint8Array(HEADER_BYTES + MAX_FRAME_BYTES);
     let reading: Promise<number | null> | null = null;
     return new ReadableStream({
@@ -134,7 +132,7 @@ export class SqlTunnels {
 
   /** Writes a download into a connection until it ends. Returns why it failed, if that was before its first byte. */
   async #receive(connection: Deno.Conn, from: number, name: string): Promise<string | null> {
-    const node = this.#node;
+    const node = this.node;
     const peer = node.otherMembers().find(({ id }) => id === from);
     if (!peer) return "it is no member";
     let rest: Uint8Array = new Uint8Array();

@@ -28,15 +28,13 @@ function tuningOf(
 export class SettingsInForce {
   /** Reads the cluster's settings. Their part of the replicated state is above this one, so the wiring sets it. */
   readShared: () => SettingTexts | undefined = () => NONE;
-  readonly #consumers: Consumers;
   #own: NodeConfig;
   #cached: { readonly shared: SettingTexts; readonly config: NodeConfig } | null = null;
   #tuning: RaftTuning;
   #stretchMs = 0;
 
-  constructor(own: NodeConfig, consumers: Consumers) {
+  constructor(own: NodeConfig, private readonly consumers: Consumers) {
     this.#own = own;
-    this.#consumers = consumers;
     // Raft is created with these. Tuning it needlessly would put off its first election.
     this.#tuning = { ...tuningOf(own), maxAppendEntries: Number(RAFT_SETTINGS.batchSize.default) };
   }
@@ -74,7 +72,7 @@ export class SettingsInForce {
 
   /** Call it when Raft has started, and when the cluster's configuration may have changed. */
   apply(): void {
-    const { logLevel, raft, raftRuns } = this.#consumers;
+    const { logLevel, raft, raftRuns } = this.consumers;
     logLevel.configure(this.config.log.level);
     const tuning = {
       ...tuningOf(this.config),

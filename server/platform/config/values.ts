@@ -44,11 +44,9 @@ export class SettingValues {
   };
   readonly #given = new Map<Row, RawParts>();
   readonly #values = new Map<Row, { readonly value: unknown; readonly origin: SettingOrigin }>();
-  readonly #hidesFlags: boolean;
 
   /** @param layers The sources, the weakest first. */
-  constructor(layers: readonly ConfigLayer[], hidesFlags = false) {
-    this.#hidesFlags = hidesFlags;
+  constructor(layers: readonly ConfigLayer[], private readonly hidesFlags: boolean = false) {
     for (const { errors = [], warnings = [] } of layers) {
       this.errors.push(...errors);
       this.warnings.push(...warnings);
@@ -154,7 +152,7 @@ export class SettingValues {
   describe(row: Row): string {
     const known = this.#values.get(row);
     if (!known) return settingName(row);
-    const origin = this.#hidesFlags && known.origin.kind === "flag" ? "" : ` (${formatOrigin(known.origin)})`;
+    const origin = this.hidesFlags && known.origin.kind === "flag" ? "" : ` (${formatOrigin(known.origin)})`;
     return `${settingName(row)} is ${row.type.format(known.value) || "empty"}${origin}`;
   }
 

@@ -137,7 +137,6 @@ class Pool {
  * 5. A periodic sweep closes those that send no request, are idle, or read nothing for too long.
  */
 export class ConnectionTable {
-  readonly #limits: HttpListenerLimits;
   readonly #unauthenticated = new Pool();
   readonly #trusted = new Pool();
   /** The trusted connections again. */
@@ -149,8 +148,7 @@ export class ConnectionTable {
   readonly #maxUnauthenticatedBytes: number;
   readonly #maxTrusted: number;
 
-  constructor(limits: HttpListenerLimits) {
-    this.#limits = limits;
+  constructor(private readonly limits: HttpListenerLimits) {
     const places = Math.floor(Math.min(limits.maxConnections / 2, limits.unauthenticatedBytes / CONNECTION_BYTES));
     this.#maxUnauthenticatedBytes = places * CONNECTION_BYTES;
     this.#maxTrusted = limits.maxConnections - places;
@@ -226,7 +224,7 @@ export class ConnectionTable {
 
   /** Closes the connections that have exceeded a time limit. */
   closeExpired(nowMs: number): void {
-    const { firstRequestMs, idleMs, stallMs, unauthenticatedMs } = this.#limits;
+    const { firstRequestMs, idleMs, stallMs, unauthenticatedMs } = this.limits;
     const { perSecond, allFactor } = UNAUTHENTICATED_TLS_RATE;
     for (const [host, count] of this.#departed) {
       const left = count - (host === ALL_HOSTS ? allFactor : 1) * perSecond * (nowMs - this.#sweptAtMs) / 1000;

@@ -79,7 +79,6 @@ export class HttpListener {
   /** The connections with a large body that is read only to be dropped. */
   readonly discarding = new Set<HttpConnection>();
   readonly #options: HttpListenerOptions;
-  readonly #serve: ServeSocket;
   readonly #server = net.createServer({ noDelay: true }, (raw) => this.#accept(raw));
   /** The continuation of each handshake in progress. */
   readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
@@ -90,10 +89,9 @@ export class HttpListener {
   #emptied: PromiseWithResolvers<void> | null = null;
   #port = 0;
 
-  private constructor(options: HttpListenerOptions, serve: ServeSocket) {
+  private constructor(options: HttpListenerOptions, private readonly serve: ServeSocket) {
     this.table = new ConnectionTable(options.limits);
     this.#options = options;
-    this.#serve = serve;
   }
 
   /**
@@ -173,7 +171,7 @@ export class HttpListener {
       if (this.stats().connections === 0) this.#emptied?.resolve();
     });
     const connection = this.table.add(raw.remoteAddress ?? "", clock.nowMs(), close);
-    const serve = (opened: net.Socket): void => this.#serve(socket = opened, connection, this);
+    const serve = (opened: net.Socket): void => this.serve(socket = opened, connection, this);
     if (!tls) return serve(raw);
     const ends = addressPairOf(raw);
     raw.once("close", () => this.#handshakes.delete(ends));
@@ -359,12 +357,11 @@ class IncomingRequest implements RouteRequest {
   readonly method: string;
   readonly url: string;
   readonly headers: Headers = new Headers();
-  readonly #message: IncomingMessage;
   #aborting: AbortController | null = null;
   #body: ReadableStream<Uint8Array<ArrayBuffer>> | null = null;
 
   /** @throws {TypeError} If the host or the target is malformed. */
-  constructor(message: IncomingMessage) {
+  constructor(private readonly message: IncomingMessage) {
     const { method = "", url = "", rawHeaders } = message;
     for (let at = 0; at < rawHeaders.length; at += 2) {
       this.headers.append(rawHeaders[at] ?? "", rawHeaders[at + 1] ?? "");
@@ -373,7 +370,6 @@ class IncomingRequest implements RouteRequest {
     if (!/^[\w.:[\]-]+$/.test(host)) throw new TypeError("The host is malformed");
     this.method = method;
     this.url = url.startsWith("/") ? `http://${host}${url}` : new URL(url).href;
-    this.#message = message;
   }
 
   get signal(): AbortSignal {
@@ -383,13 +379,13 @@ class IncomingRequest implements RouteRequest {
   get body(): ReadableStream<Uint8Array<ArrayBuffer>> | null {
     if (!this.headers.has("content-length") && !this.headers.has("transfer-encoding")) return null;
     // A reader that stops early must leave the socket open for the response.
-    return this.#body ??= ReadableStream.from(this.#message.iterator({ destroyOnReturn: false }));
+    return this.#body ??= ReadableStream.from(this.message.iterator({ destroyOnReturn: false }));
   }
 
   text(): Promise<string> {
     return new Promise((resolve, reject) => {
       const chunks: Buffer[] = [];
-      this.#message.on("data", (chunk) => chunks.push(chunk)).on("error", reject).on(
+      this.message.on("data", (chunk) => chunks.push(chunk)).on("error", reject).on(
         "end",
         () => resolve(Buffer.concat(chunks).toString()),
       );

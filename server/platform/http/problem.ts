@@ -40,14 +40,10 @@ interface ProblemOptions extends ErrorOptions {
 /** An error that is reported to the client. */
 export class Problem extends Error {
   override readonly name = "Problem";
-  readonly code: ProblemCode;
-  readonly options: ProblemOptions;
 
   /** Makes a problem. */
-  constructor(code: ProblemCode, detail: string, options: ProblemOptions = {}) {
+  constructor(readonly code: ProblemCode, detail: string, readonly options: ProblemOptions = {}) {
     super(detail, options);
-    this.code = code;
-    this.options = options;
   }
 
   get status(): number {

@@ -423,8 +423,6 @@ export async function openTlsStore(
  */
 export class FileWatcher<T> {
   #current: T;
-  readonly #read: () => Promise<T>;
-  readonly #onFailure: (why: string) => void;
   readonly #listeners = new Set<() => void>();
   /** What the last poll saw, and how many polls in a row saw it. */
   #seen: { value: T } | { why: string } | null = null;
@@ -434,10 +432,8 @@ export class FileWatcher<T> {
   #isStopped = false;
 
   /** `onFailure` is called once for each distinct failure. */
-  constructor(initial: T, read: () => Promise<T>, onFailure: (why: string) => void) {
+  constructor(initial: T, private readonly read: () => Promise<T>, private readonly onFailure: (why: string) => void) {
     this.#current = initial;
-    this.#read = read;
-    this.#onFailure = onFailure;
   }
 
   /** The value in use. It stays when the files are unusable. */
@@ -463,11 +459,11 @@ export class FileWatcher<T> {
 
   poll(): Promise<void> {
     return this.#polling = this.#polling.then(async () => {
-      const seen = await this.#read().then((value) => ({ value }), (error) => ({ why: messageOf(error) }));
+      const seen = await this.read().then((value) => ({ value }), (error) => ({ why: messageOf(error) }));
       this.#times = isDeepStrictEqual(seen, this.#seen) ? this.#times + 1 : 1;
       this.#seen = seen;
       if (this.#times !== 2 || this.#isStopped) return;
-      if ("why" in seen) return this.#onFailure(seen.why);
+      if ("why" in seen) return this.onFailure(seen.why);
       if (isDeepStrictEqual(seen.value, this.#current)) return;
       this.#current = seen.value;
       for (const listener of this.#listeners) listener();

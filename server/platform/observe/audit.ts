@@ -95,8 +95,6 @@ export type AuditLog = Pick<AuditTrail, "isEnabled" | "record">;
 
 /** Writes one line per call to the node's log in the category `audit`, and remembers the last calls. */
 export class AuditTrail {
-  readonly #mode: AuditMode;
-  readonly #nowMs: () => number;
   readonly #recent = new RecentCalls();
   readonly #changes = new RecentCalls();
   #reads = { seen: new Set<string>(), untilMs: -Infinity };
@@ -107,14 +105,14 @@ export class AuditTrail {
   #isSaveDue = false;
   #saving = Promise.resolve();
 
-  constructor(mode: AuditMode, nowMs = (): number => performance.now()) {
-    this.#mode = mode;
-    this.#nowMs = nowMs;
-  }
+  constructor(
+    private readonly mode: AuditMode,
+    private readonly nowMs: () => number = (): number => performance.now(),
+  ) {}
 
   /** Whether authorized calls of a kind are logged. Denied calls are logged unless the mode is "off". */
   isEnabled(kind: AuditKind): boolean {
-    return this.#mode === "all" || (this.#mode === "control" && kind !== "data");
+    return this.mode === "all" || (this.mode === "control" && kind !== "data");
   }
 
   /** The logged calls other than writes of keys or entries, oldest first. */
@@ -156,7 +154,7 @@ export class AuditTrail {
   record(entry: AuditedCall): void {
     const { kind, caller, from, call, route, outcome, isDryRun } = entry;
     const isRefused = DENIED_OUTCOMES.has(outcome);
-    if (this.#mode === "off" || !(this.isEnabled(kind) || isRefused)) return;
+    if (this.mode === "off" || !(this.isEnabled(kind) || isRefused)) return;
     if (kind === "read" && !isRefused && this.#isRepeated(`${caller} ${from} ${route}`)) return;
     const isAnonymous = caller === "nobody";
     const notLogged = isAnonymous ? this.#admitAnonymous() : 0;
@@ -196,7 +194,7 @@ export class AuditTrail {
   }
 
   #isRepeated(read: string): boolean {
-    const nowMs = this.#nowMs();
+    const nowMs = this.nowMs();
     if (nowMs >= this.#reads.untilMs) this.#reads = { seen: new Set(), untilMs: nowMs + REPEATED_READ_MS };
     if (this.#reads.seen.has(read)) return true;
     this.#reads.seen.add(read);
@@ -205,7 +203,7 @@ export class AuditTrail {
 
   /** Returns null for a call over the rate limit, else how many were over it since the last line. */
   #admitAnonymous(): number | null {
-    const nowMs = this.#nowMs();
+    const nowMs = this.nowMs();
     if (nowMs >= this.#anonymous.untilMs) this.#anonymous = { logged: 0, untilMs: nowMs + 1000 };
     const isAdmitted = this.#anonymous.logged++ < MAX_ANONYMOUS_PER_S;
     const skipped = this.#skipped;

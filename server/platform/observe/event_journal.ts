@@ -93,13 +93,10 @@ interface RaftTraffic {
 
 /** Counts client requests over HTTP and SQL, since the node's start or the last reset. */
 export class ActivityRecorder {
-  readonly #traffic: () => RaftTraffic;
   #counts = { ...NO_ACTIVITY };
   #atReset: RaftTraffic = { heartbeatsSent: 0, electionsStarted: 0 };
 
-  constructor(traffic: () => RaftTraffic) {
-    this.#traffic = traffic;
-  }
+  constructor(private readonly traffic: () => RaftTraffic) {}
 
   /** A request has ended. */
   ended(isGood: boolean): void {
@@ -118,7 +115,7 @@ export class ActivityRecorder {
   }
 
   counts(): typeof NO_ACTIVITY & { heartbeats: number; elections: number } {
-    const { heartbeatsSent, electionsStarted } = this.#traffic();
+    const { heartbeatsSent, electionsStarted } = this.traffic();
     return {
       ...this.#counts,
       heartbeats: heartbeatsSent - this.#atReset.heartbeatsSent,
@@ -128,6 +125,6 @@ export class ActivityRecorder {
 
   reset(): void {
     this.#counts = { ...NO_ACTIVITY };
-    this.#atReset = { ...this.#traffic() };
+    this.#atReset = { ...this.traffic() };
   }
 }

@@ -24,14 +24,12 @@ export function logAtDebug(message: string): (error: unknown) => void {
 
 /** The log level of a process: the configured one, unless it is temporarily overridden. */
 export class LogLevelControl {
-  readonly #apply: (level: LogLevel) => void;
   #configured: LogLevel;
   #override: LogLevel | null = null;
 
   /** `configured` is in force already. */
-  constructor(configured: LogLevel, apply: (level: LogLevel) => void) {
+  constructor(configured: LogLevel, private readonly apply: (level: LogLevel) => void) {
     this.#configured = configured;
-    this.#apply = apply;
   }
 
   current(): LogLevel {
@@ -55,6 +53,6 @@ export class LogLevelControl {
     const before = this.current();
     this.#configured = configured;
     this.#override = override;
-    if (this.current() !== before) this.#apply(this.current());
+    if (this.current() !== before) this.apply(this.current());
   }
 }

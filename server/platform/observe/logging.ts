@@ -170,9 +170,6 @@ function requireProgress(count: number): number {
 
 /** Writes lines in order, without blocking the caller. */
 export class LineWriter {
-  readonly #output: LogDestination;
-  readonly #clock: Clock;
-  readonly #lostLine: (count: number) => string;
   #lines: string[] = [];
   #chars = 0;
   #lost = 0;
@@ -182,11 +179,11 @@ export class LineWriter {
   #isClosed = false;
 
   /** `lostLine` formats the line that reports dropped lines. */
-  constructor(output: LogDestination, clock: Clock, lostLine: (count: number) => string) {
-    this.#output = output;
-    this.#clock = clock;
-    this.#lostLine = lostLine;
-  }
+  constructor(
+    private readonly output: LogDestination,
+    private readonly clock: Clock,
+    private readonly lostLine: (count: number) => string,
+  ) {}
 
   /** Queues a line, given without its newline. */
   write(line: string): void {
@@ -202,11 +199,11 @@ export class LineWriter {
 
   /** Writes the queued lines before the process exits, unless the reader has stalled: that would block the exit. */
   flushSync(): void {
-    if (this.#clock.nowMs() - this.#writingSinceMs > FLUSH_TIMEOUT_MS) return;
+    if (this.clock.nowMs() - this.#writingSinceMs > FLUSH_TIMEOUT_MS) return;
     try {
       while (this.#lines.length + this.#lost > 0) {
         const { bytes } = this.#takeBatch();
-        for (let at = 0; at < bytes.length;) at += requireProgress(this.#output.writeSync(bytes.subarray(at)));
+        for (let at = 0; at < bytes.length;) at += requireProgress(this.output.writeSync(bytes.subarray(at)));
       }
     } catch {
       // The process is exiting and its output is already closed.
@@ -216,7 +213,7 @@ export class LineWriter {
   /** Takes no more lines, and resolves when all are written or the time has run out. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    if (this.#pumping) await withTimeout(this.#pumping, { clock: this.#clock, timeoutMs: FLUSH_TIMEOUT_MS });
+    if (this.#pumping) await withTimeout(this.#pumping, { clock: this.clock, timeoutMs: FLUSH_TIMEOUT_MS });
     // Discard the lines that a stalled reader has not taken, so that the exit does not retry them.
     this.#lines = [];
     this.#lost = 0;
@@ -225,9 +222,9 @@ export class LineWriter {
   async #pump(): Promise<void> {
     while (this.#lines.length + this.#lost > 0) {
       const { bytes, count } = this.#takeBatch();
-      this.#writingSinceMs = this.#clock.nowMs();
+      this.#writingSinceMs = this.clock.nowMs();
       try {
-        for (let at = 0; at < bytes.length;) at += requireProgress(await this.#output.write(bytes.subarray(at)));
+        for (let at = 0; at < bytes.length;) at += requireProgress(await this.output.write(bytes.subarray(at)));
       } catch {
         // The error cannot be logged now. The next successful write reports the loss.
         this.#lost += count;
@@ -251,7 +248,7 @@ export class LineWriter {
     this.#lines = this.#lines.slice(count);
     // Lines are dropped when the queue is full, so the notice belongs after the queued lines.
     if (this.#lines.length === 0 && this.#lost > 0) {
-      text += `${this.#lostLine(this.#lost)}\n`;
+      text += `${this.lostLine(this.#lost)}\n`;
       count += this.#lost;
       this.#lost = 0;
     }

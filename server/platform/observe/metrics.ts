@@ -120,12 +120,10 @@ export class Gauge {
 
 /** Counts values in buckets. */
 export class Histogram {
-  readonly #bounds: readonly number[];
   readonly #counts: Float64Array;
   #sum = 0;
 
-  constructor(bounds: readonly number[]) {
-    this.#bounds = bounds;
+  constructor(private readonly bounds: readonly number[]) {
     // The last bucket is infinity.
     this.#counts = new Float64Array(bounds.length + 1);
   }
@@ -133,7 +131,7 @@ export class Histogram {
   observe(value: number): void {
     invariant(!Number.isNaN(value), "A histogram counts numbers");
     let bucket = 0;
-    while (value > (this.#bounds[bucket] ?? Infinity)) bucket++;
+    while (value > (this.bounds[bucket] ?? Infinity)) bucket++;
     this.#counts[bucket] = (this.#counts[bucket] ?? 0) + 1;
     this.#sum += value;
   }
@@ -148,7 +146,7 @@ export class Histogram {
     return [
       ...Array.from(this.#counts, (count, i): SeriesSample => ({
         name: `${name}_bucket`,
-        pairs: [...pairs, ["le", formatValue(this.#bounds[i] ?? Infinity)]],
+        pairs: [...pairs, ["le", formatValue(this.bounds[i] ?? Infinity)]],
         value: seen += count,
       })),
       { name: `${name}_sum`, pairs, value: this.#sum },

@@ -66,24 +66,19 @@ export async function reloadConfigFile(node: LocalNode): Promise<Extract<ReloadO
 
 /** The body of `/metrics`. Rendering blocks the main thread for milliseconds, and the route may be unauthenticated. */
 export class MetricsPage {
-  readonly #render: () => string | Promise<string>;
-  readonly #nowMs: () => number;
   /** The responses to callers without a token since the page was rendered, by address. */
   readonly #answers = new Map<string, number>();
   #total = 0;
   #text: string | Promise<string> = "";
   #untilMs = -Infinity;
 
-  constructor(render: () => string | Promise<string>, nowMs: () => number) {
-    this.#render = render;
-    this.#nowMs = nowMs;
-  }
+  constructor(private readonly render: () => string | Promise<string>, private readonly nowMs: () => number) {}
 
   /** @throws {Problem} If the rate limit is exceeded. */
   read({ from, identity }: Pick<RouteCall, "from" | "identity">): string | Promise<string> {
-    const nowMs = this.#nowMs();
+    const nowMs = this.nowMs();
     if (nowMs >= this.#untilMs) {
-      this.#text = this.#render();
+      this.#text = this.render();
       this.#untilMs = nowMs + CACHE_MS;
       this.#answers.clear();
       this.#total = 0;

@@ -79,7 +79,6 @@ export class Peers {
   readonly downloads: Download[] = [];
   listenerStats: () => HttpListenerStats | null = () => null;
   readonly #config: NodeConfig;
-  readonly #scope: Scope;
   readonly #calls = new Map<string, (body: Uint8Array, caller: CallingNode) => unknown>();
   readonly #notes = new Map<string, (value: never, from: NodeId) => void>();
   /** The members that were found at another address than the member list has. */
@@ -92,14 +91,13 @@ export class Peers {
   #isSilent = false;
   #isSearching = false;
 
-  constructor(config: NodeConfig, scope: Scope, commitIndex: () => Index) {
+  constructor(config: NodeConfig, private readonly scope: Scope, commitIndex: () => Index) {
     this.#config = config;
-    this.#scope = scope;
     this.membership = new KnownMembers({
       id: config.node.id,
       pairs: () => this.#keys?.pairs() ?? [],
       commitIndex,
-      onUnknownPeer: () => this.#scope.spawn((signal) => this.#searchMembers(signal)),
+      onUnknownPeer: () => this.scope.spawn((signal) => this.#searchMembers(signal)),
     });
   }
 

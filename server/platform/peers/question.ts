@@ -18,21 +18,17 @@ export interface GatheredAnswers<T> {
  * right.
  */
 export class Question<I, O> {
-  readonly #node: LocalNode;
-  readonly #answer: (input: I) => O | Promise<O>;
   readonly #call: RemoteCall<I, O>;
   readonly #timeoutMs: number;
   /** Without an answer, the outcome of a change is unknown. */
   readonly #silenceCode: ProblemCode;
 
   constructor(
-    node: LocalNode,
+    private readonly node: LocalNode,
     name: string,
-    answer: (input: I) => O | Promise<O>,
+    private readonly answer: (input: I) => O | Promise<O>,
     { timeoutMs = READ_TIMEOUT_MS, isChange = false } = {},
   ) {
-    this.#node = node;
-    this.#answer = answer;
     this.#call = node.peers.define(name, answer);
     this.#timeoutMs = timeoutMs;
     this.#silenceCode = isChange ? "outcome_unknown" : "conflict";
@@ -40,13 +36,13 @@ export class Question<I, O> {
 
   /** @throws {Problem} One that names the member. */
   async ask(id: number, input: I): Promise<O> {
-    const node = this.#node;
+    const node = this.node;
     const timeoutMs = this.#timeoutMs;
     const peer = node.otherMembers().find((one) => one.id === id);
     if (!peer && id !== node.id) throw new Problem("not_found", `Node ${id} is not a member`);
     try {
       if (peer) return await this.#call(peer, input, { timeoutMs });
-      const answer = await withTimeout(Promise.resolve(this.#answer(input)), { clock: node.clock, timeoutMs });
+      const answer = await withTimeout(Promise.resolve(this.answer(input)), { clock: node.clock, timeoutMs });
       if (answer !== null) return answer.value;
       throw new Problem(this.#silenceCode, "It took too long; its disk may be stuck");
     } catch (error) {
@@ -67,7 +63,7 @@ export class Question<I, O> {
   ): Promise<GatheredAnswers<O>> {
     const results = await Promise.all(members.map(async ({ id, name }) => {
       const member = { member_id: id, member: name };
-      if (isLost(id)) return { ...member, why: `${this.#node.nameOf(id)} does not answer` };
+      if (isLost(id)) return { ...member, why: `${this.node.nameOf(id)} does not answer` };
       return await this.ask(id, input).then(
         (answer) => ({ ...member, answer }),
         (error) => ({ ...member, why: messageOf(error) }),
@@ -85,13 +81,11 @@ export class Question<I, O> {
  * member that asks itself sends the answer to all. Only a member that has sent nothing new is called.
  */
 export class PeriodicQuestion<O> {
-  readonly #node: LocalNode;
   readonly #question: Question<null, O>;
   readonly #send: SendNote<O>;
   readonly #received = new Map<number, { readonly answer: O; readonly untilMs: number }>();
 
-  constructor(node: LocalNode, name: string, answer: () => Promise<O>, periodMs: number) {
-    this.#node = node;
+  constructor(private readonly node: LocalNode, name: string, answer: () => Promise<O>, periodMs: number) {
     this.#question = new Question(node, name, answer);
     this.#send = node.peers.defineNote(name, (answer, from) => {
       this.#received.set(from, { answer, untilMs: node.clock.nowMs() + periodMs });
@@ -101,9 +95,9 @@ export class PeriodicQuestion<O> {
   async ask(id: number): Promise<O> {
     const received = this.#received.get(id);
     this.#received.delete(id);
-    if (received && this.#node.clock.nowMs() <= received.untilMs) return received.answer;
+    if (received && this.node.clock.nowMs() <= received.untilMs) return received.answer;
     const answer = await this.#question.ask(id, null);
-    if (id === this.#node.id) this.#send(this.#node.otherMembers(), answer);
+    if (id === this.node.id) this.#send(this.node.otherMembers(), answer);
     return answer;
   }
 }

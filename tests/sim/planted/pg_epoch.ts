@@ -133,7 +133,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       old:
         '  if (rendered.hba !== "closed" || server.sessions > 0) {\n    return { kind: "close" };\n  }\n  if (!server.isEndKnown)',
       new: "  if (!server.isEndKnown)",
-    }, { file: "pg/agent/primary.ts", old: "this.#server.close({ names }),", new: "this.#files.apply({ names })," }],
+    }, { file: "pg/agent/primary.ts", old: "this.server.close({ names }),", new: "this.#files.apply({ names })," }],
     seeds: 1500,
   },
   {
