@@ -1,4 +1,5 @@
-import { nullIfMissing, syncPath, writeAll } from "../../base/mod.ts";
+import { dirname } from "node:path";
+import { nullIfMissing, readFully, syncPath, writeAll } from "../../base/mod.ts";
 import { DiskFullError } from "../errors.ts";
 
 const NO_SPACE_CODES: readonly unknown[] = ["ENOSPC", "EDQUOT"];
@@ -91,13 +92,9 @@ function denoFile(file: Deno.FsFile, name: string): StoreFile {
     size: async () => (await file.stat()).size,
     read: async (offset, into) => {
       await moveTo(offset);
-      let count = 0;
-      while (count < into.length) {
-        const read = await file.read(into.subarray(count));
-        if (read === null) break;
-        count += read;
-        position += read;
-      }
+      position = UNKNOWN_POSITION;
+      const count = await readFully(file, into);
+      position = offset + count;
       return count;
     },
     write: async (offset, data) => {
@@ -122,7 +119,7 @@ async function isDirectory(path: string): Promise<boolean> {
 
 async function makeDirectory(path: string): Promise<void> {
   if (await isDirectory(path)) return;
-  const parent = path.replace(/\/*[^/]+\/*$/, "") || (path.startsWith("/") ? "/" : ".");
+  const parent = dirname(path);
   if (parent !== path) await makeDirectory(parent);
   await Deno.mkdir(path, { recursive: true, mode: 0o700 });
   await syncPath(parent);
@@ -153,11 +150,8 @@ export function denoFileSystem(path: string): FileSystem {
     prepare: () => makeDirectory(path),
     lock: (name) => tryLock(at(name)),
     list: async () => {
-      const names: string[] = [];
-      for await (const entry of Deno.readDir(path)) {
-        if (entry.isFile) names.push(entry.name);
-      }
-      return names;
+      const entries = await Array.fromAsync(Deno.readDir(path));
+      return entries.filter(({ isFile }) => isFile).map(({ name }) => name);
     },
     open: async (name) => denoFile(await Deno.open(at(name), { read: true, write: true }), name),
     create: async (name) => {

@@ -1,3 +1,5 @@
+import { messageOf } from "../../base/mod.ts";
+
 /** The newest format this program reads and the one it writes. */
 export const FORMAT_VERSION = 4;
 /** The unit that a disk writes atomically: after a torn write each sector is wholly old or wholly new. */
@@ -80,11 +82,10 @@ export class ForeignStoreError extends Error {
 export class NewerFormatError extends Error {
   override readonly name = "NewerFormatError";
 
-  /** `known` is the newest format version that this program reads. */
-  constructor(file: string, found: number, known: number) {
+  constructor(file: string, found: number) {
     super(
       `File "${file}" has format version ${found}, this program knows versions up to ` +
-        `${known}: start a newer pgraft`,
+        `${FORMAT_VERSION}: start a newer pgraft`,
     );
   }
 }
@@ -103,7 +104,7 @@ export class StorageFailedError extends Error {
   override readonly name = "StorageFailedError";
 
   constructor(directory: string, cause: unknown) {
-    const reason = cause instanceof Error ? cause.message : String(cause);
+    const reason = messageOf(cause);
     super(
       `Storage in "${directory}" failed, and nothing more is written: ${reason}. Check the disk, then restart`,
       { cause },

@@ -428,7 +428,7 @@ export function inspectSegmentHeader(bytes: Uint8Array, name: string): SegmentHe
     return { state: torn ? "torn" : "damaged" };
   }
   const version = view.getUint32(8, true);
-  if (version > FORMAT_VERSION) throw new NewerFormatError(name, version, FORMAT_VERSION);
+  if (version > FORMAT_VERSION) throw new NewerFormatError(name, version);
   return { state: "header", header: decodeHeader(head, view) };
 }
 

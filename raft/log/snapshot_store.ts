@@ -1,6 +1,6 @@
 import { crc32 } from "node:zlib";
-import { invariant, messageOf } from "../../base/mod.ts";
-import type { Configuration, Index, SnapshotMeta, Term } from "../core/mod.ts";
+import { decodeJson, encodeJson, invariant, messageOf } from "../../base/mod.ts";
+import type { Index, SnapshotMeta, Term } from "../core/mod.ts";
 import type { SnapshotWriter } from "../ports.ts";
 import type { FileSystem, StoreFile } from "./file_system.ts";
 import {
@@ -61,7 +61,7 @@ export async function findSnapshots(
   const damaged: CorruptLogError[] = [];
   for (const name of names) {
     try {
-      kept.push(await checkNamed(files, directory, name));
+      kept.push(await withSnapshot({ files, directory }, name, checkSnapshotFile));
       break;
     } catch (error) {
       if (!(error instanceof CorruptLogError)) throw error;
@@ -78,10 +78,15 @@ export async function findSnapshots(
   return { directory, files, clusterId, warn, kept, damaged, arriving: new Set(), nextTemporary: 1 };
 }
 
-async function checkNamed(files: FileSystem, directory: string, name: string): Promise<SnapshotFile> {
+/** Opens a snapshot's file for the duration of `read`. */
+async function withSnapshot<T>(
+  { files, directory }: Pick<SnapshotStore, "files" | "directory">,
+  name: string,
+  read: (source: SnapshotSource) => Promise<T>,
+): Promise<T> {
   const file = await files.open(name);
   try {
-    return await checkSnapshotFile(file, name, `${directory}/${name}`);
+    return await read({ file, name, path: `${directory}/${name}` });
   } finally {
     file.close();
   }
@@ -108,13 +113,7 @@ export async function readStoredSnapshot(
 ): Promise<Uint8Array> {
   const snapshot = snapshots.kept.find((each) => each.meta.index === index);
   if (snapshot === undefined) throw new SnapshotGoneError(index);
-  const path = `${snapshots.directory}/${snapshot.name}`;
-  const file = await snapshots.files.open(snapshot.name);
-  try {
-    return await readSnapshotContent(file, snapshot, path, offset, maxBytes);
-  } finally {
-    file.close();
-  }
+  return await withSnapshot(snapshots, snapshot.name, (source) => readBlocks(source, snapshot, offset, maxBytes));
 }
 
 /** A snapshot that is being written. */
@@ -141,17 +140,12 @@ export async function createSnapshotWriter(
 ): Promise<SnapshotWriter> {
   const temporary = `${snapshots.nextTemporary++}${TEMPORARY_SUFFIX}`;
   const { index, term, configuration, configurationIndex } = meta;
-  const head = encodeSnapshotFileHeader({
-    clusterId: snapshots.clusterId,
-    index,
-    term,
-    configuration,
-    configurationIndex,
-  });
+  const described = { index, term, configuration, configurationIndex };
+  const head = encodeSnapshotFileHeader({ clusterId: snapshots.clusterId, ...described });
   const file = await snapshots.files.create(temporary);
   const writing: SnapshotWriteState = {
     snapshots,
-    meta: { index, term, configuration, configurationIndex },
+    meta: described,
     temporary,
     file,
     head,
@@ -267,12 +261,8 @@ async function removeOlder(snapshots: SnapshotStore): Promise<void> {
 }
 
 /** The header of a snapshot file. */
-interface SnapshotFileHeader {
+interface SnapshotFileHeader extends Omit<SnapshotMeta, "sizeBytes"> {
   readonly clusterId: string;
-  readonly index: Index;
-  readonly term: Term;
-  readonly configuration: Configuration;
-  readonly configurationIndex: Index;
 }
 
 /** A complete snapshot's file. */
@@ -299,7 +289,7 @@ function isSnapshotName(name: string): boolean {
 
 /** Encodes a snapshot's header. */
 function encodeSnapshotFileHeader(head: SnapshotFileHeader): Uint8Array {
-  const json = new TextEncoder().encode(JSON.stringify(head));
+  const json = encodeJson(head);
   const bytes = new Uint8Array(PREFIX_BYTES + json.length);
   const view = dataViewOf(bytes);
   bytes.set(MAGIC);
@@ -324,55 +314,56 @@ function encodeSnapshotTrailer(head: Uint8Array, contentBytes: number, blockCrcs
   return bytes;
 }
 
-/** Corruption at an offset. `withPathInErrors` catches it and adds the file's path. */
-class SnapshotDamageError extends Error {
-  constructor(readonly offset: number, what: string) {
-    super(what);
-  }
+/** A snapshot's open file. Errors name its path. */
+interface SnapshotSource {
+  readonly file: StoreFile;
+  readonly name: string;
+  readonly path: string;
 }
 
-async function readPart(file: StoreFile, offset: number, length: number): Promise<Uint8Array> {
+async function readPart({ file, path }: SnapshotSource, offset: number, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
   const count = await file.read(offset, bytes);
-  if (count < length) throw new SnapshotDamageError(offset + count, "the file ends early");
+  if (count < length) throw new CorruptLogError(path, offset + count, "the file ends early");
   return bytes;
 }
 
-async function readHead(file: StoreFile, name: string): Promise<{ bytes: Uint8Array; head: SnapshotFileHeader }> {
-  const prefix = await readPart(file, 0, PREFIX_BYTES);
+async function readHead(source: SnapshotSource): Promise<{ bytes: Uint8Array; head: SnapshotFileHeader }> {
+  const { name, path } = source;
+  const prefix = await readPart(source, 0, PREFIX_BYTES);
   const view = dataViewOf(prefix);
   if (!MAGIC.every((byte, at) => prefix[at] === byte)) {
-    throw new SnapshotDamageError(0, "it does not begin as a snapshot");
+    throw new CorruptLogError(path, 0, "it does not begin as a snapshot");
   }
   const length = view.getUint32(12, true);
-  if (length > MAX_META_BYTES) throw new SnapshotDamageError(12, "its header is too long");
-  const bytes = await readPart(file, 0, PREFIX_BYTES + length);
+  if (length > MAX_META_BYTES) throw new CorruptLogError(path, 12, "its header is too long");
+  const bytes = await readPart(source, 0, PREFIX_BYTES + length);
   const json = bytes.subarray(PREFIX_BYTES);
   const crc = crc32(json, crc32(bytes.subarray(0, 16)));
-  if (crc !== view.getUint32(16, true)) throw new SnapshotDamageError(PREFIX_BYTES, "wrong checksum of its header");
+  if (crc !== view.getUint32(16, true)) throw new CorruptLogError(path, PREFIX_BYTES, "wrong checksum of its header");
   const version = view.getUint32(8, true);
-  if (version > FORMAT_VERSION) throw new NewerFormatError(name, version, FORMAT_VERSION);
+  if (version > FORMAT_VERSION) throw new NewerFormatError(name, version);
   // The checksum and version are valid, so the JSON needs no validation.
-  const head: SnapshotFileHeader = JSON.parse(new TextDecoder().decode(json));
-  return { bytes, head };
+  return { bytes, head: decodeJson(json) };
 }
 
-async function readSnapshotFile(file: StoreFile, name: string): Promise<SnapshotFile> {
+async function readSnapshotFile(source: SnapshotSource): Promise<SnapshotFile> {
+  const { file, name, path } = source;
   const size = await file.size();
-  const { bytes, head } = await readHead(file, name);
+  const { bytes, head } = await readHead(source);
   const trailerAt = size - TRAILER_BYTES;
-  if (trailerAt < bytes.length) throw new SnapshotDamageError(size, "the file ends early");
-  const trailer = await readPart(file, trailerAt, TRAILER_BYTES);
+  if (trailerAt < bytes.length) throw new CorruptLogError(path, size, "the file ends early");
+  const trailer = await readPart(source, trailerAt, TRAILER_BYTES);
   const view = dataViewOf(trailer);
   const sizeBytes = getUint53(view, 0);
   const blocks = Math.ceil(sizeBytes / SNAPSHOT_BLOCK_BYTES);
   const tableAt = bytes.length + sizeBytes;
   const whole = END_MAGIC.every((byte, at) => trailer[24 + at] === byte) && tableAt + blocks * 4 === trailerAt &&
     view.getUint32(12, true) === crc32(bytes);
-  if (!whole) throw new SnapshotDamageError(trailerAt, "its trailer does not fit");
-  const table = await readPart(file, tableAt, blocks * 4);
+  if (!whole) throw new CorruptLogError(path, trailerAt, "its trailer does not fit");
+  const table = await readPart(source, tableAt, blocks * 4);
   const crc = crc32(trailer.subarray(0, 16), crc32(table));
-  if (crc !== view.getUint32(16, true)) throw new SnapshotDamageError(tableAt, "wrong checksum of its trailer");
+  if (crc !== view.getUint32(16, true)) throw new CorruptLogError(path, tableAt, "wrong checksum of its trailer");
   const blockCrcs = new Uint32Array(blocks);
   const tableView = dataViewOf(table);
   for (let at = 0; at < blocks; at++) blockCrcs[at] = tableView.getUint32(at * 4, true);
@@ -380,8 +371,13 @@ async function readSnapshotFile(file: StoreFile, name: string): Promise<Snapshot
   return { name, meta: { ...rest, sizeBytes }, clusterId, contentAt: bytes.length, blockCrcs };
 }
 
+/**
+ * Reads a part of a snapshot's content and verifies its checksums; empty at the end.
+ *
+ * @throws {CorruptLogError} When it is damaged.
+ */
 async function readBlocks(
-  file: StoreFile,
+  source: SnapshotSource,
   snapshot: SnapshotFile,
   offset: number,
   length: number,
@@ -393,25 +389,16 @@ async function readBlocks(
   const from = first * SNAPSHOT_BLOCK_BYTES;
   const to = Math.ceil(end / SNAPSHOT_BLOCK_BYTES) * SNAPSHOT_BLOCK_BYTES;
   const span = Math.min(size, to) - from;
-  const bytes = await readPart(file, snapshot.contentAt + from, span);
+  const bytes = await readPart(source, snapshot.contentAt + from, span);
   for (let at = 0; at < span; at += SNAPSHOT_BLOCK_BYTES) {
     const block = bytes.subarray(at, at + SNAPSHOT_BLOCK_BYTES);
     const number = first + at / SNAPSHOT_BLOCK_BYTES;
     if (crc32(block) !== snapshot.blockCrcs[number]) {
       const where = snapshot.contentAt + from + at;
-      throw new SnapshotDamageError(where, "wrong checksum of a block");
+      throw new CorruptLogError(source.path, where, "wrong checksum of a block");
     }
   }
   return bytes.subarray(offset - from, end - from);
-}
-
-async function withPathInErrors<T>(path: string, work: Promise<T>): Promise<T> {
-  try {
-    return await work;
-  } catch (error) {
-    if (!(error instanceof SnapshotDamageError)) throw error;
-    throw new CorruptLogError(path, error.offset, error.message);
-  }
 }
 
 /**
@@ -420,27 +407,9 @@ async function withPathInErrors<T>(path: string, work: Promise<T>): Promise<T> {
  * @throws {CorruptLogError} When it is incomplete or damaged.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
-function checkSnapshotFile(file: StoreFile, name: string, path: string): Promise<SnapshotFile> {
-  async function check(): Promise<SnapshotFile> {
-    const snapshot = await readSnapshotFile(file, name);
-    const step = SNAPSHOT_BLOCK_BYTES * 16;
-    for (let at = 0; at < snapshot.meta.sizeBytes; at += step) await readBlocks(file, snapshot, at, step);
-    return snapshot;
-  }
-  return withPathInErrors(path, check());
-}
-
-/**
- * Reads a part of a snapshot's content and verifies its checksums; empty at the end.
- *
- * @throws {CorruptLogError} When it is damaged.
- */
-function readSnapshotContent(
-  file: StoreFile,
-  snapshot: SnapshotFile,
-  path: string,
-  offset: number,
-  maxBytes: number,
-): Promise<Uint8Array> {
-  return withPathInErrors(path, readBlocks(file, snapshot, offset, maxBytes));
+async function checkSnapshotFile(source: SnapshotSource): Promise<SnapshotFile> {
+  const snapshot = await readSnapshotFile(source);
+  const step = SNAPSHOT_BLOCK_BYTES * 16;
+  for (let at = 0; at < snapshot.meta.sizeBytes; at += step) await readBlocks(source, snapshot, at, step);
+  return snapshot;
 }
