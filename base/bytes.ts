@@ -29,11 +29,6 @@ export function reserveBytes(writer: ByteWriter, sizeBytes: number): number {
   return at;
 }
 
-/** Returns the written bytes, without spare capacity. The writer must not be used afterwards. */
-export function finishWriter({ bytes, at }: ByteWriter): Uint8Array {
-  return at === bytes.length ? bytes : bytes.slice(0, at);
-}
-
 export function writeByte(writer: ByteWriter, value: number): void {
   const at = reserveBytes(writer, 1);
   writer.bytes[at] = value;
@@ -45,8 +40,9 @@ export function writeBytes(writer: ByteWriter, value: Uint8Array): void {
   writer.bytes.set(value, at);
 }
 
-/** Writes a big-endian uint32. With `at`, it overwrites four bytes there. */
-export function writeU32(writer: ByteWriter, value: number, at: number = reserveBytes(writer, 4)): void {
+/** Writes a big-endian uint32. */
+export function writeU32(writer: ByteWriter, value: number): void {
+  const at = reserveBytes(writer, 4);
   const { bytes } = writer;
   bytes[at] = value >>> 24;
   bytes[at + 1] = value >>> 16;

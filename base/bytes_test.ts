@@ -1,16 +1,15 @@
 import { assertEquals } from "@std/assert";
-import { createByteWriter, finishWriter, writeByte, writeBytes, writeU32 } from "./bytes.ts";
+import { createByteWriter, writeByte, writeBytes, writeU32 } from "./bytes.ts";
 import { VARINT } from "./formats.ts";
 
 Deno.test("a ByteWriter writes the same bytes wherever its buffer has to grow", () => {
   for (let capacity = 0; capacity < 16; capacity++) {
     const writer = createByteWriter(new Uint8Array(capacity));
-    writeU32(writer, 0);
+    writeU32(writer, 0x01020304);
     writeByte(writer, 7);
     VARINT.write(writer, 300);
     writeU32(writer, 0xfffefdfc);
     writeBytes(writer, Uint8Array.of(8, 9));
-    writeU32(writer, 0x01020304, 0);
-    assertEquals(finishWriter(writer).toHex(), "0102030407ac02fffefdfc0809");
+    assertEquals(writer.bytes.subarray(0, writer.at).toHex(), "0102030407ac02fffefdfc0809");
   }
 });

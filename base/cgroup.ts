@@ -1,5 +1,14 @@
 import { join } from "node:path";
 
+/** Reads a file of /proc or /sys; null if it is gone or may not be read. */
+export function readKernelFile(path: string): string | null {
+  try {
+    return Deno.readTextFileSync(path);
+  } catch {
+    return null;
+  }
+}
+
 /** The lowest memory limit of this process's cgroup and those above it, in either version; Infinity without one. */
 export async function readMemoryLimit(root = "/"): Promise<number> {
   const read = (...path: string[]): Promise<string> => Deno.readTextFile(join(root, ...path)).catch(() => "");
@@ -25,13 +34,7 @@ interface CpuGroup {
 
 /** This process's cgroup, in either version, if it is a container's or has a CPU quota. */
 export function readCpuGroup(root = "/"): CpuGroup | null {
-  const read = (...path: string[]): string | null => {
-    try {
-      return Deno.readTextFileSync(join(root, ...path));
-    } catch {
-      return null;
-    }
-  };
+  const read = (...path: string[]): string | null => readKernelFile(join(root, ...path));
   const own = read("proc/self/cgroup") ?? "";
   const old = /^\d+:(?:\w+,)*cpu(?:,\w+)*:(.*)$/m.exec(own);
   const [top, file] = old ? ["sys/fs/cgroup/cpu", "cpu.cfs_quota_us"] : ["sys/fs/cgroup", "cpu.max"];

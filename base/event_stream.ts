@@ -1,4 +1,4 @@
-import { cancelReader } from "./bytes.ts";
+import { chunksOf } from "./bytes.ts";
 
 /** The maximum size of an event. */
 const MAX_EVENT_CHARACTERS = 64 * 1024 * 1024;
@@ -38,27 +38,20 @@ export interface StreamEvent {
  */
 export async function* readEvents(
   body: ReadableStream<Uint8Array<ArrayBuffer>>,
-  { signal }: { readonly signal?: AbortSignal } = {},
+  { signal = new AbortController().signal }: { readonly signal?: AbortSignal } = {},
 ): AsyncGenerator<StreamEvent> {
-  const reader = body.getReader();
-  const leave = (): Promise<void> => cancelReader(reader);
-  signal?.addEventListener("abort", leave);
+  const decoder = new TextDecoder();
+  let rest = "";
   try {
-    if (signal?.aborted) return;
-    const decoder = new TextDecoder();
-    let rest = "";
-    while (true) {
-      const { done, value } = await reader.read();
-      if (done) return;
+    for await (const chunk of chunksOf({ body }, signal)) {
       // An empty line ends an event, with any style of line ending.
-      const texts = (rest + decoder.decode(value, { stream: true })).split(/\n\n|\r\n\r\n|\r\r/);
+      const texts = (rest + decoder.decode(chunk, { stream: true })).split(/\n\n|\r\n\r\n|\r\r/);
       rest = texts.pop() ?? "";
       yield* texts.flatMap((text) => parseEvent(text) ?? []);
       if (rest.length > MAX_EVENT_CHARACTERS) throw new RangeError("An event in the stream is too large");
     }
-  } finally {
-    signal?.removeEventListener("abort", leave);
-    await leave();
+  } catch (error) {
+    if (!signal.aborted) throw error;
   }
 }
 

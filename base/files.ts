@@ -1,4 +1,5 @@
 import { dirname } from "node:path";
+import { readKernelFile } from "./cgroup.ts";
 import { nullIf } from "./errors.ts";
 import { currentUserAndGroup } from "./processes.ts";
 import { endOf } from "./scope.ts";
@@ -97,11 +98,7 @@ async function replaceFile(path: string, content: string | Uint8Array, draft: st
 
 /** Returns this process's limit of open files. Deno has raised it to the hard limit. */
 export function openFileLimit(): number {
-  try {
-    return Number(/^Max open files +(\d+)/m.exec(Deno.readTextFileSync("/proc/self/limits"))?.[1] ?? Infinity);
-  } catch {
-    return Infinity;
-  }
+  return Number(/^Max open files +(\d+)/m.exec(readKernelFile("/proc/self/limits") ?? "")?.[1] ?? Infinity);
 }
 
 /** Divides the file descriptor limit, so that incoming connections can't starve the node itself. */

@@ -2,7 +2,7 @@ import { Buffer } from "node:buffer";
 import { existsSync } from "node:fs";
 import { getPriority, setPriority } from "node:os";
 import { cancelReader } from "./bytes.ts";
-import { readCpuGroup } from "./cgroup.ts";
+import { readCpuGroup, readKernelFile } from "./cgroup.ts";
 import { messageOf, nullIfClosed } from "./errors.ts";
 import { type WaitLimits, withTimeout } from "./wait.ts";
 
@@ -33,11 +33,7 @@ export function listPids(): number[] {
 
 /** Returns a process's program and arguments, or its title; none if it has exited. */
 export function readCommandLine(pid: number): string[] {
-  try {
-    return Deno.readTextFileSync(`/proc/${pid}/cmdline`).split("\0");
-  } catch {
-    return [];
-  }
+  return readKernelFile(`/proc/${pid}/cmdline`)?.split("\0") ?? [];
 }
 
 /** A process's working directory; null for one that is gone, a zombie, or somebody else's. */
@@ -107,11 +103,8 @@ export function parseProcessStat(text: string): ProcessStat {
 
 /** Reads /proc/PID/stat; null if there is no such process. */
 export function readProcessStat(pid: number): ProcessStat | null {
-  try {
-    return parseProcessStat(Deno.readTextFileSync(`/proc/${pid}/stat`));
-  } catch {
-    return null;
-  }
+  const text = readKernelFile(`/proc/${pid}/stat`);
+  return text === null ? null : parseProcessStat(text);
 }
 
 /**
@@ -145,11 +138,7 @@ export function normalNice(): number {
 
 /** How long a process has waited for a processor since its start; 0 if that is not known. */
 export function readCpuWaitMs(pid: number): number {
-  try {
-    return Number(Deno.readTextFileSync(`/proc/${pid}/schedstat`).split(" ")[1]) / 1e6;
-  } catch {
-    return 0;
-  }
+  return Number(readKernelFile(`/proc/${pid}/schedstat`)?.split(" ")[1] ?? 0) / 1e6;
 }
 
 /** A program and its arguments. */
