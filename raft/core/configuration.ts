@@ -1,4 +1,4 @@
-import { invariant, present } from "../../base/mod.ts";
+import { decodeJson, encodeJson, invariant, present } from "../../base/mod.ts";
 import type { Configuration, Incarnation, Index, Member, NodeId } from "./types.ts";
 
 /** A membership change. Changes happen one at a time, and each adds or removes at most one voter. */
@@ -106,12 +106,12 @@ function withoutMember(configuration: Configuration, member: Member): Configurat
 
 /** Encodes a configuration for its entry. */
 export function encodeConfiguration(configuration: Configuration): Uint8Array {
-  return new TextEncoder().encode(JSON.stringify(configuration));
+  return encodeJson(configuration);
 }
 
 /** Decodes the output of {@linkcode encodeConfiguration}. */
 export function decodeConfiguration(data: Uint8Array): Configuration {
-  return JSON.parse(new TextDecoder().decode(data));
+  return decodeJson(data);
 }
 
 /** A configuration and the index of its entry. */
