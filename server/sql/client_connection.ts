@@ -1,3 +1,4 @@
+import { writeAll } from "../../base/mod.ts";
 import { bytesOfRawText, MessageReader, type RawMessage, type RawText } from "../../pg/protocol/mod.ts";
 
 const CHUNK_BYTES = 16 * 1024;
@@ -33,10 +34,7 @@ export class ClientConnection {
   }
 
   write(text: RawText, timeoutMs: number): Promise<void> {
-    const bytes = bytesOfRawText(text);
-    return this.#within(timeoutMs, async () => {
-      for (let at = 0; at < bytes.length;) at += await this.conn.write(bytes.subarray(at));
-    });
+    return this.#within(timeoutMs, () => writeAll(this.conn, bytesOfRawText(text)));
   }
 
   close(): void {

@@ -33,8 +33,6 @@ const MAX_LISTED = { entries: 100, bytes: 1024 * 1024 };
 /** How long an entry is waited for. */
 const COMMIT_WAIT_MS = 5000;
 const INTEGER_MAX = 2 ** 31 - 1;
-/** How long to wait for an operation: about twice its statement timeout. */
-const RUN_WAIT_MS = 55_000;
 
 type Done = Exclude<KvResult, { type: "refused" }>;
 
@@ -319,8 +317,7 @@ export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
   pgraft_execute_wait: async ({ node }, args) => {
     const index = indexOf(args);
-    const never = new AbortController().signal;
-    const operation = await waitForSqlOperation(node, index, RUN_WAIT_MS, never);
+    const operation = await waitForSqlOperation(node, index);
     if (!operation) throw unknown(index);
     return [operationToJson(operation)];
   },

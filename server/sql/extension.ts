@@ -6,7 +6,7 @@ import { ownOpenEpoch } from "../ha/state.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import { CONTROL_DATABASE } from "./schemas.ts";
+import { CONTROL_DATABASE, type ExtensionJson } from "./schemas.ts";
 
 /** How long a statement about the extension may take. */
 const STATEMENT_TIMEOUT_MS = 30_000;
@@ -20,17 +20,8 @@ const RETRY = { firstMs: 1000, maxMs: 60_000 };
 
 const LOG = logger("extension");
 
-type ExtensionFilesResult =
-  /** The files of this version, or of a newer one, are in place. */
-  | { readonly kind: "installed" | "newer"; readonly directory: string; readonly version: string }
-  /** The directory is not writable. */
-  | {
-    readonly kind: "not_writable";
-    readonly directory: string;
-    readonly why: string;
-    /** The version of the existing files; null if there are none. */
-    readonly version: string | null;
-  };
+/** Whether the files of this version, or of a newer one, are in place. `version` is null if there are none. */
+type ExtensionFilesResult = ExtensionJson["files"];
 
 /**
  * Compares versions number by number: negative if `a` is older, positive if it is newer.
@@ -84,13 +75,8 @@ async function replace(path: string, text: string): Promise<void> {
   }
 }
 
-/** The result of creating the functions in a database. */
-interface ExtensionCreateResult {
-  readonly action: "created" | "current" | "newer" | "standby";
-  /** `plain` is the fallback to plain SQL if the server lacks the extension's files. */
-  readonly form: "extension" | "plain" | null;
-  readonly version: string | null;
-}
+/** The result of creating the functions in a database. The form `plain` is for a server that lacks the files. */
+type ExtensionCreateResult = Pick<ExtensionJson, "action" | "form" | "version">;
 
 interface InstalledState {
   readonly inRecovery: boolean;

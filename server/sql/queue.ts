@@ -19,6 +19,9 @@ export const MAX_SQL_RESULTS = 1000;
 /** How many characters of finished operations' SQL are kept. */
 const MAX_SQL_RESULT_CHARS = 2 << 20;
 
+/** How long to wait for an operation: about twice its statement timeout. */
+const RUN_WAIT_MS = 55_000;
+
 /** Statements committed through Raft, for the primary to run. */
 export interface SqlOperation {
   /** The Raft log index, by which clients look up the result. */
@@ -181,10 +184,9 @@ export function findSqlOperation(node: LocalNode, index: number): SqlOperation |
 export async function waitForSqlOperation(
   node: LocalNode,
   index: number,
-  timeoutMs: number,
-  signal: AbortSignal,
+  signal = new AbortController().signal,
 ): Promise<SqlOperation | null> {
-  await node.waitFor(() => (findSqlOperation(node, index)?.outcome ?? null) !== null, timeoutMs, signal);
+  await node.waitFor(() => (findSqlOperation(node, index)?.outcome ?? null) !== null, RUN_WAIT_MS, signal);
   return findSqlOperation(node, index);
 }
 

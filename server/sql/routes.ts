@@ -15,9 +15,6 @@ import {
 import { SQL_API } from "./schemas.ts";
 import { SqlTunnels } from "./tunnel.ts";
 
-/** How long an operation is waited for. */
-const RUN_WAIT_MS = 55_000;
-
 /** The routes of replicated SQL and of the extension. */
 export function sqlRoutes(ha: Ha): Route[] {
   const { node } = ha;
@@ -36,7 +33,7 @@ export function sqlRoutes(ha: Ha): Route[] {
       const command = submissionOf({ ...body, role });
       const index = submissionIndex(await node.proposer.proposeOnce(SQL_QUEUE, command, call));
       const operation = body.wait
-        ? await waitForSqlOperation(node, index, RUN_WAIT_MS, call.request.signal)
+        ? await waitForSqlOperation(node, index, call.request.signal)
         : findSqlOperation(node, index);
       if (operation) return operationToJson(operation);
       return { raft_index: index, state: "waiting" };
