@@ -73,10 +73,10 @@ export function didYouMean(meant: string | null): string {
 /** The longest name that PostgreSQL keeps. */
 const MAX_IDENTIFIER_BYTES = 63;
 
-/** Shortens a name at a character, as PostgreSQL does, so that a suffix of ASCII still fits. */
-export function clipIdentifier(name: string, suffix = ""): string {
-  const { read } = new TextEncoder().encodeInto(name, new Uint8Array(MAX_IDENTIFIER_BYTES - suffix.length));
-  return name.slice(0, read) + suffix;
+/** Shortens a name at a character, as PostgreSQL does. */
+export function clipIdentifier(name: string): string {
+  const { read } = new TextEncoder().encodeInto(name, new Uint8Array(MAX_IDENTIFIER_BYTES));
+  return name.slice(0, read);
 }
 
 /** Says whom commits wait for, if `required` of the standbys must confirm them. */

@@ -361,13 +361,8 @@ export class MajorUpgrade {
     );
   }
 
-  async #query<T>(database: string, text: string): Promise<T[]> {
-    const connection = await this.connections.open({ ...QUERY, database });
-    try {
-      return await connection.run<T>(text, [], QUERY.timeoutMs);
-    } finally {
-      await connection.end();
-    }
+  #query<T>(database: string, text: string): Promise<T[]> {
+    return this.connections.session({ ...QUERY, database }, (run) => run<T>(text));
   }
 
   async #listNames(query: string): Promise<string[]> {

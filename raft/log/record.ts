@@ -42,7 +42,6 @@ export interface LogPosition {
 /** A valid record's header. */
 interface RecordHeader {
   readonly kind: RecordKind;
-  readonly payloadBytes: number;
   readonly bodyCrc: number;
   /** How far the segment was durable when the record was written. */
   readonly durable: number;
@@ -203,7 +202,6 @@ export function readRecordHeader(
   const payload = view.getUint32(offset + 4, true);
   return {
     kind,
-    payloadBytes: payload,
     bodyCrc: view.getUint32(offset + 8, true),
     durable: view.getUint32(offset + 16, true),
     zeroSectors: view.getUint32(offset + 20, true),
