@@ -33,7 +33,14 @@ import {
   readLocalKeys,
 } from "./member.ts";
 import { closingKeyOf, readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
-import { accessTarget, type BackupTarget, openForRestore, readMarker, type TargetAccess } from "./target.ts";
+import {
+  accessTarget,
+  type BackupTarget,
+  openForRestore,
+  readMarker,
+  refuseNewerTarget,
+  type TargetAccess,
+} from "./target.ts";
 
 const MAX_READS = 8;
 
@@ -76,6 +83,7 @@ async function lookIntoTarget<T>(
     const { kept, given } = await readLocalKeys(config);
     const keys = withKeys(withKeys(machine.get(ARCHIVE).keys, kept, false), given, true);
     using access = await accessTarget(target, config.backup, scope.signal);
+    await refuseNewerTarget(access);
     return await read(openForRestore(access, keys), access);
   };
   try {

@@ -20,8 +20,11 @@ import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
+import { CLUSTER } from "../ha/state.ts";
+import type { NodeMachine, StatePart } from "../platform/state/machine.ts";
 import { findRestorePlan } from "./find_plan.ts";
 import { BackupMember, generateBackupKey } from "./member.ts";
+import { surveyArchiveForRecovery } from "./reach.ts";
 import {
   accessTarget,
   type BackupTarget,
@@ -113,6 +116,16 @@ testTarget("a target that has lost its marker is refused, and gets no new one", 
   assertEquals(await raw.read("pgraft-target.json"), null);
   await createJsonObject(raw, "pgraft-target.json", { format: 2 });
   await assertRejects(() => openAsWriter(name, KEYS), Error, "is damaged");
+});
+
+testTarget("a recovery does not judge a target of a newer format", async ({ name, raw }) => {
+  await createJsonObject(raw, "pgraft-target.json", { format: 2, since: "0.7.0" });
+  await raw.create(`${ARCHIVES_FOLDER}/0`, Uint8Array.of(1));
+  const { local: { config, machine } } = await idleNode();
+  const state = { ...machine.get(CLUSTER), systemId: "1" };
+  const survivor = { get: (part: StatePart) => part === CLUSTER ? state : machine.get(part) } as NodeMachine;
+  const { reach } = await surveyArchiveForRecovery({ ...config, backup: { ...config.backup, target: name } }, survivor);
+  assertMatch(JSON.stringify(reach), /need pgraft 0\.7\.0 or later/);
 });
 
 testTarget("a store that overwrites or forgets is refused", async (access) => {
