@@ -164,14 +164,19 @@ function isOlder(version: string | null, other: string | null): boolean {
   return !other.startsWith(`${version}-`) && version.localeCompare(other, "en", { numeric: true }) < 0;
 }
 
-function isBehind(node: NodeVersions, other: NodeVersions): boolean {
-  return isOlder(node.pgraft, other.pgraft) || (node.max_level ?? 0) < (other.max_level ?? 0) ||
-    isOlder(node.postgresql, other.postgresql);
+/** A new pgraft leaves PostgreSQL running, so PostgreSQL's version counts only once all have the same pgraft. */
+function findBehind(nodes: readonly NodeVersions[]): NodeVersions[] {
+  const behind = nodes.filter((node) =>
+    nodes.some((other) => isOlder(node.pgraft, other.pgraft) || (node.max_level ?? 0) < (other.max_level ?? 0))
+  );
+  if (behind.length > 0) return behind;
+  return nodes.filter((node) => nodes.some((other) => isOlder(node.postgresql, other.postgresql)));
 }
 
-async function whyWait({ client }: CtlSession, id: number): Promise<string | null> {
+/** It asks about any node. The next one may be down because its new version does not start, and still look old. */
+async function whyWait({ client }: CtlSession): Promise<string | null> {
   try {
-    await client.call("GET /v1/restart", { node: id });
+    await client.call("GET /v1/restart", { node: null });
     return null;
   } catch (error) {
     if (error instanceof ApiFailure && error.problem.status === 409) return error.problem.detail;
@@ -180,12 +185,12 @@ async function whyWait({ client }: CtlSession, id: number): Promise<string | nul
 }
 
 export async function checkUpgrade(session: CtlSession): Outcome {
+  const why = await whyWait(session);
   const nodes = await readVersions(session);
   const ordered = nodes.toSorted((a, b) => Number(a.role === "primary") - Number(b.role === "primary"));
-  const behind = ordered.filter((node) => nodes.some((other) => isBehind(node, other))).map(({ id }) => id);
+  const behind = findBehind(ordered).map(({ id }) => id);
   const next = behind[0] ?? ordered[0]?.id;
   if (next === undefined) throw commandFailure("The cluster has no members yet");
-  const why = await whyWait(session, next);
   const { level } = await session.client.call("GET /v1/nodes");
   const canRise = nodes.every(({ max_level }) => (max_level ?? 0) > level);
   const lines = [

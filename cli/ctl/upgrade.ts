@@ -146,7 +146,7 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     about: [
       "It rehearses on a copy of the schema first. No data is copied, so the pause does not grow with its size. Until the " +
       "upgrade is committed, any failure brings the old version back. The cluster goes on with it if ctl ends.",
-      "--check is for new releases of pgraft and minor versions, which you install node by node. It names the next node, and exits with 1 while that must not be restarted.",
+      "--check is for new releases of pgraft and minor versions, which you install node by node. It names the next node, and exits with 1 until the cluster can spare any node.",
     ],
     examples: {
       "pgraft ctl upgrade --to 18 --dry-run": "See how long it would take, and what stands in its way",

@@ -7,8 +7,12 @@ type Versions = readonly [pgraft: string, max_level: number, postgresql: string]
 
 const NEW: Versions = ["0.10.0", 3, "17.10"];
 
-/** Node 1 is the primary, and node 3 must not be restarted. */
-function clusterOf(all: readonly Versions[]): FakeResponder {
+/** Node 1 is the primary. As in a real cluster, a node that is down may itself be restarted, and no other. */
+function clusterOf(all: readonly Versions[], down: number | null = null): FakeResponder {
+  const verdict = (node: number | null) =>
+    down === null || down === node
+      ? { allowed: true }
+      : fakeProblem(409, "conflict", { detail: `node ${down} is down` });
   return fakeRoutes({
     "GET /v1/cluster": {
       members: all.map(([, , postgresql_version], at) => ({
@@ -19,9 +23,8 @@ function clusterOf(all: readonly Versions[]): FakeResponder {
       })),
     },
     "GET /v1/nodes": { level: 2, nodes: all.map(([version, max_level], at) => ({ id: at + 1, version, max_level })) },
-    "GET /v1/restart?node=1": { allowed: true },
-    "GET /v1/restart?node=2": { allowed: true },
-    "GET /v1/restart?node=3": fakeProblem(409, "conflict", { detail: "node 2 clones" }),
+    "GET /v1/restart": verdict(null),
+    ...Object.fromEntries([1, 2, 3].map((node) => [`GET /v1/restart?node=${node}`, verdict(node)])),
   });
 }
 
@@ -32,17 +35,29 @@ Deno.test("upgrade --check names the next node, the primary last, and says wheth
     "17.9",
   ]];
   for (const old of older) {
-    const cases: [Versions[], number, string][] = [
-      [[old, old, old], 0, "begins with node 2\nThe cluster may go on"],
-      [[old, NEW, old], 1, "3, 1. node 3 is next\nWait: node 2 clones"],
-      [[old, NEW, NEW], 0, "1. node 1 is next\nThe cluster may go on"],
+    const cases: [Versions[], number | null, string][] = [
+      [[old, old, old], null, "begins with node 2\nThe cluster may go on"],
+      [[old, NEW, old], 2, "3, 1. node 3 is next\nWait: node 2 is down"],
+      [[old, NEW, NEW], null, "1. node 1 is next\nThe cluster may go on"],
     ];
-    for (const [all, code, text] of cases) {
-      const ended = await ctl(["upgrade", "--check"], clusterOf(all));
+    for (const [all, down, text] of cases) {
+      const ended = await ctl(["upgrade", "--check"], clusterOf(all, down));
       assertStringIncludes(ended.out, text, ended.err);
-      assertEquals(ended.code, code);
+      assertEquals(ended.code, down === null ? 0 : 1);
     }
   }
+});
+
+Deno.test("upgrade --check waits for a node whose new version has not started", async () => {
+  const { code, out } = await ctl(["upgrade", "--check"], clusterOf([NEW, NEW, NEW], 2));
+  assertStringIncludes(out, "Wait: node 2 is down");
+  assertEquals(code, 1);
+});
+
+Deno.test("upgrade --check goes on from a node that has the new pgraft and an older PostgreSQL", async () => {
+  const old: Versions = ["0.9.0", 2, "17.10"];
+  const { out } = await ctl(["upgrade", "--check"], clusterOf([old, ["0.10.0", 3, "17.9"], old]));
+  assertStringIncludes(out, "3, 1. node 3 is next");
 });
 
 const BEGUN: UpgradeJson = {
