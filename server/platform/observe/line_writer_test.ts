@@ -152,6 +152,19 @@ Deno.test("flushSync() writes what waits, in order", async () => {
   await writer.close();
 });
 
+Deno.test("flushSync() does not take a busy process for a reader that has stalled", async () => {
+  const { output, clock } = create();
+  let busyMs = 0;
+  const writer = new LineWriter(output, { after: clock.after, nowMs: () => busyMs }, String);
+  writer.write("under way");
+  writer.write("waits");
+  busyMs = FLUSH_TIMEOUT_MS + 1;
+  writer.flushSync();
+  assertEquals(output.text(), "waits\n");
+  await output.take();
+  await writer.close();
+});
+
 Deno.test("flushSync() does not wait for a reader that has stalled", async () => {
   const { writer, output, clock } = create();
   writer.write("under way");

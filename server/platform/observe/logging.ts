@@ -174,8 +174,8 @@ export class LineWriter {
   #chars = 0;
   #lost = 0;
   #pumping: Promise<void> | null = null;
-  /** When the running write began; Infinity if none runs. */
-  #writingSinceMs = Infinity;
+  /** A timer sets it. The time alone would not tell a reader that has stalled from a process that was busy. */
+  #isStalled = false;
   #isClosed = false;
 
   /** `lostLine` formats the line that reports dropped lines. */
@@ -199,7 +199,7 @@ export class LineWriter {
 
   /** Writes the queued lines before the process exits, unless the reader has stalled: that would block the exit. */
   flushSync(): void {
-    if (this.clock.nowMs() - this.#writingSinceMs > FLUSH_TIMEOUT_MS) return;
+    if (this.#isStalled) return;
     try {
       while (this.#lines.length + this.#lost > 0) {
         const { bytes } = this.#takeBatch();
@@ -222,16 +222,18 @@ export class LineWriter {
   async #pump(): Promise<void> {
     while (this.#lines.length + this.#lost > 0) {
       const { bytes, count } = this.#takeBatch();
-      this.#writingSinceMs = this.clock.nowMs();
+      const timer = this.clock.after(FLUSH_TIMEOUT_MS, () => this.#isStalled = true);
       try {
         for (let at = 0; at < bytes.length;) at += requireProgress(await this.output.write(bytes.subarray(at)));
       } catch {
         // The error cannot be logged now. The next successful write reports the loss.
         this.#lost += count;
         if (this.#lines.length === 0) break;
+      } finally {
+        timer.cancel();
+        this.#isStalled = false;
       }
     }
-    this.#writingSinceMs = Infinity;
     this.#pumping = null;
   }
 
