@@ -44,8 +44,8 @@ async function startIfInstalled({ name, programs, start }: Contender, binDir: st
 /** Runs the rounds on one cluster. A cluster that does not recover gets no further round. */
 async function measureRounds(name: string, cluster: ComparedCluster, rounds: number, samples: Sample[]): Promise<void> {
   try {
-    for (let round = 0; round < rounds; round++) {
-      for (const fault of COMPARED_FAULTS) {
+    for (const fault of COMPARED_FAULTS) {
+      for (let round = 0; round < rounds; round++) {
         const result = await measureComparedRound(cluster, fault);
         samples.push({ ...result, name, fault, load: Deno.loadavg()[0] ?? NaN });
         await printToTerminal(`  ${fault}: ${formatFigure(result.gapMs / 1000, 2)} s\n`);

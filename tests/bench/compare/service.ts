@@ -3,7 +3,7 @@ import { sendSignal } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { giveToNodes, type ManagedProcess, startProcess } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
-import { pidsInDirectory } from "../../kits/postgres/processes.ts";
+import { freezeAllIn, pidsInDirectory } from "../../kits/postgres/processes.ts";
 import { connectPostgres, type WireResult } from "../../kits/postgres/wire.ts";
 
 /** A PostgreSQL under another manager than pgraft. Disposal kills both. */
@@ -14,6 +14,8 @@ export interface PgService extends AsyncDisposable {
   readonly dataDir: string;
   /** Kills the manager and PostgreSQL with SIGKILL. */
   kill(): Promise<void>;
+  /** Stops both with SIGSTOP, so that their connections stay open and silent. */
+  freeze(): unknown;
   /** Starts the manager again. */
   restart(): void;
   /** Runs statements as the superuser. */
@@ -49,6 +51,7 @@ export async function startPgService(directory: string, port: number, words: rea
     port,
     dataDir: join(directory, "pg"),
     kill,
+    freeze: () => freezeAllIn(directory),
     restart: () => {
       process = startAsPostgres(directory, words);
     },

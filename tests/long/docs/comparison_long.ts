@@ -3,7 +3,7 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
-Deno.test("the command of docs/internals/comparison.md measures three faults, and pgraft loses no row", async () => {
+Deno.test("the command of docs/internals/comparison.md measures five faults, and pgraft loses no row", async () => {
   const script = docBlock("docs/internals/comparison.md#compare", {
     "deno": `'${Deno.execPath()}'`,
     "--rounds 3": "--rounds 1",
@@ -17,5 +17,5 @@ Deno.test("the command of docs/internals/comparison.md measures three faults, an
   });
 
   assertEquals((await process.ended).code, 0, process.output());
-  assertEquals(process.output().match(/ pgraft +1 .* 0$/gm)?.length, 3);
+  assertEquals(process.output().match(/ pgraft +1 .* 0$/gm)?.length, 5);
 });
