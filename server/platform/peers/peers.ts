@@ -11,7 +11,7 @@ import { type CallingNode, createHttpTransport, type HttpTransport } from "../..
 import type { NodeConfig } from "../config/node_config.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
 import { logTlsFailures } from "../http/credentials.ts";
-import { Problem, type ProblemCode } from "../http/problem.ts";
+import { Problem, PROBLEM_STATUS, type ProblemCode } from "../http/problem.ts";
 import type { TlsStore } from "../http/tls.ts";
 import { logger } from "../observe/logger.ts";
 import { LEVELS } from "../state/level.ts";
@@ -203,7 +203,11 @@ export class Peers {
         await this.http.call({ id, address }, name, encodeJson(input), options),
       );
       if (response.ok) return response.value as O;
-      throw new Problem(response.code, response.detail);
+      // A newer version may have more codes.
+      throw new Problem(
+        Object.hasOwn(PROBLEM_STATUS, response.code) ? response.code : "outcome_unknown",
+        response.detail,
+      );
     };
   }
 

@@ -11,6 +11,7 @@ Deno.test("a signal to a starting member is refused, and one to a silent member 
   for (
     const [call, code, text] of [
       [() => Promise.resolve(refusal("forbidden")), "conflict", "may be starting"],
+      [() => Promise.resolve(refusal("of_a_later_version")), "outcome_unknown", "node2"],
       [() => Promise.reject(new Error("timeout")), "outcome_unknown", "node2 does not answer at b:7"],
     ] as const
   ) {
