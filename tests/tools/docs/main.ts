@@ -12,5 +12,7 @@ await runNamedProgram("docs", import.meta.url, {
   growth: ["the plot of docs/internals/growth.md, from its table", "./growth.ts"],
   manifest: ["deploy/kubernetes/pgraft.yaml, from the chart; needs helm", "./manifest.ts"],
   monitoring: ["the alert rules, the dashboard and docs/reference/metrics.md", "./monitoring/generate.ts"],
+  site: ["the site in dist/site; takes the path below which it is served", "../site/main.ts"],
   tables: ["rights.md, settings.md and sql.md in docs/reference", "./tables.ts"],
+  words: ["nothing: it counts the words of the pages that are written by hand", "./words.ts"],
 });

@@ -1,0 +1,157 @@
+/**
+ * Builds the documentation's site, and reads it in a browser. The pictures stay in `dist/site-pictures`.
+ *
+ * @module
+ */
+import { assert, assertEquals } from "@std/assert";
+import { globSync } from "node:fs";
+import { basename, extname, join } from "node:path";
+import { type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
+import { LAPTOP, PHONE } from "../../kits/browser/page_kit.ts";
+import { needing } from "../../kits/programs.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { buildSite } from "../../tools/site/build.ts";
+
+const SITE = { base: "/pgraft/", repository: "https://git.example.com/pgraft", commit: "main" };
+const PICTURES = join(REPOSITORY_ROOT, "dist/site-pictures");
+const TYPES: Readonly<Record<string, string>> = {
+  ".html": "text/html",
+  ".js": "text/javascript",
+  ".css": "text/css",
+  ".svg": "image/svg+xml",
+};
+
+/** What somebody in trouble would type, for each page of `docs/disasters`. */
+const SEARCHES: Readonly<Record<string, string>> = {
+  "dropped-table": "dropped table",
+  "expired-certificate": "certificate expired",
+  "failed-upgrade": "upgrade failed",
+  "full-disk": "disk full",
+  "leaked-secret": "leaked secret",
+  "leave": "leave pgraft",
+  "lost-majority": "lost majority",
+  "lost-site": "site lost",
+  "lost-wal": "lost wal",
+  "no-primary": "no primary",
+  "node-lost": "machine down",
+  "restore": "restore backup",
+  "troubleshooting": "troubleshooting",
+  "two-clusters": "two clusters",
+};
+/** A reader in a hurry looks no further. */
+const FIRST_RESULTS = 3;
+
+function serve(folder: string): Deno.HttpServer<Deno.NetAddr> {
+  const files = new Set(globSync("**/*.*", { cwd: folder }));
+  return Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, async (request) => {
+    const path = new URL(request.url).pathname.replace(SITE.base, "") || "index.html";
+    if (!files.has(path)) return new Response(null, { status: 404 });
+    const headers = { "content-type": TYPES[extname(path)] ?? "application/octet-stream" };
+    return new Response(await Deno.readFile(join(folder, path)), { headers });
+  });
+}
+
+function titleOf(path: string): string {
+  const [heading = ""] = /(?<=^# ).+/m.exec(Deno.readTextFileSync(join(REPOSITORY_ROOT, "docs", path))) ?? [];
+  return heading.replaceAll("`", "");
+}
+
+/** Loads the front page, and waits until its script has taken over. */
+async function load(tab: BrowserTab, root: string): Promise<void> {
+  await tab.goTo(root);
+  await tab.run(`new Promise(function wait(done) {
+    document.readyState === "complete" && document.querySelector("#app").__vue_app__ ? done() : setTimeout(wait, 20, done);
+  })`);
+}
+
+/** Follows the link to a page, also if it is hidden. That is much quicker than loading it. */
+async function open(tab: BrowserTab, path: string): Promise<void> {
+  const href = SITE.base + path.replace("README.md", "").replace(".md", ".html");
+  await tab.run(`document.querySelector('a[href="${href}"]').click()`);
+  await tab.untilText("h1", titleOf(path));
+}
+
+async function assertShowsSteps(tab: BrowserTab, disaster: string): Promise<void> {
+  await tab.untilText("h1", titleOf(`disasters/${disaster}.md`));
+  const isOnScreen = await tab.run(`new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(() => {
+    const { top } = document.querySelector("h1 + ol > li").getBoundingClientRect();
+    done(top > 0 && top < innerHeight / 2);
+  })))`);
+  assert(isOnScreen, `The first step of ${disaster} is not on the screen`);
+}
+
+async function keepPicture(tab: BrowserTab, name: string): Promise<void> {
+  await Deno.mkdir(PICTURES, { recursive: true });
+  await Deno.writeFile(join(PICTURES, `${name}.png`), await tab.picture("screen"));
+}
+
+Deno.test({
+  ...needing("the documentation's site in a browser", "chromium"),
+  async fn(t): Promise<void> {
+    await using stack = new AsyncDisposableStack();
+    const folder = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
+    await buildSite(folder, SITE);
+    const root = `http://127.0.0.1:${stack.use(serve(folder)).addr.port}${SITE.base}`;
+    const tab = await stack.use(await startBrowser()).openTab();
+    const pages = globSync("**/*.md", { cwd: join(REPOSITORY_ROOT, "docs") });
+    const disasters = pages.filter((path) => path.startsWith("disasters/")).map((path) => basename(path, ".md"));
+    await tab.setScreen(PHONE);
+    await load(tab, root);
+
+    await t.step("two clicks lead from the front page to the steps for each disaster", async () => {
+      for (const disaster of disasters) {
+        await open(tab, "README.md");
+        await tab.click("main a", "the disasters");
+        await tab.click(`main a[href$="/${disaster}.html"]`);
+        await assertShowsSteps(tab, disaster);
+      }
+      await keepPicture(tab, "phone-disaster");
+    });
+
+    await t.step("so does one search", async () => {
+      assertEquals(Object.keys(SEARCHES).sort(), disasters.toSorted());
+      for (const [disaster, words] of Object.entries(SEARCHES)) {
+        await open(tab, "README.md");
+        await tab.click("#local-search button");
+        await tab.type("#localsearch-input", words);
+        const title = titleOf(`disasters/${disaster}.md`);
+        // The result for the top of a page has only its title, and that for a section has the section's too.
+        const result = `#localsearch-list > :nth-child(-n + ${FIRST_RESULTS}) a[aria-label="${title}"]`;
+        await tab.untilText(result, title);
+        if (disaster === "full-disk") await keepPicture(tab, "phone-search");
+        await tab.click(result);
+        await assertShowsSteps(tab, disaster);
+      }
+    });
+
+    await t.step("no page is wider than a phone, and all pictures load", async () => {
+      const faulty: string[] = [];
+      for (const path of pages) {
+        await open(tab, path);
+        const isFine = await tab.run(`Promise.all([...document.images].map((image) => image.decode()))
+          .then(() => document.documentElement.scrollWidth <= ${PHONE.width}, () => false)`);
+        if (!isFine) faulty.push(path);
+      }
+      assertEquals(faulty, []);
+      await open(tab, "README.md");
+      await keepPicture(tab, "phone-front");
+    });
+
+    await t.step("the sidebar leads to a page, whose links to source files lead to the repository", async () => {
+      await tab.setScreen(LAPTOP);
+      await load(tab, root);
+      await keepPicture(tab, "laptop-front");
+      await tab.click("aside h2", "Internals");
+      await tab.click("aside a", "Architecture");
+      await tab.untilText(`a[href="${SITE.repository}/blob/main/server/node.ts"]`, "node.ts");
+      await tab.setScreen({ ...LAPTOP, scheme: "dark" });
+      await open(tab, "internals/how-failover-works.md");
+      await keepPicture(tab, "laptop-failover");
+    });
+
+    await t.step("no script has failed, and nothing was asked of another server", () => {
+      assertEquals(tab.complaints, []);
+      assertEquals(tab.requests.filter((url) => !url.startsWith(root) && !url.startsWith("data:")), []);
+    });
+  },
+});

@@ -1,0 +1,31 @@
+// VitePress's configuration. build.ts copies it beside the pages, and writes site.json.
+import { readFileSync } from "node:fs";
+
+const { base, sidebar, repository } = JSON.parse(readFileSync(".vitepress/site.json", "utf8"));
+
+/** The anchor that GitHub gives to a heading, so that one link works there and here. */
+function slugify(heading: string): string {
+  return heading.toLowerCase().replace(/[^\p{L}\p{N}_ -]/gu, "").replaceAll(" ", "-");
+}
+
+/** Ranks the steps for a disaster first, and the long references last. It runs in the browser. */
+function boostDocument(id: string): number {
+  if (id.includes("/disasters/")) return 3;
+  return /\/(reference|internals)\//.test(id) ? 0.5 : 1;
+}
+
+export default {
+  title: "pgraft",
+  description: "High availability for PostgreSQL",
+  base,
+  srcDir: "pages",
+  head: [["link", { rel: "icon", href: "data:," }]],
+  markdown: { anchor: { slugify }, attrs: { disable: true }, html: false },
+  themeConfig: {
+    sidebar,
+    nav: [{ text: "Something is broken", link: "/disasters/troubleshooting" }],
+    socialLinks: repository ? [{ icon: "github", link: repository }] : [],
+    outline: [2, 3],
+    search: { provider: "local", options: { miniSearch: { searchOptions: { boostDocument } } } },
+  },
+};
