@@ -18,7 +18,7 @@ import {
   applyToWebhook,
   findingsToTell,
   type News,
-  newsOfChange,
+  newsOfChanges,
   newsOfFindings,
   NO_WEBHOOK,
   SETTLE_MS,
@@ -163,10 +163,8 @@ export class Webhook {
     if (node.raft.leadership().role !== "leader" || node.state(WEBHOOK).target === null) return box.forget();
     // A new leader may not have applied what the former one has delivered.
     let { epoch, count } = await node.read(() => node.state(WEBHOOK));
-    for (const record of node.state(CLUSTER).history) {
-      if (record.epoch <= epoch || record.openedAtMs === null) continue;
-      await box.add(newsOfChange(record, (id) => node.knownName(id) ?? node.nameOf(id)), count++, record.openedAtMs);
-    }
+    const changes = newsOfChanges(node.state(CLUSTER).history, epoch, (id) => node.knownName(id) ?? node.nameOf(id));
+    for (const { news, atMs } of changes) await box.add(news, count++, atMs);
     const { findings } = this.cluster();
     await box.compare(findingsToTell(findings), symptomsOf(findings));
     await box.send();

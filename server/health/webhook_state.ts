@@ -1,3 +1,4 @@
+import type { NameOf } from "../../base/mod.ts";
 import type { HistoryRecord } from "../../pg/cluster/mod.ts";
 import { describeEpochEnd, describeLoss } from "../ha/history_texts.ts";
 import { type FindingJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
@@ -10,6 +11,25 @@ export const MAX_WAITING_MESSAGES = 100;
 export const SETTLE_MS = 10_000;
 /** A change of primary has its own message, and a backup runs every night. */
 const UNTOLD_CODES = ["failover", "backup_job"];
+/** These findings end although nothing has changed. */
+const SHOWN_FOR_A_DAY = ["one_copy", "damage"];
+/** The findings that the rules show in the place of another, when things get worse. */
+const REPLACED_BY: Readonly<Record<string, readonly string[]>> = {
+  certificate: ["certificate_ends"],
+  lag: ["replay_lag"],
+  replay_lag: ["lag"],
+  no_candidate: ["degraded"],
+  zones: ["one_zone"],
+  backup_behind: ["backup_upload"],
+  backup_unaudited: ["backup_upload", "backup_behind"],
+  backup_copy_damaged: ["backup_past_damaged", "backup_damaged"],
+  backup_past_damaged: ["backup_damaged"],
+  backup_gap: ["backup_damaged"],
+  backup_missing: ["backup_gap", "backup_damaged"],
+  backup_overdue: ["backup_missing", "backup_gap", "backup_damaged"],
+  backup_untested: ["backup_test_overdue", "backup_test_failed"],
+  backup_test_overdue: ["backup_test_failed"],
+};
 
 export interface WebhookTarget {
   readonly url: string;
@@ -131,18 +151,45 @@ export function newsOfFindings(
     });
   }
   for (const finding of open) {
-    // Nobody knows whether a disk is still full while its member can't be measured.
-    const mayHold = [...present, ...others].some((one) =>
-      keyOf(one) === keyOf(finding) || one.member === finding.member && ["silent", "unmeasured"].includes(one.code)
-    );
-    if (mayHold) continue;
-    const text = `this is over: ${finding.title}.`;
+    if ([...present, ...others].some((one) => mayHoldBehind(finding, one))) continue;
+    const verdict = SHOWN_FOR_A_DAY.includes(finding.code) ? "status no longer shows this" : "this is over";
+    const text = `${verdict}: ${finding.title}.`;
     news.set(`ended ${keyOf(finding)}`, { event: "finding.ended", severity: "notice", text, finding });
   }
   return news;
 }
 
-export function newsOfChange(record: HistoryRecord, nameOf: (id: number) => string): News {
+/** Whether a finding that was told may still be true, given a present one. */
+function mayHoldBehind(told: ToldFinding, now: ToldFinding): boolean {
+  // What is wrong with the database moves with the primary, and keeps its title.
+  if (keyOf(now) === keyOf(told) || now.title === told.title) return true;
+  // Most rules need a primary that takes writes.
+  if (now.code === "not_writable") return told.code !== "silent";
+  if (now.member !== told.member) return false;
+  // Nobody knows whether a disk is still full while its member can't be measured.
+  if (now.code === "silent" || now.code === "unmeasured") return true;
+  if (now.code === "server") return told.code !== "silent" && told.code !== "disk";
+  return REPLACED_BY[told.code]?.includes(now.code) ?? false;
+}
+
+/** The primaries that have opened after an epoch. Each also answers for what the attempts before it have given up. */
+export function newsOfChanges(
+  history: readonly HistoryRecord[],
+  toldEpoch: number,
+  nameOf: NameOf,
+): { readonly news: News; readonly atMs: number }[] {
+  const changes = [];
+  let possibleLoss: HistoryRecord["possibleLoss"] = null;
+  for (const record of history.filter(({ epoch }) => epoch > toldEpoch)) {
+    possibleLoss ??= record.possibleLoss;
+    if (record.openedAtMs === null) continue;
+    changes.push({ news: newsOfChange({ ...record, possibleLoss }, nameOf), atMs: record.openedAtMs });
+    possibleLoss = null;
+  }
+  return changes;
+}
+
+function newsOfChange(record: HistoryRecord, nameOf: NameOf): News {
   const { epoch, kind, reason, detail } = record;
   const possibleLoss = record.possibleLoss && describeLoss(record.possibleLoss);
   const [from, to] = [record.from === 0 ? null : nameOf(record.from), nameOf(record.to)];

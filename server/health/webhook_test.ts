@@ -1,8 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
+import type { HistoryRecord } from "../../pg/cluster/mod.ts";
 import { webhookBody } from "./webhook_delivery.ts";
 import {
   applyToWebhook,
   MAX_WAITING_MESSAGES,
+  newsOfChanges,
   newsOfFindings,
   NO_WEBHOOK,
   type ToldFinding,
@@ -43,6 +45,51 @@ Deno.test("a finding is news when it begins, gets worse, or is known to have end
   for (const [open, present, others, news] of cases) {
     assertEquals([...newsOfFindings(open, present, others).keys()], news);
   }
+});
+
+Deno.test("a finding is not over while a worse one stands in its place, or keeps it from being seen", () => {
+  const ofCluster = (code: string): ToldFinding => ({ ...finding(code), member: null });
+  const cases: [told: ToldFinding, now: ToldFinding, isOver: boolean][] = [
+    [finding("certificate"), finding("certificate_ends"), false],
+    [finding("certificate"), finding("certificate_ends", "problem", "n3"), true],
+    [finding("lag"), finding("server"), false],
+    [finding("wraparound"), finding("server"), false],
+    [finding("wraparound"), finding("wraparound", "problem", "n3"), false],
+    [finding("silent"), finding("server"), true],
+    [finding("disk"), finding("server"), true],
+    [finding("silent"), ofCluster("not_writable"), true],
+    [ofCluster("one_zone"), ofCluster("not_writable"), false],
+    [ofCluster("no_candidate"), ofCluster("degraded"), false],
+    [ofCluster("backup_behind"), ofCluster("backup_upload"), false],
+    [ofCluster("backup_upload"), ofCluster("backup_key"), true],
+  ];
+  const wrong = cases.filter(([told, now, isOver]) => newsOfFindings([told], [], [now]).size !== Number(isOver));
+  assertEquals(wrong.map(([told, now]) => `${told.code}, then ${now.code}`), []);
+});
+
+Deno.test("a finding that is shown for a day only is not called over", () => {
+  const [news] = newsOfFindings([finding("one_copy")], [], []).values();
+  assertEquals(news?.text, "status no longer shows this: one_copy.");
+});
+
+Deno.test("a primary that opens after a forced one that never did is told with that loss", () => {
+  const record = (epoch: number, fields: Partial<HistoryRecord> = {}): HistoryRecord =>
+    ({
+      epoch,
+      kind: "failover",
+      from: 1,
+      to: 2,
+      detail: { kind: "stopped" },
+      possibleLoss: null,
+      openedAtMs: epoch,
+      ...fields,
+    }) as HistoryRecord;
+  const history = [record(1), record(2, { possibleLoss: { kind: "forced" }, openedAtMs: null }), record(3), record(4)];
+  const told = newsOfChanges(history, 1, String);
+  assertEquals(told.map(({ news, atMs }) => [atMs, news.severity, news.text.split(". ").at(-1)]), [
+    [3, "problem", "Commits may be missing, because it was forced."],
+    [4, "warning", "No acknowledged commit was lost."],
+  ]);
 });
 
 Deno.test("the outbox refuses a former leader's message, is bounded, and moves to a new URL", () => {
