@@ -13,6 +13,8 @@ import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";
 
 /** A shorter wait for a lock is everyday work. */
 const LONG_LOCK_WAIT_MS = 3000;
+/** An archiver that works takes some file within this time. It may sleep for a minute first. */
+const ARCHIVE_WAIT_MS = 120_000;
 
 /** What the rules need of a member beyond its agent's report. */
 export interface Measured {
@@ -221,6 +223,14 @@ select datname as database, datcollversion as recorded, here
 from pg_catalog.pg_database, pg_catalog.pg_database_collation_actual_version(oid) as here
 where datcollversion <> here order by 1 limit ${MAX_DATABASES}`;
 
+/** PostgreSQL counts no failure for a command that is not found, is killed or hangs. Only the waiting files show it. */
+const IS_ARCHIVE_FAILING = `
+select case when pg_catalog.current_setting('archive_mode') = 'off' or pg_catalog.pg_is_in_recovery() then false
+  when last_failed_time > coalesce(last_archived_time, '-infinity') then true
+  when last_archived_time > since then false
+  else exists (select from pg_catalog.pg_ls_archive_statusdir() where name like '%.ready' and modification < since) end
+from pg_catalog.pg_stat_archiver, lateral (select pg_catalog.now() - '${ARCHIVE_WAIT_MS} ms'::pg_catalog.interval as since) as waited`;
+
 /** PostgreSQL 14 keeps neither the errors of a subscription nor the version of a database's collation. */
 function rowsSince15(major: number, query: string): string {
   return major < 15 ? "'[]'::pg_catalog.json" : `array(select pg_catalog.to_json(one) from (${query}) as one)`;
@@ -260,8 +270,7 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
   pg_catalog.current_setting('shared_buffers') as "sharedBuffers",
   pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint as "nextXid",
   (select pg_catalog.max(pg_catalog.age(datfrozenxid)) from pg_catalog.pg_database) as "oldestXidAge",
-  pg_catalog.current_setting('archive_mode') <> 'off' and exists (select from pg_catalog.pg_stat_archiver
-    where last_failed_time > coalesce(last_archived_time, '-infinity')) as "isArchiveFailing",
+  (${IS_ARCHIVE_FAILING}) as "isArchiveFailing",
   case when not pg_catalog.pg_is_in_recovery() then (
     select case when setting::boolean then sourcefile end from pg_catalog.pg_file_settings
     where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile",

@@ -218,7 +218,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       yield problem(
         "archive_command",
         "archive_command fails",
-        "Its archive lacks the newest commits. Archiving fails, so WAL piles up",
+        "Its archive lacks the newest commits. Archiving fails or hangs, so WAL piles up",
         serverLog(member),
       );
     }
