@@ -93,11 +93,6 @@ export function parameterStatus(name: string, value: string): RawText {
   return encodeRawMessage("S", cString(name) + cString(value));
 }
 
-/** `payload` must be ASCII. */
-export function encodeNotification(channel: string, payload: string): RawText {
-  return encodeRawMessage("A", rawInteger(0) + cString(channel) + cString(payload));
-}
-
 /** All columns have the type text. */
 export function rowDescription(names: readonly string[]): RawText {
   // No table and column; the type, of variable size and without a modifier; the text format.

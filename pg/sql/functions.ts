@@ -8,9 +8,6 @@ const MEMBERS_WAIT_MS = 75_000;
  */
 export const BRIDGE_PORTS = [7434, 7435] as const;
 
-/** The hint with which the bridge refuses a connection. It proves to the SQL caller that the call did not start. */
-export const NOT_ADMITTED_HINT = "Nothing happened: try again";
-
 const CLUSTER_STATUS = "node_id integer, current_term bigint, leader_id bigint, state text, num_nodes integer, " +
   "messages_processed bigint, heartbeats_sent bigint, elections_triggered bigint";
 const LOG_STATS = "log_size bigint, last_index bigint, commit_index bigint, last_applied bigint, " +

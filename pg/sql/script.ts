@@ -1,5 +1,5 @@
 import { quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
-import { BRIDGE_PORTS, NOT_ADMITTED_HINT, SQL_FUNCTIONS } from "./functions.ts";
+import { BRIDGE_PORTS, SQL_FUNCTIONS } from "./functions.ts";
 import { EXTENSION_VERSION, type SqlField, type SqlFunction, type SqlView } from "./rows.ts";
 import { SQL_VIEWS } from "./views.ts";
 
@@ -7,11 +7,6 @@ const PINNED = "SET search_path = pg_catalog, pg_temp";
 /** The timeout of a view's call to the agent. */
 const VIEW_WAIT_MS = 10_000;
 const HEAD = "-- Written by pgraft from its table of functions, and written anew when it is not the same.";
-/** Matches libpq's error when nothing listens, and the bridge's hint when it refuses a connection. */
-const NOTHING_HAPPENED = `Is the server running locally|HINT:  ${NOT_ADMITTED_HINT}`;
-
-/** The maximum length of a hex-encoded call that is sent in the startup packet. */
-const MAX_STARTUP_CALL_LENGTH = 60_000;
 
 interface ExtensionFile {
   readonly name: string;
@@ -264,7 +259,6 @@ const DBLINK = [
   ["dblink_is_busy", "text", "integer"],
   ["dblink_error_message", "text", "text"],
   ["dblink_get_connections", "", "text[]"],
-  ["dblink_get_notify", "text, OUT channel text, OUT pid integer, OUT payload text", "SETOF record"],
   ["dblink_get_result", "text", "SETOF record"],
 ] as const;
 
@@ -295,14 +289,10 @@ LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
  * Defines the function that calls the bridge of the local agent. Only its owner may execute it. A session cannot change
  * the target: the address comes from settings that are fixed on the server's command line.
  *
- * A short call is sent in libpq's `options`. The agent completes the startup when it has the result, and sends the
- * result as a notification. So the call takes one round trip and needs no polling: `pg_sleep` takes at least 2 ms, and
- * busy polling takes a CPU from the agents. For a slow call the agent completes the startup first, and the function
- * requests the result. Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function then polls.
+ * Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function polls for the result.
  *
- * If a connection that carried a change fails, the change may have been applied, unless nothing listened or the bridge
- * refused the connection. Both cases are recognized by their unique error texts. If the connection has ended before the
- * query is sent, dblink raises no error and returns no row.
+ * If the connection fails after the login, a change may have been applied. If it has ended before the query is sent,
+ * dblink raises no error and returns no row.
  */
 function callSql(create: string): string {
   const [port, other] = BRIDGE_PORTS;
@@ -312,7 +302,6 @@ DECLARE
   line CONSTANT text := 'pgraft bridge';
   deadline CONSTANT timestamptz := clock_timestamp() + wait_ms * interval '1 ms';
   call CONSTANT text := encode(convert_to(json_build_object('operation', operation, 'arguments', arguments)::text, 'UTF8'), 'hex');
-  is_short CONSTANT boolean := length(call) <= ${MAX_STARTUP_CALL_LENGTH};
   place text;
   is_in boolean := false;
   looks integer := 0;
@@ -327,27 +316,20 @@ BEGIN
     '''' || regexp_replace(btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "'),
       '([\\\\''])', '\\\\\\1', 'g') || '''',
     CASE current_setting('port') WHEN '${port}' THEN '${other}' ELSE '${port}' END);
-  IF is_short THEN
-    PERFORM pgraft._dblink_connect(line, place || ' options=' || call);
-    SELECT n.payload INTO answer FROM pgraft._dblink_get_notify(line) AS n;
-  ELSE
-    PERFORM pgraft._dblink_connect(line, place);
-  END IF;
+  PERFORM pgraft._dblink_connect(line, place);
   is_in := true;
-  IF answer IS NULL THEN
-    PERFORM pgraft._dblink_send_query(line, CASE WHEN is_short THEN 'ANSWER' ELSE 'CALL ' || call END);
-    WHILE pgraft._dblink_is_busy(line) = 1 LOOP
-      looks := looks + 1;
-      CONTINUE WHEN looks < 100;
-      IF pgraft._dblink_error_message(line) <> 'OK' OR clock_timestamp() > deadline THEN
-        RAISE connection_failure;
-      END IF;
-      PERFORM pg_sleep(CASE WHEN looks < 200 THEN 0.001 ELSE 0.01 END);
-    END LOOP;
-    SELECT t.answer INTO answer FROM pgraft._dblink_get_result(line) AS t(answer text);
-    IF answer IS NULL THEN
+  PERFORM pgraft._dblink_send_query(line, 'CALL ' || call);
+  WHILE pgraft._dblink_is_busy(line) = 1 LOOP
+    looks := looks + 1;
+    CONTINUE WHEN looks < 100;
+    IF pgraft._dblink_error_message(line) <> 'OK' OR clock_timestamp() > deadline THEN
       RAISE connection_failure;
     END IF;
+    PERFORM pg_sleep(CASE WHEN looks < 200 THEN 0.001 ELSE 0.01 END);
+  END LOOP;
+  SELECT t.answer INTO answer FROM pgraft._dblink_get_result(line) AS t(answer text);
+  IF answer IS NULL THEN
+    RAISE connection_failure;
   END IF;
   PERFORM pgraft._dblink_disconnect(line);
   RETURN answer::json;
@@ -358,7 +340,7 @@ EXCEPTION WHEN query_canceled OR OTHERS THEN
   END IF;
   IF sqlstate <> (CASE WHEN is_in THEN '08006' ELSE '08001' END) THEN
     RAISE;
-  ELSIF changes AND (is_in OR is_short AND why !~ '${NOTHING_HAPPENED}') THEN
+  ELSIF is_in AND changes THEN
     RAISE EXCEPTION 'The pgraft agent of this node has not answered %', operation
       USING ERRCODE = '40003', DETAIL = why,
         HINT = 'It may have happened, or may happen yet: look before you repeat it.';

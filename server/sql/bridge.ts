@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { messageOf, nullIfMissing, pause, Scope, systemClock, withTimeout } from "../../base/mod.ts";
 import { errorResponse } from "../../pg/protocol/mod.ts";
-import { bridgePort, NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
+import { bridgePort } from "../../pg/sql/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import { MAX_CONNECTIONS } from "./context.ts";
@@ -88,7 +88,7 @@ function refuse(connection: ClientConnection): Promise<void> {
       severity: "FATAL",
       sqlState: "53300",
       message: `The bridge serves ${MAX_CONNECTIONS} clients already`,
-      hint: `${NOT_ADMITTED_HINT}.`,
+      hint: "Nothing happened: try again.",
     }),
     REFUSE_TIMEOUT_MS,
   ).catch(logAtDebug("A client of the bridge did not learn why it was refused"));

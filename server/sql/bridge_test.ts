@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { Scope } from "../../base/mod.ts";
-import type { ProposeOptions, RaftServer } from "../../raft/mod.ts";
+import { type ProposeOptions, RaftError, type RaftServer } from "../../raft/mod.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
 import { type AuditedCall, type AuditLog, AuditTrail } from "../platform/observe/audit.ts";
 import { proposerOn } from "../../tests/kits/server/node_kit.ts";
@@ -15,8 +15,7 @@ Deno.test("the bridge records the calls that change something, with the names of
   const audit: AuditLog = { isEnabled: () => true, record: (one) => audited.push(one) };
   await withSocket(await contextBeforeBootstrap(), async (path) => {
     for (const [operation, ...values] of [["pgraft_get_leader"], ["pgraft_kv_put", "a", "b"]] as const) {
-      using conn = (await bring(path, operation, values)).conn;
-      await conn.write(packet("Q", "ANSWER\0"));
+      using conn = await sendCall(path, operation, values);
       await untilReady(conn);
     }
   }, audit);
@@ -38,16 +37,22 @@ Deno.test("the bridge disconnects a client that does not speak its protocol, and
     }
   }));
 
-/** A client on the socket that brings a call along, and what it is told until it is let in. */
-async function bring(
+function encodeCall(operation: string, values: readonly string[] = []): string {
+  return new TextEncoder().encode(JSON.stringify({ operation, arguments: values })).toHex();
+}
+
+/** Logs in and sends a call, without reading its result. */
+async function sendCall(
   path: string,
   operation: string,
   values: readonly string[] = [],
-): Promise<{ readonly conn: Deno.Conn; readonly told: string }> {
+  options = "",
+): Promise<Deno.Conn> {
   const conn = await Deno.connect({ transport: "unix", path });
-  const call = new TextEncoder().encode(JSON.stringify({ operation, arguments: values })).toHex();
-  await conn.write(packet("", `\0\x03\0\0user\0pgraft\0options\0${call}\0\0`));
-  return { conn, told: await untilReady(conn) };
+  await conn.write(packet("", `\0\x03\0\0user\0pgraft\0options\0${options}\0\0`));
+  await untilReady(conn);
+  await conn.write(packet("Q", `CALL ${encodeCall(operation, values)}\0`));
+  return conn;
 }
 
 function packet(type: string, body: string): Uint8Array {
@@ -84,57 +89,45 @@ async function withSocket(
   }
 }
 
-Deno.test("a call in the startup message is answered with the startup response", async () =>
-  withSocket(await contextBeforeBootstrap(), async (path) => {
-    const { conn, told } = await bring(path, "pgraft_get_leader");
-    using _ = conn;
-    assertMatch(told, /A\0\0\0.\0{4}answer\0\{"value":0\}\0Z/s);
-  }));
+Deno.test("a call in the startup message, which any role can have PostgreSQL send, is not run", async () => {
+  const audited: AuditedCall[] = [];
+  const audit: AuditLog = { isEnabled: () => true, record: (one) => audited.push(one) };
+  await withSocket(await contextBeforeBootstrap(), async (path) => {
+    using conn = await sendCall(path, "pgraft_get_leader", [], encodeCall("pgraft_kv_reset"));
+    assertMatch(await untilReady(conn), /D.*\{"value":0\}/s);
+  }, audit);
+  assertEquals(audited, []);
+});
 
-Deno.test("a startup call that fails reports its error when the result is fetched", async () =>
+Deno.test("an unknown call is refused", async () =>
   withSocket(await contextBeforeBootstrap(), async (path) => {
-    const { conn, told } = await bring(path, "nothing");
-    using _ = conn;
-    assertEquals(told.includes("answer"), false);
-    await conn.write(packet("Q", "ANSWER\0"));
+    using conn = await sendCall(path, "nothing");
     assertMatch(await untilReady(conn), /C42883\0/);
   }));
 
-Deno.test("a slow startup call does not delay the login", async () => {
-  const done = Promise.withResolvers<void>();
-  const context = await contextBeforeBootstrap();
-  const raft = { read: () => done.promise } as unknown as RaftServer;
-  Object.assign(context.node, { stage: "running", raft, internal: proposerOn(raft) });
-  await withSocket(context, async (path) => {
-    const { conn, told } = await bring(path, "pgraft_log_sync_with_leader");
-    using _ = conn;
-    assertEquals(told.includes("answer"), false);
-    await conn.write(packet("Q", "ANSWER\0"));
-    const answer = untilReady(conn);
-    done.resolve();
-    assertMatch(await answer, /D.*\{"value":true\}/s);
-  });
-});
-
 Deno.test("a change whose client has gone before a leader took it is not wanted any more", async () => {
   const asked = Promise.withResolvers<() => boolean>();
+  const proposal = Promise.withResolvers<never>();
   const context = await contextBeforeBootstrap();
   const raft = {
     leadership: () => ({ leaderId: 1 }),
     proposeOperation: (_: unknown, { isWanted }: Required<ProposeOptions>) => {
       asked.resolve(isWanted);
-      return new Promise(() => {});
+      return proposal.promise;
     },
   } as unknown as RaftServer;
   Object.assign(context.node, { stage: "running", raft, internal: proposerOn(raft) });
   await withSocket(context, async (path) => {
-    const { conn } = await bring(path, "pgraft_kv_reset");
+    const conn = await sendCall(path, "pgraft_kv_reset");
     const isWanted = await asked.promise;
     assertEquals(isWanted(), true);
     conn.close();
     for (let rounds = 0; isWanted() && rounds < MAX_ROUNDS; rounds++) {
-      (await bring(path, "pgraft_test")).conn.close();
+      using other = await sendCall(path, "pgraft_test");
+      await untilReady(other);
     }
-    assertEquals(isWanted(), false);
+    const wasWanted = isWanted();
+    proposal.reject(new RaftError("no_quorum", "No leader took it"));
+    assertEquals(wasWanted, false);
   });
 });

@@ -1,9 +1,8 @@
-import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
+import { messageOf } from "../../base/mod.ts";
 import {
   bytesOfRawText,
   commandComplete,
   dataRow,
-  encodeRawText,
   type ErrorFields,
   errorResponse,
   parameterStatus,
@@ -20,7 +19,7 @@ import { logger } from "../platform/observe/logger.ts";
 import { type ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import type { BridgeContext } from "./context.ts";
 import { executeCall, isMutatingCall } from "./execute_statement.ts";
-import { readStartup, sendReady } from "./startup.ts";
+import { acceptLogin } from "./startup.ts";
 import { type BridgeCall, type BridgeStatement, parseStatement, SqlProblem, toSqlError } from "./statement.ts";
 
 /** How long a session may be idle. */
@@ -30,12 +29,6 @@ const WRITE_TIMEOUT_MS = 10_000;
 /** The maximum expansion of a value in a call: JSON escapes, then hexadecimal. */
 const CALL_RATIO = 12;
 const CALL_OVERHEAD_BYTES = 65_536;
-/**
- * How long the startup response is delayed for the result of the startup call. A client that waits there wakes at once.
- */
-const STARTUP_CALL_WAIT_MS = 50;
-/** The longest result that is sent with the startup response: PostgreSQL's limit for a notification. */
-const MAX_STARTUP_RESULT_CHARS = 8000;
 
 const LOG = logger("bridge");
 /** The arguments that the SQL body of pgraft_execute passes to the agent. */
@@ -50,10 +43,8 @@ export interface SessionOptions {
 
 /** Serves one client until it disconnects or violates the protocol. */
 export async function serveSession(connection: ClientConnection, options: SessionOptions): Promise<void> {
-  const startup = await readStartup(connection);
-  if (startup === null) return;
   const { node } = options.context;
-  const { call } = startup;
+  if (!await acceptLogin(connection, node.version)) return;
   const maxBytes = CALL_OVERHEAD_BYTES + CALL_RATIO * node.config.raft.maxEntrySizeBytes;
   const gone = new AbortController();
   // Reading one message ahead detects a disconnect while a call is running.
@@ -62,11 +53,7 @@ export async function serveSession(connection: ClientConnection, options: Sessio
     message.then((said) => said && said.type !== "X" || gone.abort(), () => gone.abort());
     return message;
   };
-  const run = (body: RawText, startupCall: Promise<Outcome> | null): Promise<Outcome> =>
-    runQuery({ ...options, signal: gone.signal }, body, startupCall);
   let ahead = readAhead();
-  const startupCall = call === null ? null : run(encodeRawText(`CALL ${call}`), null);
-  await sendReady(connection, node.version, startupCall && await earlyResult(startupCall));
   // The extension's calls and results are ASCII, which all of its encodings include.
   let isUtf8 = true;
   while (true) {
@@ -74,7 +61,7 @@ export async function serveSession(connection: ClientConnection, options: Sessio
     if (message === null || message.type === "X") return;
     if (message.type !== "Q") throw new ClientProtocolError("The bridge speaks the simple query protocol only");
     ahead = readAhead();
-    const outcome = await run(message.body, startupCall);
+    const outcome = await runQuery({ ...options, signal: gone.signal }, message.body);
     if (outcome.kind === "done" && outcome.encoding !== null) isUtf8 = outcome.encoding === "UTF8";
     const answer = outcome.kind === "done"
       ? outcome.messages
@@ -92,22 +79,12 @@ type Outcome =
   | {
     readonly kind: "done";
     readonly messages: RawText;
-    /** The JSON result of an extension call; null for other statements. */
-    readonly json: string | null;
     /** The session's new encoding; null if unchanged. */
     readonly encoding: string | null;
   }
   | { readonly kind: "failed"; readonly fields: ErrorFields };
 
-/** Returns the result of the startup call if it is ready in time and short enough, else null. */
-async function earlyResult(outcome: Promise<Outcome>): Promise<string | null> {
-  const limits = { clock: systemClock(), timeoutMs: STARTUP_CALL_WAIT_MS };
-  const first = (await withTimeout(outcome, limits))?.value;
-  if (first?.kind !== "done" || first.json === null) return null;
-  return first.json.length > MAX_STARTUP_RESULT_CHARS ? null : first.json;
-}
-
-async function runQuery(query: QueryContext, body: RawText, startupCall: Promise<Outcome> | null): Promise<Outcome> {
+async function runQuery(query: QueryContext, body: RawText): Promise<Outcome> {
   const { activity, clock } = query.context.node;
   const startedAtMs = clock.nowMs();
   const { signal } = query;
@@ -116,7 +93,6 @@ async function runQuery(query: QueryContext, body: RawText, startupCall: Promise
   try {
     const statement = parseStatement(textOfQuery(body));
     if (statement.kind === "call") call = statement;
-    if (statement.kind === "answer" && startupCall) return await startupCall;
     const outcome = await outcomeOf(query, statement, deadline);
     activity.ended(true);
     if (call) auditCall(query, call, "done", startedAtMs);
@@ -164,12 +140,10 @@ async function outcomeOf(
 ): Promise<Outcome> {
   const kind = "done";
   switch (statement.kind) {
-    case "answer":
-      throw new SqlProblem("55000", "The startup message contained no call");
     case "set_encoding": {
       const encoding = statement.encoding.toUpperCase();
       const messages = parameterStatus("client_encoding", encoding) + commandComplete("SET");
-      return { kind, messages, json: null, encoding };
+      return { kind, messages, encoding };
     }
     case "call": {
       const startedAtMs = context.node.clock.nowMs();
@@ -179,7 +153,7 @@ async function outcomeOf(
         LOG.info("Answered a call", { operation: statement.operation, ms });
       }
       const messages = rowDescription(["answer"]) + dataRow([json]) + commandComplete("SELECT 1");
-      return { kind, messages, json, encoding: null };
+      return { kind, messages, encoding: null };
     }
   }
 }

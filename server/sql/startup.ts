@@ -1,8 +1,6 @@
 import {
   CANCEL_REQUEST,
-  decodeRawText,
   encodeAuthentication,
-  encodeNotification,
   negotiateVersion,
   parameterStatus,
   PG_PROTOCOL_VERSION,
@@ -13,34 +11,26 @@ import { type ClientConnection, ClientProtocolError } from "./client_connection.
 
 /** The timeout for each message of the login. */
 const LOGIN_TIMEOUT_MS = 5000;
-/** The extension's startup message may contain a call. */
-const MAX_STARTUP_WITH_CALL_BYTES = 65_536;
-
-interface Startup {
-  /** The call that the message contains, in hexadecimal; null if there is none. */
-  readonly call: string | null;
-}
+/** PostgreSQL's own limit. */
+const MAX_STARTUP_BYTES = 10_000;
 
 /**
- * Reads the startup message; null if none comes. No password is needed, because only PostgreSQL's OS user can open the
- * socket. Call {@linkcode sendReady} next.
+ * Logs a client in. Returns false if no startup message comes.
+ *
+ * Only PostgreSQL's OS user can open the socket, but any role can have PostgreSQL do so, with dblink, postgres_fdw or a
+ * subscription. PostgreSQL closes such a connection after the login, unless it was asked for a password. So the bridge
+ * must never ask for one, and nothing in the startup message may have an effect.
  *
  * @throws {ClientProtocolError} If the client violates the protocol.
  */
-export async function readStartup(connection: ClientConnection): Promise<Startup | null> {
-  const { body = "" } = await connection.next(MAX_STARTUP_WITH_CALL_BYTES, LOGIN_TIMEOUT_MS, true) ?? {};
+export async function acceptLogin(connection: ClientConnection, version: string): Promise<boolean> {
+  const { body = "" } = await connection.next(MAX_STARTUP_BYTES, LOGIN_TIMEOUT_MS, true) ?? {};
   const code = rawIntegerAt(body);
-  if (body.length < 4 || code === CANCEL_REQUEST) return null;
+  if (body.length < 4 || code === CANCEL_REQUEST) return false;
   // libpq never asks for encryption on a Unix socket.
   if (code >>> 16 !== PG_PROTOCOL_VERSION >>> 16) throw new ClientProtocolError("The client speaks another protocol");
   if (code !== PG_PROTOCOL_VERSION) await connection.write(negotiateVersion(), LOGIN_TIMEOUT_MS);
-  const words = decodeRawText(body.slice(4)).split("\0");
-  return { call: words.find((_, at) => at % 2 === 1 && words[at - 1] === "options") ?? null };
-}
-
-/** Ends the login. `answer` is the result of the startup message's call, if that is ready. */
-export function sendReady(connection: ClientConnection, version: string, answer: string | null): Promise<void> {
-  return connection.write(
+  await connection.write(
     [
       encodeAuthentication("ok"),
       parameterStatus("server_version", `15.0 (pgraft ${version})`),
@@ -49,9 +39,9 @@ export function sendReady(connection: ClientConnection, version: string, answer:
       parameterStatus("DateStyle", "ISO, MDY"),
       parameterStatus("integer_datetimes", "on"),
       parameterStatus("standard_conforming_strings", "on"),
-      answer === null ? "" : encodeNotification("answer", answer),
       READY_FOR_QUERY,
     ].join(""),
     LOGIN_TIMEOUT_MS,
   );
+  return true;
 }

@@ -22,8 +22,6 @@ export interface BridgeCall {
 /** A parsed client statement. */
 export type BridgeStatement =
   | BridgeCall
-  /** Fetches the result of the call in the extension's startup message. */
-  | { readonly kind: "answer" }
   /** Sent by libpq if the database's encoding differs from the bridge's. */
   | { readonly kind: "set_encoding"; readonly encoding: string };
 
@@ -36,7 +34,6 @@ export type BridgeStatement =
 export function parseStatement(text: string): BridgeStatement {
   const call = CALL.exec(text);
   if (call) return parseCall(call[1] ?? "");
-  if (text === "ANSWER") return { kind: "answer" };
   const encoding = SET_ENCODING.exec(text)?.[1];
   if (encoding !== undefined) return { kind: "set_encoding", encoding };
   throw new Problem("bad_request", "This is pgraft's bridge, not PostgreSQL: call pgraft's functions in a database");

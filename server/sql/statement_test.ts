@@ -8,7 +8,6 @@ function call(operation: string, values: unknown): string {
 }
 
 const UNDERSTOOD: readonly (readonly [string, unknown])[] = [
-  ["ANSWER", { kind: "answer" }],
   ["SET client_encoding TO 'LATIN1'", { kind: "set_encoding", encoding: "LATIN1" }],
   [call("x", ["ü", null, 1, false]), { kind: "call", operation: "x", arguments: ["ü", null, 1, false] }],
 ];

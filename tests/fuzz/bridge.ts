@@ -68,8 +68,7 @@ function statements(random: Random): Bytes {
 function session(random: Random): Bytes {
   const brought = oneIn(random, 2) ? `options\0${call(random)}\0` : "";
   const first = startup(brought);
-  const answer = brought === "" ? new Uint8Array() : protocolMessage("Q", "ANSWER\0");
-  return join(oneIn(random, 5) ? mutate(random, first) : first, answer, statements(random));
+  return join(oneIn(random, 5) ? mutate(random, first) : first, statements(random));
 }
 
 function latin1(bytes: Uint8Array): string {
@@ -100,7 +99,7 @@ function createClient(input: Bytes): { readonly conn: Deno.Conn; heard(): Bytes 
   return { conn: conn as Deno.Conn, heard: () => join(...heard) };
 }
 
-const KINDS = "RSZTDCEAv";
+const KINDS = "RSZTDCEv";
 
 /** Checks that the bridge has sent only whole messages of known types. */
 function checkMessages(heard: Bytes): void {

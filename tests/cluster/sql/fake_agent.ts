@@ -1,13 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { NOT_ADMITTED_HINT } from "../../../pg/sql/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { assertFails, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
 
-/** How the fake agent treats calls. Except for `full`, it accepts a startup packet without a call immediately. */
+/** How the fake agent treats calls. */
 type Manner =
-  /** Hangs before completing the login of a call. */
+  /** Hangs before completing the login. */
   | "shut"
   /** Refuses every connection. */
   | "full"
@@ -15,7 +14,7 @@ type Manner =
   | "mute"
   /** Completes the login, and ends at once. */
   | "leaves"
-  /** Completes the login, and ends when it is asked for the result. */
+  /** Completes the login, and ends when the call comes. */
   | "dies"
   /** Answers the submission of an operation, and refuses the call that waits for it. */
   | "submits"
@@ -33,33 +32,37 @@ function message(type: string, body: string): Uint8Array {
 }
 
 const WELCOME = [message("R", "\0\0\0\0"), message("S", "client_encoding\0UTF8\0"), message("Z", "I")];
-const REFUSAL = message("E", `SFATAL\0C53300\0Mfull\0H${NOT_ADMITTED_HINT}.\0\0`);
-const SUBMITTED = message("A", '\0\0\0\0answer\0{"value":7}\0');
-const ANSWER = [
-  message("T", "\0\x01answer\0\0\0\0\0\0\0\0\0\0\x19\x7f\x7f\0\0\0\0\0\0"),
-  message("D", '\0\x01\0\0\0\x10{"value":"late"}'),
-  message("C", "SELECT 1\0"),
-  message("Z", "I"),
-];
+const REFUSAL = message("E", "SFATAL\0C53300\0Mfull\0\0");
+
+/** The JSON must be shorter than 128 characters. */
+function answerOf(json: string): Uint8Array[] {
+  return [
+    message("T", "\0\x01answer\0\0\0\0\0\0\0\0\0\0\x19\x7f\x7f\0\0\0\0\0\0"),
+    message("D", `\0\x01\0\0\0${String.fromCharCode(json.length)}${json}`),
+    message("C", "SELECT 1\0"),
+    message("Z", "I"),
+  ];
+}
 
 async function serve(conn: Deno.Conn, manner: Manner): Promise<void> {
   const write = async (messages: readonly Uint8Array[]): Promise<void> => {
     for (const bytes of messages) await conn.write(bytes);
   };
   const bytes = new Uint8Array(65_536);
-  const first = await conn.read(bytes);
+  await conn.read(bytes);
   if (manner === "full") return await write([REFUSAL]);
-  const startup = new TextDecoder().decode(bytes.subarray(0, first ?? 0));
-  if (manner === "submits") {
-    const waits = startup.includes(ENCODER.encode("pgraft_execute_wait").toHex());
-    await write(waits ? [REFUSAL] : WELCOME.toSpliced(-1, 0, SUBMITTED));
-  } else if (!startup.includes("options") || manner !== "shut") await write(WELCOME);
+  if (manner !== "shut") await write(WELCOME);
   if (manner === "leaves") return;
   while (await conn.read(bytes) !== null) {
     if (bytes[0] === "X".charCodeAt(0) || manner === "dies") return;
+    if (manner === "submits") {
+      const waits = new TextDecoder().decode(bytes).includes(ENCODER.encode("pgraft_execute_wait").toHex());
+      await write(waits ? [REFUSAL] : answerOf('{"value":7}'));
+      if (waits) return;
+    }
     if (manner !== "slow") continue;
     await new Promise((resolve) => setTimeout(resolve, SLOW_MS));
-    await write(ANSWER);
+    await write(answerOf('{"value":"late"}'));
   }
 }
 
@@ -110,7 +113,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   await asAgent(node, "shut", async () => {
     await Promise.all([
       assertFails(node, "select pgraft_get_leader()", "08001"),
-      assertFails(node, "select pgraft_append_log('x')", "40003"),
+      assertFails(node, "select pgraft_append_log('x')", "08001"),
     ]);
   });
   await asAgent(node, "mute", async () => {

@@ -357,8 +357,8 @@ async function boundsAFrozenAgent(cluster: PgCluster): Promise<void> {
   try {
     await Promise.all([
       assertFails(node, "select pgraft_get_leader()", "08001"),
-      // It may read the call once it goes on.
-      assertFails(node, "select pgraft_append_log('x')", "40003"),
+      // No call is sent before the login is complete.
+      assertFails(node, "select pgraft_append_log('x')", "08001"),
     ]);
   } finally {
     node.agent.thaw();
