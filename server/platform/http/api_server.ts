@@ -27,6 +27,7 @@ import { Problem } from "./problem.ts";
 import { RequestHandler } from "./request_handler.ts";
 import type { CallerIdentity } from "./rights.ts";
 import { jsonResponse, type Route, type RouteRequest, type RouteResponse } from "./route.ts";
+import type { FileWatcher } from "./tls.ts";
 import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts";
 
 /** The overhead of base64 and JSON around the log entry in a request body. */
@@ -51,22 +52,24 @@ const PREFLIGHT_HEADERS = {
   "access-control-max-age": String(PREFLIGHT_SECONDS),
 };
 
-function hashFileTokens({ admin, read, route }: FileTokens): [hash: Uint8Array, CallerIdentity][] {
-  const rows = [["token_file", admin, "administer"], ["read_token_file", read, "read"], [
-    "route_token_file",
-    route,
-    "route",
-  ]] as const;
-  return rows.flatMap(([name, token, right]) =>
-    token === null ? [] : [[hashToken(token), { caller: `token ${name}`, right }]]
-  );
+function hashFileTokens(tokens: FileWatcher<FileTokens>): [hash: Uint8Array, CallerIdentity][] {
+  const rows = [
+    ["token_file", "admin", "administer"],
+    ["read_token_file", "read", "read"],
+    ["route_token_file", "route", "route"],
+  ] as const;
+  return rows.flatMap(([name, field, right]) => {
+    const token = tokens.current()[field];
+    const isReplaced = (): boolean => tokens.current()[field] !== token;
+    return token === null ? [] : [[hashToken(token), { caller: `token ${name}`, right, isReplaced }]];
+  });
 }
 
 function accessRules(node: LocalNode): AccessRules {
   const { listen, advertise, socket, trustLoopback } = node.config.api;
   const { tokens } = node.credentials;
-  let known = hashFileTokens(tokens.current());
-  tokens.onChange(() => known = hashFileTokens(tokens.current()));
+  let known = hashFileTokens(tokens);
+  tokens.onChange(() => known = hashFileTokens(tokens));
   return {
     identify: (token) => {
       const asked = hashToken(token);

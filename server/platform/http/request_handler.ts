@@ -141,15 +141,16 @@ export class RequestHandler {
         await open.reserve(assumedBytes, bodyBytes || 0);
         if (hasBody) body = await readBodyText(request, maxBodyBytes, this.#bodies);
       }
-      const { named } = identity;
+      const { named, isReplaced } = identity;
+      const isValid = (): boolean => named?.isValid() ?? !isReplaced?.();
       if (named) identity = { ...identity, right: await named.check(isStatusRoute(route), deadline) };
       requireTimeLeft(deadline);
       const answer = await route.handle({ request, params, query, body, requestId, identity, from, deadline, open });
       // A read may have waited. A change may have revoked its own token.
-      if (!isChange && !answer.stream && method !== "DELETE" && named?.isValid() === false) throw revokedProblem();
+      if (!isChange && !answer.stream && method !== "DELETE" && !isValid()) throw revokedProblem();
       const trusted = !open && answer.text.length > SMALL_RESPONSE_CHARS && source.kind === "tcp" && source.trusted?.();
       if (trusted) await (open = this.#loadOf(trusted).open(route)).reserve(0, answer.text.length);
-      const stream = answer.stream && open?.follow(answer.stream, () => named?.isValid() ?? true);
+      const stream = answer.stream && open?.follow(answer.stream, isValid);
       response = toHttpResponse(stream ? { ...answer, stream } : answer, requestId);
     } catch (error) {
       const problem = problemOfCall(problemOf(error, isChange), deadline);

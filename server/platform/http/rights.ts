@@ -24,6 +24,8 @@ export interface CallerIdentity {
   readonly prefix?: string;
   /** For a token of the replicated state, which may have been revoked. */
   readonly named?: NamedCredential;
+  /** For a token of a file: whether the file has another one by now. */
+  readonly isReplaced?: () => boolean;
 }
 
 /** How a named token is checked again while its call goes on. */

@@ -89,7 +89,7 @@ async function watchKeys(
   { api }: ApiNode,
   token: string,
   client: Deno.HttpClient,
-): Promise<{ text(): string; stop(): Promise<void> }> {
+): Promise<{ text(): string; hasEnded(): boolean; stop(): Promise<void> }> {
   const response = await fetch(`https://${api}/v1/watch?from=1`, {
     client,
     headers: { authorization: `Bearer ${token}` },
@@ -98,15 +98,18 @@ async function watchKeys(
   const reader = present(response.body, "a body").getReader();
   const decoder = new TextDecoder();
   let text = "";
+  let hasEnded = false;
   const reading = (async () => {
     while (true) {
       const { done, value } = await reader.read();
+      hasEnded = done;
       if (done) return;
       text += decoder.decode(value, { stream: true });
     }
   })();
   return {
     text: () => text,
+    hasEnded: () => hasEnded,
     stop: async () => {
       await reader.cancel();
       await reading;
@@ -126,9 +129,10 @@ async function putKey({ api }: ApiNode, key: string, token: string, client: Deno
 }
 
 const OLD_TOKEN = "an-old-token-of-some-length";
+const READ_TOKEN = "a-token-that-stays-the-same";
 const NEW_TOKEN = "a-new-token-of-some-length";
 
-Deno.test("the API speaks TLS, and takes new certificates and tokens while a stream runs", () =>
+Deno.test("the API speaks TLS, and takes new certificates and tokens while a stream runs, and ends those of a replaced token", () =>
   withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const names = "IP:127.0.0.1";
@@ -136,16 +140,21 @@ Deno.test("the API speaks TLS, and takes new certificates and tokens while a str
     const tokenFile = join(directory, "token");
     await Deno.writeTextFile(tokenFile, OLD_TOKEN, { mode: 0o600 });
     await giveToNodes(tokenFile);
+    const readTokenFile = join(directory, "read_token");
+    await Deno.writeTextFile(readTokenFile, READ_TOKEN, { mode: 0o600 });
+    await giveToNodes(readTokenFile);
     const ca = await Deno.readTextFile(authority.ca);
     await withApiNode(directory, [
       `--api-tls-cert=${own.cert}`,
       `--api-tls-key=${own.key}`,
       `--api-tls-ca=${authority.ca}`,
       `--api-token-file=${tokenFile}`,
+      `--api-read-token-file=${readTokenFile}`,
     ], async (node) => {
       using client = Deno.createHttpClient({ caCerts: [ca] });
       await untilReady(node, client);
-      const watch = await watchKeys(node, OLD_TOKEN, client);
+      const watch = await watchKeys(node, READ_TOKEN, client);
+      const leaked = await watchKeys(node, OLD_TOKEN, client);
       assertEquals(await putKey(node, "before", OLD_TOKEN, client), 200);
       assertEquals(await shownTo(node, ca), "old");
       await assertCtlSpeaksTls(node, authority.ca, await ownToken(node));
@@ -160,7 +169,11 @@ Deno.test("the API speaks TLS, and takes new certificates and tokens while a str
       });
       assertEquals(await putKey(node, "never", OLD_TOKEN, client), 401);
       await until(() => /"after"/.test(watch.text()) || null, { what: "the old connection's stream goes on" });
-      await watch.stop();
+      await until(() => leaked.hasEnded() || /"after"/.test(leaked.text()) || null, {
+        what: "the replaced token's stream has had its turn",
+      });
+      await Promise.all([watch.stop(), leaked.stop()]);
+      assertEquals(/"after"/.test(leaked.text()), false, "a replaced token reads no more");
     });
   }));
 
