@@ -108,6 +108,7 @@ export class ServerControl {
     if (pg.processes.isOccupied()) await pg.stop("immediate");
     await this.#listingUnlogged;
     if (promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo)) this.hasPromotionDied = true;
+    await pg.wal.removeUnfinishedFork();
     const isWarm = this.#hotStarts >= MAX_HOT_STARTS;
     if (isWarm) {
       ctx.log("warning", "Trying without hot standby, after starts that failed");
@@ -271,6 +272,7 @@ export class ServerControl {
     await this.#files.write({ upstream: null });
     this.#files.loaded({ upstream: null });
     await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });
+    await pg.wal.removeUnfinishedFork();
     await store.update({ upstream: null, pledge });
   }
 

@@ -2,6 +2,7 @@ import {
   destroy,
   destroyPath,
   type Lsn,
+  nullIfMissing,
   numbersBetween,
   parseLsn,
   readTextFileIfExists,
@@ -11,7 +12,15 @@ import {
 import type { DataDir } from "./data_dir.ts";
 import { writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { hasRecordAfter, listWalFiles, recordAt, segmentOf, segmentOfName, WalReader } from "./wal_reader.ts";
+import {
+  hasPageBefore,
+  hasRecordAfter,
+  listWalFiles,
+  recordAt,
+  segmentOf,
+  segmentOfName,
+  WalReader,
+} from "./wal_reader.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 export const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
@@ -163,6 +172,27 @@ export class Wal {
     await removeIfThere(`${this.#directory}/archive_status/${history}.ready`);
     await syncPath(this.#directory);
     return true;
+  }
+
+  /**
+   * Removes a new timeline's first segment if its stream has ended before the first record (T46). It has only a part of
+   * what the older timeline's file has, and hides the rest from recovery. No walreceiver may run.
+   */
+  async removeUnfinishedFork(): Promise<void> {
+    const { path } = this.data;
+    const control = await this.data.control();
+    const names = await nullIfMissing(listWalFiles(path, /^[0-9A-F]{24}$/)) ?? [];
+    const name = names.pop();
+    if (!control || !name) return;
+    const timeline = parseInt(name.slice(0, 8), 16);
+    if (Math.max(control.timeline, control.minRecoveryTimeline) >= timeline) return;
+    const { segmentBytes } = control;
+    const fork = await this.history(timeline);
+    const older = names.findLast((one) => one.endsWith(name.slice(8)));
+    if (!fork || !older || await recordAt(path, segmentBytes, fork.switchLsn)) return;
+    if (!hasPageBefore(await Deno.readFile(`${this.#directory}/${older}`), segmentBytes, fork.switchLsn)) return;
+    await destroyPath(`${this.#directory}/${name}`, { kind: "no_records" });
+    await syncPath(this.#directory);
   }
 
   /** Where a timeline branched off, from its history file's last line; null when this directory does not know. */

@@ -90,7 +90,7 @@ export class WalReader {
     const startLsn = this.#nextLsn - this.#nextLsn % PAGE_BYTES;
     const segment = segmentOf(startLsn, this.segmentBytes);
     const suffix = walSegmentName(0, segment, this.segmentBytes).slice(8);
-    // A new timeline's first file begins with a copy of the old one's, so the newest has the current history.
+    // A new timeline's first file begins with a copy of the old one's, so the newest has the current history (T46).
     const name = names.findLast((one) => one.endsWith(suffix));
     if (name === undefined) return false;
     // A file that has gone since it was listed, as with its disk, is an error and not the end of WAL.
@@ -192,6 +192,13 @@ export async function hasRecordAfter(dataDir: string, segmentBytes: number, endL
   const next = await recordAt(dataDir, segmentBytes, endLsn);
   const last = next && await recordAt(dataDir, segmentBytes, next.previousLsn);
   return last?.endLsn === endLsn;
+}
+
+/** Whether the content of a segment has the page with the byte before an LSN. */
+export function hasPageBefore(segment: Uint8Array, segmentBytes: number, lsn: Lsn): boolean {
+  const pageLsn = lsn - 1 - (lsn - 1) % PAGE_BYTES;
+  const view = new DataView(segment.buffer, segment.byteOffset, segment.length);
+  return segment.length === segmentBytes && lsnAt(view, pageLsn % segmentBytes + 8) === pageLsn;
 }
 
 function lsnAt(view: DataView, at: number): Lsn {

@@ -1,3 +1,4 @@
+import { present } from "../../../base/mod.ts";
 import type { PgNode } from "../../kits/postgres/node.ts";
 import { CutProxy } from "../../kits/raft/http/proxy_kit.ts";
 
@@ -13,6 +14,11 @@ export class PortProxies implements AsyncDisposable {
   cut({ id }: PgNode): void {
     this.#byId.get(id)?.toNode.cut();
     this.#byId.get(id)?.fromNode.cut();
+  }
+
+  /** Lets each connection get only about so much from one node's PostgreSQL. */
+  limit({ id }: PgNode, maxBytes: number): void {
+    present(this.#byId.get(id), "its proxy").fromNode.maxBytes = maxBytes;
   }
 
   heal(): void {

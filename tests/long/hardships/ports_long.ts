@@ -1,6 +1,8 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
+import { nullIfMissing, present } from "../../../base/mod.ts";
 import { roleName } from "../../../pg/cluster/mod.ts";
+import { historyFileName } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
@@ -8,6 +10,7 @@ import {
   reportGap,
   testUnderLoad,
   untilTrouble,
+  valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -114,3 +117,34 @@ testWithProxies("a streaming standby that the others can't reach is no spare", a
   proxies.heal();
   await untilStatus(/Survives the loss of one node/);
 });
+
+/** How far into its segment the timeline forks. */
+const FORK_BYTES = 1 << 19;
+
+for (const others of ["run on", "crash too"]) {
+  testWithProxies(
+    `T46: a new primary dies while it sends its first segment, and the others ${others}`,
+    async ({ cluster, before: { primary, epoch } }, proxies) => {
+      const [target, standby] = await bothStandbys(cluster);
+      const timeline = present((await cluster.view()).primary, "a primary").timeline + 4;
+      await primary.query("select pg_switch_wal()");
+      await primary.query(`select pg_logical_emit_message(true, 'test', repeat('x', ${FORK_BYTES}))`);
+      const old = await valueOn(primary, "select pg_walfile_name(pg_current_wal_insert_lsn())");
+      const name = historyFileName(timeline).slice(0, 8) + old.slice(8);
+      // The others get the old timeline's segment once more, and then a part of the new one's.
+      proxies.limit(target, 1.5 * FORK_BYTES);
+      const switching = tryCtl(cluster, `switchover ${target.id} --yes`);
+      for (const { id, dataDir } of [primary, standby]) {
+        await until(() => nullIfMissing(Deno.stat(join(dataDir, "pg_wal", name))), { what: `node ${id} has ${name}` });
+      }
+      const killed = others === "run on" ? [target] : cluster.nodes;
+      await Promise.all(killed.map((node) => node.kill()));
+      for (const node of killed) if (node !== target) node.restart();
+      assertEquals((await cluster.opened(epoch + 1, 40_000)).epoch, epoch + 2);
+      proxies.limit(target, Infinity);
+      target.restart();
+      await switching;
+      await cluster.settled();
+    },
+  );
+}

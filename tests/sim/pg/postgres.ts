@@ -229,6 +229,7 @@ function modelWal(scheduler: Scheduler): Postgres["wal"] {
         disk.emptyTimeline = 0;
         return true;
       }),
+    removeUnfinishedFork: () => Promise.resolve(),
     countDiscardedWal: answering(null),
     putWalFile: (file) => scheduler.act([0.2, 4], () => putArchivedWal(sim, node, file)),
   };

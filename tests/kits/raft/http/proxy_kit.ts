@@ -5,6 +5,8 @@ import { freePort } from "../../base/ports.ts";
 export class Valve {
   /** How long everything is held back. */
   delayMs = 0;
+  /** What a connection sends beyond so many bytes is lost. */
+  maxBytes = Infinity;
   #opened: PromiseWithResolvers<void> | null = null;
 
   cut(): void {
@@ -69,10 +71,11 @@ export class CutProxy implements AsyncDisposable {
 
   async #copy(from: Deno.Conn, to: Deno.Conn, valve: Valve): Promise<void> {
     const buffer = new Uint8Array(65_536);
+    let sentBytes = 0;
     try {
-      for (let size; (size = await from.read(buffer)) !== null;) {
+      for (let size; (size = await from.read(buffer)) !== null; sentBytes += size) {
         await valve.untilOpen();
-        await writeAll(to, buffer.subarray(0, size));
+        if (sentBytes < valve.maxBytes) await writeAll(to, buffer.subarray(0, size));
       }
     } catch {
       // A broken connection ends like a closed one.
