@@ -189,7 +189,8 @@ export class Wal {
     const { segmentBytes } = control;
     const fork = await this.history(timeline);
     const older = names.findLast((one) => one.endsWith(name.slice(8)));
-    if (!fork || !older || await recordAt(path, segmentBytes, fork.switchLsn)) return;
+    if (!fork || !older || segmentOfName(name, segmentBytes) !== segmentOf(fork.switchLsn, segmentBytes)) return;
+    if (await recordAt(path, segmentBytes, fork.switchLsn)) return;
     if (!hasPageBefore(await Deno.readFile(`${this.#directory}/${older}`), segmentBytes, fork.switchLsn)) return;
     await destroyPath(`${this.#directory}/${name}`, { kind: "no_records" });
     await syncPath(this.#directory);
