@@ -73,8 +73,10 @@ export class HealthMonitor {
     const { node } = this.health;
     const { clock, signal } = node;
     while (!signal.aborted) {
+      const wasRunning = node.stage === "running";
       await pause(clock, delayToNextTick(clock.nowMs(), periodMs()), signal);
-      if (node.stage === "running" && !signal.aborted) {
+      // A node that has only just begun to run has heard no report yet, and would say that clients can't write.
+      if (wasRunning && node.stage === "running" && !signal.aborted) {
         await this.check().catch(logAtDebug("The health was not checked"));
       }
     }
