@@ -7,7 +7,7 @@ const LOCK = { npm: {}, jsr: { "@std/assert@1.0.19": { integrity: HASH }, "@std/
 
 /** What `deno info --json` says of a program with these imports from JSR. Its `packages` are all that are locked. */
 function graphOf(imports: Record<string, string>): unknown {
-  const redirects = Object.entries(imports).map(([from, path]) => [from, `https://registry.example/${path}`]);
+  const redirects = Object.entries(imports).map(([from, path]) => [from, `https://localhost/${path}`]);
   return {
     modules: redirects.map(([, specifier]) => ({ kind: "esm", specifier })),
     redirects: Object.fromEntries(redirects),

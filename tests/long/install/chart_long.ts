@@ -95,7 +95,7 @@ Deno.test(needing("the pod of a removed member, which is still stopping, holds u
 
 Deno.test(needing("the chart of a release has its version, and runs only its image", "helm"), async () => {
   await using folder = await stagingFolder();
-  const image = "registry.example:5000/owner/pgraft:1.2.0-rc.1-pg17";
+  const image = "localhost:5000/owner/pgraft:1.2.0-rc.1-pg17";
   await runTool([".ci/chart", "1.2.0-rc.1", image, folder.path], { cwd: REPOSITORY_ROOT });
   const chart = `${folder.path}/pgraft-chart-1.2.0-rc.1.tgz`;
 
