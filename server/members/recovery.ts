@@ -5,6 +5,7 @@ import {
   type Lsn,
   type NameOf,
   nodeArgument,
+  nullIfMissing,
   parseHostPort,
   pathExists,
   pause,
@@ -301,17 +302,24 @@ async function checkRecoverable(
   };
   const why = whyNotRecover(survey);
   if (why !== null) throw new Error(why);
+  const survivors = site ? survivorsOf(survey.state, site) : await readLocalCopy(config, survey.state);
+  // The state still names a copy whose files are gone.
+  if (survivors.length === 0 && survey.state.members.size > 0) {
+    throw new Error(
+      `${survey.nameOf(id)} has no copy of the database in ${config.postgresql.dataDir} that it could go on with: ` +
+        "mount its disk, or recover another node",
+    );
+  }
   const found = await surveyArchive(config, machine);
   const { reach } = found;
   if (reach === null) return { ...found, survey };
-  const survivors = site ? survivorsOf(survey.state, site) : await readLocalCopy(config, survey.state);
   const archive = findInArchive(survey.state, reach, survivors, { target: successorOf(survey), skipArchive });
   if ("refusal" in archive) throw new Error(describeArchive(archive.refusal, survey.nameOf));
   return { ...found, survey: { ...survey, archive } };
 }
 
 async function readLocalCopy(config: NodeConfig, state: ClusterState): Promise<MemberPosition[]> {
-  const end = await readWalEnd(config);
+  const end = await nullIfMissing(readWalEnd(config));
   return end ? [{ id: config.node.id, position: positionOf(state, end.epoch, end.lsn) }] : [];
 }
 

@@ -1,10 +1,11 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { secretOf } from "../../kits/nodes/recover_kit.ts";
+import { localCommandOf, secretOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgNode } from "../../kits/postgres/mod.ts";
+import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type FaultUnderLoad, LONG_TIMEOUT_FLAGS, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 /** Kills a node, and starts it on the empty directory below a mount point. Returns how to boot it with its volume. */
@@ -172,3 +173,16 @@ testUnderLoad("A removal that a later step refuses is taken back", { flags: LONG
   other.thaw();
   await cluster.settled();
 });
+
+Deno.test("recover refuses a survivor that has lost its copy, and says so", () =>
+  withPgCluster({ size: 2 }, async (cluster) => {
+    const [survivor] = await cluster.standbys();
+    const { primary } = await cluster.settled();
+    const { agent, dataDir } = present(survivor, "a standby");
+    const run = await localCommandOf(agent);
+    await Promise.all(cluster.nodes.map((node) => node.kill()));
+    await Deno.remove(dataDir, { recursive: true });
+    const { code, text } = await run(`recover --lost ${primary.id}`);
+    assertEquals(code, 1, text);
+    assertMatch(text, /has no copy of the database/);
+  }));
