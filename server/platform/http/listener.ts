@@ -297,6 +297,8 @@ async function respond(
     message.once("end", () => listener.discarding.delete(connection));
   };
   if (!["POST", "PUT", "PATCH"].includes(request.method)) discardBody();
+  // Deno's parser keeps the last bytes that it was given, which can be a whole body, while the connection is open.
+  message.once("end", () => Reflect.set(Reflect.get(socket, "parser") ?? {}, "_lastRawPacket", undefined));
   socket.once("close", abort);
   out.once("finish", () => {
     socket.off("close", abort);
