@@ -48,6 +48,15 @@ for (const pieceSize of [1, 2, 3, 5, 7, 64, 10_000]) {
   });
 }
 
+Deno.test("BackendParser keeps back the CommandComplete that a warning has flushed before the commit was confirmed", () => {
+  const answered = [...KEY, ...DONE, ...READY];
+  const crash = message("N", "SWARNING\0Rquickdie\0\0");
+  for (const warning of [CANCELLED, crash]) {
+    assertEquals(feed([...answered, ...DONE, ...DONE, ...warning], 10_000).passed, answered.length);
+  }
+  assertEquals(feed([...answered, ...crash], 10_000).passed, answered.length + crash.length);
+});
+
 Deno.test("BackendParser passes on what is no message", () => {
   const answers = new BackendParser();
   const bytes = Uint8Array.of(1, 0, 0, 0, 1, 5, 5);

@@ -27,6 +27,8 @@ const ROW_DESCRIPTION = codeOf("T");
 const IDLE = codeOf("I");
 /** The routine field of PostgreSQL's warning about a cancelled wait for standbys. This field is never translated. */
 const CANCELLED_WAIT = "\0RSyncRepWaitForLSN\0";
+/** That of its warning about an immediate shutdown or a crash, which may end such a wait too. */
+const SUDDEN_END = "\0Rquickdie\0";
 /** The column of the statement that stands in for a stale one, and the size of its RowDescription. */
 export const STAND_IN = "pgraft: prepare this statement again";
 const STAND_IN_BYTES = STAND_IN.length + 21;
@@ -138,11 +140,13 @@ export class BackendParser {
 
   /**
    * Returns how many of the bytes may be forwarded: all, unless the server warns that a commit's wait for standbys was
-   * cancelled. Nothing after that warning may be forwarded.
+   * cancelled. Nothing after that warning may be forwarded. Nor may the CommandComplete before it: in the extended
+   * protocol the server writes that before it commits, a warning flushes it, and some drivers take it for success.
    */
   parse(bytes: Uint8Array, size: number): number {
     const { framing } = this;
     let start = 0;
+    let completeStart: number | null = null;
     for (let at = 0; at < size && !framing.isLost;) {
       if (framing.left === 0) {
         const isNew = framing.headerSize === 0;
@@ -152,6 +156,8 @@ export class BackendParser {
         const { type, left } = framing;
         const isSuspect = type === ERROR || type === ROW_DESCRIPTION && left === STAND_IN_BYTES;
         if (isSuspect && isNew && left <= size - at) this.suspects?.push(start);
+        if (type === COMPLETE) completeStart ??= start;
+        else if (type === READY) completeStart = null;
         this.#begin(type);
       }
       const taken = Math.min(framing.left, size - at);
@@ -161,7 +167,11 @@ export class BackendParser {
       if (framing.type === READY && taken > 0) this.isInTransaction = bytes[at] !== IDLE;
       framing.left -= taken;
       at += taken;
-      if (framing.left === 0 && this.#kept !== null && !this.#end(framing.type, this.#kept)) return start;
+      if (framing.left > 0 || this.#kept === null) continue;
+      const notice = framing.type === NOTICE ? `\0${this.#kept}` : "";
+      this.#end(framing.type, this.#kept);
+      if (notice.includes(CANCELLED_WAIT)) return completeStart ?? start;
+      if (completeStart !== null && notice.includes(SUDDEN_END)) return completeStart;
     }
     return size;
   }
@@ -179,15 +189,13 @@ export class BackendParser {
     this.#kept = isKept ? "" : null;
   }
 
-  /** Processes a buffered message. Returns whether the session may continue. */
-  #end(type: number, body: RawText): boolean {
+  /** Processes a buffered message. */
+  #end(type: number, body: RawText): void {
     this.#kept = null;
-    if (type === NOTICE) return !`\0${body}`.includes(CANCELLED_WAIT);
     if (type === AUTHENTICATION) this.challenges?.push(body);
     else if (type === ERROR) this.loginError = body;
     else if (type === PARAMETER) this.#noteParameter(body);
-    else if (body.length >= 4) Object.assign(this, cancelKeyOf(body));
-    return true;
+    else if (type === KEY_DATA && body.length >= 4) Object.assign(this, cancelKeyOf(body));
   }
 
   #noteParameter(body: RawText): void {
