@@ -259,10 +259,8 @@ function reportCancellingRole({ loop, user }: Session): void {
 export function setReadAfter(session: Session, given: string): void {
   if (session.portKind !== "read_only") return;
   const word = given.toLowerCase();
-  const value = word === "default"
-    ? session.readable?.login?.readAfter?.toLowerCase() || session.loop.settings.readAfter
-    : word;
-  const wanted = value === "latest" ? value : parseLsn(value);
+  const value = word === "default" && session.readable?.login?.readAfter?.toLowerCase() || word;
+  const wanted = value === "latest" || value === "default" ? value : parseLsn(value);
   if (wanted === null && value !== "off") {
     return session.terminate("read_after", {
       code: "22023",
@@ -270,7 +268,7 @@ export function setReadAfter(session: Session, given: string): void {
       hint: "Give latest, off, or a position such as 0/3000060.",
     });
   }
-  session.readAfter = wanted;
+  session.ownReadAfter = wanted;
 }
 
 /**
@@ -297,7 +295,7 @@ function gateStatement(session: Session): boolean {
         hint: "The statement has not run. Connect again.",
       });
     }
-    if (lsn !== "latest") session.readAfter = null;
+    if (lsn !== "latest") session.ownReadAfter = null;
     server.toggle(POLL_EVENT.writable, true);
   });
   return true;

@@ -379,8 +379,8 @@ export class Session {
   /** Whether the session's cancel key is in the shared filter. */
   hasKey = false;
 
-  /** What the session's next statement must see; null for whatever its server has. */
-  readAfter: Lsn | "latest" | null = null;
+  /** What the client has asked its next statement to see; null for whatever its server has. */
+  ownReadAfter: Lsn | "latest" | "default" | null = "default";
   // Each packet sets these two. A field that begins as undefined would make V8 allocate each number.
   /** When the client's open transaction or request began. */
   busySinceMs = 0;
@@ -400,7 +400,6 @@ export class Session {
     this.from = from;
     this.slot = slot;
     this.awaitsHeader = loop.settings.proxyProtocol;
-    if (portKind === "read_only" && loop.settings.readAfter === "latest") this.readAfter = "latest";
     this.busySinceMs = this.lastTrafficMs = loop.nowMs;
     this.enter("opening");
   }
@@ -408,6 +407,12 @@ export class Session {
   /** Empty if the startup packet is not readable. */
   get user(): string {
     return this.readable?.login?.user ?? "";
+  }
+
+  /** What the next statement must see. The port's setting may change while the session is open. */
+  get readAfter(): Lsn | "latest" | null {
+    if (this.ownReadAfter !== "default") return this.ownReadAfter;
+    return this.portKind === "read_only" && this.loop.settings.readAfter === "latest" ? "latest" : null;
   }
 
   /** Whether the router may use the connection to the server: nothing is in flight in either direction. */
