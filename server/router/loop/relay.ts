@@ -53,9 +53,9 @@ const STALE_PLAN = encodeRawMessage(
 );
 
 export function startRelay(session: Session, server: Socket): void {
-  const { loop: { nowMs, settings }, client, readable } = session;
-  // The end of an encrypted login may go undetected, so a deadline releases its login slot.
-  session.enter("open", readable ? Infinity : settings.startupTimeoutMs);
+  const { loop: { nowMs }, client } = session;
+  // The deadline is for the login slot: the end of an encrypted login may go undetected, and a server may never answer.
+  session.enter("open");
   session.lastTrafficMs = nowMs;
   // The client's first packet may have been forwarded already.
   session.hasAsked = true;

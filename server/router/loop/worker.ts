@@ -320,7 +320,7 @@ function sweep(loop: Loop, passedMs: number): void {
     if (session.hasLogin || session.stage !== "open") loop.areAllEstablished = false;
     if (session.hasLogin && isSilentLogin(session, passedMs)) {
       loop.counters.refused.startup_timeout += 1;
-      session.abandon("it did not go on with its login while others waited");
+      session.abandon("its login did not go on while others waited");
     } else if (session.stage === "open") sweepOpen(session);
     else if (loop.nowMs < loop.upgradeUntilMs && (session.stage === "parked" || session.stage === "waiting")) {
       session.routingSinceMs = loop.nowMs;
@@ -332,9 +332,13 @@ function sweep(loop: Loop, passedMs: number): void {
   returnReaders(loop);
 }
 
-/** Counts the time for which a login has waited for its client. Returns whether it must make room for another. */
+/**
+ * Counts the time for which a login has waited for its client. Returns whether it must make room for another. So must
+ * one that its server has not finished by the deadline, as when the database is locked or a standby's disk hangs.
+ */
 function isSilentLogin(session: Session, passedMs: number): boolean {
-  const { loop, stage, client, isClientsTurn } = session;
+  const { loop, stage, client, isClientsTurn, readable, deadlineMs } = session;
+  if (stage === "open" && readable && deadlineMs <= loop.nowMs && loop.shared.count("waiting") > 0) return true;
   const awaitsClient = stage === "open" ? isClientsTurn : client.interest & POLL_EVENT.readable;
   if (!awaitsClient) return false;
   session.silentMs += Math.min(passedMs, MAX_STEP_MS);
@@ -345,7 +349,7 @@ function isSilentLogin(session: Session, passedMs: number): boolean {
 function sweepOpen(session: Session): void {
   const { loop: { nowMs, settings: { stallTimeoutMs, idleTimeoutMs } }, client, server } = session;
   const isOver = (sinceMs: number, timeoutMs: number): boolean => timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
-  if (session.deadlineMs <= nowMs) session.releaseLoginSlot();
+  if (!session.readable && session.deadlineMs <= nowMs) session.releaseLoginSlot();
   if (
     [client, server].some((one) => one?.pending && isOver(one.lastWriteMs, stallTimeoutMs) || one?.hasVanished(nowMs))
   ) {
