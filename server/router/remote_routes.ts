@@ -58,7 +58,8 @@ export class RemoteRoutes implements RouteSource {
   readonly #scope = new Scope();
   #followed: NodeLink | null = null;
   #routes: SentRoutes | null = null;
-  #followedAtMs = 0;
+  /** Since when all nodes that answer are behind the routes; null while they are not. */
+  #behindSinceMs: number | null = null;
   #nextWaitLineMs = -Infinity;
   #sequence = 0;
 
@@ -215,11 +216,13 @@ export class RemoteRoutes implements RouteSource {
     );
     const routes = best.update?.routes;
     const nowMs = this.options.clock.nowMs();
-    const isBehind = (routes?.progress ?? 0) < (this.#routes?.progress ?? 0) && nowMs - this.#followedAtMs < BEHIND_MS;
+    const isOlder = !!routes && routes.progress < (this.#routes?.progress ?? 0);
+    // A node that has just started has no routes yet, however long that takes.
+    this.#behindSinceMs = isOlder && routes.progress > 0 ? this.#behindSinceMs ?? nowMs : null;
+    const isBehind = isOlder && nowMs - (this.#behindSinceMs ?? nowMs) < BEHIND_MS;
     this.#followed = routes && !isBehind ? best : null;
     if (routes && !isBehind) {
       this.#routes = routes;
-      this.#followedAtMs = nowMs;
       this.#linkMembers(new URL(best.url).protocol, routes.apis);
     } else if (!routes && links.filter((one) => one.isRefusing).length > links.length / 2) this.#routes = null;
     if (this.#followed !== former) this.sendReport();
