@@ -172,8 +172,8 @@ function resumeReading({ stage, client, server }: Session): void {
 }
 
 /** Whether the planned stop or a survey affects a session. */
-function isConcerned({ loop: { stop, round }, target }: Session): boolean {
-  if (target === null) return false;
+function isConcerned({ loop: { stop, round }, target, server }: Session): boolean {
+  if (target === null || server?.hasEnded) return false;
   return stop !== null && stop.stage !== "over"
     ? stop.members.includes(target.member)
     : target.epoch > 0 && !!round?.surveys.length;
