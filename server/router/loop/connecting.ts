@@ -14,7 +14,7 @@ import {
   rawTextOf,
 } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
-import { MoveObstacle, type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import { MoveObstacle, NoAnswer, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { isScramRequest, relayScram } from "../scripts/log_in.ts";
 import { type ClientRefusal, encodeClientRefusal, parseFirstPacket, withStartupParameter } from "../wire/startup.ts";
 import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
@@ -251,11 +251,12 @@ function* logIn(session: Session, socket: Socket, fits: (request: number) => boo
     relayText(session, forClient + server.unread, true);
   } catch (error) {
     const isRefused = error instanceof ServerRefusal;
+    const code = error instanceof NoAnswer ? "57P03" : "28000";
     // One try: a client that does not read gets no more time.
     session.client.send(
       isRefused
         ? bytesOfRawText(encodeRawMessage("E", error.body))
-        : encodeClientRefusal({ code: "28000", message: `pgraft: ${messageOf(error)}` }),
+        : encodeClientRefusal({ code, message: `pgraft: ${messageOf(error)}` }),
     );
     if (!isRefused || !readable) throw error;
     readable.backend.loginError = error.body;

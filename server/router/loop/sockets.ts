@@ -6,7 +6,7 @@ import {
   type RawMessage,
   type RawText,
 } from "../../../pg/protocol/mod.ts";
-import type { RouterScript, ScriptLine } from "../scripts/line.ts";
+import { NoAnswer, type RouterScript, type ScriptLine } from "../scripts/line.ts";
 import { codeOf } from "../wire/parsers.ts";
 import { ERRNO, type Libc, SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
 import { Openssl, type TlsConnection } from "./openssl.ts";
@@ -183,7 +183,7 @@ export class Socket {
     for (;;) {
       const got = this.receive(buffer);
       if (got > 0) return buffer.subarray(0, got);
-      if (got !== WOULD_BLOCK) throw new Error("the connection was lost");
+      if (got !== WOULD_BLOCK) throw new NoAnswer("the connection was lost");
       yield* this.until("readable");
     }
   }
@@ -191,7 +191,7 @@ export class Socket {
   *sendAll(bytes: Uint8Array): RouterScript<void> {
     for (let rest = bytes;;) {
       const sent = this.send(rest);
-      if (sent === SOCKET_ERROR) throw new Error("the connection was lost");
+      if (sent === SOCKET_ERROR) throw new NoAnswer("the connection was lost");
       if (sent === rest.length) return;
       rest = rest.subarray(sent);
       yield* this.until("writable");

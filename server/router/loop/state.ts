@@ -11,7 +11,7 @@ import { EMPTY_ROUTING_TABLE, type RoutingTarget } from "../route_table.ts";
 import type { LoopQuestion, SessionAnswer } from "../schemas.ts";
 import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
 import type { SessionSnapshot } from "../scripts/inspect_session.ts";
-import { type MoveObstacle, type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import { type MoveObstacle, NoAnswer, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
 import { BackendParser, FrontendParser } from "../wire/parsers.ts";
 import {
@@ -547,7 +547,7 @@ export class Session {
     const { script } = this;
     if (script === null) return;
     try {
-      const { done } = failure === undefined ? script.next() : script.throw(new Error(failure));
+      const { done } = failure === undefined ? script.next() : script.throw(new NoAnswer(failure));
       if (done && this.script === script) this.script = null;
     } catch (error) {
       this.abandon(messageOf(error));
@@ -583,6 +583,6 @@ export class Session {
     const member = this.target?.member ?? 0;
     const verifier = yield* this.ask({ kind: "verifier", member, user: this.user, proof });
     if (verifier !== null) return verifier || null;
-    throw new Error(`the agent of node ${member} does not answer; try again`);
+    throw new NoAnswer(`the agent of node ${member} does not answer; try again`);
   }
 }

@@ -30,6 +30,9 @@ export interface ScriptLine {
   readonly others: RawMessage[];
 }
 
+/** A connection was lost, or an answer has not come in time. */
+export class NoAnswer extends Error {}
+
 /** The server has answered with an error. */
 export class ServerRefusal extends Error {
   override readonly name = "ServerRefusal";
