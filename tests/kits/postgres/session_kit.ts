@@ -21,6 +21,7 @@ export interface NodePostgresClient {
     bind(message: { readonly values: readonly string[] }): void;
     execute(): void;
     sync(): void;
+    on(event: "commandComplete", listener: () => void): void;
   };
   readonly processID: number;
   readonly secretKey: number;
