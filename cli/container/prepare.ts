@@ -9,7 +9,7 @@ import {
   readTextFileIfExists,
   writePrivateFile,
 } from "../../base/mod.ts";
-import { parseMountPoints } from "../../pg/instance/mod.ts";
+import { findBinaries, parseMountPoints, showSetting } from "../../pg/instance/mod.ts";
 import { authorityKeyOf, generateAuthority } from "../../server/members/authority.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
@@ -35,6 +35,24 @@ const SCRIPTS_DIR = "/docker-entrypoint-initdb.d";
 const SCRIPT_RUNNER = "/usr/local/bin/pgraft-init-scripts";
 /** Holds the pg_hba.conf of an adopted database. It also marks the adoption, which a restart must resume. */
 const ADOPTED_HBA_FILE = "adopted_hba.conf";
+/** Holds the parameters of an adopted database, whose own files soon show pgraft's values. */
+const ADOPTED_PARAMETERS_FILE = "adopted_parameters.json";
+/** The parameters in which the cluster overrides a database's own files, with PostgreSQL's defaults. */
+const OVERRIDDEN_PARAMETERS = {
+  wal_level: "replica",
+  max_connections: "100",
+  max_worker_processes: "8",
+  max_wal_senders: "10",
+  max_replication_slots: "10",
+  max_prepared_transactions: "0",
+  max_locks_per_transaction: "64",
+  superuser_reserved_connections: "3",
+  authentication_timeout: "60",
+  wal_keep_size: "0",
+  max_slot_wal_keep_size: "-1",
+  hot_standby_feedback: "off",
+  log_destination: "stderr",
+};
 const SSL_IS_ON = /^\s*ssl[\s=']+(?:on|true|yes|1)\b/im;
 /** Docker's default. */
 const SMALL_SHM_BYTES = 64 * 1024 * 1024;
@@ -60,7 +78,7 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
   const { refuseOtherFormat } = await import("../../server/mod.ts");
   await refuseOtherFormat(layout.nodeDir);
   const adoptedHba = await findAdoptedHba(env, layout);
-  const config = await writeConfiguration(env, file, {
+  const settings = {
     "node.data_dir": layout.nodeDir,
     ...clusterSettings(env),
     "cluster.adopt": String(adoptedHba !== null),
@@ -82,14 +100,18 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
     ...layout.database === "none" && await bootstrapSettings(env),
     ...serverArgumentSettings(args),
     ...containerHbaSettings(env, adoptedHba),
-  });
+  };
+  const config = await writeConfiguration(env, file, settings);
   await warnOfSmallShm(io);
   if (layout.database === "at_top") {
     await moveDatabaseDown(layout);
     await io.err(`pgraft: Moved the database to ${layout.dataDir}\n`);
   }
   await Deno.mkdir(layout.nodeDir, { recursive: true, mode: 0o700 });
-  if (adoptedHba !== null) await writePrivateFile(join(layout.nodeDir, ADOPTED_HBA_FILE), adoptedHba);
+  if (adoptedHba !== null) {
+    await writePrivateFile(join(layout.nodeDir, ADOPTED_HBA_FILE), adoptedHba);
+    await writeConfiguration(env, file, { ...await keepAdoptedParameters(layout), ...settings });
+  }
   // Kubernetes' fsGroup opens all files to the group. PostgreSQL refuses that for its directory, and pgraft for keys.
   if (layout.database !== "none") await Deno.chmod(layout.dataDir, 0o700);
   for (const key of [AUTO_TLS_FILES.tlsKey, AUTO_TLS_FILES.tlsCaKey]) {
@@ -163,7 +185,23 @@ async function findAdoptedHba(env: Environment, layout: VolumeLayout): Promise<s
     // The unused pg_hba.conf may admit more than that file.
     throw usageFailure(`${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`);
   }
-  return await readDatabaseFile(layout, "pg_hba.conf") ?? "";
+  const maps = (await readDatabaseFile(layout, "pg_ident.conf") ?? "").replaceAll(/^[ \t]*(?=[^#\s])/gm, "map ");
+  return `${await readDatabaseFile(layout, "pg_hba.conf") ?? ""}\n${maps}`;
+}
+
+/** Returns the settings that keep an adopted database's parameters in force. They are read until the node has begun. */
+async function keepAdoptedParameters({ nodeDir, dataDir, major }: VolumeLayout): Promise<Record<string, string>> {
+  const file = join(nodeDir, ADOPTED_PARAMETERS_FILE);
+  if (await pathExists(join(nodeDir, "raft"))) return JSON.parse(await readTextFileIfExists(file) ?? "{}");
+  const binaries = await findBinaries(null, Number(major));
+  const settings: Record<string, string> = {};
+  for (const [name, byDefault] of Object.entries(OVERRIDDEN_PARAMETERS)) {
+    // The node refuses files that PostgreSQL can't read, and says why.
+    const value = (await showSetting(binaries, dataDir, name)).stdout.trim();
+    if (value !== "" && value !== byDefault) settings[`postgresql.parameters.${name}`] = value;
+  }
+  await writePrivateFile(file, JSON.stringify(settings));
+  return settings;
 }
 
 async function writeConfiguration(

@@ -75,6 +75,7 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
         `image: pgraft:${version}`,
       );
     }
+    if (directory === volume) await refuseUnmovable(volume, mounts);
     return { ...places, major: version, database: directory === dataDir ? "in_place" : "at_top" };
   }
   // An interrupted restore has left a database beside the data directory.
@@ -83,6 +84,18 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
     if (volume === home && !query.pgdata) await refuseAnonymousVolume(home);
   }
   return { ...places, major, database: "none" };
+}
+
+/** A mount point can't move into the inner directory, and the link to a tablespace would be left pointing nowhere. */
+async function refuseUnmovable(volume: string, mounts: readonly string[]): Promise<void> {
+  const links = (await listNames(join(volume, "pg_tblspc"))).map((name) => join(volume, "pg_tblspc", name));
+  const tablespaces = await Promise.all(links.map((link) => Deno.readLink(link).catch(() => "")));
+  const inside = [...mounts, ...tablespaces].find((path) => path.startsWith(`${volume}/`));
+  if (inside === undefined) return;
+  throw usageFailure(
+    `The database must move into ${join(volume, INNER_DATA_DIR)}, and ${inside} can't move with it: ` +
+      `with your former image, put that mount or tablespace outside of ${volume}`,
+  );
 }
 
 /** After a mistake in PGDATA or the mount point, a new empty database must not serve the real one's clients. */
