@@ -73,7 +73,14 @@ export const REPLACED_FILES: readonly string[] = [
 /** An adopted database's search_path may include schemas that any user can write to. */
 const OWN_PATH = "SET search_path = pg_catalog, pg_temp";
 /** Statements in single-user mode may hold passwords, so none is logged. There are no standbys to wait for. */
-const SINGLE_SETTINGS = { ...QUIET_SETTINGS, logging_collector: "off", log_destination: "stderr", exit_on_error: "on" };
+const SINGLE_SETTINGS = {
+  ...QUIET_SETTINGS,
+  logging_collector: "off",
+  log_destination: "stderr",
+  exit_on_error: "on",
+  // An operator may have frozen the source before its move.
+  default_transaction_read_only: "off",
+};
 
 /** The initial content of a new database. */
 export interface BootstrapContent {

@@ -41,6 +41,19 @@ Deno.test("what an operator has left on a server does no harm in its adoption, o
   });
 });
 
+Deno.test("a source that was made read-only for its cut-over opens as the cluster", async () => {
+  const setUp =
+    "echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf; printf 'host %s all all trust\\n' all replication >pg_hba.conf";
+  await using source = await PlainServer.start("127.59.17", 9, 25917, setUp);
+  const first = `${source.network}.1`;
+  await source.query("alter system set default_transaction_read_only = on");
+  await source.control("restart");
+  await source.adopt(`--from postgresql://${source.host}:${source.port} --address ${first} --yes`);
+  await source.control("stop");
+  await source.adopt("--cut-over --at $(pg_controldata pg/data | sed -n 's/^Latest checkpoint location: *//p')");
+  assertEquals(await source.query("show default_transaction_read_only", first), "on");
+});
+
 Deno.test("a copy whose replay has paused for a raised limit stops the cut-over, and can go on, also after a refused --undo", async () => {
   const setUp =
     "echo 'max_slot_wal_keep_size = 4GB' >>postgresql.conf; printf 'host %s all all trust\\n' all replication >pg_hba.conf";
