@@ -192,6 +192,7 @@ Deno.test("a difference that changes answers or logins is an obstacle until it i
     ["local", { parameters: { unix_socket_directories: "/tmp" } }, ["unix_socket_directories"]],
     ["local", { parameters: { unix_socket_permissions: "0770" } }, ["unix_socket_permissions"]],
     ["local", { parameters: { synchronous_standby_names: "old" } }, ["synchronous_standby_names"]],
+    ["local", { parameters: { synchronous_commit: "remote_apply" } }, ["synchronous_commit"]],
     ["local", {
       parameters: { max_connections: "50" },
       running: { max_connections: { value: "200", byDefault: "100", isPending: true } },

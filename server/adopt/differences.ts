@@ -166,6 +166,7 @@ function riskOf(succession: Succession, name: string, before: string, after: str
     ssl_crl_file: "revoked client certificates are no longer known",
     ssl_crl_dir: "revoked client certificates are no longer known",
     synchronous_standby_names: source !== "patroni" && before !== "" && "commits will not wait for these standbys",
+    synchronous_commit: before === "remote_apply" && "a standby may not yet show what a client has just committed",
     unix_socket_permissions: "all users of this machine can reach the socket",
     unix_socket_directories: source !== "remote" && before !== "" &&
       !directories(before).some((one) => directories(after).includes(one)) && "local clients will not find the socket",
