@@ -21,7 +21,7 @@ export function systemClock(): Clock {
   return {
     nowMs: () => performance.now(),
     after: (delayMs, run) => {
-      const id = setTimeout(run, delayMs);
+      const id = setTimeout(run, Math.max(0, delayMs));
       return { cancel: () => clearTimeout(id) };
     },
   };
