@@ -452,6 +452,7 @@ export class MajorUpgrade {
     ];
     const flags = asFlags([
       ...AS_COPY,
+      ...ownPaths(this.#newDir),
       "exit_on_error=on",
       "log_min_error_statement=panic",
       "log_line_prefix=",
@@ -542,7 +543,13 @@ export class MajorUpgrade {
       onProgress: () => signal.throwIfAborted(),
     });
     // Replays the copy and shuts it down. Single-user mode starts no worker that could reach other servers.
-    const flags = asFlags([...AS_COPY, "ignore_invalid_pages=on", "fsync=off", `lock_timeout=${SLOT_WAIT_MS}`]);
+    const flags = asFlags([
+      ...AS_COPY,
+      ...ownPaths(copyDir),
+      "ignore_invalid_pages=on",
+      "fsync=off",
+      `lock_timeout=${SLOT_WAIT_MS}`,
+    ]);
     const args = ["--single", "-D", copyDir, ...flags, "postgres"];
     await this.#run(data.options.binaries, "postgres", signal, args, await this.#slotStatements());
     const startMs = CLOCK.nowMs();
@@ -750,7 +757,7 @@ export class MajorUpgrade {
     // Its servers have only a socket, whose name must differ from that of the node's server.
     const port = options.listen.port === 1 ? 2 : 1;
     const flagsFor = ({ major }: Binaries, settings: readonly string[]): string =>
-      asFlags([...settings, ...major < LOGIN_TRIGGER_MAJOR ? [] : ["event_triggers=off"]]).join(" ");
+      asFlags([...settings, ...major < LOGIN_TRIGGER_MAJOR ? [] : ["event_triggers=off"]]).map(commandWord).join(" ");
     const { checkpointLsn } = present(await this.data.control(oldDir), "the old pg_control");
     const said = await this.#run(binaries, "pg_upgrade", signal, [
       "--link",
@@ -763,8 +770,8 @@ export class MajorUpgrade {
       `--new-datadir=${this.#newDir}`,
       `--old-port=${port}`,
       `--new-port=${port}`,
-      `--old-options=${flagsFor(options.binaries, [...oldSettings, KEEPS_WAL])}`,
-      `--new-options=${flagsFor(binaries, AS_COPY)}`,
+      `--old-options=${flagsFor(options.binaries, [...oldSettings, ...ownPaths(oldDir), KEEPS_WAL])}`,
+      `--new-options=${flagsFor(binaries, [...AS_COPY, ...ownPaths(this.#newDir)])}`,
       `--socketdir=${socketDir}`,
       `--username=${options.superuser}`,
       `--jobs=${Math.min(navigator.hardwareConcurrency, MAX_JOBS)}`,
@@ -833,6 +840,11 @@ async function checkPrograms(old: Binaries, { dir, version, major }: Binaries): 
       throw new Error(`There is no "${path}": install the full server and client packages of both versions`);
     }
   }
+}
+
+/** An adopted postgresql.conf may name the files of the server that it came from. */
+function ownPaths(dir: string): string[] {
+  return [`data_directory=${dir}`, `hba_file=${dir}/pg_hba.conf`, `ident_file=${dir}/pg_ident.conf`];
 }
 
 function asFlags(settings: readonly string[]): string[] {

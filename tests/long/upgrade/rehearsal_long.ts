@@ -369,3 +369,17 @@ if (OLD.major < SLOT_SYNC_MAJOR) {
       ),
   );
 }
+
+test(
+  "the paths in an adopted postgresql.conf are no obstacle",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
+      const { dataDir } = (await cluster.settled()).primary;
+      const file = join(dataDir, "postgresql.conf");
+      const paths =
+        `data_directory = '${dataDir}'\nhba_file = '/gone/pg_hba.conf'\nident_file = '/gone/pg_ident.conf'\n`;
+      await Deno.writeTextFile(file, paths + await Deno.readTextFile(file));
+      assertMatch(await upgrade(cluster), /runs PostgreSQL/);
+    }),
+);
