@@ -28,6 +28,8 @@ const POLL_MS = 50;
 const STOP_TIMEOUT_MS = 3_600_000;
 const QUIT_TIMEOUT_MS = 5000;
 const LOG_CHARS = 8000;
+/** The primary may have raised its limit since the backup, and neither pg_control nor the WAL records that. */
+const MAX_ORIGINS = 10_000;
 
 /**
  * Asks this process for each file, over the server's own input and output. If this process dies, the signal ends the
@@ -120,6 +122,7 @@ async function launch(
     ...control.ok && Object.fromEntries(control.value.leastSettings),
     ...Object.fromEntries([...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name))),
     ...SETTINGS,
+    [binaries.major < 18 ? "max_replication_slots" : "max_active_replication_origins"]: MAX_ORIGINS,
     ...purpose === "temporary" && hasInPlaceTablespaces(binaries) && { allow_in_place_tablespaces: "on" },
     ...settings,
     // An adopted postgresql.conf may name the files of the member that it came from.

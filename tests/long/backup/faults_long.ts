@@ -205,15 +205,21 @@ Deno.test("a restore keeps out of a running member's tablespace, enters no datab
   });
 });
 
-Deno.test("a restore replays a prepared transaction for which the backup's settings have no room", async () => {
+Deno.test("a restore replays a prepared transaction and replication origins for which the backup's settings have no room", async () => {
   await using target = await makeTestTarget();
   await withPgCluster({ size: 1, flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
     await untilRestorable(cluster);
-    await runCtl(cluster, "config set max_prepared_transactions=5");
+    const origins = await onPrimary(
+      cluster,
+      "select min(name) from pg_settings where name in ('max_active_replication_origins', 'max_replication_slots')",
+    );
+    await runCtl(cluster, `config set max_prepared_transactions=5 ${origins}=20`);
     await runCtl(cluster, "restart 1 --in-place --yes");
     await onPrimary(
       cluster,
       "begin; insert into ledger values (0, 0); prepare transaction 'one'",
+      `select pg_replication_origin_create(name), pg_replication_origin_advance(name, '0/1')
+         from generate_series(1, 11) as n, format('origin%s', n) as name`,
       "commit prepared 'one'",
     );
     assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select count(*) from ledger"), "1");
