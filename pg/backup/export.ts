@@ -36,8 +36,14 @@ const MAX_OPEN_FILES = 8;
 const READ_BYTES = 256 * 1024;
 /** An adopted postgresql.conf may name the files of the member that it came from. */
 const MEMBERS_FILES = /^[ \t]*(?:data_directory|hba_file|ident_file|external_pid_file)\b/gim;
-/** The copy must not wait for standbys, write to the cluster's archive, or need the node's certificates. */
-const STANDALONE = { synchronous_standby_names: "", primary_conninfo: "", archive_mode: "off", ssl: "off" };
+/** The copy must not wait for standbys, write to the cluster's archive, take its subscribed rows, or need certificates. */
+const STANDALONE = {
+  synchronous_standby_names: "",
+  primary_conninfo: "",
+  archive_mode: "off",
+  max_logical_replication_workers: "0",
+  ssl: "off",
+};
 
 /** What an export has. */
 export interface ExportedBackup {

@@ -58,6 +58,10 @@ const REACHED = `
 select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
   pg_catalog.date_part('epoch', pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "atMs"`;
 
+/** A publisher does not send again what it was confirmed after the restored state, and reports no error. */
+const DISABLE_SUBSCRIPTIONS =
+  "update pg_catalog.pg_subscription set subenabled = false where subenabled returning subname as name";
+
 /** The state that a recovery has reached. */
 export interface RecoveredState {
   readonly lsn: Lsn;
@@ -134,9 +138,11 @@ async function replay(
     return { ok: false, reason: errors };
   }
   // It enters no other database: any owner can make a login there fail or wait.
-  const session = await server.connect(superuser, "postgres");
-  const [row] = await session.run<{ lsn: string; atMs: number | null }>(REACHED, [], STATEMENT_TIMEOUT_MS)
-    .finally(() => session.end());
+  const query = async <T>(text: string): Promise<T[]> => {
+    const session = await server.connect(superuser, "postgres");
+    return await session.run<T>(text, [], STATEMENT_TIMEOUT_MS).finally(() => session.end());
+  };
+  const [row] = await query<{ lsn: string; atMs: number | null }>(REACHED);
   const lsn = requireLsn(row?.lsn);
   if (stop.kind === "latest") {
     feed.requireNothingWithheld();
@@ -146,6 +152,13 @@ async function replay(
         `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
       );
     }
+  }
+  const disabled = destination.purpose === "node" ? await query<{ name: string }>(DISABLE_SUBSCRIPTIONS) : [];
+  if (disabled.length > 0) {
+    destination.onProgress(
+      "Warning: these subscriptions are disabled, since they would skip the rows that came after this state. " +
+        `Copy their tables anew: ${disabled.map(({ name }) => name).join(", ")}`,
+    );
   }
   await server.stop();
   return { ok: true, value: { lsn, atMs: row?.atMs ?? null } };
