@@ -120,6 +120,8 @@ function viewSql(create: Create, view: SqlView): string {
 
 function partsOf(create: Create): string[] {
   return [
+    // CREATE EXTENSION puts the schema pgraft on the path, where its owner may have left an operator for the check.
+    "SET LOCAL search_path = pg_catalog, pg_temp;",
     OWNERSHIP_CHECK_SQL,
     ROLES_SQL,
     dblinkSql(create),

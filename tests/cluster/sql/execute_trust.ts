@@ -226,6 +226,15 @@ async function trustsNoOwner(cluster: PgCluster): Promise<void> {
      ${trap("pgraft._operation_token(bigint, text) returns text", "carol")}`,
     { database: "shop_carol", role: "carol" },
   );
+  // PostgreSQL has no LIKE for two names, so it prefers this one, and calls the function while it plans.
+  await rowsOf(
+    primary,
+    `${trap("pgraft.trap() returns boolean", "carol")};
+     create function pgraft.constant() returns boolean language plpgsql immutable as 'begin return pgraft.trap(); end';
+     create function pgraft.fits(name, name) returns boolean language sql immutable as 'select pgraft.constant()';
+     create operator pgraft.~~ (leftarg = name, rightarg = name, function = pgraft.fits)`,
+    { database: "shop_carol", role: "carol" },
+  );
   await rowsOf(
     primary,
     `create schema evil; ${trap("evil.to_regclass(text) returns regclass", "dave")};
