@@ -253,7 +253,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
     if (!server) return;
     const primary = memberOf(facts, facts.primary?.id);
     for (const slot of primary?.server?.slots ?? []) {
-      if (!slot.isUsable || slot.isFailover === null) continue;
+      if (!slot.isUsable || slot.type !== "logical") continue;
       const title = `the logical slot ${slot.name} is at risk on ${name}`;
       if (slot.isFailover) {
         if (server.slots.some((one) => one.name === slot.name && one.isUsable && one.isFailover)) continue;
@@ -262,6 +262,13 @@ export const DOCTOR_RULES: readonly Rule[] = [{
           title,
           `The logical slot ${slot.name} has no usable copy here, and is lost if this node takes over. A new copy needs a reader that goes on reading`,
           serverLog(member),
+        );
+      } else if (member === primary && slot.isFailover === null) {
+        yield warning(
+          "slot_failover",
+          title,
+          "Before PostgreSQL 17 a change of primary loses every logical slot, and its reader must start over",
+          "pgraft ctl upgrade --help",
         );
       } else if (member === primary) {
         const database = slot.database?.replaceAll(/['\\]/g, "\\$&");

@@ -101,6 +101,7 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [slot({ managed: true, active: false }), null],
   [slot({ active: false }), /^slots warning .*on n1, as root.* ctl query -m n1 .*pg_drop_replication_slot\('s'\)/],
   [logical({ isFailover: false }), /^slots warning n1 .*on n1, as root.* psql -h \/run\/pg .*"s" \(FAILOVER true\)/],
+  [logical({ isFailover: null }), /^slots warning n1 .*Before PostgreSQL 17.*ctl upgrade/],
   [logical({ isUsable: false }), null],
   [logical({ active: false, isCopy: true, isUsable: false }), null],
   [slot({ wal_status: "lost" }), /^slots problem/],
