@@ -10,6 +10,8 @@ import { type AgentReport, currentReport, type Observations } from "./report.ts"
 
 /** A shorter absence may only mean that the standby's report is newer than the primary's. */
 const MIN_ABSENT_MS = 1000;
+/** A slow disk may keep a WAL receiver from reading for a shorter time. */
+export const MIN_STALLED_MS = 5000;
 
 export interface Voter {
   readonly id: MemberId;
@@ -121,14 +123,19 @@ export function cutOffFrom(observations: Observations, id: MemberId): MemberId[]
 
 /**
  * Says why the primary misses a standby which reports that it streams from there; null if it does not. A frozen WAL
- * receiver keeps its status, so only the primary notices it.
+ * receiver keeps its status, so only the primary notices it. Behind a standby, it shows by WAL that does not arrive.
  */
 export function whyUnconfirmed(observations: Observations, id: MemberId): "catches_up" | "stalled" | null {
-  const { state, following } = observations.get(id)?.report ?? {};
+  const { state, following, position } = observations.get(id)?.report ?? {};
   if (state !== "streaming" || !following) return null;
   const upstream = observations.get(following.upstream);
-  const absent = upstream?.report?.primary?.absent.find((one) => one.id === id);
-  if (upstream?.agent !== "alive" || !absent || absent.ms < MIN_ABSENT_MS) return null;
+  if (upstream?.agent !== "alive" || !upstream.report) return null;
+  if (upstream.report.state === "streaming") {
+    const isBehind = (upstream.report.position?.lsn ?? 0) > (position?.lsn ?? Infinity);
+    return isBehind && following.silentMs >= MIN_STALLED_MS ? "stalled" : null;
+  }
+  const absent = upstream.report.primary?.absent.find((one) => one.id === id);
+  if (!absent || absent.ms < MIN_ABSENT_MS) return null;
   // The last report of a frozen node still says that WAL arrives.
   return Math.max(following.silentMs, observations.get(id)?.reportMs ?? 0) < MIN_ABSENT_MS ? "catches_up" : "stalled";
 }

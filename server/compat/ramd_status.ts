@@ -141,8 +141,9 @@ function ramdNodesOf(ha: Ha): RamdNodeJson[] {
   return clusterToJson(ha).members.map((member) => {
     const { id, name, kind, state } = member;
     const role = kind === "witness" ? kind : id === primary ? "primary" : "standby";
-    const isHealthy = state === (role === "standby" ? "streaming" : "running") &&
-      liveReportOf(ha, id)?.loginsRefused === undefined;
+    const { isClosed, loginsRefused } = liveReportOf(ha, id) ?? {};
+    const isHealthy = state === (role === "standby" ? "streaming" : "running") && !isClosed &&
+      loginsRefused === undefined;
     const isDown = state === "stopped" || state === "failed";
     return {
       node_id: id,

@@ -66,7 +66,8 @@ function whyNotServing(state: ClusterState, { id, away }: DataMember, observatio
   if (report === null) return `${nameOf(state, id)} has not reported yet`;
   const { primary, state: server } = report;
   if (primary !== null) return primary.open ? report.agentRefused ?? null : `${nameOf(state, id)} is closed to clients`;
-  if (server === "streaming") return null;
+  if (isStreaming(observations, id)) return null;
+  if (server === "streaming") return `PostgreSQL on ${nameOf(state, id)} does not keep up with the primary`;
   const condition = server === "running" ? "does not stream yet" : `${server === "failed" ? "has" : "is"} ${server}`;
   return `PostgreSQL on ${nameOf(state, id)} ${condition}`;
 }

@@ -41,6 +41,11 @@ const cases: Array<[string, Case, string | null]> = [
     { seen: { 3: alive(report(3, { state: "cloning" })) } },
     "PostgreSQL on node 3 is cloning",
   ],
+  [
+    "a standby that still catches up",
+    { seen: { 1: alive(primaryReport({ absent: [{ id: 3, ms: 5000 }] })) }, node: 2 },
+    "PostgreSQL on node 3 does not keep up with the primary",
+  ],
   ["the node's own failure", { seen: { 3: alive(report(3, { state: "failed" })) }, node: 3 }, null],
   [
     "a node that was stopped and left PostgreSQL running",

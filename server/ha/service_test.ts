@@ -139,6 +139,11 @@ Deno.test("a standby that believes it streams is named if the primary misses it"
     ["its WAL receiver is frozen", seen(5000, 1), true],
     ["it has just connected", seen(100, 1), false],
     ["it streams from another standby", seen(5000, 2), false],
+    [
+      "it gets nothing of what that standby has",
+      { ...seen(5000, 2), 2: alive(report(2, { position: { epoch: 1, lsn: 200 } })) },
+      true,
+    ],
     ["the primary's report is old", { ...seen(5000, 1), 1: unheard("gone", 50) }, false],
   ] as const;
   for (const [name, all, expected] of cases) {

@@ -1,6 +1,6 @@
 import { parseByteSize } from "../../base/mod.ts";
 import { currentPrimary, primaryId } from "../../pg/cluster/mod.ts";
-import type { AgentReport } from "../../pg/policy/mod.ts";
+import { type AgentReport, MIN_STALLED_MS, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../raft/mod.ts";
 import { type Parameter, stringParameter } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
@@ -101,9 +101,8 @@ export function roleRoutes(ha: Ha): Route[] {
 }
 
 function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): boolean {
-  const { id } = ha.node;
-  const report = ha.reports.report(id);
-  if (report?.state !== "streaming" || report.loginsRefused !== undefined) return false;
+  const report = liveReportOf(ha, ha.node.id);
+  if (report?.state !== "streaming" || report.isClosed || report.loginsRefused !== undefined) return false;
   const lagBytes = lagOf(ha, report);
   const replayLagBytes = replayLagOf(report);
   const unapplied = mode === "write" ? 0 : replayLagBytes ?? Infinity;
@@ -145,10 +144,13 @@ function fitsQuery({ id, machine }: LocalNode, role: ServedRole, query: URLSearc
   });
 }
 
-/** A member's last report; null if its agent does not answer. */
+/** A member's last report; null if its agent does not answer. A standby whose stream stands still only runs. */
 export function liveReportOf(ha: Ha, id: number): AgentReport | null {
-  const seen = ha.reports.observations().get(id);
-  return seen && (seen.agent === "alive" || id === ha.node.id) ? seen.report : null;
+  const observations = ha.reports.observations();
+  const { agent, report } = observations.get(id) ?? {};
+  if (!report || agent !== "alive" && id !== ha.node.id) return null;
+  const isStalled = (report.following?.silentMs ?? 0) >= MIN_STALLED_MS && whyUnconfirmed(observations, id);
+  return isStalled ? { ...report, state: "running" } : report;
 }
 
 /**
@@ -170,7 +172,7 @@ export function unixSeconds(atMs: number = Date.now()): number {
 export function defineHaMetrics(ha: Ha, service: () => ServiceJson | null): void {
   const { metrics: { collectors }, id } = ha.node;
   collectors.read(
-    () => ha.local && ha.reports.isStarted ? { ha, state: ha.state(), report: ha.reports.report(id) } : null,
+    () => ha.local && ha.reports.isStarted ? { ha, state: ha.state(), report: liveReportOf(ha, id) } : null,
     POSTGRES_METRICS,
   );
   collectors.read(() => ha.node.stage === "running" ? availabilityOf(ha, service()) : null, CLUSTER_METRICS);
