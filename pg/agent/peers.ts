@@ -12,6 +12,7 @@ import {
   type Observation,
   type Observations,
   plannedStopOf,
+  type PrimaryReport,
   type SourceView,
   verifierFingerprint,
 } from "../policy/mod.ts";
@@ -23,6 +24,7 @@ const MAX_POSITIONS = 256;
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
   report: AgentReport | null;
+  asPrimary?: PrimaryReport;
   gist: string;
   heardAtMs: number;
   /** When a process was last found at the member's address. */
@@ -89,6 +91,7 @@ export class AgentReports {
     agent.heardAtMs = this.node.clock.nowMs();
     agent.goneSinceMs = null;
     const { primary, position } = report;
+    if (primary) agent.asPrimary = primary;
     // A primary that answers no query goes on committing, and its report repeats the last position that was seen.
     if (primary?.open && !primary.isUnresponsive && position) this.#recordPosition(position, agent.heardAtMs);
     const { cpuWaitMs = 0 } = report;
@@ -151,7 +154,7 @@ export class AgentReports {
   }
 
   #observe(id: MemberId): Observation {
-    const { heardAtMs, presentAtMs, goneSinceMs, report } = this.#agentOf(id);
+    const { heardAtMs, presentAtMs, goneSinceMs, report, asPrimary } = this.#agentOf(id);
     const { clock, electionTimeoutMs } = this.node;
     const reportMs = clock.nowMs() - heardAtMs;
     // An agent that reports running late gets that much extra time, up to twice the timeout in total.
@@ -165,6 +168,7 @@ export class AgentReports {
       absentMs: clock.nowMs() - Math.max(heardAtMs, presentAtMs),
       report,
       reportMs,
+      ...asPrimary && { asPrimary },
       ...this.#starting.has(id) && { isStarting: true },
     };
   }

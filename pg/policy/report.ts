@@ -301,6 +301,8 @@ export interface Observation {
   readonly report: AgentReport | null;
   /** How old its report is. */
   readonly reportMs: number;
+  /** What it last reported as a primary. The reports of a server that stops no longer have that (R30). */
+  readonly asPrimary?: PrimaryReport;
 }
 
 /** The leader's observations of all members. */

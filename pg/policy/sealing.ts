@@ -264,10 +264,10 @@ function isFencedByTime(
 
 /** How many bytes a position lags behind the old primary's last reported flush LSN (R30). */
 function lagOf(state: ClusterState, { position }: SealedMember, { observations }: PolicyInput): number {
-  const old = newestGrant(state)?.winner;
-  const told = observations.get(old?.id ?? 0)?.report?.primary;
+  const old = newestGrant(state);
+  const told = observations.get(old?.winner.id ?? 0)?.asPrimary;
   // Without a report from the old primary, the loss is unknown.
-  return told ? Math.max(0, told.flushLsn - position.lsn) : Infinity;
+  return told && told.epoch === old?.epoch ? Math.max(0, told.flushLsn - position.lsn) : Infinity;
 }
 
 /**

@@ -192,6 +192,8 @@ Deno.test("mode off loses no more than allowed, measured by the old primary's la
   });
   assertEquals(outcome(heard(1100), off), ["grant", 2]);
   assertEquals(outcome(heard(1101), off), ["lag", null]);
+  const ofOtherEpoch = unheard("gone", 9000, primaryReport({ epoch: 0 }));
+  assertEquals(outcome({ ...heard(100), 1: ofOtherEpoch }, off), ["lag", null]);
   // What the cluster's configuration says counts, and this node's file no more.
   assertEquals(outcome(heard(1101), { ...off, maximumLagBytes: 1001 }), ["grant", 2]);
   assertEquals(outcome(heard(1100), { ...off, maximumLagBytes: 999 }), ["lag", null]);

@@ -107,7 +107,8 @@ export function explainFinding(state: ClusterState, observations: Observations, 
       return sayOf(finding.member, `${name} did not get what it lacks from ${named(finding.source)}`);
     case "lag":
       return say(
-        `${name} lacks ${finding.lagBytes} bytes of the old primary, and mode off gives up ${finding.allowedBytes} at most`,
+        `${name} lacks ${Number.isFinite(finding.lagBytes) ? finding.lagBytes : "an unknown number of"} bytes ` +
+          `of the old primary, and mode off gives up ${finding.allowedBytes} at most`,
       );
     case "archive": {
       const report = observations.get(finding.member)?.report;
@@ -120,9 +121,10 @@ export function explainFinding(state: ClusterState, observations: Observations, 
     }
     case "uncovered": {
       const rules = finding.rules.map((rule) => describeRule(rule, named)).join("; ");
+      const missing = finding.missing.length > 0 ? `not sealed yet: ${list(finding.missing)}; and ` : "";
       return say(
         `Epoch ${"epoch" in phase ? phase.epoch : 0} waits until no acknowledged commit can be missing: ` +
-          `not sealed yet: ${list(finding.missing)}; and what is sealed does not cover ${rules}`,
+          `${missing}what is sealed does not cover ${rules}`,
       );
     }
     case "wal_lost": {

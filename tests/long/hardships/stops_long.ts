@@ -1,8 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present, removeIfThere } from "../../../base/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { untilFinding, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PrimaryEpoch, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 Deno.test("a reload that has failed is not reported as done", () =>
@@ -26,4 +29,44 @@ Deno.test("a stop ends although a read of the node's directory never returns", (
     await agent.ready();
     assertEquals(await agent.terminate(45_000), 1);
     assertMatch(agent.process().output(), /The stop did not end within/);
+  }));
+
+const MODE_OFF = {
+  size: 2,
+  witness: true,
+  flags: { "cluster-synchronous-mode": "off", "raft-election-timeout": "2s" },
+  settle: false,
+};
+
+async function untilStreaming(cluster: PgCluster): Promise<PrimaryEpoch> {
+  await until(async () => (await cluster.view()).members.some(({ state }) => state === "streaming") || null, {
+    what: "the standby streams",
+  });
+  return await cluster.opened();
+}
+
+Deno.test("R30: in mode off, a standby takes over from a node that has stopped before its primary could seal", () =>
+  withPgCluster(MODE_OFF, async (cluster) => {
+    const { primary, epoch } = await untilStreaming(cluster);
+    const run = await localCommandOf(primary.agent);
+    using session = await primary.connect();
+    const pid = Number((await session.query("select pg_backend_pid()")).rows[0]?.[0]);
+    const standby = present((await cluster.standbys())[0], "a standby");
+    // The shutdown waits for this session, for longer than the node waits for its successor.
+    Deno.kill(pid, "SIGSTOP");
+    const stopping = run("stop --postgres");
+    await until(async () => await valueOn(standby, "show primary_conninfo") === "" || null, { what: "it seals" })
+      .finally(() => Deno.kill(pid, "SIGCONT"));
+    await stopping;
+    assertEquals((await cluster.opened(epoch)).primary, standby);
+  }));
+
+Deno.test("R30: in mode off, a primary that has lost its disk is replaced once its node is stopped", () =>
+  withPgCluster(MODE_OFF, async (cluster) => {
+    const { primary, epoch } = await untilStreaming(cluster);
+    await Deno.remove(join(primary.dataDir, "global/pg_control"));
+    primary.killPostmaster();
+    await untilFinding(cluster, /^uncovered$/);
+    await primary.agent.terminate();
+    await cluster.opened(epoch);
   }));

@@ -100,7 +100,7 @@ export function alive(told: AgentReport | null, patch: Partial<Observation> = {}
 /** A member whose agent refuses connections or does not respond. */
 export function unheard(agent: "gone" | "silent", silentMs: number, told: AgentReport | null = null): Observation {
   const since = { silentMs, absentMs: silentMs, reportMs: silentMs };
-  return { agent, report: told, ...since };
+  return { agent, report: told, ...since, ...told?.primary && { asPrimary: told.primary } };
 }
 
 /** Builds the leader's policy input from observations by member id. */
