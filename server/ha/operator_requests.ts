@@ -210,7 +210,9 @@ export async function failOver(
     lostAtMs: Date.now(),
     atMs: Date.now(),
   });
-  return await waitForNewPrimary(ha, epoch, target);
+  const result = await waitForNewPrimary(ha, epoch, target);
+  if (!allowDataLoss) refuseSamePrimary(ha.state(), epoch, result);
+  return result;
 }
 
 /** Throws what {@linkcode failOver} would refuse now. */
