@@ -108,6 +108,21 @@ Deno.test("a rule for all users does not admit the superuser from other machines
   await passed.take(startupPacket(undefined, "user\0postgres\0\0").length);
 });
 
+// PostgreSQL takes any last byte for the terminator, and does not forget an earlier `replication=database`.
+for (const words of ["user\0postgres\0X", "user\0u\0replication\0database\0replication\0true\0\0"]) {
+  Deno.test(`the startup packet ${JSON.stringify(words)} does not get past the rules`, async () => {
+    await using scene = await openBehindBalancer(
+      "host replication u all scram-sha-256\nhost all postgres all scram-sha-256",
+    );
+    const client = await dialFrom(scene, FOREIGN);
+    await client.send(startupPacket(undefined, words));
+    const server = fakeServerOf(scene, 1);
+    await scene.until(({ refused }) => (refused.bad_startup ?? 0) + server.count() > 0);
+    assertEquals(server.count(), 0);
+    assertStringIncludes(await client.rest(), "C08P01");
+  });
+}
+
 Deno.test("a router applies the cluster's newest rules, and the older ones for as long as the server has them", async () => {
   await using scene = await openBehindBalancer("host all all all trust");
   const local = "host all all 127.0.0.1/32 trust";

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { openFileLimit, shareFiles } from "../../../base/mod.ts";
 import type { RouterScript } from "../scripts/line.ts";
-import { parseFirstPacket, readClientHello, readProxyHeader } from "../wire/startup.ts";
+import { parseFirstPacket, readClientHello, readLogin, readProxyHeader } from "../wire/startup.ts";
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup, refuseClient } from "./connecting.ts";
 import { WOULD_BLOCK } from "./libc.ts";
@@ -132,8 +132,10 @@ function handleFirstPacket(session: Session): void {
   if (kind === "cancel") return beginCancel(session, packet);
   session.asksEncryption = kind === "encryption";
   if (kind === "session") {
-    const { login } = session.readable = new ReadableSession(held);
-    if (login?.readAfter) setReadAfter(session, login.readAfter);
+    const login = readLogin(held);
+    if (login === null) return refuseClient(session, "bad_startup", "invalid startup packet");
+    session.readable = new ReadableSession(held, login);
+    if (login.readAfter) setReadAfter(session, login.readAfter);
     if (session.stage === "closed") return;
   }
   // If a server declined encryption, the session is already connected to it.

@@ -141,7 +141,7 @@ function noteFailure(session: Session, { member, host, port }: RoutingTarget): v
  * The startup packet for a session's current server. On a primary, sessions of the read-only port are made read-only.
  */
 export function startupPacketFor({ portKind, target }: Session, { startup, login }: ReadableSession): RawText {
-  return portKind === "read_only" && target?.epoch && login?.isReplication === false
+  return portKind === "read_only" && target?.epoch && !login.isReplication
     ? withStartupParameter(startup, READ_ONLY_SETTING, "on")
     : startup;
 }
@@ -278,7 +278,7 @@ export function endOldSessions(loop: Loop): void {
 /** In an upgrade's pause, a consumer must confirm the primary's last WAL. One may be behind TLS that passes through. */
 function isLeftToServer({ loop: { table }, target, stage, readable }: Session): boolean {
   const isPaused = table.upgradeWaitMs > 0 && table.epoch === 0;
-  return isPaused && !!target?.epoch && stage === "open" && (!readable || readable.login?.isReplication === true);
+  return isPaused && !!target?.epoch && stage === "open" && (!readable || readable.login.isReplication);
 }
 
 /** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */

@@ -35,7 +35,7 @@ export interface RelayedConnection {
   /** The versions of the rules that the server may apply; null if they are not known. */
   readonly hbaVersions: readonly number[] | null;
   readonly encryption: ProxiedLogin["encryption"];
-  /** Null if the startup packet is encrypted or unreadable. */
+  /** Null if the startup packet is encrypted. */
   readonly login: HbaLogin | null;
 }
 

@@ -185,7 +185,7 @@ function isConcerned({ loop: { stop, round }, target, server }: Session): boolea
  */
 function onTraffic(session: Session): boolean {
   const { loop: { round, isHolding }, readable, stage, hasLogin, isIdle } = session;
-  if (!round || !readable || readable.login?.isReplication || stage !== "open" || hasLogin || !isConcerned(session)) {
+  if (!round || !readable || readable.login.isReplication || stage !== "open" || hasLogin || !isConcerned(session)) {
     return false;
   }
   // A session that was inspected before the hold needs no second inspection, unless its client sends more.
@@ -248,7 +248,7 @@ export function mayInspect(session: Session, { startMs, inspecting }: Inspection
 /** Whether a session has a transaction, a request or a held cursor whose end the router can detect. */
 function isWorking(session: Session): boolean {
   const { stage, readable, hasLogin, isIdle, loop: { round } } = session;
-  if (stage !== "open" || hasLogin || !readable || readable.login?.isReplication) return false;
+  if (stage !== "open" || hasLogin || !readable || readable.login.isReplication) return false;
   return !isIdle || !!round?.cursors.has(session);
 }
 
@@ -280,7 +280,7 @@ function advanceStop(
       if (hasLogin) return heldMs < LOGIN_WAIT_MS;
       // A transaction that has outlasted the whole wait is not waited for again.
       if (isWorking(session)) return stop.holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
-      return stage !== "open" || isIdle && !readable?.login?.isReplication;
+      return stage !== "open" || isIdle && !readable?.login.isReplication;
     };
     if (heldMs >= holdTimeoutMs || !concerned.some(isAwaited)) stop.stage = "held";
   } else if (stop.preparedMs !== null && stop.stage !== "held") {

@@ -20,7 +20,7 @@ const NOTIFICATION = codeOf("A");
 
 /** The search for a session's database. Null until it has ended; the first call begins it. */
 export function searchFor({ loop, readable, target }: Session): Search | null {
-  const database = readable?.login?.database ?? "";
+  const database = readable?.login.database ?? "";
   const member = target?.member ?? 0;
   const key = `${member}\0${database}`;
   const known = loop.searches.get(key);
@@ -39,7 +39,7 @@ export function searchFor({ loop, readable, target }: Session): Search | null {
 export function knownObstacle({ loop, readable }: Session): MoveObstacle | null {
   if (readable === null) return new MoveObstacle("encrypted");
   const { login, credential, frontend, backend, inspected } = readable;
-  if (login === null || frontend.framing.isLost) return new MoveObstacle("unreadable");
+  if (frontend.framing.isLost) return new MoveObstacle("unreadable");
   if (frontend.hasUnread) return new MoveObstacle("unreadable", "it has sent a statement during its login");
   if (login.isReplication) return new MoveObstacle("replication");
   if (credential?.kind === "other") return new MoveObstacle("login");

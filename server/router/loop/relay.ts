@@ -259,7 +259,7 @@ function reportCancellingRole({ loop, user }: Session): void {
 export function setReadAfter(session: Session, given: string): void {
   if (session.portKind !== "read_only") return;
   const word = given.toLowerCase();
-  const value = word === "default" && session.readable?.login?.readAfter?.toLowerCase() || word;
+  const value = word === "default" && session.readable?.login.readAfter?.toLowerCase() || word;
   const wanted = value === "latest" || value === "default" ? value : parseLsn(value);
   if (wanted === null && value !== "off") {
     return session.terminate("read_after", {

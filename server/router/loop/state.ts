@@ -18,7 +18,6 @@ import {
   type CancelRequest,
   type ClientRefusal,
   encodeClientRefusal,
-  readLogin,
   type StartupParameters,
 } from "../wire/startup.ts";
 import { HbaCheck } from "./hba_check.ts";
@@ -289,8 +288,6 @@ export class ReadableSession {
   readonly backend = new BackendParser();
   /** The client's startup packet. */
   readonly startup: RawText;
-  /** Null if that can't be parsed. */
-  readonly login: StartupParameters | null;
   /** Null until the login has ended. */
   credential: SessionCredential | null = null;
   /** The present server's pid and cancel key, if the client has those of an earlier one. */
@@ -316,10 +313,9 @@ export class ReadableSession {
   move: SessionMove | null = null;
 
   /** `bytes` has the startup packet, and whatever came with it. */
-  constructor(bytes: Uint8Array) {
+  constructor(bytes: Uint8Array, readonly login: StartupParameters) {
     const size = rawIntegerAt(rawTextOf(bytes, 0, 4));
     this.startup = rawTextOf(bytes, 0, size);
-    this.login = readLogin(bytes);
     this.frontend.parse(bytes.subarray(size), bytes.length - size);
   }
 }
@@ -406,7 +402,7 @@ export class Session {
 
   /** Empty if the startup packet is not readable. */
   get user(): string {
-    return this.readable?.login?.user ?? "";
+    return this.readable?.login.user ?? "";
   }
 
   /** What the next statement must see. The port's setting may change while the session is open. */
@@ -496,8 +492,8 @@ export class Session {
     // PostgreSQL's own log has only the router's address.
     if (readable?.backend.loginError) {
       this.log("info", "A login failed", {
-        user: readable.login?.user,
-        database: readable.login?.database,
+        user: readable.login.user,
+        database: readable.login.database,
         detail: decodeRawText(new ServerRefusal(readable.backend.loginError).message),
       });
     }

@@ -101,7 +101,10 @@ export interface StartupParameters extends HbaLogin {
   readonly readAfter: string | null;
 }
 
-/** Parses a complete startup packet as PostgreSQL does; null if it is malformed. */
+/**
+ * Parses a complete startup packet as PostgreSQL does; null if it is malformed. PostgreSQL accepts some malformed ones,
+ * so none of them may reach it.
+ */
 export function readLogin(packet: Uint8Array): StartupParameters | null {
   const text = rawTextOf(packet);
   if (rawIntegerAt(text, 4) >>> 16 !== PG_PROTOCOL_VERSION >>> 16) return null;
@@ -111,7 +114,8 @@ export function readLogin(packet: Uint8Array): StartupParameters | null {
     const [name = "", value = "", next] = words.slice(at, at + 3);
     // The name or the value lacks its terminator.
     if (next === undefined) return null;
-    // If a parameter repeats, its last value counts.
+    // If a parameter repeats, its last value counts. Only of this one does PostgreSQL mix the values.
+    if (name === "replication" && parameters.has(name)) return null;
     parameters.set(name, decodeRawText(name === "options" ? value : value.slice(0, MAX_NAME_BYTES)));
   }
   const user = parameters.get("user") ?? "";
