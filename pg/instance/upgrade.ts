@@ -284,17 +284,18 @@ export class MajorUpgrade {
     ];
   }
 
-  /** The new build may lack a method, as PAM or LDAP, and would then admit nobody. */
+  /** The new build may lack a method, as PAM or LDAP, or the new directory an `@file`. It would then admit nobody. */
   async #tryHbaRules(binaries: Binaries): Promise<void> {
     const { path, runDir } = this.data;
-    const lines = (await Deno.readTextFile(this.data.file("pgraft_hba.conf"))).split("\n");
+    const lines = (await Deno.readTextFile(this.data.file("pgraft_hba.conf"))).replaceAll(`@${path}/`, "@").split("\n");
     const rules = lines.map((rule, at) => ({ name: `line ${at + 1}`, rule })).filter(({ rule }) => /^\s*\w/.test(rule));
-    const [fault] = await checkHbaRules({ binaries, runDir, model: this.#newDir }, rules, path);
+    const [fault] = await checkHbaRules({ binaries, runDir, model: this.#newDir }, rules, this.#newDir);
     if (!fault) return;
     const rule = fault.name ?? "a line";
     throw new Error(
       `PostgreSQL ${binaries.major} refuses ${rule} of pgraft_hba.conf (${fault.why}): ` +
-        "change that rule with pgraft ctl config edit, or install a build that has the method",
+        "change that rule with pgraft ctl config edit, or install a build that has the method. " +
+        "An @file in the data directory comes along only if its name ends in .conf",
     );
   }
 

@@ -383,3 +383,21 @@ test(
       assertMatch(await upgrade(cluster), /runs PostgreSQL/);
     }),
 );
+
+test(
+  "a pg_hba rule whose file does not come along is an obstacle",
+  false,
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
+      const { dataDir, agent } = (await cluster.settled()).primary;
+      const use = async (name: string): Promise<void> => {
+        await Deno.writeTextFile(join(dataDir, name), "postgres\n");
+        await runBesideNode(agent, `pgraft ctl config set hba.admins='host all @${name} ::1/128 scram-sha-256' --yes`);
+      };
+      await use("admins");
+      await assertRefusedBeforePause(cluster, "", /refuses line \d+ of pgraft_hba.conf .*admins/);
+      await use("admins.conf");
+      await upgrade(cluster);
+      assertEquals(await onPrimary(cluster, "select count(error) from pg_hba_file_rules"), "0");
+    }),
+);
