@@ -1,4 +1,4 @@
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import {
   endOf,
   formatLsn,
@@ -52,6 +52,7 @@ const MAX_STARTS = 5;
 const SEGMENTS_AHEAD = 3;
 /** PostgreSQL ignores its content, and removes it when it leaves recovery, from where there is no way back. */
 const SIGNAL_FILE = "recovery.signal";
+const INCLUDE = /^\s*include(?:_dir)?[\s=]*'([^']+)'/i;
 const REPLAY_BUFFERS_MB = { min: 128, max: 8192 };
 
 const REACHED = `
@@ -164,6 +165,19 @@ async function replay(
   return { ok: true, value: { lsn, atMs: row?.atMs ?? null } };
 }
 
+/** A backup has no file from outside the data directory, nor a link, and PostgreSQL would not start without it. */
+async function disableMissingIncludes({ dataDir, onProgress }: RestoreDestination): Promise<void> {
+  const file = join(dataDir, "postgresql.conf");
+  const lines = (await Deno.readTextFile(file)).split("\n");
+  for (const [at, line] of lines.entries()) {
+    const [, path] = INCLUDE.exec(line) ?? [];
+    if (path === undefined || await pathExists(resolve(dataDir, path))) continue;
+    onProgress(`Warning: postgresql.conf includes ${path}, which is not in the backup, so that line is a comment now`);
+    lines[at] = `# pgraft: ${line}`;
+    await Deno.writeTextFile(file, lines.join("\n"));
+  }
+}
+
 async function prepareReplay(
   plan: RestorePlan,
   manifest: BackupManifest,
@@ -178,6 +192,7 @@ async function prepareReplay(
   // A copy must not write to the archive of the cluster that it came from, whatever `ALTER SYSTEM` has set there.
   const auto = join(destination.dataDir, "postgresql.auto.conf");
   await Deno.writeTextFile(auto, (await Deno.readTextFile(auto)).replaceAll(/^\s*archive_.*/gim, ""));
+  await disableMissingIncludes(destination);
   // PostgreSQL syncs all files too, but only logs a failure.
   if (destination.purpose === "node") await syncRestoredData(destination);
   await writeDurably(

@@ -28,6 +28,8 @@ const POLL_MS = 50;
 const STOP_TIMEOUT_MS = 3_600_000;
 const QUIT_TIMEOUT_MS = 5000;
 const LOG_CHARS = 8000;
+/** The error about a configuration file names no cause. That is in the lines before it. */
+const ERROR = /\b(?:FATAL|PANIC|LOG(?=: +(?:invalid value|unrecognized config|could not open config))): +(.*)/g;
 /** The primary may have raised its limit since the backup, and neither pg_control nor the WAL records that. */
 const MAX_ORIGINS = 10_000;
 
@@ -106,7 +108,7 @@ async function answerRequests(child: Deno.ChildProcess, dataDir: string, provide
 async function readErrors(child: Deno.ChildProcess): Promise<string> {
   let log = "";
   for await (const chunk of child.stderr) log = (log + new TextDecoder().decode(chunk)).slice(-LOG_CHARS);
-  const errors = [...log.matchAll(/\b(?:FATAL|PANIC): +(.*)/g)].map(([, text]) => text);
+  const errors = [...log.matchAll(ERROR)].map(([, text]) => text);
   return errors.join("; ") || (log.trimEnd().split("\n").at(-1) ?? "");
 }
 
