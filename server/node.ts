@@ -5,7 +5,7 @@ import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
-import { BACKUP_METRICS, backupRoutes, backupsToJson, defineReachQuestion } from "./backup/routes.ts";
+import { BACKUP_METRICS, backupRoutes, backupsToJson, defineReachQuestion, whyWalWaits } from "./backup/routes.ts";
 import { BackupSettings } from "./backup/setup.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
@@ -145,7 +145,7 @@ export class Node {
       ...pageRoutes(members, roleRoutes(ha)),
       ...haRoutes(ha, defineReachQuestion(node), service),
       ...configRoutes(ha, backupSettings.commit),
-      ...upgradeRoutes(ha, defineLevelRaise(node, () => routing.attached?.levels() ?? [])),
+      ...upgradeRoutes(ha, defineLevelRaise(node, () => routing.attached?.levels() ?? []), () => whyWalWaits(node)),
       ...membershipRoutes(members),
       ...backupRoutes(ha),
       ...backupSettings.routes(),

@@ -126,6 +126,12 @@ export function currentBackupHealth({ machine }: LocalNode): BackupHealth | null
   return backupHealthOf(machine.get(ARCHIVE), archivingMembers(machine.get(CLUSTER)), Date.now(), namesIn(machine));
 }
 
+/** Why the archive does not keep up with the primary; null if it does, or if there is none. */
+export function whyWalWaits(node: LocalNode): string | null {
+  const problems = currentBackupHealth(node)?.problems ?? [];
+  return problems.find(({ code }) => code === "backup_upload" || code === "backup_behind")?.text ?? null;
+}
+
 function textsOf(health: BackupHealth | null, severity: BackupProblem["severity"]): string[] {
   return health?.problems.filter((one) => one.severity === severity).map(({ text }) => text) ?? [];
 }

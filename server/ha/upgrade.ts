@@ -63,7 +63,7 @@ function requireUpgrade(ha: Ha): Upgrade {
 }
 
 /** The routes of a major upgrade (R44). They only propose: the leader and the agents do the rest. */
-export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel): Route[] {
+export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: () => string | null): Route[] {
   const { node } = shared;
   const count = new Question(node, "count_commits", async (fromLsn: Lsn) => {
     const counted = await shared.requireInstance().wal.countDiscardedWal(fromLsn);
@@ -102,6 +102,13 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel): Route[] {
       const why = activeUpgrade(state) ? null : whyNotSettled(state, ha.reports.observations(), null);
       if (why !== null) {
         throw new Problem("conflict", `${why}. An upgrade needs every member: try again when all is well`);
+      }
+      const waiting = whyWalWaits();
+      if (waiting !== null) {
+        throw new Problem(
+          "conflict",
+          `${waiting}. An upgrade would give up the WAL that waits: mend that first, or run pgraft ctl backup off`,
+        );
       }
       const request = {
         to: body.to.startsWith("/") ? { major: null, binDir: body.to } : { major: Number(body.to), binDir: null },

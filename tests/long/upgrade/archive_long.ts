@@ -83,3 +83,29 @@ Deno.test(`the archive from before an upgrade is listed, can be read, and expire
     });
   });
 });
+
+Deno.test(`an upgrade does not give up the WAL that waits for the target${LACKS_NEW}`, {
+  ignore: LACKS_NEW !== "",
+}, async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...target.encryptedFlags, "backup-test-interval": "0", "postgresql-bin-dir": OLD.dir };
+  await withPgCluster({ size: 1, flags, readyTimeoutMs: UPGRADE_WAIT_MS }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await onPrimary(cluster, "create table notes (note text)", "insert into notes values ('first')");
+    const { id } = present((await untilRestorable(cluster)).archive, "an archive");
+    await target.setBlocked(true);
+    await onPrimary(cluster, "insert into notes values ('waiting')");
+    await untilBackups(
+      cluster,
+      "archiving fails",
+      (backups) => JSON.stringify(backups).includes("WAL is not archived"),
+    );
+    const said = await runBesideNode(primary.agent, `${upgradeBlock("major").trim()} 2>&1 || true`);
+    await target.setBlocked(false);
+    await untilRestorable(cluster);
+    await withPreview(primary, `pgraft restore --preview --to latest --archive ${id}`, async (session) => {
+      assertEquals((await session.query(NOTES)).rows, [["first waiting"]]);
+    });
+    assertMatch(said, /WAL is not archived.*An upgrade would give up/s);
+  });
+});
