@@ -55,6 +55,7 @@ interface Role {
   /** Null if anything but NOLOGIN would keep the role from streaming. */
   readonly usableVerifier: string | null;
   readonly isOpen: boolean;
+  readonly isInGroup: boolean;
 }
 
 /** Maps the roles that may stream, clone and rewind to their password verifiers. */
@@ -209,8 +210,12 @@ function withoutLoginTriggers(role: string, major: number): string {
  */
 export function usableVerifierSql(group: string): string {
   return `case when rolreplication and rolconnlimit = -1 and coalesce(rolvaliduntil = 'infinity', true)
-    and oid in (select member from pg_catalog.pg_auth_members
-      where roleid = (select oid from pg_catalog.pg_authid where rolname = ${group})) then rolpassword end`;
+    and ${isInGroupSql(group)} then rolpassword end`;
+}
+
+function isInGroupSql(group: string): string {
+  return `oid in (select member from pg_catalog.pg_auth_members
+    where roleid = (select oid from pg_catalog.pg_authid where rolname = ${group}))`;
 }
 
 /** Creates, repairs and disables roles. Returns those whose sessions must end. */
@@ -218,7 +223,7 @@ async function changeRoles(options: InstanceOptions, members: ReplicationRoles, 
   const { replicationUser: group, binaries: { major } } = options;
   const roles = await run<Role>(
     `select rolname as name, rolpassword as verifier, rolcanlogin as "isOpen",
-         ${usableVerifierSql("$1")} as "usableVerifier"
+         ${usableVerifierSql("$1")} as "usableVerifier", ${isInGroupSql("$1")} as "isInGroup"
        from pg_catalog.pg_authid where rolname = $1 or rolname ~ ('^' || $1 || '_[0-9]+$')`,
     group,
   );
@@ -236,7 +241,14 @@ async function changeRoles(options: InstanceOptions, members: ReplicationRoles, 
     const role = known.get(name);
     if (role?.isOpen && role.usableVerifier === verifier) continue;
     const quoted = quoteIdentifier(name);
-    if (!role) await run(`CREATE ROLE ${quoted}`);
+    // Anybody with CREATEROLE can take the name before the member joins, and would share the rights of the role.
+    const isForeign = role && !role.isInGroup && role.verifier !== verifier;
+    if (isForeign) {
+      const left = `pgraft_left_${crypto.randomUUID().slice(0, 8)}`;
+      await run(`ALTER ROLE ${quoted} WITH ${CLOSED}; ALTER ROLE ${quoted} RENAME TO ${left}`);
+      options.log("info", `The role ${name} was not made by pgraft, so it was disabled and renamed to ${left}`);
+    }
+    if (!role || isForeign) await run(`CREATE ROLE ${quoted} IN ROLE ${quoteIdentifier(group)}`);
     await run(`GRANT ${quoteIdentifier(group)} TO ${quoted}`);
     await run(
       `ALTER ROLE ${quoted} WITH ${OPEN} REPLICATION PASSWORD ${quoteLiteral(verifier)};

@@ -81,6 +81,20 @@ Deno.test("a removed role that owns objects is disabled too", () =>
     assertMatch(await askForFile(a, TWO, TWO), OUT);
   }));
 
+Deno.test("whoever has made a role with the name of a future member's gets none of its rights", () =>
+  withKit(async (kit) => {
+    const a = await kit.primary("a");
+    await a.instance.query(`create role maker createrole; set role maker;
+      create role ${TWO}; grant ${TWO} to maker; reset role`);
+    await a.instance.logins.setReplicationRoles(only(TWO), LIMIT);
+    assertEquals(await askForFile(a, TWO, TWO), "t");
+    const readers = await a.instance.query(
+      `select rolname from pg_roles
+       where not rolsuper and has_function_privilege(oid, 'pg_read_binary_file(text)', 'execute') and rolname !~ '^pgraft_replication'`,
+    );
+    assertEquals(readers, []);
+  }));
+
 Deno.test("a role that impersonates a member counts as no standby, and loses REPLICATION", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
