@@ -293,6 +293,9 @@ LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
  *
  * Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function polls for the result.
  *
+ * A second cancel interrupts the handler and leaves the connection open, where the session can use it with the extension
+ * dblink. So the login names the digest of the call, and the bridge takes no other on that connection.
+ *
  * If the connection fails after the login, a change may have been applied. If it has ended before the query is sent,
  * dblink raises no error and returns no row.
  */
@@ -303,7 +306,7 @@ RETURNS json LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS 
 DECLARE
   line CONSTANT text := 'pgraft bridge';
   deadline CONSTANT timestamptz := clock_timestamp() + wait_ms * interval '1 ms';
-  call CONSTANT text := encode(convert_to(json_build_object('operation', operation, 'arguments', arguments)::text, 'UTF8'), 'hex');
+  call CONSTANT text := 'CALL ' || encode(convert_to(json_build_object('operation', operation, 'arguments', arguments)::text, 'UTF8'), 'hex');
   place text;
   is_in boolean := false;
   looks integer := 0;
@@ -314,13 +317,14 @@ BEGIN
     RAISE EXCEPTION 'This server was not started by pgraft: there is no agent that answers for it'
       USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Let pgraft serve start it.';
   END IF;
-  place := format('host=%s port=%s user=pgraft dbname=pgraft connect_timeout=2',
+  place := format('host=%s port=%s user=pgraft dbname=%s connect_timeout=2',
     '''' || regexp_replace(btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "'),
       '([\\\\''])', '\\\\\\1', 'g') || '''',
-    CASE current_setting('port') WHEN '${port}' THEN '${other}' ELSE '${port}' END);
+    CASE current_setting('port') WHEN '${port}' THEN '${other}' ELSE '${port}' END,
+    encode(sha256(convert_to(call, 'UTF8')), 'hex'));
   PERFORM pgraft._dblink_connect(line, place);
   is_in := true;
-  PERFORM pgraft._dblink_send_query(line, 'CALL ' || call);
+  PERFORM pgraft._dblink_send_query(line, call);
   WHILE pgraft._dblink_is_busy(line) = 1 LOOP
     looks := looks + 1;
     CONTINUE WHEN looks < 100;

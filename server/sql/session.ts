@@ -1,3 +1,4 @@
+import { createHash } from "node:crypto";
 import { messageOf } from "../../base/mod.ts";
 import {
   bytesOfRawText,
@@ -44,7 +45,8 @@ export interface SessionOptions {
 /** Serves one client until it disconnects or violates the protocol. */
 export async function serveSession(connection: ClientConnection, options: SessionOptions): Promise<void> {
   const { node } = options.context;
-  if (!await acceptLogin(connection, node.version)) return;
+  const login = await acceptLogin(connection, node.version);
+  if (!login) return;
   const maxBytes = CALL_OVERHEAD_BYTES + CALL_RATIO * node.config.raft.maxEntrySizeBytes;
   const gone = new AbortController();
   // Reading one message ahead detects a disconnect while a call is running.
@@ -56,10 +58,16 @@ export async function serveSession(connection: ClientConnection, options: Sessio
   let ahead = readAhead();
   // The extension's calls and results are ASCII, which all of its encodings include.
   let isUtf8 = true;
+  let hasCalled = false;
   while (true) {
     const message = await ahead;
     if (message === null || message.type === "X") return;
     if (message.type !== "Q") throw new ClientProtocolError("The bridge speaks the simple query protocol only");
+    if (login.callDigest !== null && !/^set\s/i.test(message.body)) {
+      const digest = createHash("sha256").update(message.body.slice(0, -1)).digest("hex");
+      if (hasCalled || digest !== login.callDigest) throw new ClientProtocolError("The login was for another call");
+      hasCalled = true;
+    }
     ahead = readAhead();
     const outcome = await runQuery({ ...options, signal: gone.signal }, message.body);
     if (outcome.kind === "done" && outcome.encoding !== null) isUtf8 = outcome.encoding === "UTF8";

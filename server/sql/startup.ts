@@ -13,20 +13,26 @@ import { type ClientConnection, ClientProtocolError } from "./client_connection.
 const LOGIN_TIMEOUT_MS = 5000;
 /** PostgreSQL's own limit. */
 const MAX_STARTUP_BYTES = 10_000;
+const CALL_DIGEST = /\0database\0([0-9a-f]{64})\0/;
+
+interface Login {
+  /** The SHA-256 of the one call that the connection is for. The extension always gives it. */
+  readonly callDigest: string | null;
+}
 
 /**
- * Logs a client in. Returns false if no startup message comes.
+ * Logs a client in. Returns null if no startup message comes.
  *
  * Only PostgreSQL's OS user can open the socket, but any role can have PostgreSQL do so, with dblink, postgres_fdw or a
  * subscription. PostgreSQL closes such a connection after the login, unless it was asked for a password. So the bridge
- * must never ask for one, and nothing in the startup message may have an effect.
+ * must never ask for one, and nothing in the startup message may do more than restrict the connection.
  *
  * @throws {ClientProtocolError} If the client violates the protocol.
  */
-export async function acceptLogin(connection: ClientConnection, version: string): Promise<boolean> {
+export async function acceptLogin(connection: ClientConnection, version: string): Promise<Login | null> {
   const { body = "" } = await connection.next(MAX_STARTUP_BYTES, LOGIN_TIMEOUT_MS, true) ?? {};
   const code = rawIntegerAt(body);
-  if (body.length < 4 || code === CANCEL_REQUEST) return false;
+  if (body.length < 4 || code === CANCEL_REQUEST) return null;
   // libpq never asks for encryption on a Unix socket.
   if (code >>> 16 !== PG_PROTOCOL_VERSION >>> 16) throw new ClientProtocolError("The client speaks another protocol");
   if (code !== PG_PROTOCOL_VERSION) await connection.write(negotiateVersion(), LOGIN_TIMEOUT_MS);
@@ -43,5 +49,5 @@ export async function acceptLogin(connection: ClientConnection, version: string)
     ].join(""),
     LOGIN_TIMEOUT_MS,
   );
-  return true;
+  return { callDigest: CALL_DIGEST.exec(body)?.[1] ?? null };
 }

@@ -1,10 +1,20 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { bridgePort } from "../../../pg/sql/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { assertFails, rowsOf, sqlValue, withSqlCluster } from "../../kits/postgres/sql_kit.ts";
+import { connectPostgres, TEST_PASSWORD } from "../../kits/postgres/wire.ts";
 
 const PASSWORD_REQUIRED = "2F003";
+
+/** A call that makes a role a superuser. */
+function callFor(role: string): string {
+  return new TextEncoder().encode(JSON.stringify({
+    operation: "pgraft_execute",
+    arguments: [`alter role ${role} superuser`, "custom", "postgres", "postgres"],
+  })).toHex();
+}
 
 Deno.test("a role that has PostgreSQL connect to the bridge makes no call", () =>
   withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
@@ -15,11 +25,6 @@ Deno.test("a role that has PostgreSQL connect to the bridge makes no call", () =
        create schema wrapper authorization wrapper; grant usage on foreign data wrapper postgres_fdw to wrapper`,
     );
     const [host, port] = [join(primary.agent.directory, "run"), bridgePort(primary.port)];
-    const callFor = (role: string): string =>
-      new TextEncoder().encode(JSON.stringify({
-        operation: "pgraft_execute",
-        arguments: [`alter role ${role} superuser`, "custom", "postgres", "postgres"],
-      })).toHex();
     const attacks = {
       linker: `select dblink_connect('host=${host} port=${port} password=any options=${callFor("linker")}')`,
       wrapper: `create server bridge foreign data wrapper postgres_fdw
@@ -28,6 +33,35 @@ Deno.test("a role that has PostgreSQL connect to the bridge makes no call", () =
         import foreign schema public from server bridge into wrapper`,
     };
     for (const [role, sql] of Object.entries(attacks)) await assertFails(primary, sql, PASSWORD_REQUIRED, { role });
+    // Operations run in order.
+    await rowsOf(primary, "select pgraft_execute('select 1')");
+    assertEquals(await sqlValue(primary, "select string_agg(rolname, ',') from pg_roles where rolsuper"), "postgres");
+  }));
+
+Deno.test("a connection to the bridge that two cancels have left open carries no other call", () =>
+  withSqlCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await rowsOf(
+      primary,
+      `create extension dblink; create role watcher login password '${TEST_PASSWORD}' in role pgraft_monitor`,
+    );
+    const place = { host: "127.0.0.1", port: primary.port, user: "watcher", password: TEST_PASSWORD };
+    using caller = await connectPostgres({ place });
+    using canceller = await connectPostgres({ place });
+    const pid = String((await caller.query("select pg_backend_pid()")).rows);
+    await until(async () => {
+      const waiting = caller.query("select pgraft_commit_log(1000000)", 15_000).catch(() => null);
+      const sleeps = `select from pg_stat_activity where pid = ${pid} and wait_event = 'PgSleep'`;
+      await until(async () => (await canceller.query(sleeps)).rows.length > 0 || null, { what: "the call waits" });
+      await canceller.query(`select count(pg_cancel_backend(${pid})) from generate_series(1, 20000)`);
+      await waiting;
+      return (await caller.query("select dblink_get_connections()")).rows[0]?.[0] ?? null;
+    }, { what: "a cancel has hit the function while it cleaned up", timeoutMs: 60_000 });
+    // The first has the answer of the cancelled call, and the second its end.
+    const drain = "select * from dblink_get_result('pgraft bridge', false) as t(answer text)";
+    for (const sql of [drain, drain]) await caller.query(sql, 15_000);
+    const attack = `select * from dblink('pgraft bridge', 'CALL ${callFor("watcher")}') as t(answer text)`;
+    await caller.query(attack, 15_000).catch(() => null);
     // Operations run in order.
     await rowsOf(primary, "select pgraft_execute('select 1')");
     assertEquals(await sqlValue(primary, "select string_agg(rolname, ',') from pg_roles where rolsuper"), "postgres");
