@@ -30,6 +30,8 @@ export const QUIET_SETTINGS = {
   log_statement: "none",
   log_min_error_statement: "panic",
   log_min_duration_statement: "-1",
+  log_min_duration_sample: "-1",
+  log_transaction_sample_rate: "0",
   synchronous_commit: "local",
   // Before `event_triggers` exists, this keeps a user's event triggers from firing for GRANT.
   session_replication_role: "replica",

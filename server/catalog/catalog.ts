@@ -213,6 +213,8 @@ export async function changeCatalog(
       log_statement: "none",
       log_min_error_statement: "panic",
       log_min_duration_statement: "-1",
+      log_min_duration_sample: "-1",
+      log_transaction_sample_rate: "0",
     },
   });
   try {
