@@ -152,12 +152,22 @@ export interface CommandLine {
  * Deno's `detached` would copy this whole process first, which holds its thread for 5 to 50 ms. An unprivileged thread
  * cannot raise its priority again after lowering it, so the child lowers its own, with nice(1).
  *
+ * The child drops the service's ambient capabilities, unless it `keepsCapabilities`. /proc hides the directory of a
+ * process that has them from one that has not, and from access(2), so a running PostgreSQL would pass for a stopped one.
+ *
  * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
  */
-export function inOwnSession(program: string, args: readonly string[]): CommandLine {
+export function inOwnSession(
+  program: string,
+  args: readonly string[],
+  { keepsCapabilities = false } = {},
+): CommandLine {
   if (program.includes("/")) Deno.statSync(program);
   const steps = normalNice() - getPriority(0);
-  return { program: SETSID, args: [...steps > 0 ? ["nice", "-n", String(steps)] : [], program, ...args] };
+  const lowers = steps > 0 ? ["nice", "-n", String(steps)] : [];
+  const hasCapabilities = /^CapAmb:\s*0*[1-9a-f]/m.test(readKernelFile("/proc/thread-self/status") ?? "");
+  const drops = hasCapabilities && !keepsCapabilities ? ["setpriv", "--ambient-caps=-all"] : [];
+  return { program: SETSID, args: [...lowers, ...drops, program, ...args] };
 }
 
 /** A user of the operating system. */

@@ -83,7 +83,7 @@ export class RoleHook implements AsyncDisposable {
     const { id, name, clusterName, clock, config } = this.node;
     let child: Deno.ChildProcess;
     try {
-      const { program, args } = inOwnSession(command, [role]);
+      const { program, args } = inOwnSession(command, [role], { keepsCapabilities: true });
       child = new Deno.Command(program, {
         args: [...args],
         cwd: "/",
