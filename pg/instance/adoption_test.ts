@@ -193,3 +193,18 @@ Deno.test("a database without a postgresql.conf is adopted, as Debian makes them
     await instance.files.render(STANDALONE);
     await instance.start();
   }));
+
+longTest(
+  "an adoption keeps commit timestamps that only the server's arguments had turned on",
+  () =>
+    withKit(async (kit) => {
+      const parameters = new Map([["track_commit_timestamp", "on"]]);
+      await foreign(kit, "a");
+      const { dataDir, instance, options: { binaries } } = await kit.make("a", { superuser: "boss", parameters });
+      await runSingle(binaries, dataDir, ["CREATE TABLE public.kept AS SELECT 1"], parameters);
+      await instance.bootstrap.adopt({ resumes: false });
+      await Deno.remove(join(dataDir, "standby.signal"));
+      const sql = "SELECT pg_xact_commit_timestamp(xmin) IS NOT NULL AS found FROM public.kept";
+      assertMatch((await runSingle(binaries, dataDir, [sql], parameters)).stdout, /found = "t"/);
+    }),
+);

@@ -187,9 +187,8 @@ export class Bootstrap {
     // pgraft left this file in an interrupted adoption or a former cluster. Single-user mode refuses it.
     if (await wasManaged(path)) await removeIfThere(data.file("standby.signal"));
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
-    // Debian keeps this file elsewhere, and single-user mode needs one.
-    const settings = data.file("postgresql.conf");
-    if (!await pathExists(settings)) await writeDurably(settings, "");
+    // Single-user mode must have them. Without track_commit_timestamp, for one, it would delete the timestamps.
+    await this.files.writeParameters();
     if (!await this.#hasRole(`rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`)) {
       throw new InstanceError(
         "bad_setting",

@@ -172,7 +172,7 @@ async function replaceSettings({ instance: { data, files }, workDir }: AdoptingN
     await renameDurably(`${originals}.new`, originals);
   }
   for (const name of REPLACED_FILES) await removeIfThere(data.file(name));
-  // Single-user mode must have them too. Without track_commit_timestamp, for one, it would delete the timestamps.
+  // The single-user mode that ends a copy's recovery must have them too.
   await files.writeParameters();
 }
 
