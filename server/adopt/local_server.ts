@@ -82,7 +82,7 @@ export async function surveyLocalServer({ given, password }: StepInput<"survey">
     "\n",
   );
   const connection = {
-    host: socketDir || host.replace("*", "localhost"),
+    host: (socketDir === "." ? dataDir : socketDir) || host.replace("*", "localhost"),
     port,
     user: given["postgresql.superuser"] ?? user,
   };
