@@ -9,7 +9,7 @@ import {
   readTextFileIfExists,
   writePrivateFile,
 } from "../../base/mod.ts";
-import { findBinaries, parseMountPoints, showSetting } from "../../pg/instance/mod.ts";
+import { findBinaries, listFilledUnlogged, parseMountPoints, showSetting } from "../../pg/instance/mod.ts";
 import { authorityKeyOf, generateAuthority } from "../../server/members/authority.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
@@ -166,6 +166,7 @@ async function findAdoptedHba(env: Environment, layout: VolumeLayout): Promise<s
     return await readTextFileIfExists(join(layout.nodeDir, ADOPTED_HBA_FILE));
   }
   await refuseUncleanDatabase(layout);
+  if (env["PGRAFT_EMPTY_UNLOGGED"] !== "true") await refuseFilledUnlogged(layout);
   // Otherwise a node with an empty volume could create a new database first.
   if (/\S[\s,]+\S/.test(env["PGRAFT_NODES"] ?? "") && !env["PGRAFT_CLUSTER_ADOPT"]) {
     refuseContainer(
@@ -187,6 +188,17 @@ async function findAdoptedHba(env: Environment, layout: VolumeLayout): Promise<s
   }
   const maps = (await readDatabaseFile(layout, "pg_ident.conf") ?? "").replaceAll(/^[ \t]*(?=[^#\s])/gm, "map ");
   return `${await readDatabaseFile(layout, "pg_hba.conf") ?? ""}\n${maps}`;
+}
+
+/** The first start is that of a standby, which empties them. A database that is half moved has passed this check. */
+async function refuseFilledUnlogged({ dataDir, database, major }: VolumeLayout): Promise<void> {
+  const directory = database === "at_top" ? dirname(dataDir) : dataDir;
+  if (!await pathExists(join(directory, "PG_VERSION"))) return;
+  if ((await listFilledUnlogged(directory, Number(major))).length === 0) return;
+  refuseContainer(
+    "Unlogged tables or sequences would be emptied; keep them with ALTER TABLE … SET LOGGED in your former image, or allow it",
+    'PGRAFT_EMPTY_UNLOGGED: "true"',
+  );
 }
 
 /** Returns the settings that keep an adopted database's parameters in force. They are read until the node has begun. */

@@ -1,5 +1,6 @@
 import { dirname, join, resolve } from "node:path";
 import { canChange, listNames, pathExists, readTextFileIfExists, syncPath } from "../../base/mod.ts";
+import { ownedReason } from "../../pg/instance/mod.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
 import { usageFailure } from "../io.ts";
@@ -245,7 +246,10 @@ export function serverArgumentSettings(args: readonly string[]): Record<string, 
           "command: postgres -c max_connections=200",
         );
       }
-      return [`postgresql.parameters.${name.replaceAll("-", "_")}`, value];
+      const parameter = name.replaceAll("-", "_");
+      const reason = ownedReason(parameter);
+      if (reason !== null) throw usageFailure(`The command sets ${parameter}, which pgraft owns: ${reason}; remove it`);
+      return [`postgresql.parameters.${parameter}`, value];
     }),
   );
 }

@@ -197,18 +197,13 @@ export class DataDir {
     for (const oid of await listNames(this.file("pg_tblspc"))) {
       const location = await linkTarget(this.file(`pg_tblspc/${oid}`));
       if (location === null) continue;
-      const version = await this.#versionDirectory();
+      const version = await versionDirectory(this.path, this.options.binaries.major);
       if (await pathExists(this.file(`pg_tblspc/${oid}/${version}`))) continue;
       return `The tablespace in "${location}" is missing: ` +
         "mount its disk, or rebuild a standby with pgraft ctl nodes reinit. " +
         `To start without its data, create the directory "${join(location, version)}"`;
     }
     return null;
-  }
-
-  /** The name of this data's own directory in each tablespace. */
-  async #versionDirectory(): Promise<string> {
-    return `PG_${this.options.binaries.major}_${await readCatalogVersion(this.path)}`;
   }
 
   async inspect(): Promise<DataState> {
@@ -250,26 +245,8 @@ export class DataDir {
     }
   }
 
-  /**
-   * The unlogged tables and sequences of a stopped server that a start in recovery would reset, as
-   * `DATABASE_OID/FILENODE`.
-   */
-  async listFilledUnlogged(): Promise<string[]> {
-    // A tablespace's directory may also hold other copies, or a lost+found that only root can read.
-    const version = await this.#versionDirectory();
-    const spaces = (await listNames(this.file("pg_tblspc"))).map((oid) => this.file(`pg_tblspc/${oid}/${version}`));
-    // Reading the name of every table's file would keep Raft's thread busy while writes are down.
-    const args = ["-L", this.file("base"), ...spaces, "-name", `*${INIT_FORK}`];
-    const found = await runCommand("find", args, { timeoutMs: LIST_TIMEOUT_MS });
-    if (found.code !== 0 || found.stdout.length >= MAX_OUTPUT_CHARS) {
-      throw new Error("The unlogged files were not listed");
-    }
-    const filled: string[] = [];
-    for (const file of found.stdout.split("\n").filter((line) => line !== "")) {
-      const path = file.slice(0, -INIT_FORK.length);
-      if (await isFilled(path)) filled.push(path.split("/").slice(-2).join("/"));
-    }
-    return filled;
+  listFilledUnlogged(): Promise<string[]> {
+    return listFilledUnlogged(this.path, this.options.binaries.major);
   }
 
   /** Throws if any process runs in the data directory. */
@@ -423,6 +400,33 @@ async function writeAndSync(path: string): Promise<void> {
   using file = await Deno.open(path, { write: true, create: true, mode: 0o600 });
   await file.write(Uint8Array.of(0));
   await file.syncData();
+}
+
+/** The name of this data's own directory in each tablespace. */
+async function versionDirectory(dataDir: string, major: number): Promise<string> {
+  return `PG_${major}_${await readCatalogVersion(dataDir)}`;
+}
+
+/**
+ * The unlogged tables and sequences of a stopped server that a start in recovery would reset, as
+ * `DATABASE_OID/FILENODE`.
+ */
+export async function listFilledUnlogged(dataDir: string, major: number): Promise<string[]> {
+  // A tablespace's directory may also hold other copies, or a lost+found that only root can read.
+  const version = await versionDirectory(dataDir, major);
+  const spaces = (await listNames(join(dataDir, "pg_tblspc"))).map((oid) => join(dataDir, "pg_tblspc", oid, version));
+  // Reading the name of every table's file would keep Raft's thread busy while writes are down.
+  const args = ["-L", join(dataDir, "base"), ...spaces, "-name", `*${INIT_FORK}`];
+  const found = await runCommand("find", args, { timeoutMs: LIST_TIMEOUT_MS });
+  if (found.code !== 0 || found.stdout.length >= MAX_OUTPUT_CHARS) {
+    throw new Error("The unlogged files were not listed");
+  }
+  const filled: string[] = [];
+  for (const file of found.stdout.split("\n").filter((line) => line !== "")) {
+    const path = file.slice(0, -INIT_FORK.length);
+    if (await isFilled(path)) filled.push(path.split("/").slice(-2).join("/"));
+  }
+  return filled;
 }
 
 /** Recovery copies the init fork over a relation. A table's is empty, and an index has content only with its table. */
