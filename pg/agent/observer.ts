@@ -48,6 +48,9 @@ const PING_INTERVAL_MS = 2000;
 /** So many probes of a lagging cluster are remembered: the oldest ones, and the newest. */
 const MAX_UNCONFIRMED = 16;
 
+/** A probe stalls after this part of an election timeout, which is before a standby can count as absent (R6). */
+const STALLED_AFTER = 0.25;
+
 const DISK_INTERVAL_MS = 1000;
 /** A query's temporary files can fill the disk for a moment, so it must be full this often in a row. */
 const DISK_SAMPLES = 4;
@@ -251,7 +254,8 @@ export class Observer {
       confirmedLsn: 0,
     };
     const sessions = this.files.rendered.hba === "closed" ? 0 : last.sessions;
-    return { ...last, kind: "primary", sessions, unanswered, failing: this.probe.failing };
+    const { failing, isStalled } = this.probe;
+    return { ...last, kind: "primary", sessions, unanswered, failing, isStalled };
   }
 
   #primary({ timeline, sessions, syncWaiters, ...seen }: ServerObservation): PrimaryServer {
@@ -291,6 +295,7 @@ export class Observer {
       unanswered: null,
       ...this.probe.lacksIds && { lacksIds: true },
       failing: this.probe.failing,
+      isStalled: this.probe.isStalled,
     };
   }
 
@@ -419,6 +424,8 @@ class WriteProbe {
   /** Whether a standby's postmaster could not fork at the last ping. A restart would only end its stream. */
   #cannotFork = false;
   #cpuWaitMs = Infinity;
+  /** When the first of the probes began that have got no answer; Infinity if the last one has. */
+  #unansweredSinceMs = Infinity;
 
   constructor(private readonly ctx: Context, private readonly reports: Reports) {
     this.acknowledgedAtMs = ctx.nowMs;
@@ -426,6 +433,10 @@ class WriteProbe {
 
   get freeBytes(): number {
     return Math.min(...this.#recentFreeBytes);
+  }
+
+  get isStalled(): boolean {
+    return this.ctx.nowMs - this.#unansweredSinceMs >= STALLED_AFTER * this.ctx.deadlines.silenceMs;
   }
 
   /** What a deadline gets on top while processor time is short (R39). */
@@ -498,9 +509,11 @@ class WriteProbe {
     const deadlineMs = (): number => this.ctx.deadlines.stallMs + this.extraMs;
     const timeoutMs = deadlineMs();
     const stops = this.#stops;
+    this.#unansweredSinceMs = Math.min(this.#unansweredSinceMs, startedAtMs);
     const result = await pg.status.probe({ timeoutMs });
     this.#measureCpuWait();
     if (this.#stops !== stops) return;
+    if (result.kind !== "hung") this.#unansweredSinceMs = Infinity;
     switch (result.kind) {
       case "ok":
         this.lacksIds = result.lacksIds ?? false;
@@ -548,6 +561,7 @@ class WriteProbe {
     this.failing = null;
     this.lacksIds = this.#cannotFork = false;
     this.#unconfirmed = [];
+    this.#unansweredSinceMs = Infinity;
     this.#confirmedLsn = this.silentMs = 0;
     this.#stops += 1;
   }

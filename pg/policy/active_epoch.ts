@@ -223,6 +223,8 @@ function keptCopies(state: ClusterState, members: readonly DataMember[], { obser
 
 function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean {
   const { observations, settings } = input;
+  // A primary that hangs cuts off its standby. Under a rule without it, that standby could not take over (R6).
+  if (primary.isStalled && observations.get(copy.id)?.agent === "alive") return false;
   // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
   if (primary.isUnresponsive) {
     const following = observations.get(copy.id)?.report?.following;

@@ -132,6 +132,13 @@ Deno.test("of two data members the survivor goes on alone in mode quorum, and wa
   assertEquals(proposed(two(undefined, "strict"), absent(9000), gone), null);
 });
 
+Deno.test("a primary that stalls itself keeps the standby that could replace it (R6)", () => {
+  const stalled = { isStalled: true, standbys: [], absent: [{ id: 2, ms: 1000 }] } as const;
+  assertEquals(proposed(two(), stalled), null);
+  assertEquals(proposed(two(), { ...stalled, isUnresponsive: true }), null);
+  assertEquals(proposed(two(), stalled, { 2: unheard("gone", 5) }), [0, []]);
+});
+
 Deno.test("the degraded rule goes back to one standby when it has caught up (R6)", () => {
   const degraded = two([rule([], 0)]);
   const gone = { 2: unheard("gone", 5) };

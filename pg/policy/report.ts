@@ -46,6 +46,8 @@ export interface PrimaryReport {
   readonly confirmedLsn: Lsn;
   /** Set while PostgreSQL answers no query. The data on the standbys is then stale. */
   readonly isUnresponsive?: true;
+  /** Set while the write probe gets no answer, although its deadline may not have passed. */
+  readonly isStalled?: true;
   /** Set while PostgreSQL assigns no transaction IDs, because of wraparound. */
   readonly lacksIds?: true;
   readonly standbys: readonly StandbyView[];

@@ -211,6 +211,7 @@ function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport 
     flushLsn,
     confirmedLsn,
     ...server.unanswered !== null && { isUnresponsive: true },
+    ...server.isStalled && { isStalled: true },
     ...server.lacksIds && { lacksIds: true },
     standbys,
     absent,

@@ -191,6 +191,8 @@ export interface PrimaryServer {
   readonly unanswered: string | null;
   /** Set while PostgreSQL assigns no transaction IDs, because of wraparound. */
   readonly lacksIds?: true;
+  /** Whether its write probe gets no answer, although the deadline may not have passed. */
+  readonly isStalled?: boolean;
   /** Why the primary cannot serve; null if its write probe commits (R9). */
   readonly failing: { readonly reason: EpochEndReason; readonly detail: string } | null;
 }
