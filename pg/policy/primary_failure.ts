@@ -162,7 +162,10 @@ function assessUnheard(
     };
   }
   const wal = walState(state, primary, input);
+  const isAway = state.members.get(primary.id)?.away ?? false;
   if (wal.kind === "stopped") {
+    // Without its agent and its guard, nothing closes a primary that is only cut off (R30).
+    if (isAway && state.mode === "off" && !wal.refused) return { ...watch, why: "away" };
     return {
       kind: "lost",
       reason: isGone && wal.refused ? "node_gone" : "node_silent",
@@ -174,7 +177,6 @@ function assessUnheard(
     // The primary cannot be fenced and acknowledges commits without standbys (R30).
     return { ...watch, why: "running" };
   }
-  const isAway = state.members.get(primary.id)?.away ?? false;
   if (isAway) return { ...watch, why: "away" };
   const absentMs = seen?.absentMs ?? input.phaseMs;
   if (absentMs >= settings.agentGraceMs) {

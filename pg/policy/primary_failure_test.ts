@@ -103,6 +103,12 @@ Deno.test("a primary whose agent was stopped on purpose is lost only when its WA
   assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_gone");
 });
 
+Deno.test("in mode off, silence does not replace a primary that has neither agent nor guard (R30)", () => {
+  const state = openState({ mode: "off", members: membersById(member(1, { away: true }), member(2), member(3)) });
+  assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(SILENT) }, state), "watch");
+  assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_gone");
+});
+
 Deno.test("streaming from the primary of another epoch is no evidence (R7 b)", () => {
   const old = { ...REFUSED, epoch: 0 };
   assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, REFUSED) }), "node_gone");
