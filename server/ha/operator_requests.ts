@@ -13,6 +13,7 @@ import {
   findInArchive,
   hasLeftRules,
   type HistoryRecord,
+  isNamedInRules,
   type MemberId,
   type MemberPosition,
   nameOf,
@@ -232,7 +233,9 @@ export function checkFailover(ha: Ha, { target, allowDataLoss }: FailoverRequest
   const asked = target === null ? [...state.members.keys()] : [target];
   const reasons = asked.map((id) => whyIneligible(ha, id));
   if (!reasons.includes(null)) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
-  if (phase.kind === "sealing") throw new Problem("conflict", "An attempt is under way; see /v1/explain");
+  if (phase.kind !== "sealing") return;
+  const advice = state.paused ? "after pgraft ctl resume, any node may win it" : "see /v1/explain";
+  throw new Problem("conflict", `An attempt is under way; ${advice}`);
 }
 
 function whyCannotWin(ha: Ha, id: MemberId, allowDataLoss: boolean): string | null {
@@ -482,6 +485,10 @@ export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
     }
     if (inPlace) return;
     checkSwitchover(ha, null);
+  }
+  const copy = copyOf(state, id);
+  if (kind === "reinit" && state.paused && copy && isNamedInRules(state, copy)) {
+    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
   }
   if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
   if (discards) checkDiscard(ha, id);
