@@ -86,6 +86,21 @@ testUnderLoad("R33: a primary that is shut down by hand during a pause stays dow
   await cluster.opened(before.epoch);
 });
 
+Deno.test("R33: what a pause holds up is refused, with the way out", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    const [standby] = await bothStandbys(cluster);
+    await runCtl(cluster, "pause");
+    assertMatch((await tryCtl(cluster, `nodes reinit ${standby.id} --yes`)).err, /pgraft ctl resume/);
+    await Deno.remove(`${primary.dataDir}/pg_notify`, { recursive: true });
+    primary.killPostmaster();
+    await untilFinding(cluster, /^restart$/);
+    await untilTrouble(cluster, primary, /did not start/);
+    assertMatch((await tryCtl(cluster, "failover --yes")).err, /pgraft ctl resume/);
+    await runCtl(cluster, "resume");
+    await cluster.opened(epoch);
+  }));
+
 testUnderLoad(
   "R8, R39: a single node's PostgreSQL outlives its agent",
   { size: 1 },
@@ -126,6 +141,21 @@ testUnderLoad(
     assertEquals(await cluster.settled(), before);
   },
 );
+
+Deno.test("R6: of two data members, a primary whose WAL hangs is replaced, although its standby falls behind", () =>
+  withPgCluster({ size: 2, witness: true }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    const standby = present((await cluster.standbys())[0], "a standby");
+    const probe =
+      "select pid from pg_stat_activity where query like '%pg_logical_emit_message%' and pid <> pg_backend_pid()";
+    const probePid = Number(await valueOn(primary, probe));
+    using session = await primary.connect();
+    // A hung disk stops whoever reads or writes WAL, and the agent's other queries go on.
+    sendSignal(probePid, "SIGSTOP");
+    await freezeTitled(primary, /: walsender/);
+    await session.query("set synchronous_commit = local; create table unsent ()");
+    assertEquals((await cluster.opened(epoch, 30_000)).primary, standby);
+  }));
 
 Deno.test("R30: in mode off, a primary whose agent hangs is stopped before another opens", async () => {
   await using proxies = new PortProxies();
