@@ -16,6 +16,8 @@ interface RemoteRoutesOptions {
   authorities(): string[];
   /** Read for each request, so that the token can be replaced. */
   token(): string;
+  /** Reads the token's file now. */
+  rereadToken(): Promise<string>;
   report(): RouterReport | null;
   query(query: SessionQuery): Promise<SessionAnswer>;
   onChange(): void;
@@ -185,18 +187,20 @@ export class RemoteRoutes implements RouteSource {
   }
 
   async #post<T>(link: NodeLink, path: string, body: unknown, timeoutMs: number): Promise<T> {
-    const { clock, authorities, token } = this.options;
+    const { clock, authorities, rereadToken } = this.options;
+    const token = this.options.token();
     link.scope.signal.throwIfAborted();
     const client = link.client ??= Deno.createHttpClient({ caCerts: authorities() });
     return await withDeadline(clock, timeoutMs, link.scope.signal, async (signal) => {
       const response = await fetch(`${link.url}/v1/routers/${path}`, {
         method: "POST",
-        headers: { authorization: `Bearer ${token()}`, "content-type": "application/json" },
+        headers: { authorization: `Bearer ${token}`, "content-type": "application/json" },
         body: JSON.stringify(body),
         client,
         signal,
       });
-      link.isRefusing = REFUSED.includes(response.status);
+      // A token is often revoked right after it was replaced.
+      link.isRefusing = REFUSED.includes(response.status) && token === await rereadToken().catch(() => token);
       const json = await response.json();
       if (response.ok) return json;
       throw new Error(json.detail ?? `Status ${response.status}`);
@@ -224,9 +228,16 @@ export class RemoteRoutes implements RouteSource {
     if (routes && !isBehind) {
       this.#routes = routes;
       this.#linkMembers(new URL(best.url).protocol, routes.apis);
-    } else if (!routes && links.filter((one) => one.isRefusing).length > links.length / 2) this.#routes = null;
+    } else if (!routes && this.#isRefused()) this.#routes = null;
     if (this.#followed !== former) this.sendReport();
     this.options.onChange();
+  }
+
+  /** Whether most members refuse the router. Other links do not count: they may be to nodes that were replaced. */
+  #isRefused(): boolean {
+    const apis = this.#routes?.apis ?? [];
+    const refusing = [...this.#links.values()].filter(({ isRefusing }) => isRefusing);
+    return apis.filter((api) => refusing.some(({ url }) => url.endsWith(`//${api}`))).length > apis.length / 2;
   }
 
   #linkMembers(protocol: string, apis: readonly string[]): void {

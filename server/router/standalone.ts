@@ -103,6 +103,7 @@ export async function runStandaloneRouter(
       clock,
       authorities: () => authorities,
       token: () => token,
+      rereadToken: async () => token = await readSecretFile(tokenFile),
       report: () => router?.report() ?? null,
       query: (query) => present(router, "a router that reports").query(query),
       onChange: () => router ? router.refreshRoutes() : waker.wake(),

@@ -19,7 +19,7 @@ export interface StandaloneRouter extends AsyncDisposable {
   readonly exitCode: Promise<number>;
 }
 
-/** Starts a router that knows only node 1, with a new token of this name. */
+/** Starts a router that by default knows only node 1, with a new token of this name. */
 export async function spawnStandaloneRouter(
   cluster: PgCluster,
   name: string,
@@ -34,7 +34,7 @@ export async function spawnStandaloneRouter(
     args: [
       ...RUN_PGRAFT,
       "router",
-      `--api=https://${agent.api}`,
+      ...args.some((one) => one.startsWith("--api=")) ? [] : [`--api=https://${agent.api}`],
       `--token-file=${tokenFile}`,
       `--read-write=127.0.0.1:${readWrite}`,
       `--read-only=127.0.0.1:${readOnly}`,

@@ -1,5 +1,6 @@
-import { assertEquals, assertNotMatch, assertRejects } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
@@ -27,6 +28,30 @@ async function appliesToOpenReaders(cluster: PgCluster): Promise<void> {
     what: "the reader waits for its standby",
   });
   await standby.queryLocally("select pg_wal_replay_resume()");
+}
+
+async function survivesNewToken(cluster: PgCluster): Promise<void> {
+  await cluster.settled();
+  await using router = await startStandaloneRouter(cluster, "former");
+  await using session = await openTestSession(router.readWrite);
+  // The router may read the file by chance just in time.
+  for (const [former, next] of [["former", "second"], ["second", "third"]]) {
+    await Deno.writeTextFile(
+      `${cluster.root}/former.token`,
+      await runCtl(cluster, `token create ${next} --right route`),
+    );
+    await runCtl(cluster, `token revoke ${former}`);
+    await session.value("select pg_sleep(2)");
+  }
+}
+
+async function obeysRevocationBesideGoneNodes(cluster: PgCluster): Promise<void> {
+  await cluster.settled();
+  const apis = [cluster.node(1).agent.api, ...allocatePorts(3).map((port) => `127.0.0.1:${port}`)];
+  await using router = await startStandaloneRouter(cluster, "old", `--api=${apis.map((one) => `https://${one}`)}`);
+  await using session = await openTestSession(router.readWrite);
+  await runCtl(cluster, "token revoke old");
+  assertMatch(await session.ended(), /refuses this router's token/);
 }
 
 async function servesBesideLockedDatabase(cluster: PgCluster): Promise<void> {
@@ -95,6 +120,8 @@ const FLAGS = {
 Deno.test("through a router:", (t) =>
   withSessionCluster({ flags: FLAGS }, (cluster) =>
     runSteps(t, cluster, [
+      ["a router that runs alone keeps its sessions when its token is replaced", survivesNewToken],
+      ["and ends them when that is revoked, although --api names nodes that are gone", obeysRevocationBesideGoneNodes],
       ["router.read_after applies to open sessions", appliesToOpenReaders],
       ["logins that wait for a locked database keep no others out", servesBesideLockedDatabase],
       ["a dry run does not take an ended session for a busy one", ignoresEndedSessions],
