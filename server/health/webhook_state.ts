@@ -138,12 +138,12 @@ export function newsOfFindings(
   others: readonly ToldFinding[],
 ): Map<string, News> {
   const news = new Map<string, News>();
-  for (const finding of present) {
+  const worstFirst = present.toSorted((a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity));
+  for (const [key, [finding]] of Map.groupBy(worstFirst, keyOf)) {
+    // An improvement is told too, or nobody would hear of the relapse.
+    if (!finding || open.some((told) => keyOf(told) === key && told.severity === finding.severity)) continue;
     const { severity, title, text, command } = finding;
-    const told = open.find((one) => keyOf(one) === keyOf(finding));
-    const key = `began ${keyOf(finding)}`;
-    if (news.has(key) || told && SEVERITIES.indexOf(told.severity) <= SEVERITIES.indexOf(severity)) continue;
-    news.set(key, {
+    news.set(`began ${key}`, {
       event: "finding.began",
       severity,
       text: `${severity}: ${title}. ${text}: \`${command}\``,

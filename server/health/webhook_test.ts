@@ -30,13 +30,14 @@ function began(id: string, text = ""): WebhookMessage {
   };
 }
 
-Deno.test("a finding is news when it begins, gets worse, or is known to have ended", () => {
+Deno.test("a finding is news when it begins, changes its severity, or is known to have ended", () => {
   const [low, full, silent] = [finding("disk", "warning"), finding("disk"), finding("silent")];
   const cases: [open: ToldFinding[], present: ToldFinding[], others: ToldFinding[], news: string[]][] = [
     [[], [low], [], ["began disk n2"]],
     [[low], [low], [], []],
     [[low], [full], [], ["began disk n2"]],
-    [[full], [low], [], []],
+    [[full], [low], [], ["began disk n2"]],
+    [[full], [full, low], [], []],
     [[full], [], [], ["ended disk n2"]],
     [[full], [], [full], []],
     [[full], [silent], [], ["began silent n2"]],
@@ -45,6 +46,16 @@ Deno.test("a finding is news when it begins, gets worse, or is known to have end
   for (const [open, present, others, news] of cases) {
     assertEquals([...newsOfFindings(open, present, others).keys()], news);
   }
+});
+
+Deno.test("a disk that was relieved a little is told again when it fills up again", () => {
+  let state = ON;
+  for (const severity of ["problem", "warning", "problem"] as const) {
+    for (const news of newsOfFindings(state.open, [finding("disk", severity)], []).values()) {
+      state = applyToWebhook(state, { type: "add", count: state.count, message: { ...began(""), ...news } });
+    }
+  }
+  assertEquals(state.waiting.map(({ severity }) => severity), ["problem", "warning", "problem"]);
 });
 
 Deno.test("a finding is not over while a worse one stands in its place, or keeps it from being seen", () => {
