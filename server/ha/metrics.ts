@@ -1,5 +1,5 @@
-import { type ClusterState, newestGrant } from "../../pg/cluster/mod.ts";
-import type { AgentReport } from "../../pg/policy/mod.ts";
+import { type ClusterState, newestGrant, primaryId } from "../../pg/cluster/mod.ts";
+import { type AgentReport, currentReport } from "../../pg/policy/mod.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import type { Ha } from "./ha.ts";
 import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
@@ -35,7 +35,7 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_lag_bytes",
     "How far this node is behind the primary",
-    ({ ha, report }) => lagOf(ha, report) ?? [],
+    ({ ha, state, report }) => currentReport(ha.reports.observations(), primaryId(state)) && lagOf(ha, report),
   ),
   gaugeOf(
     "pgraft_postgresql_replay_lag_bytes",

@@ -3,6 +3,7 @@ import { sendSignal } from "../../../base/mod.ts";
 import { STATES } from "../../kits/matrix/states.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, freezeTitled, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
 async function ask({ agent }: PgNode, path: string): Promise<{ status: number; text: string }> {
@@ -71,5 +72,15 @@ Deno.test("a standby that only says that it streams passes no check", (t) =>
         await untilTrouble(cluster, other, /stands still/);
         await untilStatus(other, "/replica", 503);
       });
+    });
+
+    await t.step("its lag is unknown while the primary is not heard", async () => {
+      const hasLag = async (): Promise<boolean> =>
+        /^pgraft_postgresql_lag_bytes /m.test((await ask(standby, "/metrics")).text);
+      await runCtl(cluster, "pause");
+      assertEquals(await hasLag(), true);
+      primary.agent.freeze();
+      await until(async () => !await hasLag() || null, { what: "the metric is absent" });
+      primary.agent.thaw();
     });
   }));
