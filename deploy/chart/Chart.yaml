@@ -2,6 +2,6 @@ apiVersion: v2
 name: pgraft
 description: PostgreSQL that stays available, without an operator
 type: application
-version: 0.0.0
-appVersion: 0.0.0
+version: 0.1.0-alpha.1
+appVersion: 0.1.0-alpha.1
 kubeVersion: ">=1.27.0-0"
