@@ -303,7 +303,7 @@ async function checkRecoverable(
   const why = whyNotRecover(survey);
   if (why !== null) throw new Error(why);
   const survivors = site ? survivorsOf(survey.state, site) : await readLocalCopy(config, survey.state);
-  // The state still names a copy whose files are gone.
+  // The state still names a copy whose files are gone or half rewound.
   if (survivors.length === 0 && survey.state.members.size > 0) {
     throw new Error(
       `${survey.nameOf(id)} has no copy of the database in ${config.postgresql.dataDir} that it could go on with: ` +

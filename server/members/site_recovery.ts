@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { type HostPort, isListening, type NameOf, pollUntil, Scope, systemClock } from "../../base/mod.ts";
+import { type HostPort, isListening, type NameOf, pathExists, pollUntil, Scope, systemClock } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
   type ClusterState,
@@ -9,7 +9,7 @@ import {
   positionOf,
   siteOf,
 } from "../../pg/cluster/mod.ts";
-import { readControl, WalReader } from "../../pg/instance/mod.ts";
+import { readControl, rewindMarker, WalReader } from "../../pg/instance/mod.ts";
 import type { Index, Member, NodeId, SingleMemberCluster, Term } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
@@ -54,7 +54,7 @@ export interface SiteSurvey {
 
 /** Reads the epoch that the copy followed last, and the end of its WAL, from the files (R13). */
 export async function readWalEnd({ node, postgresql }: NodeConfig): Promise<Position | null> {
-  if (!postgresql.managed) return null;
+  if (!postgresql.managed || await pathExists(rewindMarker(postgresql.dataDir))) return null;
   const { epoch } = await loadDurableState(join(node.dataDir, "ha"));
   const control = await readControl(postgresql.dataDir);
   if (!control.ok || epoch <= 0) return null;

@@ -1,5 +1,6 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
-import { present } from "../../../base/mod.ts";
+import { present, removeIfThere } from "../../../base/mod.ts";
+import { rewindMarker } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf, secretOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
@@ -181,8 +182,12 @@ Deno.test("recover refuses a survivor that has lost its copy, and says so", () =
     const { agent, dataDir } = present(survivor, "a standby");
     const run = await localCommandOf(agent);
     await Promise.all(cluster.nodes.map((node) => node.kill()));
-    await Deno.remove(dataDir, { recursive: true });
-    const { code, text } = await run(`recover --lost ${primary.id}`);
-    assertEquals(code, 1, text);
-    assertMatch(text, /has no copy of the database/);
+    const interruptRewind = (): Promise<void> => Deno.writeTextFile(rewindMarker(dataDir), "");
+    for (const lose of [interruptRewind, () => Deno.remove(dataDir, { recursive: true })]) {
+      await lose();
+      const { code, text } = await run(`recover --lost ${primary.id}`);
+      assertEquals(code, 1, text);
+      assertMatch(text, /has no copy of the database/);
+      await removeIfThere(rewindMarker(dataDir));
+    }
   }));
