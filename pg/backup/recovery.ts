@@ -63,6 +63,9 @@ select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
 const DISABLE_SUBSCRIPTIONS =
   "update pg_catalog.pg_subscription set subenabled = false where subenabled returning subname as name";
 
+/** A replay to a time goes on to the next commit. DROP DATABASE has removed the files before its own. */
+const HALF_DROPPED = "select datname as name from pg_catalog.pg_database where datconnlimit = -2";
+
 /** The state that a recovery has reached. */
 export interface RecoveredState {
   readonly lsn: Lsn;
@@ -153,6 +156,9 @@ async function replay(
         `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
       );
     }
+  }
+  for (const { name } of await query<{ name: string }>(HALF_DROPPED)) {
+    destination.onProgress(`Warning: DROP DATABASE had begun for ${name}. If you need it, choose an earlier second`);
   }
   const disabled = destination.purpose === "node" ? await query<{ name: string }>(DISABLE_SUBSCRIPTIONS) : [];
   if (disabled.length > 0) {
