@@ -21,11 +21,14 @@ import { InstanceError } from "./errors.ts";
 import type { Processes } from "./postmaster.ts";
 import { commandFailed, faultLines } from "./processes.ts";
 import { conninfo, mergeAutoConf } from "./settings.ts";
-import { listWalFiles, segmentOf, segmentOfName, walSegmentName } from "./wal_reader.ts";
+import { listWalFiles, segmentOf, segmentOfName, WalReader, walSegmentName } from "./wal_reader.ts";
 
 /** A clone that runs for a week is considered stuck. */
 const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;
 const KIB = 1024;
+/** The record of a database's copy ends with the OIDs of the new database, its tablespace, and those of the source. */
+const DATABASE_COPY = { manager: 4, operation: 0, newFromEnd: 16, sourceFromEnd: 8 };
+const WAL_READ_BYTES = 16 * KIB * KIB;
 
 /** The upstream settings, which a clone must not inherit. */
 const NOT_INHERITED: ReadonlyMap<string, string> = new Map([["primary_conninfo", ""], ["primary_slot_name", ""], [
@@ -103,6 +106,7 @@ export class Rejoin {
     try {
       if (!isRestored) await this.#copy(options);
       await checkCopy(data, options);
+      if (!isRestored) await refuseMovedDatabase(staging, options.signal);
       // From here on, the copy starts as a closed standby without an upstream, whoever starts it (R25).
       const auto = join(staging, "postgresql.auto.conf");
       await writeDurably(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED));
@@ -328,6 +332,21 @@ async function checkCopy({ staging, options: { binaries } }: DataDir, options: C
     "foreign_data",
     `The server at ${options.source.host}:${options.source.port} holds cluster ${control.value.systemId}, expected ${options.systemId}: correct the address`,
   );
+}
+
+/** The replay of such a move copies the old files again, of which the clone lacks those that were gone too soon. */
+async function refuseMovedDatabase(staging: string, signal: AbortSignal | undefined): Promise<void> {
+  const label = await readTextFileIfExists(join(staging, "backup_label"));
+  const startLsn = parseLsn(/^START WAL LOCATION: (\S+)/.exec(label ?? "")?.[1] ?? "");
+  const control = await readControl(staging);
+  if (startLsn === null || !control.ok) return;
+  const reader = new WalReader(staging, control.value.segmentBytes, startLsn, ({ manager, operation, head }) => {
+    if (manager !== DATABASE_COPY.manager || operation !== DATABASE_COPY.operation) return;
+    const oidAt = (fromEnd: number): number => new DataView(head.buffer).getUint32(head.length - fromEnd, true);
+    if (oidAt(DATABASE_COPY.newFromEnd) !== oidAt(DATABASE_COPY.sourceFromEnd)) return;
+    throw new InstanceError("command_failed", "A database has moved to another tablespace meanwhile: clone again");
+  });
+  while (!await reader.read(WAL_READ_BYTES)) signal?.throwIfAborted();
 }
 
 function forkIn(said: string): { readonly forkLsn: Lsn | null; readonly timeline: number } {

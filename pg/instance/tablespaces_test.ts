@@ -164,3 +164,23 @@ Deno.test("a free location is used, and this node's own unfinished copy is remov
     assertMatch(own, /\/space\/pgraft-[0-9a-f]{8}$/);
     assert((await namesIn(location)).includes("pgraft_unfinished_copy"));
   }));
+
+longTest(
+  "a clone is refused if a database has moved to another tablespace during the copy",
+  () =>
+    withKit(async (kit) => {
+      const { source } = await withSpace(kit);
+      await source.instance.query("create database shop");
+      async function* withMove(): AsyncGenerator<Uint8Array> {
+        let frames = 0;
+        for await (const frame of backupSentBy(source)) {
+          yield frame;
+          if (++frames === 20) await source.instance.query("alter database shop set tablespace space");
+        }
+      }
+      const copy = await bare(kit, "b");
+      await assertRejects(() => copy.instance.rejoin.clone(cloneFrom(source, withMove)), Error, "another tablespace");
+      await copy.instance.rejoin.clone(cloneFrom(source));
+      await streams(copy, source);
+    }),
+);
