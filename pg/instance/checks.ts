@@ -27,6 +27,8 @@ const SETTINGS: Readonly<Record<string, string>> = {
   shared_buffers: "128kB",
   dynamic_shared_memory_type: "mmap",
 };
+/** A postmaster needs two WAL segments in each, which the defaults are not for every size. A trial writes no WAL. */
+const WAL_SIZES = "min_wal_size = 2GB\nmax_wal_size = 2GB\n";
 /** A name in pg_ident.conf that is neither a list nor a file. */
 const IDENT_NAME = String.raw`\s+(?!@)(?:"[^"]+"|[^\s"#,])+`;
 const MAP_RULE = new RegExp(`^map(?:${IDENT_NAME}){3}\\s*$`);
@@ -148,7 +150,7 @@ export async function findStartFault(
   const given = { parameters, least: new Map(), major: setup.binaries.major };
   const log = await runTrial(setup, {
     "pg_hba.conf": "local all all reject\n",
-    "postgresql.conf": formatSettings(new Map([...parameters, ...fixedSettings(given)])),
+    "postgresql.conf": WAL_SIZES + formatSettings(new Map([...parameters, ...fixedSettings(given)])),
   }, {
     shared_preload_libraries: [...server, ...session].map((one) => `"${one}"`).join(),
     // The running server has the huge pages.
@@ -257,7 +259,7 @@ function runTrial(
     for (const name of ["PG_VERSION", "global/pg_control"]) {
       await Deno.copyFile(join(from, name), join(directory, name));
     }
-    for (const [name, text] of Object.entries({ "pg_ident.conf": "", "postgresql.conf": "", ...files })) {
+    for (const [name, text] of Object.entries({ "pg_ident.conf": "", "postgresql.conf": WAL_SIZES, ...files })) {
       await Deno.writeTextFile(join(directory, name), text, { mode: 0o600 });
     }
     return await runCommand(join(binaries.dir, "postgres"), [
