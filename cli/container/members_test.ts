@@ -1,4 +1,4 @@
-import { assertEquals, assertThrows } from "@std/assert";
+import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { memberSettings } from "./prepare.ts";
 
 Deno.test("memberSettings() numbers a node by its host name", () => {
@@ -20,6 +20,10 @@ Deno.test("memberSettings() numbers a node by its host name", () => {
   for (const [hostname, nodes, expected] of cases) {
     assertEquals(memberSettings(hostname, nodes), expected);
   }
+});
+
+Deno.test("memberSettings() gives a lone node an address if the engine's host name has only digits", () => {
+  assertMatch(memberSettings("123456789012", "")["cluster.members"] ?? "", /^1@\d+\.\d+\.\d+\.\d+:7400$/);
 });
 
 Deno.test("memberSettings() refuses names that give no number of their own", () => {

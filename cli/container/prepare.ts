@@ -2,6 +2,7 @@ import { createHmac } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import {
+  isLoopback,
   listNames,
   nullIfMissing,
   pathExists,
@@ -256,7 +257,7 @@ export function memberSettings(hostname: string, nodes: string): Record<string, 
   const hosts = nodes.split(/[\s,]+/).filter((host) => host !== "");
   const [first] = hosts;
   // The container engine generates a new host name for each container, so it can't name the node.
-  if (first === undefined) return { "node.id": "1", "cluster.members": `1@${hostname}:${RAFT_PORT}` };
+  if (first === undefined) return { "node.id": "1", "cluster.members": `1@${loneHost(hostname)}:${RAFT_PORT}` };
   // A StatefulSet counts from 0, and IDs start at 1.
   const offset = hosts.some((host) => numberOf(host) === 0) ? 1 : 0;
   const name = shortName(hostname);
@@ -280,6 +281,13 @@ export function memberSettings(hostname: string, nodes: string): Record<string, 
     "cluster.join": hosts.map((host) => `${host}:${RAFT_PORT}`).join(", "),
     "raft.advertise": `${name}${domain}:${RAFT_PORT}`,
   };
+}
+
+/** Some of the engine's random host names have only digits, and those are no names. */
+function loneHost(hostname: string): string {
+  if (!/^\d+$/.test(hostname)) return hostname;
+  const own = Deno.networkInterfaces().find(({ family, address }) => family === "IPv4" && !isLoopback(address));
+  return own?.address ?? "127.0.0.1";
 }
 
 function shortName(host: string): string {
