@@ -9,10 +9,14 @@ import { lastLines } from "./processes.ts";
 /** Settings that stop recovery before the end of WAL. */
 const TARGETS = ["", "_lsn", "_name", "_time", "_xid"].map((kind) => `recovery_target${kind}`);
 
-/** Says why a data directory can't be adopted, one sentence each; null if it is empty. Changes and starts nothing. */
+/**
+ * Says why a data directory can't be adopted, one sentence each; null if it is empty. Changes and starts nothing.
+ *
+ * @param how `keepsSettings` is false if the caller is about to replace the directory's configuration files.
+ */
 export async function listAdoptionProblems(
   options: InstanceOptions,
-  { resumes = false }: { readonly resumes?: boolean } = {},
+  { resumes = false, keepsSettings = true }: { readonly resumes?: boolean; readonly keepsSettings?: boolean } = {},
 ): Promise<string[] | null> {
   const dataDir = await pathExists(options.dataDir) ? await Deno.realPath(options.dataDir) : options.dataDir;
   const data = await inspectDataDir(dataDir, options.binaries);
@@ -25,7 +29,7 @@ export async function listAdoptionProblems(
     await stateProblem(dataDir, data, resumes),
   ].filter((each) => each !== null);
   // Another user's files cannot be read as PostgreSQL would.
-  return problems.length > 0 ? problems : await settingProblems(options, dataDir);
+  return problems.length > 0 || !keepsSettings ? problems : await settingProblems(options, dataDir);
 }
 
 async function ownerProblem(dataDir: string): Promise<string | null> {

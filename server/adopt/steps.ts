@@ -148,7 +148,7 @@ async function openCopy(record: AdoptionRecord, { files }: Here): Promise<Copy> 
 /** Shuts a primary down, which sends all its WAL to the standbys (T25), and returns where that ends. */
 async function stopPrimary({ data }: Instance): Promise<ShutdownCheckpoint> {
   await shutDown(data.options.binaries.dir, data.path);
-  const problems = await listAdoptionProblems(data.options);
+  const problems = await listAdoptionProblems(data.options, { keepsSettings: false });
   const state = await data.inspect();
   if (problems?.length !== 0 || state.kind !== "present") {
     throw new Error(problems?.join("; ") ?? `${data.path} is empty`);
