@@ -20,7 +20,7 @@ export * from "./bootstrap.ts";
 export * from "./hba.ts";
 export * from "./instance.ts";
 export * from "./logins.ts";
-export { PARAMETERS_FILE } from "./plain_files.ts";
+export { PARAMETERS_FILE, TLS_DIRECTORY } from "./plain_files.ts";
 export * from "./postmaster.ts";
 export * from "./processes.ts";
 export * from "./rejoin.ts";

@@ -22,7 +22,7 @@ export const PARAMETERS_FILE = "pgraft_parameters.conf";
 /** Begins the end of postgresql.conf, which takes the place of that file. */
 const BLOCK_MARK = "# The settings that this server had in its cluster, written by pgraft eject:\n";
 const END_MARK = "# The end of what pgraft eject has written. Lines after it override those before.\n";
-const TLS_DIRECTORY = "pgraft_tls";
+export const TLS_DIRECTORY = "pgraft_tls";
 const EXTENSION_PREFIX = "pgraft.";
 
 /** They also override what an adopted postgresql.conf says about its former cluster. */

@@ -19,6 +19,7 @@ import {
   readControl,
   REPLACED_FILES,
   settingFlags,
+  TLS_DIRECTORY,
   wasManaged,
   writeDurably,
 } from "../../pg/instance/mod.ts";
@@ -183,7 +184,9 @@ export async function releaseServer(
     await requireAlone(config, plan, parts);
     if (await isManaged(join(config.node.dataDir, "ha"))) {
       await ejectLocalNode(config, parts, { confirm: () => Promise.resolve(true), note: () => Promise.resolve() });
-      if (data.options.tls) await destroyPath(data.file("pgraft_tls"), { kind: "scratch" });
+      // A server that was ejected before has its certificate there.
+      const isUsed = (await readTextFileIfExists(join(originals, "postgresql.conf")))?.includes(TLS_DIRECTORY);
+      if (data.options.tls && !isUsed) await destroyPath(data.file(TLS_DIRECTORY), { kind: "scratch" });
     }
     for (const name of REPLACED_FILES) {
       const text = await readTextFileIfExists(join(originals, name));

@@ -1,4 +1,4 @@
-import { assertMatch } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import { ADOPTION_LIMITS, KILLED, PlainServer } from "./plain_server.ts";
 
@@ -28,5 +28,24 @@ Deno.test("the way back leaves no server down", async (t) => {
     await server.run("rm pg/hold");
     await until(() => server.query("select 1"), { what: "the server runs again" });
     assertMatch(await undone, /runs as before/);
+  });
+});
+
+Deno.test("a server that was once restored is adopted, and after an ejection again, with a way back", async (t) => {
+  const setUp = `echo "recovery_target_time = '2020-01-01 00:00:00+00'" >>postgresql.auto.conf`;
+  await using server = await PlainServer.start("127.59.19", 1, 25919, setUp);
+  const flags = `--postgresql-data-dir ${server.dataDir} --address ${server.host} --yes`;
+
+  await t.step("the target of its recovery is left behind", async () => {
+    await server.adopt(flags);
+    assertEquals(await server.query("show recovery_target_time"), "");
+  });
+  await t.step("the way back keeps the certificate that the ejection has left", async () => {
+    const config = '--config "$ROOT/node1/pgraft.conf"';
+    await server.run(`pgraft stop --postgres ${config}; pgraft eject --yes ${config}; rm -r node1`);
+    await server.control("start");
+    await server.adopt(`${flags} --postgresql-auto-tls true --accept ssl_ca_file,hba.superuser`);
+    await server.adopt("--undo");
+    assertEquals(await server.query("show ssl"), "on");
   });
 });
