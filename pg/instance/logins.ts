@@ -127,7 +127,9 @@ export class MemberLogins {
       return { kind: "ok" };
     } catch (error) {
       if (!hasCode(error, "query_failed")) throw error;
-      return sqlStateOf(error) === TOO_MANY_CONNECTIONS ? { kind: "full" } : { kind: "refused", why: messageOf(error) };
+      if (sqlStateOf(error) !== TOO_MANY_CONNECTIONS) return { kind: "refused", why: messageOf(error) };
+      // The limit of this one database has the same code. It is checked after the password and the server's limit.
+      return { kind: messageOf(error).includes("too many connections for database") ? "ok" : "full" };
     }
   }
 

@@ -1,6 +1,12 @@
 import { pidsIn } from "../../base/mod.ts";
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { LIMIT_MS, type TestInstance, untilInstance, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
+import {
+  LIMIT_MS,
+  STANDALONE,
+  type TestInstance,
+  untilInstance,
+  withKit,
+} from "../../tests/kits/pg/instance/instance_kit.ts";
 import { titleOf } from "./processes.ts";
 
 /** As many places as PostgreSQL has by itself, and some. */
@@ -47,5 +53,16 @@ Deno.test("a login takes ten seconds at most, unless users say otherwise", async
     assertEquals(await read(await kit.primary("short")), { authentication_timeout: "10s" });
     const long = new Map([["authentication_timeout", "45s"]]);
     assertEquals(await read(await kit.primary("long", { parameters: long })), { authentication_timeout: "45s" });
+  });
+});
+
+Deno.test("a limit on the database postgres does not pass for a server that admits no client", async () => {
+  await withKit(async (kit) => {
+    const { instance } = await kit.initialized("limited");
+    await instance.files.render({ ...STANDALONE, hba: "open" });
+    await instance.start();
+    await instance.promote({ timeoutMs: LIMIT_MS });
+    await instance.query("alter database postgres connection limit 0");
+    assertEquals(await instance.logins.checkLogin(await instance.logins.resetLoginCheckRole()), { kind: "ok" });
   });
 });
