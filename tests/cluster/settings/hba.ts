@@ -63,9 +63,9 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
       assertMatch(JSON.stringify(typo), /did you mean postgres/);
 
       // Only a real login finds this: the rules are right, and superusers get in.
-      await primary.query("alter database postgres connection limit 0");
+      await primary.query("alter role pgraft_login_check connection limit 0");
       await untilShown(primary, "/v1/explain", /no further client can log in/);
-      await primary.query("alter database postgres connection limit -1");
+      await primary.query("alter role pgraft_login_check connection limit -1");
       assertEquals((await cluster.settled()).epoch, epoch);
     },
   ],
