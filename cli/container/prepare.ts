@@ -194,7 +194,8 @@ async function findAdoptedHba(env: Environment, layout: VolumeLayout): Promise<s
 /** The first start is that of a standby, which empties them. A database that is half moved has passed this check. */
 async function refuseFilledUnlogged({ dataDir, database, major }: VolumeLayout): Promise<void> {
   const directory = database === "at_top" ? dirname(dataDir) : dataDir;
-  if (!await pathExists(join(directory, "PG_VERSION"))) return;
+  // The node refuses a directory without pg_control, and says why.
+  for (const name of ["PG_VERSION", "global/pg_control"]) if (!await pathExists(join(directory, name))) return;
   if ((await listFilledUnlogged(directory, Number(major))).length === 0) return;
   refuseContainer(
     "Unlogged tables or sequences would be emptied; keep them with ALTER TABLE … SET LOGGED in your former image, or allow it",
