@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { present } from "../../../base/mod.ts";
+import { present, readTextFileIfExists } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
@@ -25,6 +25,16 @@ function untilHeld(cluster: PgCluster, since: number): Promise<{ winner: PgNode;
   }, { what: "a winner stays closed", timeoutMs: 120_000 });
 }
 
+/** Before PostgreSQL 16, a closed server admits only the roles that its node has saved. Later the list is empty. */
+async function untilRoleSeen(cluster: PgCluster, role: string): Promise<void> {
+  for (const { agent } of cluster.nodes) {
+    await until(async () => {
+      const roles = await readTextFileIfExists(join(agent.directory, "ha", "roles.json"));
+      return roles?.includes(role) || roles?.trim() === "[]" || null;
+    }, { what: `each node has seen ${role}` });
+  }
+}
+
 const CAUSES = [
   ["alter role postgres nologin", 'ALTER ROLE "postgres" LOGIN SUPERUSER'],
   ["alter database postgres allow_connections false", "ALTER DATABASE postgres ALLOW_CONNECTIONS true"],
@@ -36,6 +46,7 @@ for (const [size, [cause, cure]] of [[1, CAUSES[0]], [3, CAUSES[0]], [3, CAUSES[
   ) => {
     using session = await primary.connect("template1");
     await session.query("create role admin superuser login");
+    await untilRoleSeen(cluster, "admin");
     await session.query(cause);
     assert((await untilTrouble(cluster, primary, /can't log in/)).endsWith(cure));
     assertEquals((await post(primary, "/v1/switchover", {})).kind, "refused");
