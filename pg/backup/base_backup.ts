@@ -123,19 +123,21 @@ async function refuseNewTablespace({ dataDir, requestedAtMs }: BaseBackupOptions
   }
 }
 
-function readPlaces(session: DedicatedConnection): Promise<{ oid: string; name: string; place: string }[]> {
-  return session.run(
-    "select oid::pg_catalog.text, datname as name, dattablespace::pg_catalog.text as place from pg_catalog.pg_database",
-    [],
-    STATEMENT_TIMEOUT_MS,
-  );
+/** Changes whenever a database is made, moved or dropped. */
+async function readDatabaseVersions(session: DedicatedConnection): Promise<string> {
+  const sql = "select oid::pg_catalog.text, xmin::pg_catalog.text from pg_catalog.pg_database order by 1";
+  return JSON.stringify(await session.run(sql, [], STATEMENT_TIMEOUT_MS));
 }
 
 /** Copies a running server's files into the archive. The caller enters it in the catalog once its WAL is there. */
 export async function copyBaseBackup(
   options: BaseBackupOptions,
 ): Promise<
-  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest"> & { readonly parts: number }
+  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest"> & {
+    readonly parts: number;
+    /** If so, its WAL must pass `findDamagedDatabase`. */
+    readonly hasChangedDatabases: boolean;
+  }
 > {
   const { id, store, dataDir, session, major, superuser, config, parent } = options;
   const control = await readControl(dataDir);
@@ -144,7 +146,7 @@ export async function copyBaseBackup(
   }
   const { hasChecksums } = control.value;
   const former = parent && await readManifest(store, parent);
-  const places = new Map((await readPlaces(session)).map(({ oid, place }) => [oid, place]));
+  const versions = await readDatabaseVersions(session);
   const backup = await startBackup(session, major, `pgraft ${id}`, STATEMENT_TIMEOUT_MS);
   const rows = await session.run<{ oid: string; xmin: string; name: string }>(
     "select oid::pg_catalog.text, xmin::pg_catalog.text, datname as name from pg_catalog.pg_database where pg_catalog.current_setting('block_size') = $1 and pg_catalog.current_setting('segment_size') = '1GB'",
@@ -163,11 +165,7 @@ export async function copyBaseBackup(
   const { lsn, label } = await backup.stop();
   const endLsn = Math.max(lsn, await backup.walEnd(STATEMENT_TIMEOUT_MS));
   await refuseNewTablespace(options);
-  // The replay of such a move copies the old files again, of which the backup lacks those that were gone too soon.
-  const moved = (await readPlaces(session)).find(({ oid, place }) => (places.get(oid) ?? place) !== place);
-  if (moved) {
-    throw new Error(`The database ${moved.name} has moved to another tablespace meanwhile: make the backup again`);
-  }
+  const hasChangedDatabases = versions !== await readDatabaseVersions(session);
   const manifest: BackupManifest = {
     ...listing,
     files,
@@ -186,6 +184,7 @@ export async function copyBaseBackup(
     startLsn: backup.startLsn,
     endLsn,
     parts,
+    hasChangedDatabases,
     databaseBytes: totalBytesOf(files),
   };
 }

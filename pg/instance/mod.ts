@@ -13,6 +13,7 @@ export * from "./session_settings.ts";
 export * from "./control_file.ts";
 export * from "./copying.ts";
 export * from "./data_dir.ts";
+export * from "./database_copies.ts";
 export * from "./disk.ts";
 export * from "./eject.ts";
 export * from "./errors.ts";

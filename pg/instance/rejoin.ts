@@ -16,19 +16,17 @@ import { noRoomForClone, writeBackup } from "./backup_stream.ts";
 import type { ConfigFiles, ReplicationLogin } from "./config_files.ts";
 import { readControl } from "./control_file.ts";
 import { type DataDir, dataMajor, rewindMarker } from "./data_dir.ts";
+import { findDamagedDatabase } from "./database_copies.ts";
 import { makePrivate, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import type { Processes } from "./postmaster.ts";
 import { commandFailed, faultLines } from "./processes.ts";
 import { conninfo, mergeAutoConf } from "./settings.ts";
-import { listWalFiles, segmentOf, segmentOfName, WalReader, walSegmentName } from "./wal_reader.ts";
+import { listWalFiles, segmentOf, segmentOfName, walSegmentName } from "./wal_reader.ts";
 
 /** A clone that runs for a week is considered stuck. */
 const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;
 const KIB = 1024;
-/** The record of a database's copy ends with the OIDs of the new database, its tablespace, and those of the source. */
-const DATABASE_COPY = { manager: 4, operation: 0, newFromEnd: 16, sourceFromEnd: 8 };
-const WAL_READ_BYTES = 16 * KIB * KIB;
 
 /** The upstream settings, which a clone must not inherit. */
 const NOT_INHERITED: ReadonlyMap<string, string> = new Map([["primary_conninfo", ""], ["primary_slot_name", ""], [
@@ -106,7 +104,7 @@ export class Rejoin {
     try {
       if (!isRestored) await this.#copy(options);
       await checkCopy(data, options);
-      if (!isRestored) await refuseMovedDatabase(staging, options.signal);
+      if (!isRestored) await refuseDamagedDatabase(data, options.signal);
       // From here on, the copy starts as a closed standby without an upstream, whoever starts it (R25).
       const auto = join(staging, "postgresql.auto.conf");
       await writeDurably(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED));
@@ -334,19 +332,14 @@ async function checkCopy({ staging, options: { binaries } }: DataDir, options: C
   );
 }
 
-/** The replay of such a move copies the old files again, of which the clone lacks those that were gone too soon. */
-async function refuseMovedDatabase(staging: string, signal: AbortSignal | undefined): Promise<void> {
+async function refuseDamagedDatabase({ staging, options }: DataDir, signal: AbortSignal | undefined): Promise<void> {
   const label = await readTextFileIfExists(join(staging, "backup_label"));
   const startLsn = parseLsn(/^START WAL LOCATION: (\S+)/.exec(label ?? "")?.[1] ?? "");
   const control = await readControl(staging);
   if (startLsn === null || !control.ok) return;
-  const reader = new WalReader(staging, control.value.segmentBytes, startLsn, ({ manager, operation, head }) => {
-    if (manager !== DATABASE_COPY.manager || operation !== DATABASE_COPY.operation) return;
-    const oidAt = (fromEnd: number): number => new DataView(head.buffer).getUint32(head.length - fromEnd, true);
-    if (oidAt(DATABASE_COPY.newFromEnd) !== oidAt(DATABASE_COPY.sourceFromEnd)) return;
-    throw new InstanceError("command_failed", "A database has moved to another tablespace meanwhile: clone again");
-  });
-  while (!await reader.read(WAL_READ_BYTES)) signal?.throwIfAborted();
+  const wal = { source: staging, segmentBytes: control.value.segmentBytes, startLsn, major: options.binaries.major };
+  const damage = await findDamagedDatabase(wal, signal);
+  if (damage !== null) throw new InstanceError("command_failed", `${damage}: clone again`);
 }
 
 function forkIn(said: string): { readonly forkLsn: Lsn | null; readonly timeline: number } {

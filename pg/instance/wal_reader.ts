@@ -37,6 +37,9 @@ export interface WalRecord {
   readonly head: Uint8Array;
 }
 
+/** A data directory, or a function that returns a segment by its number, and null after the last. */
+export type WalSource = string | ((segment: number) => Promise<Uint8Array | null>);
+
 /**
  * Reads forward from a place where a record is known to begin. After the end, a later call continues with what has
  * arrived since.
@@ -54,7 +57,7 @@ export class WalReader {
   #crc = 0;
 
   constructor(
-    private readonly dataDir: string,
+    private readonly source: WalSource,
     private readonly segmentBytes: number,
     startLsn: Lsn,
     private readonly visit: ((record: WalRecord) => void) | null = null,
@@ -72,7 +75,7 @@ export class WalReader {
 
   /** Reads up to roughly the given number of bytes. Returns whether it has reached the end of valid WAL. */
   async read(maxBytes: number): Promise<boolean> {
-    const names = await listWalFiles(this.dataDir, /^[0-9A-F]{24}$/);
+    const names = typeof this.source === "string" ? await listWalFiles(this.source, /^[0-9A-F]{24}$/) : [];
     const limitLsn = this.#nextLsn + maxBytes;
     let size = READ_BYTES.first;
     while (this.#nextLsn < limitLsn) {
@@ -86,23 +89,30 @@ export class WalReader {
     return false;
   }
 
-  async #readPages(names: readonly string[], size: number): Promise<boolean> {
-    const startLsn = this.#nextLsn - this.#nextLsn % PAGE_BYTES;
+  async #readBytes(names: readonly string[], startLsn: Lsn, size: number): Promise<Uint8Array | null> {
     const segment = segmentOf(startLsn, this.segmentBytes);
+    const offset = startLsn % this.segmentBytes;
+    if (typeof this.source !== "string") return (await this.source(segment))?.subarray(offset) ?? null;
     const suffix = walSegmentName(0, segment, this.segmentBytes).slice(8);
     // A new timeline's first file begins with a copy of the old one's, so the newest has the current history (T46).
     const name = names.findLast((one) => one.endsWith(suffix));
-    if (name === undefined) return false;
+    if (name === undefined) return null;
     // A file that has gone since it was listed, as with its disk, is an error and not the end of WAL.
-    using file = await Deno.open(join(this.dataDir, "pg_wal", name));
+    using file = await Deno.open(join(this.source, "pg_wal", name));
     const bytes = new Uint8Array(size);
-    await file.seek(startLsn % this.segmentBytes, Deno.SeekMode.Start);
-    const length = await readFully(file, bytes);
-    const view = new DataView(bytes.buffer);
-    for (let at = 0; at + PAGE_BYTES <= length; at = this.#nextLsn - startLsn) {
+    await file.seek(offset, Deno.SeekMode.Start);
+    return bytes.subarray(0, await readFully(file, bytes));
+  }
+
+  async #readPages(names: readonly string[], size: number): Promise<boolean> {
+    const startLsn = this.#nextLsn - this.#nextLsn % PAGE_BYTES;
+    const bytes = await this.#readBytes(names, startLsn, size);
+    if (bytes === null) return false;
+    const view = new DataView(bytes.buffer, bytes.byteOffset);
+    for (let at = 0; at + PAGE_BYTES <= bytes.length; at = this.#nextLsn - startLsn) {
       if (!this.#scanPage(view, at, startLsn + at)) return false;
     }
-    return length >= PAGE_BYTES;
+    return bytes.length >= PAGE_BYTES;
   }
 
   /** Consumes a page from `#nextLsn` on. Returns false where valid WAL ends. */

@@ -15,6 +15,7 @@ import {
   type JobResult,
   keysWithReplacedKey,
   newestBackup,
+  openArchivedWal,
   parentForIncremental,
   planRandomSecond,
   planRestore,
@@ -25,6 +26,7 @@ import {
   sharedWalEnd,
   takeInventory,
   type WalArchive,
+  type WalHistory,
   walObjectKey,
 } from "../../pg/archive/mod.ts";
 import {
@@ -41,6 +43,7 @@ import {
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
 import { grantOf, newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
+import { findDamagedDatabase } from "../../pg/instance/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { Question } from "../platform/peers/question.ts";
 import type { BackupMember } from "./member.ts";
@@ -95,6 +98,22 @@ async function waitFor<T>(
   return found;
 }
 
+async function refuseDamagedDatabase(
+  { member, archive: { id, segmentBytes }, target, signal, onProgress }: Work,
+  history: WalHistory,
+  { startLsn, endLsn }: Pick<BaseBackup, "startLsn" | "endLsn">,
+): Promise<void> {
+  onProgress("Reading its WAL, since a database has changed");
+  const wal = await openArchivedWal(target.archive(id), history, segmentBytes);
+  const source = async (segment: number): Promise<Uint8Array | null> =>
+    segment * segmentBytes < endLsn ? await wal.readSegment(segment, endLsn) : null;
+  const damage = await findDamagedDatabase(
+    { source, segmentBytes, startLsn, major: member.local.binaries.major },
+    signal,
+  );
+  if (damage !== null) throw new Error(`${damage}: make the backup again`);
+}
+
 async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { kind: "test" }>): Promise<Outcome> {
   const { member, job, archive, target, signal, onProgress } = work;
   const { dataDir, superuser } = member.node.config.postgresql;
@@ -114,7 +133,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     if (!job.isLastTry) throw new JobFailure(text, { kind: "bad_page" });
     badPage ||= text;
   };
-  const copied = await copyBaseBackup({
+  const { hasChangedDatabases, ...copied } = await copyBaseBackup({
     id,
     store,
     dataDir,
@@ -137,6 +156,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     const { position } = member.state().archive ?? archive;
     return position.lsn >= copied.endLsn ? position : null;
   });
+  if (hasChangedDatabases) await refuseDamagedDatabase(work, history, copied);
   if (role === "standby") {
     onProgress("Comparing the files with the primary's");
     const primary = present(grantOf(member.ha.state(), job.epoch), "the job's grant").winner.id;

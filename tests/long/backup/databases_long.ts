@@ -1,4 +1,4 @@
-import { assertMatch } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import {
@@ -6,7 +6,6 @@ import {
   flagsOfNode,
   makeTestTarget,
   onPrimary,
-  runBackupCtl,
   startWithNodeFlags,
   untilBackups,
   untilRestorable,
@@ -23,14 +22,34 @@ Deno.test("what PostgreSQL does to the files of a whole database is not lost sil
     const space = join(target.root, "space");
     await Deno.mkdir(space);
     await giveToNodes(space);
-    await onPrimary(cluster, `create tablespace space location '${space}'`, "create database shop");
+    await onPrimary(
+      cluster,
+      `create tablespace space location '${space}'`,
+      "create database shop",
+      "create database model",
+    );
 
-    await t.step("a backup fails if a database moves to another tablespace meanwhile", async () => {
+    const backUpDuring = async (...statements: string[]): ReturnType<typeof tryCtl> => {
       const made = tryCtl(cluster, "backup create --full -t 200");
       await untilBackups(cluster, "it copies", ({ jobs }) => JSON.stringify(jobs).includes("Copying"));
-      await onPrimary(cluster, "alter database shop set tablespace space");
-      assertMatch((await made).err, /shop has moved to another tablespace/);
-      await runBackupCtl(cluster, "create");
+      await onPrimary(cluster, ...statements);
+      return await made;
+    };
+    const version = Number(await onPrimary(cluster, "show server_version_num"));
+    const copy = (name: string): string =>
+      `create database ${name} template model${version < 150_000 ? "" : " strategy file_copy"}`;
+
+    await t.step("a backup fails if a database moves to another tablespace meanwhile, and back", async () => {
+      const moves = ["space", "pg_default"].map((name) => `alter database shop set tablespace ${name}`);
+      assertMatch((await backUpDuring(...moves)).err, /has moved to another tablespace/);
+    });
+    await t.step("a backup succeeds if a template is only copied meanwhile", async () => {
+      const { code, err } = await backUpDuring(copy("first"), "create table other as select 1");
+      assertEquals(code, 0, err);
+    });
+    await t.step("a backup fails if the template of a copy is dropped meanwhile", async () => {
+      const { err } = await backUpDuring(copy("second"), "drop database model");
+      assertMatch(err, /template, and then changed or dropped/);
     });
     await t.step("a restore to the middle of DROP DATABASE says that the database is lost", async () => {
       // Its first step, which no rollback undoes.
