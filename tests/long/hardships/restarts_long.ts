@@ -15,8 +15,13 @@ for (const how of ["stopped", "killed"]) {
         const { epoch, primary } = await cluster.settled();
         await primary.query("drop table if exists staged; create unlogged table staged as select 1 as n");
         await Promise.all(cluster.nodes.map((node) => how === "killed" ? node.kill() : node.agent.terminate()));
+        // The others would not wait for it, and only it has the unlogged table.
+        primary.restart();
+        await until(async () => (await primary.agent.client.request("GET", "/livez")).status === 200 || null, {
+          what: "the former primary's node runs",
+        });
         const sinceMs = performance.now();
-        for (const node of cluster.nodes) node.restart();
+        for (const node of cluster.nodes) if (node !== primary) node.restart();
         await reportGap(ledger, sinceMs, `all ${how}, from the start`);
         const next = await cluster.settled();
         assertEquals(next.epoch, epoch + 1);
