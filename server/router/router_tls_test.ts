@@ -1,10 +1,13 @@
-import { assertRejects } from "@std/assert";
+import { assertRejects, assertStringIncludes } from "@std/assert";
 import net from "node:net";
 import tls from "node:tls";
+import type { ClusterPhase } from "../../pg/cluster/mod.ts";
 import { makeAuthority, withCertificates } from "../../tests/kits/certificates/mod.ts";
+import { until } from "../../tests/kits/nodes/until.ts";
 import { openTestSession, OVER_TLS } from "../../tests/kits/postgres/session_kit.ts";
 import { HEALTHY_CLUSTER, protocolMessage, startTestRouter } from "../../tests/kits/server/router/router_kit.ts";
 import { routedMember, routedState } from "../../tests/kits/server/router/routes_kit.ts";
+import type { Router } from "./router.ts";
 
 const OFFER_WITHOUT_BINDING = protocolMessage("R", "\0\0\0\x0aSCRAM-SHA-256\0\0");
 
@@ -15,41 +18,62 @@ async function listen(stack: AsyncDisposableStack, server: net.Server): Promise<
   return (server.address() as net.AddressInfo).port;
 }
 
+interface TlsScene {
+  /** The names in the server's certificate. */
+  readonly names: string;
+  readonly phase?: () => ClusterPhase;
+  /** The server agrees to TLS once this has resolved. */
+  readonly beforeTls?: (router: Router) => Promise<void>;
+}
+
+/** Starts a router before a server that offers no channel binding, and returns why a login fails. */
+function failedLogin({ names, phase = () => HEALTHY_CLUSTER.phase, beforeTls }: TlsScene): Promise<string> {
+  return withCertificates(async (directory) => {
+    await using stack = new AsyncDisposableStack();
+    const authority = await makeAuthority(directory);
+    const files = await authority.issue("relay", { names });
+    const server = tls.createServer({
+      cert: await Deno.readTextFile(files.cert),
+      key: await Deno.readTextFile(files.key),
+    }, (socket) => socket.on("error", () => {}).on("data", () => socket.write(OFFER_WITHOUT_BINDING)));
+    const serverPort = await listen(stack, server);
+    const relay = net.createServer((raw) => {
+      raw.on("error", () => {}).once("data", async () => {
+        await beforeTls?.(router);
+        raw.write("S");
+        raw.pipe(net.connect(serverPort, "127.0.0.1").on("error", () => {})).pipe(raw);
+      });
+    });
+    const port = await listen(stack, relay);
+    const { grant, seen } = HEALTHY_CLUSTER;
+    await using router: Router = await startTestRouter({ waitTimeoutMs: 1000, tls: "terminate" }, "", {
+      electionTimeoutMs: 300,
+      state: () => routedState(phase(), grant, [routedMember(1, { port }), routedMember(2)]),
+      observations: () => seen,
+      confirm: () => Promise.resolve(),
+    }, { ...await authority.issue("router"), ca: authority.ca });
+    return (await assertRejects(() => openTestSession(router.ports.read_write ?? 0, OVER_TLS), Error)).message;
+  });
+}
+
 for (
   const [what, names, refusal] of [
     ["has a certificate of the authority for another name", "DNS:unrelated.example", "certificate verify failed"],
     ["leaves channel binding out of its offer", "IP:127.0.0.1", "offers no channel binding"],
   ] as const
 ) {
-  Deno.test(`the router refuses a server that ${what}`, () =>
-    withCertificates(async (directory) => {
-      await using stack = new AsyncDisposableStack();
-      const authority = await makeAuthority(directory);
-      const files = await authority.issue("relay", { names });
-      const server = tls.createServer({
-        cert: await Deno.readTextFile(files.cert),
-        key: await Deno.readTextFile(files.key),
-      }, (socket) => socket.on("error", () => {}).on("data", () => socket.write(OFFER_WITHOUT_BINDING)));
-      const serverPort = await listen(stack, server);
-      const relay = net.createServer((raw) => {
-        raw.on("error", () => {}).once("data", () => {
-          raw.write("S");
-          raw.pipe(net.connect(serverPort, "127.0.0.1").on("error", () => {})).pipe(raw);
-        });
-      });
-      const port = await listen(stack, relay);
-      const { phase, grant, seen } = HEALTHY_CLUSTER;
-      const state = routedState(phase, grant, [routedMember(1, { port })]);
-      const router = await startTestRouter({ waitTimeoutMs: 1000, tls: "terminate" }, "", {
-        electionTimeoutMs: 300,
-        state: () => state,
-        observations: () => seen,
-        confirm: () => Promise.resolve(),
-      }, { ...await authority.issue("router"), ca: authority.ca });
-      try {
-        await assertRejects(() => openTestSession(router.ports.read_write ?? 0, OVER_TLS), Error, refusal);
-      } finally {
-        await router[Symbol.asyncDispose]();
-      }
-    }));
+  Deno.test(`the router refuses a server that ${what}`, async () => {
+    assertStringIncludes(await failedLogin({ names }), refusal);
+  });
 }
+
+Deno.test("a client that is still being connected when a switchover holds all sessions waits for the next primary", async () => {
+  let { phase } = HEALTHY_CLUSTER;
+  const beforeTls = async (router: Router): Promise<void> => {
+    phase = { kind: "open", epoch: 1, switchover: { number: 0, target: 2 } };
+    router.refreshRoutes();
+    await until(() => router.report()?.stop && router.report()?.stage === "held" || null, { what: "the hold" });
+  };
+  const why = await failedLogin({ names: "IP:127.0.0.1", phase: () => phase, beforeTls });
+  assertStringIncludes(why, "no primary takes sessions");
+});

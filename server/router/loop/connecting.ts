@@ -116,7 +116,6 @@ function onConnected(session: Session, server: Socket): void {
       yield* server.requestTls();
       if (hasTls) yield* server.handshake(name);
     } catch (error) {
-      session.script = null;
       return failConnect(session, messageOf(error));
     }
     forwardStartup(session, server);
@@ -124,12 +123,17 @@ function onConnected(session: Session, server: Socket): void {
   session.run("connecting", beginTls());
 }
 
+function connectAgain(session: Session): void {
+  session.script = null;
+  session.disconnectServer();
+  connectToTarget(session);
+}
+
 /** Tries another server after a failed connect. Nothing has been sent to the client yet. */
 export function failConnect(session: Session, why = ""): void {
   if (session.target) noteFailure(session, session.target);
   if (why !== "") session.connectError += `: ${why}`;
-  session.disconnectServer();
-  connectToTarget(session);
+  connectAgain(session);
 }
 
 function noteFailure(session: Session, { member, host, port }: RoutingTarget): void {
@@ -170,6 +174,8 @@ function refuseByHba(session: Session, why: string): void {
 /** Forwards the client's first packet. */
 export function forwardStartup(session: Session, server: Socket): void {
   const { loop, asksEncryption, readable, held } = session;
+  // A planned stop does not wait for a session that is being connected.
+  if (session.stage === "connecting" && session.target && loop.isHeldBack(session.target)) return connectAgain(session);
   const verdict = asksEncryption ? null : judgeClient(session);
   if (verdict?.kind === "refused") return refuseByHba(session, verdict.why);
   const fits = verdict?.fits ?? (() => true);
@@ -285,11 +291,7 @@ function isLeftToServer({ loop: { table }, target, stage, readable }: Session): 
 function reroute(session: Session): void {
   const { loop: { table, isHolding }, readable, stage } = session;
   if (readable?.move) return parkSession(session);
-  if (stage === "connecting") {
-    session.script = null;
-    session.disconnectServer();
-    return connectToTarget(session);
-  }
+  if (stage === "connecting") return connectAgain(session);
   if (isHolding && !session.hasLogin) {
     return endUnmovedSession(
       session,

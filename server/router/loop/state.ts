@@ -231,15 +231,18 @@ export class Loop {
   chooseTarget({ portKind, failed, readAfter }: Session): RoutingTarget | null {
     const { primary, standbys, fallback, lastResort } = this.table;
     const usable = (target?: RoutingTarget | null): RoutingTarget | null =>
-      target && !failed.includes(target.member) && !(this.isHolding && this.stop?.members.includes(target.member))
-        ? target
-        : null;
+      target && !failed.includes(target.member) && !this.isHeldBack(target) ? target : null;
     if (portKind === "read_write") return usable(this.#underLease(primary));
     for (let left = standbys.length; left > 0; left--) {
       const standby = usable(standbys[this.shared.nextRoundRobin(standbys.length)]);
       if (standby) return standby;
     }
     return usable(this.#underLease(fallback)) ?? (readAfter === null ? usable(lastResort) : null);
+  }
+
+  /** Whether a server is about to stop as planned, so that no login may begin there. */
+  isHeldBack({ member }: RoutingTarget): boolean {
+    return this.isHolding && !!this.stop?.members.includes(member);
   }
 
   isCancellingRole(user: string, withinMs = CANCELLING_ROLE_MS): boolean {
