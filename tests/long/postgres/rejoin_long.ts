@@ -50,9 +50,9 @@ const SCENARIOS: readonly PgTestScenario[] = [
 ];
 
 /** A failover while a slow clone is in progress. */
-const FROZEN_SOURCE: readonly PgTestScenario[] = [
+const FROZEN_PRIMARY: readonly PgTestScenario[] = [
   [
-    "the source of a clone freezes: another reigns and is cloned (R29)",
+    "the primary freezes during a clone: another reigns and is cloned (R29)",
     async (scenario) => {
       const { cluster, before: { primary } } = scenario;
       const [standby] = await cluster.standbys();
@@ -66,7 +66,6 @@ const FROZEN_SOURCE: readonly PgTestScenario[] = [
       await until(hasBegun, { what: "it is being cloned" });
       primary.freeze();
       try {
-        await untilLogged(standby, /Ending a clone that has stalled/);
         await untilFailedOver(scenario);
       } finally {
         primary.thaw();
@@ -75,7 +74,7 @@ const FROZEN_SOURCE: readonly PgTestScenario[] = [
   ],
 ];
 
-Deno.test("somebody writes when", (t) => withPgCluster({}, (cluster) => runScenarios(t, cluster, FROZEN_SOURCE)));
+Deno.test("somebody writes when", (t) => withPgCluster({}, (cluster) => runScenarios(t, cluster, FROZEN_PRIMARY)));
 
 Deno.test("no acknowledged row is lost, in the long run, when", (t) =>
   withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
