@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { readControl } from "../../../pg/instance/mod.ts";
+import { configuredLimits, readControl } from "../../../pg/instance/mod.ts";
 import { speaksSql } from "../../cluster/sql/majors.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
@@ -44,14 +44,14 @@ const MORE: ReadonlyMap<number, readonly PgTestScenario[]> = new Map([[17, [CLON
 /** The first version whose ALTER SYSTEM takes unknown names, and the newest. */
 const WITH_SQL = [17, 19];
 
-async function agreesWithServer(cluster: PgCluster): Promise<void> {
+async function agreesWithServer(cluster: PgCluster, major: number): Promise<void> {
   await until(async () => {
     for (const node of cluster.nodes) {
       const control = await readControl(node.dataDir);
       assert(control.ok, JSON.stringify(control));
       const { rows } = await node.query(
         `select min_recovery_end_lsn - '0/0', min_recovery_end_timeline, bytes_per_wal_segment,
-           (data_page_checksum_version = 1)::text, current_setting('wal_log_hints')::bool::text, boot_val, source
+           (data_page_checksum_version = 1)::text, current_setting('wal_log_hints')::bool::text, setting, boot_val
          from pg_control_recovery(), pg_control_init(), pg_settings where name = 'max_locks_per_transaction'`,
       );
       const read = [
@@ -61,7 +61,7 @@ async function agreesWithServer(cluster: PgCluster): Promise<void> {
         control.value.hasChecksums,
         control.value.walLogHints,
         control.value.leastSettings.get("max_locks_per_transaction"),
-        "default",
+        configuredLimits(new Map(), major).get("max_locks_per_transaction"),
       ];
       assertEquals([read.map(String)], rows);
     }
@@ -87,7 +87,7 @@ for (const major of [16, 17, 18, 19]) {
       await runScenarios(t, cluster, [...SCENARIOS, ...more]);
       await t.step(
         "pg_control and the default limits are read as the server has them",
-        () => agreesWithServer(cluster),
+        () => agreesWithServer(cluster, major),
       );
       if (WITH_SQL.includes(major)) await speaksSql(t, cluster);
     }));
