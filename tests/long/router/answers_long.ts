@@ -80,6 +80,8 @@ async function ignoresEndedSessions(cluster: PgCluster): Promise<void> {
 }
 
 async function outlivesAllAgents(cluster: PgCluster): Promise<void> {
+  // The guard stops a primary whose agent is gone for three election timeouts (R8).
+  await runCtl(cluster, "config set raft.election_timeout=10s");
   await cluster.settled();
   await using router = await startStandaloneRouter(cluster, "alone");
   await using reader = await openTestSession(router.readOnly);
