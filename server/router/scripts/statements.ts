@@ -4,7 +4,7 @@
  *
  * @module
  */
-import { decodeRawText, encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
+import { decodeRawText, encodeRawMessage, rawInteger, type RawText } from "../../../pg/protocol/mod.ts";
 import { type FrontendParser, STAND_IN } from "../wire/parsers.ts";
 import { MAY_BE_FETCH } from "../wire/words.ts";
 import {
@@ -21,6 +21,7 @@ import {
 export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN}(?: (.{36}))?`);
 /** A server reads no more while its answers are not read, so a request describes only this many statements. */
 const BATCH_SIZE = 64;
+const BYTEA_OID = 17;
 /** The classes of errors which say that a statement does not fit the schema, as opposed to a server's failure. */
 const STALE_CLASSES = /^(?:0A|22|3F|42)/;
 /** A constant such as 'now', which was evaluated when the statement was prepared. */
@@ -96,7 +97,13 @@ export function* describeSession(
   const unnamed = { name: "", text: rest === undefined ? "no statement" : text, isSql: false };
   const described = yield* describeStatements(server, parse && !hasFetched ? [...named, unnamed] : named);
   // Without a description of its parameters, the server does not have the unnamed statement.
-  return hasFetched ? [...described, { ...unnamed, types: "\0\0" }] : described.filter(({ types }) => types);
+  return hasFetched ? [...described, { ...unnamed, types: guessTypes(text) }] : described.filter(({ types }) => types);
+}
+
+/** Parameters that take the values of a client's Bind in either format, so that it gets as far as the stand-in's error. */
+function guessTypes(text: RawText): RawText {
+  const count = text.matchAll(/\$(\d{1,4})/g).reduce((most, [, number]) => Math.max(most, Number(number)), 0);
+  return rawInteger(count, 2) + rawInteger(BYTEA_OID).repeat(count);
 }
 
 /** Prepares described statements again. A stale one keeps its name, which the client may still deallocate. */

@@ -144,6 +144,8 @@ export class SessionEnd extends Error {}
 
 export class Conversation {
   hasMetSwitchover = false;
+  /** Its unnamed statement is then stale after each move. */
+  hasFetched = false;
   requests = 0;
   migrations = 0;
   staleErrors = 0;
@@ -162,6 +164,7 @@ export class Conversation {
   async exchange(exchange: Exchange): Promise<Answer> {
     const { requests } = exchange;
     this.note(requests.join(""));
+    this.hasFetched ||= requests.some((one) => /P.{4}\0fetch/s.test(one));
     const { whole, rest } = await this.#play(this.subject, exchange);
     const expected = await this.#play(this.reference, { ...exchange, requests: requests.slice(0, whole.length) });
     assertEquals(this.reference.ending, null);

@@ -166,7 +166,8 @@ async function useShaped(talk: Conversation, name = pick(talk.random, SHAPED_NAM
   const run = anyRun(talk.random, name) + SYNC;
   const other = name === "" ? run : query(`execute ${name} ('2')`);
   const request = pick(talk.random, [run, run, describe(name) + run, describe(name) + SYNC, other]);
-  if (!isStale(await talk.exchange({ requests: [request], mayBeStale: talk.migrations > 0 }))) return;
+  const mayBeStale = talk.migrations > 0 || name === "" && talk.hasFetched;
+  if (!isStale(await talk.exchange({ requests: [request], mayBeStale }))) return;
   await say(talk, query("select 1 / 0"), query("rollback"));
   if (talk.random.next() < 0.9) await prepareShaped(talk, name);
 }
