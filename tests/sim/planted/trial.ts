@@ -76,15 +76,17 @@ async function simulate(copy: string, bug: PlantedBug): Promise<string> {
     archive: ["tests/sim/archive/main.ts"],
     search: ["tests/sim/search/main.ts", "small", "three_changes"],
   }[simulator];
+  const signal = AbortSignal.timeout(TRIAL_TIMEOUT_MS);
   const child = new Deno.Command(Deno.execPath(), {
     args: [...["run", "-A", ...which], ...simulator === "search" ? [] : ["--until-failure", "--seeds", String(seeds)]],
     cwd: copy,
     env: { NO_COLOR: "1" },
     stdin: "null",
     stderr: "piped",
-    signal: AbortSignal.timeout(TRIAL_TIMEOUT_MS),
+    signal,
   });
   const { stdout, stderr } = await child.output();
+  if (signal.aborted) return "The time ran out before the last seed";
   const decoder = new TextDecoder();
   return decoder.decode(stdout) + decoder.decode(stderr);
 }

@@ -7,6 +7,7 @@ import {
   type Entry,
   entryAt,
   entrySize,
+  type Incarnation,
   type Index,
   lastIndex,
   memberOf,
@@ -58,6 +59,8 @@ interface NodeView {
   /** The last log entry that was checked. */
   logIndex: Index;
   logTerm: Term;
+  /** The incarnations that have sent it a message. */
+  readonly heard: Set<Incarnation>;
 }
 
 /** Creates an empty history. */
@@ -86,6 +89,7 @@ export function noteStart(checks: RaftChecks, core: Core, applied: Index): void 
     wasLeader: false,
     logIndex: core.log.baseIndex,
     logTerm: core.log.baseTerm,
+    heard: new Set(),
   });
 }
 
@@ -226,7 +230,7 @@ export interface DurableRaftState {
 }
 
 /**
- * Checks that a message acknowledges only durable state.
+ * Checks that a message acknowledges only durable state, and answers only an incarnation that has asked.
  *
  * @param checks The cluster's history.
  * @param durable The sender's durable state.
@@ -238,7 +242,13 @@ export function checkMessage(
   durable: DurableRaftState,
   voters: readonly NodeId[] | null,
 ): void {
-  const { from, term } = message;
+  const { from, term, kind, toIncarnation } = message;
+  // A read's answer may wait until the configuration has changed, and its loss is only a timeout.
+  if (
+    kind.endsWith("_response") && kind !== "read_index_response" && !checks.seen.get(from)?.heard.has(toIncarnation)
+  ) {
+    throw new Violation(`Node ${from} answers an incarnation of ${message.to} that has not asked`);
+  }
   switch (message.kind) {
     case "append_response":
       if (!message.ok || message.index <= durable.lastIndex) return;

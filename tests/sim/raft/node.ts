@@ -221,6 +221,7 @@ function scheduleWake(cluster: SimCluster, node: SimNode, driver: Driver): void 
 export function deliverSimMessage(cluster: SimCluster, message: Message): void {
   const node = cluster.nodes.get(message.to);
   if (!node?.driver || node.driver.stopped) return;
+  cluster.checks.seen.get(message.to)?.heard.add(message.fromIncarnation);
   node.driver.enqueue({ kind: "message", message });
 }
 
