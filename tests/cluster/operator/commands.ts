@@ -188,9 +188,9 @@ async function stopsAndStarts(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, "cluster stop --node=primary --force");
   await assertRejects(() => primary.query("select"));
   for (const line of ["stop primary", "drill"]) {
-    await refuses(cluster, `${line} --yes`, /does not stream/);
+    await refuses(cluster, `${line} --yes`, new RegExp(`PostgreSQL on node${primary.id} `));
   }
-  await refuses(cluster, `restart ${primary.id} --yes`, /ctl start/);
+  await refuses(cluster, `restart ${primary.id} --yes`, /ctl nodes start/);
   await runCtl(cluster, "query 'create table meanwhile ()'");
   assertEquals(primary.postmaster(), null);
   await runCtl(cluster, `start ${primary.id}`);
