@@ -10,6 +10,8 @@ const TOKEN = "a-token-of-some-length";
 const THOUSAND = 1000;
 /** The number of connections that never read. Each fills its socket buffers, which takes much memory. */
 const HUNDRED = 100;
+/** One token may have 256 requests open, so a crowd has several. The puts have their own. */
+const CROWD_TOKENS = 10;
 /** Each scenario is repeated, so that leaks add up. */
 const ROUNDS = 4;
 const ASKS = 20;
@@ -69,17 +71,28 @@ async function withSubject(isTls: boolean, run: (subject: Subject) => Promise<vo
   });
 }
 
-async function put({ scheme, port, client }: Subject, value: string): Promise<true> {
-  const response = await fetch(`${scheme}://${HOST}:${port}/v1/kv/key`, {
+async function send({ scheme, port, client }: Subject, method: string, path: string, body: unknown): Promise<Response> {
+  return await fetch(`${scheme}://${HOST}:${port}${path}`, {
     client,
-    method: "PUT",
+    method,
     headers: { authorization: `Bearer ${TOKEN}`, "content-type": "application/json" },
-    body: JSON.stringify({ value }),
+    body: JSON.stringify(body),
     signal: AbortSignal.timeout(ANSWER_TIMEOUT_MS),
   });
+}
+
+async function put(subject: Subject, value: string): Promise<true> {
+  const response = await send(subject, "PUT", "/v1/kv/key", { value });
   await response.body?.cancel();
   assertEquals(response.status, 200);
   return true;
+}
+
+async function makeToken(subject: Subject, name: string): Promise<string> {
+  const response = await send(subject, "POST", "/v1/tokens", { name, right: "administer" });
+  const text = await response.text();
+  assert(response.ok, text);
+  return JSON.parse(text).token;
 }
 
 async function residentBytes({ pid }: Subject): Promise<number> {
@@ -87,15 +100,8 @@ async function residentBytes({ pid }: Subject): Promise<number> {
   return Number(/VmRSS:\s+(\d+)/.exec(text)?.[1] ?? 0) * 1024;
 }
 
-/**
- * Opens a group of connections.
- *
- * @param first The text that each connection sends immediately.
- * @param drip The text that each connection then sends every second.
- * @param reads Whether the connections read responses.
- * @param size The number of connections.
- */
-async function gather({ port }: Subject, first: string, drip: string, reads: boolean, size: number): Promise<Crowd> {
+/** Opens the connections of a scene. They take turns with the tokens. */
+async function gather({ port }: Subject, { first, drip, reads, size }: Scene, tokens: string[]): Promise<Crowd> {
   const encoder = new TextEncoder();
   const conns: Deno.TcpConn[] = [];
   const reading: Promise<void>[] = [];
@@ -103,7 +109,7 @@ async function gather({ port }: Subject, first: string, drip: string, reads: boo
   for (let n = 0; n < size; n++) {
     const conn = await Deno.connect({ hostname: HOST, port });
     conns.push(conn);
-    if (first !== "") await conn.write(encoder.encode(first));
+    if (first !== "") await conn.write(encoder.encode(first.replace(TOKEN, tokens[n % tokens.length] ?? "")));
     if (reads) reading.push(readOut(conn).then(() => void (cuts += 1)));
   }
   const dripping = drip === "" ? undefined : setInterval(() => {
@@ -129,6 +135,7 @@ async function readOut(conn: Deno.Conn): Promise<void> {
 interface Scene {
   readonly what: string;
   readonly isTls: boolean;
+  /** What each connection sends at once, and then every second. */
   readonly first: string;
   readonly drip: string;
   readonly reads: boolean;
@@ -189,11 +196,12 @@ const SCENES: readonly Scene[] = [
 for (const scene of SCENES) {
   Deno.test(`a node answers others and keeps its memory under ${scene.what}`, () =>
     withSubject(scene.isTls, async (subject) => {
+      const tokens = await Array.fromAsync({ length: CROWD_TOKENS }, (_, n) => makeToken(subject, `crowd${n}`));
       const atFirst = await residentBytes(subject);
       const residents: number[] = [];
       for (let round = 0; round < ROUNDS; round++) {
-        const { first, drip, reads, areCut, valueBytes, size } = scene;
-        const crowd = await gather(subject, first, drip, reads, size);
+        const { areCut, valueBytes, size } = scene;
+        const crowd = await gather(subject, scene, tokens);
         try {
           for (let n = 0; n < ASKS; n++) {
             await put(subject, "x".repeat(valueBytes));
