@@ -56,6 +56,7 @@ jobs:
           TEST_OLDEST_BIN_DIR: /opt/tools/oldest/bin
           TEST_OLD_BIN_DIR: /opt/tools/old/bin
           TEST_NEW_BIN_DIR: /opt/tools/new/bin
+          TEST_EARLIER_MINOR_BIN_DIR: /opt/tools/earlier/bin
 
   # Nodes change between the last release and this commit, under faults.
   last-release:
