@@ -38,6 +38,9 @@ jobs:
           - test:long stand
           - test:long tools
           - test:long upgrade
+        include:
+          - task: test:long upgrade/rehearsal
+            old: previous
     runs-on: ubuntu-24.04
     # The tests need Debian's packages, and root with namespaces and a container engine.
     container:
@@ -54,7 +57,7 @@ jobs:
       - run: PATH=$PATH:/opt/tools/bin npx -y deno@2.9.6 task ${{ matrix.task }}
         env:
           TEST_OLDEST_BIN_DIR: /opt/tools/oldest/bin
-          TEST_OLD_BIN_DIR: /opt/tools/old/bin
+          TEST_OLD_BIN_DIR: /opt/tools/${{ matrix.old || 'old' }}/bin
           TEST_NEW_BIN_DIR: /opt/tools/new/bin
           TEST_EARLIER_MINOR_BIN_DIR: /opt/tools/earlier/bin
 

@@ -357,18 +357,16 @@ test(
     }),
 );
 
-// Debian's builds have PAM, and those of conda-forge do not.
-if (OLD.major < SLOT_SYNC_MAJOR) {
-  test(
-    "a pg_hba rule that the new build refuses is an obstacle",
-    false,
-    () =>
-      withPgCluster(
-        { ...OPTIONS, size: 1, hba: ["host all staff 10.0.0.0/8 pam", "host all all 127.0.0.1/32 scram-sha-256"] },
-        (cluster) => assertRefusedBeforePause(cluster, "", /refuses line \d+ of pgraft_hba.conf .*pam/),
-      ),
-  );
-}
+// It begins on the installed PostgreSQL: Debian's builds have PAM, and those of conda-forge do not.
+test("a pg_hba rule that the new build refuses is an obstacle", false, () =>
+  withPgCluster(
+    {
+      size: 1,
+      readyTimeoutMs: UPGRADE_WAIT_MS,
+      hba: ["host all staff 10.0.0.0/8 pam", "host all all 127.0.0.1/32 scram-sha-256"],
+    },
+    (cluster) => assertRefusedBeforePause(cluster, "", /refuses line \d+ of pgraft_hba.conf .*pam/),
+  ));
 
 test(
   "the paths in an adopted postgresql.conf are no obstacle",
