@@ -36,8 +36,6 @@ export interface ClusterRoutesOptions {
   confirm(timeoutMs: number): Promise<void>;
 }
 
-/** A stale verifier admits nobody, because the server checks the password too. */
-const VERIFIER_TTL_MS = 10_000;
 const VERIFIER_TIMEOUT_MS = 2000;
 const VERIFIER_RETRY_MS = 100;
 const MAX_VERIFIERS = 1000;
@@ -49,7 +47,8 @@ type Question<K> = Extract<LoopQuestion, { kind: K }>;
 export class ClusterRoutes implements RouteSource {
   /** The planned stop that is prepared, and since when. */
   #prepared: { readonly id: string | null; readonly sinceMs: number } = { id: null, sinceMs: 0 };
-  readonly #verifiers = new Map<string, { readonly found: Promise<string | null>; readonly untilMs: number }>();
+  /** Kept until a proof does not match. A stale one admits nobody, because the server checks the password too. */
+  readonly #verifiers = new Map<string, Promise<string | null>>();
   /** The readers of one member that wait for the same position share a call. */
   readonly #waits = new Map<string, Promise<Lsn>>();
   readonly #latest;
@@ -109,19 +108,17 @@ export class ClusterRoutes implements RouteSource {
       everyMs: VERIFIER_RETRY_MS,
     });
     if (found === null) return null;
-    if (found !== recent) {
-      this.#verifiers.set(user, { found: Promise.resolve(found), untilMs: clock.nowMs() + VERIFIER_TTL_MS });
-    }
+    this.#verifiers.set(user, Promise.resolve(found));
     return isProofOf(proof, found) ? found : "";
   }
 
   #recentVerifier(user: string): Promise<string | null> {
-    const { id, agents, clock } = this.node;
+    const { id, agents } = this.node;
     const known = this.#verifiers.get(user);
-    if (known && known.untilMs > clock.nowMs()) return known.found;
+    if (known) return known;
     if (this.#verifiers.size >= MAX_VERIFIERS) this.#verifiers.clear();
     const found = agents.verifier(id, user).catch(() => null);
-    this.#verifiers.set(user, { found, untilMs: clock.nowMs() + VERIFIER_TTL_MS });
+    this.#verifiers.set(user, found);
     return found;
   }
 
