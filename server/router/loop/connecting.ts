@@ -289,13 +289,13 @@ function isLeftToServer({ loop: { table }, target, stage, readable }: Session): 
 
 /** Routes a session again if it is still connecting, and parks it if it is held. Otherwise terminates it. */
 function reroute(session: Session): void {
-  const { loop: { table, isHolding }, readable, stage } = session;
+  const { loop: { table, isHolding, round }, readable, stage } = session;
   if (readable?.move) return parkSession(session);
   if (stage === "connecting") return connectAgain(session);
   if (isHolding && !session.hasLogin) {
     return endUnmovedSession(
       session,
-      knownObstacle(session) ??
+      knownObstacle(session) ?? round?.cursors.get(session) ??
         new MoveObstacle(stage === "open" && !session.isIdle ? "open_transaction" : "unreadable"),
     );
   }

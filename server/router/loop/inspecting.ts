@@ -100,6 +100,7 @@ export function* inspectIdleSession(
     frontend,
     isSurvey,
     mayBeNewer: session.lastTrafficMs > search.askedMs,
+    hadCursor: !!loop.round?.cursors.has(session),
   });
   if (found === null && loop.searches.get(search.key) === search) loop.searches.delete(search.key);
   const others = server.others.map(({ type, body }) => encodeRawMessage(type, body));

@@ -55,6 +55,8 @@ interface SessionInspection {
   readonly isSurvey: boolean;
   /** Whether the session has worked since the search for the facts began, and so may have called a newer function. */
   readonly mayBeNewer: boolean;
+  /** Whether it had a held cursor. It is inspected after each FETCH, so that must cost little. */
+  readonly hadCursor: boolean;
 }
 
 /** Gives a query's rows, or one obstacle if they are too many or too large. */
@@ -97,6 +99,8 @@ union all select 'custom', name, value, pg_catalog.set_config(name, null, true) 
 const WITHOUT_JIT = encodeStatement(`select case when source ${IS} 'session' then 'setting' end, name, setting,
   pg_catalog.set_config(name, 'off', true) from pg_catalog.pg_settings where name ${IS} 'jit'`);
 
+const HELD_CURSORS = "select from pg_catalog.pg_cursor() where is_holdable limit 1";
+
 /** All else that PostgreSQL lists of a session. With $1, also the version of the database's functions. */
 const STATE = bounded(`
 select case when from_sql then 'sql' else 'protocol' end, name, statement, '' from pg_catalog.pg_prepared_statement()
@@ -108,7 +112,7 @@ union all select 'obstacle', 'temporary_object', '', '' where exists (select fro
   where refclassid ${IS} 'pg_catalog.pg_namespace'::pg_catalog.regclass::pg_catalog.oid
     and refobjid ${IS} pg_catalog.pg_my_temp_schema())
   or exists (select from pg_catalog.pg_replication_slots where temporary and active_pid ${IS} pg_catalog.pg_backend_pid())
-union all select 'obstacle', 'cursor', '', '' where exists (select from pg_catalog.pg_cursor() where is_holdable)
+union all select 'obstacle', 'cursor', '', '' where exists (${HELD_CURSORS})
 union all select 'position', case when $1 then ${FUNCTIONS_VERSION} end, case when pg_catalog.pg_is_in_recovery()
   then pg_catalog.pg_last_wal_replay_lsn() else pg_catalog.pg_current_wal_insert_lsn() end::pg_catalog.text, ''`);
 
@@ -126,9 +130,12 @@ function obstacleOf(
 /** Queries an idle session's state, without changing it. Null if the facts are too old for it, or a table is locked. */
 export function* inspectSession(
   server: ScriptLine,
-  { facts, movePreset, names, hasNewStyle, frontend, isSurvey, mayBeNewer }: SessionInspection,
+  { facts, movePreset, names, hasNewStyle, frontend, isSurvey, mayBeNewer, hadCursor }: SessionInspection,
 ): RouterScript<SessionSnapshot | MoveObstacle | null> {
   try {
+    if (hadCursor && (yield* sendRequest(server, encodeStatement(HELD_CURSORS))).rows.length > 0) {
+      return new MoveObstacle("cursor");
+    }
     const asksVersion = mayBeNewer && !isSurvey;
     const { rows, error } = yield* sendRequest(
       server,

@@ -152,6 +152,30 @@ async function waitsForLongCursor(cluster: PgCluster): Promise<void> {
   await assertOnPrimary(cluster, session);
 }
 
+/** A whole inspection after each FETCH would slow a reader down until it outlasts the hold. */
+async function asksOnlyForTheCursor(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await using session = await open(cluster, { application_name: "reader" });
+  const nextInspection = (): Promise<string> =>
+    until(async () => {
+      const { rows } = await primary.query(
+        "select query from pg_stat_activity where application_name = 'reader' and state = 'idle' and query ~ 'pg_cursor|inspects'",
+      );
+      return rows[0]?.[0] ?? null;
+    }, { what: "the session is inspected" });
+  await session.value("declare numbers cursor with hold for select generate_series(1, 3)");
+  const iterate = async (): Promise<string> => {
+    await nextInspection();
+    await session.value("fetch 1 from numbers");
+    const query = await nextInspection();
+    await session.value("close numbers");
+    return query;
+  };
+  const [query] = await Promise.all([iterate(), switchOverAndSettle(cluster)]);
+  assertEquals(query.match(/\bpg_\w+(?=\()/g), ["pg_cursor"]);
+  await assertOnPrimary(cluster, session);
+}
+
 async function endsAfterUnreportedStyle(cluster: PgCluster): Promise<void> {
   await using idle = await open(cluster);
   await idle.value("prepare moment as select '2024-01-01'::timestamptz");
@@ -287,6 +311,7 @@ Deno.test("in a switchover:", (t) =>
       ["a session ends when it uses an unnamed statement that was too long to move", endsWithoutLongUnnamed],
       ["sessions that close their held cursors soon all move", waitsForShortCursors],
       ["a held cursor gets the time of a long transaction", waitsForLongCursor],
+      ["a session that reads from a held cursor is asked only whether that is still open", asksOnlyForTheCursor],
       ["a dry run and the doctor harm nobody in a database with large functions", looksWithoutHarm],
       ["a session of deferrable transactions is inspected without a wait", looksAtDeferrableSession],
       ["a search gives way to a locked table, and tries again", looksWithoutKeepingLocks],
