@@ -13,11 +13,9 @@ import {
   type KvResult,
 } from "./operation.ts";
 import type { LogEntry } from "./replicated_log.ts";
-import { KV_API, type KvRecordJson, type LogEntryJson } from "./schemas.ts";
+import { KV_API, type KvRecordJson, type LogEntryJson, MAX_LIST_BYTES } from "./schemas.ts";
 import { appendToLog, KV, REPLICATED_LOG } from "./state.ts";
 
-/** The size limit for the records of a list. The last record may exceed it. */
-const MAX_LIST_BYTES = 2 * 1024 * 1024;
 /** The gRPC status with which etcd refuses a revision. */
 const GRPC_OUT_OF_RANGE = 11;
 

@@ -100,6 +100,8 @@ export const ETCD_MEMBERS_RESPONSE = responseSchema("The members", { header, mem
 /** How many keys a list returns at most. */
 const MAX_LIST = 10_000;
 const DEFAULT_LIST = 100;
+/** The size limit for the records of a list. The last record may exceed it. */
+export const MAX_LIST_BYTES = 2 << 20;
 const MAX_RANGE = 1000;
 const DEFAULT_RANGE = 100;
 const MAX_WAIT_MS = 60_000;
@@ -144,7 +146,7 @@ export const KV_API = {
   // Status 504 is an expected result, and no reason to repeat the call.
   "GET /v1/log/wait": {
     access: "read",
-    isWaiting: true,
+    responseBytes: 0,
     isData: true,
     summary: "Wait until an entry is committed",
     params: {
@@ -167,6 +169,7 @@ export const KV_API = {
   "GET /v1/kv": {
     access: "read",
     isForKeys: true,
+    responseBytes: MAX_LIST_BYTES + (1 << 20),
     summary: "List keys by prefix",
     params: {
       prefix: stringParameter("The key prefix"),

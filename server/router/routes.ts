@@ -46,7 +46,7 @@ export function routerRoutes(routing: Routing): Route[] {
     }, ({ ready }) => ready),
     defineRoute("POST /v1/routers/poll", {
       access: "route",
-      isWaiting: true,
+      responseBytes: 0,
       summary: "For a router that runs alone: report, and wait for new routes",
       body: POLL_BODY,
       answers: FOR_ROUTERS,
@@ -57,7 +57,7 @@ export function routerRoutes(routing: Routing): Route[] {
     }),
     defineRoute("POST /v1/routers/ask", {
       access: "route",
-      isWaiting: true,
+      responseBytes: 0,
       summary: "For a router that runs alone: ask on behalf of a session",
       body: QUESTION_BODY,
       answers: FOR_ROUTERS,

@@ -79,8 +79,8 @@ export interface Contract {
   readonly isIdempotent?: boolean;
   /** Whether a call may wait for other members or for long work. `ctl` then gives one node the whole timeout. */
   readonly isLong?: boolean;
-  /** Whether a call mostly waits, and has a small response. Many such calls of one caller run at once. */
-  readonly isWaiting?: boolean;
+  /** The largest response, which limits how many calls of one caller run at once. A call that mostly waits gives 0. */
+  readonly responseBytes?: number;
   /** How many calls one caller may have open, where all callers share a smaller limit than usual. */
   readonly maxOpen?: number;
   /** Whether a change affects only the contacted node, so that no other node knows its outcome. */

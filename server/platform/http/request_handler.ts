@@ -136,7 +136,9 @@ export class RequestHandler {
         const bodyBytes = hasBody
           ? Math.min(maxBodyBytes, Number(request.headers.get("content-length") ?? Infinity))
           : 0;
-        const assumedBytes = route.isWaiting ? 0 : ASSUMED_BYTES[isChange ? "change" : "read"];
+        const assumedBytes = route.responseBytes === undefined
+          ? ASSUMED_BYTES[isChange ? "change" : "read"]
+          : COPIES * route.responseBytes;
         open = this.#loadOf(identity.caller).open(route);
         await open.reserve(assumedBytes, bodyBytes || 0);
         if (hasBody) body = await readBodyText(request, maxBodyBytes, this.#bodies);

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import { type AuditedCall, AuditTrail } from "../observe/audit.ts";
 import type { AccessRules, RequestSource } from "./access.ts";
-import { MAX_CALLER_BYTES, MAX_CALLER_REQUESTS } from "./caller_load.ts";
+import { COPIES, MAX_CALLER_BYTES, MAX_CALLER_REQUESTS } from "./caller_load.ts";
 import { Problem } from "./problem.ts";
 import { RequestHandler, type RequestHandlerOptions } from "./request_handler.ts";
 import { jsonResponse, type Route } from "./route.ts";
@@ -187,7 +187,7 @@ Deno.test("a caller with too many requests is refused as busy, and neither other
     if (identity.right === "read") await held.promise;
     return jsonResponse({});
   };
-  const route = { method: "GET", path: "/a", access: "read", summary: "", isWaiting: true, handle } as const;
+  const route = { method: "GET", path: "/a", access: "read", summary: "", responseBytes: 0, handle } as const;
   const routes = [route, { ...route, path: "/open", access: "open" } as const];
   const handler = handlerOf(handle, { routes }, { kind: "tcp", host: "10.0.0.9" });
   const ask = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
@@ -217,6 +217,26 @@ Deno.test("no more responses are made for a caller than it has room for, until i
   assertEquals(unread.length, 2);
   unread[0]?.();
   assertEquals((await second).status, 200);
+});
+
+Deno.test("a caller's large reads begin only as far as their responses will fit", async () => {
+  const held = Promise.withResolvers<void>();
+  let begun = 0;
+  const handle: Handle = async ({ identity }) => {
+    if (identity.right !== "read") return jsonResponse({ begun });
+    begun += 1;
+    await held.promise;
+    return jsonResponse({});
+  };
+  const responseBytes = MAX_CALLER_BYTES / COPIES / 2;
+  const routes = [{ method: "GET", path: "/a", access: "read", summary: "", responseBytes, handle } as const];
+  const handler = handlerOf(handle, { routes }, { kind: "tcp", host: "10.0.0.9" });
+  const ask = (token: string): Promise<Response> => handler(get("/a", { authorization: `Bearer ${token}` }));
+  const reads = Array.from({ length: 5 }, () => ask(READER));
+  const seen = await (await ask(ADMIN)).json();
+  held.resolve();
+  assertEquals((await Promise.all(reads)).map(({ status }) => status), [200, 200, 200, 200, 200]);
+  assertEquals(seen, { begun: 2 });
 });
 
 Deno.test("OPTIONS announces no body, and HEAD that of GET", async () => {
