@@ -20,6 +20,8 @@ const POOL_SIZE = 45;
 const FRAMEWORK_SIZE = 30;
 /** So often a transaction stays open, which makes the switchover wait. */
 const LONG_TRANSACTION_EVERY = 10;
+const AUTOGROUP = "/proc/self/autogroup";
+const CLIENTS_NICE = "-15";
 const DRIVERS = join(import.meta.dirname ?? ".", "drivers");
 const INSERT =
   "insert into turns values ($1, $2) returning current_setting('app.tenant') || current_setting('work_mem')";
@@ -28,6 +30,22 @@ const INSERT =
 interface Pool extends AsyncDisposable {
   /** Returns a line for each session: its name and its number of rows, or its error. */
   stop(): Promise<string[]>;
+}
+
+/**
+ * The kernel may share processors between sessions. Each backend is one, and all clients together another, so they would
+ * wait for seconds in the middle of a transaction. This gives them the share of clients on machines of their own.
+ */
+function favorClients(): Disposable {
+  const write = (nice: string): void => Deno.writeTextFileSync(AUTOGROUP, nice);
+  try {
+    const former = Deno.readTextFileSync(AUTOGROUP).trim().split(" ").at(-1) ?? "0";
+    write(CLIENTS_NICE);
+    return { [Symbol.dispose]: () => write(former) };
+  } catch {
+    // The kernel has no autogroup scheduling, or the user is not root.
+    return { [Symbol.dispose]: () => {} };
+  }
 }
 
 function startProgram(program: string, ...args: string[]): Pool {
@@ -100,6 +118,7 @@ Deno.test(`200 sessions of six drivers outlive ${SWITCHOVERS} switchovers and a 
       id: number,
       size = POOL_SIZE,
     ): string[] => [`${cluster.node(id).router.readWrite}`, `${size}`, TEST_PASSWORD];
+    using _priority = favorClients();
     await using python = startProgram("/usr/bin/python3", join(DRIVERS, "pool.py"), ...words(1));
     await using java = startProgram(
       "java",
