@@ -146,7 +146,7 @@ export const ROUTER_SETTINGS = {
     isShared: true,
     type: durationType({ min: 0, max: 10_000 }, "ms"),
     default: "2s",
-    help: "How long new statements are then held at most, while open transactions end",
+    help: "How long new statements are then held, while open transactions end",
   }),
   sessionSettings: defineSetting({
     key: "session_settings",

@@ -16,7 +16,9 @@ import type { InspectionRound, Loop, LoopStop, ReadableSession, Search, Session 
 const SHORT_TRANSACTION_MS = 100;
 /** Anybody can begin a login, so a login may delay a planned stop only this long. */
 const LOGIN_WAIT_MS = 500;
-/** If the stop has not ended this long after all sessions were held, they are released. */
+/** Active sessions are all inspected during the hold. On a busy server that may outlast `hold_timeout` by this much. */
+const MAX_LATE_INSPECTION_MS = 3000;
+/** If the stop has not ended this long after `hold_timeout`, the sessions are released. */
 const MAX_HELD_MS = 10_000;
 /** The queue of idle sessions is waited for as long as it moves. A database's search may take this long. */
 const MAX_STANDSTILL_MS = 12_000;
@@ -252,6 +254,22 @@ function isWorking(session: Session): boolean {
   return !isIdle || !!round?.cursors.has(session);
 }
 
+/** Whether the hold that began at `holdMs` still waits for a session. */
+export function isAwaited(session: Session, holdMs: number): boolean {
+  const { stage, hasLogin, busySinceMs, isIdle, readable } = session;
+  const { nowMs, sessions, shared, settings: { quietTimeoutMs, holdTimeoutMs } } = session.loop;
+  const heldMs = nowMs - holdMs;
+  if (heldMs >= holdTimeoutMs) {
+    const extraMs = Math.min(inspectionBudgetMs(sessions.size * shared.loops()), MAX_LATE_INSPECTION_MS);
+    return stage === "inspecting" && heldMs < holdTimeoutMs + extraMs;
+  }
+  if (stage === "held" || stage === "connecting") return false;
+  if (hasLogin) return heldMs < LOGIN_WAIT_MS;
+  // A transaction that has outlasted the whole wait is not waited for again.
+  if (isWorking(session)) return holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
+  return stage !== "open" || isIdle && !readable?.login.isReplication;
+}
+
 /**
  * Advances this loop's stage in a planned stop: `waiting` ⇄ `quiet` → `holding` → `held` → `over`. The aim is to hold
  * clients at a moment when that is short, and when few of them are in a transaction.
@@ -261,9 +279,9 @@ function isWorking(session: Session): boolean {
  *   idle sessions still wait for their turn: clients would have to wait for those inspections during the hold.
  * - The routing table begins `holding`; see {@linkcode followPlannedStop}. Each session is then held as soon as it is
  *   idle.
- * - The loop is `held` when no session is left that is worth waiting for, or after `hold_timeout`. The server may then
- *   stop, which ends the sessions that are not held.
- * - If the stop is not over `MAX_HELD_MS` after that timeout, the sessions are released.
+ * - The loop is `held` when no session is left that is worth waiting for. The server may then stop, which ends the
+ *   sessions that are not held.
+ * - If the stop is not over `MAX_HELD_MS` after `hold_timeout`, the sessions are released.
  */
 function advanceStop(
   loop: Loop,
@@ -272,17 +290,8 @@ function advanceStop(
   concerned: readonly Session[],
 ): void {
   const { nowMs, sessions, shared, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
-  const heldMs = nowMs - stop.holdMs;
   if (stop.stage === "holding") {
-    const isAwaited = (session: Session): boolean => {
-      const { stage, hasLogin, busySinceMs, isIdle, readable } = session;
-      if (stage === "held" || stage === "connecting") return false;
-      if (hasLogin) return heldMs < LOGIN_WAIT_MS;
-      // A transaction that has outlasted the whole wait is not waited for again.
-      if (isWorking(session)) return stop.holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
-      return stage !== "open" || isIdle && !readable?.login.isReplication;
-    };
-    if (heldMs >= holdTimeoutMs || !concerned.some(isAwaited)) stop.stage = "held";
+    if (!concerned.some((one) => isAwaited(one, stop.holdMs))) stop.stage = "held";
   } else if (stop.preparedMs !== null && stop.stage !== "held") {
     // A session without a verdict may have a held cursor, which counts as a long transaction.
     const isReady = (one: Session): boolean =>
@@ -296,7 +305,7 @@ function advanceStop(
       loop.searching === 0 && concerned.every(isReady);
     stop.stage = isQuiet ? "quiet" : "waiting";
   }
-  if (stop.stage === "held" && heldMs > holdTimeoutMs + MAX_HELD_MS) endStop(loop, stop);
+  if (stop.stage === "held" && nowMs - stop.holdMs > holdTimeoutMs + MAX_HELD_MS) endStop(loop, stop);
 }
 
 function advanceSurvey(

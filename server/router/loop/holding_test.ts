@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { mayInspect } from "./holding.ts";
+import { isAwaited, mayInspect } from "./holding.ts";
 import type { InspectionRound, Session } from "./state.ts";
 
 const START_MS = 60_000;
@@ -21,5 +21,26 @@ for (
   Deno.test(`for its inspection, ${name}`, () => {
     const inspecting = new Set(Array.from({ length: 8 }, () => sessionOf(others)));
     assertEquals(mayInspect(next, { startMs: START_MS, inspecting } as InspectionRound), expected);
+  });
+}
+
+for (
+  const [name, stage, sessions, heldMs, expected] of [
+    ["waits for a transaction until hold_timeout", "open", 200, 1999, true],
+    ["waits for it no longer", "open", 200, 2000, false],
+    ["waits longer for the router's own inspection", "inspecting", 200, 4999, true],
+    ["does not wait for an inspection that hangs", "inspecting", 200, 5000, false],
+    ["gives few sessions no more time than the leader does", "inspecting", 2, 2500, false],
+  ] as const
+) {
+  Deno.test(`the hold ${name}`, () => {
+    const loop = {
+      nowMs: START_MS + heldMs,
+      sessions: { size: sessions },
+      shared: { loops: () => 1 },
+      settings: { quietTimeoutMs: 3000, holdTimeoutMs: 2000 },
+    };
+    const session = { stage, loop, isIdle: false, busySinceMs: START_MS, readable: { login: {} } } as Session;
+    assertEquals(isAwaited(session, START_MS), expected);
   });
 }
