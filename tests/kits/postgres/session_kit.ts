@@ -1,8 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import untypedPg from "pg";
 import { okValue, until } from "../nodes/mod.ts";
+import { findProgram, runTool } from "../programs.ts";
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
-import { runClient } from "./router_kit.ts";
 import { post } from "./scenario_kit.ts";
 import { TEST_PASSWORD } from "./wire.ts";
 
@@ -109,6 +109,9 @@ export async function switchOverAndSettle(cluster: PgCluster): Promise<void> {
   assert((await cluster.settled()).primary !== primary, "no standby took over");
 }
 
+/** It must outlast the change, which may take longer than other programs are given. */
+const PGBENCH_SECONDS = 7200;
+
 /** Runs pgbench over TLS with channel binding until `change` is done. No client may fail, and no row be missing or twice. */
 export async function underPgbench(cluster: PgCluster, change: () => Promise<unknown>): Promise<void> {
   const { primary } = await cluster.settled();
@@ -131,8 +134,26 @@ commit;
   );
   const { readWrite } = cluster.node(2).router;
   const place = `host=127.0.0.1 port=${readWrite} user=app dbname=postgres channel_binding=require`;
-  const words = ["-n", "-M", "prepared", "-c", "6", "-T", "7200", "-R", "100", "-D", "turn=0", "-f", script, place];
-  const running = runClient("pgbench", words).catch(String);
+  const words = [
+    "-n",
+    "-M",
+    "prepared",
+    "-c",
+    "6",
+    "-T",
+    `${PGBENCH_SECONDS}`,
+    "-R",
+    "100",
+    "-D",
+    "turn=0",
+    "-f",
+    script,
+    place,
+  ];
+  const running = runTool([findProgram("pgbench"), ...words], {
+    env: { PGPASSWORD: TEST_PASSWORD },
+    signal: AbortSignal.timeout(PGBENCH_SECONDS * 1000),
+  }).catch(String);
   const value = async (sql: string): Promise<unknown> =>
     (await (await cluster.settled()).primary.query(sql)).rows[0]?.[0];
   await until(async () => await value("select count(distinct client) from steps") === "6" || null, {
