@@ -27,7 +27,7 @@ async function main(): Promise<void> {
   try {
     await withPgCluster({}, async (cluster) => {
       const { primary } = await cluster.settled();
-      await primary.query("create table operated (number int)");
+      await primary.query("create table operated (number int); grant insert on operated to app");
       const endMs = performance.now() + lastMs;
       const count = await play({
         cluster,

@@ -79,11 +79,12 @@ function breakOrMend(game: Game): void {
   game.broken = { node, mend: () => void dead.then(() => node.restart()) };
 }
 
-async function ask(game: Game, who: string, request: OperatorCall): Promise<void> {
+/** Returns whether the request is known to be done. */
+async function ask(game: Game, who: string, request: OperatorCall): Promise<boolean> {
   const { cluster, random, expected, broken, tell } = game;
   const up = cluster.nodes.filter((node) => node !== broken?.node);
   const node = up[randomBelow(random, up.length)] ?? up[0];
-  if (node === undefined) return;
+  if (node === undefined) return false;
   const { method, path, body, sets = {}, isWrong = false } = request;
   const setting = expected.begin(sets);
   const answer = await node.agent.client.request(method, path, body, { timeoutMs: ANSWER_TIMEOUT_MS });
@@ -94,6 +95,7 @@ async function ask(game: Game, who: string, request: OperatorCall): Promise<void
   if (isWrong && answer.kind === "ok") {
     throw new Error(`This was not refused: ${asked}`);
   }
+  return answer.kind === "ok";
 }
 
 /** Tries every server and returns whether any accepts a write. */
@@ -161,13 +163,16 @@ async function restore(game: Game): Promise<void> {
     {
       method: "PUT",
       path: `/v1/nodes/${id}/tags`,
-      body: { nofailover: false, nosync: false },
+      body: { nofailover: false, nosync: false, allow_downtime: true },
       sets: { [`tag ${id} nofailover`]: "false", [`tag ${id} nosync`]: "false" },
     },
   ]);
   const resume: OperatorCall = { method: "POST", path: "/v1/resume", body: {}, sets: { paused: "false" } };
   await cluster.cluster.ready();
-  for (const request of [resume, ...all]) await ask(game, "one", request);
+  for (const request of [resume, ...all]) {
+    // The node that was down may not listen yet.
+    await until(async () => await ask(game, "one", request) || null, { what: `${request.path} is done` });
+  }
   await cluster.settled();
 }
 
