@@ -166,13 +166,12 @@ Deno.test("a router tries a primary that can't be reached until the client has w
 Deno.test("a router closes bad clients by their deadlines, and others are unhurt", async () => {
   await using scene = await openRouterFixture({ startupTimeoutMs: 300, stallTimeoutMs: 300 });
   const good = await establishSession(scene);
-  const [silent, half, strange, deaf] = [
-    await scene.dial(),
-    await scene.dial(),
-    await scene.dial(),
-    await establishSession(scene),
-  ];
+  const deaf = await establishSession(scene);
+  const silent = await scene.dial();
+  // A client's deadline runs from its connect, so each sends before anything else is done.
+  const half = await scene.dial();
   await half.send(startupPacket().subarray(0, 10));
+  const strange = await scene.dial();
   await strange.send("GET / HTTP/1.1\r\n\r\n");
   // It never reads: what is for it fills all buffers, and holds its server back.
   const flood = deaf.server.send(new Uint8Array(64 << 20)).then(() => "taken", () => "cut");
