@@ -164,9 +164,10 @@ Deno.test("a router tries a primary that can't be reached until the client has w
 });
 
 Deno.test("a router closes bad clients by their deadlines, and others are unhurt", async () => {
-  await using scene = await openRouterFixture({ startupTimeoutMs: 300, stallTimeoutMs: 300 });
+  await using scene = await openRouterFixture({ stallTimeoutMs: 300 });
   const good = await establishSession(scene);
   const deaf = await establishSession(scene);
+  await scene.configure({ startupTimeoutMs: 300 });
   const silent = await scene.dial();
   // A client's deadline runs from its connect, so each sends before anything else is done.
   const half = await scene.dial();

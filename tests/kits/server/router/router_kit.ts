@@ -47,6 +47,8 @@ export interface RouterFixture extends AsyncDisposable {
   login(portKind?: "read_write" | "read_only"): Promise<TestConnection>;
   /** Waits until the router's statistics meet a condition. */
   until(holds: (stats: RouterJson) => boolean): Promise<RouterJson>;
+  /** Changes settings of the running router. */
+  configure(change: Partial<NodeConfig["router"]>): Promise<void>;
 }
 
 /** The cluster view of the router's node. */
@@ -166,7 +168,7 @@ const noAgent = (): Promise<never> => Promise.reject(new Error("No agent"));
 
 /** Starts a router without a node. `cluster` plays what it needs of one. */
 export function startTestRouter(
-  settings: Partial<NodeConfig["router"]>,
+  settings: Partial<NodeConfig["router"]> | (() => NodeConfig["router"]),
   hba: string,
   { syncWaiters = noAgent, ...cluster }:
     & Pick<ClusterRoutesOptions, "state" | "observations" | "confirm" | "electionTimeoutMs">
@@ -174,7 +176,7 @@ export function startTestRouter(
   certificates: RouterOptions["certificates"] = null,
 ): Promise<Router> {
   const all = { ...TEST_ROUTER_SETTINGS, ...settings };
-  const node = { ...cluster, settings: () => all, clock: systemClock() };
+  const node = { ...cluster, settings: typeof settings === "function" ? settings : () => all, clock: systemClock() };
   const source = new ClusterRoutes({
     ...node,
     id: 1,
@@ -204,7 +206,8 @@ export async function openRouterFixture(
   const members = servers.map(({ port }, at) => routedMember(at + 1, { port }));
   const now = { known: { ...HEALTHY_CLUSTER, ...known }, confirms: 0, questions: 0 };
   const cache: { of: FakeClusterView | null; state: ClusterState | null } = { of: null, state: null };
-  const router = await startTestRouter(settings, hba, {
+  let all = { ...TEST_ROUTER_SETTINGS, ...settings };
+  const router = await startTestRouter(() => all, hba, {
     electionTimeoutMs: 300,
     state: () => {
       const { phase, grant, configs } = now.known;
@@ -238,6 +241,12 @@ export async function openRouterFixture(
       now.known = { ...now.known, ...change };
       router.refreshRoutes();
     },
+    configure: async (change) => {
+      all = { ...all, ...change };
+      router.refreshRoutes();
+      // A loop answers only after it has taken the settings.
+      await router.stats();
+    },
     confirms: () => now.confirms,
     questions: () => now.questions,
     dial,
@@ -247,9 +256,10 @@ export async function openRouterFixture(
       return wire;
     },
     until: async (holds) => {
-      for (let left = TIMEOUT_MS; left > 0; left -= 10) {
-        const stats = await router.stats();
-        if (holds(stats)) return stats;
+      for (const endMs = performance.now() + TIMEOUT_MS; performance.now() < endMs;) {
+        // On a busy machine a thread may answer too late for one request. One that hangs fails the last.
+        const stats = await router.stats().catch(() => null);
+        if (stats && holds(stats)) return stats;
         await new Promise((resolve) => setTimeout(resolve, 10));
       }
       throw new Error(`Never so: ${JSON.stringify(await router.stats())}`);
