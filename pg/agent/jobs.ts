@@ -53,6 +53,8 @@ const MAX_FETCHES_IN_VAIN = 10;
 const FETCH_IN_VAIN_PAUSE_MS = 500;
 /** How often a clone compares its backup target with the growth of the WAL. */
 const PACE_INTERVAL_MS = 1000;
+/** So much WAL is replayed in seconds, which is no reason to read a member instead of a backup. */
+const SHORT_REPLAY_BYTES = 256 * 1024 ** 2;
 
 type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 
@@ -368,7 +370,7 @@ export class Jobs {
 
   /** Returns the ID of the backup that has filled the directory; null if none has, or the target was too slow. */
   async #fromBackup(epoch: Epoch, primary: MemberId, staging: Staging, signal: AbortSignal): Promise<string | null> {
-    const { ports, clock, view } = this.ctx;
+    const { ports, clock } = this.ctx;
     const pace = this.#pace = new Pace();
     await using fetching = new Scope(signal);
     let last = { doneBytes: 0, lsn: this.#walEndOf(primary) };
@@ -385,7 +387,7 @@ export class Jobs {
         ...staging,
         epoch,
         isWanted: !this.#skipsBackups,
-        isAwaited: view?.areCommitsWaiting ?? false,
+        maxWalBytes: this.#maxWalAfterBackup(),
         signal: fetching.signal,
         onProgress: (id, doneBytes, totalBytes) => this.#recordProgress({ kind: "backup", id }, doneBytes, totalBytes),
       });
@@ -394,6 +396,12 @@ export class Jobs {
       this.#warnOfSlowTarget();
       return null;
     }
+  }
+
+  /** After a failure any backup will do, since the members may all have the same bad page. */
+  #maxWalAfterBackup(): number {
+    if (this.ctx.view?.areCommitsWaiting) return 0;
+    return this.#failed.clones === 0 ? SHORT_REPLAY_BYTES : Infinity;
   }
 
   #warnOfSlowTarget(): void {

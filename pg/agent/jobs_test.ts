@@ -22,7 +22,10 @@ function streamingAt(replayLsn: Lsn): ServerView {
 /** The jobs of node 2, beside a primary and a backup target. */
 class Scene {
   isTargetAway = false;
-  readonly view = { freeBytes: Infinity };
+  /** The WAL since the backup, whose database is empty. */
+  walBytes = 0;
+  hasBadMembers = false;
+  readonly view = { freeBytes: Infinity, areCommitsWaiting: false };
   readonly server = { deaths: 0, forget: () => {} } as ServerControl;
   readonly jobs: Jobs;
   readonly #clock = manualClock();
@@ -34,6 +37,7 @@ class Scene {
     const saved = { incarnation: 1, epoch: 1, upstream: { id: 1, epoch: 1 } };
     const clone = async ({ fromBackup }: CloneOptions): Promise<void> => {
       this.#isRestored = await fromBackup?.({ path: "", clear: nothing }) ?? false;
+      if (!this.#isRestored && this.hasBadMembers) throw new Error("A page is damaged");
     };
     const context = {
       state,
@@ -69,10 +73,10 @@ class Scene {
     this.jobs = new Jobs(context as unknown as Context, this.server);
   }
 
-  #fill({ isWanted, signal }: BackupClone): string | null {
+  #fill({ isWanted, maxWalBytes, signal }: BackupClone): string | null {
     if (this.isTargetAway) this.#clock.pass(60_000);
     signal.throwIfAborted();
-    return isWanted ? "an ID" : null;
+    return isWanted && this.walBytes <= maxWalBytes ? "an ID" : null;
   }
 
   /** Returns where the copy has come from. */
@@ -80,7 +84,7 @@ class Scene {
     this.#ended = Promise.withResolvers();
     this.jobs.start({ kind: "clone", epoch: 1, source: 1, lost: null, ...discards && { discards } });
     await this.#ended.promise;
-    assertEquals(this.jobs.retryAtMs, -Infinity);
+    assertEquals(this.jobs.retryAtMs > -Infinity, this.hasBadMembers && !this.#isRestored);
     return this.#isRestored ? "backup" : "member";
   }
 }
@@ -102,6 +106,25 @@ Deno.test("R29: a copy that has filled its disk is replaced by one that need not
     scene.view.freeBytes = freeBytes;
     assertEquals(await scene.clone(true), source);
   }
+});
+
+Deno.test("a member is copied if the replay since the backup would be long, or would keep commits waiting", async () => {
+  for (
+    const [walBytes, waits, source] of [[1e6, false, "backup"], [1e9, false, "member"], [1e6, true, "member"]] as const
+  ) {
+    const scene = new Scene();
+    scene.walBytes = walBytes;
+    scene.view.areCommitsWaiting = waits;
+    assertEquals(await scene.clone(), source);
+  }
+});
+
+Deno.test("after the copy of a member has failed, a backup is the source however long its replay", async () => {
+  const scene = new Scene();
+  scene.walBytes = 1e9;
+  scene.hasBadMembers = true;
+
+  assertEquals([await scene.clone(), await scene.clone()], ["member", "backup"]);
 });
 
 Deno.test("R41: a target that was away during a clone gives WAL to that copy later", async () => {

@@ -111,8 +111,8 @@ export interface BackupClone extends Staging {
   readonly epoch: Epoch;
   /** Whether a backup may be tried at all. */
   readonly isWanted: boolean;
-  /** Whether commits wait for this copy. */
-  readonly isAwaited: boolean;
+  /** A backup with more WAL after it than this, and than the size of its database, gives way to a member. */
+  readonly maxWalBytes: number;
   readonly signal: AbortSignal;
   /** Gets the bytes of a backup's files and WAL that are there, and those of all WAL since as part of the total. */
   readonly onProgress: (backup: string, doneBytes: number, totalBytes: number) => void;

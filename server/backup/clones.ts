@@ -102,8 +102,14 @@ export class BackupClones {
         skip(backup, why);
         continue;
       }
-      // Commits would wait longer for the replay than for a copy.
-      if (request.isAwaited && backup !== begun && this.#walAfter(backup.startLsn) > backup.databaseBytes) return null;
+      const walBytes = this.#walAfter(backup.startLsn);
+      if (backup !== begun && walBytes > Math.max(request.maxWalBytes, backup.databaseBytes)) {
+        LOG.info("A copy of a member is quicker than the replay of the WAL since the backup", {
+          id: backup.id,
+          walBytes,
+        });
+        return null;
+      }
       try {
         const plan = await this.#plan(request, archive, history, backup, backup === begun);
         const manifest = await readPlannedManifest(plan);

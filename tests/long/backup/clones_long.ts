@@ -156,6 +156,14 @@ async function takesStandby(cluster: PgCluster, s3: S3Server): Promise<void> {
   assert(!await pathExists(`${copy.dataDir}.pgraft-new`));
 }
 
+async function skipsLongReplay(cluster: PgCluster): Promise<void> {
+  const [copy, source] = await bothStandbys(cluster);
+  for (let segments = 0; segments < 20; segments++) {
+    await onPrimary(cluster, "select pg_logical_emit_message(false, '', ''), pg_switch_wal()");
+  }
+  assertMatch(await rebuild(cluster, copy), new RegExp(`quicker than the replay[^]*Cloned from node ?${source.id}`));
+}
+
 async function skipsOlderThanTablespace(cluster: PgCluster): Promise<void> {
   const [copy, other] = await bothStandbys(cluster);
   await onPrimary(cluster, "set allow_in_place_tablespaces = on", "create tablespace inside location ''");
@@ -186,6 +194,7 @@ Deno.test("R29: a clone comes from the backup", async (t) => {
       ["before a damaged one", (cluster) => skipsDamaged(cluster, s3)],
       ["or from a standby if a tablespace is newer than the backup", skipsOlderThanTablespace],
       ["or if the target fails", (cluster) => takesStandby(cluster, s3)],
+      ["or if the WAL since the backup is larger than the database", skipsLongReplay],
     ]);
   });
 });
