@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { describeFinding } from "../../cli/ctl/postgres.ts";
-import type { HistoryRecord, UpgradeStage } from "../../pg/cluster/mod.ts";
+import { type HistoryRecord, NO_TAGS, type UpgradeStage } from "../../pg/cluster/mod.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import {
@@ -12,6 +12,7 @@ import {
   senderWith,
 } from "../../tests/kits/server/facts_kit.ts";
 import { ramdConditionOf } from "../compat/ramd_status.ts";
+import { tagsToJson } from "../ha/responses.ts";
 import {
   AGENT_IS_SILENT,
   type ClusterJson,
@@ -109,6 +110,16 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     { cluster: { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } } },
     "Writable, but commits wait for no standby.",
     /only on the primary's disk/,
+  ],
+  [
+    "a standby that its tag keeps from confirming commits",
+    {
+      cluster: { sync: { mode: "strict", standbys: [], required: 0, degraded: true } },
+      ids: [1, 2],
+      member: { tags: tagsToJson({ ...NO_TAGS, nosync: true }) },
+    },
+    "Writable, but commits wait for no standby.",
+    /every standby has the tag .* \$ pgraft ctl nodes tags n2 nosync=false cascade_from=none/,
   ],
   ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, ALL_WELL, null],
   [

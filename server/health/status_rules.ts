@@ -70,6 +70,8 @@ export const STATUS_RULES: readonly Rule[] = [{
   *cluster(facts): Drafts {
     const { service, sync, members, candidates, primary } = facts;
     const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
+    const local = standbys.filter(({ site }) => site === memberOf(facts, primary?.id)?.site);
+    const tagged = local.every(({ tags }) => tags.nosync || tags.cascade_from !== null) ? local[0] : undefined;
     if (facts.isRemoved) {
       yield problem(
         "no_majority",
@@ -94,6 +96,13 @@ export const STATUS_RULES: readonly Rule[] = [{
         `${service?.text ?? "There is no database yet"}. ${service?.next ?? "pgraft works on it"}`,
         EXPLAIN,
         [...whyNotWritable(facts), ...isUpgradePause(facts) ? [["upgrade"] as const] : []],
+      );
+    } else if (sync?.degraded && tagged) {
+      yield problem(
+        "degraded",
+        "commits wait for no standby",
+        "New commits are only on the primary's disk, because every standby has the tag nosync or cascade_from",
+        `pgraft ctl nodes tags ${nodeArgument(tagged.id, tagged.name)} nosync=false cascade_from=none`,
       );
     } else if (sync?.degraded) {
       yield problem(

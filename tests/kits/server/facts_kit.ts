@@ -139,6 +139,7 @@ export function factsWith(change: FactsChange = {}): Facts {
     members: ids.map((id) => ({
       id,
       name: `n${id}`,
+      tags: { cascade_from: null },
       postgresql_version: postgres,
       trouble: null,
       trouble_code: null,
