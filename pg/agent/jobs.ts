@@ -55,6 +55,8 @@ const FETCH_IN_VAIN_PAUSE_MS = 500;
 const PACE_INTERVAL_MS = 1000;
 /** So much WAL is replayed in seconds, which is no reason to read a member instead of a backup. */
 const SHORT_REPLAY_BYTES = 256 * 1024 ** 2;
+/** A member refuses a new node until it has that node's login. After so many tries, a long replay is accepted. */
+const MAX_REFUSED_CLONES = 8;
 
 type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 
@@ -398,10 +400,11 @@ export class Jobs {
     }
   }
 
-  /** After a failure any backup will do, since the members may all have the same bad page. */
+  /** Any backup will do once a copy has failed halfway, since all members may have the same bad page. */
   #maxWalAfterBackup(): number {
     if (this.ctx.view?.areCommitsWaiting) return 0;
-    return this.#failed.clones === 0 ? SHORT_REPLAY_BYTES : Infinity;
+    const { costly, clones } = this.#failed;
+    return costly === 0 && clones < MAX_REFUSED_CLONES ? SHORT_REPLAY_BYTES : Infinity;
   }
 
   #warnOfSlowTarget(): void {

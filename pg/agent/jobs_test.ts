@@ -24,7 +24,7 @@ class Scene {
   isTargetAway = false;
   /** The WAL since the backup, whose database is empty. */
   walBytes = 0;
-  hasBadMembers = false;
+  memberFails: "at once" | "halfway" | null = null;
   readonly view = { freeBytes: Infinity, areCommitsWaiting: false };
   readonly server = { deaths: 0, forget: () => {} } as ServerControl;
   readonly jobs: Jobs;
@@ -35,9 +35,11 @@ class Scene {
   constructor() {
     const state = openState();
     const saved = { incarnation: 1, epoch: 1, upstream: { id: 1, epoch: 1 } };
-    const clone = async ({ fromBackup }: CloneOptions): Promise<void> => {
+    const clone = async ({ fromBackup, onProgress }: CloneOptions): Promise<void> => {
       this.#isRestored = await fromBackup?.({ path: "", clear: nothing }) ?? false;
-      if (!this.#isRestored && this.hasBadMembers) throw new Error("A page is damaged");
+      if (this.#isRestored || this.memberFails === null) return;
+      if (this.memberFails === "halfway") onProgress?.(1, 2);
+      throw new Error("The copy has failed");
     };
     const context = {
       state,
@@ -84,7 +86,7 @@ class Scene {
     this.#ended = Promise.withResolvers();
     this.jobs.start({ kind: "clone", epoch: 1, source: 1, lost: null, ...discards && { discards } });
     await this.#ended.promise;
-    assertEquals(this.jobs.retryAtMs > -Infinity, this.hasBadMembers && !this.#isRestored);
+    assertEquals(this.jobs.retryAtMs > -Infinity, this.memberFails !== null && !this.#isRestored);
     return this.#isRestored ? "backup" : "member";
   }
 }
@@ -119,12 +121,14 @@ Deno.test("a member is copied if the replay since the backup would be long, or w
   }
 });
 
-Deno.test("after the copy of a member has failed, a backup is the source however long its replay", async () => {
-  const scene = new Scene();
-  scene.walBytes = 1e9;
-  scene.hasBadMembers = true;
-
-  assertEquals([await scene.clone(), await scene.clone()], ["member", "backup"]);
+Deno.test("a long replay is accepted once a member's copy has failed halfway, or was refused again and again", async () => {
+  for (const [memberFails, tries] of [["halfway", 1], ["at once", 8]] as const) {
+    const scene = new Scene();
+    scene.walBytes = 1e9;
+    scene.memberFails = memberFails;
+    for (let done = 0; done < tries; done++) assertEquals(await scene.clone(), "member");
+    assertEquals(await scene.clone(), "backup");
+  }
 });
 
 Deno.test("R41: a target that was away during a clone gives WAL to that copy later", async () => {
