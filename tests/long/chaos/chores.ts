@@ -11,7 +11,10 @@ export interface Chore {
   readonly port: number;
   /** The mean time between two runs. */
   readonly everyMs: number;
-  /** How long its session stays after the statements, at most. */
+  /**
+   * How long its transaction stays open after the statements, at most. The client does the waiting: pg_sleep would last
+   * an hour longer when the server's clock is set back.
+   */
   readonly holdMs?: number;
   sql(below: (limit: number) => number): string;
 }
@@ -56,7 +59,6 @@ export function dailyChores(megabytes: number): Chore[] {
       // Its snapshot conflicts with the replay of vacuum, and its lock with that of TRUNCATE.
       port: readOnly,
       everyMs: 5000,
-      // The client does the waiting: pg_sleep would last an hour longer when the server's clock is set back.
       holdMs: 1000 * REPORT_SECONDS,
       sql: () => "begin isolation level repeatable read; select count(*) from notes",
     },
@@ -65,14 +67,11 @@ export function dailyChores(megabytes: number): Chore[] {
     { port: readWrite, everyMs: 120_000, sql: () => "vacuum bulk" },
     {
       port: readWrite,
-      everyMs: 10_000,
-      sql: (below) => {
-        const catalog = CATALOGS[below(CATALOGS.length)];
-        return below(2) === 0
-          ? `vacuum full ${catalog}`
-          : `begin; reindex table ${catalog}; select pg_sleep(0.5); commit`;
-      },
+      everyMs: 20_000,
+      holdMs: 1000,
+      sql: (below) => `begin; reindex table ${CATALOGS[below(CATALOGS.length)]}`,
     },
+    { port: readWrite, everyMs: 20_000, sql: (below) => `vacuum full ${CATALOGS[below(CATALOGS.length)]}` },
     {
       port: readWrite,
       everyMs: 45_000,

@@ -159,7 +159,10 @@ async function runChore(work: Work, chore: Chore): Promise<void> {
   if (work.signal.aborted) return;
   using session = await connect(work.stand, chore.port);
   await session.query(chore.sql(below), CHORE_TIMEOUT_MS);
-  await pause(systemClock(), below(chore.holdMs ?? 1), work.signal);
+  if (chore.holdMs) {
+    await pause(systemClock(), below(chore.holdMs), work.signal);
+    await session.query("commit", CHORE_TIMEOUT_MS);
+  }
   work.chores += 1;
 }
 
