@@ -402,9 +402,9 @@ export class Jobs {
 
   /** Any backup will do once a copy has failed halfway, since all members may have the same bad page. */
   #maxWalAfterBackup(): number {
-    if (this.ctx.view?.areCommitsWaiting) return 0;
     const { costly, clones } = this.#failed;
-    return costly === 0 && clones < MAX_REFUSED_CLONES ? SHORT_REPLAY_BYTES : Infinity;
+    if (costly > 0 || clones >= MAX_REFUSED_CLONES) return Infinity;
+    return this.ctx.view?.areCommitsWaiting ? 0 : SHORT_REPLAY_BYTES;
   }
 
   #warnOfSlowTarget(): void {

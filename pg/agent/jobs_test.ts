@@ -122,8 +122,11 @@ Deno.test("a member is copied if the replay since the backup would be long, or w
 });
 
 Deno.test("a long replay is accepted once a member's copy has failed halfway, or was refused again and again", async () => {
-  for (const [memberFails, tries] of [["halfway", 1], ["at once", 8]] as const) {
+  for (
+    const [memberFails, tries, waits] of [["halfway", 1, false], ["halfway", 1, true], ["at once", 8, false]] as const
+  ) {
     const scene = new Scene();
+    scene.view.areCommitsWaiting = waits;
     scene.walBytes = 1e9;
     scene.memberFails = memberFails;
     for (let done = 0; done < tries; done++) assertEquals(await scene.clone(), "member");
