@@ -29,6 +29,8 @@ const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;
 const ALL_WELL = "Writable. Survives the loss of one node. Restorable to 3 s ago.";
 const SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 * MB, safe_bytes: null };
+const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
+const NOSYNC = { tags: tagsToJson({ ...NO_TAGS, nosync: true }) };
 const FULL_DISK = { disks: [{ directory: "", path: "/data", usage: { freeBytes: 0, sizeBytes: 100 * MB } }] };
 
 function failover(agoMs: number, fields: Partial<HistoryRecord> = {}): HistoryRecord {
@@ -113,13 +115,15 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   ],
   [
     "a standby that its tag keeps from confirming commits",
-    {
-      cluster: { sync: { mode: "strict", standbys: [], required: 0, degraded: true } },
-      ids: [1, 2],
-      member: { tags: tagsToJson({ ...NO_TAGS, nosync: true }) },
-    },
+    { cluster: { sync: DEGRADED }, ids: [1, 2], member: NOSYNC },
     "Writable, but commits wait for no standby.",
-    /every standby has the tag .* \$ pgraft ctl nodes tags n2 nosync=false cascade_from=none/,
+    /tags .* \$ pgraft ctl nodes tags n2 nosync=false cascade_from=none/,
+  ],
+  [
+    "a tagged primary and one standby",
+    { cluster: { sync: DEGRADED }, ids: [1, 2], each: { 1: NOSYNC } },
+    "Writable, but commits wait for no standby.",
+    /nodes tags n1 /,
   ],
   ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, ALL_WELL, null],
   [
@@ -378,7 +382,6 @@ const DEAD = { role: "none", state: "stopped", trouble: AGENT_IS_SILENT, trouble
 const HUNG = { trouble: "PostgreSQL did not answer", trouble_code: "unanswered" } as const;
 const CUT_OFF = { state: "running", trouble: "It does not reach PostgreSQL on node 1", unreached: 1 } as const;
 const SEALED = { state: "sealed", trouble: "Sealed" } as const;
-const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
 const BEHIND = [{ severity: "problem", code: "backup_behind", title: "the archive ends 5 min ago", text: "" }] as const;
 const SLOT_OF_N2 = { ...SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
 
@@ -695,6 +698,12 @@ Deno.test("whatever needs an operator is a problem", () => {
   for (const change of changes) {
     assertEquals(clusterWith(change).findings[0]?.severity, "problem", JSON.stringify(change));
   }
+});
+
+Deno.test("the tag to clear is that of a member that streams", () => {
+  const each = { 2: { ...NOSYNC, state: "stopped" }, 3: NOSYNC } as const;
+  const { findings } = clusterWith({ cluster: { sync: DEGRADED }, each });
+  assertMatch(findings.find(({ code }) => code === "degraded")?.command ?? "", /nodes tags n3 /);
 });
 
 Deno.test("a dead member gives one finding, whatever was last measured of it", () => {

@@ -70,8 +70,7 @@ export const STATUS_RULES: readonly Rule[] = [{
   *cluster(facts): Drafts {
     const { service, sync, members, candidates, primary } = facts;
     const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
-    const local = standbys.filter(({ site }) => site === memberOf(facts, primary?.id)?.site);
-    const tagged = local.every(({ tags }) => tags.nosync || tags.cascade_from !== null) ? local[0] : undefined;
+    const tagged = memberToUntag(facts);
     if (facts.isRemoved) {
       yield problem(
         "no_majority",
@@ -101,7 +100,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       yield problem(
         "degraded",
         "commits wait for no standby",
-        "New commits are only on the primary's disk, because every standby has the tag nosync or cascade_from",
+        "New commits are only on the primary's disk, because the tags nosync and cascade_from leave fewer than two members that count",
         `pgraft ctl nodes tags ${nodeArgument(tagged.id, tagged.name)} nosync=false cascade_from=none`,
       );
     } else if (sync?.degraded) {
@@ -707,6 +706,15 @@ function outageOf(member: MemberFacts | undefined): Cause[] {
   return member
     ? [["silent", member.id], ["server", member.id], ["upgrade_kept", member.id], ...fullDiskOf(member)]
     : [];
+}
+
+/** A member whose tags should be cleared, if they leave fewer than two members in the primary's site that count (R6). */
+function memberToUntag(facts: Facts): MemberFacts | undefined {
+  const site = memberOf(facts, facts.primary?.id)?.site;
+  const local = facts.members.filter((one) => one.kind === "data" && one.site === site);
+  const tagged = local.filter(({ tags }) => tags.nosync || tags.cascade_from !== null);
+  if (local.length - tagged.length >= 2) return undefined;
+  return tagged.find(({ open, state }) => open || state === "streaming") ?? tagged[0];
 }
 
 function whyNotWritable(facts: Facts): Cause[] {
