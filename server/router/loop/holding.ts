@@ -257,11 +257,12 @@ function isWorking(session: Session): boolean {
 /** Whether the hold that began at `holdMs` still waits for a session. */
 export function isAwaited(session: Session, holdMs: number): boolean {
   const { stage, hasLogin, busySinceMs, isIdle, readable } = session;
-  const { nowMs, sessions, shared, settings: { quietTimeoutMs, holdTimeoutMs } } = session.loop;
+  const { nowMs, round, sessions, shared, settings: { quietTimeoutMs, holdTimeoutMs } } = session.loop;
   const heldMs = nowMs - holdMs;
   if (heldMs >= holdTimeoutMs) {
     const extraMs = Math.min(inspectionBudgetMs(sessions.size * shared.loops()), MAX_LATE_INSPECTION_MS);
-    return stage === "inspecting" && heldMs < holdTimeoutMs + extraMs;
+    // The reader of a held cursor is inspected after each FETCH, so that wait would always run to its end.
+    return stage === "inspecting" && !round?.cursors.has(session) && heldMs < holdTimeoutMs + extraMs;
   }
   if (stage === "held" || stage === "connecting") return false;
   if (hasLogin) return heldMs < LOGIN_WAIT_MS;

@@ -8,6 +8,15 @@ function sessionOf(kind: "active" | "resting", isHolding = false): Session {
   return { stage: "inspecting", lastTrafficMs: kind === "active" ? START_MS : 0, loop: { isHolding } } as Session;
 }
 
+function loopAfter(heldMs: number, sessions: number): object {
+  return {
+    nowMs: START_MS + heldMs,
+    sessions: { size: sessions },
+    shared: { loops: () => 1 },
+    settings: { quietTimeoutMs: 3000, holdTimeoutMs: 2000 },
+  };
+}
+
 for (
   const [name, next, others, expected] of [
     ["a resting session waits behind other resting ones", sessionOf("resting"), "resting", false],
@@ -34,13 +43,16 @@ for (
   ] as const
 ) {
   Deno.test(`the hold ${name}`, () => {
-    const loop = {
-      nowMs: START_MS + heldMs,
-      sessions: { size: sessions },
-      shared: { loops: () => 1 },
-      settings: { quietTimeoutMs: 3000, holdTimeoutMs: 2000 },
-    };
+    const loop = loopAfter(heldMs, sessions);
     const session = { stage, loop, isIdle: false, busySinceMs: START_MS, readable: { login: {} } } as Session;
     assertEquals(isAwaited(session, START_MS), expected);
   });
 }
+
+Deno.test("the reader of a held cursor, which is inspected after each FETCH, does not stretch the hold", () => {
+  const cursors = new Set<Session>();
+  const loop = { ...loopAfter(2000, 200), round: { cursors } };
+  const session = { stage: "inspecting", loop } as unknown as Session;
+  cursors.add(session);
+  assertEquals(isAwaited(session, START_MS), false);
+});
