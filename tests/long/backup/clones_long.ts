@@ -75,8 +75,10 @@ async function resumes(cluster: PgCluster, s3: S3Server): Promise<void> {
   await onPrimary(cluster, "update wide set filler = 'after the switchover' where id % 50 = 0");
   const firstSegment = "select min(substr(name, 9)) from pg_ls_waldir() where length(name) = 24";
   const segment = await valueOn(primary, "select substr(pg_walfile_name(pg_current_wal_lsn()), 9)");
+  // With more than 256 MB since the backup, a member would be copied.
+  let writes = 8;
   await until(async () => {
-    await writeWal(primary, 16);
+    if (writes-- > 0) await writeWal(primary, 16);
     for (const node of cluster.nodes) await node.query("checkpoint");
     const firsts = await Promise.all(cluster.nodes.map((node) => valueOn(node, firstSegment)));
     return firsts.every((first) => first > segment) || null;
