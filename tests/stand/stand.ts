@@ -5,7 +5,7 @@ import { compact, type Paint } from "../../cli/io.ts";
 import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster, LocalNode } from "../../cli/lab/cluster.ts";
 import { type LabSession, verifyRows } from "../../cli/lab/ledger.ts";
 import { createLabDirectory, removeStaleDirectories } from "../../cli/lab/processes.ts";
-import type { ClusterJson } from "../../server/ha/schemas.ts";
+import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
 import { CLIENT, StandClient } from "./client.ts";
 import { removeStandDirectory, StandClock, StandDisk, StandMachine } from "./machine.ts";
@@ -19,6 +19,8 @@ import { runSystemProgram, STAND_PORTS, type StandLayout, StandRefusal } from ".
 
 /** Generous for a slow machine, and shorter than the clients' statement timeout. */
 export const EXPECT_TIMEOUT_MS = 75_000;
+/** How long a copy takes depends on its size. One that has moved this recently gets another wait, up to so many. */
+const CATCH_UP = { movedMs: 10_000, maxWaits: 4 };
 const POLL_MS = 200;
 const MAX_VIOLATIONS = 100;
 /** A client whose statement takes longer is shown as waiting. */
@@ -270,7 +272,25 @@ export class Stand implements AsyncDisposable {
   }
 
   /** Waits until every node serves, those of the primary's site vote, and the sync rule names all that it should. */
-  expectHealthy(timeoutMs?: number): Promise<ClusterJson> {
+  async expectHealthy(timeoutMs?: number): Promise<ClusterJson> {
+    let last = { name: "", position: "", movedAtMs: -Infinity };
+    const onAiling = ({ name, role, copy, lsn }: MemberJson): void => {
+      const position = `${copy?.done_bytes} ${lsn}`;
+      if (role === "primary" || name === last.name && position === last.position) return;
+      last = { name, position, movedAtMs: name === last.name ? performance.now() : -Infinity };
+    };
+    for (let waits = 1;; waits++) {
+      try {
+        return await this.#waitForHealth(onAiling, timeoutMs);
+      } catch (error) {
+        this.signal.throwIfAborted();
+        if (waits === CATCH_UP.maxWaits || performance.now() - last.movedAtMs > CATCH_UP.movedMs) throw error;
+        await this.options.say(`${last.name} still catches up`);
+      }
+    }
+  }
+
+  #waitForHealth(onAiling: (member: MemberJson) => void, timeoutMs?: number): Promise<ClusterJson> {
     const size = this.machines.length;
     return this.expect("the cluster is healthy", async () => {
       const view = await this.leadingView();
@@ -281,7 +301,10 @@ export class Stand implements AsyncDisposable {
         (one.raft === "learner") === (one.site === primary?.site) || one.order?.state === "under way" || one.trouble ||
         !(one.kind === "witness" ? one.raft !== "unavailable" : one.open || one.state === "streaming")
       );
-      if (ailing) throw new Error(`${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`);
+      if (ailing) {
+        onAiling(ailing);
+        throw new Error(`${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`);
+      }
       const local = members.filter(({ kind, site }) => kind === "data" && site === primary?.site);
       const isGuarded = sync.mode === "off"
         ? sync.required === 0
