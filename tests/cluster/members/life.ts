@@ -52,7 +52,8 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals([nice, isTold], isTold ? [0, true] : [-19, false]);
       const named = processesNaming(dataDir).filter((pid) => pid !== agent.process().pid);
       assert(named.length > 0);
-      const started = [...primary.processes(), ...named].map(niceOf);
+      // A backend may have ended since it was listed.
+      const started = [...primary.processes(), ...named].flatMap((pid) => readProcessStat(pid)?.nice ?? []);
       assertEquals(new Set(started), new Set([isTold ? normalNice() : 0]));
       return Promise.resolve();
     },
