@@ -34,7 +34,7 @@ import {
   type ServerView,
 } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
-import type { ReplayedWal } from "./ports.ts";
+import type { BackupClone, ReplayedWal } from "./ports.ts";
 import { Pace, Progress } from "./progress.ts";
 import type { ServerControl } from "./server.ts";
 
@@ -84,7 +84,7 @@ export class Jobs {
   #catchingUp: { readonly fromLsn: Lsn; readonly progress: Progress } | null = null;
   /** The pace of the backup target, since the last clone began or this copy last streamed. */
   #pace = new Pace();
-  /** Set from a slow target, or a clone that needs the primary, until the copy streams. A clone meanwhile comes from a member. */
+  /** Set from a slow target, or a clone that needs the primary, until the copy streams. A clone meanwhile tries a member first. */
   #skipsBackups = false;
   /** Whether the copy is from a backup or a standby, and has not streamed yet. */
   #isUnproven = false;
@@ -161,6 +161,7 @@ export class Jobs {
   /** Takes that request back, so that the old copy starts again. */
   cancelClone(): void {
     this.#requested = null;
+    this.#lastFailed = NONE_FAILED;
   }
 
   /** A new primary is a new source, and may need this member for its barrier (R21). */
@@ -388,8 +389,7 @@ export class Jobs {
       return await ports.cloneFromBackup({
         ...staging,
         epoch,
-        isWanted: !this.#skipsBackups,
-        maxWalBytes: this.#maxWalAfterBackup(),
+        ...this.#backupLimits(),
         signal: fetching.signal,
         onProgress: (id, doneBytes, totalBytes) => this.#recordProgress({ kind: "backup", id }, doneBytes, totalBytes),
       });
@@ -401,10 +401,10 @@ export class Jobs {
   }
 
   /** Any backup will do once a copy has failed halfway, since all members may have the same bad page. */
-  #maxWalAfterBackup(): number {
+  #backupLimits(): Pick<BackupClone, "isWanted" | "maxWalBytes"> {
     const { costly, clones } = this.#failed;
-    if (costly > 0 || clones >= MAX_REFUSED_CLONES) return Infinity;
-    return this.ctx.view?.areCommitsWaiting ? 0 : SHORT_REPLAY_BYTES;
+    if (costly > 0 || clones >= MAX_REFUSED_CLONES) return { isWanted: true, maxWalBytes: Infinity };
+    return { isWanted: !this.#skipsBackups, maxWalBytes: this.ctx.view?.areCommitsWaiting ? 0 : SHORT_REPLAY_BYTES };
   }
 
   #warnOfSlowTarget(): void {

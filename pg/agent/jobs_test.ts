@@ -134,6 +134,22 @@ Deno.test("a long replay is accepted once a member's copy has failed halfway, or
   }
 });
 
+Deno.test("a clone that needs the primary still takes the backup once the primary's copy has failed", async () => {
+  const scene = new Scene();
+  scene.view.freeBytes = 0;
+  scene.memberFails = "halfway";
+  assertEquals([await scene.clone(true), await scene.clone(true)], ["member", "backup"]);
+});
+
+Deno.test("the failures of a reinit that was given up do not count against the next clone", async () => {
+  const scene = new Scene();
+  scene.walBytes = 1e9;
+  scene.memberFails = "halfway";
+  await scene.clone();
+  scene.jobs.cancelClone();
+  assertEquals(await scene.clone(), "member");
+});
+
 Deno.test("R41: a target that was away during a clone gives WAL to that copy later", async () => {
   const scene = new Scene();
   const { jobs } = scene;
