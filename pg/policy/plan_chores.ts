@@ -66,7 +66,7 @@ export function* planFirst(state: ClusterState, view: LocalView): Generator<Agen
 }
 
 /** Whether an operator has asked for a clone, and this agent has not taken that up yet. */
-function isReinitDue({ members }: ClusterState, { id, startedTask }: LocalView): boolean {
+export function isReinitDue({ members }: ClusterState, { id, startedTask }: LocalView): boolean {
   const task = members.get(id)?.task;
   return task?.kind === "reinit" && task.outcome === null && task.number !== startedTask;
 }

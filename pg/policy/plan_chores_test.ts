@@ -82,6 +82,19 @@ Deno.test("a replay that was paused by hand is resumed only without a stream (T3
   assertEquals([resumes(true), resumes(false)], [false, true]);
 });
 
+Deno.test("a reinit is taken up before a clone begins, so that the node does not clone twice", () => {
+  const task = { number: 1, kind: "reinit", inPlace: false, atMs: 0, outcome: null } as const;
+  const stepsOf = (state: ClusterState, startedTask: number): string[] => {
+    const ordered = patchMember({ ...state, rules: [] }, 3, { ...present(state.members.get(3), "node 3"), task });
+    const view = testView(3, { data: { kind: "empty" }, server: { kind: "stopped" }, startedTask });
+    return plan(ordered, view).steps.map(({ kind }) => kind);
+  };
+  assertEquals(stepsOf(openState(), 0), ["idle"]);
+  assertEquals(stepsOf(openState(), 1), ["clone"]);
+  // No task runs before the primary opens, and that may wait for this clone (R21).
+  assertEquals(stepsOf(grantedState(), 0), ["clone"]);
+});
+
 Deno.test("an operator's task comes last, and waits for the end of a change of primary", () => {
   const task = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
   const ordered = (state: ClusterState): ClusterState =>
