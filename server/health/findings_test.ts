@@ -125,6 +125,12 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     "Writable, but commits wait for no standby.",
     /nodes tags n1 /,
   ],
+  [
+    "a tagged primary, a tagged standby and a dead one",
+    { cluster: { sync: DEGRADED }, each: { 1: NOSYNC, 2: NOSYNC, 3: { state: "stopped" } } },
+    "Writable, but commits wait for no standby.",
+    /nodes tags n2 /,
+  ],
   ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, ALL_WELL, null],
   [
     "WAL that does not arrive",

@@ -714,7 +714,7 @@ function memberToUntag(facts: Facts): MemberFacts | undefined {
   const local = facts.members.filter((one) => one.kind === "data" && one.site === site);
   const tagged = local.filter(({ tags }) => tags.nosync || tags.cascade_from !== null);
   if (local.length - tagged.length >= 2) return undefined;
-  return tagged.find(({ open, state }) => open || state === "streaming") ?? tagged[0];
+  return tagged.find(({ state }) => state === "streaming") ?? tagged.find(({ open }) => open) ?? tagged[0];
 }
 
 function whyNotWritable(facts: Facts): Cause[] {
