@@ -105,3 +105,14 @@ Deno.test("a guard whose token can't be written does not stay, to miss its heart
     await untilInstance("the guard is gone", () => guards(made) === 0 || !processes.isOccupied());
     assert(processes.isOccupied(), "PostgreSQL was stopped");
   }));
+
+Deno.test("the guard of a dead agent leaves alone what the next agent has started (R8)", () =>
+  withKit(async (kit) => {
+    const made = await started(kit);
+    const agent = await startAgent(kit, made);
+    await made.instance.processes.killAll();
+    await made.instance.start();
+    await kill(agent);
+    await untilInstance("the guard is gone", () => guards(made) === 0);
+    assert(made.instance.processes.isOccupied(), "PostgreSQL was stopped");
+  }));

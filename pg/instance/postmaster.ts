@@ -43,14 +43,15 @@ const STEP_MS = 100;
 /** How long PostgreSQL may take to stop by itself before it is killed. */
 const STOP_STEPS = 20;
 
-/** In the run directory. It holds the token of the one guard that may act. */
+/** In the run directory. It holds the token of the one agent whose guard may act. */
 export const GUARD_TAKEOVER_FILE = "guard.takeover";
+const GUARD_TOKEN = crypto.randomUUID();
 
 /** How many heartbeats in a row a guard must miss before it acts. */
 const MISSED_PERIODS = 5;
 
 /**
- * Blocks on stdin, which closes when the agent dies. Unless another guard writes its token within the grace period, it
+ * Blocks on stdin, which closes when the agent dies. Unless another agent writes its token within the grace period, it
  * stops all processes in the data directory (R23). With a period, it also does so when no line arrives (R30).
  */
 const GUARD_SCRIPT = `
@@ -145,12 +146,14 @@ export interface Guard {
 export class Processes {
   readonly socketPath: string;
   readonly #pidFile: string;
+  readonly #takeoverFile: string;
   readonly #occupants: Occupants;
   /** The cached postmaster, set once it listens. */
   #last: Postmaster | null = null;
 
   constructor(private readonly data: DataDir, private readonly wal: Wal) {
     this.#pidFile = data.file("postmaster.pid");
+    this.#takeoverFile = join(data.runDir, GUARD_TAKEOVER_FILE);
     this.#occupants = new Occupants(data.path);
     this.socketPath = socketIn(data.socketDir, data.options.listen.port);
   }
@@ -267,12 +270,13 @@ export class Processes {
 
   /**
    * Removes a killed server's pid file and sockets (R23). The caller has seen that no process is left. Does nothing if
-   * a server has started since.
+   * a server has started since. It also dismisses a dead agent's guard, which would kill the next server or rewind (R8).
    */
   async removeStaleFiles(): Promise<void> {
     const { path, socketDir, socketDirs, options } = this.data;
     if (await this.postmaster()) return;
     await removeIfThere(this.#pidFile);
+    await this.#dismissFormerGuard().catch((error) => options.log("debug", messageOf(error)));
     for (const directory of socketDirs) {
       const socket = socketIn(directory, options.listen.port);
       const lock = await readTextFileIfExists(`${socket}.lock`);
@@ -281,6 +285,11 @@ export class Processes {
       await removeIfThere(socket);
       await removeIfThere(`${socket}.lock`);
     }
+  }
+
+  async #dismissFormerGuard(): Promise<void> {
+    const token = await readTextFileIfExists(this.#takeoverFile);
+    if (token?.includes(GUARD_TOKEN) === false) await writeDurably(this.#takeoverFile, `${GUARD_TOKEN}\n`);
   }
 
   /**
@@ -304,14 +313,12 @@ export class Processes {
 
   /** Starts a guard that outlives this process (R8). Its token in the file takes over from any earlier guard. */
   async startGuard({ graceMs, heartbeatMs }: GuardOptions): Promise<Guard> {
-    const token = crypto.randomUUID();
-    const takeover = join(this.data.runDir, GUARD_TAKEOVER_FILE);
     const { program, args } = inOwnSession("/bin/sh", [
       "-c",
       GUARD_SCRIPT,
       "pgraft-guard",
-      token,
-      takeover,
+      GUARD_TOKEN,
+      this.#takeoverFile,
       this.data.path,
       String(Math.ceil(graceMs / STEP_MS)),
       String(STOP_STEPS),
@@ -339,7 +346,7 @@ export class Processes {
         );
       }
       // Write the token last, so that the earlier guard still acts if this agent dies first.
-      await writeDurably(takeover, `${token}\n`);
+      await writeDurably(this.#takeoverFile, `${GUARD_TOKEN}\n`);
     } catch (error) {
       // Nobody would send it heartbeats, or release it.
       await feed(writer, "release\n");
