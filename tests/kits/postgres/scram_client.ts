@@ -9,10 +9,17 @@ import {
   scramAttribute,
 } from "../../../pg/protocol/mod.ts";
 
+/** A derivation takes milliseconds, and some tests log in 100 000 times. */
+let last = { input: "", key: new Uint8Array() as Uint8Array };
+
 /** The key with which a client proves a password. pgraft itself only recovers such keys. */
 function clientKeyOf(password: string, salt: string, iterations = 4096): Uint8Array {
-  const salted = pbkdf2Sync(password, Uint8Array.fromBase64(salt), iterations, 32, "sha256");
-  return createHmac("sha256", salted).update("Client Key").digest();
+  const input = `${iterations} ${salt} ${password}`;
+  if (input !== last.input) {
+    const salted = pbkdf2Sync(password, Uint8Array.fromBase64(salt), iterations, 32, "sha256");
+    last = { input, key: createHmac("sha256", salted).update("Client Key").digest() };
+  }
+  return last.key;
 }
 
 /** Starts a SCRAM login, which answers the body of each authentication request. It does not verify the server. */
