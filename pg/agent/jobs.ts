@@ -152,10 +152,10 @@ export class Jobs {
     return this.#requested !== null;
   }
 
-  /** An operator's request does not wait for the pause after an earlier failure. */
+  /** An operator's request does not wait for the pause after a failure. One that makes room forgets the failures. */
   requestClone(task: number, discards: boolean): void {
     this.#requested = { task, discards };
-    this.#lastFailed = { ...this.#lastFailed, costly: 0, retryAtMs: -Infinity };
+    this.#lastFailed = discards ? NONE_FAILED : { ...this.#lastFailed, costly: 0, retryAtMs: -Infinity };
   }
 
   /** Takes that request back, so that the old copy starts again. */
@@ -400,10 +400,14 @@ export class Jobs {
     }
   }
 
-  /** Any backup will do once a copy has failed halfway, since all members may have the same bad page. */
+  /**
+   * Any backup will do once a copy has failed halfway, since all members may have the same bad page. If a backup is
+   * known to be of little use, each member has its turn first.
+   */
   #backupLimits(): Pick<BackupClone, "isWanted" | "maxWalBytes"> {
     const { costly, clones } = this.#failed;
-    if (costly > 0 || clones >= MAX_REFUSED_CLONES) return { isWanted: true, maxWalBytes: Infinity };
+    const maxCostly = this.#skipsBackups ? this.ctx.state.members.size : 1;
+    if (costly >= maxCostly || clones >= MAX_REFUSED_CLONES) return { isWanted: true, maxWalBytes: Infinity };
     return { isWanted: !this.#skipsBackups, maxWalBytes: this.ctx.view?.areCommitsWaiting ? 0 : SHORT_REPLAY_BYTES };
   }
 

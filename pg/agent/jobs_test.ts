@@ -134,11 +134,22 @@ Deno.test("a long replay is accepted once a member's copy has failed halfway, or
   }
 });
 
-Deno.test("a clone that needs the primary still takes the backup once the primary's copy has failed", async () => {
+Deno.test("a clone that needs the primary takes the backup too, but only when each member has had its turn", async () => {
   const scene = new Scene();
   scene.view.freeBytes = 0;
   scene.memberFails = "halfway";
-  assertEquals([await scene.clone(true), await scene.clone(true)], ["member", "backup"]);
+  for (let done = 0; done < 3; done++) assertEquals(await scene.clone(true), "member");
+  assertEquals(await scene.clone(true), "backup");
+});
+
+Deno.test("a reinit that discards begins with the primary, however often one without room has failed", async () => {
+  const scene = new Scene();
+  scene.view.freeBytes = 0;
+  scene.walBytes = 1e9;
+  scene.memberFails = "at once";
+  for (let done = 0; done < 8; done++) await scene.clone();
+  scene.jobs.requestClone(1, true);
+  assertEquals(await scene.clone(true), "member");
 });
 
 Deno.test("the failures of a reinit that was given up do not count against the next clone", async () => {
