@@ -63,10 +63,15 @@ export class MemberDuties {
 
   /** Begins an operator's task, or reports its outcome. */
   async runTask(task: MemberTask): Promise<void> {
-    const { ports, state, options: { id } } = this.#ctx;
+    const { ports, state, server, options: { id } } = this.#ctx;
     // The step before this one may have taken long.
     if (state.members.get(id)?.task !== task) return;
     const { number } = task;
+    if (task.kind === "reinit" && server?.kind === "primary") {
+      // It has won a failover meanwhile, so the task is refused after all.
+      this.jobs.cancelClone();
+      this.startedTask = 0;
+    }
     const outcome = this.startedTask === number
       ? this.#isDone(task) && DONE
       : await this.#begin(task).catch((error) => ({ done: false, why: messageOf(error) }));
