@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { type ClusterState, grantOf, newestEpoch } from "../cluster/mod.ts";
+import { type ClusterState, grantOf, type MemberTask, newestEpoch } from "../cluster/mod.ts";
 import { hasData, isJobStale, wantsCheckpoint } from "./local_copy.ts";
 import { planUpgradeChore } from "./upgrade.ts";
 import { type AgentStep, isServerUp, type LocalView } from "./view.ts";
@@ -46,8 +46,11 @@ export function isStuck(state: ClusterState, { saved, server, source }: LocalVie
 export function* planFirst(state: ClusterState, view: LocalView): Generator<AgentStep> {
   const { id, server, job, stall } = view;
   const member = state.members.get(id);
-  if (job && stall && isJobStale(state, job, stall.ms, stall.isSourceLost || isReinitDue(state, view))) {
-    yield { kind: "abort_job" };
+  if (job && stall) {
+    const isStale = isJobStale(state, job, stall.ms, stall.isSourceLost || isReinitDue(state, view));
+    // A restart gives a reinit up.
+    const isGivenUp = job.kind === "clone" && view.mustClone && dueTask(state, view)?.kind === "restart";
+    if (isStale || isGivenUp) yield { kind: "abort_job" };
   }
   const upgradeChore = planUpgradeChore(state, view);
   if (upgradeChore) yield upgradeChore;
@@ -109,9 +112,12 @@ export function* planUpkeep(state: ClusterState, view: LocalView): Generator<Age
 }
 
 /** An operator's task does not disturb a member during a change of primary. */
-export function planTask({ phase, members }: ClusterState, { id, job }: LocalView): AgentStep[] {
+export function dueTask({ phase, members }: ClusterState, { id }: LocalView): MemberTask | null {
   const task = members.get(id)?.task;
-  return task?.outcome === null && !job && phase.kind === "open" && !phase.switchover
-    ? [{ kind: "run_task", task }]
-    : [];
+  return task?.outcome === null && phase.kind === "open" && !phase.switchover ? task : null;
+}
+
+export function planTask(state: ClusterState, view: LocalView): AgentStep[] {
+  const task = dueTask(state, view);
+  return task && !view.job ? [{ kind: "run_task", task }] : [];
 }

@@ -14,7 +14,7 @@ import {
   standby,
   testView,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { type ClusterState, patchMember } from "../cluster/mod.ts";
+import { type ClusterState, newestEpoch, patchMember } from "../cluster/mod.ts";
 import { present } from "../../base/mod.ts";
 import { plan } from "./plan.ts";
 import type { LocalView } from "./view.ts";
@@ -93,6 +93,22 @@ Deno.test("a reinit is taken up before a clone begins, so that the node does not
   assertEquals(stepsOf(openState(), 1), ["clone"]);
   // No task runs before the primary opens, and that may wait for this clone (R21).
   assertEquals(stepsOf(grantedState(), 0), ["clone"]);
+});
+
+Deno.test("a restart ends the running clone of a reinit, and no other", () => {
+  const task = { number: 2, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
+  const aborts = (state: ClusterState, mustClone: boolean): boolean => {
+    const ordered = patchMember(state, 3, { ...present(state.members.get(3), "node 3"), task });
+    const job = { kind: "clone", epoch: newestEpoch(state) } as const;
+    return kindsOf(ordered, testView(3, { job, stall: { ms: 0, isSourceLost: false }, mustClone })).includes(
+      "abort_job",
+    );
+  };
+  assertEquals([aborts(openState(), true), aborts(openState(), false), aborts(grantedState(), true)], [
+    true,
+    false,
+    false,
+  ]);
 });
 
 Deno.test("an operator's task comes last, and waits for the end of a change of primary", () => {

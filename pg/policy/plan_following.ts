@@ -31,7 +31,7 @@ import {
   stopBrokenServer,
   underWay,
 } from "./local_copy.ts";
-import { isReinitDue, planTask } from "./plan_chores.ts";
+import { dueTask, isReinitDue } from "./plan_chores.ts";
 import type { AgentStep, DivergedWal, LocalView, ServerView, StandbyServer } from "./view.ts";
 
 /**
@@ -285,7 +285,7 @@ function planClone(
   if (data.kind === "unusable" && data.barsClone) return idle({ kind: "error", text: data.why });
   if (view.isShutOut) return idle({ kind: "shut_out", member: source });
   // A clone that began before the task would not count for it, and be followed by another.
-  if (isReinitDue(state, view) && planTask(state, view).length > 0) return underWay("clone");
+  if (isReinitDue(state, view) && dueTask(state, view)) return underWay("clone");
   const discards = view.mayDiscard && kind === "open" && isHeldByEpoch(state, view, epoch);
   return { kind: "clone", epoch, source, lost, ...discards && { discards } };
 }
