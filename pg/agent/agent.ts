@@ -172,9 +172,10 @@ export class Agent {
     if (onStop !== "leave_to_guard") await this.#duties.leave(onStop);
     scope.abort();
     // Such a primary can no longer fence itself, so it does not wait for the tasks.
-    if (onStop === "stop" && this.#ctx.state.mode === "off" && this.#ctx.server?.kind === "primary") {
-      await pg.stop("fast");
-    }
+    // Unless the others know that it stays, they would replace it while it still acknowledges commits (R30).
+    const { state: { mode, members }, server, options } = this.#ctx;
+    const isUnannounced = members.size > 1 && !members.get(options.id)?.away;
+    if (mode === "off" && server?.kind === "primary" && (onStop === "stop" || isUnannounced)) await pg.stop("fast");
     await withTimeout(scope.close(), { clock, timeoutMs: STOP_TIMEOUT_MS });
     if (onStop === "leave_to_guard") return;
     if ((onStop === "stop" || this.#mustPrimaryStop()) && await pg.processes.postmaster()) {

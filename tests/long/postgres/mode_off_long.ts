@@ -97,3 +97,23 @@ Deno.test("in mode off, the guard lets a slow graceful shutdown of the primary f
     await stopped;
     assertNotMatch(primary.serverLog(), /immediate shutdown/);
   }));
+
+Deno.test("R30: in mode off, an agent that can't tell the cluster of its stop leaves no primary running", () =>
+  withPgCluster({ flags: { "postgresql-on-stop": "keep" } }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const standbys = await cluster.standbys();
+    await setCluster(primary, { synchronous_mode: "off" });
+    await untilNobodyIsWaitedFor(cluster);
+    await Promise.all(standbys.map((one) => one.killAgent()));
+    await primary.agent.terminate();
+    await primary.stopped();
+  }));
+
+Deno.test("R30: in mode off, the primary keeps running after a stop that the cluster knows of", () =>
+  withPgCluster({ flags: { "postgresql-on-stop": "keep" } }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await setCluster(primary, { synchronous_mode: "off" });
+    await untilNobodyIsWaitedFor(cluster);
+    await primary.agent.terminate();
+    await primary.query("create table kept ()");
+  }));
