@@ -465,7 +465,7 @@ export class Agent {
       await this.#ctx.pause(intervalMs);
       if (signal.aborted) return;
       const overdueMs = OVERDUE * options.electionTimeoutMs;
-      this.#reports.tick(intervalMs);
+      this.#reports.measureCpuWait();
       this.#reports.repeat(overdueMs);
       this.#ctx.startOnce("ping", () => this.#observer.standby.pingUnattended(overdueMs));
     }

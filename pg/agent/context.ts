@@ -29,10 +29,8 @@ const MIN_START_WEIGHT = 1 / 1024;
 export const OBSERVE_TIMEOUT_MS = 1000;
 /** The options of such a query. */
 export const BRIEFLY = { timeoutMs: OBSERVE_TIMEOUT_MS };
-/** How long a late report is remembered. */
+/** How long a peak of CPU wait time is remembered. */
 const REMEMBERED_MS = 10_000;
-/** Lateness of at least this much is logged. */
-const STARVED_MS = 400;
 
 /** What all parts of an agent share. */
 export class Context {
@@ -215,29 +213,16 @@ export class Stopwatch {
   }
 }
 
-/**
- * The worst recent delay of the agent's timer. On a machine short of CPU observations take long, and peers that know
- * the delay do not consider the agent dead.
- */
-export class Lateness {
+/** The longest of the recently recorded durations. */
+export class RecentPeak {
   worstMs = 0;
   #worstAtMs = -Infinity;
-  #tickedAtMs = Infinity;
-  /** The worst since, which takes its place: one lucky sample must not end a shortage. */
+  /** The peak since then, which replaces the current one when it expires. One low sample does not reset it. */
   #nextMs = 0;
 
-  /**
-   * Records a tick that was due `dueAfterMs` after the last. A delay of `stopMs` or more is a freeze, and is ignored.
-   */
-  tick(nowMs: number, dueAfterMs: number, stopMs: number): void {
-    const lateMs = Math.max(0, nowMs - this.#tickedAtMs - dueAfterMs);
-    this.#tickedAtMs = nowMs;
-    this.record(nowMs, lateMs < stopMs ? lateMs : 0);
-  }
-
-  record(nowMs: number, lateMs: number): void {
-    this.#nextMs = Math.max(this.#nextMs, lateMs);
-    if (lateMs <= this.worstMs && nowMs - this.#worstAtMs < REMEMBERED_MS) return;
+  record(nowMs: number, sampleMs: number): void {
+    this.#nextMs = Math.max(this.#nextMs, sampleMs);
+    if (sampleMs <= this.worstMs && nowMs - this.#worstAtMs < REMEMBERED_MS) return;
     this.worstMs = this.#nextMs;
     this.#nextMs = 0;
     this.#worstAtMs = nowMs;
@@ -246,9 +231,8 @@ export class Lateness {
 
 /** Sends this member's reports to all members. */
 export class Reports {
-  readonly lateness: Lateness = new Lateness();
   /** The agent's and the postmaster's waits for a processor. */
-  readonly cpuWait: Lateness = new Lateness();
+  readonly cpuWait: RecentPeak = new RecentPeak();
   readonly #boot = crypto.randomUUID();
   #sequence = 0;
   #ownWaitMs = Infinity;
@@ -260,7 +244,6 @@ export class Reports {
   constructor(private readonly ctx: Context) {}
 
   send(report: Report, madeAtMs = this.ctx.nowMs): void {
-    const lateMs = Math.round(this.lateness.worstMs);
     const cpuWaitMs = Math.floor(this.cpuWait.worstMs);
     const isServing = report.primary?.open || report.following?.streaming;
     if (isServing && this.ctx.state.phase.kind === "open") this.ctx.servedAtMs = madeAtMs;
@@ -269,7 +252,6 @@ export class Reports {
       ...report,
       boot: this.#boot,
       sequence: ++this.#sequence,
-      ...lateMs > 0 && { lateMs },
       ...cpuWaitMs > 0 && { cpuWaitMs },
       ...this.#isStopping && { isStopping: true },
       ...this.#serverStop !== null && { serverStop: this.#serverStop },
@@ -302,20 +284,12 @@ export class Reports {
     if (isDue) this.repeat(0);
   }
 
-  /** Records a tick of the agent's timer, which was due so long after the last. */
-  tick(dueAfterMs: number): void {
-    const { nowMs, options, log } = this.ctx;
+  /** Records how long the agent has waited for a CPU since the last call. */
+  measureCpuWait(): void {
+    const { nowMs } = this.ctx;
     const ownWaitMs = this.ctx.machine.cpuWaitMs();
     this.cpuWait.record(nowMs, Math.max(0, ownWaitMs - this.#ownWaitMs));
     this.#ownWaitMs = ownWaitMs;
-    const { worstMs } = this.lateness;
-    this.lateness.tick(nowMs, dueAfterMs, options.electionTimeoutMs);
-    const lateMs = Math.round(this.lateness.worstMs);
-    if (lateMs < STARVED_MS || worstMs >= STARVED_MS) return;
-    log(
-      "warning",
-      `This node runs ${lateMs} ms late: its machine has too little processor time. The others wait that much longer before they take it for dead`,
-    );
   }
 }
 

@@ -441,8 +441,7 @@ class WriteProbe {
 
   /** What a deadline gets on top while processor time is short (R39). */
   get extraMs(): number {
-    const { lateness, cpuWait } = this.reports;
-    return lateness.worstMs + starvedMs(this.ctx.deadlines, cpuWait.worstMs);
+    return starvedMs(this.ctx.deadlines, this.reports.cpuWait.worstMs);
   }
 
   #measureCpuWait(): void {

@@ -1,11 +1,4 @@
-import {
-  type ClusterState,
-  comparePositions,
-  currentPrimary,
-  type MemberId,
-  type Position,
-  STARVED_SILENCE,
-} from "../cluster/mod.ts";
+import { type ClusterState, comparePositions, currentPrimary, type MemberId, type Position } from "../cluster/mod.ts";
 import {
   type AgentReport,
   areSessionsHeld,
@@ -51,8 +44,6 @@ export class AgentReports {
   #startedAtMs: number | null = null;
   /** Where the open primary was when, oldest first. */
   #positions: (Position & { readonly atMs: number })[] = [];
-  /** It only grows while the shortage lasts, because each change restarts the election timer. */
-  #starved = { ms: 0, atMs: -Infinity };
 
   constructor(private readonly node: Pick<AgentOptions, "clock" | "electionTimeoutMs">) {}
 
@@ -61,25 +52,14 @@ export class AgentReports {
     return this.#startedAtMs !== null;
   }
 
-  /**
-   * How much longer silence is tolerated, in whole seconds. One starved member is enough: its load would follow a
-   * failover, faster than the next primary could report it (R39).
-   */
-  get starvedMs(): number {
-    return this.node.clock.nowMs() - this.#starved.atMs < STARVED_SILENCE.forMs ? this.#starved.ms : 0;
-  }
-
   /** An agent that is never heard counts as silent from now on. */
   start(): void {
     this.#agents.clear();
     this.#startedAtMs = this.node.clock.nowMs();
   }
 
-  /**
-   * Returns whether the report is news. A member of a remote site takes no part in a failover, so its load must not
-   * delay one.
-   */
-  record(report: AgentReport, isRemote = false): boolean {
+  /** Returns whether the report is news. */
+  record(report: AgentReport): boolean {
     const agent = this.#agentOf(report.id);
     if (!this.isStarted || isOlder(report, agent.report)) return false;
     const gist = gistOf(report);
@@ -94,11 +74,6 @@ export class AgentReports {
     if (primary) agent.asPrimary = primary;
     // A primary that answers no query goes on committing, and its report repeats the last position that was seen.
     if (primary?.open && !primary.isUnresponsive && position) this.#recordPosition(position, agent.heardAtMs);
-    const { cpuWaitMs = 0 } = report;
-    if (cpuWaitMs >= STARVED_SILENCE.fromMs && !isRemote) {
-      const ms = Math.min(1000 * Math.round(STARVED_SILENCE.factor * cpuWaitMs / 1000), STARVED_SILENCE.maxMs);
-      this.#starved = { ms: Math.max(ms, this.starvedMs), atMs: agent.heardAtMs };
-    }
     this.#starting.delete(report.id);
     for (const listener of this.listeners) listener(isNews);
     return isNews;
@@ -157,14 +132,9 @@ export class AgentReports {
     const { heardAtMs, presentAtMs, goneSinceMs, report, asPrimary } = this.#agentOf(id);
     const { clock, electionTimeoutMs } = this.node;
     const reportMs = clock.nowMs() - heardAtMs;
-    // An agent that reports running late gets that much extra time, up to twice the timeout in total.
-    const silentMs = Math.max(
-      0,
-      reportMs - Math.min(report?.lateMs ?? 0, electionTimeoutMs) - (goneSinceMs === null ? this.starvedMs : 0),
-    );
     return {
-      agent: goneSinceMs !== null ? "gone" : silentMs >= electionTimeoutMs ? "silent" : "alive",
-      silentMs,
+      agent: goneSinceMs !== null ? "gone" : reportMs >= electionTimeoutMs ? "silent" : "alive",
+      silentMs: reportMs,
       absentMs: clock.nowMs() - Math.max(heardAtMs, presentAtMs),
       report,
       reportMs,

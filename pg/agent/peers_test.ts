@@ -50,20 +50,6 @@ Deno.test("an agent is silent after an election timeout without a report, and al
   assertEquals(reports.observations().get(2)?.silentMs, 0);
 });
 
-Deno.test("an agent that reports running late gets that much more time, and twice the timeout at most (R7)", () => {
-  const { clock, watch: reports } = watching();
-  reports.record(report(2, { lateMs: 400 }));
-  reports.record(report(3, { lateMs: 9000 }));
-  clock.pass(1399);
-  assert(!reports.isLost(2));
-  clock.pass(1);
-  assert(reports.isLost(2));
-  clock.pass(599);
-  assert(!reports.isLost(3));
-  clock.pass(1);
-  assert(reports.isLost(3));
-});
-
 Deno.test("a process stays gone until its agent reports, even if another listens at its address (R7)", () => {
   const { clock, watch: reports } = watching();
   reports.record(report(2));
@@ -109,29 +95,12 @@ Deno.test("an agent's silence counts from when this node became a member", () =>
   assertEquals([reports.isLost(2), reports.report(3)], [false, null]);
 });
 
-Deno.test("a starved member of a remote site delays no failover (R39)", () => {
-  const { watch: reports } = watching();
-  reports.record(report(3, { cpuWaitMs: 60_000 }), true);
-  assertEquals(reports.starvedMs, 0);
-});
-
-Deno.test("while a member waits for a processor, silence is tolerated for longer, and a dead process is not (R39)", () => {
+Deno.test("CPU load on one node does not change the measured silence of another (R7)", () => {
   const { clock, watch: reports } = watching();
   reports.record(report(2));
-  reports.record(report(3, { cpuWaitMs: 199 }));
-  assertEquals(reports.starvedMs, 0);
-  reports.record(report(3, { sequence: 2, cpuWaitMs: 400 }));
-  reports.record(report(3, { sequence: 3, cpuWaitMs: 200 }));
-  clock.pass(4999);
-  assert(!reports.isLost(2));
-  reports.presence(3, false);
-  assertEquals([reports.isLost(3), reports.observations().get(3)?.silentMs], [true, 4999]);
-  clock.pass(1);
-  assert(reports.isLost(2));
-  reports.record(report(2, { sequence: 2, cpuWaitMs: 60_000 }));
-  assertEquals(reports.starvedMs, 10_000);
-  clock.pass(30_000);
-  assertEquals(reports.starvedMs, 0);
+  reports.record(report(3, { cpuWaitMs: 900 }));
+  clock.pass(1000);
+  assertEquals([reports.isLost(2), reports.observations().get(2)?.silentMs], [true, 1000]);
 });
 
 Deno.test("the position that a primary repeats while it answers no query does not make a standby current", () => {

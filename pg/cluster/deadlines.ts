@@ -7,8 +7,6 @@ export const DEFAULT_STALL_TIMEOUT_MS = 5000;
 /** The longer the queue, the more often a login or a commit waits in it: once for each so much of the wait. */
 const WAIT_STEP_MS = 10;
 const MAX_STARVED_STALLS = 16;
-/** A wait for a processor counts from `fromMs` on, and for `forMs`. It gives a multiple of itself, up to `maxMs`. */
-export const STARVED_SILENCE = { fromMs: 200, forMs: 30_000, factor: 10, maxMs: 10_000 } as const;
 
 export function stallTimeoutMs(state: ClusterState): number {
   return newestConfig(state)?.cluster.stallTimeoutMs ?? DEFAULT_STALL_TIMEOUT_MS;

@@ -270,8 +270,6 @@ export interface AgentReport {
   readonly trouble: Trouble | null;
   /** Set while PostgreSQL runs and does not answer. */
   readonly isUnanswered?: true;
-  /** The worst recent delay of the reports on an overloaded machine; absent if they are on time. */
-  readonly lateMs?: number;
   /** The agent's or the postmaster's longest recent wait for a processor; absent for none. */
   readonly cpuWaitMs?: number;
   /** The oldest LSN from which others can stream from this server; absent if not yet checked. */

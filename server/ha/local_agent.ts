@@ -70,7 +70,7 @@ export class LocalAgent {
     node.peers.downloads.push((name) => local ? serveWalFile(local.instance, name) : Promise.resolve(null));
     this.#sendReport = node.peers.defineNote(
       "report",
-      (report) => reports.record(report, node.state(CLUSTER).members.get(report.id)?.isRemote),
+      (report) => reports.record(report),
     );
     node.peers.on.presence = (id, isPresent) => {
       reports.presence(id, isPresent);

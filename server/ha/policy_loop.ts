@@ -34,9 +34,6 @@ const REPORT_OVERDUE_MS = 600;
 /** How long the fastest polling lasts. */
 const ALERT_MS = 3000;
 
-/** A leader that waits so long for a processor hands over to a member that waits that share of it at most. */
-const YIELD = { waitMs: 1000, share: 0.25, everyMs: 30_000 };
-
 /** Runs the failover policy while this node is the Raft leader. */
 export class PolicyLoop {
   readonly #waker: Waker;
@@ -44,7 +41,6 @@ export class PolicyLoop {
   #confirmedTerm: Term = 0;
   #phase = { name: "", sinceMs: 0 };
   #lastLogged = "";
-  #yieldedAtMs = -Infinity;
 
   constructor(private readonly node: LocalNode, private readonly reports: AgentReports) {
     this.#waker = new Waker(node.clock);
@@ -59,12 +55,7 @@ export class PolicyLoop {
     this.#phase = { name: "", sinceMs: this.node.clock.nowMs() };
     while (!signal.aborted) {
       try {
-        // Starved nodes would elect one leader after the other, and routers admit nobody meanwhile (R39).
-        this.node.settings.stretchElections(this.reports.starvedMs);
-        if (await this.#mayDecide()) {
-          await this.#decide();
-          await this.#yieldIfStarved();
-        }
+        if (await this.#mayDecide()) await this.#decide();
       } catch (error) {
         LOG.info("A decision was not committed", { reason: messageOf(error) });
       }
@@ -101,24 +92,6 @@ export class PolicyLoop {
       wallMs: Date.now(),
     };
     return { input, decision: decide(state, input) };
-  }
-
-  /** Every router needs a prompt leader to admit clients. Unlike a failover, this ends no session. */
-  async #yieldIfStarved(): Promise<void> {
-    const { id, raft, clock } = this.node;
-    const waitMs = this.reports.report(id)?.cpuWaitMs ?? 0;
-    if (waitMs < YIELD.waitMs || clock.nowMs() - this.#yieldedAtMs < YIELD.everyMs) return;
-    const { phase, members } = this.node.state(CLUSTER);
-    if (phase.kind !== "open") return;
-    const [target] =
-      [...this.reports.observations()].find(([one, { report, reportMs }]) =>
-        !members.get(one)?.isRemote &&
-        report?.state === "streaming" && reportMs < REPORT_OVERDUE_MS && (report.cpuWaitMs ?? 0) <= YIELD.share * waitMs
-      ) ?? [];
-    if (target === undefined) return;
-    this.#yieldedAtMs = clock.nowMs();
-    LOG.info(`This node is short of processor time, and hands the leadership to ${this.node.nameOf(target)}`);
-    await raft.transferLeadership(target);
   }
 
   /** A follower needs no timer: it is woken when it becomes the leader. */

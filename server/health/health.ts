@@ -153,7 +153,7 @@ export class Health {
     return {
       ...view,
       members: view.members.map((one) => {
-        const { following, lateMs = 0, cpuWaitMs = 0 } = ha.reports.report(one.id) ?? {};
+        const { following, cpuWaitMs = 0 } = ha.reports.report(one.id) ?? {};
         const { upstream = null, unreachedMs = 0 } = following ?? {};
         const isKeptStopped = ha.state().members.get(one.id)?.stopped ?? false;
         return withMeasurements(
@@ -161,7 +161,7 @@ export class Health {
             ...one,
             unreached: unreachedMs > 0 ? upstream : null,
             isKeptStopped,
-            cpuWaitMs: Math.max(lateMs, cpuWaitMs),
+            cpuWaitMs,
             runs: node.state(MEMBER_TABLE).get(one.id)?.runs,
           },
           measured.get(one.id),

@@ -31,7 +31,6 @@ export class SettingsInForce {
   #own: NodeConfig;
   #cached: { readonly shared: SettingTexts; readonly config: NodeConfig } | null = null;
   #tuning: RaftTuning;
-  #stretchMs = 0;
 
   constructor(own: NodeConfig, private readonly consumers: Consumers) {
     this.#own = own;
@@ -63,21 +62,11 @@ export class SettingsInForce {
     this.apply();
   }
 
-  /** Lets Raft wait so much longer than `election_timeout` before an election, whatever that setting becomes. */
-  stretchElections(byMs: number): void {
-    if (byMs === this.#stretchMs) return;
-    this.#stretchMs = byMs;
-    this.apply();
-  }
-
   /** Call it when Raft has started, and when the cluster's configuration may have changed. */
   apply(): void {
     const { logLevel, raft, raftRuns } = this.consumers;
     logLevel.configure(this.config.log.level);
-    const tuning = {
-      ...tuningOf(this.config),
-      electionTimeoutMs: this.config.raft.electionTimeoutMs + this.#stretchMs,
-    };
+    const tuning = tuningOf(this.config);
     if (!raftRuns || isDeepStrictEqual(tuning, this.#tuning)) return;
     this.#tuning = tuning;
     raft.tune(tuning);

@@ -36,13 +36,3 @@ Deno.test("the log level of a file that is read again counts only while the clus
   settings.apply();
   assertEquals(levels, ["error", "debug"]);
 });
-
-Deno.test("elections stay stretched when a setting changes (R39)", async () => {
-  const { settings, tunings } = await bench();
-  settings.stretchElections(3000);
-  const shared = { "raft.election_timeout": "2s" };
-  settings.readShared = () => shared;
-  settings.apply();
-  settings.stretchElections(0);
-  assertEquals(tunings.map((one) => one.electionTimeoutMs), [4000, 5000, 2000]);
-});
