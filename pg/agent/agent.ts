@@ -21,7 +21,7 @@ import { Observer } from "./observer.ts";
 import { type AgentOptions, localMachine, type Machine, type ProbeTotals } from "./ports.ts";
 import { Primary } from "./primary.ts";
 import { Reachability } from "./reachability.ts";
-import { heartbeatIntervalMs, ServerControl, type ServerParts } from "./server.ts";
+import { ServerControl, type ServerParts } from "./server.ts";
 import { ClientRules, ClusterParameters, ServerFiles } from "./server_files.ts";
 import { Slots } from "./slots.ts";
 import { Store } from "./stores.ts";
@@ -461,7 +461,7 @@ export class Agent {
   async #beat(): Promise<void> {
     const { options, scope: { signal } } = this.#ctx;
     while (!signal.aborted) {
-      const intervalMs = delayToNextTick(this.#ctx.nowMs, heartbeatIntervalMs(options));
+      const intervalMs = delayToNextTick(this.#ctx.nowMs, options.electionTimeoutMs / 4);
       await this.#ctx.pause(intervalMs);
       if (signal.aborted) return;
       const overdueMs = OVERDUE * options.electionTimeoutMs;

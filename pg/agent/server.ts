@@ -1,4 +1,4 @@
-import { backoffMs, every, messageOf, pollUntil } from "../../base/mod.ts";
+import { backoffMs, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   applicationName,
   PLACEHOLDER_LIST,
@@ -8,11 +8,10 @@ import {
   type SyncRule,
   UNCOUNTED,
 } from "../cluster/mod.ts";
-import { admitsNoQuery, type Guard, type GuardOptions, hasCode } from "../instance/mod.ts";
+import { admitsNoQuery, type Guard, hasCode } from "../instance/mod.ts";
 import type { PrimaryServer, StandbyServer, UnloggedReport, UpstreamMember } from "../policy/mod.ts";
 import { BRIEFLY, type Context, type Reports } from "./context.ts";
 import type { Observer } from "./observer.ts";
-import type { AgentOptions } from "./ports.ts";
 import type { ClusterParameters, ServerFiles } from "./server_files.ts";
 
 /** In an upgrade's pause, the shutdown waits no longer for anybody outside the cluster. */
@@ -49,11 +48,6 @@ export interface ServerParts {
   readonly reports: Reports;
 }
 
-/** The interval of the agent's timer, which runs whatever its loop waits for. */
-export function heartbeatIntervalMs({ electionTimeoutMs }: AgentOptions): number {
-  return electionTimeoutMs / 4;
-}
-
 /** Starts, stops, opens and closes PostgreSQL, changes its upstream, and keeps its guard. */
 export class ServerControl {
   /** The sessions that have kept the last shutdown in an upgrade's pause from being clean. */
@@ -75,7 +69,7 @@ export class ServerControl {
   readonly #reports: Reports;
   /** A start in recovery waits for this, because it empties the unlogged relations. */
   #listingUnlogged: Promise<void> | null = null;
-  #guard: Pick<Guard, "release"> | null = null;
+  #guard: Guard | null = null;
   /** The options of the last guard, as JSON. */
   #guardWanted: string | null = null;
   /** The starts with and without hot standby, since the server last answered at the end of its WAL. */
@@ -317,30 +311,15 @@ export class ServerControl {
     await waker.sleep(isLong ? REPLAY_POLL_MS.long : REPLAY_POLL_MS.short);
   }
 
-  /**
-   * Starts a guard that stops PostgreSQL if the agent dies and is not replaced in time (R8). In mode `off` failover
-   * relies on time alone, so the grace period is shorter, and an agent that hangs counts as dead (R30).
-   */
+  /** Starts a guard that stops PostgreSQL if the agent dies and is not replaced in time (R8). */
   async holdGuard(): Promise<void> {
-    const { options, pg, clock, state: { mode, members } } = this.#ctx;
-    const { agentGraceMs, asyncFenceMs } = this.#ctx.deadlines;
+    const { pg, state: { members }, deadlines: { agentGraceMs: graceMs } } = this.#ctx;
     const isAlone = members.size === 1;
-    const how: GuardOptions = mode === "off" && !isAlone
-      ? { graceMs: asyncFenceMs, heartbeatMs: heartbeatIntervalMs(options) }
-      : { graceMs: agentGraceMs };
-    const wanted = JSON.stringify({ ...how, isAlone });
+    const wanted = JSON.stringify({ graceMs, isAlone });
     if (this.#guardWanted === wanted) return;
     // Start the new guard before releasing the old one.
     const former = this.#guard;
-    const guard = await pg.processes.startGuard(how);
-    // Each guard has a timer of its own, so it gets the interval that it expects, also during the agent's stop.
-    const beats = how.heartbeatMs === undefined ? null : every(clock, how.heartbeatMs, () => guard.beat());
-    this.#guard = {
-      release: () => {
-        beats?.cancel();
-        return guard.release();
-      },
-    };
+    this.#guard = await pg.processes.startGuard({ graceMs });
     await former?.release();
     // No other member could be granted (R39). The guard was started only to dismiss that of an earlier agent.
     if (isAlone) await this.releaseGuard();

@@ -96,12 +96,12 @@ Deno.test("a guard that was taken over leaves PostgreSQL alone (R8)", () =>
     assert(await made.instance.processes.postmaster() !== null);
   }));
 
-Deno.test("a guard whose token can't be written does not stay, to miss its heartbeats (R30)", () =>
+Deno.test("a guard whose token can't be written exits and leaves PostgreSQL running (R8)", () =>
   withKit(async (kit) => {
     const made = await started(kit);
     const { processes, data } = made.instance;
     await Deno.mkdir(`${data.runDir}/${GUARD_TAKEOVER_FILE}`);
-    await assertRejects(() => processes.startGuard({ graceMs: GRACE_MS, heartbeatMs: 100 }));
+    await assertRejects(() => processes.startGuard({ graceMs: GRACE_MS }));
     await untilInstance("the guard is gone", () => guards(made) === 0 || !processes.isOccupied());
     assert(processes.isOccupied(), "PostgreSQL was stopped");
   }));

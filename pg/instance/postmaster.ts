@@ -8,7 +8,6 @@ import {
   nullIfMissing,
   pathExists,
   pidsIn,
-  queueWrite,
   readCpuWaitMs,
   readProcessStat,
   readTextFileIfExists,
@@ -47,15 +46,12 @@ const STOP_STEPS = 20;
 export const GUARD_TAKEOVER_FILE = "guard.takeover";
 const GUARD_TOKEN = crypto.randomUUID();
 
-/** How many heartbeats in a row a guard must miss before it acts. */
-const MISSED_PERIODS = 5;
-
 /**
  * Blocks on stdin, which closes when the agent dies. Unless another agent writes its token within the grace period, it
- * stops all processes in the data directory (R23). With a period, it also does so when no line arrives (R30).
+ * stops all processes in the data directory (R23).
  */
 const GUARD_SCRIPT = `
-token=$1 file=$2 data=$3 grace=$4 quit_steps=$5 period=$6
+token=$1 file=$2 data=$3 grace=$4 quit_steps=$5
 taken() { read -r now <"$file" && [ "$now" != "$token" ]; }
 inside() {
   ls -ld /proc/[0-9]*/cwd 2>/dev/null | while read -r line; do
@@ -80,25 +76,8 @@ stop() {
     sleep 0.1
   done
 }
-watcher=
-if [ -n "$period" ]; then
-  (
-    trap 'missed=0' USR1
-    missed=0
-    echo ready
-    exec >&-
-    while kill -0 $$; do
-      sleep "$period"
-      missed=$((missed + 1))
-      [ "$missed" -eq ${MISSED_PERIODS + 1} ] && stop
-    done
-  ) &
-  watcher=$!
-else
-  echo ready
-fi
-while read -r word && [ "$word" = beat ]; do kill -USR1 $watcher; done
-[ -n "$watcher" ] && kill $watcher
+echo ready
+read -r word
 [ "$word" = release ] && exit 0
 while [ "$grace" -gt 0 ]; do
   taken && exit 0
@@ -130,14 +109,10 @@ export function hasReacted(result: PingResult): boolean {
 export interface GuardOptions {
   /** How long after the agent's death. */
   readonly graceMs: number;
-  /** If set, also after five or six such periods without a heartbeat. */
-  readonly heartbeatMs?: number;
 }
 
 /** A guard process started by {@linkcode Processes.startGuard}. */
 export interface Guard {
-  /** Shows that the agent still runs. */
-  beat(): void;
   /** Ends the guard; PostgreSQL stays. */
   release(): Promise<void>;
 }
@@ -312,7 +287,7 @@ export class Processes {
   }
 
   /** Starts a guard that outlives this process (R8). Its token in the file takes over from any earlier guard. */
-  async startGuard({ graceMs, heartbeatMs }: GuardOptions): Promise<Guard> {
+  async startGuard({ graceMs }: GuardOptions): Promise<Guard> {
     const { program, args } = inOwnSession("/bin/sh", [
       "-c",
       GUARD_SCRIPT,
@@ -322,7 +297,6 @@ export class Processes {
       this.data.path,
       String(Math.ceil(graceMs / STEP_MS)),
       String(STOP_STEPS),
-      heartbeatMs ? String(heartbeatMs / 1000) : "",
     ]);
     const child = new Deno.Command(program, {
       args: [...args],
@@ -348,12 +322,11 @@ export class Processes {
       // Write the token last, so that the earlier guard still acts if this agent dies first.
       await writeDurably(this.#takeoverFile, `${GUARD_TOKEN}\n`);
     } catch (error) {
-      // Nobody would send it heartbeats, or release it.
+      // Nobody would release it later.
       await feed(writer, "release\n");
       throw error;
     }
     return {
-      beat: () => queueWrite(writer, new TextEncoder().encode("beat\n")),
       release: async () => {
         await feed(writer, "release\n");
         await child.status;

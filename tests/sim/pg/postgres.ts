@@ -138,7 +138,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
         scheduler.act([1, 5], () => {
           node.guard = guard;
           agent.guards.add(guard);
-          return { beat: () => {}, release: () => scheduler.act([0.1, 1], () => void agent.guards.delete(guard)) };
+          return { release: () => scheduler.act([0.1, 1], () => void agent.guards.delete(guard)) };
         }),
     },
     files: modelFiles(scheduler),

@@ -36,7 +36,11 @@ export const STAND_BUGS: readonly StandBug[] = [
   ]),
   bug("postgres_does_not_sync", "any-majority", ["pg/instance/settings.ts", '["fsync", "on"]', '["fsync", "off"]']),
   bug("raft_log_not_synced", "any-majority", ["raft/log/log_writer.ts", "log.file.syncData()", "Promise.resolve()"]),
-  bug("guard_never_acts", "dead-agent", ["pg/agent/server.ts", "startGuard(how)", "startGuard({ graceMs: 600_000 })"]),
+  bug("guard_never_acts", "dead-agent", [
+    "pg/agent/server.ts",
+    "startGuard({ graceMs })",
+    "startGuard({ graceMs: 600_000 })",
+  ]),
   bug("free_space_misread", "full-disk", [
     "pg/instance/disk.ts",
     "const { bavail, bsize }",
