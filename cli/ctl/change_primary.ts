@@ -29,6 +29,8 @@ import {
 /** A node responds within a minute, but a switchover may first have thousands of idle sessions to inspect. */
 const TIMEOUTS = { failover: "75s", switchover: "5min" };
 const HOUR_MS = 3_600_000;
+const POWER_OFF_WARNING = "If the old primary is unreachable, its machine must be powered off. " +
+  "Otherwise it may keep accepting writes, and those will be lost";
 const HISTORY = "pgraft ctl history";
 
 const timeoutOption = (kind: keyof typeof TIMEOUTS) =>
@@ -229,6 +231,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   },
   options: {
     allowDataLoss: flagOption("Accept the loss of commits that no reachable node is known to hold"),
+    ignoreLag: flagOption("With --allow-data-loss in mode off: fail over even beyond maximum_lag_on_failover"),
     skipArchive: flagOption("With --allow-data-loss: replay nothing from the archive, and give up what only it has"),
     candidate: CANDIDATE,
     ...CONFIRM_OPTIONS,
@@ -236,7 +239,8 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   },
   args: { target: TARGET },
   run: async ({ options, args }, session) => {
-    const { allowDataLoss, skipArchive, dryRun, yes } = options;
+    const { allowDataLoss, ignoreLag, skipArchive, dryRun, yes } = options;
+    if (ignoreLag && !allowDataLoss) throw usageFailure("--ignore-lag needs --allow-data-loss");
     if (skipArchive && !allowDataLoss) throw usageFailure("--skip-archive needs --allow-data-loss");
     const { candidate } = await resolveNodeNames(session.client, options);
     const target = onlyTarget(args.target, candidate);
@@ -245,12 +249,15 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     const body = {
       ...target !== null && { target },
       ...allowDataLoss && { allow_data_loss: true },
+      ...ignoreLag && { ignore_lag: true },
       ...skipArchive && { skip_archive: true },
     };
     const checked = dryRun || allowDataLoss && !yes
       ? await session.client.call("POST /v1/dry-run", { body: { kind: "failover", ...body } })
       : null;
     const lines = [...warnings(explained, allowDataLoss), ...checked?.archive ? [`${checked.archive}.`] : []];
+    // A note, so that it is also printed with --yes.
+    if (allowDataLoss) await session.note(POWER_OFF_WARNING);
     if (!await session.mayProceed(options, lines)) return;
     return await changePrimary(session, "POST /v1/failover", body);
   },

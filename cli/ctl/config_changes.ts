@@ -1,5 +1,6 @@
 import { didYouMean, findNearestWord } from "../../base/mod.ts";
 import { hidesRule, parseHba } from "../../pg/protocol/mod.ts";
+import { ASYNCHRONOUS_DETAIL } from "../../server/ha/asynchronous_mode.ts";
 import type { BodyFor, ResponseFrom } from "../../server/api.ts";
 import type { ConfigChangeJson, ConfigJson, MemberJson } from "../../server/ha/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
@@ -101,6 +102,9 @@ export async function printConfigOutcome(session: CtlSession, answer: ResponseFr
     ),
     ...waiting.length > 0 ? [`A restart is needed for ${waiting.join(", ")}: run pgraft ctl restart --pending`] : [],
   ]);
+  if (changes.some(({ name, to }) => name === CLUSTER_SETTINGS.synchronousMode.key && to === "off")) {
+    await session.note(ASYNCHRONOUS_DETAIL);
+  }
   return refusals.length > 0 && changes.length > 0 ? EXIT.failure : EXIT.ok;
 }
 
@@ -294,7 +298,7 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
         "quorum  Half of the other members with PostgreSQL, rounded so that the primary and they are",
         "        a majority. Of two, one may go on alone when the other is lost; it is then degraded",
         "strict  Like quorum, but commits wait if no standby is available",
-        "off     No standby: a failover may lose the latest acknowledged commits",
+        "off     Asynchronous: if the primary's machine is lost, failover is manual and may lose commits",
       ].join("\n"),
       "The synchronous_mode of the configuration files applies only at bootstrap. A change is a version " +
       "of the configuration (pgraft ctl config history).",
@@ -311,14 +315,14 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
         body: { mode, author: currentAuthor(session) },
       });
       await session.printSuccess(answer, `The mode is ${mode}`);
-      if (mode === "off") await session.note("In mode off a failover may lose acknowledged commits");
+      if (mode === "off") await session.note(ASYNCHRONOUS_DETAIL);
     },
   }),
   ctlCommand({
     path: "ctl replication set-lag",
     instead: "ctl config set maximum_lag_on_failover=SIZE",
     aliases: ["ctl set lag-threshold"],
-    summary: "Set how far behind a standby may be and still take over in mode off",
+    summary: "Set how much WAL failover --allow-data-loss may lose in mode off",
     examples: { "pgraft ctl replication set-lag 16MB": "Lose at most about 16 MB in a failover" },
     args: { size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit") },
     run: ({ args: { size } }, session) =>

@@ -63,7 +63,9 @@ for (const [line, route, body] of requests) {
     const { code, out, err, seen } = await ctl(line, NODE);
     const changes = seen.filter(({ method }) => method !== "GET");
 
-    assertEquals([code, err, out], [0, "", CHANGED_TEXT]);
+    assertEquals([code, out], [0, CHANGED_TEXT]);
+    if (line.includes("--allow-data-loss")) assertStringIncludes(err, "must be powered off");
+    else assertEquals(err, "");
     assertEquals(changes.map(({ method, path }) => `${method} ${path}`), [route]);
     assertEquals(changes[0]?.body, body);
   });

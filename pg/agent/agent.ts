@@ -39,8 +39,6 @@ const OVERDUE = 0.55;
 const REGISTER_INTERVAL_MS = 500;
 /** The idle poll interval. Events wake the agent earlier. */
 const AGENT_POLL_MS = 500;
-/** The interval in mode off, where a primary must notice its isolation in time (R30). */
-const OFF_POLL_MS = 200;
 /** The interval while the primary's agent is stopped on purpose, or this one has no confirmed state. */
 const AWAY_POLL_MS = 250;
 /** The interval while the primary may have failed, or an epoch begins. */
@@ -171,11 +169,6 @@ export class Agent {
     this.#reports.agentStops();
     if (onStop !== "leave_to_guard") await this.#duties.leave(onStop);
     scope.abort();
-    // Such a primary can no longer fence itself, so it does not wait for the tasks.
-    // Unless the others know that it stays, they would replace it while it still acknowledges commits (R30).
-    const { state: { mode, members }, server, options } = this.#ctx;
-    const isUnannounced = members.size > 1 && !members.get(options.id)?.away;
-    if (mode === "off" && server?.kind === "primary" && (onStop === "stop" || isUnannounced)) await pg.stop("fast");
     await withTimeout(scope.close(), { clock, timeoutMs: STOP_TIMEOUT_MS });
     if (onStop === "leave_to_guard") return;
     if ((onStop === "stop" || this.#mustPrimaryStop()) && await pg.processes.postmaster()) {
@@ -448,10 +441,7 @@ export class Agent {
     const isAlarmed = server?.kind === "standby" && upstream !== null && !server.refused &&
       ports.isAgentLost(upstream.id);
     const alarmMs = this.#since.alarm.unchangedMs(isAlarmed, nowMs);
-    if (!isAlarmed) {
-      const quietMs = state.mode === "off" ? OFF_POLL_MS : AGENT_POLL_MS;
-      return delayToNextTick(nowMs, Math.min(quietMs, options.electionTimeoutMs / 2));
-    }
+    if (!isAlarmed) return delayToNextTick(nowMs, Math.min(AGENT_POLL_MS, options.electionTimeoutMs / 2));
     if (state.members.get(upstream.id)?.away) return AWAY_POLL_MS;
     // An agent may be gone for long while its PostgreSQL continues.
     return alarmMs < ALARM_MS ? ALARM_POLL_MS : LATE_POLL_MS;
@@ -521,9 +511,8 @@ export class Agent {
     const { options, ports, state, saved, store, failures, job, nowMs } = ctx;
     this.#files.forgetMovedUpstream();
     const { rendered, mayHaveBeenEmpty, hasDrift } = this.#files;
-    // Only a round trip proves contact in mode off, where others act on this node's silence (R30), and on a closed
-    // server, which may not have applied the end of its epoch yet (R28).
-    const needsRoundTrip = state.mode === "off" || rendered.hba === "closed" || rendered.hba === "closing";
+    // A closed server may not have applied the end of its epoch yet, so only a round trip proves contact (R28).
+    const needsRoundTrip = rendered.hba === "closed" || rendered.hba === "closing";
     if (needsRoundTrip || this.#standing !== "confirmed") this.#askLeader();
     if (!needsRoundTrip && ports.hasLeader()) this.#leaderSeenAtMs = nowMs;
     const since = this.#since;

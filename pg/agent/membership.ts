@@ -135,9 +135,10 @@ export class MemberDuties {
     const { server, ports, log, clock, options: { id } } = this.#ctx;
     if (server?.kind !== "primary") return;
     const leaving = onStop === "keep" ? ports.propose({ type: "away", id, away: true }) : switchOver(this.#ctx);
+    const switchoverMs = onStop === "keep" ? 0 : SWITCHOVER.prepareAtStopMs + SWITCHOVER.sealAtStopMs;
     await withTimeout<unknown>(
       leaving.catch((error) => log("info", `Could not announce the shutdown: ${messageOf(error)}`)),
-      { clock, timeoutMs: SWITCHOVER.openAtStopMs + (onStop === "keep" ? 0 : SWITCHOVER.prepareAtStopMs) },
+      { clock, timeoutMs: SWITCHOVER.openAtStopMs + switchoverMs },
     );
   }
 }
@@ -192,6 +193,10 @@ async function switchOver({ ports, clock, options: { id } }: Context): Promise<v
       lostAtMs: ports.wallMs(),
       atMs: ports.wallMs(),
     });
+  }
+  // Only this node's seal covers a rule with k = 0. If the agent exited first, no standby could be promoted (R30).
+  if (ports.state().rules.some(({ required }) => required === 0)) {
+    await until(SWITCHOVER.sealAtStopMs, () => ports.state().phase.kind !== "sealing");
   }
   await until(SWITCHOVER.openAtStopMs, () => ports.state().phase.kind === "open");
 }

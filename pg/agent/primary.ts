@@ -349,7 +349,7 @@ export class Primary {
 
   /**
    * Runs the checkpoint before a switchover (R32) in the background. Meanwhile the loop may have to apply a sync rule
-   * or fence the primary (R6, R28, R30). If it fails, the switchover is cancelled while the primary still serves.
+   * or fence the primary (R6, R28). If it fails, the switchover is cancelled while the primary still serves.
    */
   async checkpointFor(switchover: number): Promise<void> {
     const { ports, store, log, warn, waker } = this.#ctx;

@@ -259,8 +259,6 @@ function refuseUncovered(state: ClusterState, { coverage, sealed, parent, startL
         ? "The winner lacks WAL that standbys had flushed"
         : null;
     }
-    case "time":
-      return state.mode === "off" ? null : "Mode off only may rely on time";
     case "forced":
       return phase.kind === "sealing" && phase.attempt.kind === "forced" ? null : "No operator has allowed data loss";
   }

@@ -127,14 +127,10 @@ Deno.test("an epoch is granted once, to a copy that is still there, with a timel
   assertMatch(applyRefused(sealingState(), grantCommand({ timeline: 2 })), /Timeline 2/);
 });
 
-Deno.test("only mode off and a forced attempt may lose data (R30, R31)", () => {
-  const time = grantCommand({ coverage: "time", sealed: [] });
+Deno.test("only a forced attempt may lose data, even in mode off (R30, R31)", () => {
   const forced = grantCommand({ coverage: "forced", sealed: [] });
-  assertMatch(applyRefused(sealingState(), time), /Mode off only/);
   assertMatch(applyRefused(sealingState(), forced), /allowed data loss/);
   assertMatch(applyRefused(sealingState({ mode: "off" }), forced), /No operator/);
-  const off = applyAccepted(sealingState({ mode: "off" }), time);
-  assertEquals(off.rules.length, 2);
   const given = applyAccepted(sealingState(), { type: "force", epoch: 2, target: null, atMs: 1 }, forced);
   // What was given up is in force no more.
   assertEquals(given.rules.map(({ epoch }) => epoch), [2]);

@@ -127,8 +127,6 @@ export interface ForceCommand {
 export type Coverage =
   /** The sealed copies cover every sync rule in force (R2). */
   | "covered"
-  /** Mode `off`: enough time has passed for the old primary to fence itself (R30). */
-  | "time"
   /** An operator abandons the uncovered sync rules (R31). */
   | "forced";
 

@@ -20,10 +20,6 @@ export function failoverDeadlines(electionMs: number, stallMs: number) {
   return {
     /** A silent agent, standby or stream of WAL counts as lost (R6, R7). */
     silenceMs: electionMs,
-    /** In mode `off`, a primary closes itself without a leader, and its guard stops it without an agent (R30). */
-    asyncFenceMs: electionMs,
-    /** The others replace such a primary. Only the margin over `asyncFenceMs` prevents two primaries (R30). */
-    asyncTakeoverMs: 2 * electionMs,
     /** A primary closes itself without a leader and without acknowledgements. An election must fit in (R28). */
     syncFenceMs: 3 * electionMs,
     /** PostgreSQL runs without its agent, which may be restarting (R7, R8). */
@@ -79,6 +75,8 @@ export const SWITCHOVER = {
   successorMs: 8000,
   /** A node that stops waits for the preparation of its own switchover. Afterwards no router holds sessions. */
   prepareAtStopMs: 40_000,
+  /** Without synchronous standbys it then waits for the grant, which needs this node's seal (R30). */
+  sealAtStopMs: 60_000,
   /** It waits for its announcement, and then for the new primary. */
   openAtStopMs: 1500,
 } as const;

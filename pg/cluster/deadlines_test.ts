@@ -1,13 +1,6 @@
 import { assert } from "@std/assert";
 import { failoverDeadlines } from "./deadlines.ts";
 
-Deno.test("at any setting, a primary has closed itself before the others take over in mode off (R30)", () => {
-  for (const electionMs of [100, 1000, 60_000]) {
-    const { asyncFenceMs, asyncTakeoverMs } = failoverDeadlines(electionMs, 5000);
-    assert(asyncTakeoverMs >= asyncFenceMs + electionMs);
-  }
-});
-
 Deno.test("no step of a takeover gets less time than a slow primary (R39)", () => {
   for (const stallMs of [1000, 5000, 600_000]) {
     const all = failoverDeadlines(1000, stallMs);

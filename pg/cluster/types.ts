@@ -142,7 +142,7 @@ export const NEW_MEMBER: Omit<DataMember, "id" | "host" | "port" | "version" | "
 /** The cluster-wide settings other than PostgreSQL's parameters. */
 export interface ClusterSettings {
   readonly synchronousMode: SyncMode;
-  /** How much WAL mode `off` may lose in an automatic failover. */
+  /** How much WAL mode `off` may lose in a forced failover. */
   readonly maximumLagBytes: number;
   /** How long a primary that is slow but alive gets before it is replaced (R39). */
   readonly stallTimeoutMs: number;
@@ -317,7 +317,7 @@ export type WinnerReason =
 
 /** Why acknowledged commits may be missing. */
 export type PossibleLoss =
-  | { readonly kind: "mode_off" | "rollback" | "lost_alone" | "forced" }
+  | { readonly kind: "rollback" | "lost_alone" | "forced" }
   | { readonly kind: "below_flushed"; readonly position: Position; readonly flushed: Position };
 
 /** An old primary whose WAL ends before what it had sent (R38). */

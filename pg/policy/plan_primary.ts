@@ -133,7 +133,7 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
 }
 
-/** An isolated primary closes itself to clients when that costs no writes (R28, R30). */
+/** An isolated primary closes itself to clients when that costs no writes (R28). */
 function planFence(state: ClusterState, view: LocalView, server: PrimaryServer): AgentStep | null {
   if (!isFenced(state, view)) return null;
   return view.rendered.hba !== "closed" || server.sessions > 0 ? { kind: "close" } : idle("fenced");
@@ -162,13 +162,11 @@ function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule
 }
 
 /**
- * Whether a primary must close itself to clients. With k >= 1 an isolated primary cannot acknowledge commits, so it
- * waits longer: a mere election must not cost writes (R28). In mode `off` safety depends on time alone, so it closes
- * one election timeout after its last contact (R30).
+ * Whether an isolated primary must reject clients, which limits stale reads (R28). With k = 0 it never does, because no
+ * automatic failover can have replaced it (R30).
  */
 export function isFenced(state: ClusterState, view: LocalView): boolean {
   const { sinceLeaderContactMs, unacknowledgedMs, deadlines } = view;
-  if (state.mode === "off") return sinceLeaderContactMs >= deadlines.asyncFenceMs;
   const rule = newestRule(state);
   if (rule?.required === 0) return false;
   return sinceLeaderContactMs >= deadlines.syncFenceMs && unacknowledgedMs >= deadlines.syncFenceMs;

@@ -113,8 +113,9 @@ function unlessIrreplaceable(
   // Such a winner still seals, and so covers the rules for its successor.
   if (loss.reason === "open_failed") return hasSuccessor ? loss : stays;
   if (!ALIVE_REASONS.includes(loss.reason)) return loss;
-  // With k = 0 the primary covers its rule itself, once it has stopped. That is a successor only in mode off.
-  return hasSuccessor && couldCoverWithout(state, primary, input) ? loss : stays;
+  // In mode off the primary's agent, which is alive, covers the rule by sealing (R30).
+  const canCover = state.mode === "off" || couldCoverWithout(state, primary, input);
+  return hasSuccessor && canCover ? loss : stays;
 }
 
 /**
@@ -150,9 +151,6 @@ function assessUnheard(
   if (!couldCoverWithout(state, primary, input)) {
     return { ...watch, why: "uncovered" };
   }
-  if (state.mode === "off" && silentMs < settings.asyncTakeoverMs) {
-    return { ...watch, why: "unfenced" };
-  }
   if (state.phase.kind === "granted") {
     return {
       kind: "lost",
@@ -164,18 +162,12 @@ function assessUnheard(
   const wal = walState(state, primary, input);
   const isAway = state.members.get(primary.id)?.away ?? false;
   if (wal.kind === "stopped") {
-    // Without its agent and its guard, nothing closes a primary that is only cut off (R30).
-    if (isAway && state.mode === "off" && !wal.refused) return { ...watch, why: "away" };
     return {
       kind: "lost",
       reason: isGone && wal.refused ? "node_gone" : "node_silent",
       detail: { kind: "wal_stopped", member, isGone },
       lostMs: Math.min(silentMs, wal.silentMs),
     };
-  }
-  if (state.mode === "off" && wal.kind === "flows") {
-    // The primary cannot be fenced and acknowledges commits without standbys (R30).
-    return { ...watch, why: "running" };
   }
   if (isAway) return { ...watch, why: "away" };
   const absentMs = seen?.absentMs ?? input.phaseMs;
@@ -233,5 +225,5 @@ function couldCoverWithout(state: ClusterState, primary: Copy, { observations }:
   }
   if (copies.every(({ position }) => position === null)) return false;
   const binding = { ...state, rules: bindingRules(state) };
-  return state.mode === "off" || uncoveredRules(binding, copies).length === 0;
+  return uncoveredRules(binding, copies).length === 0;
 }

@@ -103,12 +103,6 @@ Deno.test("a primary whose agent was stopped on purpose is lost only when its WA
   assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_gone");
 });
 
-Deno.test("in mode off, silence does not replace a primary that has neither agent nor guard (R30)", () => {
-  const state = openState({ mode: "off", members: membersById(member(1, { away: true }), member(2), member(3)) });
-  assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(SILENT) }, state), "watch");
-  assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_gone");
-});
-
 Deno.test("streaming from the primary of another epoch is no evidence (R7 b)", () => {
   const old = { ...REFUSED, epoch: 0 };
   assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, REFUSED) }), "node_gone");
@@ -139,14 +133,14 @@ Deno.test("a winner that falls silent before it has opened is given up at once (
   assertEquals(kindOf({ 3: alive(report(3)), 2: unheard("gone", 5) }, state), "watch");
 });
 
-Deno.test("mode off waits until the primary has closed itself, and never fails over from a living one (R30)", () => {
+Deno.test("mode off replaces a primary only if its agent is there to seal it (R30)", () => {
   const state = openState({ mode: "off", rules: [rule([], 0)] });
-  const kind = (ms: number, sees: FollowReport | null): string =>
-    kindOf({ 1: unheard("gone", ms), ...standbys(sees) }, state);
-  assertEquals(kind(1999, REFUSED), "watch");
-  assertEquals(kind(2000, REFUSED), "node_gone");
-  assertEquals(kind(9000, FLOWS), "watch");
-  assertEquals(kind(9000, null), "agent_gone");
+  for (const stream of [REFUSED, SILENT, FLOWS, null]) {
+    assertEquals(kindOf({ 1: unheard("gone", 900_000), ...standbys(stream) }, state), "watch");
+  }
+  for (const reason of ["postmaster_gone", "postmaster_hung"] as const) {
+    assertEquals(kindOf({ 1: alive(primaryReport({}, failed(reason))), ...standbys(SILENT) }, state), reason);
+  }
 });
 
 Deno.test("a leader that has not heard of the primary waits as long as for a silent one (R10)", () => {

@@ -310,8 +310,6 @@ export type Observations = ReadonlyMap<MemberId, Observation>;
 
 /** The timeouts and limits of the policy. */
 export interface PolicySettings extends FailoverDeadlines {
-  /** How much WAL mode `off` may lose (R30), unless the replicated state sets it. */
-  readonly maximumLagBytes: number;
   /** Whether the cluster adopts a member's existing database instead of creating one. */
   readonly adopts?: boolean;
 }
@@ -337,7 +335,7 @@ export type PrimaryAssessment =
   /** Its agent is gone or silent. */
   | {
     readonly kind: "watch";
-    readonly why: "too_early" | "uncovered" | "unfenced" | "running" | "away" | "flows" | "unseen";
+    readonly why: "too_early" | "uncovered" | "away" | "flows" | "unseen";
     readonly isGone: boolean;
     readonly silentMs: number;
   }
@@ -374,7 +372,6 @@ export type PolicyFinding =
   | { readonly kind: "catching_up" | "catch_up_lost"; readonly member: MemberId; readonly source: MemberId }
   | { readonly kind: "lacks_slots"; readonly member: MemberId; readonly slots: readonly string[] }
   | { readonly kind: "archive"; readonly member: MemberId; readonly endLsn: Lsn }
-  | { readonly kind: "lag"; readonly member: MemberId; readonly lagBytes: number; readonly allowedBytes: number }
   | { readonly kind: "uncovered"; readonly missing: readonly MemberId[]; readonly rules: readonly SyncRule[] }
   | { readonly kind: "wal_lost"; readonly missing: readonly MemberId[]; readonly sealed: readonly MemberPosition[] }
   | { readonly kind: "chosen"; readonly member: MemberId; readonly why: WinnerReason }

@@ -269,6 +269,5 @@ Deno.test("a primary closes itself when it is cut off, and mere elections cost n
   const alone = openState({ rules: [rule([], 0)] });
   assertEquals(fenced(9000, 9000, alone), false);
   const off = openState({ rules: [rule([], 0)], mode: "off" });
-  assertEquals(fenced(999, 9000, off), false);
-  assertEquals(fenced(1000, 0, off), true);
+  assertEquals(fenced(900_000, 900_000, off), false);
 });

@@ -60,8 +60,8 @@ import { type AgentReport, type Decision, isUnheard, type PolicyFinding, type Po
  *    failover without any, all.
  * 3. `covering` count towards the rules: the sound ones, and `others`, which can't win but hide no commit.
  * 4. Wait for a replay of the archive, and for a recovery's target (R43, R48).
- * 5. Wait until no rule is uncovered, and a usable copy reaches what standbys had flushed. Only an operator, or the time
- *    in mode `off`, overrules that.
+ * 5. Wait until no rule is uncovered, and a usable copy reaches what standbys had flushed. Only an operator
+ *    overrules that.
  * 6. Wait for the positions that would show whether the old primary has lost WAL.
  * 7. Choose among the most advanced. If none of them may win, one that may first catches up.
  */
@@ -90,7 +90,7 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const archive = judgeArchive(state, phase, usable);
   if (archive.wait) return wait(archive.wait);
   if (lacksTarget(phase, all)) return wait({ kind: "best_copy" });
-  const coverage = coverageOf(state, phase, uncovered, isShort || archive.isLacked, input);
+  const coverage = coverageOf(phase, uncovered, isShort || archive.isLacked);
   if (coverage === null) return waitFor(state, { all, covering, uncovered, damage });
   const awaited = isForced ? [] : awaitedEvidence(state, phase, sound, others, input);
   if (awaited.length > 0) return wait({ kind: "evidence", members: awaited });
@@ -131,9 +131,6 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
   const { sealed, coverage, input } = choice;
   const best = mostAdvanced(sealed);
   if (!best) return wait({ kind: "no_data" });
-  const lagBytes = coverage === "time" ? lagOf(state, best, input) : 0;
-  const allowedBytes = state.maximumLagBytes ?? input.settings.maximumLagBytes;
-  if (lagBytes > allowedBytes) return wait({ kind: "lag", member: best.member.id, lagBytes, allowedBytes });
   if (isTooEarly(state, phase, input)) return wait({ kind: "awaits_seals" });
   const isRestart = awaitsRestart(state, phase, input);
   const able = sealed.filter((one) =>
@@ -225,49 +222,9 @@ function sealedBlank(reports: readonly SealReport[]): SealedAt[] {
   );
 }
 
-function coverageOf(
-  state: ClusterState,
-  { attempt }: SealingPhase,
-  uncovered: readonly SyncRule[],
-  isShort: boolean,
-  input: PolicyInput,
-): Coverage | null {
+function coverageOf({ attempt }: SealingPhase, uncovered: readonly SyncRule[], isShort: boolean): Coverage | null {
   if (uncovered.length === 0 && !isShort) return "covered";
-  if (attempt.kind === "forced") return "forced";
-  if (state.mode !== "off" || isShort) return null;
-  return isFencedByTime(state, uncovered, input) ? "time" : null;
-}
-
-/**
- * In mode `off` the old primary fences itself one election timeout after its last contact, so twice that must have
- * passed. If its agent is dead and its PostgreSQL still runs, it cannot be fenced (R30).
- */
-function isFencedByTime(
-  state: ClusterState,
-  uncovered: readonly SyncRule[],
-  { observations, settings, phaseMs }: PolicyInput,
-): boolean {
-  return uncovered.every(({ primary, required }) => {
-    if (required > 0) return false;
-    const seen = observations.get(primary.id);
-    if (seen?.agent === "alive") return false;
-    // A new leader may have no observation yet. That does not mean that the primary is silent.
-    const silentMs = seen?.silentMs ?? phaseMs;
-    if (silentMs < settings.asyncTakeoverMs) return false;
-    for (const { id } of state.members.values()) {
-      const following = observations.get(id)?.report?.following;
-      if (following?.upstream === primary.id && following.streaming) return false;
-    }
-    return true;
-  });
-}
-
-/** How many bytes a position lags behind the old primary's last reported flush LSN (R30). */
-function lagOf(state: ClusterState, { position }: SealedMember, { observations }: PolicyInput): number {
-  const old = newestGrant(state);
-  const told = observations.get(old?.winner.id ?? 0)?.asPrimary;
-  // Without a report from the old primary, the loss is unknown.
-  return told && told.epoch === old?.epoch ? Math.max(0, told.flushLsn - position.lsn) : Infinity;
+  return attempt.kind === "forced" ? "forced" : null;
 }
 
 /**
@@ -423,7 +380,6 @@ function damageFindings(damage: readonly Damage[]): PolicyFinding[] {
 }
 
 function possibleLossOf(state: ClusterState, position: Position, { coverage, damage }: Choice): PossibleLoss | null {
-  if (coverage === "time") return { kind: "mode_off" };
   if (coverage === "covered") {
     if (isRollingBack(state)) return { kind: "rollback" };
     return damage.some(({ wasAlone }) => wasAlone) ? { kind: "lost_alone" } : null;

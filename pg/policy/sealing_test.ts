@@ -21,7 +21,6 @@ import {
   membersSealedAt,
   type ObservedMembers,
   outcome,
-  type SealingOutcome,
 } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
@@ -160,43 +159,11 @@ Deno.test("of two data members the last one is granted the degraded rule, and wa
   assertEquals(ruleOf({}, "quorum", 1000), [0, 0]);
 });
 
-Deno.test("mode off grants when the primary must have closed itself (R30)", () => {
+Deno.test("mode off grants only after the old primary has sealed, however long it is down (R30)", () => {
   const off = sealingState({ mode: "off", rules: [rule([], 0)] });
-  const two = membersSealedAt({ 2: 100 });
-  const granted: SealingOutcome = ["grant", 2];
-  const waits: SealingOutcome = ["uncovered", null];
-  const cases: readonly [ObservedMembers, number, SealingOutcome][] = [
-    [{ ...two, 1: unheard("gone", 1999, primaryReport()) }, 9000, waits],
-    [{ ...two, 1: unheard("gone", 2000, primaryReport()) }, 9000, granted],
-    [{ ...two, 1: alive(report(1)) }, 9000, waits],
-    // A new leader has not heard of it: as if it had been there when the phase was first seen; and what it
-    // had, nobody can say.
-    [two, 1999, waits],
-    [two, 2000, ["lag", null]],
-    // Somebody still streams from it.
-    [{ ...two, 1: unheard("gone", 9000), 3: alive(report(3)) }, 9000, waits],
-  ];
-  for (const [seen, phaseMs, is] of cases) {
-    assertEquals(outcome(seen, off, phaseMs), is);
-  }
-  // A rule of before, with standbys, is no matter of time.
-  const older = sealingState({ mode: "off" });
-  assertEquals(outcome({ ...two, 1: unheard("gone", 9000) }, older), waits);
-});
-
-Deno.test("mode off loses no more than allowed, measured by the old primary's last report (R30)", () => {
-  const off = sealingState({ mode: "off", rules: [rule([], 0)] });
-  const heard = (flushLsn: number): ObservedMembers => ({
-    ...membersSealedAt({ 2: 100 }),
-    1: unheard("gone", 9000, primaryReport({ flushLsn })),
-  });
-  assertEquals(outcome(heard(1100), off), ["grant", 2]);
-  assertEquals(outcome(heard(1101), off), ["lag", null]);
-  const ofOtherEpoch = unheard("gone", 9000, primaryReport({ epoch: 0 }));
-  assertEquals(outcome({ ...heard(100), 1: ofOtherEpoch }, off), ["lag", null]);
-  // What the cluster's configuration says counts, and this node's file no more.
-  assertEquals(outcome(heard(1101), { ...off, maximumLagBytes: 1001 }), ["grant", 2]);
-  assertEquals(outcome(heard(1100), { ...off, maximumLagBytes: 999 }), ["lag", null]);
+  const down = { ...membersSealedAt({ 2: 100, 3: 100 }), 1: unheard("gone", 900_000, primaryReport()) };
+  assertEquals(outcome(down, off, 900_000), ["uncovered", null]);
+  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 100, 3: 100 }), off), ["grant", 1]);
 });
 
 Deno.test("a copy that streamed an epoch without recording it covers it, and is not chosen (R2, R3, R14)", () => {

@@ -29,7 +29,7 @@ const MAX_SPARE_NODES = 3;
 const MAX_COMMANDS = 8;
 /** The rehearsal looks at the moment when every timeout has passed. */
 const LONG_AGO_MS = 86_400_000;
-const SETTINGS = { ...failoverDeadlines(1000, 1000), maximumLagBytes: 0 };
+const SETTINGS = failoverDeadlines(1000, 1000);
 const GONE: Observation = {
   agent: "gone",
   silentMs: LONG_AGO_MS,

@@ -145,7 +145,7 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
   };
   const changes = diffParameters(flattenConfigVersion(current), flattenConfigVersion(next));
   if (changes.length > 0) {
-    refuseTraps(ha, current, next, changes);
+    refuseTraps(ha, changes);
     refuseZoneSettings(ha, current, next);
     if (wouldModeStopWrites(state, ha.reports.observations(), cluster.synchronousMode)) {
       throw new Problem(
@@ -246,21 +246,9 @@ async function checkRules({ node, settings }: Ha, current: ConfigValues, next: C
   return null;
 }
 
-function refuseTraps(
-  { node }: Ha,
-  current: ConfigValues,
-  next: ConfigValues,
-  changes: readonly ParameterDifference[],
-): void {
+function refuseTraps({ node }: Ha, changes: readonly ParameterDifference[]): void {
   const hasTls = hasCertificates(node);
   const faults = changes.flatMap(({ name, to }) => (to === null ? null : findValueTrap(name, to, hasTls)) ?? []);
-  // In mode off, safety depends on the timing (R30), and nodes would not switch at the same moment.
-  if (
-    [current, next].some(({ cluster }) => cluster.synchronousMode === "off") &&
-    changes.some(({ name }) => TIMING_SETTINGS.includes(name))
-  ) {
-    faults.push("with synchronous_mode off, failover is safe by these times: choose another mode first");
-  }
   if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
 }
 

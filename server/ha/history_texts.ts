@@ -141,8 +141,6 @@ export function describeWinner(why: WinnerReason | null | undefined, nameOf: Nam
 /** Continues "Commits may be missing, because". */
 export function describeLoss(loss: PossibleLoss): string {
   switch (loss.kind) {
-    case "mode_off":
-      return "the synchronous mode was off";
     case "rollback":
       return "a major upgrade was rolled back";
     case "lost_alone":

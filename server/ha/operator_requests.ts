@@ -31,6 +31,7 @@ import {
 import type { Instance } from "../../pg/instance/mod.ts";
 import { isOpenPrimary, MAY_HAVE_OWN_WAL, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
+import { whyLagIsTooHigh } from "./asynchronous_mode.ts";
 import type { Ha } from "./ha.ts";
 import { describeArchive, describeEpochEnd, describeRule, describeWinner } from "./history_texts.ts";
 import { refuseUnfitLayout, refuseUnfitRemoval } from "./layout.ts";
@@ -149,6 +150,8 @@ interface FailoverRequest {
   readonly target: MemberId | null;
   /** Permission to discard commits that no reachable member has (R31). */
   readonly allowDataLoss: boolean;
+  /** Permission to exceed `maximum_lag_on_failover` (R30). */
+  readonly ignoreLag?: boolean;
   /** From {@linkcode surveyArchive}. */
   readonly archive?: ArchiveFinding | undefined;
 }
@@ -167,7 +170,7 @@ export async function surveyArchive(
   request: { readonly target: MemberId | null; readonly skipArchive: boolean },
 ): Promise<ArchiveFinding | undefined> {
   await ha.confirm();
-  checkFailover(ha, { target: request.target, allowDataLoss: true });
+  checkFailover(ha, { target: request.target, allowDataLoss: true, ignoreLag: true });
   const survivors = (): MemberPosition[] =>
     [...ha.reports.observations()].flatMap(([id, { agent, report }]) =>
       agent === "alive" && report?.position ? [{ id, position: report.position }] : []
@@ -186,12 +189,12 @@ export async function surveyArchive(
  */
 export async function failOver(
   ha: Ha,
-  { target, allowDataLoss, archive }: FailoverRequest,
+  { target, allowDataLoss, ignoreLag = false, archive }: FailoverRequest,
 ): Promise<PrimaryChangeResult> {
   await ha.confirm();
   const state = ha.state();
   const { phase } = state;
-  checkFailover(ha, { target, allowDataLoss });
+  checkFailover(ha, { target, allowDataLoss, ignoreLag });
   invariant("epoch" in phase, "there is a database");
   const kind = allowDataLoss ? "forced" : "planned";
   if (phase.kind === "sealing") {
@@ -217,7 +220,7 @@ export async function failOver(
 }
 
 /** Throws what {@linkcode failOver} would refuse now. */
-export function checkFailover(ha: Ha, { target, allowDataLoss }: FailoverRequest): void {
+export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: FailoverRequest): void {
   const state = ha.state();
   const { phase } = state;
   if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
@@ -227,7 +230,10 @@ export function checkFailover(ha: Ha, { target, allowDataLoss }: FailoverRequest
   // A target that can't win is refused before anything stops (R32).
   const why = target === null ? null : whyCannotWin(ha, target, allowDataLoss);
   if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target ?? 0)} can't take over: ${why}`);
-  if (allowDataLoss) return;
+  if (allowDataLoss) {
+    if (!ignoreLag) refuseIf(whyLagIsTooHigh(state, ha.reports.observations()));
+    return;
+  }
   refuseLoss(ha, state);
   // The primary must not stop while no other member can take over.
   const asked = target === null ? [...state.members.keys()] : [target];

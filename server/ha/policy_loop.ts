@@ -84,7 +84,6 @@ export class PolicyLoop {
       observations,
       settings: {
         ...failoverDeadlines(electionTimeoutMs, stallTimeoutMs(state)),
-        maximumLagBytes: cluster.maximumLagBytes,
         adopts: cluster.adopt,
       },
       phaseMs: nowMs - this.#phase.sinceMs,

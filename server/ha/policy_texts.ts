@@ -105,11 +105,6 @@ export function explainFinding(state: ClusterState, observations: Observations, 
       return sayOf(finding.member, `${name} takes from ${named(finding.source)} what it lacks before it can win`);
     case "catch_up_lost":
       return sayOf(finding.member, `${name} did not get what it lacks from ${named(finding.source)}`);
-    case "lag":
-      return say(
-        `${name} lacks ${Number.isFinite(finding.lagBytes) ? finding.lagBytes : "an unknown number of"} bytes ` +
-          `of the old primary, and mode off gives up ${finding.allowedBytes} at most`,
-      );
     case "archive": {
       const report = observations.get(finding.member)?.report;
       return say(sentences(
@@ -165,10 +160,6 @@ function describeWatch(watch: Extract<PolicyFinding, { kind: "watch" }>, primary
       return `${what} for ${Math.round(watch.silentMs)} ms`;
     case "uncovered":
       return `${what}, and nobody could take over without losing commits`;
-    case "unfenced":
-      return `${what}; mode off waits until it is closed`;
-    case "running":
-      return `${what}, and its PostgreSQL is still running`;
     case "away":
       return `${what}, on purpose`;
     case "flows":

@@ -87,13 +87,13 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       return newPrimaryToJson(ha, await switchOver(ha, target, from));
     },
     "POST /v1/failover": async (
-      { body: { target = null, allow_data_loss: allowDataLoss, skip_archive: skipArchive } },
+      { body: { target = null, allow_data_loss: allowDataLoss, ignore_lag: ignoreLag, skip_archive: skipArchive } },
       call,
     ) => {
       const ha = shared.forCall(call);
       requireMajority(ha);
       const archive = allowDataLoss ? await surveyArchive(ha, askReach, { target, skipArchive }) : undefined;
-      return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, archive }));
+      return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, ignoreLag, archive }));
     },
     "POST /v1/pause": (_input, call) => pause(call, true),
     "POST /v1/resume": (_input, call) => pause(call, false),
@@ -189,7 +189,7 @@ function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
       checkMemberTask(ha, taskOf(body.node, body.task, body));
       return [body.node];
     case "failover":
-      checkFailover(ha, { target: body.target, allowDataLoss: body.allow_data_loss });
+      checkFailover(ha, { target: body.target, allowDataLoss: body.allow_data_loss, ignoreLag: body.ignore_lag });
       return primaryIds(ha);
     default:
       return checkJob(ha, actionOf(body), body.at_ms);

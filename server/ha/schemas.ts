@@ -437,7 +437,13 @@ const ALLOW_DOWNTIME = v.optional(described(v.boolean(), "Go on although commits
 export const DRY_RUN_BODY = v.variant("kind", [
   ...JOB_BODIES,
   v.strictObject({ kind: v.literal("drill") }),
-  v.strictObject({ kind: v.literal("failover"), target: NODE, allow_data_loss: FLAG, skip_archive: FLAG }),
+  v.strictObject({
+    kind: v.literal("failover"),
+    target: NODE,
+    allow_data_loss: FLAG,
+    ignore_lag: FLAG,
+    skip_archive: FLAG,
+  }),
   v.strictObject({ kind: v.literal("stop"), node: MEMBER_ID_FIELD }),
   v.strictObject({ kind: v.literal("remove"), node: MEMBER_ID_FIELD, force: FLAG }),
   v.strictObject({
@@ -491,6 +497,7 @@ export const HA_API = {
     body: v.strictObject({
       target: v.optional(MEMBER_ID_FIELD),
       allow_data_loss: FLAG,
+      ignore_lag: FLAG,
       skip_archive: FLAG,
     }),
     response: NEW_PRIMARY_RESPONSE,

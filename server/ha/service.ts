@@ -23,6 +23,7 @@ import {
   whyZoneLossStops,
   type Writability,
 } from "../../pg/policy/mod.ts";
+import { ASYNCHRONOUS_SUMMARY } from "./asynchronous_mode.ts";
 import { describeEpochEnd } from "./history_texts.ts";
 import { whyNotSettled, whyUnfitForZones } from "./request_checks.ts";
 import type { ServiceJson } from "./schemas.ts";
@@ -86,7 +87,7 @@ export function describeService(evidence: Evidence): ServiceJson {
   const rest = state.paused
     ? "Failover is paused"
     : state.mode === "off" && state.members.size > 1
-    ? "A failover may lose commits"
+    ? ASYNCHRONOUS_SUMMARY
     : describeSpare(code, spareNodes);
   const [unreachable = null] = (newestRule(state)?.standbys ?? []).flatMap(({ id }) =>
     whyUnreachable(evidence, id) ?? []

@@ -303,15 +303,6 @@ export const DOCTOR_RULES: readonly Rule[] = [{
       commandsFor({ name, runs }).restart,
     );
   },
-  *cluster({ sync }): Drafts {
-    if (sync?.mode !== "off") return;
-    yield warning(
-      "asynchronous",
-      "replication is asynchronous",
-      "So a failover may lose commits",
-      "pgraft ctl replication mode quorum",
-    );
-  },
 }, {
   check: "database",
   *member(member, { primary }): Drafts {

@@ -1,3 +1,4 @@
+import { ASYNCHRONOUS_SUMMARY } from "../ha/asynchronous_mode.ts";
 import {
   type ClusterJson,
   describeLayout,
@@ -175,7 +176,7 @@ export function summarizeCluster({ service, backup, sync, findings, layout }: Cl
   const spare = !service
     ? "No member has PostgreSQL."
     : sync?.mode === "off"
-    ? "A failover may lose commits."
+    ? `${ASYNCHRONOUS_SUMMARY}.`
     : `${describeSpare(service.code, service.spare_nodes)}.`;
   const places = describeLayout({ layout }).map((one) => `${one}. `).join("");
   if (worst) {

@@ -62,8 +62,8 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   [
     "the mode off",
     { cluster: { backup: null, sync: { mode: "off", standbys: [], required: 0, degraded: false } } },
-    "Writable. A failover may lose commits.",
-    null,
+    "Writable. Replication is asynchronous: no automatic failover if the primary's machine is lost.",
+    /Power it off.*--allow-data-loss.*synchronous_commit = local/,
   ],
   [
     "no majority",

@@ -1,6 +1,7 @@
 import { commandWord, formatRoundedBytes, nodeArgument } from "../../base/mod.ts";
 import { slotName } from "../../pg/cluster/mod.ts";
 import { isFixedAtStart, ownedReason } from "../../pg/instance/mod.ts";
+import { ASYNCHRONOUS_DETAIL } from "../ha/asynchronous_mode.ts";
 import {
   ANALYSIS_ADVICE,
   describeDamage,
@@ -654,7 +655,16 @@ export const STATUS_RULES: readonly Rule[] = [{
   },
 }, {
   check: "settings",
-  *cluster({ paused, members, webhookFailure }): Drafts {
+  *cluster({ paused, members, sync, webhookFailure, isDoctor }): Drafts {
+    if (sync?.mode === "off") {
+      const draft = isDoctor ? warning : notice;
+      yield draft(
+        "asynchronous",
+        "replication is asynchronous",
+        ASYNCHRONOUS_DETAIL,
+        "pgraft ctl replication mode quorum",
+      );
+    }
     if (webhookFailure) {
       const text = `Its messages wait, because ${webhookFailure}`;
       yield warning("webhook", "the webhook fails", text, "pgraft ctl webhook test");

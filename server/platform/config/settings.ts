@@ -135,7 +135,7 @@ export const CLUSTER_SETTINGS = {
     type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
     default: "1MB",
     help:
-      "How much WAL an automatic failover may lose with synchronous_mode = off; used at bootstrap only, after which the replicated value applies",
+      "How much WAL failover --allow-data-loss may lose with synchronous_mode = off; used at bootstrap only, after which the replicated value applies",
   }),
   stallTimeoutMs: defineSetting({
     key: "stall_timeout",

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { pause, present, sendSignal, systemClock } from "../../../base/mod.ts";
 import { AGENT_IS_SILENT } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -14,7 +14,6 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { readersOf, routedTo } from "../../kits/postgres/router_kit.ts";
-import { PortProxies } from "./port_proxies.ts";
 
 /** A stall is a fault that lasts so long. */
 function stall(ms: number): Promise<void> {
@@ -156,25 +155,6 @@ Deno.test("R6: of two data members, a primary whose WAL hangs is replaced, altho
     await session.query("set synchronous_commit = local; create table unsent ()");
     assertEquals((await cluster.opened(epoch, 30_000)).primary, standby);
   }));
-
-Deno.test("R30: in mode off, a primary whose agent hangs is stopped before another opens", async () => {
-  await using proxies = new PortProxies();
-  const flags = { "cluster-synchronous-mode": "off" };
-  await withPgCluster({ flags, advertise: proxies.advertise, settle: false }, async (cluster) => {
-    await until(async () => {
-      const { members } = await cluster.view();
-      return members.filter(({ state }) => state === "streaming").length === 2 || null;
-    }, { what: "both standbys stream" });
-    const { primary, epoch } = await cluster.opened();
-    await cluster.lead((await bothStandbys(cluster))[0].agent);
-    using session = await primary.connect();
-    proxies.cut(primary);
-    primary.agent.freeze();
-    await cluster.opened(epoch);
-    await assertRejects(() => session.query("create table split ()"));
-    primary.agent.thaw();
-  });
-});
 
 /** Freezes only the postmaster: open sessions and the stream go on. Returns its PID. */
 function freezePostmaster(node: PgNode): number {

@@ -4,7 +4,7 @@ import { present, removeIfThere } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { untilFinding, valueOn } from "../../kits/postgres/hardship_kit.ts";
-import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PrimaryEpoch, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
@@ -45,14 +45,14 @@ async function untilStreaming(cluster: PgCluster): Promise<PrimaryEpoch> {
   return await cluster.opened();
 }
 
-Deno.test("R30: in mode off, a standby takes over from a node that has stopped before its primary could seal", () =>
+Deno.test("R30: in mode off, a stopping node waits until its primary has sealed, so that a standby takes over", () =>
   withPgCluster(MODE_OFF, async (cluster) => {
     const { primary, epoch } = await untilStreaming(cluster);
     const run = await localCommandOf(primary.agent);
     using session = await primary.connect();
     const pid = Number((await session.query("select pg_backend_pid()")).rows[0]?.[0]);
     const standby = present((await cluster.standbys())[0], "a standby");
-    // The shutdown waits for this session, for longer than the node waits for its successor.
+    // The shutdown waits for this session, which delays the seal.
     Deno.kill(pid, "SIGSTOP");
     const stopping = run("stop --postgres");
     await until(async () => await valueOn(standby, "show primary_conninfo") === "" || null, { what: "it seals" })
@@ -61,12 +61,12 @@ Deno.test("R30: in mode off, a standby takes over from a node that has stopped b
     assertEquals((await cluster.opened(epoch)).primary, standby);
   }));
 
-Deno.test("R30: in mode off, a primary that has lost its disk is replaced once its node is stopped", () =>
+Deno.test("R30: in mode off, a primary that has lost its disk is replaced by a forced failover", () =>
   withPgCluster(MODE_OFF, async (cluster) => {
     const { primary, epoch } = await untilStreaming(cluster);
     await Deno.remove(join(primary.dataDir, "global/pg_control"));
     primary.killPostmaster();
     await untilFinding(cluster, /^uncovered$/);
-    await primary.agent.terminate();
+    await runCtl(cluster, "failover --allow-data-loss --yes");
     await cluster.opened(epoch);
   }));

@@ -1,10 +1,11 @@
-import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
-import { sendSignal } from "../../../base/mod.ts";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
+import { bothStandbys, untilFinding } from "../../kits/postgres/hardship_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, post } from "../../kits/postgres/scenario_kit.ts";
 
-/** Above the test's first `maximum_lag_on_failover`, and below its second. */
+/** Above the test's `maximum_lag_on_failover`. */
 const TAIL_BYTES = 1 << 20;
 
 async function setCluster(node: PgNode, cluster: Readonly<Record<string, string | number>>): Promise<void> {
@@ -27,8 +28,10 @@ async function cutSenders(primary: PgNode): Promise<void> {
   for (const [pid] of rows) Deno.kill(Number(pid), "SIGSTOP");
 }
 
-Deno.test("mode off gives up what maximum_lag_on_failover allows, by the cluster's configuration, and no more", () =>
+Deno.test("in mode off, a lost machine needs a forced failover, which maximum_lag_on_failover bounds", () =>
   withPgCluster({}, async (cluster) => {
+    // ctl talks to node 1, which must survive.
+    await runCtl(cluster, "switchover --yes");
     const { primary, epoch } = await cluster.settled();
     await setCluster(primary, { synchronous_mode: "off", maximum_lag_on_failover: "64kB" });
     await untilNobodyIsWaitedFor(cluster);
@@ -53,13 +56,13 @@ Deno.test("mode off gives up what maximum_lag_on_failover allows, by the cluster
       return heard >= Number(rows[0]?.[0]) - TAIL_BYTES / 2 || null;
     }, { what: "the others have heard how far the primary is" });
     await primary.kill();
-    await until(async () => {
-      const { findings } = await cluster.explain();
-      return findings.some(({ code, text }) =>
-        code === "lag" && /lacks \d+ bytes.*gives up 65536 at most/.test(text)
-      ) || null;
-    }, { what: "nobody takes over who lacks more than is allowed" });
-    await setCluster(standby, { maximum_lag_on_failover: "64MB" });
+    await untilFinding(cluster, /^(watch|uncovered)$/);
+    assertMatch((await tryCtl(cluster, "status")).out, /Power\s+it\s+off[^]*synchronous_commit/);
+    assertMatch((await tryCtl(cluster, "failover --yes")).err, /--allow-data-loss/);
+    assertMatch((await tryCtl(cluster, "failover --allow-data-loss --yes")).err, /exceeds maximum_lag_on_failover/);
+    const forced = await tryCtl(cluster, "failover --allow-data-loss --ignore-lag --yes");
+    assertEquals(forced.code, 0, forced.err);
+    assertMatch(forced.err, /must be powered off/);
     const next = await cluster.opened(epoch, CHANGE_TIMEOUT_MS);
     const { rows } = await next.primary.query("select id from t order by id");
     assertEquals(rows, [["1"]]);
@@ -71,42 +74,31 @@ Deno.test("mode off gives up what maximum_lag_on_failover allows, by the cluster
     await setCluster(next.primary, { synchronous_mode: "quorum" });
     await cluster.settled();
     const [record] = await cluster.history();
-    assertMatch(record?.kind ?? "", /failover/);
+    assertEquals(record?.kind, "forced");
   }));
 
-Deno.test("in mode off, the guard lets a slow graceful shutdown of the primary finish", () =>
-  withPgCluster({ flags: { "postgresql-on-stop": "stop" } }, async (cluster) => {
-    const { primary } = await cluster.settled();
-    const standbys = await cluster.standbys();
-    await setCluster(primary, { synchronous_mode: "off" });
+Deno.test("R30: in mode off, silence neither replaces nor fences the primary, and a crash loses no commit", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    const standbys = await bothStandbys(cluster);
+    await setCluster(primary, { synchronous_mode: "off", failover_timeout: "2s" });
     await untilNobodyIsWaitedFor(cluster);
-    const { rows } = await primary.query("select pid from pg_stat_activity where backend_type = 'checkpointer'");
-    const checkpointer = Number(rows[0]?.[0]);
-    const [other, last] = standbys;
-    assert(other && last);
-    // No standby's agent stays, so there is no switchover.
-    await other.killAgent();
-    await until(async () => (await primary.agent.client.put("leader", "1")).kind === "ok" || null, {
-      what: "a leader",
-    });
-    sendSignal(checkpointer, "SIGSTOP");
-    const stopped = Promise.all([primary.agent.terminate(), last.agent.terminate()]);
-    await until(() => /received \w+ shutdown request/.test(primary.serverLog()) || null, { what: "it shuts down" });
-    await other.queryLocally("select pg_sleep(4)");
-    sendSignal(checkpointer, "SIGCONT");
-    await stopped;
-    assertNotMatch(primary.serverLog(), /immediate shutdown/);
-  }));
+    using session = await primary.connect();
+    await session.query("create table t (id int)");
 
-Deno.test("R30: in mode off, an agent that can't tell the cluster of its stop leaves no primary running", () =>
-  withPgCluster({ flags: { "postgresql-on-stop": "keep" } }, async (cluster) => {
-    const { primary } = await cluster.settled();
-    const standbys = await cluster.standbys();
-    await setCluster(primary, { synchronous_mode: "off" });
-    await untilNobodyIsWaitedFor(cluster);
-    await Promise.all(standbys.map((one) => one.killAgent()));
-    await primary.agent.terminate();
-    await primary.stopped();
+    primary.freeze();
+    await standbys[0].query("select pg_sleep(6)", CHANGE_TIMEOUT_MS);
+    primary.thaw();
+    await session.query("insert into t values (1)");
+
+    for (const standby of standbys) standby.freeze();
+    await session.query("select pg_sleep(6); insert into t values (2)", CHANGE_TIMEOUT_MS);
+    for (const standby of standbys) standby.thaw();
+    assertEquals((await cluster.opened()).epoch, epoch);
+
+    primary.killPostmaster();
+    const next = await cluster.opened(epoch);
+    assertEquals((await next.primary.query("select count(*) from t")).rows, [["2"]]);
   }));
 
 Deno.test("R30: in mode off, the primary keeps running after a stop that the cluster knows of", () =>

@@ -300,7 +300,7 @@ function runPolicy({ sim, node, agent, clock }: Scheduler, last: { name: string;
   if (name !== last.name) Object.assign(last, { name, sinceMs: clock.nowMs() });
   const { command, findings } = decide(state, {
     observations,
-    settings: { ...failoverDeadlines(ELECTION_TIMEOUT_MS, stallTimeoutMs(state)), maximumLagBytes: MAXIMUM_LAG_BYTES },
+    settings: failoverDeadlines(ELECTION_TIMEOUT_MS, stallTimeoutMs(state)),
     phaseMs: clock.nowMs() - last.sinceMs,
     raftMembers: [...sim.consensus.members],
     wallMs: Math.round(sim.world.nowMs),

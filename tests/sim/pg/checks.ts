@@ -267,7 +267,7 @@ function checkSealed({ nodes }: PgSim, epoch: number, copy: Copy): void {
 /** Checks on the nodes themselves that a sync rule's primary can no longer get k confirmations. */
 function checkCovered(sim: PgSim, rule: SyncRule, epoch: number, winner: SimPgNode): void {
   const { primary, standbys, required, number } = rule;
-  // Epochs before an uncovered grant have no guarantees (R30, R31).
+  // Epochs before an uncovered grant have no guarantees (R31).
   if (rule.epoch < sim.checks.voidBelow) return;
   const node = sim.nodes.get(primary.id);
   // The rule is covered if the primary's copy was replaced, or it pledged to a later epoch and was demoted.
@@ -292,7 +292,7 @@ function checkCovered(sim: PgSim, rule: SyncRule, epoch: number, winner: SimPgNo
   );
 }
 
-/** Drops the guarantees for the rows that an uncovered grant discards (R30, R31). */
+/** Drops the guarantees for the rows that an uncovered grant discards (R31). */
 function dropGuarantees(sim: PgSim, winner: SimPgNode, epoch: number): void {
   const { checks } = sim;
   checks.voidBelow = epoch;

@@ -242,7 +242,7 @@ export interface PgChecks {
   openEpoch: number;
   openLsn: number;
   openNode: SimPgNode | null;
-  /** The epoch of the last uncovered grant. Earlier epochs have no guarantees (R30, R31). */
+  /** The epoch of the last uncovered grant. Earlier epochs have no guarantees (R31). */
   voidBelow: number;
 }
 

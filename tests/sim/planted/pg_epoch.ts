@@ -190,7 +190,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
   {
     name: "pg_closed_by_its_files",
     wrong: "What an earlier agent wrote to be closed is taken for closed.",
-    standsFor: "R22, R28, R30",
+    standsFor: "R22, R28",
     edits: [{
       file: "pg/agent/server_files.ts",
       old: `this.loaded({ hba: "closing" });`,

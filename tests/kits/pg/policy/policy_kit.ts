@@ -36,7 +36,7 @@ export {
 } from "../cluster/state_kit.ts";
 
 /** An election timeout of 1 s, and a grace period of 3 s for a dead agent. */
-export const POLICY_SETTINGS: PolicySettings = { ...failoverDeadlines(1000, 5000), maximumLagBytes: 1000 };
+export const POLICY_SETTINGS: PolicySettings = failoverDeadlines(1000, 5000);
 
 /** The report of a standby of node 1 in epoch 1, at LSN 100. */
 export function report(id: MemberId, patch: Partial<AgentReport> = {}): AgentReport {
