@@ -18,6 +18,7 @@ await runNamedProgram("bench", import.meta.url, {
     "failover, switchover, power cut and clone of a large, busy database, against doing them by hand",
     "./operations/main.ts",
   ],
+  outages: ["which faults cause a failover, and the measured and reported downtime", "./outages/main.ts"],
   page: ["the page's speed, cost and memory", "./page/main.ts"],
   peers: ["the latency between two nodes", "./peers/main.ts"],
   raft: ["replicated puts and reads, against etcd", "./raft/main.ts"],
