@@ -105,9 +105,11 @@ export class Demo {
     )}`;
     await launchCluster(root, postgres, nodes, () => ({
       "cluster.name": "demo",
+      "cluster.failover_timeout": "1s",
       "api.token_file": tokenFile,
       "postgresql.hba.demo": `host all ${ROLE} ${HOST}/32 scram-sha-256`,
     }));
+    await say("The demo sets failover_timeout to 1 s; the default is 10 s");
     await say("Waiting for the nodes to elect a leader and create the database");
     await this.#createTable();
     this.#lastRowMs = performance.now();

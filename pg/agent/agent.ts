@@ -33,7 +33,7 @@ const STEP_REPORT_MS = 200;
 const RETRY = { firstMs: 50, maxMs: 2000 };
 /** How long a stop waits for running work. */
 const STOP_TIMEOUT_MS = 2000;
-/** A report is overdue after this part of an election timeout. One tick later it is still in time. */
+/** A report is overdue after this fraction of `staleMs`. One tick later it is still in time. */
 const OVERDUE = 0.55;
 /** The interval between checks that the registration is current. */
 const REGISTER_INTERVAL_MS = 500;
@@ -449,12 +449,12 @@ export class Agent {
 
   /** Runs the agent's timer. It waits neither for PostgreSQL nor for the disk. */
   async #beat(): Promise<void> {
-    const { options, scope: { signal } } = this.#ctx;
+    const { signal } = this.#ctx.scope;
     while (!signal.aborted) {
-      const intervalMs = delayToNextTick(this.#ctx.nowMs, options.electionTimeoutMs / 4);
-      await this.#ctx.pause(intervalMs);
+      const { staleMs } = this.#ctx.deadlines;
+      await this.#ctx.pause(delayToNextTick(this.#ctx.nowMs, staleMs / 4));
       if (signal.aborted) return;
-      const overdueMs = OVERDUE * options.electionTimeoutMs;
+      const overdueMs = OVERDUE * staleMs;
       this.#reports.measureCpuWait();
       this.#reports.repeat(overdueMs);
       this.#ctx.startOnce("ping", () => this.#observer.standby.pingUnattended(overdueMs));

@@ -4,10 +4,10 @@ import {
   type ClusterState,
   type FailoverDeadlines,
   failoverDeadlines,
+  failoverTimeoutMs,
   type MemberId,
   nameOf,
   roleName,
-  stallTimeoutMs,
   starvedMs,
 } from "../cluster/mod.ts";
 import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
@@ -29,6 +29,8 @@ const MIN_START_WEIGHT = 1 / 1024;
 export const OBSERVE_TIMEOUT_MS = 1000;
 /** The options of such a query. */
 export const BRIEFLY = { timeoutMs: OBSERVE_TIMEOUT_MS };
+/** An observation makes at most two such queries. */
+const MAX_OBSERVATION_MS = 2 * OBSERVE_TIMEOUT_MS;
 /** How long a peak of CPU wait time is remembered. */
 const REMEMBERED_MS = 10_000;
 
@@ -66,7 +68,7 @@ export class Context {
   }
 
   get deadlines(): FailoverDeadlines {
-    return failoverDeadlines(this.options.electionTimeoutMs, stallTimeoutMs(this.state));
+    return failoverDeadlines(this.options.electionTimeoutMs, failoverTimeoutMs(this.state));
   }
 
   get saved(): DurableState {
@@ -259,15 +261,15 @@ export class Reports {
   }
 
   /**
-   * Sends the last report again if the next is overdue, so that a slow query does not look like a dead node (R37). An
-   * agent that has not finished an observation for longer than a slow primary gets is as good as dead.
+   * Sends the last report again if the next is overdue, so that a slow query does not look like a dead node (R37). If an
+   * observation hangs for longer than its queries can take, the agent falls silent, and `failover_timeout` runs.
    */
   repeat(overdueMs: number): void {
-    const { nowMs, deadlines } = this.ctx;
+    const { nowMs } = this.ctx;
     const last = this.#last;
     if (last === null || nowMs - last.sentAtMs < overdueMs) return;
     if (
-      nowMs - last.madeAtMs > deadlines.stallMs + starvedMs(deadlines, this.cpuWait.worstMs)
+      nowMs - last.madeAtMs > MAX_OBSERVATION_MS + starvedMs(this.cpuWait.worstMs)
     ) return;
     this.send(last.report, last.madeAtMs);
   }

@@ -30,7 +30,7 @@ import {
   type WalEnd,
   yieldsForFullDisk,
 } from "../policy/mod.ts";
-import { BRIEFLY, type Context, OBSERVE_TIMEOUT_MS, type Reports, Stopwatch } from "./context.ts";
+import { BRIEFLY, type Context, OBSERVE_TIMEOUT_MS, type Reports } from "./context.ts";
 import type { ProbeTotals } from "./ports.ts";
 import type { ServerFiles } from "./server_files.ts";
 import { Standby } from "./standby.ts";
@@ -82,7 +82,7 @@ export class Observer {
   #slots: readonly string[] = [];
   #hungSinceMs: number | null = null;
   /** How long each member has not streamed from this primary, or has not moved although it is behind. */
-  readonly #waits = new Map<MemberId, Stopwatch>();
+  readonly #waits = new Map<MemberId, { readonly flushLsn: Lsn; readonly sinceMs: number }>();
   /** Whether somebody else has shut down the primary. */
   #isShutDownByHand = false;
   /** The oldest LSN of contiguous local WAL. It only grows, so a cached value never causes a needless clone. */
@@ -173,7 +173,7 @@ export class Observer {
   /** How long a standby may be silent. */
   #standbyLimitMs(): number {
     const { state, deadlines } = this.ctx;
-    return (state.phase.kind === "open" ? deadlines.standbyStallMs : deadlines.stallMs) + this.probe.extraMs;
+    return (state.phase.kind === "open" ? deadlines.standbyStallMs : deadlines.failoverMs) + this.probe.extraMs;
   }
 
   async #unanswering({ pid, isForeign }: Postmaster, error: unknown): Promise<ServerView> {
@@ -275,10 +275,13 @@ export class Observer {
         continue;
       }
       // A machine that has lost power keeps its walsender until that times out (R6).
-      const wait = this.#waits.get(id) ?? new Stopwatch();
+      // Only progress restarts the wait. Losing or reopening the connection does not.
+      const former = this.#waits.get(id);
+      const reachedLsn = own?.flushLsn ?? 0;
+      const wait = former && reachedLsn <= former.flushLsn ? former : { flushLsn: reachedLsn, sinceMs: nowMs };
       this.#waits.set(id, wait);
-      const ms = wait.unchangedMs(own?.flushLsn ?? null, nowMs);
-      if (!own || ms >= this.ctx.deadlines.silenceMs) absent.push({ id, ms });
+      const ms = nowMs - wait.sinceMs;
+      if (!own || ms >= this.ctx.deadlines.staleMs) absent.push({ id, ms });
     }
     const standbys = connected.map((one) =>
       absent.some(({ id }) => id === one.copy.id) ? { ...one, streaming: false } : one
@@ -436,12 +439,12 @@ class WriteProbe {
   }
 
   get isStalled(): boolean {
-    return this.ctx.nowMs - this.#unansweredSinceMs >= STALLED_AFTER * this.ctx.deadlines.silenceMs;
+    return this.ctx.nowMs - this.#unansweredSinceMs >= STALLED_AFTER * this.ctx.deadlines.staleMs;
   }
 
   /** What a deadline gets on top while processor time is short (R39). */
   get extraMs(): number {
-    return starvedMs(this.ctx.deadlines, this.reports.cpuWait.worstMs);
+    return starvedMs(this.reports.cpuWait.worstMs);
   }
 
   #measureCpuWait(): void {
@@ -475,7 +478,7 @@ class WriteProbe {
   /** Why no client can connect to this standby; null if that is not known. */
   whyUnreachable(): string | null {
     if (this.#cannotFork) return "The postmaster can't fork a process: raise the limit of processes, or free memory";
-    const limitMs = this.ctx.deadlines.stallMs;
+    const limitMs = this.ctx.deadlines.standbyPingMs;
     return this.silentMs < limitMs ? null : `The postmaster has answered no new connection for ${limitMs} ms or more`;
   }
 
@@ -485,7 +488,7 @@ class WriteProbe {
     const { server, deadlines, nowMs: startedAtMs } = ctx;
     // A server whose queue of connections is full looks like one that starts.
     if (server?.kind !== "standby" && server?.kind !== "starting" && this.silentMs === 0) return;
-    const timeoutMs = deadlines.stallMs + this.extraMs;
+    const timeoutMs = deadlines.standbyPingMs + this.extraMs;
     const stops = this.#stops;
     const answer = await ctx.pg.processes.ping(timeoutMs);
     this.#measureCpuWait();
@@ -505,7 +508,7 @@ class WriteProbe {
     this.silentMs = 0;
     this.#cannotFork = false;
     const { pg, ports, waker, nowMs: startedAtMs } = this.ctx;
-    const deadlineMs = (): number => this.ctx.deadlines.stallMs + this.extraMs;
+    const deadlineMs = (): number => this.ctx.deadlines.failoverMs + this.extraMs;
     const timeoutMs = deadlineMs();
     const stops = this.#stops;
     this.#unansweredSinceMs = Math.min(this.#unansweredSinceMs, startedAtMs);

@@ -1,11 +1,11 @@
 import { formatLsn, type Lsn, messageOf } from "../../base/mod.ts";
 import {
   type ConfigVersion,
+  failoverTimeoutMs,
   newestConfig,
   NO_SLOT_SETTINGS,
   PLACEHOLDER_LIST,
   type SlotSettings,
-  stallTimeoutMs,
 } from "../cluster/mod.ts";
 import {
   type Admission,
@@ -112,7 +112,7 @@ export class ServerFiles {
       ...login,
       ...others,
       synchronousStandbyNames: names,
-      stallTimeoutMs: stallTimeoutMs(state),
+      failoverTimeoutMs: failoverTimeoutMs(state),
     });
     if (next.hba !== former.hba) this.loginCheck.reset();
     this.written = next;

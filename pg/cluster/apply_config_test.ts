@@ -17,7 +17,7 @@ Deno.test("a configuration change applies only to the version that it is based o
   assertEquals(newestConfig(changed), {
     version: 2,
     parameters: { work_mem: "2MB" },
-    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
     hba: [],
     author: "ann",
     comment: "",
@@ -29,21 +29,21 @@ Deno.test("a configuration change applies only to the version that it is based o
 Deno.test("a configuration version puts its cluster settings in force", () => {
   const found1 = {
     ...bootstrapCommand(1, 1),
-    cluster: { maximumLagBytes: 500, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
+    cluster: { maximumLagBytes: 500, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
   } as const;
   const appointed = { type: "appoint", bootstrapNode: 1, after: 0 } as const;
   const bootstrapped = applyAccepted(registeredState(), appointed, found1);
   assertEquals(newestConfig(bootstrapped)?.cluster, {
     synchronousMode: "quorum",
     maximumLagBytes: 500,
-    stallTimeoutMs: 5000,
+    failoverTimeoutMs: 5000,
     kvQuotaBytes: 1 << 26,
   });
   assertEquals(bootstrapped.maximumLagBytes, 500);
   const cluster = {
     synchronousMode: "off",
     maximumLagBytes: 900,
-    stallTimeoutMs: 5000,
+    failoverTimeoutMs: 5000,
     kvQuotaBytes: 1 << 26,
   } as const;
   const changed = applyAccepted(bootstrapped, {

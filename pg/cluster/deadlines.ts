@@ -2,46 +2,52 @@
 import { newestConfig } from "./apply_config.ts";
 import type { ClusterState } from "./types.ts";
 
-export const DEFAULT_STALL_TIMEOUT_MS = 5000;
+export const DEFAULT_FAILOVER_TIMEOUT_MS = 10_000;
 
 /** The longer the queue, the more often a login or a commit waits in it: once for each so much of the wait. */
 const WAIT_STEP_MS = 10;
-const MAX_STARVED_STALLS = 16;
+const MAX_STARVED_MS = 80_000;
 
-export function stallTimeoutMs(state: ClusterState): number {
-  return newestConfig(state)?.cluster.stallTimeoutMs ?? DEFAULT_STALL_TIMEOUT_MS;
+/** The cluster's `failover_timeout`. A node that does not know the configuration yet uses the default. */
+export function failoverTimeoutMs(state: ClusterState): number {
+  return newestConfig(state)?.cluster.failoverTimeoutMs ?? DEFAULT_FAILOVER_TIMEOUT_MS;
 }
 
 export type FailoverDeadlines = Readonly<ReturnType<typeof failoverDeadlines>>;
 
-/** What is silent is measured in `election_timeout`, and what is slow but alive in `stall_timeout`. */
+/**
+ * Decisions that terminate sessions or lower durability derive from `failover_timeout`. `election_timeout` governs only
+ * cheap, reversible ones, and is a lower bound where a Raft election must fit in.
+ */
 // deno-lint-ignore explicit-function-return-type explicit-module-boundary-types -- The table is its own type.
-export function failoverDeadlines(electionMs: number, stallMs: number) {
+export function failoverDeadlines(electionMs: number, failoverMs: number) {
   return {
-    /** A silent agent, standby or stream of WAL counts as lost (R6, R7). */
-    silenceMs: electionMs,
-    /** A primary closes itself without a leader and without acknowledgements. An election must fit in (R28). */
-    syncFenceMs: 3 * electionMs,
+    /** A report, or a standby's progress, no longer counts as current for status and for routing new readers. */
+    staleMs: Math.min(electionMs, failoverMs),
+    /** A primary that has failed continuously is replaced, or continues without its standby (R6, R7, R9, R40). */
+    failoverMs,
+    /** A primary with neither a leader nor confirmed commits rejects clients. An election must fit in after an outage (R28). */
+    fenceMs: Math.max(failoverMs, electionMs) + 2 * electionMs,
     /** PostgreSQL runs without its agent, which may be restarting (R7, R8). */
-    agentGraceMs: Math.max(3000, 3 * electionMs),
-    /** A primary does not answer, or a winner's barrier fails (R39, R49). */
-    stallMs,
+    agentGraceMs: Math.max(3000, 3 * electionMs, failoverMs),
+    /** A standby that accepts no connection gets no new readers (R9). */
+    standbyPingMs: Math.min(5000, failoverMs),
     /** A standby of an open primary does not answer. Its crash recovery would cost more than waiting (R9). */
-    standbyStallMs: 2 * stallMs,
+    standbyStallMs: 2 * failoverMs,
     /** A winner in another site lacks standbys, and the former site takes over again (R47). */
-    siteSwitchMs: 2 * stallMs,
+    siteSwitchMs: Math.max(10_000, failoverMs),
     /** One try to promote. */
-    promotionMs: Math.max(10_000, stallMs),
+    promotionMs: Math.max(10_000, failoverMs),
     /** A winner makes no progress in replay or startup, as on a hung disk, and another is chosen. */
-    takeoverNoProgressMs: Math.max(15_000, stallMs),
+    takeoverNoProgressMs: Math.max(15_000, failoverMs),
     /** The barrier times out although enough standbys stream. */
-    slowBarrierMs: Math.max(60_000, stallMs),
+    slowBarrierMs: Math.max(60_000, failoverMs),
     /** A member whose agent is up has not sealed, and the old primary wins without it (R38). */
-    evidenceMs: Math.max(60_000, stallMs),
+    evidenceMs: Math.max(60_000, failoverMs),
     /** A primary restarts in its place, and a standby takes over instead. */
-    restartMs: Math.max(60_000, stallMs),
+    restartMs: Math.max(60_000, failoverMs),
     /** One read of WAL from another member or the archive (R16, R43). */
-    walFetchMs: Math.max(60_000, stallMs),
+    walFetchMs: Math.max(60_000, failoverMs),
     /** A stopped member delays its start, whose I/O would slow down the seals and the takeover on a shared disk. */
     startDelayMs: 300,
     /** The same after the grant, if the others can confirm the barrier. A busy database takes longer to promote. */
@@ -85,6 +91,6 @@ export const SWITCHOVER = {
  * The time that a server gets beyond its deadline if its postmaster waits for a processor. The load would follow a
  * failover, and starve the next primary too (R39).
  */
-export function starvedMs({ stallMs }: FailoverDeadlines, cpuWaitMs = 0): number {
-  return Math.min(cpuWaitMs * cpuWaitMs / WAIT_STEP_MS, MAX_STARVED_STALLS * stallMs);
+export function starvedMs(cpuWaitMs = 0): number {
+  return Math.min(cpuWaitMs * cpuWaitMs / WAIT_STEP_MS, MAX_STARVED_MS);
 }

@@ -1,10 +1,22 @@
-import { assert } from "@std/assert";
+import { assert, assertEquals } from "@std/assert";
 import { failoverDeadlines } from "./deadlines.ts";
 
 Deno.test("no step of a takeover gets less time than a slow primary (R39)", () => {
-  for (const stallMs of [1000, 5000, 600_000]) {
-    const all = failoverDeadlines(1000, stallMs);
+  for (const failoverMs of [1000, 5000, 600_000]) {
+    const all = failoverDeadlines(1000, failoverMs);
     const steps = [all.promotionMs, all.takeoverNoProgressMs, all.slowBarrierMs, all.restartMs, all.walFetchMs];
-    assert(Math.min(...steps) >= stallMs);
+    assert(Math.min(...steps) >= failoverMs);
+  }
+});
+
+Deno.test("self-fencing and the grace period follow failover_timeout, and leave time for an election (R8, R28)", () => {
+  const cases = [
+    { electionMs: 1000, failoverMs: 1000, expected: [3000, 3000] },
+    { electionMs: 1000, failoverMs: 10_000, expected: [12_000, 10_000] },
+    { electionMs: 5000, failoverMs: 1000, expected: [15_000, 15_000] },
+  ];
+  for (const { electionMs, failoverMs, expected } of cases) {
+    const { fenceMs, agentGraceMs } = failoverDeadlines(electionMs, failoverMs);
+    assertEquals([fenceMs, agentGraceMs], expected);
   }
 });

@@ -145,7 +145,7 @@ export interface ClusterSettings {
   /** How much WAL mode `off` may lose in a forced failover. */
   readonly maximumLagBytes: number;
   /** How long a primary that is slow but alive gets before it is replaced (R39). */
-  readonly stallTimeoutMs: number;
+  readonly failoverTimeoutMs: number;
   /** How much memory keys may take, and how much of the replicated log is kept. */
   readonly kvQuotaBytes: number;
   /** With `zone`, every acknowledged commit is in two zones (R45). */

@@ -88,7 +88,7 @@ export interface ServerFileSettings extends ReplicationLogin {
   /** The roles that `repair` admits, where pg_ident.conf must name each. */
   readonly roles?: readonly string[];
   /** The replication timeout for a silent peer (R39). */
-  readonly stallTimeoutMs: number;
+  readonly failoverTimeoutMs: number;
   /** The settings for failover slots; absent if there are none. */
   readonly slots?: SlotSettings;
 }
@@ -164,20 +164,20 @@ export class ConfigFiles {
 
   /** The settings that can change while the server runs, last in postgresql.auto.conf (R27). */
   #ownedSettings(
-    { upstream, stallTimeoutMs, synchronousStandbyNames, slots = NO_SLOT_SETTINGS }: ServerFileSettings,
+    { upstream, failoverTimeoutMs, synchronousStandbyNames, slots = NO_SLOT_SETTINGS }: ServerFileSettings,
   ): Map<string, string> {
     const sendsFeedback = slots.sendsFeedback || TRUE_SETTING.test(this.#parameters.get("hot_standby_feedback") ?? "");
     const canSync = this.#options.binaries.major >= SLOT_SYNC_MAJOR;
     // Only the slot sync worker uses `dbname`. It is always set, because changing it would restart the stream.
     const source = upstream &&
-      { ...this.conninfo(upstream, upstream.applicationName, stallTimeoutMs), ...canSync && { dbname: "postgres" } };
+      { ...this.conninfo(upstream, upstream.applicationName, failoverTimeoutMs), ...canSync && { dbname: "postgres" } };
     const settings = new Map([
       ["primary_conninfo", source ? conninfo(source) : ""],
       ["primary_slot_name", upstream?.slotName ?? ""],
       ["synchronous_standby_names", synchronousStandbyNames],
-      ["wal_receiver_timeout", showDuration(stallTimeoutMs)],
+      ["wal_receiver_timeout", showDuration(failoverTimeoutMs)],
       // The standby times out first, so that its report decides (R40).
-      ["wal_sender_timeout", showDuration(2 * stallTimeoutMs)],
+      ["wal_sender_timeout", showDuration(2 * failoverTimeoutMs)],
       ["hot_standby_feedback", sendsFeedback ? "on" : "off"],
       ["log_destination", logDestination(this.#parameters)],
       ...STEADY_SETTINGS,

@@ -30,7 +30,15 @@ import {
   plannedStopOf,
   routerPatienceMs,
 } from "./planned_stop.ts";
-import { isMet, isUnheard, type PolicyFinding, type PolicyInput, type PrimaryReport } from "./report.ts";
+import {
+  type AgentReport,
+  currentReport,
+  isMet,
+  isUnheard,
+  type PolicyFinding,
+  type PolicyInput,
+  type PrimaryReport,
+} from "./report.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
 const CAUGHT_UP_BYTES = 1 << 20;
@@ -194,11 +202,8 @@ function wantedZoneRule(
   input: PolicyInput,
 ): ProposedRule {
   const confirms = (copy: Copy): boolean => {
-    if (hasCopy(rule.standbys, copy)) {
-      const isSilent = isUnheard(copy.id, input) && primary.absent.some(({ id }) => id === copy.id);
-      return !isSilent && !isLost(copy, primary, input);
-    }
-    if (isUnheard(copy.id, input)) return false;
+    if (hasCopy(rule.standbys, copy)) return !isLost(copy, primary, input);
+    if (isUnheard(copy.id, input, input.settings.staleMs)) return false;
     return primary.isUnresponsive
       ? input.observations.get(copy.id)?.report?.following?.streaming === true
       : isCaughtUp(primary, copy);
@@ -225,15 +230,22 @@ function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean
   const { observations, settings } = input;
   // A primary that hangs cuts off its standby. Under a rule without it, that standby could not take over (R6).
   if (primary.isStalled && observations.get(copy.id)?.agent === "alive") return false;
+  const following = observations.get(copy.id)?.report?.following;
+  const isCutOff = (following?.unreachedMs ?? 0) >= settings.failoverMs;
   // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
-  if (primary.isUnresponsive) {
-    const following = observations.get(copy.id)?.report?.following;
-    return isUnheard(copy.id, input) || !following || following.unreachedMs >= settings.silenceMs;
-  }
+  if (primary.isUnresponsive) return isUnheard(copy.id, input) || !following || isCutOff;
   const absent = primary.absent.find(({ id }) => id === copy.id);
   if (!absent) return false;
-  const isGone = observations.get(copy.id)?.agent === "gone";
-  return isGone || absent.ms >= settings.silenceMs;
+  const isConnected = primary.standbys.some((standby) => isSameCopy(standby.copy, copy));
+  // A quick restart of the standby does not lower durability.
+  const staysStopped = absent.ms >= settings.staleMs && isStopped(currentReport(observations, copy.id));
+  const isDown = !isConnected && (isUnheard(copy.id, input) || staysStopped);
+  return isDown || isCutOff || absent.ms >= settings.failoverMs;
+}
+
+/** Whether a standby's own agent reports that it is stopped or being rebuilt. Unlike silence, that is proof. */
+function isStopped(report: AgentReport | null): boolean {
+  return report !== null && ["stopped", "failed", "rewinding", "cloning"].includes(report.state);
 }
 
 /** Removes a member that has left the Raft group, once no sync rule names it. */

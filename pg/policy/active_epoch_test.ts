@@ -126,14 +126,20 @@ Deno.test("one rule change runs at a time, unless it can't finish (R18)", () => 
 Deno.test("of two data members the survivor goes on alone in mode quorum, and waits in mode strict (R6)", () => {
   const absent = (ms: number): Partial<PrimaryReport> => ({ standbys: [], absent: [{ id: 2, ms }] });
   const gone = { 2: unheard("gone", 5) };
-  assertEquals(proposed(two(), absent(999)), null);
-  assertEquals(proposed(two(), absent(1000)), [0, []]);
+  assertEquals(proposed(two(), absent(4999)), null);
+  assertEquals(proposed(two(), absent(5000)), [0, []]);
   assertEquals(proposed(two(), absent(5), gone), [0, []]);
   assertEquals(proposed(two(undefined, "strict"), absent(9000), gone), null);
 });
 
+Deno.test("of two database nodes, a standby that is cut off is dropped instead of promoted (R6, R40)", () => {
+  const following = { epoch: 1, upstream: 1, streaming: false, silentMs: 5000, refused: false, unreachedMs: 5000 };
+  const absent = { standbys: [], absent: [{ id: 2, ms: 4500 }] };
+  assertEquals(proposed(two(), absent, { 2: alive(report(2, { following })) }), [0, []]);
+});
+
 Deno.test("a primary that stalls itself keeps the standby that could replace it (R6)", () => {
-  const stalled = { isStalled: true, standbys: [], absent: [{ id: 2, ms: 1000 }] } as const;
+  const stalled = { isStalled: true, standbys: [], absent: [{ id: 2, ms: 5000 }] } as const;
   assertEquals(proposed(two(), stalled), null);
   assertEquals(proposed(two(), { ...stalled, isUnresponsive: true }), null);
   assertEquals(proposed(two(), stalled, { 2: unheard("gone", 5) }), [0, []]);
@@ -150,7 +156,7 @@ Deno.test("the degraded rule goes back to one standby when it has caught up (R6)
 
 Deno.test("a standby that dies while the rule goes back to it stops no writes (R6, R18)", () => {
   const returning = two([rule([], 0), rule([2], 1, { number: 2 })]);
-  const absent = { standbys: [], absent: [{ id: 2, ms: 1000 }] };
+  const absent = { standbys: [], absent: [{ id: 2, ms: 5000 }] };
   assertEquals(proposed(returning, absent), [0, []]);
   const again = applyAccepted(returning, { type: "propose_rule", epoch: 1, replaces: 2, standbys: [], required: 0 });
   // Nobody but the primary covers what it may have let through meanwhile (R1).
@@ -167,7 +173,7 @@ Deno.test("one of two initial members continues alone if the other dies before i
   const none = { standbys: [], absent: [{ id: 2, ms: 60_000 }] };
   assertEquals(proposed(state, none), null);
   assertEquals(proposed(state, none, { 2: unheard("gone", 5) }), [0, []]);
-  assertEquals(proposed(state, none, { 2: unheard("silent", 1000) }), [0, []]);
+  assertEquals(proposed(state, none, { 2: unheard("silent", 5000) }), [0, []]);
   const strict: ClusterState = { ...state, mode: "strict" };
   assertEquals(proposed(strict, none, { 2: unheard("gone", 5) }), null);
 });

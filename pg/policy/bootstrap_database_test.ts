@@ -67,14 +67,14 @@ Deno.test("a bootstrap node that is lost is replaced, one that works is not (R34
   const of = state(4);
   const busy = empty(1, { state: "starting" });
   assertEquals(appointed({ ...rest, 1: busy }, of), null);
-  assertEquals(appointed({ ...rest, 1: unheard("silent", 1999) }, of), null);
-  assertEquals(appointed({ ...rest, 1: unheard("silent", 2000) }, of), [2, 4]);
+  assertEquals(appointed({ ...rest, 1: unheard("silent", 4999) }, of), null);
+  assertEquals(appointed({ ...rest, 1: unheard("silent", 5000) }, of), [2, 4]);
   assertEquals(appointed({ ...rest, 1: unheard("gone", 5) }, of), [2, 4]);
   const failed = empty(1, { state: "failed" });
   assertEquals(appointed({ ...rest, 1: failed }, of), [2, 4]);
   assertEquals(appointed({ 1: failed }, of), null);
-  assertEquals(appointed(rest, of, 1999), null);
-  assertEquals(appointed(rest, of, 2000), [2, 4]);
+  assertEquals(appointed(rest, of, 4999), null);
+  assertEquals(appointed(rest, of, 5000), [2, 4]);
 });
 
 Deno.test("a bootstrap node whose attempt failed is appointed again if no other member is left (R34)", () => {

@@ -265,7 +265,7 @@ export function awaitedEvidence(
   if (phaseMs >= settings.evidenceMs) return [];
   return [...state.members.values()].filter(({ id, incarnation, stopped }) => {
     const seen = observations.get(id);
-    const isUp = seen?.isStarting || (seen?.absentMs ?? phaseMs) < settings.silenceMs && seen?.agent !== "gone";
+    const isUp = seen?.isStarting || (seen?.absentMs ?? phaseMs) < settings.staleMs && seen?.agent !== "gone";
     const report = currentReport(observations, id);
     const hasNothing = report && (report.sealed === epoch || report.incarnation === null || report.state === "failed");
     return incarnation !== null && !stopped && isUp && !hasNothing && !sealed.some(({ member }) => member.id === id);

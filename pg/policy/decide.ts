@@ -64,9 +64,12 @@ function decideWithPrimary(
   input: PolicyInput,
 ): Decision {
   const assessment = assessPrimary(state, input);
-  if (assessment.kind !== "lost") {
+  if (assessment.kind !== "lost" || assessment.reason === "unreachable") {
     const { command, findings } = decideActiveEpoch(state, phase, input);
-    return { command, findings: [assessment, ...findings] };
+    // If the primary may continue without the standbys that cannot reach it, that costs no session (R6, R45).
+    if (assessment.kind !== "lost" || command?.type === "propose_rule") {
+      return { command, findings: [assessment, ...findings] };
+    }
   }
   const { reason, detail, cause, lostMs } = assessment;
   const primary = primaryId(state);
@@ -98,7 +101,7 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
   const able = bootstrapCandidates(state, input);
   if (phase.kind === "bootstrapping") {
     const { bootstrapNode, attempt } = phase;
-    const isLost = isUnheard(bootstrapNode, input, 2) ||
+    const isLost = isUnheard(bootstrapNode, input, input.settings.agentGraceMs) ||
       input.observations.get(bootstrapNode)?.report?.state === "failed";
     if (!isLost) return wait({ kind: "initializing", member: bootstrapNode });
     const next = able.find((id) => id !== bootstrapNode);

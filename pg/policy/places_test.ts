@@ -32,7 +32,7 @@ function zoned(
   const members = membersById(
     ...nodes.filter(({ id }) => !/[A-Z]/.test(letters.charAt(id - 1))).map(({ id, zone }) => member(id, { zone })),
   );
-  const cluster = { synchronousMode: mode, survive, maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 0 };
+  const cluster = { synchronousMode: mode, survive, maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 0 };
   return [
     addConfig(openState({ members }), { cluster, parameters: {}, hba: [], author: "", comment: "", atMs: 0 }),
     nodes,

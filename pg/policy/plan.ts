@@ -2,7 +2,7 @@ import { type ClusterPhase, type ClusterState, type Epoch, grantOf, isSameCopy, 
 import { hasData, idle, localCopy, stopBrokenServer, underWay } from "./local_copy.ts";
 import { planFirst, planRestart, planTask, planUpkeep } from "./plan_chores.ts";
 import { planFollowing } from "./plan_following.ts";
-import { isFenced, planPrimary } from "./plan_primary.ts";
+import { FENCE, isFenced, planPrimary } from "./plan_primary.ts";
 import { isShutDown, planSealing } from "./plan_sealing.ts";
 import { planUpgrade } from "./upgrade.ts";
 import { type AgentStep, isWaiting, type LocalView } from "./view.ts";
@@ -52,9 +52,7 @@ function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
   }
   if (view.isFirst && mayStartUnconfirmed(state, view)) return { kind: "start" };
   const isOpen = server.kind === "primary" && rendered.hba !== "closed";
-  return isOpen && isFenced(state, view)
-    ? { kind: "close", why: "no standby confirms commits and there is no Raft leader" }
-    : idle("no_leader");
+  return isOpen && isFenced(state, view) ? FENCE : idle("no_leader");
 }
 
 /**

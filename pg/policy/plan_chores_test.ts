@@ -29,7 +29,7 @@ function stepsOf(state: ClusterState, view: LocalView): string[] {
 }
 
 Deno.test("without a confirmed state, an agent only starts a standby once, guards and fences (R15, R28)", () => {
-  const isolated = { sinceLeaderContactMs: 3000, unacknowledgedMs: 3000 };
+  const isolated = { sinceLeaderContactMs: 7000, unacknowledgedMs: 7000 };
   const table: [LocalView, string[]][] = [
     [testView(2, { standing: "unconfirmed", server: cutStandby() }), ["idle"]],
     [testView(2, { standing: "unconfirmed", server: STOPPED, isFirst: true }), ["start"]],

@@ -15,6 +15,12 @@ import {
 import { isShutDown } from "./plan_sealing.ts";
 import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
+/** The step with which an isolated primary rejects clients. The agent logs its reason (R28). */
+export const FENCE: AgentStep = {
+  kind: "close",
+  why: "self-fencing, because no standby confirms commits and there is no Raft leader",
+};
+
 /** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
 export function planPrimary(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
   const { server } = view;
@@ -136,7 +142,7 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
 /** An isolated primary closes itself to clients when that costs no writes (R28). */
 function planFence(state: ClusterState, view: LocalView, server: PrimaryServer): AgentStep | null {
   if (!isFenced(state, view)) return null;
-  return view.rendered.hba !== "closed" || server.sessions > 0 ? { kind: "close" } : idle("fenced");
+  return view.rendered.hba !== "closed" || server.sessions > 0 ? FENCE : idle("fenced");
 }
 
 /** Applies the newest sync rule and proves it with a barrier before anything depends on it (R18, R20). */
@@ -169,5 +175,5 @@ export function isFenced(state: ClusterState, view: LocalView): boolean {
   const { sinceLeaderContactMs, unacknowledgedMs, deadlines } = view;
   const rule = newestRule(state);
   if (rule?.required === 0) return false;
-  return sinceLeaderContactMs >= deadlines.syncFenceMs && unacknowledgedMs >= deadlines.syncFenceMs;
+  return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= deadlines.fenceMs;
 }

@@ -98,10 +98,10 @@ Deno.test("a changed rule is applied and passes a barrier before the others are 
 
 Deno.test("an isolated primary closes, and opens again when contact returns (R28)", () => {
   const at = (patch: ViewPatch): AgentStep["kind"] => nextStepKind(openState(), primaryTestView(patch));
-  const cut = { sinceLeaderContactMs: 3000, unacknowledgedMs: 3000 };
+  const cut = { sinceLeaderContactMs: 7000, unacknowledgedMs: 7000 };
   assertEquals(at(cut), "close");
-  assertEquals(at({ ...cut, unacknowledgedMs: 2999 }), "idle");
-  assertEquals(at({ ...cut, sinceLeaderContactMs: 2999 }), "idle");
+  assertEquals(at({ ...cut, unacknowledgedMs: 6999 }), "idle");
+  assertEquals(at({ ...cut, sinceLeaderContactMs: 6999 }), "idle");
   const closed = { rendered: { hba: "closed", rule: 1 } } as const;
   assertEquals(at({ ...cut, ...closed }), "idle");
   assertEquals(at({ ...cut, ...closed, server: primaryServer({ sessions: 1 }) }), "close");
@@ -111,7 +111,7 @@ Deno.test("an isolated primary closes, and opens again when contact returns (R28
 Deno.test("a close that an earlier agent began is completed, and opening needs a barrier (R24, R28)", () => {
   const at = (patch: ViewPatch): AgentStep["kind"] =>
     nextStepKind(openState(), primaryTestView({ rendered: { hba: "closing", rule: 1 }, ...patch }));
-  assertEquals(at({ sinceLeaderContactMs: 3000, unacknowledgedMs: 3000 }), "close");
+  assertEquals(at({ sinceLeaderContactMs: 7000, unacknowledgedMs: 7000 }), "close");
   assertEquals(at({ barrier: 0 }), "barrier");
   assertEquals(at({}), "open");
 });

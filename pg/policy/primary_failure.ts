@@ -6,6 +6,7 @@ import {
   type Copy,
   copyOf,
   currentPrimary,
+  type DataMember,
   type EpochEndReason,
   isSameCopy,
   type MemberId,
@@ -27,7 +28,9 @@ export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryA
   const primary = currentPrimary(state);
   if (!primary) return { kind: "fine" };
   const seen = input.observations.get(primary.id);
-  if (seen?.agent === "alive") return assessAlive(state, primary, seen, input);
+  if (seen?.agent === "alive" && seen.silentMs < input.settings.failoverMs) {
+    return assessAlive(state, primary, seen, input);
+  }
   return assessUnheard(state, primary, seen ?? null, input);
 }
 
@@ -61,7 +64,7 @@ function assessAlive(
     };
   }
   const lostMs = unreachedMs(state, primary, input);
-  if (lostMs < input.settings.stallMs + starvedMs(input.settings, report.cpuWaitMs)) return { kind: "fine" };
+  if (lostMs < input.settings.failoverMs + starvedMs(report.cpuWaitMs)) return { kind: "fine" };
   const { host = "", port = 0 } = state.members.get(member) ?? {};
   // If its own agent gets no answer either, the network is not to blame.
   const isHung = report.primary?.isUnresponsive ?? false;
@@ -83,6 +86,15 @@ function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): b
     couldCoverWithout(state, winner, input);
 }
 
+/** The standbys that could be promoted now. */
+function successorsOf(state: ClusterState, primary: Copy, { observations }: PolicyInput): DataMember[] {
+  return [...state.members.values()].filter((member) => {
+    const report = currentReport(observations, member.id);
+    if (member.id === primary.id || !isEligible(member) || report?.role !== "standby") return false;
+    return report.position !== null && !report.isKept;
+  });
+}
+
 /**
  * A primary that is alive is stopped only if another member can take over (R39). A winner that can't open also stays
  * if the failure follows the data: all possible successors have failed in the same way since the last opening, or the
@@ -94,11 +106,7 @@ function unlessIrreplaceable(
   input: PolicyInput,
   loss: Extract<PrimaryAssessment, { kind: "lost" }>,
 ): PrimaryAssessment {
-  const successors = [...state.members.values()].filter((member) => {
-    const report = currentReport(input.observations, member.id);
-    return member.id !== primary.id && isEligible(member) && report?.role === "standby" && report.position !== null &&
-      !report.isKept;
-  });
+  const successors = successorsOf(state, primary, input);
   const hasSuccessor = successors.length > 0;
   if (loss.reason === "open_failed" || loss.reason === "unreachable") {
     const alike = failuresSinceOpening(state).filter(({ reason, cause }) =>
@@ -133,7 +141,10 @@ function unreachedMs(state: ClusterState, primary: Copy, { observations }: Polic
   return times[rule.required - 1] ?? 0;
 }
 
-/** The primary's agent is gone or silent. That is a failure only if WAL has stopped too, or if it lasts (R7 b, c). */
+/**
+ * The primary's agent is down or unreachable, so the standbys' reports decide (R7 b, c). Proof that PostgreSQL is down
+ * counts at once. Silence counts after `failover_timeout`, and only if a standby could take over.
+ */
 function assessUnheard(
   state: ClusterState,
   primary: Copy,
@@ -145,12 +156,10 @@ function assessUnheard(
   const isGone = seen?.agent === "gone";
   const member = primary.id;
   const watch = { kind: "watch", isGone, silentMs } as const;
-  if (!isGone && silentMs < settings.silenceMs) {
-    return { ...watch, why: "too_early" };
-  }
-  if (!couldCoverWithout(state, primary, input)) {
-    return { ...watch, why: "uncovered" };
-  }
+  const stream = streamState(state, primary, input);
+  const isDown = stream.kind === "refused";
+  if (!isGone && !isDown && silentMs < settings.failoverMs) return { ...watch, why: "too_early" };
+  if (!couldCoverWithout(state, primary, input)) return { ...watch, why: "uncovered" };
   if (state.phase.kind === "granted") {
     return {
       kind: "lost",
@@ -159,54 +168,46 @@ function assessUnheard(
       lostMs: silentMs,
     };
   }
-  const wal = walState(state, primary, input);
-  const isAway = state.members.get(primary.id)?.away ?? false;
-  if (wal.kind === "stopped") {
+  if (!isDown && successorsOf(state, primary, input).length === 0) return { ...watch, why: "uncovered" };
+  const lostMs = stream.kind === "unseen" ? silentMs : Math.min(silentMs, stream.silentMs);
+  if (isDown || stream.kind === "followed" && lostMs >= settings.failoverMs) {
     return {
       kind: "lost",
-      reason: isGone && wal.refused ? "node_gone" : "node_silent",
+      reason: isDown ? "node_gone" : "node_silent",
       detail: { kind: "wal_stopped", member, isGone },
-      lostMs: Math.min(silentMs, wal.silentMs),
+      lostMs,
     };
   }
-  if (isAway) return { ...watch, why: "away" };
+  if (state.members.get(primary.id)?.away) return { ...watch, why: "away" };
+  // If the stream has fallen silent too, the whole machine is unreachable, and its timeout is still running.
+  if (stream.kind === "followed" && stream.silentMs >= silentMs - settings.staleMs) {
+    return { ...watch, why: "too_early" };
+  }
   const absentMs = seen?.absentMs ?? input.phaseMs;
-  if (absentMs >= settings.agentGraceMs) {
-    return {
-      kind: "lost",
-      reason: "agent_gone",
-      detail: { kind: "agent_absent", member, ms: silentMs },
-      lostMs: silentMs,
-    };
-  }
-  return { ...watch, why: wal.kind };
+  if (absentMs < settings.agentGraceMs) return { ...watch, why: stream.kind === "unseen" ? "unseen" : "flows" };
+  return { kind: "lost", reason: "agent_gone", detail: { kind: "agent_absent", member, ms: silentMs }, lostMs };
 }
 
-type WalState =
-  | { readonly kind: "stopped"; readonly refused: boolean; readonly silentMs: number }
-  | { readonly kind: "flows" | "unseen" };
+/** What the reachable standbys see of the primary. `silentMs` is the age of its last message to any of them. */
+type StreamState =
+  /** Its port refuses connections, and no WAL arrives anywhere. */
+  | { readonly kind: "refused"; readonly silentMs: number }
+  | { readonly kind: "followed"; readonly silentMs: number }
+  /** No reachable standby is configured to follow it. */
+  | { readonly kind: "unseen" };
 
-/** Whether WAL from the primary still arrives at any reachable standby (R7 b). */
-function walState(state: ClusterState, primary: Copy, { observations, settings }: PolicyInput): WalState {
-  const { phase } = state;
-  let asked = 0;
-  let refused = true;
-  let leastSilentMs = Infinity;
-  for (const member of state.members.values()) {
-    const seen = observations.get(member.id);
-    if (member.id === primary.id || seen?.agent !== "alive") continue;
-    const following = seen.report?.following;
-    if (!following || following.upstream !== primary.id) continue;
-    if (phase.kind === "open" && following.epoch !== phase.epoch) continue;
-    asked += 1;
-    const silentMs = following.silentMs + seen.reportMs;
-    const isCut = !following.streaming && following.refused;
-    if (!isCut && silentMs < settings.silenceMs) return { kind: "flows" };
-    refused &&= isCut;
-    leastSilentMs = Math.min(leastSilentMs, silentMs);
-  }
-  if (asked === 0) return { kind: "unseen" };
-  return { kind: "stopped", refused, silentMs: leastSilentMs };
+function streamState(state: ClusterState, primary: Copy, { observations, settings }: PolicyInput): StreamState {
+  const streams = [...observations].flatMap(([id, { reportMs }]) => {
+    const following = state.members.has(id) ? currentReport(observations, id)?.following : null;
+    if (following?.upstream !== primary.id || following.epoch !== activeEpoch(state)) return [];
+    return { isRefused: !following.streaming && following.refused, silentMs: following.silentMs + reportMs };
+  });
+  if (streams.length === 0) return { kind: "unseen" };
+  // One refusal is enough: a killed container refuses connections only until its address is removed.
+  const isRefused = streams.some(({ isRefused }) => isRefused);
+  const isFlowing = streams.some(({ isRefused, silentMs }) => !isRefused && silentMs < settings.staleMs);
+  const silentMs = Math.min(...streams.map(({ silentMs }) => silentMs));
+  return { kind: isRefused && !isFlowing ? "refused" : "followed", silentMs };
 }
 
 /**

@@ -5,7 +5,7 @@ import { redactParameterValues } from "./report_of.ts";
 Deno.test("redactParameterValues() removes only parameter values from a server's message", () => {
   const base = {
     version: 1,
-    cluster: { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
     hba: [],
     author: "",
     comment: "",

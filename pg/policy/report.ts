@@ -390,12 +390,12 @@ export function wait(...findings: PolicyFinding[]): Decision {
 }
 
 /**
- * Whether a member's agent is gone, or has been silent for so many timeouts. A new leader may have no observation yet, and
+ * Whether a member's agent is gone, or has been silent for a timeout. A new leader may have no observation yet, and
  * counts from the beginning of the phase.
  */
-export function isUnheard(id: MemberId, { observations, settings, phaseMs }: PolicyInput, timeouts = 1): boolean {
-  const seen = observations.get(id);
-  return seen?.agent === "gone" || (seen?.silentMs ?? phaseMs) >= timeouts * settings.silenceMs;
+export function isUnheard(id: MemberId, input: PolicyInput, timeoutMs = input.settings.failoverMs): boolean {
+  const seen = input.observations.get(id);
+  return seen?.agent === "gone" || (seen?.silentMs ?? input.phaseMs) >= timeoutMs;
 }
 
 /** A member's report as evidence: null once its agent has been silent for an election timeout. */

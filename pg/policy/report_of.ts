@@ -165,8 +165,8 @@ export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryF
     return { reason: "takeover_failed", detail: { kind: "wal_mismatch" } };
   }
   const { count = 0, sinceMs = 0, cause = "", message: text = "" } = view.openFailure ?? {};
-  const { slowBarrierMs, stallMs, takeoverNoProgressMs } = view.deadlines;
-  const graceMs = !grant.promoted ? 0 : cause === "timeout" ? slowBarrierMs : stallMs;
+  const { slowBarrierMs, failoverMs, takeoverNoProgressMs } = view.deadlines;
+  const graceMs = !grant.promoted ? 0 : cause === "timeout" ? slowBarrierMs : failoverMs;
   if (count >= MAX_TAKEOVER_FAILURES && sinceMs >= graceMs) {
     return { reason: "open_failed", cause, detail: { kind: "open_failed", member, text } };
   }

@@ -263,9 +263,9 @@ Deno.test("a primary closes itself when it is cut off, and mere elections cost n
     const view: LocalView = primaryTestView({ sinceLeaderContactMs, unacknowledgedMs });
     return isFenced(state, view);
   };
-  assertEquals(fenced(3000, 3000), true);
-  assertEquals(fenced(2999, 9000), false);
-  assertEquals(fenced(9000, 2999), false);
+  assertEquals(fenced(7000, 7000), true);
+  assertEquals(fenced(6999, 9000), false);
+  assertEquals(fenced(9000, 6999), false);
   const alone = openState({ rules: [rule([], 0)] });
   assertEquals(fenced(9000, 9000, alone), false);
   const off = openState({ rules: [rule([], 0)], mode: "off" });

@@ -298,7 +298,7 @@ function catchUpForTarget(
 function abandonCatchUp({ epoch, catchUp }: SealingPhase, input: PolicyInput): Decision | null {
   if (!catchUp) return null;
   const isLate = catchUp.isOptional && input.phaseMs >= SWITCHOVER.successorMs;
-  if (!isLate && !isUnheard(catchUp.source.id, input)) return null;
+  if (!isLate && !isUnheard(catchUp.source.id, input, input.settings.staleMs)) return null;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
     findings: [{ kind: "catch_up_lost", member: catchUp.target.id, source: catchUp.source.id }],
@@ -417,18 +417,10 @@ function timelineFor(
  * The first sync rule of an epoch: all other members in n, dead or alive, or the degraded rule if none is left (R6).
  * Where that would not survive a zone, any one of those that are reached in other zones (R45).
  */
-function ruleFor(
-  state: ClusterState,
-  winner: Copy,
-  { observations, phaseMs, settings }: PolicyInput,
-): ProposedRule {
+function ruleFor(state: ClusterState, winner: Copy, input: PolicyInput): ProposedRule {
   const required = requiredStandbyCount(state);
   if (required === 0) return { standbys: [], required };
-  const isReached = ({ id }: DataMember): boolean => {
-    const seen = observations.get(id);
-    // A new leader may have no observation of the member yet. That is no reason to degrade.
-    return seen ? seen.agent === "alive" : phaseMs < settings.silenceMs;
-  };
+  const isReached = ({ id }: DataMember): boolean => !isUnheard(id, input);
   const copiesOf = (members: readonly DataMember[]): Copy[] => members.flatMap(({ id }) => copyOf(state, id) ?? []);
   const counted = countedMembers(state);
   const others = counted.filter(({ id }) => id !== winner.id);

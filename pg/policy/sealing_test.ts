@@ -16,12 +16,7 @@ import {
   sealedReport,
   unheard,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import {
-  fiveNodes,
-  membersSealedAt,
-  type ObservedMembers,
-  outcome,
-} from "../../tests/kits/pg/policy/sealing_kit.ts";
+import { fiveNodes, membersSealedAt, type ObservedMembers, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./report.ts";
@@ -155,8 +150,8 @@ Deno.test("of two data members the last one is granted the degraded rule, and wa
   assertEquals(ruleOf(gone, "strict"), [1, 1]);
   assertEquals(ruleOf({ 1: alive(null) }, "quorum"), [1, 1]);
   // A leader that has not heard of it yet does not do without it.
-  assertEquals(ruleOf({}, "quorum", 999), [1, 1]);
-  assertEquals(ruleOf({}, "quorum", 1000), [0, 0]);
+  assertEquals(ruleOf({}, "quorum", 4999), [1, 1]);
+  assertEquals(ruleOf({}, "quorum", 5000), [0, 0]);
 });
 
 Deno.test("mode off grants only after the old primary has sealed, however long it is down (R30)", () => {

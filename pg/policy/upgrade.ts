@@ -32,8 +32,6 @@ import { type AgentStep, isServerUp, type LocalView, type UpgradeView, type Upgr
 const LINK_WAIT_MS = 15_000;
 /** How long the new primary may take to open before the kept member is needed more than the way back. */
 const OPENING_TIMEOUT_MS = 15_000;
-/** pg_upgrade keeps the machines busy, and a member that is given up too soon costs a clone or the whole pause. */
-const SILENT_TIMEOUTS = 3;
 /** After so many failed removals, the files stay until the next upgrade, or a restart of the agent. */
 export const MAX_REMOVALS = 3;
 
@@ -43,7 +41,7 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
   if (!upgrade) return null;
   const { number, stage, kept, keepsOld } = upgrade;
   const head = { type: "upgrade", number, atMs: input.wallMs } as const;
-  const isLost = (id: MemberId): boolean => isUnheard(id, input, SILENT_TIMEOUTS);
+  const isLost = (id: MemberId): boolean => isUnheard(id, input, input.settings.agentGraceMs);
   if (stage === "preparing" || stage === "holding") {
     const lost = state.members.keys().find(isLost);
     return lost === undefined ? null : { ...head, step: "fail", why: { kind: "member_lost", member: lost } };

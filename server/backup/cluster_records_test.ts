@@ -6,7 +6,7 @@ import type { NamedToken } from "../platform/http/tokens.ts";
 import { readClusterPast, updateClusterRecords } from "./cluster_records.ts";
 import { restoredClusterOf } from "./restored_cluster.ts";
 
-const SETTINGS = { synchronousMode: "quorum", maximumLagBytes: 1, stallTimeoutMs: 1, kvQuotaBytes: 1 } as const;
+const SETTINGS = { synchronousMode: "quorum", maximumLagBytes: 1, failoverTimeoutMs: 1, kvQuotaBytes: 1 } as const;
 const OPEN = { name: "open", rule: "host all all all trust" };
 
 function memoryStore(objects: Map<string, Bytes>): ObjectStore {

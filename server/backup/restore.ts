@@ -199,7 +199,7 @@ async function readRestoredCluster(
   flags: readonly string[],
   atMs: number,
 ): Promise<ReturnType<typeof restoredClusterOf>> {
-  const { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes, survive, preferredZone } = config.cluster;
+  const { synchronousMode, maximumLagBytes, failoverTimeoutMs, kvQuotaBytes, survive, preferredZone } = config.cluster;
   const { parameters, hba } = config.postgresql;
   const restored = restoredClusterOf({
     past: await readClusterPast(plan.store, plan.wal.history, Math.max(atMs, plan.backup.endedAtMs)),
@@ -207,7 +207,7 @@ async function readRestoredCluster(
     own: {
       parameters: Object.fromEntries(parameters),
       hba,
-      cluster: { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes, survive, preferredZone },
+      cluster: { synchronousMode, maximumLagBytes, failoverTimeoutMs, kvQuotaBytes, survive, preferredZone },
     },
     encrypts: config.backup.encrypt,
     flags,

@@ -140,7 +140,7 @@ const NO_EQUALS: readonly (readonly [RegExp, string])[] = [
     /^(etcd3?|consul|zookeeper|exhibitor|kubernetes|raft|namespace|failsafe_mode)\b/,
     "the nodes keep the cluster's state themselves, and write no leader key",
   ],
-  [/^(ttl|loop_wait|retry_timeout|(primary|master)_st\w+)/, "failure detection follows raft.election_timeout"],
+  [/^(ttl|loop_wait|retry_timeout|(primary|master)_st\w+)/, "failure detection follows cluster.failover_timeout"],
   [/^watchdog/, "a primary that is cut off cannot commit, and closes itself"],
   [/^(synchronous_node_count|maximum_lag_on_syncnode)/, "a commit waits for a majority of the copies"],
   [/^(restapi\.(authentication|allowlist\w*)|ctl)\b/, "callers need a token: pgraft ctl token"],
@@ -337,6 +337,7 @@ export function importRam(entries: readonly IniEntry[]): Imported {
     const name = section === "" ? key : `${section}.${key}`;
     const target = lookUpSettingName(name, key);
     if (target === null) notes.push(`${name}: pgraft has no such setting`);
+    else if (target.kind === "removed") notes.push(target.message);
     else if (target.kind === "inert") notes.push(`${name}: ${target.reason}`);
     else if (target.kind === "free") {
       settings[`${target.section.name}.${target.key}`] = value;

@@ -10,7 +10,7 @@ import {
   zonesOf,
 } from "../../pg/cluster/mod.ts";
 import { librariesOf, ownedReason, TRUE_SETTING } from "../../pg/instance/mod.ts";
-import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule } from "../platform/config/setting_names.ts";
+import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule, whyRemoved } from "../platform/config/setting_names.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
 import {
   alwaysHasValue,
@@ -219,7 +219,7 @@ function faultOf(name: string, value: string | null): string | null {
   const reason = ownedReason(name);
   if (reason !== null) return `${name} is pgraft's own: ${reason}`;
   if (isClusterSetting(name)) return `${name} is a setting of pgraft: send it in "cluster", not in "parameters"`;
-  const why = whyNoParameter(name);
+  const why = whyRemoved(name) ?? whyNoParameter(name);
   if (why !== null) return why;
   if (value === null) return null;
   if (name.startsWith(HBA_PREFIX)) return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
@@ -307,7 +307,8 @@ function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: P
     else if (!type) {
       throw new Problem(
         "bad_request",
-        `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`,
+        whyRemoved(name) ??
+          `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`,
       );
     } else if (text === null && !alwaysHasValue(name)) shared.delete(name);
     else shared.set(name, type.format(parseSetting(name, type, text)));

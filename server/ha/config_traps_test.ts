@@ -16,7 +16,8 @@ Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, w
     ["backup.key_file", /each node's own/],
     ["backup.s3_credentials", /no setting of pgraft/],
     ["api.listen", /each node's own: set listen in \[api\]/],
-    ["cluster.stall_timeout", /Write stall_timeout instead/],
+    ["cluster.failover_timeout", /Write failover_timeout instead/],
+    ["cluster.stall_timeout", /was removed; use failover_timeout/],
     ["postgresql.parameters.work_mem", /Write work_mem instead/],
   ];
   for (const [name, want] of cases) assertMatch(String(whyNoParameter(name)), want, name);

@@ -105,7 +105,7 @@ export class LocalAgent {
       mode: cluster.synchronousMode,
       cluster: {
         maximumLagBytes: cluster.maximumLagBytes,
-        stallTimeoutMs: cluster.stallTimeoutMs,
+        failoverTimeoutMs: cluster.failoverTimeoutMs,
         kvQuotaBytes: cluster.kvQuotaBytes,
         survive: cluster.survive,
         preferredZone: cluster.preferredZone,

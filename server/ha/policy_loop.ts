@@ -5,8 +5,8 @@ import {
   type ClusterPhase,
   type DataMember,
   failoverDeadlines,
+  failoverTimeoutMs,
   type MemberId,
-  stallTimeoutMs,
 } from "../../pg/cluster/mod.ts";
 import { decide, type Decision, isStopPrepared, type Observation, type PolicyInput } from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
@@ -83,7 +83,7 @@ export class PolicyLoop {
     const input: PolicyInput = {
       observations,
       settings: {
-        ...failoverDeadlines(electionTimeoutMs, stallTimeoutMs(state)),
+        ...failoverDeadlines(electionTimeoutMs, failoverTimeoutMs(state)),
         adopts: cluster.adopt,
       },
       phaseMs: nowMs - this.#phase.sinceMs,

@@ -57,7 +57,7 @@ function zoned(mode: "quorum" | "strict"): ClusterState {
     synchronousMode: mode,
     survive: "zone",
     maximumLagBytes: 0,
-    stallTimeoutMs: 5000,
+    failoverTimeoutMs: 5000,
     kvQuotaBytes: 0,
   } as const;
   return addConfig(openState({ members, mode }), {

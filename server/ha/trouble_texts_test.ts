@@ -24,7 +24,7 @@ Deno.test("a member's trouble names the members, and only a fault is blamed on a
 });
 
 Deno.test("a parameter's value is redacted in the message of an error, and nowhere else", () => {
-  const cluster = { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 0 } as const;
+  const cluster = { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 0 } as const;
   const state = addConfig(STATE, {
     cluster,
     parameters: { "app.city": "berlin" },

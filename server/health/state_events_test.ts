@@ -168,7 +168,7 @@ const CASES: readonly Case[] = [
       configs: [{
         version: 1,
         parameters: { primary_conninfo: "password=secret", jit: "off" },
-        cluster: { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
+        cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
         hba: [],
         author: "a",
         comment: "",
@@ -176,7 +176,7 @@ const CASES: readonly Case[] = [
       }],
     }),
     want: [
-      "config: Version 1 of the configuration: jit, kv_quota, maximum_lag_on_failover, primary_conninfo, stall_timeout, synchronous_mode",
+      "config: Version 1 of the configuration: failover_timeout, jit, kv_quota, maximum_lag_on_failover, primary_conninfo, synchronous_mode",
     ],
   },
   {

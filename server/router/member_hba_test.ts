@@ -11,7 +11,7 @@ Deno.test("hbaVersionsOf() does not demand rules that the member has refused", (
   const configs = [1, 2, 3].map((version) => ({
     version,
     parameters: {},
-    cluster: { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 } as const,
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 } as const,
     hba: [],
     author: "",
     comment: "",

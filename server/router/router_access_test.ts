@@ -133,7 +133,7 @@ Deno.test("a router applies the cluster's newest rules, and the older ones for a
       configs: rules.map((rule, at) => ({
         version: at + 1,
         parameters: {},
-        cluster: { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
+        cluster: { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
         hba: [{ name: "a", rule }],
         author: "",
         comment: "",

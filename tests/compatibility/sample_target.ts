@@ -77,7 +77,7 @@ export async function writeSampleTarget(directory: string): Promise<void> {
   const cluster = {
     synchronousMode: "strict",
     maximumLagBytes: 1000,
-    stallTimeoutMs: 5000,
+    failoverTimeoutMs: 5000,
     kvQuotaBytes: 1000,
   } as const;
   const config = { ...CONFIG, version: 1, cluster, author: "", comment: "", atMs: backupDay(0) };

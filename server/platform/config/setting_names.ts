@@ -48,12 +48,11 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "auto_compaction_mode",
     "compaction_batch_limit",
   ],
-  "failure detection follows raft.heartbeat_interval and raft.election_timeout": [
+  "failure detection follows cluster.failover_timeout": [
     "monitor_interval_ms",
     "health_check_timeout_ms",
     "health_check_interval",
     "health_check_retries",
-    "failover_timeout_ms",
     "recovery_timeout_ms",
   ],
   "failover is on; pgraft ctl pause suspends it": [
@@ -179,6 +178,11 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
+/** Settings that no longer exist, with their replacements. */
+const REMOVED_SETTINGS: Readonly<Record<string, string>> = {
+  "cluster.stall_timeout": "failover_timeout",
+};
+
 /** Every setting, in the order of the file. */
 export const KNOWN_SETTINGS: readonly KnownSetting[] = listSettings();
 
@@ -244,6 +248,7 @@ export type NameTarget =
     readonly rewrite: (text: string) => string;
   }
   | { readonly kind: "free"; readonly section: FreeSection; readonly key: string }
+  | { readonly kind: "removed"; readonly message: string }
   | { readonly kind: "inert"; readonly reason: string };
 
 function listSettings(): KnownSetting[] {
@@ -272,6 +277,9 @@ function* listTargets(): Generator<[string, NameTarget]> {
   }
   for (const section of FREE_SECTIONS) {
     for (const alias of section.aliases) yield [alias, { kind: "free", section, key: keyOfSetting(alias) }];
+  }
+  for (const [name, replacement] of Object.entries(REMOVED_SETTINGS)) {
+    yield [name, { kind: "removed", message: `${name} was removed; use ${replacement} instead` }];
   }
   for (const [reason, names] of Object.entries(IGNORED_KEYS)) {
     for (const name of names) yield [name, { kind: "inert", reason }];
@@ -303,6 +311,12 @@ function lookUpFree(name: string): NameTarget | null {
 export function lookUpSettingName(name: string, key: string): NameTarget | null {
   return TARGETS.get(name) ?? lookUpFree(name) ?? TARGETS.get(key) ??
     PATTERNS.find(({ pattern }) => pattern.test(key))?.target ?? null;
+}
+
+/** Returns the error for a removed setting, named as in `ctl config set`; null for any other name. */
+export function whyRemoved(name: string): string | null {
+  const target = TARGETS.get(name) ?? TARGETS.get(`cluster.${name}`);
+  return target?.kind === "removed" ? target.message : null;
 }
 
 /** Finds the name that an environment variable stands for. */

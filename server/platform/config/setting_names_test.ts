@@ -11,6 +11,7 @@ function targetOf(name: string, key = name): string {
   const target = lookUpSettingName(name, key);
   if (target === null) return "unknown";
   if (target.kind === "inert") return "inert";
+  if (target.kind === "removed") return target.message;
   if (target.kind === "free") return `${target.section.name}:${target.key}`;
   const part = target.part === "whole" ? "" : ` ${target.part}`;
   return target.setting.name + part;

@@ -137,12 +137,13 @@ export const CLUSTER_SETTINGS = {
     help:
       "How much WAL failover --allow-data-loss may lose with synchronous_mode = off; used at bootstrap only, after which the replicated value applies",
   }),
-  stallTimeoutMs: defineSetting({
-    key: "stall_timeout",
+  failoverTimeoutMs: defineSetting({
+    key: "failover_timeout",
     type: durationType({ min: 1000, max: 600_000 }, "s"),
-    default: "5s",
+    default: "10s",
     help:
-      "How long a primary that is slow but alive gets before it is replaced; used at bootstrap only, after which the replicated value applies",
+      "How long the primary must be continuously unreachable, hung or failing before a failover starts; used at bootstrap only, after which the replicated value applies",
+    aliases: [{ name: "failover_timeout_ms", rewrite: (text) => /^\d+$/.test(text) ? `${text}ms` : text }],
   }),
   survive: defineSetting({
     key: "survive",
@@ -171,7 +172,7 @@ export const CLUSTER_SETTINGS = {
 export const CLUSTER_PROPERTIES = [
   "synchronousMode",
   "maximumLagBytes",
-  "stallTimeoutMs",
+  "failoverTimeoutMs",
   "kvQuotaBytes",
   "survive",
   "preferredZone",

@@ -82,6 +82,7 @@ export function whyNoParameter(name: string): string | null {
     return meant ? `${name} would do nothing${didYouMean(meant)}` : null;
   }
   const target = lookUpSettingName(name, name);
+  if (target?.kind === "removed") return target.message;
   if (target?.kind === "inert") return `${name} has no meaning here: ${target.reason}`;
   if (target?.kind === "free") {
     return `Write ${target.section.name.endsWith("hba") ? "hba." : ""}${target.key} instead of ${name}`;

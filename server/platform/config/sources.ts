@@ -191,7 +191,7 @@ export function readFlagLayer(
       else assign(`${flag} ${name}`, name, text, keyOfSetting(name));
     } else if (target === null || target.kind === "free") {
       refuse(flag, `There is no such flag${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
-    } else if (one.value !== null || target.kind === "inert") {
+    } else if (one.value !== null || target.kind !== "setting") {
       assign(flag, name, one.value ?? "");
     } else if (target.setting.row.type === BOOLEAN_TYPE) {
       assign(flag, name, "true");

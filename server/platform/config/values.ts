@@ -66,6 +66,8 @@ export class SettingValues {
       this.#addSetting(target.setting, target.part, { ...given, text: target.rewrite(text) });
     } else if (target.kind === "free") {
       this.#addFree(target.section, target.key, given);
+    } else if (target.kind === "removed") {
+      this.errors.push({ origin, message: target.message });
     } else {
       const message = `${name} has no meaning here: ${target.reason}`;
       if (!this.warnings.some((one) => one.message === message)) this.warnings.push({ origin, message });

@@ -156,7 +156,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals(former, {
         synchronous_mode: "quorum",
         maximum_lag_on_failover: "1MB",
-        stall_timeout: "5s",
+        failover_timeout: "10s",
         kv_quota: "64MB",
         survive: "node",
       });
@@ -188,7 +188,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assertEquals(now.cluster, {
         ...settled,
         maximum_lag_on_failover: "4kB",
-        stall_timeout: "5s",
+        failover_timeout: "10s",
         kv_quota: "64MB",
         survive: "node",
       });

@@ -77,7 +77,7 @@ testUnderLoad("a primary is not called writable while a lock keeps all logins wa
 });
 
 testUnderLoad("R37: no lock on any catalog that a login reads deposes the primary", {
-  flags: { "cluster-stall-timeout": "1s" },
+  flags: { "cluster-failover-timeout": "1s" },
 }, async ({ cluster, before }) => {
   for (const catalog of await catalogsOf(before.primary)) {
     using session = await holdLock(before.primary, `lock table ${catalog}`);

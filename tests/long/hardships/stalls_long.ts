@@ -41,12 +41,12 @@ testUnderLoad(
   },
 );
 
-const SHORT_STALL_FLAGS = { "cluster-stall-timeout": "1s" };
+const SHORT_TIMEOUT_FLAGS = { "cluster-failover-timeout": "1s" };
 
 for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as const) {
   testUnderLoad(
     `R39: the slow primary of ${what} is not stopped`,
-    { size, flags: SHORT_STALL_FLAGS },
+    { size, flags: SHORT_TIMEOUT_FLAGS },
     async ({ cluster, before }) => {
       if (size > 1) await runCtl(cluster, "pause");
       using session = await before.primary.connect();
@@ -198,7 +198,7 @@ Deno.test("R9, R37: a standby with a frozen postmaster reports during a switchov
   }));
 
 Deno.test("R37: an agent reports while its reload waits for a frozen postmaster", () =>
-  withPgCluster({ flags: SHORT_STALL_FLAGS }, async (cluster) => {
+  withPgCluster({ flags: SHORT_TIMEOUT_FLAGS }, async (cluster) => {
     await cluster.settled();
     const [frozen] = await bothStandbys(cluster);
     const pid = freezePostmaster(frozen);

@@ -143,7 +143,7 @@ testUnderLoad("R41: the first clone holds, however much WAL is written before it
 
 testUnderLoad("R41: a bulk load costs no standby that receives slowly", {
   parameters: { max_wal_size: "128MB" },
-  flags: { "cluster-stall-timeout": "2min" },
+  flags: { "cluster-failover-timeout": "2min" },
 }, async ({ cluster, before }) => {
   const standbys = await cluster.standbys();
   const clones = standbys.map(countClones);

@@ -12,10 +12,10 @@ import {
   type ClusterCommand,
   type ClusterState,
   type CommandResult,
-  DEFAULT_STALL_TIMEOUT_MS,
+  DEFAULT_FAILOVER_TIMEOUT_MS,
   failoverDeadlines,
+  failoverTimeoutMs,
   newestEpoch,
-  stallTimeoutMs,
 } from "../../../pg/cluster/mod.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
 import { type AgentReport, decide, type DurableState, isStopPrepared } from "../../../pg/policy/mod.ts";
@@ -131,7 +131,7 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
     cluster: {
       kvQuotaBytes: 1 << 26,
       maximumLagBytes: MAXIMUM_LAG_BYTES,
-      stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS,
+      failoverTimeoutMs: DEFAULT_FAILOVER_TIMEOUT_MS,
       survive: places[0]?.zone ? "zone" : "node",
     },
     parameters: new Map(),
@@ -300,7 +300,7 @@ function runPolicy({ sim, node, agent, clock }: Scheduler, last: { name: string;
   if (name !== last.name) Object.assign(last, { name, sinceMs: clock.nowMs() });
   const { command, findings } = decide(state, {
     observations,
-    settings: failoverDeadlines(ELECTION_TIMEOUT_MS, stallTimeoutMs(state)),
+    settings: failoverDeadlines(ELECTION_TIMEOUT_MS, failoverTimeoutMs(state)),
     phaseMs: clock.nowMs() - last.sinceMs,
     raftMembers: [...sim.consensus.members],
     wallMs: Math.round(sim.world.nowMs),

@@ -1,4 +1,4 @@
-import { DEFAULT_STALL_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
+import { DEFAULT_FAILOVER_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
 import { chance, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { checkJoin } from "./checks_local.ts";
 import { isPgLinkUp, isPgLinkUpBothWays } from "./net.ts";
@@ -23,7 +23,7 @@ export function tryConnect(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   const { world, net, nodes } = sim;
   const { receiver } = proc;
   if (receiver) {
-    if (world.nowMs - receiver.heardAtMs > DEFAULT_STALL_TIMEOUT_MS) {
+    if (world.nowMs - receiver.heardAtMs > DEFAULT_FAILOVER_TIMEOUT_MS) {
       endReceiver(sim, receiver);
     }
     return;

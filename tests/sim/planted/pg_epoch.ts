@@ -266,8 +266,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R28",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old: "  return sinceLeaderContactMs >= deadlines.syncFenceMs && unacknowledgedMs >= deadlines.syncFenceMs;",
-      new: "  return sinceLeaderContactMs < 0 && unacknowledgedMs >= deadlines.syncFenceMs;",
+      old: "  return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= deadlines.fenceMs;",
+      new: "  return sinceLeaderContactMs < 0 && unacknowledgedMs >= deadlines.fenceMs;",
     }],
     seeds: 20,
   },
@@ -277,8 +277,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R28",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old: "  return sinceLeaderContactMs >= deadlines.syncFenceMs && unacknowledgedMs >= deadlines.syncFenceMs;",
-      new: "  return sinceLeaderContactMs >= deadlines.syncFenceMs && unacknowledgedMs >= 0;",
+      old: "  return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= deadlines.fenceMs;",
+      new: "  return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= 0;",
     }],
     says: "R28",
     seeds: 1,

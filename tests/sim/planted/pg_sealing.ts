@@ -183,8 +183,8 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R7",
     edits: [{
       file: "pg/policy/primary_failure.ts",
-      old: "  if (absentMs >= settings.agentGraceMs) {",
-      new: "  if (absentMs >= 0) {",
+      old: `const isDown = stream.kind === "refused";`,
+      new: `const isDown = isGone || stream.kind === "refused";`,
     }],
     says: "R7, R8",
     seeds: 1,

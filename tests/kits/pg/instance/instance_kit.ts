@@ -37,7 +37,7 @@ export const LIMIT_MS = 20_000;
 
 /** The initial settings: no upstream, closed to clients. */
 export const STANDALONE: ServerFileSettings = {
-  stallTimeoutMs: 5000,
+  failoverTimeoutMs: 5000,
   upstream: null,
   ...LOGIN,
   synchronousStandbyNames: "",
