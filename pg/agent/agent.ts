@@ -383,6 +383,8 @@ export class Agent {
         return await this.#observer.standby.resumeReplay();
       case "hurry_stream":
         return this.#observer.standby.hurry();
+      case "reconnect_stream":
+        return void pg.sessions.terminateReceiver();
       case "hold_guard":
         return await server.holdGuard();
       case "release_guard":

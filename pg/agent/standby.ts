@@ -1,5 +1,5 @@
 import { type Clock, type Lsn, nullIfMissing, type PortState, withDeadline, withTimeout } from "../../base/mod.ts";
-import { type Epoch, grantOf, type MemberId, newestEpoch } from "../cluster/mod.ts";
+import { type Epoch, grantOf, type MemberId, newestEpoch, streamTimeoutMs } from "../cluster/mod.ts";
 import type { OutsideView, ServerObservation } from "../instance/mod.ts";
 import type { StandbyServer, WalEnd } from "../policy/mod.ts";
 import { BRIEFLY, type Context } from "./context.ts";
@@ -116,6 +116,7 @@ export class Standby {
     const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
     const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
     if (!streaming && !replayDone) upstream.recordReplaying(nowMs);
+    if (streaming) upstream.limitUnreached(nowMs, this.#maxBlockedMs(endLsn));
     upstream.recordActivity(activity, nowMs);
     // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
     const timeline = end?.timeline ?? signs.timeline;
@@ -132,8 +133,18 @@ export class Standby {
       ...ignoresHistory && { ignoresHistory },
       silentMs: nowMs - upstream.messageAtMs,
       refused: saved.upstream !== null && upstream.recordPort(port),
-      unreachedMs: streaming ? 0 : upstream.unreachedMs(nowMs),
+      unreachedMs: Math.round(upstream.unreachedMs(nowMs)),
     };
+  }
+
+  /**
+   * How much silence on an open stream counts against the upstream (R40). None does if the upstream has nothing to
+   * send. Otherwise the walreceiver is terminated at the stream timeout, and a late exit is this standby's fault.
+   */
+  #maxBlockedMs(endLsn: Lsn): number {
+    const { ports, saved, deadlines } = this.ctx;
+    const upstreamLsn = ports.reportOf(saved.upstream?.id ?? 0)?.position?.lsn ?? 0;
+    return upstreamLsn > endLsn ? streamTimeoutMs(deadlines.failoverMs) : 0;
   }
 
   async #probePort(id: MemberId): Promise<PortState["kind"]> {
@@ -256,6 +267,10 @@ export class UpstreamWatch {
    */
   recordReplaying(nowMs: number): void {
     this.#unreachedSinceMs = nowMs - Math.max(0, this.unreachedMs(this.#checkedAtMs));
+  }
+
+  limitUnreached(nowMs: number, maxMs: number): void {
+    this.#unreachedSinceMs = Math.max(this.#unreachedSinceMs, nowMs - maxMs);
   }
 
   /** How long the standby has waited in vain for a message. */

@@ -7,10 +7,20 @@ export const DEFAULT_FAILOVER_TIMEOUT_MS = 10_000;
 /** The longer the queue, the more often a login or a commit waits in it: once for each so much of the wait. */
 const WAIT_STEP_MS = 10;
 const MAX_STARVED_MS = 80_000;
+/** An idle standby sends its status once a second. */
+const MIN_STREAM_TIMEOUT_MS = 2000;
 
 /** The cluster's `failover_timeout`. A node that does not know the configuration yet uses the default. */
 export function failoverTimeoutMs(state: ClusterState): number {
   return newestConfig(state)?.cluster.failoverTimeoutMs ?? DEFAULT_FAILOVER_TIMEOUT_MS;
+}
+
+/**
+ * How long a WAL stream may be blocked before it is reconnected. TCP's retransmission backoff can double the length of
+ * a network outage, so this must happen well before `failover_timeout` (R40).
+ */
+export function streamTimeoutMs(failoverMs: number): number {
+  return Math.max(MIN_STREAM_TIMEOUT_MS, Math.round(failoverMs / 2));
 }
 
 export type FailoverDeadlines = Readonly<ReturnType<typeof failoverDeadlines>>;

@@ -8,7 +8,13 @@ import {
   pathExists,
   readTextFileIfExists,
 } from "../../base/mod.ts";
-import { type NamedHbaRule, NO_SLOT_SETTINGS, SLOT_SYNC_MAJOR, type SlotSettings } from "../cluster/mod.ts";
+import {
+  type NamedHbaRule,
+  NO_SLOT_SETTINGS,
+  SLOT_SYNC_MAJOR,
+  type SlotSettings,
+  streamTimeoutMs,
+} from "../cluster/mod.ts";
 import { checkHbaRules, findParameterFault, findStartFault, readTls, showSetting, templateDataDir } from "./checks.ts";
 import { type DataDir, type InstanceOptions, type TlsFiles, writeStandbySignal } from "./data_dir.ts";
 import { freeBytesAt, makePrivate, replaceIfChanged, writeDurably, writeIfChanged } from "./disk.ts";
@@ -34,7 +40,6 @@ import {
   mergeAutoConf,
   ownedReason,
   retentionBytes,
-  showDuration,
   STEADY_SETTINGS,
   tlsPaths,
   tlsSettings,
@@ -168,16 +173,19 @@ export class ConfigFiles {
   ): Map<string, string> {
     const sendsFeedback = slots.sendsFeedback || TRUE_SETTING.test(this.#parameters.get("hot_standby_feedback") ?? "");
     const canSync = this.#options.binaries.major >= SLOT_SYNC_MAJOR;
+    const timeoutMs = streamTimeoutMs(failoverTimeoutMs);
     // Only the slot sync worker uses `dbname`. It is always set, because changing it would restart the stream.
-    const source = upstream &&
-      { ...this.conninfo(upstream, upstream.applicationName, failoverTimeoutMs), ...canSync && { dbname: "postgres" } };
+    const source = upstream && {
+      ...this.conninfo(upstream, upstream.applicationName, timeoutMs),
+      // Set per connection, so that logical replication keeps the server's timeouts. The walsender of a broken
+      // connection must exit soon, because it holds the standby's slot.
+      options: `-c wal_sender_timeout=${2 * timeoutMs} -c tcp_user_timeout=${timeoutMs}`,
+      ...canSync && { dbname: "postgres" },
+    };
     const settings = new Map([
       ["primary_conninfo", source ? conninfo(source) : ""],
       ["primary_slot_name", upstream?.slotName ?? ""],
       ["synchronous_standby_names", synchronousStandbyNames],
-      ["wal_receiver_timeout", showDuration(failoverTimeoutMs)],
-      // The standby times out first, so that its report decides (R40).
-      ["wal_sender_timeout", showDuration(2 * failoverTimeoutMs)],
       ["hot_standby_feedback", sendsFeedback ? "on" : "off"],
       ["log_destination", logDestination(this.#parameters)],
       ...STEADY_SETTINGS,

@@ -173,12 +173,15 @@ export class Sessions {
    */
   async stopReceiving({ timeoutMs }: Timeout): Promise<void> {
     await this.#signalReload(timeoutMs);
-    const isGone = await holdsWithin(timeoutMs, () => {
-      const left = helpersAmong(listTitles(this.#dataDir), "walreceiver");
-      for (const { pid } of left) sendSignal(pid, "SIGTERM");
-      return left.length === 0;
-    }, POLL_MS);
+    const isGone = await holdsWithin(timeoutMs, () => !this.terminateReceiver(), POLL_MS);
     if (!isGone) throw didNotEnd("The walreceiver", timeoutMs);
+  }
+
+  /** Sends SIGTERM to the walreceiver, and returns whether one was running. With an upstream, PostgreSQL starts another. */
+  terminateReceiver(): boolean {
+    const receivers = helpersAmong(listTitles(this.#dataDir), "walreceiver");
+    for (const { pid } of receivers) sendSignal(pid, "SIGTERM");
+    return receivers.length > 0;
   }
 
   /**

@@ -55,7 +55,6 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
   "a promotion must not depend on a command that a plain server never runs; use on_role_change": [
     "recovery_end_command",
   ],
-  "it follows from the cluster's stall_timeout": ["wal_receiver_timeout", "wal_sender_timeout"],
   "the detection of failures is built on it": ["wal_receiver_status_interval", "wal_retrieve_retry_interval"],
 };
 
@@ -179,13 +178,6 @@ export const OWNED_NAMES: readonly string[] = [
 
 /** PostgreSQL's spellings of a true value. */
 export const TRUE_SETTING = /^(?:on|t|tr|tru|true|y|ye|yes|1)$/i;
-
-/** A duration as PostgreSQL shows it: in the largest unit that divides it. */
-export function showDuration(ms: number): string {
-  const units = [[3_600_000, "h"], [60_000, "min"], [1000, "s"]] as const;
-  const [size, unit] = units.find(([size]) => ms % size === 0) ?? [1, "ms"];
-  return `${ms / size}${unit}`;
-}
 
 /** Defaults that users may override. */
 export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [

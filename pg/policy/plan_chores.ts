@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { type ClusterState, grantOf, type MemberTask, newestEpoch } from "../cluster/mod.ts";
+import { type ClusterState, grantOf, type MemberTask, newestEpoch, streamTimeoutMs } from "../cluster/mod.ts";
 import { hasData, isJobStale, wantsCheckpoint } from "./local_copy.ts";
 import { planUpgradeChore } from "./upgrade.ts";
 import { type AgentStep, isServerUp, type LocalView } from "./view.ts";
@@ -84,6 +84,8 @@ export function* planUpkeep(state: ClusterState, view: LocalView): Generator<Age
   if (server.kind === "primary") yield { kind: "hold_guard" };
   if (server.kind === "standby" && server.streaming) {
     yield { kind: "release_guard" };
+    // This replaces a short `wal_receiver_timeout`, which would also apply to logical replication (R40).
+    if (server.unreachedMs >= streamTimeoutMs(view.deadlines.failoverMs)) yield { kind: "reconnect_stream" };
     // When a clone begins or goes on, the copy that it will set aside may still stream (R29).
     const isReplaced = job || view.mustClone || isReinitDue(state, view);
     if (view.mayHaveOldData && !isReplaced && saved.upstream) {

@@ -118,3 +118,9 @@ Deno.test("an operator's task comes last, and waits for the end of a change of p
   assertEquals(kindsOf(ordered(openState()), testView(3)).at(-1), "run_task");
   assertEquals(kindsOf(ordered(grantedState()), testView(3)).includes("run_task"), false);
 });
+
+Deno.test("a standby reconnects a stream that has been blocked for half of failover_timeout (R40)", () => {
+  const reconnects = (unreachedMs: number): boolean =>
+    kindsOf(openState(), testView(2, { server: standby({ unreachedMs }) })).includes("reconnect_stream");
+  assertEquals([reconnects(2499), reconnects(2500)], [false, true]);
+});

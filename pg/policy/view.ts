@@ -169,7 +169,7 @@ export interface StandbyServer {
   readonly timeline: Timeline;
   /** The number of sessions other than the agent's. */
   readonly sessions: number;
-  /** How long it has had nothing left to replay, and no message from the upstream. 0 while it streams. */
+  /** How long it has waited for a stream with nothing left to replay, or on a stream for WAL that the upstream has. */
   readonly unreachedMs: number;
   /** Why it answers no query; null if it does. The other fields then come from its files and processes (R37). */
   readonly unanswered: string | null;
@@ -495,6 +495,7 @@ type Chore =
   | "tend_logical_slots"
   | "resume_replay"
   | "hurry_stream"
+  | "reconnect_stream"
   | "hold_guard"
   | "release_guard"
   | "renew_login"

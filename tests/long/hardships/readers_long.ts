@@ -79,13 +79,14 @@ testUnderLoad(
   },
 );
 
-Deno.test("users may set hot_standby_feedback, and stall_timeout gives the limits of the streams", () =>
+Deno.test("users may set hot_standby_feedback and the WAL timeouts, which have PostgreSQL's defaults", () =>
   withPgCluster({}, async (cluster) => {
     const [standby] = await bothStandbys(cluster);
-    const settings = "select current_setting('hot_standby_feedback') || current_setting('wal_receiver_timeout')";
-    assertEquals(await valueOn(standby, settings), "off5s");
-    await runCtl(cluster, "config set hot_standby_feedback=true stall_timeout=60s");
-    await until(async () => await valueOn(standby, settings) === "on1min" || null, { what: "they are in force" });
+    const settings =
+      "select current_setting('hot_standby_feedback') || current_setting('wal_receiver_timeout') || current_setting('wal_sender_timeout')";
+    assertEquals(await valueOn(standby, settings), "off1min1min");
+    await runCtl(cluster, "config set hot_standby_feedback=true wal_receiver_timeout=2min wal_sender_timeout=3min");
+    await until(async () => await valueOn(standby, settings) === "on2min3min" || null, { what: "they are in force" });
     await cluster.settled();
     assertNotMatch(cluster.cluster.output(), /which pgraft undoes/);
   }));

@@ -12,7 +12,6 @@ import {
   type ClusterCommand,
   type ClusterState,
   type CommandResult,
-  DEFAULT_FAILOVER_TIMEOUT_MS,
   failoverDeadlines,
   failoverTimeoutMs,
   newestEpoch,
@@ -131,7 +130,7 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
     cluster: {
       kvQuotaBytes: 1 << 26,
       maximumLagBytes: MAXIMUM_LAG_BYTES,
-      failoverTimeoutMs: DEFAULT_FAILOVER_TIMEOUT_MS,
+      failoverTimeoutMs: scheduler.sim.failoverTimeoutMs,
       survive: places[0]?.zone ? "zone" : "node",
     },
     parameters: new Map(),

@@ -1,4 +1,4 @@
-import { type ClusterCommand, DEFAULT_FAILOVER_TIMEOUT_MS, NO_TAGS, zoneSidesOf } from "../../../pg/cluster/mod.ts";
+import { type ClusterCommand, NO_TAGS, zoneSidesOf } from "../../../pg/cluster/mod.ts";
 import { chance, pickRandom, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { crashAgent, startSimAgent } from "./agent.ts";
 import { electSimLeader, proposeSimCommand } from "./consensus.ts";
@@ -35,8 +35,8 @@ const STEP_KINDS = [
   "propose",
 ];
 
-/** Long enough that the write probe times out in about half of the cases (R9). */
-const MAX_STALL_MS = 2 * DEFAULT_FAILOVER_TIMEOUT_MS;
+/** Long enough that the write probe often times out (R9). */
+const MAX_STALL_MS = 10_000;
 
 type Fault = (sim: PgSim) => void;
 

@@ -282,6 +282,7 @@ export interface CrashPoint {
 
 /** The whole state of a simulation run. */
 export interface PgSim {
+  readonly failoverTimeoutMs: number;
   /** By ID, from 1. With zones, the cluster has `survive = zone`. */
   readonly places: readonly Place[];
   readonly world: World;

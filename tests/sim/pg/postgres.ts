@@ -27,7 +27,7 @@ import {
 import { endSimSession, scheduleInServer } from "./process.ts";
 import type { Scheduler } from "./scheduler.ts";
 import { killServer, promoteSimServer, reloadSimServer, shutDownSimServer, startSimServer } from "./server.ts";
-import { endSender } from "./streaming.ts";
+import { endReceiver, endSender } from "./streaming.ts";
 import { modelUpgrade } from "./upgrade_files.ts";
 import { flushedBy, isPlaceholder } from "./waits.ts";
 import { endAfter, hasCheckpoint, SEGMENT_BYTES, simWalEnd, timelineOf } from "./wal.ts";
@@ -262,6 +262,11 @@ function modelSessions(scheduler: Scheduler, server: ServerModel): Postgres["ses
       if (!await scheduler.until(timeoutMs, () => !node.proc?.receiver)) {
         throw didNotEnd("The walreceiver", timeoutMs);
       }
+    },
+    terminateReceiver(): boolean {
+      const receiver = node.proc?.receiver;
+      if (receiver) endReceiver(sim, receiver);
+      return Boolean(receiver);
     },
     setSlots: (wanted) => server.run(() => void (node.slots = [...wanted])),
     advanceSlots: answering(undefined),

@@ -48,6 +48,8 @@ export interface PgSimReport {
   readonly commands: readonly ClusterCommand[];
 }
 
+/** Random runs take these in turn. Short timeouts cause more failovers, and so test more of the protocol. */
+const FAILOVER_TIMEOUTS_MS = [1000, 1000, 1000, 3000, 10_000];
 const FAULTS_MS = 60_000;
 /** The time within which all standbys of a healed cluster must stream. */
 const RECOVERY_MS = 60_000;
@@ -61,6 +63,8 @@ export interface SimTopology {
   readonly witness: boolean;
   /** @default {0} */
   readonly moreWitnesses?: number;
+  /** @default {1000} */
+  readonly failoverTimeoutMs?: number;
   readonly places?: readonly Place[];
 }
 
@@ -85,6 +89,9 @@ export function createPgSim(
     nodes.set(id, createSimPgNode(id, id > data, rate, EMPTY_DURABLE_STATE));
   }
   const sim: PgSim = {
+    failoverTimeoutMs: shape
+      ? shape.failoverTimeoutMs ?? 1000
+      : FAILOVER_TIMEOUTS_MS[seed % FAILOVER_TIMEOUTS_MS.length] ?? 1000,
     places: shape?.places ?? [],
     world,
     net: createNet(world),

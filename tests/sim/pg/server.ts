@@ -1,4 +1,4 @@
-import { DEFAULT_FAILOVER_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
+import { streamTimeoutMs } from "../../../pg/cluster/mod.ts";
 import { chance, randomBetween, traceLine } from "../raft/mod.ts";
 import { checkStart } from "./checks_local.ts";
 import { writeProbe } from "./commit.ts";
@@ -80,7 +80,7 @@ function tick(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
     if (proc.mode !== "starting" || proc.conninfo) tryConnect(sim, node, proc);
     for (const stream of proc.senders) {
       const silentMs = sim.world.nowMs - stream.repliedAtMs;
-      if (silentMs > 2 * DEFAULT_FAILOVER_TIMEOUT_MS) endSender(stream);
+      if (silentMs > 2 * streamTimeoutMs(sim.failoverTimeoutMs)) endSender(stream);
     }
     sendPendingWal(sim, proc);
     tick(sim, node, proc);

@@ -1,4 +1,3 @@
-import { DEFAULT_FAILOVER_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
 import { chance, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { checkJoin } from "./checks_local.ts";
 import { isPgLinkUp, isPgLinkUpBothWays } from "./net.ts";
@@ -15,6 +14,8 @@ import {
 import { releaseWaitingCommits } from "./waits.ts";
 import { appendRecord, SEGMENT_BYTES, simWalEnd, timelineOf, type WalRecord } from "./wal.ts";
 
+/** PostgreSQL's default. TCP timeouts are not modelled, so the agent must notice a blocked stream (R40). */
+const WAL_RECEIVER_TIMEOUT_MS = 60_000;
 const RETRY_MS = 100;
 const MAX_BATCH = 8;
 
@@ -23,7 +24,7 @@ export function tryConnect(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   const { world, net, nodes } = sim;
   const { receiver } = proc;
   if (receiver) {
-    if (world.nowMs - receiver.heardAtMs > DEFAULT_FAILOVER_TIMEOUT_MS) {
+    if (world.nowMs - receiver.heardAtMs > WAL_RECEIVER_TIMEOUT_MS) {
       endReceiver(sim, receiver);
     }
     return;
