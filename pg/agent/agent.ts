@@ -135,6 +135,7 @@ export class Agent {
     scope.onAbort(ctx.ports.onChange(() => this.wake()));
     scope.onAbort(ctx.waker.wake);
     scope.spawn(() => observer.probe.probeUntilStopped());
+    scope.spawn(() => observer.probe.checkSystemUntilStopped());
     scope.spawn(() => observer.probe.measureUntilStopped());
     scope.spawn(() => this.#reachability.checkUntilStopped());
     scope.spawn(() => this.#beat());
@@ -518,7 +519,8 @@ export class Agent {
     if (needsRoundTrip || this.#standing !== "confirmed") this.#askLeader();
     if (!needsRoundTrip && ports.hasLeader()) this.#leaderSeenAtMs = nowMs;
     const since = this.#since;
-    const { loginRefusal } = ctx.pg.status;
+    // A read-only disk fails logins with the same SQLSTATE as a revoked privilege.
+    const loginRefusal = this.#observer.probe.systemError ? null : ctx.pg.status.loginRefusal;
     const { phase } = state;
     const primary = currentPrimary(state);
     const phaseName = `${phase.kind} ${"epoch" in phase ? phase.epoch : 0}`;

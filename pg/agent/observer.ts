@@ -16,6 +16,7 @@ import {
   type Postmaster,
   type ServerObservation,
   type SlotObservation,
+  type SystemError,
 } from "../instance/mod.ts";
 import {
   type AgentReport,
@@ -45,6 +46,8 @@ const PROBE_INTERVAL_MS = 500;
 const MUCH_LONGER = 1.5;
 /** The interval between new connections to a standby. Each costs a fork. */
 const PING_INTERVAL_MS = 2000;
+/** How often a node checks for system errors within `failover_timeout`. Each check costs a login. */
+const SYSTEM_CHECKS = { primary: 5, standby: 2, maxIntervalMs: 5000 };
 /** So many probes of a lagging cluster are remembered: the oldest ones, and the newest. */
 const MAX_UNCONFIRMED = 16;
 
@@ -52,7 +55,7 @@ const MAX_UNCONFIRMED = 16;
 const STALLED_AFTER = 0.25;
 
 const DISK_INTERVAL_MS = 1000;
-/** A query's temporary files can fill the disk for a moment, so it must be full this often in a row. */
+/** A failed write may free its space again, so the free space counts as the lowest of this many samples. */
 const DISK_SAMPLES = 4;
 const DISK_RETRY_MS = 60_000;
 /** A report names so many subscriptions at most. */
@@ -61,6 +64,7 @@ const WARM_STANDBY = "PostgreSQL admits no sessions: it runs without hot standby
 const SNAPSHOT_PENDING =
   "PostgreSQL admits no sessions yet: it waits for the end of a transaction with more than 64 subtransactions";
 const NO_LOGICAL_SLOTS = { failoverSlots: [], slotReaderPids: [], consumerPids: [], slotSyncPid: null };
+const FULL_DISK: SystemError = { reason: "disk_full", detail: "The disk of the data or of its WAL is full" };
 const FOREIGN_DATA: DataView = {
   kind: "unusable",
   barsClone: true,
@@ -117,6 +121,7 @@ export class Observer {
       ...seen && { version: seen.version },
       ...logicalSlots.length > 0 && { logicalSlots },
       ...unsafeSubscriptions.length > 0 && { unsafeSubscriptions },
+      ...this.probe.systemError && { hasSystemError: true },
       ...this.probe.hasRoom && { hasRoom: true },
     };
   }
@@ -188,9 +193,8 @@ export class Observer {
     const outside = await this.ctx.pg.status.viewFromOutside(pid);
     if (outside && admitsNoSession(outside)) return await this.#withoutSessions(pid, outside);
     if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#isShutDownByHand = true;
-    // The queue of a frozen postmaster fills up, and then connections fail too.
-    const isRefused = error.sqlState === CANNOT_CONNECT_NOW ||
-      error.code === "no_connection" && this.probe.failing === null && this.probe.silentMs === 0;
+    // A lost connection proves nothing: somebody may have terminated the session. The probe decides then (R9).
+    const isRefused = error.sqlState === CANNOT_CONNECT_NOW;
     if (!outside || outside.state === "stopping" || isRefused) return { kind: "starting" };
     this.#watchExit(pid);
     if (outside.state === "primary") return await this.#unresponsivePrimary(error.message);
@@ -407,7 +411,10 @@ function dataOf(state: DataState, isRunning: boolean): DataView {
 
 /** The write probe of a primary and the ping of a standby (R9), and the free space of every member. */
 class WriteProbe {
-  failing: PrimaryServer["failing"] = null;
+  /** The error that every check since `sinceMs` has found. */
+  systemError: SystemError & { readonly sinceMs: number } | null = null;
+  /** Why the last write probe missed its deadline; null if it did not. */
+  #hung: string | null = null;
   /** When the last commit was made that k standbys are known to hold (R28). */
   acknowledgedAtMs: number;
   totals: ProbeTotals = { commits: 0, tookMs: 0 };
@@ -424,8 +431,6 @@ class WriteProbe {
   #stops = 0;
   #recentFreeBytes = [Infinity];
   #pingAtMs = 0;
-  /** Whether a standby's postmaster could not fork at the last ping. A restart would only end its stream. */
-  #cannotFork = false;
   #cpuWaitMs = Infinity;
   /** When the first of the probes began that have got no answer; Infinity if the last one has. */
   #unansweredSinceMs = Infinity;
@@ -436,6 +441,13 @@ class WriteProbe {
 
   get freeBytes(): number {
     return Math.min(...this.#recentFreeBytes);
+  }
+
+  /** Why this primary has failed for `failover_timeout`; null if it has not. */
+  get failing(): PrimaryServer["failing"] {
+    const { systemError, ctx: { nowMs, deadlines } } = this;
+    if (systemError && nowMs - systemError.sinceMs >= deadlines.failoverMs) return systemError;
+    return this.#hung === null ? null : { reason: "postmaster_hung", detail: this.#hung };
   }
 
   get isStalled(): boolean {
@@ -475,9 +487,34 @@ class WriteProbe {
     }
   }
 
-  /** Why no client can connect to this standby; null if that is not known. */
+  /** Standbys check too, so that a cause which they share with the primary starts no failover (R9). */
+  async checkSystemUntilStopped(): Promise<void> {
+    const ctx = this.ctx;
+    while (!ctx.scope.signal.aborted) {
+      if (ctx.isUp) await this.#checkSystem().catch(ctx.warn);
+      const checks = ctx.server?.kind === "standby" ? SYSTEM_CHECKS.standby : SYSTEM_CHECKS.primary;
+      // An error must be continuous to count, so it is checked again with each probe.
+      const intervalMs = this.systemError
+        ? 0
+        : Math.min(ctx.deadlines.failoverMs / checks, SYSTEM_CHECKS.maxIntervalMs);
+      await ctx.pause(delayToNextTick(ctx.nowMs, Math.max(intervalMs, PROBE_INTERVAL_MS)));
+    }
+  }
+
+  async #checkSystem(): Promise<void> {
+    const { pg, ports, state, server, deadlines } = this.ctx;
+    const stops = this.#stops;
+    const isFull = server?.kind === "primary" &&
+      yieldsForFullDisk(state, this.#recentFreeBytes.at(-1) ?? null, ports.hasRoom);
+    const found = isFull ? FULL_DISK : await pg.status.findSystemError({ timeoutMs: deadlines.failoverMs });
+    if (this.#stops !== stops) return;
+    this.systemError = found && { ...found, sinceMs: this.systemError?.sinceMs ?? this.ctx.nowMs };
+    if (found) this.ctx.waker.wake();
+  }
+
+  /** Why no client can connect to this server; null if that is not known. */
   whyUnreachable(): string | null {
-    if (this.#cannotFork) return "The postmaster can't fork a process: raise the limit of processes, or free memory";
+    if (this.systemError?.reason === "system_error") return this.systemError.detail;
     const limitMs = this.ctx.deadlines.standbyPingMs;
     return this.silentMs < limitMs ? null : `The postmaster has answered no new connection for ${limitMs} ms or more`;
   }
@@ -493,7 +530,6 @@ class WriteProbe {
     const answer = await ctx.pg.processes.ping(timeoutMs);
     this.#measureCpuWait();
     if (this.#stops !== stops) return;
-    this.#cannotFork = answer === "cannot_fork";
     if (answer !== "silent") {
       this.silentMs = 0;
       this.#pingAtMs = startedAtMs + PING_INTERVAL_MS;
@@ -506,8 +542,7 @@ class WriteProbe {
 
   async #probe(): Promise<void> {
     this.silentMs = 0;
-    this.#cannotFork = false;
-    const { pg, ports, waker, nowMs: startedAtMs } = this.ctx;
+    const { pg, waker, nowMs: startedAtMs } = this.ctx;
     const deadlineMs = (): number => this.ctx.deadlines.failoverMs + this.extraMs;
     const timeoutMs = deadlineMs();
     const stops = this.#stops;
@@ -515,28 +550,19 @@ class WriteProbe {
     const result = await pg.status.probe({ timeoutMs });
     this.#measureCpuWait();
     if (this.#stops !== stops) return;
-    if (result.kind !== "hung") this.#unansweredSinceMs = Infinity;
-    switch (result.kind) {
-      case "ok":
-        this.lacksIds = result.lacksIds ?? false;
-        this.#unconfirmed = [...this.#unconfirmed.slice(0, MAX_UNCONFIRMED - 1), { lsn: result.lsn, startedAtMs }];
-        this.totals = { commits: this.totals.commits + 1, tookMs: this.totals.tookMs + result.tookMs };
-        this.failing = yieldsForFullDisk(ports.state(), Math.max(...this.#recentFreeBytes), ports.hasRoom)
-          ? { reason: "disk_full", detail: "The disk of the data or of its WAL is full" }
-          : null;
-        if (this.failing === null) return;
-        break;
-      case "locked":
-      case "alive":
-        // "Too many clients", a locked catalog, or a wait for standbys: the server is alive (R9).
-        this.failing = /no space left|disk full/i.test(result.why) ? { reason: "disk_full", detail: result.why } : null;
-        break;
-      case "hung":
-        // Processor time became short during this probe. The next one has the deadline that fits.
-        if (deadlineMs() > MUCH_LONGER * timeoutMs) return;
-        this.failing = { reason: "postmaster_hung", detail: result.why };
+    if (result.kind === "hung") {
+      // CPU time became short during this probe. The next one has the deadline that fits.
+      if (deadlineMs() > MUCH_LONGER * timeoutMs) return;
+      this.#hung = result.why;
+      return waker.wake();
     }
-    waker.wake();
+    // Any answer shows that the server does not hang, even "too many clients" or a lock timeout (R9).
+    this.#hung = null;
+    this.#unansweredSinceMs = Infinity;
+    if (result.kind !== "ok") return waker.wake();
+    this.lacksIds = result.lacksIds ?? false;
+    this.#unconfirmed = [...this.#unconfirmed.slice(0, MAX_UNCONFIRMED - 1), { lsn: result.lsn, startedAtMs }];
+    this.totals = { commits: this.totals.commits + 1, tookMs: this.totals.tookMs + result.tookMs };
   }
 
   /**
@@ -560,8 +586,8 @@ class WriteProbe {
   }
 
   forget(): void {
-    this.failing = null;
-    this.lacksIds = this.#cannotFork = false;
+    this.#hung = this.systemError = null;
+    this.lacksIds = false;
     this.#unconfirmed = [];
     this.#unansweredSinceMs = Infinity;
     this.#confirmedLsn = this.silentMs = 0;

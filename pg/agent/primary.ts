@@ -355,9 +355,10 @@ export class Primary {
     const { ports, store, log, warn, waker } = this.#ctx;
     this.#checkpointingFor = switchover;
     try {
-      // The checkpoint only shortens the shutdown, so a server that is locked or full does without.
+      // The checkpoint only shortens the shutdown, so a server that cannot be asked for it does without.
       await this.#checkpointUntilShort().catch((error) =>
-        hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || Promise.reject(error)
+        hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || this.#observer.probe.systemError ||
+        Promise.reject(error)
       );
       this.#checkpointed = switchover;
     } catch (error) {

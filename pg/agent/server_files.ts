@@ -413,10 +413,8 @@ class LoginChecker {
   }
 
   async #tryLogin(): Promise<LoginCheck> {
-    const { server, pg: { logins, status } } = this.ctx;
+    const { server, pg: { logins } } = this.ctx;
     if (server?.kind !== "primary") return { kind: "ok" };
-    // A refusal is reported by itself, and says nothing about clients.
-    await status.tryLogin(BRIEFLY).catch(this.ctx.debug);
     const first = this.#password === null ? null : await logins.checkLogin(this.#password);
     if (first && first.kind !== "refused") return first;
     // The role may have been dropped or changed, which says nothing about clients.

@@ -237,7 +237,8 @@ export interface Position {
 export type EpochEndReason =
   | "postmaster_gone"
   | "postmaster_hung"
-  | "disk_hung"
+  /** An I/O error, a read-only file system, a failed fork, or logins that fail with SQLSTATE class 58. */
+  | "system_error"
   | "disk_full"
   | "crash_loop"
   | "node_gone"

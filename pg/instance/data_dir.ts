@@ -18,7 +18,7 @@ import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import { type ControlData, readCatalogVersion, readControl } from "./control_file.ts";
 import { freeBytesAt, locationsOf, makePrivate, removeWithTablespaces, renameDurably, writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+import { InstanceError, nativeCodeOf } from "./errors.ts";
 import {
   type CommandOptions,
   killProcessesIn,
@@ -39,6 +39,7 @@ export const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
 const STATFS_TIMEOUT_MS = 2_000;
 /** Backups and pg_rewind skip names with this prefix. */
 export const PROBE_FILE = "pgsql_tmp_pgraft_probe";
+const DISK_FAULT_CODES = ["EIO", "EROFS"];
 /** In the data directory, so that clones and rewinds copy it with the data. */
 const MARK_FILE = "pgraft_copy";
 const LIST_TIMEOUT_MS = 30_000;
@@ -119,8 +120,8 @@ export class DataDir {
   /** Where new data is made before it is renamed into place. */
   readonly staging: string;
   readonly walDisk: WalDisk;
-  /** The write of `syncsInTime` that is in flight. */
-  #probing: Promise<void> | null = null;
+  /** The write of `probeDisks` that is in flight. */
+  #probing: Promise<string | null> | null = null;
 
   constructor(
     readonly options: InstanceOptions,
@@ -228,21 +229,29 @@ export class DataDir {
     return measured && Math.min(...measured.value);
   }
 
-  /** Whether a write to the data directory, to its WAL and to each tablespace returns in time, even with an error. */
-  async syncsInTime(timeoutMs: number): Promise<boolean> {
-    const log = (error: unknown): void => this.options.log("debug", `A probe of the disks failed: ${messageOf(error)}`);
+  /**
+   * Syncs a write to the data directory, to its WAL and to each tablespace. Resolves to the message of the first I/O or
+   * read-only error, or to null. It does not resolve while a disk hangs.
+   */
+  probeDisks(): Promise<string | null> {
     // A hung write blocks a thread, so only one may be in flight.
-    this.#probing ??= this.#syncEachDisk(log).catch(log).finally(() => this.#probing = null);
-    return await settleWithin(timeoutMs, this.#probing) !== null;
+    return this.#probing ??= this.#syncEachDisk().finally(() => this.#probing = null);
   }
 
-  async #syncEachDisk(onError: (error: unknown) => void): Promise<void> {
+  async #syncEachDisk(): Promise<string | null> {
+    const faults: string[] = [];
+    const onError = (error: unknown): void => {
+      const message = `Could not write to a disk of "${this.path}": ${messageOf(error)}`;
+      if (DISK_FAULT_CODES.includes(nativeCodeOf(error))) faults.push(message);
+      else this.options.log("debug", message);
+    };
     for (const file of [PROBE_FILE, `pg_wal/${PROBE_FILE}`]) await writeAndSync(this.file(file)).catch(onError);
-    for (const name of await listNames(this.file("pg_tblspc"))) {
+    for (const name of await listNames(this.file("pg_tblspc")).catch(onError) ?? []) {
       // A file of ours would keep a tablespace from being dropped.
       const location = this.file(`pg_tblspc/${name}`);
       await Deno.utime(location, new Date(), new Date()).then(() => syncPath(location)).catch(onError);
     }
+    return faults[0] ?? null;
   }
 
   listFilledUnlogged(): Promise<string[]> {

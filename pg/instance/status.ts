@@ -7,8 +7,8 @@ import type { DataDir } from "./data_dir.ts";
 import { InstanceError, lacksTransactionIds } from "./errors.ts";
 import { withoutPasswords } from "./hba.ts";
 import { impersonatesMemberSql, memberRoleSql, revocableImpersonatorSql, usableVerifierSql } from "./logins.ts";
-import type { PingResult, Processes } from "./postmaster.ts";
-import { CLOCK, helpersAmong, listTitles, pollFor, type Timeout } from "./processes.ts";
+import type { Processes } from "./postmaster.ts";
+import { CLOCK, helpersAmong, listTitles, settleWithin, type Timeout } from "./processes.ts";
 import { IS_SESSION, WAITS_FOR_SESSIONS } from "./sessions.ts";
 import { OWNED_NAMES } from "./settings.ts";
 import { segmentOfName } from "./wal_reader.ts";
@@ -89,8 +89,8 @@ export const RECORD_WITHOUT_ID =
   "select pg_catalog.pg_logical_emit_message(false, 'pgraft', '')::pg_catalog.text as lsn";
 /** The interval between two writes to each disk of a primary. */
 const DISK_PROBE_INTERVAL_MS = 1000;
-/** The pause before another connection to a postmaster that could not fork. */
-const FORK_RETRY_MS = 250;
+const DISK_FULL = "53100";
+const SYSTEM_ERROR_CLASS = "58";
 /** A hostssl rule without TLS is harmless: it never matches. */
 export const HBA_FAULT = `
   select pg_catalog.format('line %s: %s', line_number, error) as fault from pg_catalog.pg_hba_file_rules
@@ -244,6 +244,12 @@ type ProbeResult =
   | { readonly kind: "ok"; readonly lsn: Lsn; readonly tookMs: number; readonly lacksIds?: true }
   | { readonly kind: "alive" | "locked" | "hung" | "refused" | "gone"; readonly why: string };
 
+/** A fault of this machine that keeps PostgreSQL from serving clients, although it is running (R9). */
+export interface SystemError {
+  readonly reason: "system_error" | "disk_full";
+  readonly detail: string;
+}
+
 /** A row as JSON, with LSNs as strings. */
 type TextLsns<T> = { readonly [Key in keyof T]: Key extends `${string}Lsn` ? string | null : T[Key] };
 
@@ -343,16 +349,35 @@ export class Status {
     return this.connections.loginRefusal;
   }
 
-  /** Logs in anew, because the open connections go on whatever happens to their role. It updates `loginRefusal`. */
-  async tryLogin(limit: Timeout): Promise<void> {
-    await this.connections.session(limit, () => Promise.resolve());
+  /**
+   * Looks for a local system error, which the agent's open connections would not show. Timeouts and other login errors,
+   * such as too many connections or failed authentication, are not system errors. The login updates `loginRefusal`.
+   */
+  async findSystemError(limit: Timeout): Promise<SystemError | null> {
+    const diskFault = (await settleWithin(limit.timeoutMs, this.data.probeDisks()))?.value;
+    if (diskFault) return { reason: "system_error", detail: diskFault };
+    if (await this.processes.ping(limit.timeoutMs) === "cannot_fork") {
+      return {
+        reason: "system_error",
+        detail: "The postmaster could not fork a process: raise the process limit, or free memory",
+      };
+    }
+    try {
+      await this.connections.session(limit, () => Promise.resolve());
+      return null;
+    } catch (error) {
+      if (!(error instanceof InstanceError)) throw error;
+      const detail = `New connections fail. ${error.message}`;
+      if (error.sqlState === DISK_FULL) return { reason: "disk_full", detail };
+      return error.sqlState?.startsWith(SYSTEM_ERROR_CLASS) ? { reason: "system_error", detail } : null;
+    }
   }
 
   /** Checks what clients need: a new process, a commit, and every disk (R9). */
   async probe({ timeoutMs }: Timeout): Promise<ProbeResult> {
     const { path } = this.data;
     const [ping, first, isSynced] = await Promise.all([
-      this.#pingUntilForked(timeoutMs),
+      this.processes.ping(timeoutMs),
       this.#commit(timeoutMs),
       this.#syncDisks(timeoutMs),
     ]);
@@ -366,23 +391,15 @@ export class Status {
     const limit = `${Math.round(timeoutMs)} ms`;
     if (committed.kind === "hung") return committed;
     if (!isSynced) return { kind: "hung", why: `A disk of "${path}" has not synced a write for ${limit}` };
-    if (ping === "cannot_fork") return { kind: "hung", why: `The postmaster could not fork a process for ${limit}` };
     if (ping === "silent") {
       return { kind: "hung", why: `The postmaster did not answer a new connection within ${limit}` };
     }
     return committed;
   }
 
-  async #pingUntilForked(timeoutMs: number): Promise<PingResult> {
-    return await pollFor(timeoutMs, async () => {
-      const result = await this.processes.ping(timeoutMs);
-      return result === "cannot_fork" ? null : result;
-    }, FORK_RETRY_MS) ?? "cannot_fork";
-  }
-
   async #syncDisks(timeoutMs: number): Promise<boolean> {
     if (CLOCK.nowMs() - this.#disksSyncedAtMs < DISK_PROBE_INTERVAL_MS) return true;
-    if (!await this.data.syncsInTime(timeoutMs)) return false;
+    if (!await settleWithin(timeoutMs, this.data.probeDisks())) return false;
     this.#disksSyncedAtMs = CLOCK.nowMs();
     return true;
   }

@@ -54,7 +54,7 @@ export interface SealedMember {
 /** Failures after which a member may serve as a standby, but should not become primary again at once. */
 const LASTING_REASONS: readonly EpochEndReason[] = [
   "postmaster_hung",
-  "disk_hung",
+  "system_error",
   "disk_full",
   "crash_loop",
   "takeover_failed",

@@ -21,7 +21,7 @@ import { currentReport, type Observation, type PolicyInput, type PrimaryAssessme
 import { isStreaming } from "./service.ts";
 
 /** The failures in which the primary's machine and its PostgreSQL are alive. */
-const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "disk_hung", "unreachable", "disk_full"];
+const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "system_error", "unreachable", "disk_full"];
 
 /** Assesses the copy that is or is becoming the primary (R7). */
 export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryAssessment {
@@ -91,7 +91,7 @@ function successorsOf(state: ClusterState, primary: Copy, { observations }: Poli
   return [...state.members.values()].filter((member) => {
     const report = currentReport(observations, member.id);
     if (member.id === primary.id || !isEligible(member) || report?.role !== "standby") return false;
-    return report.position !== null && !report.isKept;
+    return report.position !== null && !report.isKept && !report.hasSystemError;
   });
 }
 

@@ -235,7 +235,9 @@ export interface AgentReport {
   readonly replayLsn: Lsn;
   /** Set if the member has failed as a primary, `lostMs` ago. */
   readonly failure?: PrimaryFailure & { readonly epoch: Epoch; readonly lostMs: number };
-  /** Why clients cannot log in although the server is open; absent if they can. It causes no failover. */
+  /** Set while the node has a local system error. It is then no successor for a running primary (R9). */
+  readonly hasSystemError?: true;
+  /** Why clients cannot log in although the server is open; absent if they can. */
   readonly loginsRefused?: string;
   /** Set while PostgreSQL has long kept the checks that clients can log in waiting, as a lock on a catalog does. */
   readonly areLoginsUnknown?: true;

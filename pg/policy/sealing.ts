@@ -133,9 +133,14 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
   if (!best) return wait({ kind: "no_data" });
   if (isTooEarly(state, phase, input)) return wait({ kind: "awaits_seals" });
   const isRestart = awaitsRestart(state, phase, input);
-  const able = sealed.filter((one) =>
+  const eligible = sealed.filter((one) =>
     isRestart ? one.member.id === targetOf(phase) && one.isAlive : mayWin(state, one, coverage)
   );
+  // A node with a system error would only be replaced again, so a healthy one catches up with it instead (R9).
+  const healthy = eligible.filter(({ member: { id } }) =>
+    id === targetOf(phase) || !input.observations.get(id)?.report?.hasSystemError
+  );
+  const able = healthy.some((one) => one.isRunning && canCatchUp(state, one, best)) ? healthy : eligible;
   const top = able.filter(({ position }) => comparePositions(position, best.position) === 0);
   const winner = chooseWinner(state, phase, top);
   if (isRestart && !winner) return wait({ kind: "restart" });

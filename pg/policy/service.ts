@@ -45,7 +45,7 @@ export type Writability =
       | "wraparound";
     readonly primary: MemberId;
   }
-  | { readonly kind: "logins_refused"; readonly primary: MemberId; readonly detail: string }
+  | { readonly kind: "logins_refused" | "system_error"; readonly primary: MemberId; readonly detail: string }
   | { readonly kind: "open_failed" | "stalled"; readonly primary: MemberId; readonly detail: EpochEndDetail }
   | {
     readonly kind: "commits_wait";
@@ -82,7 +82,9 @@ export function claimWritable(state: ClusterState, observations: Observations, g
   if (!report) return { kind: "unheard", primary };
   if (report.primary?.epoch !== phase.epoch) return { kind: "not_serving", primary };
   if (!report.primary.open) return { kind: "closed", primary };
-  if (report.loginsRefused !== undefined) return { kind: "logins_refused", primary, detail: report.loginsRefused };
+  if (report.loginsRefused !== undefined) {
+    return { kind: report.hasSystemError ? "system_error" : "logins_refused", primary, detail: report.loginsRefused };
+  }
   if (report.isFull) return { kind: "full", primary };
   if (failure) return { kind: "stalled", primary, detail: failure.detail };
   if (report.primary.lacksIds) return { kind: "wraparound", primary };

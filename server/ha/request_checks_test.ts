@@ -29,7 +29,7 @@ const REPLACEMENTS: readonly [string, ClusterState, MemberId, AgentReport | null
   ["the primary, whatever it has reported", openState(), 1, primaryReport(), /is the primary/],
   ["a standby of a silent primary", openState(), 3, null, NOT_OPEN],
   ["a standby of a closed primary", openState(), 3, primaryReport({ open: false }), NOT_OPEN],
-  ["a standby of a failing primary", openState(), 3, primaryReport({}, failed("disk_hung")), NOT_OPEN],
+  ["a standby of a failing primary", openState(), 3, primaryReport({}, failed("system_error")), NOT_OPEN],
   ["a standby, by a report of another epoch", openState(), 3, primaryReport({ epoch: 7 }), NOT_OPEN],
   ["a member during an attempt", sealingState(), 3, primaryReport(), NOT_OPEN],
   ["a witness during an attempt", sealingState(), 4, null, null],

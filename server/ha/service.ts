@@ -206,6 +206,8 @@ function describeOutage(
         `${name} is the primary, and no client can log in: ${claim.detail}`,
         "See pgraft ctl config show, and correct it: pgraft ctl config set hba.NAME=RULE",
       ];
+    case "system_error":
+      return ["logins_refused", `Not writable: the primary ${name} has a system error. ${claim.detail}`];
     case "full":
       return [
         "logins_refused",

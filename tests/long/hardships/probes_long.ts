@@ -1,11 +1,20 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
-import { listNames, present } from "../../../base/mod.ts";
+import { listNames, present, sendSignal } from "../../../base/mod.ts";
 import { CAN_MOUNT, mountDisk } from "../../kits/base/disk.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
-import { bothStandbys, reportGap, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
-import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  bothStandbys,
+  reportGap,
+  testUnderLoad,
+  untilFinding,
+  untilTrouble,
+  valueOn,
+} from "../../kits/postgres/hardship_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { readOrEmpty } from "../../kits/postgres/processes.ts";
 import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 
 const asRoot = CAN_MOUNT ? Deno.test : Deno.test.ignore;
@@ -21,7 +30,7 @@ async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }>
   const [image, path] = [join(root, "image"), join(root, "disk")];
   await Deno.mkdir(path);
   await run("mkfs.ext4", "-q", image, "400M");
-  await run("mount", "-o", "loop", image, path);
+  await run("mount", "-o", "loop,errors=remount-ro", image, path);
   await giveToNodes(root);
   return {
     path,
@@ -33,12 +42,18 @@ async function mountExt4(): Promise<AsyncDisposable & { readonly path: string }>
   };
 }
 
+/** Waits for the next primary, and prints how long that took. The figure decides nothing. */
+async function untilFailover(cluster: PgCluster, epoch: number): Promise<PgNode> {
+  const sinceMs = performance.now();
+  const { primary } = await cluster.opened(epoch);
+  await Deno.stdout.write(new TextEncoder().encode(`open after ${Math.round(performance.now() - sinceMs)} ms\n`));
+  return primary;
+}
+
 async function failsOverWhileFrozen({ cluster, before }: FaultUnderLoad, disk: string): Promise<void> {
   await run("fsfreeze", "--freeze", disk);
-  const sinceMs = performance.now();
   try {
-    await cluster.opened(before.epoch);
-    await Deno.stdout.write(new TextEncoder().encode(`open after ${Math.round(performance.now() - sinceMs)} ms\n`));
+    await untilFailover(cluster, before.epoch);
   } finally {
     await run("fsfreeze", "--unfreeze", disk);
   }
@@ -56,6 +71,97 @@ asRoot("R9: a primary whose data disk hangs is replaced, with its WAL and pgraft
         await failsOverWhileFrozen(scenario, disk.path);
       }, "light"),
   );
+});
+
+asRoot(
+  "R9: a primary whose data disk becomes read-only is replaced, with its WAL and pgraft's files elsewhere",
+  async () => {
+    await using disk = await mountExt4();
+    await using walDisk = await mountDisk(512);
+    const flags = { "postgresql-data-dir": join(disk.path, "pg"), "postgresql-wal-dir": walDisk.path };
+    await withPgCluster({ flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
+      const { primary, epoch } = await cluster.settled();
+      assertEquals(primary.id, 1);
+      const mount = readOrEmpty("/proc/self/mounts").split("\n").find((line) => line.includes(disk.path));
+      const device = present(/^\/dev\/(\w+)/.exec(mount ?? "")?.[1], "the loop device");
+      await Deno.writeTextFile(`/sys/fs/ext4/${device}/trigger_fs_error`, "test");
+      await untilFailover(cluster, epoch);
+      const [record] = await cluster.history();
+      assertEquals(record?.reason, "system_error");
+    });
+  },
+);
+
+/** Deletes a server's POSIX shared memory, as systemd-logind's RemoveIPC does. New sessions then fail with 58P01. */
+async function removePosixMemory(node: PgNode): Promise<void> {
+  const maps = node.processes().map((pid) => readOrEmpty(`/proc/${pid}/maps`));
+  const files = new Set(maps.join("\n").match(/\/dev\/shm\/PostgreSQL\.\d+$/gm));
+  assert(files.size > 0);
+  for (const file of files) await Deno.remove(file);
+}
+
+const POSIX_MEMORY = { parameters: { dynamic_shared_memory_type: "posix" } };
+
+testUnderLoad(
+  "R9: a primary that fails every login with a system error is replaced by a healthy standby",
+  POSIX_MEMORY,
+  async ({ cluster, before }) => {
+    const [broken, healthy] = await bothStandbys(cluster);
+    await removePosixMemory(broken);
+    await removePosixMemory(before.primary);
+    assertEquals(await untilFailover(cluster, before.epoch), healthy);
+    assertEquals((await cluster.history())[0]?.reason, "system_error");
+    await runCtl(cluster, `nodes restart ${broken.id} --allow-downtime --yes`);
+  },
+);
+
+Deno.test("R9: a system error on all nodes causes no failover, and restarts fix it", () =>
+  withPgCluster(POSIX_MEMORY, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    using session = await primary.connect();
+    for (const node of cluster.nodes) await removePosixMemory(node);
+    assertMatch(await untilFinding(cluster, /^watch$/), /58P01.*nobody could take over/);
+    await session.query("create table survived ()");
+    assertEquals((await cluster.view()).primary?.epoch, epoch);
+    const { out } = await tryCtl(cluster, "status");
+    assertMatch(out, /system error/);
+    assertNotMatch(out, /hba/);
+    for (const { id } of cluster.nodes) await runCtl(cluster, `nodes restart ${id} --in-place --allow-downtime --yes`);
+    await cluster.settled();
+  }));
+
+Deno.test("R32: a switchover succeeds although the primary fails every login", () =>
+  withPgCluster({ ...POSIX_MEMORY, flags: { "cluster-failover-timeout": "5min" } }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await removePosixMemory(primary);
+    await until(async () => /58P01/.test((await cluster.view()).service?.text ?? "") || null, {
+      what: "status shows it",
+    });
+    await runCtl(cluster, "switchover --yes");
+    assert((await cluster.settled()).primary !== primary);
+  }));
+
+Deno.test("R9: terminating the agent's sessions, again and again, causes no failover", () =>
+  withPgCluster({}, async (cluster) => {
+    const before = await cluster.settled();
+    await valueOn(
+      before.primary,
+      `do $$ begin
+      while clock_timestamp() < now() + interval '15 s' loop
+        perform pg_stat_clear_snapshot();
+        perform pg_terminate_backend(pid) from pg_stat_activity
+          where backend_type = 'client backend' and pid <> pg_backend_pid();
+      end loop;
+    end $$`,
+    );
+    assertEquals(await cluster.settled(), before);
+  }));
+
+testUnderLoad("R40: a primary whose walsenders hang is replaced", {}, async ({ cluster, before }) => {
+  const { rows } = await before.primary.query("select pid from pg_stat_replication");
+  for (const [pid] of rows) sendSignal(Number(pid), "SIGSTOP");
+  await untilFailover(cluster, before.epoch);
+  assertEquals((await cluster.history())[0]?.reason, "unreachable");
 });
 
 asRoot("R9: a primary whose tablespace hangs is replaced", async () => {
@@ -84,7 +190,7 @@ testUnderLoad(
   async ({ cluster, ledger, before }) => {
     const [standby] = await bothStandbys(cluster);
     await limitProcesses(standby, "1");
-    await untilTrouble(cluster, standby, /can't fork/);
+    await untilTrouble(cluster, standby, /could not fork/);
     await limitProcesses(standby, "4000");
     const sinceMs = performance.now();
     await limitProcesses(before.primary, "1");

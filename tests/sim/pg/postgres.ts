@@ -147,7 +147,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       viewFromOutside: (pid) => scheduler.after([0.1, 1], () => viewFromOutside(node, pid)),
       probe: ({ timeoutMs }) => server.probe(timeoutMs),
       loginRefusal: null,
-      tryLogin: nothing,
+      findSystemError: () => server.findSystemError(),
       findRulesFault: answering(null),
       viewConfiguration: answering({ pendingRestart: [], pendingPrimary: [], fault: null }),
       settingsBelowPrimary: answering([]),
@@ -342,6 +342,11 @@ class ServerModel {
   async observe(timeoutMs: number): Promise<ServerObservation> {
     const seen = await this.ask((proc) => observe(this.#sim, this.#node, proc), timeoutMs);
     return await this.#scheduler.after([0.1, chance(this.#sim.world, 0.05) ? SLOW_LOOK_MS : LOOK_MS], () => seen);
+  }
+
+  findSystemError(): ReturnType<Postgres["status"]["findSystemError"]> {
+    const isFull = this.#sim.world.nowMs < this.#node.diskFullUntilMs;
+    return Promise.resolve(isFull ? { reason: "disk_full", detail: "No space left on device" } : null);
   }
 
   async probe(timeoutMs: number): ReturnType<Postgres["status"]["probe"]> {

@@ -84,7 +84,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_hung_probe_ignored",
     wrong: "A primary whose probe never commits stays the primary.",
     standsFor: "R9",
-    edits: [{ file: "pg/agent/observer.ts", old: '{ reason: "postmaster_hung", detail: result.why }', new: "null" }],
+    edits: [{ file: "pg/agent/observer.ts", old: '{ reason: "postmaster_hung", detail: this.#hung }', new: "null" }],
     seeds: 1,
   },
   {
@@ -105,8 +105,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R6, R37",
     edits: [{
       file: "pg/policy/active_epoch.ts",
-      old: "  if (primary.isUnresponsive) {",
-      new: "  if (primary.isUnresponsive === undefined && false) {",
+      old: "  if (primary.isUnresponsive) return",
+      new: "  if (primary.isUnresponsive === undefined && false) return",
     }],
     seeds: 1,
   },
