@@ -256,6 +256,7 @@ export class Observer {
       absent: [],
       syncWaiters: 0,
       confirmedLsn: 0,
+      probeLsn: 0,
     };
     const sessions = this.files.rendered.hba === "closed" ? 0 : last.sessions;
     const { failing, isStalled } = this.probe;
@@ -298,7 +299,7 @@ export class Observer {
       standbys,
       absent,
       syncWaiters,
-      confirmedLsn: this.probe.confirm(standbys),
+      ...this.probe.confirm(standbys),
       unanswered: null,
       ...this.probe.lacksIds && { lacksIds: true },
       failing: this.probe.failing,
@@ -426,7 +427,7 @@ class WriteProbe {
   /** The successful probes that k standbys are not known to have flushed, oldest first. */
   #unconfirmed: readonly { readonly lsn: Lsn; readonly startedAtMs: number }[] = [];
   /** The end of the newest probe's record that they have flushed; 0 for none. */
-  #confirmedLsn = 0;
+  #confirmed = { confirmedLsn: 0, probeLsn: 0 };
   /** Counts the stops of PostgreSQL, so that a late result is not taken for the next server's. */
   #stops = 0;
   #recentFreeBytes = [Infinity];
@@ -569,7 +570,7 @@ class WriteProbe {
    * A probe that k standbys of the rule have flushed is as good as a synchronous commit (R28, R38). Returns the end of
    * the newest such probe.
    */
-  confirm(standbys: readonly StandbyView[]): Lsn {
+  confirm(standbys: readonly StandbyView[]): Pick<PrimaryServer, "confirmedLsn" | "probeLsn"> {
     const rule = newestRule(this.ctx.state);
     // An agent that restarts without a majority may know no rule. Any standby then shows that it is not isolated.
     const { standbys: named, required } = rule ?? { standbys: standbys.map(({ copy }) => copy), required: 1 };
@@ -580,9 +581,9 @@ class WriteProbe {
     if (newest) {
       this.#unconfirmed = this.#unconfirmed.filter(({ lsn }) => lsn > newest.lsn);
       this.acknowledgedAtMs = Math.max(this.acknowledgedAtMs, newest.startedAtMs);
-      this.#confirmedLsn = rule?.required ? newest.lsn : 0;
+      this.#confirmed = { confirmedLsn: rule?.required ? newest.lsn : 0, probeLsn: newest.lsn };
     }
-    return this.#confirmedLsn;
+    return this.#confirmed;
   }
 
   forget(): void {
@@ -590,7 +591,8 @@ class WriteProbe {
     this.lacksIds = false;
     this.#unconfirmed = [];
     this.#unansweredSinceMs = Infinity;
-    this.#confirmedLsn = this.silentMs = 0;
+    this.#confirmed = { confirmedLsn: 0, probeLsn: 0 };
+    this.silentMs = 0;
     this.#stops += 1;
   }
 }

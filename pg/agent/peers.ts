@@ -20,6 +20,8 @@ interface AgentRecord {
   asPrimary?: PrimaryReport;
   gist: string;
   heardAtMs: number;
+  /** When it last reported evidence that a commit could succeed. */
+  committedAtMs: number;
   /** When a process was last found at the member's address. */
   presentAtMs: number;
   goneSinceMs: number | null;
@@ -71,6 +73,7 @@ export class AgentReports {
     agent.heardAtMs = this.node.clock.nowMs();
     agent.goneSinceMs = null;
     const { primary, position } = report;
+    if (showsCommit(report, agent.asPrimary)) agent.committedAtMs = agent.heardAtMs;
     if (primary) agent.asPrimary = primary;
     // A primary that answers no query goes on committing, and its report repeats the last position that was seen.
     if (primary?.open && !primary.isUnresponsive && position) this.#recordPosition(position, agent.heardAtMs);
@@ -123,13 +126,13 @@ export class AgentReports {
   #agentOf(id: MemberId): AgentRecord {
     const atMs = this.#startedAtMs ?? this.node.clock.nowMs();
     const agent = this.#agents.get(id) ??
-      { report: null, gist: "", heardAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
+      { report: null, gist: "", heardAtMs: atMs, committedAtMs: -Infinity, presentAtMs: atMs, goneSinceMs: null };
     if (this.isStarted) this.#agents.set(id, agent);
     return agent;
   }
 
   #observe(id: MemberId): Observation {
-    const { heardAtMs, presentAtMs, goneSinceMs, report, asPrimary } = this.#agentOf(id);
+    const { heardAtMs, committedAtMs, presentAtMs, goneSinceMs, report, asPrimary } = this.#agentOf(id);
     const { clock, electionTimeoutMs } = this.node;
     const reportMs = clock.nowMs() - heardAtMs;
     return {
@@ -138,10 +141,17 @@ export class AgentReports {
       absentMs: clock.nowMs() - Math.max(heardAtMs, presentAtMs),
       report,
       reportMs,
+      sinceCommitMs: clock.nowMs() - committedAtMs,
       ...asPrimary && { asPrimary },
       ...this.#starting.has(id) && { isStarting: true },
     };
   }
+}
+
+/** Whether a primary has passed its barrier, or had a write probe acknowledged, since its previous report. */
+function showsCommit({ primary, loginsRefused }: AgentReport, previous: PrimaryReport | undefined): boolean {
+  if (!primary?.open || loginsRefused !== undefined) return false;
+  return !previous?.open || previous.epoch !== primary.epoch || primary.probeLsn > previous.probeLsn;
 }
 
 /** A report without what changes by itself: its times, and the positions of a server that writes or streams. */

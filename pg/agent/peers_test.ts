@@ -128,3 +128,18 @@ Deno.test("a report is news if more than its times has changed, or the position 
   clock.pass(1000);
   assert(isNews({ position: { epoch: 1, lsn: 6 } }), "it ends a silence");
 });
+
+Deno.test("only a new acknowledged probe of a primary that accepts logins is evidence of a commit", () => {
+  const { clock, watch } = watching();
+  let sequence = 0;
+  const ageAfter = (probeLsn: number, patch: Partial<AgentReport> = {}): number | undefined => {
+    clock.pass(500);
+    watch.record(primaryReport({ probeLsn }, { ...patch, sequence: ++sequence }));
+    return watch.observations().get(1)?.sinceCommitMs;
+  };
+  assertEquals(ageAfter(10), 0);
+  assertEquals(ageAfter(10), 500);
+  assertEquals(ageAfter(20, { loginsRefused: "58P01" }), 1000);
+  assertEquals(ageAfter(0, { boot: "restarted" }), 1500);
+  assertEquals(ageAfter(30), 0);
+});

@@ -9,7 +9,7 @@ import {
   siteOf,
 } from "../cluster/mod.ts";
 import { decideActiveEpoch } from "./active_epoch.ts";
-import { assessPrimary } from "./primary_failure.ts";
+import { assessPrimary, downtimeMs } from "./primary_failure.ts";
 import { currentReport, type Decision, isUnheard, type PolicyInput, wait } from "./report.ts";
 import { decideSealing } from "./sealing.ts";
 import { decideUpgrade } from "./upgrade.ts";
@@ -87,7 +87,7 @@ function decideWithPrimary(
       reason,
       detail,
       ...cause !== undefined && { cause },
-      lostAtMs: Math.round(input.wallMs - lostMs),
+      lostAtMs: Math.round(input.wallMs - (downtimeMs(state, input) ?? lostMs)),
       atMs: input.wallMs,
     },
     findings: [assessment],

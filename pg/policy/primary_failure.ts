@@ -34,6 +34,22 @@ export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryA
   return assessUnheard(state, primary, seen ?? null, input);
 }
 
+/**
+ * The time since the last evidence that a commit could succeed; null if this node has seen none. The evidence may be
+ * from an earlier primary, so the downtime includes takeovers that have failed.
+ */
+export function downtimeMs(state: ClusterState, input: PolicyInput): number | null {
+  const sinceCommitMs = Math.min(...input.observations.values().map((seen) => seen.sinceCommitMs));
+  if (sinceCommitMs === Infinity) return null;
+  const primary = currentPrimary(state);
+  const seen = input.observations.get(primary?.id ?? 0);
+  if (!primary || !seen || seen.agent === "alive") return sinceCommitMs;
+  // Without its agent, a primary has no write probe. If it was committing until then, its WAL stream is the evidence.
+  const wasCommitting = seen.sinceCommitMs - seen.silentMs < input.settings.staleMs;
+  const stream = streamState(state, primary, input);
+  return wasCommitting && stream.kind !== "unseen" ? Math.min(sinceCommitMs, stream.silentMs) : sinceCommitMs;
+}
+
 /** The primary's agent is alive, so its report decides (R7 a). */
 function assessAlive(
   state: ClusterState,
@@ -168,7 +184,7 @@ function assessUnheard(
       lostMs: silentMs,
     };
   }
-  if (!isDown && successorsOf(state, primary, input).length === 0) return { ...watch, why: "uncovered" };
+  if (!isDown && successorsOf(state, primary, input).length === 0) return { ...watch, why: "no_standby" };
   const lostMs = stream.kind === "unseen" ? silentMs : Math.min(silentMs, stream.silentMs);
   if (isDown || stream.kind === "followed" && lostMs >= settings.failoverMs) {
     return {

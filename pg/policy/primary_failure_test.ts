@@ -18,11 +18,11 @@ import {
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import { assessPrimary } from "./primary_failure.ts";
+import { assessPrimary, downtimeMs } from "./primary_failure.ts";
 import type { AgentReport, FollowReport, Observation } from "./report.ts";
 
 const FLOWS: FollowReport = { epoch: 1, upstream: 1, streaming: true, silentMs: 10, refused: false, unreachedMs: 0 };
-const SILENT: FollowReport = { ...FLOWS, silentMs: 1000 };
+const SILENT: FollowReport = { ...FLOWS, silentMs: 5000 };
 const REFUSED: FollowReport = { ...FLOWS, streaming: false, refused: true };
 
 function standbys(two: FollowReport | null, three = two): Record<number, Observation> {
@@ -60,10 +60,12 @@ Deno.test("a primary whose agent is gone is lost when its WAL has stopped too (R
     { agent: "gone", ms: 5, two: REFUSED, three: REFUSED, is: "node_gone" },
     { agent: "gone", ms: 5, two: FLOWS, three: REFUSED, is: "watch" },
     { agent: "gone", ms: 5, two: FLOWS, three: FLOWS, is: "watch" },
-    { agent: "gone", ms: 5, two: SILENT, three: REFUSED, is: "node_silent" },
-    { agent: "silent", ms: 999, two: REFUSED, three: REFUSED, is: "watch" },
-    { agent: "silent", ms: 1000, two: SILENT, three: SILENT, is: "node_silent" },
-    { agent: "silent", ms: 1000, two: SILENT, three: FLOWS, is: "watch" },
+    { agent: "gone", ms: 5, two: SILENT, three: REFUSED, is: "node_gone" },
+    { agent: "gone", ms: 5, two: SILENT, three: SILENT, is: "watch" },
+    { agent: "silent", ms: 1000, two: REFUSED, three: REFUSED, is: "node_gone" },
+    { agent: "silent", ms: 4999, two: SILENT, three: SILENT, is: "watch" },
+    { agent: "silent", ms: 5000, two: SILENT, three: SILENT, is: "node_silent" },
+    { agent: "silent", ms: 4999, two: SILENT, three: FLOWS, is: "watch" },
     // Cut, but the port still answers: nothing has been silent for long enough.
     { agent: "gone", ms: 5, two: { ...REFUSED, refused: false }, three: REFUSED, is: "watch" },
   ] as const;
@@ -75,9 +77,9 @@ Deno.test("a primary whose agent is gone is lost when its WAL has stopped too (R
 
 Deno.test("a report's age is added to the silence that it reports (R7 b)", () => {
   const seen = (id: number, reportMs: number): Observation =>
-    alive(report(id, { following: { ...FLOWS, silentMs: 600 } }), { reportMs });
+    alive(report(id, { following: { ...FLOWS, silentMs: 4600 } }), { reportMs });
   const all = (ms: number): Record<number, Observation> => ({
-    1: unheard("silent", 1500),
+    1: unheard("silent", 5500),
     2: seen(2, 400),
     3: seen(3, ms),
   });
@@ -87,13 +89,13 @@ Deno.test("a report's age is added to the silence that it reports (R7 b)", () =>
 
 Deno.test("a primary whose agent stays gone is lost after the grace period, although WAL flows (R7 c)", () => {
   const seen = (ms: number): Record<number, Observation> => ({ 1: unheard("gone", ms), ...standbys(FLOWS) });
-  assertEquals(kindOf(seen(2999)), "watch");
-  assertEquals(kindOf(seen(3000)), "agent_gone");
+  assertEquals(kindOf(seen(4999)), "watch");
+  assertEquals(kindOf(seen(5000)), "agent_gone");
   // A new process at its place gets its time to start.
-  const returning = { ...unheard("gone", 9000), absentMs: 2999 };
+  const returning = { ...unheard("gone", 9000), absentMs: 4999 };
   assertEquals(kindOf({ ...seen(0), 1: returning }), "watch");
   // Seen by nobody, the log tells nothing.
-  const unanswered = { 1: unheard("gone", 2999), ...standbys(null) };
+  const unanswered = { 1: unheard("gone", 4999), ...standbys(null) };
   assertEquals(kindOf(unanswered), "watch");
 });
 
@@ -124,12 +126,12 @@ Deno.test("a primary is not deposed if the others can't replace it without losin
   assertEquals(kindOf(gone), "node_gone");
 });
 
-Deno.test("a winner that falls silent before it has opened is given up at once (R21)", () => {
+Deno.test("a winner that has not opened is replaced at once if it is down, and after failover_timeout if it is unreachable (R21)", () => {
   const state = grantedState({ grants: grantedState().grants.map((one) => ({ ...one, promoted: false })) });
   const others = { 1: alive(report(1)), 3: alive(report(3)) };
   assertEquals(kindOf({ ...others, 2: unheard("gone", 5) }, state), "node_gone");
-  assertEquals(kindOf({ ...others, 2: unheard("silent", 999) }, state), "watch");
-  assertEquals(kindOf({ ...others, 2: unheard("silent", 1000) }, state), "node_silent");
+  assertEquals(kindOf({ ...others, 2: unheard("silent", 4999) }, state), "watch");
+  assertEquals(kindOf({ ...others, 2: unheard("silent", 5000) }, state), "node_silent");
   assertEquals(kindOf({ 3: alive(report(3)), 2: unheard("gone", 5) }, state), "watch");
 });
 
@@ -144,8 +146,8 @@ Deno.test("mode off replaces a primary only if its agent is there to seal it (R3
 });
 
 Deno.test("a leader that has not heard of the primary waits as long as for a silent one (R10)", () => {
-  assertEquals(kindOf(standbys(SILENT), openState(), 999), "watch");
-  assertEquals(kindOf(standbys(SILENT), openState(), 1000), "node_silent");
+  assertEquals(kindOf(standbys(SILENT), openState(), 4999), "watch");
+  assertEquals(kindOf(standbys(SILENT), openState(), 5000), "node_silent");
 });
 
 Deno.test("a lost primary starts one attempt on the next epoch (R10, R11)", () => {
@@ -223,5 +225,31 @@ Deno.test("during a pause a stopped primary restarts only if it still has its da
         }),
       ).command?.type;
     assertEquals([commandFor({}), commandFor({ incarnation: null })], ["attempt", undefined]);
+  }
+});
+
+Deno.test("a standby with a system error is no successor, so a shared cause starts no failover (R9)", () => {
+  const failing = alive(primaryReport({}, failed("system_error")));
+  const broken = (id: number): Observation => alive(report(id, { hasSystemError: true }));
+  assertEquals(kindOf({ 1: failing, 2: broken(2), 3: alive(report(3)) }), "system_error");
+  assertEquals(kindOf({ 1: failing, 2: broken(2), 3: broken(3) }), "watch");
+});
+
+Deno.test("an unreachable primary stays if no standby may be promoted (R39)", () => {
+  const members = membersById(member(1), member(2, { maintenance: true }), member(3, { tags: { nofailover: true } }));
+  assertEquals(kindOf({ 1: unheard("silent", 9000), ...standbys(SILENT) }, openState({ members })), "watch");
+});
+
+Deno.test("downtime runs from the last evidence that a commit could succeed", () => {
+  const absent = unheard("silent", 5000, primaryReport());
+  const cases = [
+    ["a hung primary", alive(SLOW, { sinceCommitMs: 7000 }), FLOWS, 7000],
+    ["a lost machine", absent, SILENT, 5000],
+    ["a primary that outlives its agent", absent, FLOWS, 10],
+    ["a primary that failed before its agent", { ...absent, sinceCommitMs: 9000 }, FLOWS, 9000],
+    ["no evidence", unheard("silent", 5000), SILENT, null],
+  ] as const;
+  for (const [name, primary, stream, expectedMs] of cases) {
+    assertEquals(downtimeMs(openState(), policyInput({ 1: primary, ...standbys(stream) })), expectedMs, name);
   }
 });

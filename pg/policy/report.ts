@@ -44,6 +44,8 @@ export interface PrimaryReport {
   readonly flushLsn: Lsn;
   /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
   readonly confirmedLsn: Lsn;
+  /** The end of the newest acknowledged write probe. Each advance is evidence that a commit could succeed. */
+  readonly probeLsn: Lsn;
   /** Set while PostgreSQL answers no query. The data on the standbys is then stale. */
   readonly isUnresponsive?: true;
   /** Set while the write probe gets no answer, although its deadline may not have passed. */
@@ -305,6 +307,8 @@ export interface Observation {
   readonly reportMs: number;
   /** What it last reported as a primary. The reports of a server that stops no longer have that (R30). */
   readonly asPrimary?: PrimaryReport;
+  /** The age of its last report with evidence that a commit could succeed; Infinity if none has arrived. */
+  readonly sinceCommitMs: number;
 }
 
 /** The leader's observations of all members. */
@@ -337,7 +341,7 @@ export type PrimaryAssessment =
   /** Its agent is gone or silent. */
   | {
     readonly kind: "watch";
-    readonly why: "too_early" | "uncovered" | "away" | "flows" | "unseen";
+    readonly why: "too_early" | "uncovered" | "no_standby" | "away" | "flows" | "unseen";
     readonly isGone: boolean;
     readonly silentMs: number;
   }

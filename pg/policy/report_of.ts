@@ -205,11 +205,12 @@ function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalVi
 function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport | null {
   const { server, saved, rendered, checkpointed, checkpointEpoch } = view;
   if (server.kind !== "primary") return null;
-  const { flushLsn, confirmedLsn, standbys, absent, syncWaiters } = server;
+  const { flushLsn, confirmedLsn, probeLsn, standbys, absent, syncWaiters } = server;
   return {
     epoch: saved.epoch,
     flushLsn,
     confirmedLsn,
+    probeLsn,
     ...server.unanswered !== null && { isUnresponsive: true },
     ...server.isStalled && { isStalled: true },
     ...server.lacksIds && { lacksIds: true },

@@ -13,6 +13,9 @@ const MIN_ABSENT_MS = 1000;
 /** A slow disk may keep a WAL receiver from reading for a shorter time. */
 export const MIN_STALLED_MS = 5000;
 
+/** How long an acknowledged write probe is evidence that the primary is writable. There are two a second. */
+const MAX_COMMIT_AGE_MS = 3000;
+
 export interface Voter {
   readonly id: MemberId;
   /** Whether it was in contact within an election timeout. */
@@ -38,6 +41,7 @@ export type Writability =
       | "promoting"
       | "awaits_standby"
       | "unheard"
+      | "no_commits"
       | "not_serving"
       | "closed"
       | "full"
@@ -57,7 +61,7 @@ export type Writability =
 /**
  * The claim that clients can write. It needs a Raft leader, an open epoch, and a current report of that epoch's
  * primary which says that it is open, admits clients, has not stalled, assigns transaction IDs, and has the standbys
- * that its commits wait for.
+ * that its commits wait for. A recent write probe must have been acknowledged.
  */
 export function claimWritable(state: ClusterState, observations: Observations, group: GroupView): Writability {
   if (!group.hasLeader) return { kind: hasMajority(group.voters, []) ? "electing" : "no_majority" };
@@ -89,7 +93,9 @@ export function claimWritable(state: ClusterState, observations: Observations, g
   if (failure) return { kind: "stalled", primary, detail: failure.detail };
   if (report.primary.lacksIds) return { kind: "wraparound", primary };
   if (streaming < required) return { kind: "commits_wait", primary, required, streaming };
-  return { kind: report.areLoginsUnknown ? "logins_unknown" : "writable", primary };
+  if (report.areLoginsUnknown) return { kind: "logins_unknown", primary };
+  const sinceCommitMs = observations.get(primary)?.sinceCommitMs ?? Infinity;
+  return { kind: sinceCommitMs < MAX_COMMIT_AGE_MS ? "writable" : "no_commits", primary };
 }
 
 /** Whether a report shows the current primary open and well. */

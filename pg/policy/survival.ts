@@ -34,6 +34,7 @@ const GONE: Observation = {
   agent: "gone",
   silentMs: LONG_AGO_MS,
   absentMs: LONG_AGO_MS,
+  sinceCommitMs: Infinity,
   report: null,
   reportMs: LONG_AGO_MS,
 };
@@ -171,7 +172,7 @@ function rehearse(before: ClusterState, known: Observations, left: readonly Memb
     for (const id of left) {
       const now = currentReport(known, id);
       const report = now && reportAfterLoss(state, now, left, ahead);
-      observations.set(id, { agent: "alive", silentMs: 0, absentMs: 0, reportMs: 0, report });
+      observations.set(id, { agent: "alive", silentMs: 0, absentMs: 0, reportMs: 0, sinceCommitMs: 0, report });
     }
     const { command } = decide(state, {
       observations,

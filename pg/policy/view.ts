@@ -187,6 +187,8 @@ export interface PrimaryServer {
   readonly syncWaiters: number;
   /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
   readonly confirmedLsn: Lsn;
+  /** The end of the newest write probe that a client would have had acknowledged, also with k = 0; 0 for none. */
+  readonly probeLsn: Lsn;
   /** Why it answers no query; null if it does. The other fields then keep their last values (R37). */
   readonly unanswered: string | null;
   /** Set while PostgreSQL assigns no transaction IDs, because of wraparound. */

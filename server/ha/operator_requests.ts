@@ -29,7 +29,7 @@ import {
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { isOpenPrimary, MAY_HAVE_OWN_WAL, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
+import { downtimeMs, isOpenPrimary, MAY_HAVE_OWN_WAL, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
 import { whyLagIsTooHigh } from "./asynchronous_mode.ts";
 import type { Ha } from "./ha.ts";
@@ -211,7 +211,7 @@ export async function failOver(
     // The history says "forced" only where commits may be lost.
     reason: allowDataLoss ? "forced" : "requested",
     detail: { kind: "failover_requested" },
-    lostAtMs: Date.now(),
+    lostAtMs: Math.round(Date.now() - (downtimeMs(state, ha.policy.evaluate().input) ?? 0)),
     atMs: Date.now(),
   });
   const result = await waitForNewPrimary(ha, epoch, target);

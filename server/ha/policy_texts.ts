@@ -160,6 +160,8 @@ function describeWatch(watch: Extract<PolicyFinding, { kind: "watch" }>, primary
       return `${what} for ${Math.round(watch.silentMs)} ms`;
     case "uncovered":
       return `${what}, and nobody could take over without losing commits`;
+    case "no_standby":
+      return `${what}, and no standby can be promoted`;
     case "away":
       return `${what}, on purpose`;
     case "flows":

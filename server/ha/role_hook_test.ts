@@ -17,6 +17,7 @@ function report(role: AgentReport["role"], open: boolean | null = null): AgentRe
     switchover: 0,
     syncWaiters: 0,
     confirmedLsn: 0,
+    probeLsn: 0,
     admitted: [],
   };
   return {

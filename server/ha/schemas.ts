@@ -302,7 +302,7 @@ export const HISTORY_RECORD_SCHEMA = v.object({
   barrier_at_ms: STEP_MS,
   opened_at_ms: STEP_MS,
   phases_ms: v.object({ detect: v.number(), seal: STEP_MS, promote: STEP_MS, barrier: STEP_MS, open: STEP_MS }),
-  gap_ms: described(v.nullable(v.number()), "How long the probes saw no acknowledged write"),
+  gap_ms: described(v.nullable(v.number()), "The downtime, from the last evidence that a commit could succeed"),
   given_up: described(
     v.array(
       v.object({ id: UINT, bytes: v.nullable(UINT), commits: v.nullable(UINT), may_be_acknowledged: v.boolean() }),

@@ -173,7 +173,13 @@ function describeOutage(
     case "unheard":
       return [
         "primary_silent",
-        `Not known to be writable: ${name} is the primary, and its agent does not answer`,
+        `The primary ${name} is unreachable: its agent does not answer`,
+        lookThere,
+      ];
+    case "no_commits":
+      return [
+        "primary_silent",
+        `The primary ${name} is unreachable for writes: no recent test commit has succeeded`,
         lookThere,
       ];
     case "not_serving":

@@ -264,7 +264,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     "a failover in the night",
     { history: [failover(5 * HOUR_MS)] },
     ALL_WELL,
-    /^Gone. Writes paused for at most 0.5 s. By now n2 is back as a standby. No acknowledged commit was lost/,
+    /^Gone. Writes paused for about 0.5 s. By now n2 is back as a standby. No acknowledged commit was lost/,
   ],
   [
     "a failover of last week, and a switchover",

@@ -50,6 +50,7 @@ Deno.test("a node is ready when its own PostgreSQL serves, and not before", () =
       switchover: 0,
       syncWaiters: 0,
       confirmedLsn: 0,
+      probeLsn: 0,
       admitted: [],
     },
   });

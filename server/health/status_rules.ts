@@ -584,7 +584,7 @@ export const STATUS_RULES: readonly Rule[] = [{
     // Nobody has measured how long writes had stopped before an operator forced it.
     const pause = gapMs === null || kind === "forced"
       ? ""
-      : ` Writes paused for at most ${Math.ceil(gapMs / 100) / 10} s.`;
+      : ` Writes paused for about ${Math.ceil(gapMs / 100) / 10} s.`;
     const text = `${describeEpochEnd(detail, facts.nameOf)}.${pause}${back}`;
     const draft = possibleLoss === null
       ? notice(

@@ -43,7 +43,7 @@ async function switchoverCost() {
   return [
     gapMs === null
       ? "Writes pause briefly, and no commit is lost."
-      : `Writes pause; last time for at most ${spanText(gapMs)}. No commit is lost.`,
+      : `Writes pause; last time for about ${spanText(gapMs)}. No commit is lost.`,
     ...sessions,
     ...risks.next === null
       ? []

@@ -476,7 +476,7 @@ function replayOf(record) {
     );
   });
   const toggle = () => update({ replay: { step: step === last ? 0 : step, isPlaying: !isPlaying } });
-  const gap = record.gap_ms === null ? "" : ` Writes paused for at most ${spanText(record.gap_ms)}.`;
+  const gap = record.gap_ms === null ? "" : ` Writes paused for about ${spanText(record.gap_ms)}.`;
   return tag(
     "div.columns.even",
     panel(

@@ -292,7 +292,7 @@ function changesOf() {
             record.detail,
             record.possible_loss ? flag(`Commits may have been lost, because ${record.possible_loss}.`) : null,
           ],
-          record.gap_ms === null ? "–" : `≤ ${spanText(record.gap_ms)}`,
+          record.gap_ms === null ? "–" : spanText(record.gap_ms),
         ]),
         "There is no database yet.",
       ),

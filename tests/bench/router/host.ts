@@ -39,6 +39,7 @@ const SEEN: Observations = new Map([[1, {
   agent: "alive",
   silentMs: 0,
   absentMs: 0,
+  sinceCommitMs: 0,
   reportMs: 0,
   report: {
     id: 1,
@@ -62,6 +63,7 @@ const SEEN: Observations = new Map([[1, {
       switchover: 0,
       syncWaiters: 0,
       confirmedLsn: 0,
+      probeLsn: 0,
       admitted: [],
     },
     following: null,

@@ -35,7 +35,7 @@ export {
   sealingState,
 } from "../cluster/state_kit.ts";
 
-/** An election timeout of 1 s, and a grace period of 3 s for a dead agent. */
+/** An election timeout of 1 s, and a failover timeout of 5 s. */
 export const POLICY_SETTINGS: PolicySettings = failoverDeadlines(1000, 5000);
 
 /** The report of a standby of node 1 in epoch 1, at LSN 100. */
@@ -78,6 +78,7 @@ export function primaryReport(patch: Partial<PrimaryReport> = {}, others: Partia
       epoch: 1,
       flushLsn: 100,
       confirmedLsn: 0,
+      probeLsn: 0,
       standbys: [2, 3].map((id) => ({ copy: copy(id), streaming: true, flushLsn: 100 })),
       absent: [],
       open: true,
@@ -93,13 +94,18 @@ export function primaryReport(patch: Partial<PrimaryReport> = {}, others: Partia
 
 /** A member whose agent responds. */
 export function alive(told: AgentReport | null, patch: Partial<Observation> = {}): Observation {
-  const now = { silentMs: 10, absentMs: 10, reportMs: 0 };
+  const now = { silentMs: 10, absentMs: 10, reportMs: 0, sinceCommitMs: told?.primary ? 0 : Infinity };
   return { agent: "alive", report: told, ...now, ...patch };
 }
 
 /** A member whose agent refuses connections or does not respond. */
 export function unheard(agent: "gone" | "silent", silentMs: number, told: AgentReport | null = null): Observation {
-  const since = { silentMs, absentMs: silentMs, reportMs: silentMs };
+  const since = {
+    silentMs,
+    absentMs: silentMs,
+    reportMs: silentMs,
+    sinceCommitMs: told?.primary ? silentMs : Infinity,
+  };
   return { agent, report: told, ...since, ...told?.primary && { asPrimary: told.primary } };
 }
 
@@ -155,6 +161,7 @@ export function primaryServer(patch: Partial<PrimaryServer> = {}): PrimaryServer
     absent: [],
     syncWaiters: 0,
     confirmedLsn: 0,
+    probeLsn: 0,
     unanswered: null,
     failing: null,
     ...patch,

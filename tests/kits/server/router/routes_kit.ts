@@ -97,6 +97,7 @@ export function routedPrimaryReport(id: MemberId, epoch: Epoch, open = true): Ob
       switchover: 0,
       syncWaiters: 0,
       confirmedLsn: 0,
+      probeLsn: 0,
       admitted: [],
     },
   });
@@ -114,7 +115,7 @@ export function routedStandbyReport(id: MemberId, epoch: Epoch, patch: Partial<A
 }
 
 function observed(report: AgentReport): Observation {
-  return { agent: "alive", silentMs: 0, absentMs: 0, report, reportMs: 0 };
+  return { agent: "alive", silentMs: 0, absentMs: 0, sinceCommitMs: 0, report, reportMs: 0 };
 }
 
 /** Indexes observations by member id. */
