@@ -163,7 +163,7 @@ function formatPlace({ node: { zone, site } }: NodeConfig): string {
   return parts.length === 0 ? "" : `, in ${parts.join(" of ")}`;
 }
 
-function loginLines({ postgresql, router }: NodeConfig, sudo: string): string[] {
+function loginLines({ cluster, postgresql, router }: NodeConfig, sudo: string): string[] {
   const { firstUser, firstDatabase, firstUserPasswordFile, advertise, tlsCa } = postgresql;
   if (!firstUser || !firstUserPasswordFile || !tlsCa) return [];
   const url = formatConnection("url", {
@@ -171,6 +171,7 @@ function loginLines({ postgresql, router }: NodeConfig, sudo: string): string[] 
     user: firstUser,
     database: firstDatabase ?? "postgres",
     caFile: tlsCa,
+    failoverTimeoutMs: cluster.failoverTimeoutMs,
   });
   return ["", "Log in:", `  PGPASSWORD=$(${sudo}cat ${commandWord(firstUserPasswordFile)}) psql ${commandWord(url)}`];
 }

@@ -24,7 +24,7 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
   about: [
     "It names the routers of all members, so it stays right through a failover, and has no password. " +
     "With --role or --member it prints the direct address of one PostgreSQL instead, as patronictl does.",
-    "The forms libpq and url give up a silent machine within seconds. docs/guides/connect.md says what to add to the others, " +
+    "The forms libpq and url give up an unreachable machine just after failover_timeout. docs/guides/connect.md says what to add to the others, " +
     "and which option to leave out for a large upload.",
   ],
   examples: {
@@ -71,7 +71,13 @@ export const DSN_COMMAND: CliCommand = ctlCommand({
       databases?.filter((one) => one !== "postgres") ?? [],
     );
     const caFile = sslrootcert ?? found.ca_file;
-    const dsn = formatConnection(format ?? "libpq", { routers, user, database, caFile });
+    const dsn = formatConnection(format ?? "libpq", {
+      routers,
+      user,
+      database,
+      caFile,
+      failoverTimeoutMs: found.failover_timeout_ms,
+    });
     await session.print({ dsn, routers, user, database, ca_file: caFile }, escapeLines(dsn));
     if (user === null || database === null) await session.note("Give --user and --database to have both in it");
     if (caFile === null) await session.note("The cluster has no TLS, so sessions are not encrypted");

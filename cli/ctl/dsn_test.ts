@@ -3,11 +3,11 @@ import { withLibraries } from "../../base/mod.ts";
 import { alternatePlaces, formatConnection } from "../../server/router/dsn.ts";
 import { docBlock } from "../../tests/kits/docs/mod.ts";
 
-const LIBPQ = "connect_timeout=5 keepalives_idle=1 keepalives_interval=1 keepalives_count=3 tcp_user_timeout=4000";
+const LIBPQ = "connect_timeout=5 keepalives_idle=1 keepalives_interval=1 keepalives_count=10 tcp_user_timeout=11000";
 
 Deno.test("each form of a connection string quotes odd names, and brackets IPv6 addresses in a URL", () => {
   const routers = [{ host: "fd00::1", port: 1 }, { host: "b", port: 2 }];
-  const facts = { routers, user: "o'n@", database: "a b", caFile: "/c a&.crt" };
+  const facts = { routers, user: "o'n@", database: "a b", caFile: "/c a&.crt", failoverTimeoutMs: 10_000 };
   const tls = "sslmode=verify-full&sslrootcert=/c%20a%26.crt";
   assertEquals((["libpq", "url", "jdbc"] as const).map((format) => formatConnection(format, facts)), [
     String
@@ -16,9 +16,26 @@ Deno.test("each form of a connection string quotes odd names, and brackets IPv6 
     `jdbc:postgresql://[fd00::1]:1,b:2/a%20b?user=o'n%40&${tls}&connectTimeout=5&tcpKeepAlive=true`,
   ]);
   assertEquals(
-    formatConnection("env", { routers: routers.slice(1), user: null, database: null, caFile: null }),
+    formatConnection("env", {
+      routers: routers.slice(1),
+      user: null,
+      database: null,
+      caFile: null,
+      failoverTimeoutMs: 10_000,
+    }),
     "DATABASE_URL='postgresql://b:2/?connect_timeout=5'\nPGHOST=b\nPGPORT=2\nPGCONNECT_TIMEOUT=5\nPGKEEP_ALIVE=1",
   );
+});
+
+Deno.test("the TCP options outlast failover_timeout, within the limits of Linux", () => {
+  const cases = [[1000, "3 tcp_user_timeout=4000"], [30_000, "30 tcp_user_timeout=31000"], [
+    600_000,
+    "127 tcp_user_timeout=601000",
+  ]] as const;
+  for (const [failoverTimeoutMs, expected] of cases) {
+    const facts = { routers: [], user: null, database: null, caFile: null, failoverTimeoutMs };
+    assertStringIncludes(formatConnection("libpq", facts), `keepalives_count=${expected}`);
+  }
 });
 
 Deno.test("the guides' strings for several machines have the options of the printed one", () => {

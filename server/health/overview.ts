@@ -62,9 +62,11 @@ function vitalsToJson(
 }
 
 function dsnOf(node: LocalNode): string | null {
-  const { routers: all, ca_file: caFile } = routersToJson(node);
+  const { routers: all, ca_file: caFile, failover_timeout_ms: failoverTimeoutMs } = routersToJson(node);
   const routers = all.flatMap(({ host, read_write: port }) => port === null ? [] : { host, port });
-  return routers.length === 0 ? null : formatConnection("url", { routers, user: "USER", database: "DATABASE", caFile });
+  return routers.length === 0
+    ? null
+    : formatConnection("url", { routers, user: "USER", database: "DATABASE", caFile, failoverTimeoutMs });
 }
 
 /** Throws on a node that is starting or was removed: it does not know how the cluster is. */

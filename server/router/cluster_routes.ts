@@ -1,5 +1,11 @@
 import { type Clock, type Lsn, pollUntil } from "../../base/mod.ts";
-import { type ClusterState, currentPrimary, type Epoch, type MemberId } from "../../pg/cluster/mod.ts";
+import {
+  type ClusterState,
+  currentPrimary,
+  type Epoch,
+  failoverTimeoutMs,
+  type MemberId,
+} from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { shareFreshCalls } from "./fresh_calls.ts";
@@ -7,6 +13,7 @@ import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } fro
 import type { RouteSource } from "./router.ts";
 import type { LoopQuestion } from "./schemas.ts";
 import { isProofOf } from "./scripts/log_in.ts";
+import { defaultWaitTimeoutMs } from "./timeouts.ts";
 
 /** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
 export interface AgentQueries {
@@ -90,7 +97,7 @@ export class ClusterRoutes implements RouteSource {
     const { clock, signal, settings } = this.node;
     return pollUntil(() => this.#hasReplayed(question).then((has) => has ? "" : null, () => null), {
       clock,
-      timeoutMs: settings().waitTimeoutMs,
+      timeoutMs: settings().waitTimeoutMs ?? defaultWaitTimeoutMs(failoverTimeoutMs(this.node.state())),
       everyMs: RETRY_MS,
       signal,
     });

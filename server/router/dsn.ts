@@ -5,17 +5,11 @@ export const DSN_FORMATS = ["libpq", "url", "jdbc", "env"] as const;
 /** How long a client waits for one router before it tries the next. */
 const CONNECT_TIMEOUT_S = 5;
 const KEEP_ALIVE_S = 1;
-/**
- * libpq gives up a silent router after 4 s, whether it waits for a result or for the acknowledgement of what it has sent.
- * At worst a client meets both, one after the other, and then tries that router first. All three must fit into 15 s.
- */
-const LIBPQ_TIMEOUTS = {
-  connect_timeout: CONNECT_TIMEOUT_S,
-  keepalives_idle: KEEP_ALIVE_S,
-  keepalives_interval: KEEP_ALIVE_S,
-  keepalives_count: 3,
-  tcp_user_timeout: 4000,
-};
+const MIN_SILENCE_S = 4;
+/** The largest count that Linux accepts. There, `tcp_user_timeout` takes precedence over it. */
+const MAX_KEEP_ALIVES = 127;
+/** Node.js sends ten keepalive probes, one a second, after the idle time. */
+const NODE_PROBES_S = 10;
 /** Its `socketTimeout` is left out, because that also ends a statement that only takes long. */
 const JDBC_TIMEOUTS = { connectTimeout: CONNECT_TIMEOUT_S, tcpKeepAlive: "true" };
 
@@ -25,6 +19,7 @@ export interface ConnectionFacts {
   readonly database: string | null;
   /** Null without TLS. */
   readonly caFile: string | null;
+  readonly failoverTimeoutMs: number;
 }
 
 type Pairs = Readonly<Record<string, string | number | null>>;
@@ -47,8 +42,17 @@ function interleave<T>(lists: readonly (readonly T[])[]): T[] {
 
 export function formatConnection(
   format: typeof DSN_FORMATS[number],
-  { routers, user, database, caFile }: ConnectionFacts,
+  { routers, user, database, caFile, failoverTimeoutMs }: ConnectionFacts,
 ): string {
+  // A client must outlast every outage that the cluster rides out. Its last keepalive may precede the outage.
+  const silenceSeconds = Math.max(MIN_SILENCE_S, Math.ceil(failoverTimeoutMs / 1000) + KEEP_ALIVE_S);
+  const libpqTimeouts = {
+    connect_timeout: CONNECT_TIMEOUT_S,
+    keepalives_idle: KEEP_ALIVE_S,
+    keepalives_interval: KEEP_ALIVE_S,
+    keepalives_count: Math.min(MAX_KEEP_ALIVES, silenceSeconds / KEEP_ALIVE_S - 1),
+    tcp_user_timeout: 1000 * silenceSeconds,
+  };
   const host = routers.map((one) => one.host).join();
   const port = routers.map((one) => one.port).join();
   const tls = { sslmode: caFile && "verify-full", sslrootcert: caFile };
@@ -60,12 +64,12 @@ export function formatConnection(
   switch (format) {
     case "libpq":
       return joinPairs(
-        { host, port, user, dbname: database, ...tls, ...LIBPQ_TIMEOUTS },
+        { host, port, user, dbname: database, ...tls, ...libpqTimeouts },
         " ",
         (one) => /[\s'\\]/.test(one) ? `'${one.replaceAll(/['\\]/g, "\\$&")}'` : one,
       );
     case "url":
-      return url({ ...tls, ...LIBPQ_TIMEOUTS });
+      return url({ ...tls, ...libpqTimeouts });
     case "jdbc":
       return `jdbc:postgresql://${place}?${query({ user, ...tls, ...JDBC_TIMEOUTS })}`;
     case "env":
@@ -81,7 +85,7 @@ export function formatConnection(
           PGSSLROOTCERT: caFile,
           PGCONNECT_TIMEOUT: CONNECT_TIMEOUT_S,
           // For the package postgres. libpq has no variables for its keep-alive options.
-          PGKEEP_ALIVE: KEEP_ALIVE_S,
+          PGKEEP_ALIVE: Math.max(KEEP_ALIVE_S, silenceSeconds - NODE_PROBES_S),
         },
         "\n",
         commandWord,

@@ -3,7 +3,9 @@ import {
   branchesOf,
   type ClusterState,
   type DataMember,
+  DEFAULT_FAILOVER_TIMEOUT_MS,
   type Epoch,
+  failoverTimeoutMs,
   grantOf,
   type MemberId,
   nearness,
@@ -57,6 +59,8 @@ export interface RoutingTable {
   readonly readers: readonly MemberId[];
   /** The limit of concurrent logins through this router. */
   readonly maxLogins: number;
+  /** The cluster's `failover_timeout`. */
+  readonly failoverTimeoutMs: number;
   readonly hbaVersions: MemberHbaVersions;
   /** PostgreSQL's `ssl_…` parameters, which apply to the router's TLS too. */
   readonly tlsParameters: Readonly<Record<string, string>>;
@@ -98,6 +102,7 @@ export const EMPTY_ROUTING_TABLE: RoutingTable = {
   fallback: null,
   readers: [],
   maxLogins: 0,
+  failoverTimeoutMs: DEFAULT_FAILOVER_TIMEOUT_MS,
   hbaVersions: {},
   tlsParameters: {},
   forks: {},
@@ -147,6 +152,7 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
   const always = {
     readers,
     maxLogins,
+    failoverTimeoutMs: failoverTimeoutMs(state),
     hbaVersions,
     tlsParameters: Object.fromEntries(Object.entries(parameters).filter(([name]) => name.startsWith("ssl_"))),
     stop: routedStopOf(state, seen, rules.preparedMs),

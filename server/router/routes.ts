@@ -1,4 +1,6 @@
 import { messageOf } from "../../base/mod.ts";
+import { failoverTimeoutMs } from "../../pg/cluster/mod.ts";
+import { CLUSTER } from "../ha/state.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, defineRoute, jsonResponse, type Route } from "../platform/http/route.ts";
@@ -113,5 +115,6 @@ export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GE
     routers: alternatePlaces(members.filter(({ router }) => router)).flatMap(({ router }) => router ?? []),
     // A witness has no PostgreSQL, and the same authority signs its own certificate.
     ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
+    failover_timeout_ms: failoverTimeoutMs(node.state(CLUSTER)),
   };
 }

@@ -146,6 +146,10 @@ export const ROUTER_API = {
     response: responseSchema("The routers of all members, also of those that are down", {
       routers: v.array(v.object({ host: v.string(), read_write: v.nullable(UINT), read_only: v.nullable(UINT) })),
       ca_file: described(v.nullable(v.string()), "The CA of their certificates on this node; null without TLS"),
+      failover_timeout_ms: described(
+        UINT,
+        "The cluster's `failover_timeout`, which clients' TCP timeouts should outlast",
+      ),
     }),
   },
   "POST /v1/router/survey": {

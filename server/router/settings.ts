@@ -61,8 +61,8 @@ export const ROUTER_SETTINGS = {
   waitTimeoutMs: defineSetting({
     key: "wait_timeout",
     isShared: true,
-    type: durationType({ min: 0, max: HOUR_MS }, "ms"),
-    default: "10s",
+    type: optionalType(durationType({ min: 0, max: HOUR_MS }, "ms"), "failover_timeout plus 20 s"),
+    default: "",
     help: "How long a new session waits for a primary before it is refused",
   }),
   startupTimeoutMs: defineSetting({

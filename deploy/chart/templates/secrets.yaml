@@ -66,14 +66,18 @@ data: {{ toJson $data }}
 {{- include "pgraft.readBack" (list $ $name $login) }}
 {{- $password := urlquery $login.password | replace "+" "%20" }}
 {{- $database := $wanted.database | default "postgres" }}
+{{- /* Clients wait one second longer than failover_timeout, as in pgraft ctl dsn. */}}
+{{- $timeout := $.Values.parameters.failover_timeout | default "10s" | toString }}
+{{- $unit := get (dict "ms" 0.001 "m" 60 "min" 60 "h" 3600) (regexFind "[a-z]+" $timeout) | default 1 }}
+{{- $silence := max 4 (add1 (int (ceil (mulf (regexFind "[0-9.]+" $timeout) $unit)))) }}
 {{- $services := dict "" "rw" "ro-" "ro" }}
 {{- if $.Values.pgbouncer.enabled }}{{ $_ := set $services "pool-" "pool" }}{{ end }}
 {{- range $prefix, $service := $services }}
 {{- $host := printf "%s-%s.%s.svc" $.Release.Name $service $.Release.Namespace }}
 {{- /* Channel binding proves the server by the password, so the strings need no file with the authority. */}}
 {{- $_ := set $login (print $prefix "host") $host }}
-{{- $_ := set $login (print $prefix "uri") (printf "postgresql://%s:%s@%s:5432/%s?sslmode=require%s&connect_timeout=15&keepalives_idle=1&keepalives_interval=1&keepalives_count=3&tcp_user_timeout=4000" $user $password $host $database (eq $service "pool" | ternary "" "&channel_binding=require")) }}
-{{- $_ := set $login (print $prefix "jdbc-uri") (printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require&connectTimeout=15&tcpKeepAlive=true" $host $database $user $password) }}
+{{- $_ := set $login (print $prefix "uri") (printf "postgresql://%s:%s@%s:5432/%s?sslmode=require%s&connect_timeout=%d&keepalives_idle=1&keepalives_interval=1&keepalives_count=%d&tcp_user_timeout=%d" $user $password $host $database (eq $service "pool" | ternary "" "&channel_binding=require") (add 14 $silence) (min 127 (sub $silence 1)) (mul 1000 $silence)) }}
+{{- $_ := set $login (print $prefix "jdbc-uri") (printf "jdbc:postgresql://%s:5432/%s?user=%s&password=%s&sslmode=require&connectTimeout=%d&tcpKeepAlive=true" $host $database $user $password (add 14 $silence)) }}
 {{- end }}
 {{- $_ := merge $login (dict "username" $user "dbname" $database "port" "5432") }}
 {{- if not $.Values.tls.secretName }}{{ $_ := set $login "ca.crt" $authority }}{{ end }}

@@ -62,7 +62,7 @@ function enterWaitingRoom(session: Session): void {
     session.retryMs = nowMs + RETRY_MS;
   }
   session.stage = "waiting";
-  session.deadlineMs = session.routingSinceMs + settings.waitTimeoutMs;
+  session.deadlineMs = session.routingSinceMs + session.loop.waitTimeoutMs;
   waiting.add(session);
 }
 

@@ -89,7 +89,7 @@ export function parkSession(session: Session): void {
   session.disconnectServer();
   session.script = null;
   session.stage = "parked";
-  session.deadlineMs = session.routingSinceMs + loop.settings.waitTimeoutMs;
+  session.deadlineMs = session.routingSinceMs + loop.waitTimeoutMs;
   session.client.watch(move.isWanted ? 0 : POLL_EVENT.readable);
   loop.moving.add(session);
   loop.areAllEstablished = false;

@@ -1,4 +1,5 @@
 import { type HostPort, ipBytes, ipText, present } from "../../../base/mod.ts";
+import { MIN_TCP_TIMEOUT_MS } from "../timeouts.ts";
 
 const AF_INET = 2;
 const AF_INET6 = 10;
@@ -17,12 +18,10 @@ const TCP_KEEPCNT = 6;
 const TCP_INFO = 11;
 /** Offsets in `struct tcp_info`, and how much of it is read. */
 const INFO = { retransmits: 2, probes: 3, lastAckMs: 56, bytes: 60 };
-/** The TCP keepalive idle time and probe interval. */
-const KEEP_ALIVE_S = 5;
 /** After this many unanswered probes the peer counts as dead. */
 const KEEP_ALIVE_TRIES = 3;
-/** With the pause between two sweeps, this is about the time that keep-alive takes. */
-const MAX_SILENCE_MS = 18_000;
+/** A silent peer is noticed up to this much later, at the next sweep. */
+const SWEEP_MARGIN_MS = 2000;
 const MIN_CHECK_MS = 1000;
 const BACKLOG = 4096;
 export const MAX_ADDRESS_BYTES = 28;
@@ -105,6 +104,8 @@ export class Libc {
   readonly #errno = new Deno.UnsafePointerView(present(this.call.__errno_location(), "the C library's errno"));
   /** A `struct timespec`: two numbers of 64 bits. */
   readonly #time = new Int32Array(4);
+  /** How long a peer may acknowledge nothing. */
+  tcpTimeoutMs: number = MIN_TCP_TIMEOUT_MS;
   // Scratch space for the calls.
   readonly #option = new Int32Array(1);
   readonly #info = new DataView(new ArrayBuffer(INFO.bytes));
@@ -194,7 +195,10 @@ export class Libc {
     this.#size[0] = info.byteLength;
     this.call.getsockopt(fd, IPPROTO_TCP, TCP_INFO, info, this.#size);
     const isUnanswered = info.getUint8(INFO.retransmits) > 0 || info.getUint8(INFO.probes) > 1;
-    return Math.max(isUnanswered ? 0 : MIN_CHECK_MS, MAX_SILENCE_MS - info.getUint32(INFO.lastAckMs, true));
+    return Math.max(
+      isUnanswered ? 0 : MIN_CHECK_MS,
+      this.tcpTimeoutMs - SWEEP_MARGIN_MS - info.getUint32(INFO.lastAckMs, true),
+    );
   }
 
   close(): void {
@@ -207,9 +211,14 @@ export class Libc {
 
   #prepare(fd: number): void {
     this.#set(fd, IPPROTO_TCP, TCP_NODELAY, 1);
+    this.setKeepAlive(fd);
+  }
+
+  setKeepAlive(fd: number): void {
+    const intervalSeconds = Math.ceil(this.tcpTimeoutMs / 1000 / (KEEP_ALIVE_TRIES + 1));
     this.#set(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
-    this.#set(fd, IPPROTO_TCP, TCP_KEEPIDLE, KEEP_ALIVE_S);
-    this.#set(fd, IPPROTO_TCP, TCP_KEEPINTVL, KEEP_ALIVE_S);
+    this.#set(fd, IPPROTO_TCP, TCP_KEEPIDLE, intervalSeconds);
+    this.#set(fd, IPPROTO_TCP, TCP_KEEPINTVL, intervalSeconds);
     this.#set(fd, IPPROTO_TCP, TCP_KEEPCNT, KEEP_ALIVE_TRIES);
   }
 

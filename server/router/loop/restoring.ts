@@ -76,7 +76,7 @@ export function restoreParkedSessions(loop: Loop): void {
     } else if ((session.readable?.move?.failures ?? 0) <= FORGIVEN_FAILURES) {
       // It waits only for its turn, which does not count towards its timeout.
       session.routingSinceMs = loop.nowMs;
-      session.enter("parked", loop.settings.waitTimeoutMs);
+      session.enter("parked", loop.waitTimeoutMs);
     }
   }
 }

@@ -8,6 +8,7 @@ import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../pg/policy/mod.ts";
 import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { EMPTY_ROUTING_TABLE, type RoutingTarget } from "../route_table.ts";
+import { defaultWaitTimeoutMs } from "../timeouts.ts";
 import type { LoopQuestion, SessionAnswer } from "../schemas.ts";
 import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
 import type { SessionSnapshot } from "../scripts/inspect_session.ts";
@@ -218,6 +219,10 @@ export class Loop {
   /** Whether the sessions that a planned stop concerns are being held. */
   get isHolding(): boolean {
     return this.stop?.stage === "holding" || this.stop?.stage === "held";
+  }
+
+  get waitTimeoutMs(): number {
+    return this.settings.waitTimeoutMs ?? defaultWaitTimeoutMs(this.table.failoverTimeoutMs);
   }
 
   setLease(lease: RouteLease): void {

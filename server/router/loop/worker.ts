@@ -7,6 +7,7 @@
 import { getPriority } from "node:os";
 import { messageOf, normalNice, openFileLimit, setNice, shareFiles } from "../../../base/mod.ts";
 import type { Routes, RoutingTable } from "../route_table.ts";
+import { tcpTimeoutMs } from "../timeouts.ts";
 import type { RouterJson, SessionAnswer } from "../schemas.ts";
 import { adoptCancel, closeCancelConnections, dropOldCancels, endIfPidIsStale } from "./cancels.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
@@ -297,12 +298,21 @@ function useRoutes(loop: Loop, { table, hba }: Routes): void {
   if (differs("upgradeWaitMs")) loop.upgradeUntilMs = loop.nowMs + table.upgradeWaitMs;
   loop.table = table;
   loop.access.setRules(hba);
+  if (differs("failoverTimeoutMs")) configureKeepAlive(loop);
   if (differs("tlsParameters")) configureTls(loop);
   for (const session of loop.waiting) session.retryMs = 0;
   endOldSessions(loop);
   followPlannedStop(loop);
   dropOldCancels(loop);
   retryWaitingSessions(loop);
+}
+
+function configureKeepAlive({ poller: { libc }, table, sessions }: Loop): void {
+  libc.tcpTimeoutMs = tcpTimeoutMs(table.failoverTimeoutMs);
+  for (const { client, server } of sessions) {
+    libc.setKeepAlive(client.fd);
+    if (server) libc.setKeepAlive(server.fd);
+  }
 }
 
 function configureTls(loop: Loop): void {
@@ -324,7 +334,7 @@ function sweep(loop: Loop, passedMs: number): void {
     } else if (session.stage === "open") sweepOpen(session);
     else if (loop.nowMs < loop.upgradeUntilMs && (session.stage === "parked" || session.stage === "waiting")) {
       session.routingSinceMs = loop.nowMs;
-      session.deadlineMs = loop.nowMs + loop.settings.waitTimeoutMs;
+      session.deadlineMs = loop.nowMs + loop.waitTimeoutMs;
     } else if (session.deadlineMs <= loop.nowMs) expire(session);
   }
   closeCancelConnections(loop, loop.nowMs);
