@@ -266,7 +266,7 @@ Deno.test("explain tells the phase, the members, the rules and the findings", as
 });
 
 Deno.test("explain without a majority tells only what the node knew last", async () => {
-  const service = { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable", next: "Start them" };
+  const service = { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable" };
   const { out } = await ctl(["explain"], fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }));
   assertStringIncludes(out, "node 3 stands by at 3/0/3000060");
   assert(!/Phase|Findings|attempt/.test(out), out);

@@ -67,12 +67,12 @@ export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCe
   ];
 }
 
-/** Describes whether clients can write now, then what the operator should do. */
+/** Describes whether clients can write now. */
 export function serviceLines(answer: ClusterJson | ExplainJson, paint: Paint): string[] {
   if (!answer.service) return [];
-  const { text, next, writable } = answer.service;
-  const style = !writable ? "red" : next === null ? "green" : "yellow";
-  return [paint(style, escapeLine(text)), ...(next === null ? [] : [escapeLine(`Next: ${next}`)])];
+  const { text, code, writable } = answer.service;
+  const style = !writable ? "red" : code === "writable" ? "green" : "yellow";
+  return [paint(style, escapeLine(text))];
 }
 
 /** Lists a member's tags, maintenance mode and pending operator actions. */

@@ -50,15 +50,21 @@ function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
 
 /** Says whether all is well and whether clients can write, then what to do. */
 function verdictLines({ service, findings, has_quorum: hasQuorum }: ClusterJson, session: CtlSession): string[] {
-  const { text, writable, next } = service ??
+  const { text, writable } = service ??
     { text: hasQuorum ? "The key-value store is writable" : "Not writable: no leader is known", writable: hasQuorum };
   const pressing = findings.filter(({ severity }) => severity !== "notice");
-  const isWell = !next && pressing.length === 0;
+  const isWell = service?.code !== "unprotected" && pressing.length === 0;
   const isWork = pressing.length > 0 && pressing.every(({ is_work }) => is_work);
-  const verdict = isWork ? "Work is under way. " : !writable ? "" : isWell ? "All is well. " : "Needs attention. ";
+  const isUnknown = isWell && service?.code === "protection_unknown";
+  const verdict = isWork
+    ? "Work is under way. "
+    : !writable || isUnknown
+    ? ""
+    : isWell
+    ? "All is well. "
+    : "Needs attention. ";
   return [
     session.paint(!writable ? "red" : isWell ? "green" : "yellow", escapeLine(verdict + text)),
-    ...next ? [escapeLine(`Next: ${next}`)] : [],
     ...findingLines(findings, session),
   ];
 }

@@ -48,7 +48,7 @@ const DATA_MEMBERS = [
 ].map((one, at) => ({ ...one, id: at + 1, name: `node${at + 1}`, kind: "data", host: `db${at + 1}`, port: 5432 }));
 const WELL = {
   ...CLUSTER,
-  service: { writable: true, text: "Writable on node1. Survives the loss of one node", next: null },
+  service: { writable: true, text: "Writable on node1. Survives the loss of one node" },
   primary: { id: 1, epoch: 3, timeline: 2 },
   sync: { mode: "quorum", standbys: [2, 3], required: 1 },
   backup: null,
@@ -89,7 +89,6 @@ Deno.test("status begins with what a client would find, and notes what an operat
     writable: false,
     spare_nodes: 0,
     text: "Reads work on node 1, commits wait",
-    next: "Bring a standby back",
   };
   const members = [
     {
@@ -103,7 +102,7 @@ Deno.test("status begins with what a client would find, and notes what an operat
   const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }));
 
   const lines = out.split("\n");
-  assertEquals(lines.slice(0, 2), [service.text, `Next: ${service.next}`]);
+  assertEquals(lines[0], service.text);
   assertStringIncludes(out, "restart pending, settings refused, nofailover");
   assertStringIncludes(out, "node2: maintenance");
 });

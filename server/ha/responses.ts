@@ -255,7 +255,6 @@ export const REMOVED_SERVICE = {
   writable: false,
   spare_nodes: 0,
   text: "This node was removed or replaced, and does not know how the cluster is",
-  next: "Ask a member. On this machine, pgraft rejoin makes it a new member, and pgraft wipe deletes its data",
 } as const;
 
 /** The policy's findings and next command (`/v1/explain`). */

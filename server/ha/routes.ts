@@ -172,7 +172,10 @@ function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResul
 export function requireMajority(ha: Ha): void {
   const service = serviceStatusOf(ha, ha.node.status());
   if (service?.code !== "no_majority") return;
-  throw new Problem("no_quorum", `${service.text}. ${service.next}`);
+  throw new Problem(
+    "no_quorum",
+    `${service.text}. pgraft ctl status says how to restore the quorum, or when to use pgraft recover`,
+  );
 }
 
 function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {

@@ -124,7 +124,6 @@ const SERVICE_SCHEMA = described(
     writable: v.boolean(),
     spare_nodes: described(UINT, "How many more nodes may fail"),
     text: v.string(),
-    next: described(v.nullable(v.string()), "What the operator should do"),
   })),
   "What clients get now; null in a cluster without PostgreSQL",
 );

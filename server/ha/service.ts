@@ -4,14 +4,11 @@
  * @module
  */
 import type { NameOf } from "../../base/mod.ts";
-import { type ClusterState, type MemberId, mustSurviveZone, newestRule } from "../../pg/cluster/mod.ts";
+import { type ClusterState, type MemberId, mustSurviveZone } from "../../pg/cluster/mod.ts";
 import {
-  type AgentReport,
   claimSurvival,
   claimWritable,
-  confirmingStandbys,
   countLocalMembers,
-  currentReport,
   cutOffFrom,
   type GroupView,
   isEligible,
@@ -19,7 +16,6 @@ import {
   type Observations,
   type Obstacle,
   type PlacedNode,
-  whyUnconfirmed,
   whyZoneLossStops,
   type Writability,
 } from "../../pg/policy/mod.ts";
@@ -27,9 +23,6 @@ import { ASYNCHRONOUS_SUMMARY } from "./asynchronous_mode.ts";
 import { describeEpochEnd } from "./history_texts.ts";
 import { whyNotSettled, whyUnfitForZones } from "./request_checks.ts";
 import type { ServiceJson } from "./schemas.ts";
-import { troubleTextOf } from "./trouble_texts.ts";
-
-const BRING_BACK = "Bring the missing nodes back";
 
 /** Why a primary gets no confirmations from a standby. A standby catches up after every start. */
 export const UNCONFIRMED_TEXTS = {
@@ -72,13 +65,13 @@ export function recoveryCommand({ secondSite }: Pick<Evidence, "secondSite">): s
   return secondSite ? `pgraft recover --site ${secondSite}` : "pgraft recover";
 }
 
-/** Describes the cluster's availability to clients, with advice. */
+/** Describes the cluster's availability to clients. What to do about it is left to the health findings. */
 export function describeService(evidence: Evidence): ServiceJson {
   const { state, observations, group, nameOf } = evidence;
   const claim = claimWritable(state, observations, group);
   if (claim.kind !== "writable") {
-    const [code, text, next = null] = describeOutage(claim, evidence);
-    return { code, writable: false, spare_nodes: 0, text, next };
+    const [code, text] = describeOutage(claim, evidence);
+    return { code, writable: false, spare_nodes: 0, text };
   }
   const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
   const isExpected = countLocalMembers(state) > 1 && state.mode !== "off" && !state.paused;
@@ -89,12 +82,7 @@ export function describeService(evidence: Evidence): ServiceJson {
     : state.mode === "off" && state.members.size > 1
     ? ASYNCHRONOUS_SUMMARY
     : describeSpare(code, spareNodes);
-  const [unreachable = null] = (newestRule(state)?.standbys ?? []).flatMap(({ id }) =>
-    whyUnreachable(evidence, id) ?? []
-  );
-  const next = currentReport(observations, claim.primary)?.agentRefused ?? unreachable ??
-    (lack && adviceFor(lack, evidence));
-  return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${rest}`, next };
+  return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${rest}` };
 }
 
 /** Says what the cluster survives, in a sentence without a period. */
@@ -107,16 +95,14 @@ export function describeSpare(code: string, spareNodes: number): string {
 /**
  * Puts the claim of {@linkcode claimWritable} into words, and decides nothing itself. Several kinds of claim share one
  * code of the API. The text says no more than is known: "Not writable" needs evidence that no primary is open, a
- * primary that is silent or slow is "Not known to be writable", and "Reads work" means that only writes are affected.
- * There is no advice for what ends by itself, such as an election or a promotion.
+ * primary that is silent is "unreachable", and "Reads work" means that only writes are affected.
  */
 function describeOutage(
   claim: Writability,
   evidence: Evidence,
-): [code: typeof SERVICE_CODES[number], text: string, next?: string] {
+): [code: typeof SERVICE_CODES[number], text: string] {
   const { group: { voters }, nameOf } = evidence;
   const name = "primary" in claim ? nameOf(claim.primary) : "";
-  const lookThere = `Look at ${name}: its pgraft and its PostgreSQL`;
   switch (claim.kind) {
     case "writable":
       return ["writable", `Writable on ${name}`];
@@ -129,8 +115,6 @@ function describeOutage(
         "no_majority",
         `Not writable: ${voters.length - missing.length} of ${voters.length} nodes are reached and ` +
         `${majorityOf(voters)} are needed; ${names} ${missing.length === 1 ? "is" : "are"} missing`,
-        `Start ${names}, or mend the network between the nodes; ` +
-        `where they are lost for good: ${recoveryCommand(evidence)} (docs/disasters/lost-majority.md)`,
       ];
     }
     case "no_database":
@@ -142,25 +126,21 @@ function describeOutage(
       return [
         "no_primary",
         "Not writable: clients wait for a major upgrade",
-        "pgraft ctl upgrade status shows how far it is",
       ];
     case "no_usable_data":
       return [
         "no_primary",
         "Not writable: no member has usable data",
-        "See why each member has failed, and mount what is missing. Only if the data is lost, restore a backup (docs/disasters/restore.md)",
       ];
     case "choosing":
       return [
         "no_primary",
         "Not writable: the next primary is being chosen",
-        "pgraft ctl explain names what is waited for",
       ];
     case "open_failed":
       return [
         "no_primary",
         `Not writable. ${describeEpochEnd(claim.detail, nameOf)}`,
-        "It opens by itself once that is cured. On its machine, pgraft's OS user can log in as any role over the local socket (docs/disasters/no-primary.md)",
       ];
     case "promoting":
       return ["no_primary", `Not writable: ${name} becomes the primary`];
@@ -168,49 +148,41 @@ function describeOutage(
       return [
         "no_primary",
         `Not writable: ${name} becomes the primary, and waits for a standby`,
-        adviceForStandbys(evidence),
       ];
     case "unheard":
       return [
         "primary_silent",
         `The primary ${name} is unreachable: its agent does not answer`,
-        lookThere,
       ];
     case "no_commits":
       return [
         "primary_silent",
         `The primary ${name} is unreachable for writes: no recent test commit has succeeded`,
-        lookThere,
       ];
     case "not_serving":
       return [
         "primary_silent",
         `Not known to be writable: ${name} is the primary, and its PostgreSQL does not serve as one`,
-        lookThere,
       ];
     case "stalled":
       return [
         "primary_silent",
         `Not known to be writable: ${name} is the primary. ${describeEpochEnd(claim.detail, nameOf)}`,
-        `Look at the disk and the load of ${name}; pgraft ctl explain says why it is not replaced`,
       ];
     case "logins_unknown":
       return [
         "primary_silent",
         `Not known to be writable: ${name} is the primary, and keeps the check that clients can log in waiting`,
-        `Look at the load of ${name}, and end any transaction that holds a lock on a system catalog`,
       ];
     case "closed":
       return [
         "no_primary",
         `Not writable: ${name} is the primary and is closed to clients`,
-        "pgraft ctl explain says why",
       ];
     case "logins_refused":
       return [
         "logins_refused",
         `${name} is the primary, and no client can log in: ${claim.detail}`,
-        "See pgraft ctl config show, and correct it: pgraft ctl config set hba.NAME=RULE",
       ];
     case "system_error":
       return ["logins_refused", `Not writable: the primary ${name} has a system error. ${claim.detail}`];
@@ -218,37 +190,22 @@ function describeOutage(
       return [
         "logins_refused",
         `${name} is the primary, and no further client can log in: all connection slots are taken`,
-        "End idle sessions, or raise max_connections",
       ];
     case "wraparound":
       return [
         "wraparound",
         `Reads work on ${name}, writes fail: PostgreSQL has run out of transaction IDs`,
-        "End old prepared transactions, sessions and replication slots, then run VACUUM in every database",
       ];
     case "commits_wait":
       return [
         "commits_wait",
         `Reads work on ${name}, commits wait: ${claim.required} standbys must confirm them and ${claim.streaming} stream`,
-        adviceForStandbys(evidence),
       ];
   }
 }
 
 function majorityOf(voters: GroupView["voters"]): number {
   return Math.floor(voters.length / 2) + 1;
-}
-
-/** Why each standby of the sync rule does not stream, as it reports it. */
-function adviceForStandbys({ state, observations, nameOf }: Evidence): string {
-  const causes = (newestRule(state)?.standbys ?? []).flatMap(({ id }) => {
-    const report = currentReport(observations, id);
-    if (!report) return `${nameOf(id)}: its agent does not answer`;
-    if (report.state !== "streaming") return `${nameOf(id)}: ${troubleTextOf(state, report) ?? report.state}`;
-    const unconfirmed = whyUnconfirmed(observations, id);
-    return unconfirmed ? `${nameOf(id)}: ${UNCONFIRMED_TEXTS[unconfirmed]}` : [];
-  });
-  return [...causes, "Bring a standby back, or see synchronous_mode in docs/guides/failover.md"].join(". ");
 }
 
 /** Says which members can't connect to a standby that streams; null if all can. */
@@ -259,50 +216,36 @@ export function whyUnreachable(
   const from = cutOffFrom(observations, id).map(nameOf).join(", ");
   return from === ""
     ? null
-    : `${from} can't connect to PostgreSQL on ${nameOf(id)}, and could not follow it as the primary. ` +
-      "Check the firewall, and listen and advertise in its [postgresql]";
+    : `${from} can't connect to PostgreSQL on ${nameOf(id)}, and could not follow it as the primary`;
 }
 
-function adviceFor(obstacle: Obstacle, evidence: Evidence): string {
-  const { state, observations, group } = evidence;
-  if (state.upgrade?.kept) return "Run pgraft ctl upgrade finish when you trust the new version";
-  if ("member" in obstacle) return describeObstacle(obstacle, evidence, BRING_BACK);
-  const isComplete = group.voters.every(({ isReached }) => isReached) &&
-    confirmingStandbys(state, observations).length === countLocalMembers(state) - 1;
-  if (!isComplete) return BRING_BACK;
-  return obstacle.kind === "no_successor"
-    ? "No standby may become the primary; pgraft ctl explain says why"
-    : "Add a data member or a witness";
-}
-
-function describeObstacle(obstacle: Obstacle, evidence: Evidence, forMoreStandbys: string): string {
+/** Describes why the loss of a node or zone would stop writes. */
+export function describeObstacle(obstacle: Obstacle, evidence: Evidence): string {
   const { nameOf } = evidence;
   switch (obstacle.kind) {
     case "no_majority":
-      return `no majority would be left. ${BRING_BACK}`;
+      return "no quorum would be left";
     case "paused":
-      return "nothing would be done during the pause. Run pgraft ctl resume";
+      return "failover is paused";
     case "no_successor":
-      return "no member could be the primary. See pgraft ctl explain";
+      return "no standby could be promoted";
     case "uncovered":
-      return "acknowledged commits could be missing. Wait until all standbys have caught up";
+      return "acknowledged commits could be missing";
     case "commits_wait":
-      return `commits would wait for a standby. ${forMoreStandbys}`;
+      return "commits would wait for a standby";
     case "disk_full":
-      return `Make room on the disk of ${nameOf(obstacle.member)}, which can't write its Raft log`;
+      return `${nameOf(obstacle.member)} could not vote, because its disk is full`;
     case "cut_off":
       return `${nameOf(obstacle.member)} does not reach ${obstacle.from.map(nameOf).join(", ")}, ` +
-        "and would have no majority. Check the network between them";
+        "and would have no quorum";
     case "agent_refused":
       return obstacle.detail;
     case "logins_refused":
-      return `no client could log in on ${nameOf(obstacle.member)}. See pgraft ctl explain`;
+      return `no client could log in on ${nameOf(obstacle.member)}`;
     case "unreachable":
     case "unknown":
       return whyUnreachable(evidence, obstacle.member) ??
-        `${nameOf(obstacle.member)} is not known to be reachable: ` +
-          "no connection to its PostgreSQL has lately been made. " +
-          "If that lasts, check the firewall";
+        `no recent connection to PostgreSQL on ${nameOf(obstacle.member)} shows that it is reachable`;
   }
 }
 
@@ -316,18 +259,10 @@ export function describeZones(
   if (unfit) return { survives: false, text: `Does not survive the loss of every zone: ${unfit}` };
   const stop = whyZoneLossStops(state, observations, voters);
   if (!stop) return { survives: true, text: "Survives the loss of any one zone" };
-  const advice = state.members.keys().some((id) => !isServing(currentReport(observations, id)))
-    ? BRING_BACK
-    : mustSurviveZone(state)
-    ? "Add a data member in a third zone, or choose synchronous_mode quorum"
-    : "Run pgraft ctl config set survive=zone";
-  const why = `without zone ${stop.zone}, ${describeObstacle(stop.obstacle, evidence, advice)}`;
+  const setting = mustSurviveZone(state) ? "" : " (survive=zone is not set)";
+  const why = `without zone ${stop.zone}, ${describeObstacle(stop.obstacle, evidence)}${setting}`;
   const verdict = stop.obstacle.kind === "unknown" ? "Not known to survive" : "Does not survive";
   return { survives: false, text: `${verdict} the loss of every zone: ${why}` };
-}
-
-function isServing(report: AgentReport | null): boolean {
-  return report?.role === "primary" || report?.state === "streaming";
 }
 
 /**

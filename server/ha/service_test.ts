@@ -13,6 +13,7 @@ import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import { decide } from "../../pg/policy/decide.ts";
 import type { Observation, StandbyView } from "../../pg/policy/report.ts";
 import { type GroupView, whyUnconfirmed } from "../../pg/policy/service.ts";
+import { availabilityHint } from "../health/availability.ts";
 import type { ServiceJson } from "./schemas.ts";
 import { describeService, whyNotRestart } from "./service.ts";
 
@@ -34,13 +35,14 @@ function serviceOf(
   state: ClusterState,
   seen: Readonly<Record<number, Observation>> = HEALTHY,
   view: GroupView = group(3),
-): ServiceJson {
-  return describeService({
+): ServiceJson & { readonly hint: string | null } {
+  const evidence = {
     state,
     observations: policyInput(seen).observations,
     group: view,
-    nameOf: (id) => `node ${id}`,
-  });
+    nameOf: (id: number) => `node ${id}`,
+  };
+  return { ...describeService(evidence), hint: availabilityHint(evidence) };
 }
 
 function fiveNodes(...left: readonly number[]): ServiceJson {
@@ -58,7 +60,6 @@ Deno.test("a whole cluster is writable, and says how many nodes may fail", () =>
   const service = serviceOf(openState());
   assertEquals([service.code, service.spare_nodes], ["writable", 1]);
   assertEquals(service.text, "Writable on node 1. Survives the loss of one node");
-  assertEquals(service.next, null);
   assertEquals(fiveNodes(2, 3, 4, 5).spare_nodes, 2);
   assertEquals(fiveNodes(2, 3, 4).spare_nodes, 1);
   assertEquals(fiveNodes(2, 3).spare_nodes, 0);
@@ -68,8 +69,6 @@ Deno.test("a missing majority is named first, with the nodes that are missing", 
   const service = serviceOf(openState(), HEALTHY, group(3, [2, 3]));
   assertEquals([service.code, service.writable], ["no_majority", false]);
   assertStringIncludes(service.text, "1 of 3 nodes are reached and 2 are needed");
-  assertStringIncludes(service.next ?? "", "Start node 2, node 3");
-  assertStringIncludes(service.next ?? "", "pgraft recover");
 });
 
 Deno.test("an election is no missing majority", () => {
@@ -85,6 +84,7 @@ Deno.test("without an open primary nothing is called writable", () => {
     [serviceOf(grantedState()), "no_primary"],
     [serviceOf(openState(), closed), "no_primary"],
     [serviceOf(openState(), { 1: unheard("gone", 50) }), "primary_silent"],
+    [serviceOf(openState(), { ...HEALTHY, 1: alive(primaryReport(), { sinceCommitMs: 3000 }) }), "primary_silent"],
     [serviceOf(openState(), { 1: alive(report(1)) }), "primary_silent"],
   ];
   for (const [{ code, writable }, expected] of cases) {
@@ -120,7 +120,7 @@ Deno.test("a primary where no client can log in is not writable, and no failure"
   const service = serviceOf(openState(), { ...HEALTHY, 1: refusing });
   assertEquals([service.code, service.writable], ["logins_refused", false]);
   assertStringIncludes(service.text, loginsRefused);
-  assertStringIncludes(service.next ?? "", "ctl config set");
+  assertStringIncludes(service.hint ?? "", "ctl config set");
   const { command } = decide(openState(), policyInput({ ...HEALTHY, 1: refusing }));
   assertEquals(command, decide(openState(), policyInput(HEALTHY)).command);
 });
@@ -149,7 +149,6 @@ Deno.test("a standby that believes it streams is named if the primary misses it"
   for (const [name, all, expected] of cases) {
     assertEquals(whyUnconfirmed(policyInput(all).observations, 3) !== null, expected, name);
   }
-  assertStringIncludes(serviceOf(openState(), seen(5000, 1)).next ?? "", "node 3: The primary gets no confirmations");
   assertEquals(whyUnconfirmed(policyInput({ ...seen(5000, 1), 3: standby(3, 1, 20) }).observations, 3), "catches_up");
 });
 
@@ -159,8 +158,8 @@ Deno.test("the primary must not fail while no standby may replace it", () => {
     { ...member(2), maintenance: true },
     { ...member(3), tags: { ...member(3).tags, nofailover: true } },
   );
-  const { spare_nodes: spareNodes, next } = serviceOf(openState({ members }));
-  assertEquals([spareNodes, next], [0, "No standby may become the primary; pgraft ctl explain says why"]);
+  const { spare_nodes: spareNodes, hint } = serviceOf(openState({ members }));
+  assertEquals([spareNodes, hint], [0, "After the loss of a node, no standby could be promoted"]);
 });
 
 Deno.test("three copies of which one is being cloned survive no further loss", () => {
@@ -209,18 +208,18 @@ Deno.test("a loss is not survived if the primary that is left does not reach the
     ["node 1", { 1: primary([3]), 2: HEALTHY[2] }],
   ] as const;
   for (const [name, seen] of cases) {
-    const { code, spare_nodes: spareNodes, next } = serviceOf(state, seen);
+    const { code, spare_nodes: spareNodes, hint } = serviceOf(state, seen);
     assertEquals([code, spareNodes], ["unprotected", 0], name);
-    assertStringIncludes(next ?? "", `${name} does not reach node 3`);
+    assertStringIncludes(hint ?? "", `${name} does not reach node 3`);
   }
 });
 
 Deno.test("a voter that can't write its Raft log is not counted on for a majority", () => {
   const voters = group(3).voters.map((one) => ({ ...one, isDiskFull: one.id === 3 }));
   const view = { hasLeader: true, voters };
-  const { code, spare_nodes: spareNodes, next } = serviceOf(openState(), HEALTHY, view);
+  const { code, spare_nodes: spareNodes, hint } = serviceOf(openState(), HEALTHY, view);
   assertEquals([code, spareNodes], ["unprotected", 0]);
-  assertStringIncludes(next ?? "", "Make room on the disk of node 3");
+  assertStringIncludes(hint ?? "", "node 3 could not vote");
   const { observations } = policyInput(HEALTHY);
   const mayRestart = (id: number): boolean =>
     whyNotRestart({ state: openState(), observations, group: view, nameOf: String }, id) === null;

@@ -24,14 +24,8 @@ const STANDBYS = ["sync", "quorum", "async"] as const;
 export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   // What it still knows of the others would look like a lost majority, and lead to a second cluster.
   if (ha.node.stage === "removed") {
-    return {
-      ...REMOVED_SERVICE,
-      ...ha.node.leftBehind &&
-        {
-          text: `${REMOVED_SERVICE.text}. ${ha.node.leftBehind}`,
-          next: "Delete nothing here: docs/disasters/lost-site.md says how to save its commits and bring it back",
-        },
-    };
+    const { leftBehind } = ha.node;
+    return leftBehind ? { ...REMOVED_SERVICE, text: `${REMOVED_SERVICE.text}. ${leftBehind}` } : REMOVED_SERVICE;
   }
   if (!ha.reports.isStarted) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;

@@ -141,7 +141,7 @@ Deno.test("the doctor names each standby that lacks a failover slot", () => {
 Deno.test("the doctor names a dead member once, and calls nothing ok that it could not check", () => {
   const facts = factsWith({
     ...link({ error: "refused" }),
-    cluster: { service: { code: "unprotected", writable: true, spare_nodes: 0, text: "", next: null } },
+    cluster: { service: { code: "unprotected", writable: true, spare_nodes: 0, text: "" } },
     member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent", lag_bytes: GB },
   });
   const { checks } = diagnose(facts);

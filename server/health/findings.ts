@@ -83,7 +83,7 @@ export function withFindings(view: ClusterView, findings: FindingJson[]): Cluste
   const readOnly = symptomsOf(findings).find(({ code }) => code === "read_only");
   if (!readOnly || !view.service?.writable) return { ...view, findings };
   const text = `Reads work on ${readOnly.member}, but writes are refused`;
-  return { ...view, service: { code: "read_only", writable: false, spare_nodes: 0, text, next: null }, findings };
+  return { ...view, service: { code: "read_only", writable: false, spare_nodes: 0, text }, findings };
 }
 
 /** Applies the rules, and remembers since when each finding holds. */

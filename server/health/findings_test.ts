@@ -75,7 +75,6 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
           writable: false,
           spare_nodes: 0,
           text: "Not writable: 1 of 3",
-          next: "Start nodes 2, 3",
         },
       },
       member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" },
@@ -89,7 +88,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
       secondSite: "west",
       cluster: {
         has_quorum: false,
-        service: { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable: 0 of 3", next: null },
+        service: { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable: 0 of 3" },
       },
     },
     "Not writable: 0 of 3.",
@@ -392,7 +391,7 @@ const BEHIND = [{ severity: "problem", code: "backup_behind", title: "the archiv
 const SLOT_OF_N2 = { ...SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
 
 function stopped(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Partial<ClusterJson> {
-  return { service: { code, writable: false, spare_nodes: 0, text: "Not writable", next: null }, ...more };
+  return { service: { code, writable: false, spare_nodes: 0, text: "Not writable" }, ...more };
 }
 
 const HALTED = { role: "none", state: "stopped", trouble: "Under way: upgrade", trouble_code: "work" } as const;
@@ -693,7 +692,7 @@ Deno.test("whatever needs an operator is a problem", () => {
   const config = { version: 1, pending_restart: [], pending_primary: [], fault: "too large" };
   const changes: FactsChange[] = [
     { cluster: { paused: true } },
-    { cluster: { service: { code: "no_leader", writable: false, spare_nodes: 0, text: "", next: null } } },
+    { cluster: { service: { code: "no_leader", writable: false, spare_nodes: 0, text: "" } } },
     { cluster: { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } } },
     { member: { state: "starting" } },
     { member: { state: "stopped", maintenance: true } },

@@ -3,7 +3,7 @@ import { activeBackupJob } from "../../pg/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../pg/cluster/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
 import { backupJobToJson, currentBackupHealth } from "../backup/routes.ts";
-import { secondSiteOf } from "../ha/evidence.ts";
+import { evidenceOf, secondSiteOf } from "../ha/evidence.ts";
 import type { Ha } from "../ha/ha.ts";
 import { SCHEDULE } from "../ha/jobs.ts";
 import { jobToJson } from "../ha/routes.ts";
@@ -17,6 +17,7 @@ import { type GatheredAnswers, PeriodicQuestion, Question } from "../platform/pe
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import type { Routing } from "../router/service.ts";
+import { availabilityHint } from "./availability.ts";
 import { EventRecorder } from "./events.ts";
 import type { Examination } from "./facts.ts";
 import { Findings, FINDINGS_GAUGE, withFindings, withMeasurements } from "./findings.ts";
@@ -170,6 +171,7 @@ export class Health {
       nowMs: Date.now(),
       nameOf: (id) => node.knownName(id) ?? node.nameOf(id),
       history: ha.state().history,
+      serviceHint: view.service?.code === "writable" ? null : availabilityHint(evidenceOf(ha)),
       work: workOf(ha.state(), Date.now(), node.uptimeMs),
       candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
       upgrade: activeUpgrade(ha.state()),
@@ -178,6 +180,7 @@ export class Health {
       backupProblems: currentBackupHealth(node)?.problems ?? [],
       keys: this.keys(),
       webhookFailure: this.webhook.failure,
+      hasUnsavedCommits: Boolean(node.leftBehind),
       isRemoved: node.stage === "removed",
       secondSite: secondSiteOf(ha, node.status().members),
     };

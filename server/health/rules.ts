@@ -78,6 +78,8 @@ export interface Facts extends ClusterView {
   /** How many standbys may be promoted; null with fewer than two data members. */
   readonly candidates: number | null;
   readonly work?: Work;
+  /** From `availabilityHint`. */
+  readonly serviceHint?: string | null;
   readonly jobs: readonly JobJson[];
   /** The major upgrade that has not ended. */
   readonly upgrade:
@@ -90,6 +92,8 @@ export interface Facts extends ClusterView {
   readonly backupProblems: readonly BackupProblem[];
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };
   readonly webhookFailure?: string | null;
+  /** Whether this node was removed with a lost site, and may have commits that the cluster lacks. */
+  readonly hasUnsavedCommits?: boolean;
   /** Whether the node that is asked is no member any more. */
   readonly isRemoved?: boolean;
   /** This node's site, if another one has votes. */
@@ -106,6 +110,7 @@ export interface Facts extends ClusterView {
 export type Draft = Pick<FindingJson, "severity" | "code" | "title" | "text" | "command"> & {
   readonly since_ms?: number;
   /** The findings that would explain it, the likeliest first. */
+  readonly is_work?: true;
   readonly causes: readonly Cause[];
 };
 

@@ -9,7 +9,6 @@ import {
   describeLastEvent,
   describeLoss,
 } from "../ha/history_texts.ts";
-import { REMOVED_SERVICE } from "../ha/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
 import { recoveryCommand } from "../ha/service.ts";
 import { type Disk, senderTo } from "./facts.ts";
@@ -76,7 +75,9 @@ export const STATUS_RULES: readonly Rule[] = [{
       yield problem(
         "no_majority",
         "this node is no member any more",
-        REMOVED_SERVICE.next,
+        facts.hasUnsavedCommits
+          ? "Delete nothing here: docs/disasters/lost-site.md says how to save its commits and bring it back"
+          : "Ask a member. On this machine, pgraft rejoin makes it a new member, and pgraft wipe deletes its data",
         "pgraft ctl --api MEMBER status",
       );
     } else if (lacksMajority(facts)) {
@@ -93,7 +94,7 @@ export const STATUS_RULES: readonly Rule[] = [{
       yield problem(
         "not_writable",
         "clients can't write",
-        `${service?.text ?? "There is no database yet"}. ${service?.next ?? "pgraft works on it"}`,
+        [service?.text ?? "There is no database yet", facts.serviceHint].filter(Boolean).join(". "),
         EXPLAIN,
         [...whyNotWritable(facts), ...isUpgradePause(facts) ? [["upgrade"] as const] : []],
       );
@@ -120,6 +121,11 @@ export const STATUS_RULES: readonly Rule[] = [{
         EXPLAIN,
         standbys.filter(({ maintenance, tags }) => !maintenance && !tags.nofailover).flatMap(outageOf),
       );
+    } else if (
+      service?.code === "unprotected" && facts.serviceHint && members.every((one) => isServing(one) && !one.trouble)
+    ) {
+      // A node that is down or has a problem has its own finding.
+      yield notice("unprotected", "the cluster is not fault tolerant", facts.serviceHint, EXPLAIN);
     }
   },
 }, {
@@ -403,13 +409,15 @@ export const STATUS_RULES: readonly Rule[] = [{
     } else if (failure || lacksMeasurement(member, facts)) {
       // What could not be checked must not count as healthy.
       const why = failure ?? "No whole measurement has arrived yet";
-      yield problem(
+      const isPending = !failure && (member.disks ?? []).every(({ usage }) => usage);
+      const draft = problem(
         "unmeasured",
         `the state of ${name} is unknown`,
         `It can't be measured, so a full disk or a lock there may not be shown. ${why}`,
         `pgraft ctl session list ${nodeArgument(id, name)}`,
         [["disk_unknown", id], ["cpu", id], ...fullDiskOf(member), ...id === facts.primary?.id ? WRITES_STOP : []],
       );
+      yield isPending ? { ...draft, is_work: true } : draft;
     }
   },
 }, {

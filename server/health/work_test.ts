@@ -44,7 +44,7 @@ function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJso
   const facts = factsWith({
     ids: [1, 2],
     member: { role: "none", state: "cloning", trouble: "Under way: clone", trouble_code: "work" },
-    cluster: { service: { ...service, spare_nodes: 0, text: "", next: null } },
+    cluster: { service: { ...service, spare_nodes: 0, text: "" } },
   });
   return new Findings().of({ ...facts, work: { isForAll: false, joining: [2] } });
 }

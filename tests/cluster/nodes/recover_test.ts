@@ -18,8 +18,8 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
 
     const next = await until(async () => {
       const answer = await survivor.client.request("GET", "/v1/cluster");
-      const { service } = okValue(answer) as { service: { code: string; next: string } | null };
-      return service?.code === "no_majority" ? service.next : null;
+      const { service, findings } = okValue(answer) as ClusterJson;
+      return service?.code === "no_majority" ? findings[0]?.text ?? null : null;
     }, { what: "the missing majority is named" });
     assertStringIncludes(next, `Start node${ids.join(", node")}, `);
     assertStringIncludes(next, "pgraft recover");

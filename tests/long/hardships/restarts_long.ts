@@ -57,8 +57,8 @@ Deno.test("a majority that is silent is reported as lost, with the way to recove
   withPgCluster({}, async (cluster) => {
     for (const id of [2, 3]) cluster.node(id).freeze();
     await until(async () => {
-      const { out } = await tryCtl(cluster, "explain");
-      return /1 of 3 nodes are reached[^]*pgraft recover/.test(out) || null;
+      const { out } = await tryCtl(cluster, "status");
+      return /1 of 3 nodes are reached[^]*pgraft\s+recover/.test(out) || null;
     }, { what: "node 1 names the missing majority" });
     const { out } = await tryCtl(cluster, "nodes list --json");
     assertEquals(JSON.parse(out).nodes.map(({ active }: { active: boolean }) => active), [true, false, false]);
