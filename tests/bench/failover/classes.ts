@@ -1,3 +1,4 @@
+import { DEFAULT_FAILOVER_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
 import { present } from "../../../base/mod.ts";
 import type { ClusterNode } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode, PrimaryEpoch } from "../../kits/postgres/mod.ts";
@@ -73,8 +74,8 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
   {
     name: "frozen",
     what: "the primary's agent and server are frozen",
-    barMs: 2000,
-    goalMs: 1300,
+    barMs: DEFAULT_FAILOVER_TIMEOUT_MS + 2000,
+    goalMs: DEFAULT_FAILOVER_TIMEOUT_MS + 300,
     size: 3,
     fromFault: true,
     changesEpoch: true,
@@ -87,8 +88,8 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
   {
     name: "hung",
     what: "the primary's server is frozen, its agent lives",
-    barMs: 4000,
-    goalMs: 2000,
+    barMs: DEFAULT_FAILOVER_TIMEOUT_MS + 2000,
+    goalMs: DEFAULT_FAILOVER_TIMEOUT_MS + 1000,
     size: 3,
     fromFault: true,
     changesEpoch: true,

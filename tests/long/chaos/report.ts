@@ -1,3 +1,4 @@
+import { DEFAULT_FAILOVER_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
 import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../../bench/measure/figures.ts";
 
 const SECOND_MS = 1000;
@@ -5,16 +6,16 @@ const SECOND_MS = 1000;
 const BARS_MS: Readonly<Record<string, number>> = {
   "node killed": 5000,
   "node stopped": 5000,
-  "node frozen": 5000,
-  "node cut off": 5000,
+  "node frozen": DEFAULT_FAILOVER_TIMEOUT_MS + 2000,
+  "node cut off": DEFAULT_FAILOVER_TIMEOUT_MS + 2000,
   "power lost": 5000,
   "data lost": 5000,
   "machine replaced": 5000,
   "WAL damaged": 5000,
   "old snapshot": 5000,
-  "port blocked": 8000,
-  "process frozen": 8000,
-  "disk hangs": 8000,
+  "port blocked": DEFAULT_FAILOVER_TIMEOUT_MS + 3000,
+  "process frozen": DEFAULT_FAILOVER_TIMEOUT_MS + 3000,
+  "disk hangs": DEFAULT_FAILOVER_TIMEOUT_MS + 3000,
 };
 const COLUMNS: readonly FigureColumn[] = [
   { title: "fault", width: 18, isText: true },

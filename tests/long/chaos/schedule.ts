@@ -25,7 +25,8 @@ type Fault = (dice: Dice) => string[];
 
 const TWO_FAULTS_SHARE = 0.25;
 const LAYOUT_FAULTS_SHARE = 0.7;
-const LASTING_MS = { min: 500, max: 7000 };
+/** About half of the faults outlast the default `failover_timeout`. */
+const LASTING_MS = { min: 500, max: 20_000 };
 
 /** Faults that destroy a copy or a vote. With a second fault they may leave no majority, so they come alone. */
 const ALONE: Readonly<Record<string, Fault>> = {
@@ -62,7 +63,7 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   "all restarted": ({ pick }) => [`${pick("kill", "poweroff", "stop")} all`],
   "node cut off": ({ node }) => [`brainsplit ${node}`],
   // It lasts longer than the cluster's timeouts.
-  "port blocked": ({ node }) => [`block ${node}`, "wait 8s"],
+  "port blocked": ({ node }) => [`block ${node}`, "wait 13s"],
   "split in two": ({ pick }) => [`brainsplit ${pick("primary,standby1", "standby1,standby2")}`],
   "one link cut": ({ pick }) => [`disconnect ${pick("primary", "standby2")} standby1 both`],
   "one-way cut": (

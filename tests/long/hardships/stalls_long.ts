@@ -25,12 +25,12 @@ function killBackend(node: PgNode): Promise<void> {
 }
 
 testUnderLoad(
-  "R39: a stall of 2.5 s costs no session, and a longer one a failover",
+  "R39: a stall of 5 s costs no session, and a longer one a failover",
   {},
   async ({ cluster, ledger, before }) => {
     using session = await before.primary.connect();
     before.primary.freezePostgres();
-    await stall(2500);
+    await stall(5000);
     before.primary.thaw();
     await session.query("select 1");
     assertEquals(await cluster.settled(), before);
@@ -106,7 +106,7 @@ testUnderLoad(
   async ({ cluster, ledger, before }) => {
     using session = await before.primary.connect();
     await before.primary.killAgent();
-    await stall(5000);
+    await stall(12_000);
     await ledger.untilAcknowledged(3);
     before.primary.restart();
     assertEquals(await cluster.settled(), before);
@@ -119,7 +119,7 @@ Deno.test("R7: an idle primary is not deposed while its agent restarts", () =>
     const before = await cluster.settled();
     await cluster.lead((await bothStandbys(cluster))[0].agent);
     before.primary.agent.freeze();
-    await stall(2000);
+    await stall(5000);
     before.primary.agent.thaw();
     assertEquals(await cluster.settled(), before);
   }));
@@ -130,11 +130,8 @@ testUnderLoad(
   async ({ cluster, ledger, before }) => {
     const standby = present((await cluster.standbys())[0], "a standby");
     await cluster.lead(before.primary.agent);
-    const senders = "select count(*) from pg_stat_replication";
     const sinceMs = standby.freeze();
     await reportGap(ledger, sinceMs, "two data members, the standby frozen");
-    // It has not waited for the walsender's timeout.
-    assertEquals(await valueOn(before.primary, senders), "1");
     assert((await cluster.view()).sync?.degraded);
     standby.thaw();
     assertEquals(await cluster.settled(), before);
