@@ -58,8 +58,7 @@ export class Standby {
     this.#replayLsn = seen.replayLsn;
     return await this.#viewOf(postmaster, {
       ...pausedFor && { pausedFor },
-      // A walreceiver sets the time of its last message when it starts, so each attempt to connect would look like one.
-      activity: receiver && receiver.status !== "connecting"
+      activity: receiver?.lastMessageAt
         ? { messageId: `${receiver.lastMessageAt} ${receiveLsn}`, agoMs: receiver.heardAgoMs ?? 0 }
         : null,
       receiver: receiver !== null || (seen.settings.get("primary_conninfo") ?? "") !== "",
@@ -116,7 +115,9 @@ export class Standby {
     const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
     const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
     if (!streaming && !replayDone) upstream.recordReplaying(nowMs);
-    if (streaming) upstream.limitUnreached(nowMs, this.#maxBlockedMs(endLsn));
+    // A connection that the upstream is about to reject, as when the slot is in use, does not restart the wait.
+    const isConnecting = streaming && activity === null;
+    if (streaming && !isConnecting) upstream.limitUnreached(nowMs, this.#maxBlockedMs(endLsn));
     upstream.recordActivity(activity, nowMs);
     // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
     const timeline = end?.timeline ?? signs.timeline;
@@ -133,7 +134,7 @@ export class Standby {
       ...ignoresHistory && { ignoresHistory },
       silentMs: nowMs - upstream.messageAtMs,
       refused: saved.upstream !== null && upstream.recordPort(port),
-      unreachedMs: Math.round(upstream.unreachedMs(nowMs)),
+      unreachedMs: isConnecting ? 0 : Math.round(upstream.unreachedMs(nowMs)),
     };
   }
 

@@ -38,7 +38,7 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
   'flushLsn', case when pg_catalog.pg_is_in_recovery() then null else pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text end,
   'replayPaused', case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_is_wal_replay_paused() else false end,
   'receiver', (select pg_catalog.json_build_object(
-      'status', status, 'lastMessageAt', last_msg_receipt_time::pg_catalog.text,
+      'status', status, 'lastMessageAt', nullif(last_msg_receipt_time, last_msg_send_time)::pg_catalog.text,
       'heardAgoMs', 1000 * extract(epoch from pg_catalog.clock_timestamp() - last_msg_receipt_time), 'receivedTli', received_tli,
       'senderPort', sender_port)
     from pg_catalog.pg_stat_wal_receiver where pid is not null),
@@ -119,7 +119,10 @@ where name = any(pg_catalog.string_to_array($1, ','))`;
 interface ReceiverView {
   /** Such as `streaming`. */
   readonly status: string;
-  /** When the last message arrived, by the server's clock; null before the first. */
+  /**
+   * When the last message arrived, by the server's clock; null before the first. Until then, a walreceiver shows its
+   * start as both the send and the receipt time.
+   */
   readonly lastMessageAt: string | null;
   /** How long ago that was by the server's clock, which may jump. */
   readonly heardAgoMs: number | null;
