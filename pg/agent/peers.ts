@@ -20,7 +20,7 @@ interface AgentRecord {
   asPrimary?: PrimaryReport;
   gist: string;
   heardAtMs: number;
-  /** When it last reported evidence that a commit could succeed. */
+  /** When the last evidence arrived that a commit could succeed on it. */
   committedAtMs: number;
   /** When a process was last found at the member's address. */
   presentAtMs: number;
@@ -69,6 +69,7 @@ export class AgentReports {
     agent.gist = gist;
     this.counts.all += 1;
     if (!isPostgresRunning(report)) this.counts.down += 1;
+    this.#recordStreamedWal(report, agent.report);
     agent.report = report;
     agent.heardAtMs = this.node.clock.nowMs();
     agent.goneSinceMs = null;
@@ -80,6 +81,15 @@ export class AgentReports {
     this.#starting.delete(report.id);
     for (const listener of this.listeners) listener(isNews);
     return isNews;
+  }
+
+  /** A primary without its agent has no write probe. If it was committing until then, new WAL is the evidence. */
+  #recordStreamedWal({ following, position }: AgentReport, previous: AgentReport | null): void {
+    const hasAdvanced = position && previous?.position && position.lsn > previous.position.lsn;
+    if (!hasAdvanced || !following?.streaming || !this.isLost(following.upstream)) return;
+    const upstream = this.#agentOf(following.upstream);
+    const wasCommitting = upstream.heardAtMs - upstream.committedAtMs < this.node.electionTimeoutMs;
+    if (wasCommitting) upstream.committedAtMs = this.node.clock.nowMs();
   }
 
   #recordPosition(position: Position, atMs: number): void {

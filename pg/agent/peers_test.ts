@@ -143,3 +143,15 @@ Deno.test("only a new acknowledged probe of a primary that accepts logins is evi
   assertEquals(ageAfter(0, { boot: "restarted" }), 1500);
   assertEquals(ageAfter(30), 0);
 });
+
+Deno.test("without the primary's agent, new WAL on a standby is evidence of a commit, and an open stream is not", () => {
+  const { clock, watch } = watching();
+  watch.record(primaryReport());
+  const following = { epoch: 1, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 };
+  const ages = [100, 100, 200, 200].map((lsn, sequence) => {
+    clock.pass(1000);
+    watch.record(report(2, { sequence, following, position: { epoch: 1, lsn } }));
+    return watch.observations().get(1)?.sinceCommitMs;
+  });
+  assertEquals(ages, [1000, 2000, 0, 1000]);
+});

@@ -87,7 +87,7 @@ function decideWithPrimary(
       reason,
       detail,
       ...cause !== undefined && { cause },
-      lostAtMs: Math.round(input.wallMs - (downtimeMs(state, input) ?? lostMs)),
+      lostAtMs: Math.round(input.wallMs - (downtimeMs(input.observations) ?? lostMs)),
       atMs: input.wallMs,
     },
     findings: [assessment],

@@ -17,7 +17,13 @@ import {
   uncoveredRules,
 } from "../cluster/mod.ts";
 import { failuresSinceOpening, isEligible } from "./choose_winner.ts";
-import { currentReport, type Observation, type PolicyInput, type PrimaryAssessment } from "./report.ts";
+import {
+  currentReport,
+  type Observation,
+  type Observations,
+  type PolicyInput,
+  type PrimaryAssessment,
+} from "./report.ts";
 import { isStreaming } from "./service.ts";
 
 /** The failures in which the primary's machine and its PostgreSQL are alive. */
@@ -38,16 +44,9 @@ export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryA
  * The time since the last evidence that a commit could succeed; null if this node has seen none. The evidence may be
  * from an earlier primary, so the downtime includes takeovers that have failed.
  */
-export function downtimeMs(state: ClusterState, input: PolicyInput): number | null {
-  const sinceCommitMs = Math.min(...input.observations.values().map((seen) => seen.sinceCommitMs));
-  if (sinceCommitMs === Infinity) return null;
-  const primary = currentPrimary(state);
-  const seen = input.observations.get(primary?.id ?? 0);
-  if (!primary || !seen || seen.agent === "alive") return sinceCommitMs;
-  // Without its agent, a primary has no write probe. If it was committing until then, its WAL stream is the evidence.
-  const wasCommitting = seen.sinceCommitMs - seen.silentMs < input.settings.staleMs;
-  const stream = streamState(state, primary, input);
-  return wasCommitting && stream.kind !== "unseen" ? Math.min(sinceCommitMs, stream.silentMs) : sinceCommitMs;
+export function downtimeMs(observations: Observations): number | null {
+  const sinceCommitMs = Math.min(...observations.values().map((seen) => seen.sinceCommitMs));
+  return sinceCommitMs === Infinity ? null : sinceCommitMs;
 }
 
 /** The primary's agent is alive, so its report decides (R7 a). */

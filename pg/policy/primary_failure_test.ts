@@ -18,7 +18,7 @@ import {
 } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
-import { assessPrimary, downtimeMs } from "./primary_failure.ts";
+import { assessPrimary } from "./primary_failure.ts";
 import type { AgentReport, FollowReport, Observation } from "./report.ts";
 
 const FLOWS: FollowReport = { epoch: 1, upstream: 1, streaming: true, silentMs: 10, refused: false, unreachedMs: 0 };
@@ -241,15 +241,7 @@ Deno.test("an unreachable primary stays if no standby may be promoted (R39)", ()
 });
 
 Deno.test("downtime runs from the last evidence that a commit could succeed", () => {
-  const absent = unheard("silent", 5000, primaryReport());
-  const cases = [
-    ["a hung primary", alive(SLOW, { sinceCommitMs: 7000 }), FLOWS, 7000],
-    ["a lost machine", absent, SILENT, 5000],
-    ["a primary that outlives its agent", absent, FLOWS, 10],
-    ["a primary that failed before its agent", { ...absent, sinceCommitMs: 9000 }, FLOWS, 9000],
-    ["no evidence", unheard("silent", 5000), SILENT, null],
-  ] as const;
-  for (const [name, primary, stream, expectedMs] of cases) {
-    assertEquals(downtimeMs(openState(), policyInput({ 1: primary, ...standbys(stream) })), expectedMs, name);
-  }
+  const input = policyInput({ 1: alive(SLOW, { sinceCommitMs: 7000 }), ...standbys(FLOWS) });
+  const { command } = decide(openState(), input);
+  assertEquals(command?.type === "attempt" && command.atMs - command.lostAtMs, 7000);
 });

@@ -307,7 +307,7 @@ export interface Observation {
   readonly reportMs: number;
   /** What it last reported as a primary. The reports of a server that stops no longer have that (R30). */
   readonly asPrimary?: PrimaryReport;
-  /** The age of its last report with evidence that a commit could succeed; Infinity if none has arrived. */
+  /** The age of the last evidence that a commit could succeed on it; Infinity if none has arrived. */
   readonly sinceCommitMs: number;
 }
 
