@@ -1,13 +1,4 @@
-import {
-  backoffMs,
-  every,
-  formatLsn,
-  type Lsn,
-  messageOf,
-  randomIdentity,
-  Scope,
-  withTimeout,
-} from "../../base/mod.ts";
+import { backoffMs, formatLsn, type Lsn, messageOf, randomIdentity, Scope, withTimeout } from "../../base/mod.ts";
 import {
   archivedEnd,
   argumentFor,
@@ -18,23 +9,21 @@ import {
   newestEpoch,
   slotName,
 } from "../cluster/mod.ts";
-import type { Staging, WalFile } from "../instance/mod.ts";
+import type { WalFile } from "../instance/mod.ts";
 import {
   type AgentStep,
   chooseCloneSource,
   type CopyProgress,
   type CopySource,
-  DISK_ROOM_BYTES,
   type DivergedWal,
   type DurableState,
   isOpenPrimary,
   type Job,
   type LocalView,
-  MAX_START_FAILURES,
   type ServerView,
 } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
-import type { BackupClone, ReplayedWal } from "./ports.ts";
+import type { ReplayedWal } from "./ports.ts";
 import { Pace, Progress } from "./progress.ts";
 import type { ServerControl } from "./server.ts";
 
@@ -53,10 +42,6 @@ const MAX_FETCHES_IN_VAIN = 10;
 const FETCH_IN_VAIN_PAUSE_MS = 500;
 /** How often a clone compares its backup target with the growth of the WAL. */
 const PACE_INTERVAL_MS = 1000;
-/** So much WAL is replayed in seconds, which is no reason to read a member instead of a backup. */
-const SHORT_REPLAY_BYTES = 256 * 1024 ** 2;
-/** A member refuses a new node until it has that node's login. After so many tries, a long replay is accepted. */
-const MAX_REFUSED_CLONES = 8;
 
 type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 
@@ -84,10 +69,6 @@ export class Jobs {
   #catchingUp: { readonly fromLsn: Lsn; readonly progress: Progress } | null = null;
   /** The pace of the backup target, since the last clone began or this copy last streamed. */
   #pace = new Pace();
-  /** Set from a slow target, or a clone that needs the primary, until the copy streams. A clone meanwhile tries a member first. */
-  #skipsBackups = false;
-  /** Whether the copy is from a backup or a standby, and has not streamed yet. */
-  #isUnproven = false;
   #lastFailed = NONE_FAILED;
   #abort = new AbortController();
   /** The standby from which the job clones; null for any other job. */
@@ -143,7 +124,6 @@ export class Jobs {
     if (!this.ctx.job && (server.kind === "primary" || server.kind === "standby" && server.streaming)) {
       this.#catchingUp = null;
       this.#pace = new Pace();
-      this.#skipsBackups = this.#isUnproven = false;
     }
     return (this.#progress ?? this.#catchingUp?.progress)?.report ?? null;
   }
@@ -305,22 +285,15 @@ export class Jobs {
 
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
   async #clone({ epoch, source, lost, discards }: Step<"clone">, signal: AbortSignal): Promise<void> {
-    const { pg, ports, state, store, log, options, view } = this.ctx;
-    // A backup and a standby both begin at an earlier checkpoint. Their copy would have to replay the WAL that has
-    // stopped the last one, or the statement that has filled the disk.
-    const needsPrimary = this.#isUnproven || this.server.deaths >= MAX_START_FAILURES ||
-      discards === true && (view?.freeBytes ?? 0) < DISK_ROOM_BYTES;
-    const standbys = needsPrimary && this.#failed.clones === 0
-      ? []
-      : [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
+    const { pg, ports, state, store, log, options } = this.ctx;
+    const standbys = [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
     const primary = state.members.get(source);
     const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
     const address = this.ctx.addressOf(from);
     const requested = this.#requested;
-    let origin = this.ctx.nameOf(from);
-    let isRestored = false;
+    const origin = this.ctx.nameOf(from);
     this.#catchingUp = null;
-    this.#skipsBackups ||= needsPrimary;
+    this.#pace = new Pace();
     // A pending removal could otherwise delete the data that this clone sets aside.
     await this.#oldDataDropped;
     this.#mayHaveOldData = true;
@@ -331,6 +304,10 @@ export class Jobs {
     if (lost) await this.#reportDiscardedWal(epoch, lost);
     // The old copy receives no more WAL, but counts until it is replaced (R12).
     await store.update({ upstream: null, ...requested && { reinit: { task: requested.task, isCloned: false } } });
+    await ports.saveUnarchivedWal();
+    log("info", `Cloning from ${origin}`);
+    this.#progressAtMs = this.ctx.nowMs;
+    this.#sourceStandby = from === source ? null : from;
     await pg.rejoin.clone({
       source: address,
       ...this.ctx.login,
@@ -340,23 +317,10 @@ export class Jobs {
       beforeReplacing: () => store.update(NO_COPY),
       signal,
       onProgress: (doneBytes, totalBytes) => this.#recordProgress({ kind: "member", id: from }, doneBytes, totalBytes),
-      fromBackup: async (staging) => {
-        const backup = await this.#fromBackup(epoch, source, staging, signal);
-        isRestored = backup !== null;
-        if (isRestored) origin = `backup ${backup}`;
-        else {
-          log("info", `Cloning from ${origin}`);
-          this.#progress = null;
-          this.#progressAtMs = this.ctx.nowMs;
-          this.#sourceStandby = from === source ? null : from;
-        }
-        return isRestored;
-      },
       openBackup: (signal) => ports.openBackup(from, signal),
     });
     const reinit = requested && { reinit: { task: requested.task, isCloned: true } };
     await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0, ...reinit });
-    this.#isUnproven = isRestored || from !== source;
     this.server.deaths = 0;
     this.#requested = null;
     log("info", `Cloned from ${origin}`);
@@ -369,46 +333,6 @@ export class Jobs {
     if (!this.#progress || !isSame) this.#progress = new Progress(source);
     if (doneBytes !== last?.doneBytes) this.#progressAtMs = nowMs;
     this.#progress.record(doneBytes, totalBytes, nowMs);
-  }
-
-  /** Returns the ID of the backup that has filled the directory; null if none has, or the target was too slow. */
-  async #fromBackup(epoch: Epoch, primary: MemberId, staging: Staging, signal: AbortSignal): Promise<string | null> {
-    const { ports, clock } = this.ctx;
-    const pace = this.#pace = new Pace();
-    await using fetching = new Scope(signal);
-    let last = { doneBytes: 0, lsn: this.#walEndOf(primary) };
-    const timer = every(clock, PACE_INTERVAL_MS, () => {
-      const now = { doneBytes: this.#progress?.report.doneBytes ?? 0, lsn: this.#walEndOf(primary) };
-      const fetchedBytes = Math.max(0, now.doneBytes - last.doneBytes);
-      pace.record({ fetchedBytes, writtenBytes: growthOf(last.lsn, now.lsn), ms: PACE_INTERVAL_MS });
-      last = now;
-      if (pace.isTooSlow) fetching.abort();
-    });
-    fetching.defer(() => timer.cancel());
-    try {
-      return await ports.cloneFromBackup({
-        ...staging,
-        epoch,
-        ...this.#backupLimits(),
-        signal: fetching.signal,
-        onProgress: (id, doneBytes, totalBytes) => this.#recordProgress({ kind: "backup", id }, doneBytes, totalBytes),
-      });
-    } catch (error) {
-      if (signal.aborted || !pace.isTooSlow) throw error;
-      this.#warnOfSlowTarget();
-      return null;
-    }
-  }
-
-  /**
-   * Any backup will do once a copy has failed halfway, since all members may have the same bad page. If a backup is
-   * known to be of little use, each member has its turn first.
-   */
-  #backupLimits(): Pick<BackupClone, "isWanted" | "maxWalBytes"> {
-    const { costly, clones } = this.#failed;
-    const maxCostly = this.#skipsBackups ? this.ctx.state.members.size : 1;
-    if (costly >= maxCostly || clones >= MAX_REFUSED_CLONES) return { isWanted: true, maxWalBytes: Infinity };
-    return { isWanted: !this.#skipsBackups, maxWalBytes: this.ctx.view?.areCommitsWaiting ? 0 : SHORT_REPLAY_BYTES };
   }
 
   #warnOfSlowTarget(): void {
@@ -521,7 +445,6 @@ export class Jobs {
     this.#fetched = { lsn: 0, tries: 0 };
     if (isTooSlow) this.#warnOfSlowTarget();
     else log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
-    this.#skipsBackups ||= isTooSlow;
   }
 
   /** Copies the next segments that the archive has beyond this copy. It has no upstream, and is not sealed yet (R43). */

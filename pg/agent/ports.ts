@@ -41,7 +41,6 @@ import type {
   Rejoin,
   ServerLog,
   Sessions,
-  Staging,
   Status,
   Wal,
   WalFile,
@@ -84,8 +83,8 @@ export interface AgentPorts {
   openBackup(from: MemberId, signal: AbortSignal | undefined): AsyncIterable<Uint8Array>;
   /** Requests the upgraded directory from the primary's agent (R44). */
   openUpgrade(from: MemberId, signal: AbortSignal): AsyncIterable<Uint8Array>;
-  /** Fills a directory with a backup of an epoch's history, and returns its ID; null if the clone needs a member. */
-  cloneFromBackup(request: BackupClone): Promise<string | null>;
+  /** Saves the WAL that is not archived yet, before a clone replaces the data directory. Logs a failure. */
+  saveUnarchivedWal(): Promise<void>;
   /** Whether this node can read an archive of the cluster's WAL. */
   hasArchive(): boolean;
   /** Reads the first few archived segments of a range in an epoch's history. None if the archive lacks the first. */
@@ -104,18 +103,6 @@ export interface AgentPorts {
   configurationLoaded(): void;
   /** Returns and clears a pending request to reload settings. */
   takeReloadRequest(): boolean;
-}
-
-/** A clone's request for a backup. */
-export interface BackupClone extends Staging {
-  readonly epoch: Epoch;
-  /** Whether a backup may be tried at all. */
-  readonly isWanted: boolean;
-  /** A backup with more WAL after it than this, and than the size of its database, gives way to a member. */
-  readonly maxWalBytes: number;
-  readonly signal: AbortSignal;
-  /** Gets the bytes of a backup's files and WAL that are there, and those of all WAL since as part of the total. */
-  readonly onProgress: (backup: string, doneBytes: number, totalBytes: number) => void;
 }
 
 /** Some segments of a replay or a catch-up. */

@@ -5,7 +5,6 @@
  */
 export * from "./base_backup.ts";
 export * from "./export.ts";
-export { countUnpacked } from "./journal.ts";
 export * from "./manifest.ts";
 export * from "./pages.ts";
 export * from "./retries.ts";

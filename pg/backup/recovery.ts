@@ -30,7 +30,6 @@ import {
   timelineOfSegment,
 } from "../archive/mod.ts";
 import {
-  historyFileName,
   type Instance,
   killProcessesIn,
   locationsOf,
@@ -270,35 +269,6 @@ export async function installRestore(
     }
     throw error;
   }
-}
-
-/**
- * Writes a backup with the WAL that makes it consistent, and no more. A standby gets the rest as any other does (R41).
- *
- * @param plan Its history must end with the backup's timeline.
- * @param onWal Gets the bytes of WAL that are written so far.
- */
-export async function restoreForStandby(
-  plan: RestorePlan,
-  manifest: BackupManifest,
-  destination: RestoreDestination,
-  onWal: (bytes: number) => void,
-): Promise<void> {
-  const { backup: { startLsn, endLsn }, wal: { history, segmentBytes } } = plan;
-  await unpackBackup(plan, manifest, destination, async () => {
-    await using feed = new WalFeed({ ...plan, stretch: { ...plan.stretch, endLsn } }, destination, startLsn);
-    const write = async (name: string): Promise<void> => {
-      destination.signal.throwIfAborted();
-      const bytes = await feed.provide(name);
-      if (bytes) await writeDurably(join(destination.dataDir, "pg_wal", name), bytes);
-    };
-    for (const { timeline } of history) await write(historyFileName(timeline));
-    for (const segment of numbersBetween(segmentOf(startLsn, segmentBytes), Math.ceil(endLsn / segmentBytes))) {
-      await write(segmentFileName(plan.wal, segment));
-      onWal(Math.min(endLsn, (segment + 1) * segmentBytes) - startLsn);
-    }
-    feed.requireNothingWithheld();
-  });
 }
 
 /** The name of the file that has a segment of a history. */

@@ -31,8 +31,6 @@ export interface RestoreDestination {
   readonly purpose: "temporary" | "node";
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
-  /** Gets the share of the backup that is on the disk, from 0 to 1. */
-  readonly onUnpacked?: (share: number) => void;
 }
 
 /** Where files are only written, which needs no PostgreSQL. */
@@ -102,14 +100,11 @@ async function findChangedFile(dataDir: string, { files }: BackupManifest): Prom
 /**
  * Writes the files of a plan's backup, with its `backup_label`. The directory must be empty, unless
  * {@linkcode countUnpacked} finds parts in it.
- *
- * @param beforeEnd Runs when all parts are written, while a later run could still go on with them.
  */
 export async function unpackBackup(
   plan: RestorePlan,
   manifest: BackupManifest,
   destination: UnpackDestination,
-  beforeEnd?: () => Promise<void>,
 ): Promise<void> {
   const { store, chain } = plan;
   const { dataDir, signal } = destination;
@@ -128,8 +123,6 @@ export async function unpackBackup(
   }
   const total = layers.reduce((sum, { parts }) => sum + parts, 0);
   const advance = startProgress("Unpacking", total, destination.onProgress, kept);
-  let done = kept;
-  destination.onUnpacked?.(done / total);
   let first = 0;
   try {
     for (const { id, parts, shrunk } of layers) {
@@ -141,7 +134,6 @@ export async function unpackBackup(
           const key = backupKeys(id).part(number);
           const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
           advance(1);
-          destination.onUnpacked?.(++done / total);
           await journal?.add(first + number, paths);
         },
       );
@@ -153,7 +145,6 @@ export async function unpackBackup(
     if (isDiskSound) await journal?.save().catch(nullIfSystemError);
     throw error;
   }
-  if (beforeEnd) await journal?.save().then(beforeEnd);
   const empty = manifest.files.flatMap(({ path, bytes }) => bytes === 0 ? path : []);
   await writePieces(dataDir, empty.map((path) => [path, []]), isDurable);
   const changed = kept > 0 ? await findChangedFile(dataDir, manifest) : null;

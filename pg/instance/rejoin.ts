@@ -37,13 +37,6 @@ const NOT_INHERITED: ReadonlyMap<string, string> = new Map([["primary_conninfo",
 const MAX_DRY_RUNS = 16;
 const NOT_BELIEVED = "pg_rewind found nothing to rewind although the data has diverged: a clone is needed";
 
-/** The directory in which a clone is made, with what an earlier one has left. */
-export interface Staging {
-  readonly path: string;
-  /** Leaves it empty, but for its WAL directory. */
-  readonly clear: () => Promise<void>;
-}
-
 export interface CloneOptions extends ReplicationLogin {
   /** Where to copy from. */
   readonly source: HostPort;
@@ -53,8 +46,6 @@ export interface CloneOptions extends ReplicationLogin {
   readonly slotName?: string;
   /** Awaited before the former data is set aside as `.pgraft-old`. */
   readonly beforeReplacing?: () => Promise<void>;
-  /** Tried first. Resolves with whether it has filled the directory. If it rejects, the next clone finds its files. */
-  readonly fromBackup?: (staging: Staging) => Promise<boolean>;
   /** Gives up when aborted. */
   readonly signal?: AbortSignal;
   /** Called with the progress. */
@@ -95,16 +86,10 @@ export class Rejoin {
     const { staging } = data;
     data.requireStopped("clone");
     await data.walDisk.requireUsable();
-    const clear = async (): Promise<void> => {
-      await data.clearStaging();
-      await makePrivate(staging);
-      await data.walDisk.place(staging);
-    };
-    const isRestored = await options.fromBackup?.({ path: staging, clear });
     try {
-      if (!isRestored) await this.#copy(options);
+      await this.#copy(options);
       await checkCopy(data, options);
-      if (!isRestored) await refuseDamagedDatabase(data, options.signal);
+      await refuseDamagedDatabase(data, options.signal);
       // From here on, the copy starts as a closed standby without an upstream, whoever starts it (R25).
       const auto = join(staging, "postgresql.auto.conf");
       await writeDurably(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED));

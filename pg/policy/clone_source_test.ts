@@ -5,9 +5,9 @@ import { chooseCloneSource } from "./clone_source.ts";
 for (
   const [name, standbys, expected] of [
     ["the primary alone", [], [1, 1, 1, 1]],
-    ["each standby, and then the primary", [member(2), member(3)], [2, 3, 1, 2]],
-    ["a tagged standby first", [member(2), member(3, { tags: { clonefrom: true } })], [3, 2, 1, 3]],
-    ["the own zone first, and another site last", [member(2, { site: "far" }), member(3, { zone: "a" })], [3, 1, 2, 3]],
+    ["the primary, and then each standby", [member(2), member(3)], [1, 2, 3, 1]],
+    ["a tagged standby first", [member(2), member(3, { tags: { clonefrom: true } })], [3, 1, 2, 3]],
+    ["another site last", [member(2, { site: "far" }), member(3, { zone: "a" })], [1, 3, 2, 1]],
   ] as const
 ) {
   Deno.test(`failed clones take their sources in turn: ${name} (R29)`, () => {
@@ -15,3 +15,7 @@ for (
     assertEquals(sources, [...expected]);
   });
 }
+
+Deno.test("a node in a remote site clones a standby of that site before the primary", () => {
+  assertEquals(chooseCloneSource({ site: "far" }, member(1), [member(2), member(3, { site: "far" })], 0).id, 3);
+});

@@ -114,7 +114,6 @@ export interface RoleChange {
 /** Where a clone gets its files, or a standby the WAL that its upstream has removed. */
 export type CopySource =
   | { readonly kind: "member"; readonly id: MemberId }
-  | { readonly kind: "backup"; readonly id: string }
   | { readonly kind: "archive" };
 
 /** The progress of a clone. */

@@ -13,13 +13,12 @@ import {
   type WalHistory,
 } from "../../pg/archive/mod.ts";
 import { removeTemporaryCopy, segmentFileName } from "../../pg/backup/mod.ts";
-import type { ArchiveReplay } from "../../pg/cluster/mod.ts";
+import { type ArchiveReplay, branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, segmentOf, type WalFile } from "../../pg/instance/mod.ts";
 import { LOST_SITE } from "../members/lost_site.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
-import { BackupClones, historyOfEpoch } from "./clones.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } from "./member.ts";
@@ -66,7 +65,6 @@ function readSegmentFiles(
 export class Archiving {
   /** Each runs in a loop of its own. */
   readonly steps: Readonly<Record<string, Step>>;
-  readonly clones: BackupClones;
   /** Whether the target has answered once that it has no notice of removal for this node. */
   hasSoughtRemoval = false;
   readonly #member: BackupMember;
@@ -80,7 +78,6 @@ export class Archiving {
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
     const { ha, local, node: { config } } = this.#member = member;
     const targets = this.#targets = new TargetCheck(member);
-    this.clones = new BackupClones(member, targets);
     const heartbeats = createHeartbeats(member, targets);
     const archiver = new Archiver(member, targets, backlog, heartbeats);
     targets.onFenced = (target) => archiver.finish(target);
@@ -197,4 +194,13 @@ export class Archiving {
     const bytes = encodeWalHistory(reached);
     return { segments, endLsn, timeline, history: { name: historyFileName(timeline), bytes } };
   };
+}
+
+/** An epoch's history by the committed grants. What a deposed primary archived beyond a fork is not in it. */
+function historyOfEpoch(state: ClusterState, epoch: number): WalHistory {
+  const grants = [...branchesOf(state, epoch).keys()]
+    .toReversed()
+    .flatMap((one) => grantOf(state, one) ?? [])
+    .filter((grant) => !continuesTimeline(state, grant));
+  return grants.map(({ timeline, startLsn }, at) => ({ timeline, beginLsn: at === 0 ? 0 : startLsn }));
 }

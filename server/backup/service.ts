@@ -59,16 +59,13 @@ export class BackupService {
   }
 
   /** What the agent takes from the archive. */
-  readonly ports: Pick<AgentPorts, "readArchivedWal" | "readReplayedWal" | "cloneFromBackup"> = {
+  readonly ports: Pick<AgentPorts, "readArchivedWal" | "readReplayedWal" | "saveUnarchivedWal"> = {
     readArchivedWal: async (...args) => this.#hasHadTarget() ? (await this.#load()).readArchivedWal(...args) : [],
     readReplayedWal: async (...args) => (await this.#load()).readReplayedWal(...args),
-    cloneFromBackup: async (request) => {
-      // Each clone begins here, while the former copy is still in place.
-      await this.#backlog.saveBeforeClone().catch((error) =>
+    saveUnarchivedWal: () =>
+      this.#backlog.saveBeforeClone().catch((error) =>
         LOG.warning("Unarchived WAL could not be saved before the clone", { why: messageOf(error) })
-      );
-      return request.isWanted && this.#hasHadTarget() ? (await this.#load()).clones.fill(request) : null;
-    },
+      ),
   };
 
   /** Gives the target the chance to tell of this node's removal, before a site that was off opens again (R48). */

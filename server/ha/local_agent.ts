@@ -39,7 +39,7 @@ const LOG = logger("postgresql");
 type AgentServices =
   & Pick<
     AgentPorts,
-    | "cloneFromBackup"
+    | "saveUnarchivedWal"
     | "hasArchive"
     | "readArchivedWal"
     | "readReplayedWal"

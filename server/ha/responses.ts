@@ -162,11 +162,7 @@ function copyToJson({ node }: Ha, copy: CopyProgress | undefined): MemberPostgre
   if (!copy) return null;
   const { source, doneBytes, totalBytes, leftMs } = copy;
   return {
-    source: source.kind === "archive"
-      ? "the archive"
-      : source.kind === "backup"
-      ? `backup ${source.id}`
-      : node.nameOf(source.id),
+    source: source.kind === "archive" ? "the archive" : node.nameOf(source.id),
     done_bytes: doneBytes,
     total_bytes: totalBytes,
     left_ms: leftMs,

@@ -10,8 +10,6 @@ import { forEachInParallel, numbersBetween, sendSignal } from "../../../base/mod
 import { buildBundle } from "../../../deploy/packaging/bundle.ts";
 import { stagingFolder } from "../../../deploy/packaging/tools.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, untilBackups } from "../../kits/postgres/backup_kit.ts";
-import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import {
   type Ledger,
   LEDGER_TABLE,
@@ -33,7 +31,7 @@ import { ask, connectAt, HOST, LONG_MS, poll } from "./sql.ts";
 const USAGE = `Usage: deno task bench operations [options]
 
   --only LIST    of failover (with the return of the crashed primary), switchover, power, clone; and, for pgraft alone,
-                 idle, crowd (a switchover with idle sessions) and resume (a clone from a backup, killed at 80 %)
+                 idle and crowd (a switchover with idle sessions)
                  (failover,switchover,power,clone)
   --rounds N     how often each is done (5)
   --clones N     how many of those rounds have a clone (5)
@@ -54,7 +52,6 @@ const TABLES_PER_COMMIT = 100;
 const ROWS = 50;
 const BUSY_SESSIONS = 16;
 const IDLE = { settleSeconds: 30, seconds: 30 };
-const STOP_SHARE = 0.8;
 /** The same rounds of pgraft, against plain servers that share the disk and the processors as its nodes do. */
 const POWER_OF_ALL = "power, all";
 const COLUMNS: readonly FigureColumn[] = [
@@ -284,38 +281,6 @@ async function measureIdle({ cluster }: ByPgraft): Promise<string> {
   return `Idle nodes, of a core and resident: ${texts.join(", ")}\n`;
 }
 
-async function measureResume(pgraft: ByPgraft): Promise<string> {
-  const { cluster } = pgraft;
-  await pgraft.settle();
-  await using target = await makeTestTarget();
-  await runCtl(cluster, `backup setup ${target.path} --test-interval 0 --yes`);
-  const restorable = (): Promise<unknown> =>
-    untilBackups(cluster, "a backup is done", ({ archive }) => archive?.restorable_from_ms).catch(() => null);
-  const { ms: backupMs } = await time(async () => void await poll(restorable));
-  const startMs = performance.now();
-  const node = await pgraft.beginClone();
-  const shareOf = async (): Promise<number | null> => {
-    const { copy } = (await cluster.view()).members.find(({ id }) => id === node.id) ?? {};
-    return copy?.source.startsWith("backup") ? copy.done_bytes / copy.total_bytes : null;
-  };
-  const stopped = await poll(() => shareOf().then((share) => share && share >= STOP_SHARE ? share : null), 100);
-  await node.kill();
-  await poll(async () =>
-    (await cluster.view()).members.some((one) => one.id === node.id && one.state === "stopped") || null
-  );
-  node.restart();
-  await poll(() => node.agent.process().output().includes("Cloning from") || null);
-  // The share is 0 until the files that were kept are counted.
-  const resumed = await poll(async () => await shareOf() || null, 20);
-  await poll(() => node.agent.process().output().includes("Cloned from backup") || null);
-  await pgraft.settle();
-  const percent = (share: number): string => `${formatFigure(100 * share)} %`;
-  return `A backup took ${formatFigure(backupMs / 1000)} s. A clone from it, killed at ${
-    percent(stopped)
-  }, went on at ${percent(resumed)}: it fetched ` +
-    `${percent(stopped - resumed)} more, and streamed after ${formatFigure((performance.now() - startMs) / 1000)} s\n`;
-}
-
 /** The rounds of one operation. */
 interface Rounds {
   readonly pgraft: { readonly ms: number; readonly trace: string }[];
@@ -377,7 +342,6 @@ async function measure(
     }
   }
   results.get(POWER_OF_ALL)?.pgraft.push(...results.get("power")?.pgraft.map(({ ms }) => ({ ms, trace: "" })) ?? []);
-  if (pgraft && only.includes("resume")) await printToTerminal(await measureResume(pgraft));
 }
 
 async function main(interrupted: Promise<never>): Promise<void> {

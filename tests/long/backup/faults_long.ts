@@ -14,7 +14,6 @@ import {
   withPreview,
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
-import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
@@ -110,16 +109,6 @@ const STEPS: Readonly<Record<string, Step>> = {
     await untilBackups(cluster, "the job has failed", ({ jobs }) => jobs.at(-1)?.state === "failed");
     await until(async () => (await listNames(join(base, id))).length === 0 || null, { what: "its parts are removed" });
     cluster.node(member_id).restart();
-  },
-  "give a standby its copy": async (cluster) => {
-    await runBackupCtl(cluster, "create");
-    const standby = present((await cluster.standbys())[0], "a standby");
-    await completeMemberTask(cluster, standby, "reinit");
-    await cluster.settled();
-    await untilLogged(standby, /Cloned from backup(?![^]*Cloning from)/);
-    assertEquals((await standby.queryLocally("select max(mark), current_setting('restore_command') from marks")).rows, [
-      ["4", ""],
-    ]);
   },
   "fail their test with a damaged page, and with a damaged object": async (cluster, target) => {
     const file = await onPrimary(

@@ -25,7 +25,7 @@ import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { type ForgedKind, forgeObject, untilKeys } from "../../kits/postgres/forgery_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import { completeMemberTask, LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { LONG_TIMEOUT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
 /** Returns what a test restore says to a forged object. */
 async function verifyForged(cluster: PgCluster, target: TestTarget, kind: ForgedKind, key: BackupKey): Promise<string> {
@@ -113,14 +113,6 @@ Deno.test("an archive without any set-up", async (t) => {
   );
 });
 
-async function clonesNothingForged(cluster: PgCluster, target: TestTarget): Promise<void> {
-  await using forged = await forgeObject(cluster, target, "00000000", generateBackupKey());
-  const standby = present((await cluster.standbys())[0], "a standby");
-  await completeMemberTask(cluster, standby, "reinit");
-  await untilLogged(standby, new RegExp(`no source for the clone.*${forged.name} has the unknown key`));
-  await cluster.settled();
-}
-
 async function replaysNothingForged(cluster: PgCluster, target: TestTarget): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
   await standby.kill();
@@ -171,7 +163,6 @@ Deno.test("three members with an archive", async (t) => {
   };
   await withPgCluster({ flags, parameters: { wal_keep_size: "0" } }, (cluster) =>
     runSteps(t, cluster, [
-      ["clone nothing forged", (cluster) => clonesNothingForged(cluster, target)],
       ["replay no forged WAL", (cluster) => replaysNothingForged(cluster, target)],
       ["keep the key through a new secret and a recovery", keepsItsKey],
     ]));

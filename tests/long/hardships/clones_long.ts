@@ -179,6 +179,7 @@ testUnderLoad(
   { flags: LONG_TIMEOUT_FLAGS },
   async ({ cluster, before: { primary } }) => {
     const [cloned, damaged] = await bothStandbys(cluster);
+    await runCtl(cluster, `nodes tags ${damaged.id} clonefrom=true`);
     await primary.query("create table cold with (autovacuum_enabled = off) as select generate_series(1, 1000)");
     await primary.query("checkpoint");
     const path = join(damaged.dataDir, await valueOn(primary, "select pg_relation_filepath('cold')"));

@@ -3,14 +3,8 @@ import { basename, dirname, join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
-import {
-  makeTestTarget,
-  onPrimary,
-  runBackupCtl,
-  untilRestorable,
-  withRestoredCluster,
-} from "../../kits/postgres/backup_kit.ts";
-import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { makeTestTarget, onPrimary, untilRestorable, withRestoredCluster } from "../../kits/postgres/backup_kit.ts";
+import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys } from "../../kits/postgres/hardship_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, underLoad } from "../../kits/postgres/scenario_kit.ts";
@@ -144,7 +138,7 @@ async function untilStreams(cluster: PgCluster, node: PgNode): Promise<void> {
   assert(!node.agent.process().output().includes("Cloning from"));
 }
 
-test("A backup of a cluster with WAL disks is restored and cloned onto WAL disks", async () => {
+test("A backup of a cluster with WAL disks is restored onto WAL disks", async () => {
   await using target = await makeTestTarget();
   await using source = await mountVolume();
   await withPgCluster({ size: 1, flags: { ...target.flags, "postgresql-wal-dir": source.path } }, async (cluster) => {
@@ -164,13 +158,5 @@ test("A backup of a cluster with WAL disks is restored and cloned onto WAL disks
     await cluster.settled();
     assertEquals(await onPrimary(cluster, "select number from ledger"), "7");
     for (const node of cluster.nodes) await untilOnlyWal(node, diskOf(node.id));
-
-    await untilRestorable(cluster);
-    await runBackupCtl(cluster, "create");
-    const standby = present((await cluster.standbys())[0], "a standby");
-    await completeMemberTask(cluster, standby, "reinit");
-    await cluster.settled();
-    await untilLogged(standby, /Cloned from backup(?![^]*Cloning from)/);
-    await untilOnlyWal(standby, diskOf(standby.id));
   });
 });

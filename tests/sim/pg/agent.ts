@@ -174,7 +174,7 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     isRemoved: () => agent.isRemoved,
     openBackup: notModelled,
     openUpgrade: (from) => openSimUpgrade(scheduler, from),
-    cloneFromBackup: () => Promise.resolve(null),
+    saveUnarchivedWal: () => Promise.resolve(),
     hasArchive: () => sim.hasArchive,
     readArchivedWal: (epoch, _fromLsn, toLsn) =>
       scheduler.after([1, 30], () => readSimArchive(sim, node, epoch, toLsn)),

@@ -77,11 +77,10 @@ export async function whileCopying<T>(scheduler: Scheduler, copy: () => Promise<
 /** Copies a server beside the data directory, which is replaced only when the copy is whole. */
 export function cloneSimData(
   scheduler: Scheduler,
-  { source: { port }, beforeReplacing, fromBackup }: CloneOptions,
+  { source: { port }, beforeReplacing }: CloneOptions,
 ): Promise<void> {
   const { sim, node } = scheduler;
   return whileCopying(scheduler, async () => {
-    await fromBackup?.({ path: "", clear: () => Promise.resolve() });
     const [source, server] = await scheduler.act([0.5, 2], () => reachSource(scheduler, port));
     const content = await scheduler.act([50, 700], () => {
       reachSource(scheduler, port, server);
