@@ -22,6 +22,8 @@ export type Expendable =
   | { readonly kind: "held_by_primary"; readonly primary: number; readonly epoch: number }
   /** The WAL beyond the fork is outside the history of a granted epoch (R29). */
   | { readonly kind: "diverged"; readonly epoch: number; readonly sinceLsn: Lsn }
+  /** An interrupted rewind has left a directory that can never start, and that has no position (R4). */
+  | { readonly kind: "half_rewound" }
   /** A major upgrade is committed, or over (R44). */
   | { readonly kind: "upgraded" }
   /** No sync rule names the member any more (R18). */
@@ -82,6 +84,8 @@ function describe(reason: Expendable): string {
       return `node ${reason.primary}, the open primary of epoch ${reason.epoch}, has all of its WAL`;
     case "diverged":
       return `its WAL after ${formatLsn(reason.sinceLsn)} is not in the history of epoch ${reason.epoch}`;
+    case "half_rewound":
+      return "an interrupted rewind has left it unusable";
     case "upgraded":
       return "the new major version has the data";
     case "left_rules":

@@ -551,7 +551,7 @@ export class Agent {
       areCommitsWaiting: areCommitsWaiting(ctx),
       freeBytes: this.#observer.probe.freeBytes,
       failedStarts: failures.failedStarts,
-      deaths: this.#server.deaths,
+      crashLoop: this.#server.crashLoop,
       isHotStandbyDue: this.#server.isHotStandbyDue,
       admitsRepair: this.#files.written.hba === "repair",
       ...server.kind === "primary" && loginRefusal !== null && { agentRefused: loginRefusal },

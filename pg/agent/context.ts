@@ -22,9 +22,6 @@ import {
 import type { AgentOptions, AgentPorts, Machine, Postgres } from "./ports.ts";
 import type { Store } from "./stores.ts";
 
-/** If the cause of failed starts is not the data, this leaves about three hours between two clones. */
-const MIN_START_WEIGHT = 1 / 1024;
-
 /** The timeout of one query that observes PostgreSQL. */
 export const OBSERVE_TIMEOUT_MS = 1000;
 /** The options of such a query. */
@@ -152,8 +149,6 @@ export class Failures {
   ofChores: readonly string[] = [];
   /** The number of failed starts. A port in use does not count. */
   failedStarts = 0;
-  /** What one failed start adds to that. It shrinks with each new copy that did not help, so that clones back off. */
-  #startWeight = 1;
   #alarm = "";
 
   constructor(private readonly log: InstanceLog) {}
@@ -177,17 +172,7 @@ export class Failures {
 
   /** The job has changed the data, so earlier starts say nothing. The last error stays, so it is not logged again. */
   jobSucceeded(): void {
-    if (this.failedStarts > 0) this.#startWeight = Math.max(MIN_START_WEIGHT, this.#startWeight / 4);
     this.count = this.failedStarts = 0;
-  }
-
-  startFailed(): void {
-    this.failedStarts += this.#startWeight;
-  }
-
-  startSucceeded(): void {
-    this.failedStarts = 0;
-    this.#startWeight = 1;
   }
 
   /** Logs an error that lasts until an operator acts, unless it was the last such one. */

@@ -1,4 +1,4 @@
-import { backoffMs, formatLsn, type Lsn, messageOf, randomIdentity, Scope, withTimeout } from "../../base/mod.ts";
+import { formatLsn, type Lsn, messageOf, Mutex, randomIdentity, Scope, withTimeout } from "../../base/mod.ts";
 import {
   archivedEnd,
   argumentFor,
@@ -14,7 +14,6 @@ import {
   type AgentStep,
   chooseCloneSource,
   type CopyProgress,
-  type CopySource,
   type DivergedWal,
   type DurableState,
   isOpenPrimary,
@@ -24,15 +23,12 @@ import {
 } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
 import type { ReplayedWal } from "./ports.ts";
-import { Pace, Progress } from "./progress.ts";
+import { isTooSlow } from "./progress.ts";
 import type { ServerControl } from "./server.ts";
+import { failedJobsIn, INITIAL_REJOIN_STATE, nextRejoinState, type RejoinEvent } from "./rejoin_state.ts";
 
-/** The delay before a failed job is retried. */
-const RETRY = { firstMs: 100, maxMs: 5000 };
-/** The same after a clone that has cost its source a checkpoint, and perhaps a read of all its data. */
-const COSTLY_RETRY = { firstMs: 1000, maxMs: 600_000 };
-/** How long a rewind may take. */
-const REWIND_TIMEOUT_MS = 3_600_000;
+/** A rewind that runs for a week is considered stuck. One without progress is aborted much sooner. */
+const REWIND_TIMEOUT_MS = 7 * 24 * 3_600_000;
 /** How long a failed bootstrap node reports its failure and is skipped, unless it is the only candidate. */
 const BOOTSTRAP_FAILED_MS = 30_000;
 
@@ -40,56 +36,27 @@ const BOOTSTRAP_FAILED_MS = 30_000;
 const MAX_FETCHES_IN_VAIN = 10;
 /** After each, PostgreSQL gets time to ask its upstream for the rest. */
 const FETCH_IN_VAIN_PAUSE_MS = 500;
-/** How often a clone compares its backup target with the growth of the WAL. */
-const PACE_INTERVAL_MS = 1000;
+/** A failed read counts at least this long against the archive. */
+const FAILED_FETCH_MS = 1000;
 
 type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 
 /** The durable state of a node without a copy (R3). */
 const NO_COPY = { incarnation: null, epoch: 0, upstream: null };
 
-/** The jobs that have failed in a row, in one epoch. */
-interface FailedJobs {
-  readonly epoch: Epoch;
-  readonly clones: number;
-  /** The clones among them that had begun to copy. */
-  readonly costly: number;
-  readonly retryAtMs: number;
-}
-
-const NONE_FAILED: FailedJobs = { epoch: 0, clones: 0, costly: 0, retryAtMs: -Infinity };
-
 /** Makes, replaces and repairs this node's copy. The long jobs run in the background, one at a time. */
 export class Jobs {
-  /** The clone that an operator has requested; null for none. */
-  #requested: { readonly task: number; readonly discards: boolean } | null = null;
-  /** The progress of the running clone, once it has begun to copy. */
-  #progress: Progress | null = null;
-  /** Where a standby has begun to take WAL from the archive, and how far it is. Null once it streams. */
-  #catchingUp: { readonly fromLsn: Lsn; readonly progress: Progress } | null = null;
-  /** The pace of the backup target, since the last clone began or this copy last streamed. */
-  #pace = new Pace();
-  #lastFailed = NONE_FAILED;
+  #state = INITIAL_REJOIN_STATE;
+  /** Aborts the running job. */
   #abort = new AbortController();
-  /** The standby from which the job clones; null for any other job. */
-  #sourceStandby: MemberId | null = null;
-  /** When the job started or last made progress. */
-  #progressAtMs = 0;
-  /** The epoch in which a rewind failed, so that a clone follows; 0 for none. */
-  #rewindFailed = 0;
-  /** Whether data that a clone replaced may still exist. */
-  #mayHaveOldData = true;
-  #oldDataDropped = Promise.resolve();
-  /** Where the last fetch from the archive began, and how many began there. */
-  #fetched = { lsn: 0, tries: 0 };
-  /** The copy and epoch for which the archive was of no use. */
-  #archiveLackedBy = "";
-  /** How far the archive is copied, and for which attempt. */
-  #replayed = { epoch: 0, lsn: 0 };
-  /** How far another member's WAL is copied, and for which catch-up. */
-  #caughtUp: { readonly catchUp: CatchUp; readonly lsn: Lsn } | null = null;
+  /** Held while replaced data is being deleted. */
+  readonly #deleting = new Mutex();
 
   constructor(private readonly ctx: Context, private readonly server: ServerControl) {}
+
+  #apply(event: RejoinEvent): void {
+    this.#state = nextRejoinState(this.#state, event, this.ctx.nowMs);
+  }
 
   view(): Pick<
     LocalView,
@@ -98,60 +65,56 @@ export class Jobs {
     | "mustClone"
     | "mayDiscard"
     | "rewindFailed"
+    | "jobFailure"
     | "mayFetchWal"
     | "fetchedFromLsn"
     | "replayedArchiveLsn"
     | "caughtUpLsn"
   > {
-    const { ports, saved, state, job, nowMs } = this.ctx;
-    const isSourceLost = this.#sourceStandby !== null && !ports.isStreaming(this.#sourceStandby, job?.epoch ?? 0);
+    const { ports, saved, state, nowMs } = this.ctx;
+    const { activity, request, mayHaveOldData, rewindFailed, archiveFailed, replayed, caughtUp } = this.#state;
+    const epoch = newestEpoch(state);
+    const stall = activity.kind === "running" && !this.#abort.signal.aborted && {
+      ms: nowMs - activity.progressAtMs,
+      isSourceLost: activity.standby !== null && !ports.isStreaming(activity.standby, activity.job.epoch),
+    };
     return {
-      ...!this.#abort.signal.aborted && { stall: { ms: nowMs - this.#progressAtMs, isSourceLost } },
-      mayHaveOldData: this.#mayHaveOldData,
-      replayedArchiveLsn: this.#replayed.epoch === newestEpoch(state) ? this.#replayed.lsn : 0,
-      ...state.phase.kind === "sealing" && this.#caughtUp?.catchUp === state.phase.catchUp &&
-        { caughtUpLsn: this.#caughtUp.lsn },
+      ...stall && { stall },
+      mayHaveOldData,
+      replayedArchiveLsn: replayed?.epoch === epoch ? replayed.lsn : 0,
+      caughtUpLsn: state.phase.kind === "sealing" && caughtUp?.catchUp === state.phase.catchUp ? caughtUp.lsn : 0,
       mustClone: this.mustClone,
-      mayDiscard: this.#requested?.discards ?? false,
-      rewindFailed: this.#rewindFailed,
-      fetchedFromLsn: this.#fetched.lsn,
-      mayFetchWal: ports.hasArchive() && this.#archiveLackedBy !== copyInEpoch(saved),
+      mayDiscard: request?.discards ?? false,
+      rewindFailed,
+      jobFailure: failedJobsIn(this.#state, epoch).error,
+      fetchedFromLsn: activity.kind === "fetching" ? activity.lastLsn : 0,
+      mayFetchWal: ports.hasArchive() && archiveFailed !== saved.epoch,
     };
   }
 
-  /** The progress of a clone, or of the WAL from the archive that follows it. */
+  /** The progress of a clone, or of WAL from the archive. */
   observeProgress(server: ServerView): CopyProgress | null {
-    if (!this.ctx.job && (server.kind === "primary" || server.kind === "standby" && server.streaming)) {
-      this.#catchingUp = null;
-      this.#pace = new Pace();
-    }
-    return (this.#progress ?? this.#catchingUp?.progress)?.report ?? null;
+    if (server.kind === "primary" || server.kind === "standby" && server.streaming) this.#apply({ kind: "rejoined" });
+    const { activity } = this.#state;
+    return activity.kind === "idle" ? null : activity.progress?.report ?? null;
   }
 
   get mustClone(): boolean {
-    return this.#requested !== null;
+    return this.#state.request !== null;
   }
 
-  /** An operator's request does not wait for the pause after a failure. One that makes room forgets the failures. */
   requestClone(task: number, discards: boolean): void {
-    this.#requested = { task, discards };
-    this.#lastFailed = discards ? NONE_FAILED : { ...this.#lastFailed, costly: 0, retryAtMs: -Infinity };
+    this.#apply({ kind: "reinit_requested", task, discards });
   }
 
-  /** Takes that request back, so that the old copy starts again. */
+  /** Withdraws that request, so that the old data starts again. */
   cancelClone(): void {
-    this.#requested = null;
-    this.#lastFailed = NONE_FAILED;
-  }
-
-  /** A new primary is a new source, and may need this member for its barrier (R21). */
-  get #failed(): FailedJobs {
-    return this.#lastFailed.epoch === newestEpoch(this.ctx.state) ? this.#lastFailed : NONE_FAILED;
+    this.#apply({ kind: "reinit_cancelled" });
   }
 
   /** When a failed job may start again. */
   get retryAtMs(): number {
-    return this.#failed.retryAtMs;
+    return failedJobsIn(this.#state, newestEpoch(this.ctx.state)).retryAtMs;
   }
 
   get isBootstrapFailed(): boolean {
@@ -162,35 +125,34 @@ export class Jobs {
   /** Runs a job in the background. After a failure the next job is delayed. */
   start(step: Step<Exclude<Job["kind"], "upgrade">>): void {
     const ctx = this.ctx;
-    const job = ctx.job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
+    const job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
+    this.#apply({ kind: "job_started", job });
+    ctx.job = job;
     this.#abort = new AbortController();
-    this.#progressAtMs = ctx.nowMs;
     const signal = AbortSignal.any([ctx.scope.signal, this.#abort.signal]);
     ctx.scope.spawn(() =>
       this.#run(step, signal).then(() => {
         ctx.failures.jobSucceeded();
-        this.#lastFailed = NONE_FAILED;
+        this.#apply({ kind: "job_finished" });
       }, (error) => {
         this.#recordFailure(job, messageOf(error));
       }).finally(() => {
-        ctx.job = this.#progress = this.#sourceStandby = null;
+        ctx.job = null;
         ctx.dataChanged();
       })
     );
   }
 
-  #recordFailure({ kind, epoch }: Job, why: string): void {
-    const { failures, nowMs, options: { id } } = this.ctx;
-    const isCostly = this.#progress !== null;
+  #recordFailure({ kind }: Job, why: string): void {
+    const { failures, options: { id } } = this.ctx;
+    const { activity } = this.#state;
+    const isCostly = activity.kind === "running" && activity.progress !== null;
     const message = isCostly
       ? `${why}. The next source is tried after a pause, ` +
         `or at once after pgraft ctl nodes reinit ${argumentFor(this.ctx.state, id)}`
       : why;
     failures.record(message, `The ${kind} failed: ${message}`);
-    const clones = this.#failed.clones + Number(kind === "clone");
-    const costly = this.#failed.costly + Number(isCostly);
-    const pauseMs = isCostly ? backoffMs(costly, COSTLY_RETRY) : backoffMs(Math.max(clones, failures.count), RETRY);
-    this.#lastFailed = { epoch, clones, costly, retryAtMs: nowMs + pauseMs };
+    this.#apply({ kind: "job_failed", error: message });
   }
 
   #run(step: Step<Exclude<Job["kind"], "upgrade">>, signal: AbortSignal): Promise<void> {
@@ -288,26 +250,25 @@ export class Jobs {
     const { pg, ports, state, store, log, options } = this.ctx;
     const standbys = [...state.members.values()].filter(({ id }) => id !== options.id && ports.isStreaming(id, epoch));
     const primary = state.members.get(source);
-    const from = primary ? chooseCloneSource(options.place, primary, standbys, this.#failed.clones).id : source;
+    const { clones } = failedJobsIn(this.#state, epoch);
+    const from = primary ? chooseCloneSource(options.place, primary, standbys, clones).id : source;
     const address = this.ctx.addressOf(from);
-    const requested = this.#requested;
+    const requested = this.#state.request;
+    const data = this.ctx.view?.data;
     const origin = this.ctx.nameOf(from);
-    this.#catchingUp = null;
-    this.#pace = new Pace();
     // A pending removal could otherwise delete the data that this clone sets aside.
-    await this.#oldDataDropped;
-    this.#mayHaveOldData = true;
+    await this.#deleting.run(() => pg.data.clearDropped());
     if (pg.processes.isOccupied()) await pg.stop("fast");
     this.server.forget();
-    await pg.data.clearDropped();
+    // There may be no disk space for the clone beside it. The incarnation stays, so the node can still seal (R2).
+    if (data?.kind === "unusable" && data.isHalfRewound) await pg.data.vacate({ kind: "half_rewound" });
     if (discards) await this.#discard(epoch, source);
     if (lost) await this.#reportDiscardedWal(epoch, lost);
     // The old copy receives no more WAL, but counts until it is replaced (R12).
     await store.update({ upstream: null, ...requested && { reinit: { task: requested.task, isCloned: false } } });
     await ports.saveUnarchivedWal();
     log("info", `Cloning from ${origin}`);
-    this.#progressAtMs = this.ctx.nowMs;
-    this.#sourceStandby = from === source ? null : from;
+    this.#apply({ kind: "clone_began", standby: from === source ? null : from });
     await pg.rejoin.clone({
       source: address,
       ...this.ctx.login,
@@ -316,30 +277,17 @@ export class Jobs {
       // The directory is about to be replaced and must lose its incarnation (R3).
       beforeReplacing: () => store.update(NO_COPY),
       signal,
-      onProgress: (doneBytes, totalBytes) => this.#recordProgress({ kind: "member", id: from }, doneBytes, totalBytes),
+      onProgress: (doneBytes, totalBytes) =>
+        this.#apply({
+          kind: "clone_progressed",
+          sample: { source: { kind: "member", id: from }, doneBytes, totalBytes },
+        }),
       openBackup: (signal) => ports.openBackup(from, signal),
     });
     const reinit = requested && { reinit: { task: requested.task, isCloned: true } };
     await this.#nameCopy({ epoch, rewound: 0, bootstrapAttempt: 0, ...reinit });
-    this.server.deaths = 0;
-    this.#requested = null;
+    this.server.resetStartFailures();
     log("info", `Cloned from ${origin}`);
-  }
-
-  #recordProgress(source: CopySource, doneBytes: number, totalBytes: number): void {
-    const { nowMs } = this.ctx;
-    const last = this.#progress?.report;
-    const isSame = last !== undefined && "id" in last.source && "id" in source && last.source.id === source.id;
-    if (!this.#progress || !isSame) this.#progress = new Progress(source);
-    if (doneBytes !== last?.doneBytes) this.#progressAtMs = nowMs;
-    this.#progress.record(doneBytes, totalBytes, nowMs);
-  }
-
-  #warnOfSlowTarget(): void {
-    this.ctx.log(
-      "warning",
-      "The backup target fails or is slower than the WAL grows, so the copy comes from a member",
-    );
   }
 
   /** Where a member has last reported its WAL to end; null if it is not heard. */
@@ -368,8 +316,8 @@ export class Jobs {
   /** Removes the replaced data in the background once the clone streams (R29). */
   dropOldData(upstream: MemberId): void {
     const { pg, warn, scope } = this.ctx;
-    this.#mayHaveOldData = false;
-    scope.spawn(() => this.#oldDataDropped = pg.data.dropOld({ kind: "clone_streams", upstream }).catch(warn));
+    this.#apply({ kind: "old_data_dropped" });
+    scope.spawn(() => this.#deleting.run(() => pg.data.dropOld({ kind: "clone_streams", upstream })).catch(warn));
   }
 
   /** Rewinds diverged WAL. The incarnation stays (R29). */
@@ -386,11 +334,16 @@ export class Jobs {
       reason: { kind: "diverged", epoch, sinceLsn: lost.sinceLsn },
       timeoutMs: REWIND_TIMEOUT_MS,
       latestForkLsn: store.saved.forkLsn,
+      onProgress: () => this.#apply({ kind: "rewind_progressed" }),
       restoreWal: (lsn) => this.#restoreSegment(epoch, lsn),
       signal,
     });
+    if (result.kind === "not_started") {
+      const node = argumentFor(this.ctx.state, this.ctx.options.id);
+      throw new Error(`${result.why}. The rewind is retried; to clone instead, run pgraft ctl nodes reinit ${node}`);
+    }
     if (result.kind === "failed") {
-      this.#rewindFailed = epoch;
+      this.#apply({ kind: "rewind_impossible" });
       return log("warning", `The rewind failed, a clone follows: ${result.why}`);
     }
     await pg.data.writeMark(String(store.saved.incarnation));
@@ -419,31 +372,32 @@ export class Jobs {
    */
   async fetchWal({ epoch, fromLsn, toLsn }: Step<"fetch_wal">): Promise<void> {
     const { pg, log, store, saved: { upstream }, nowMs: startMs } = this.ctx;
-    if (!this.#catchingUp) {
-      log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
-    }
-    const catchingUp = this.#catchingUp ??= { fromLsn, progress: new Progress({ kind: "archive" }) };
+    const { activity } = this.#state;
+    const last = activity.kind === "fetching" ? activity : null;
+    if (!last) log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
     const endLsn = this.#walEndOf(upstream?.id ?? 0);
-    const doneBytes = Math.max(0, fromLsn - catchingUp.fromLsn);
-    catchingUp.progress.record(doneBytes, doneBytes + Math.max(toLsn, endLsn ?? 0) - fromLsn, startMs);
-    const { lsn, tries } = this.#fetched;
-    const isInVain = lsn === fromLsn && tries >= MAX_FETCHES_IN_VAIN;
-    const { isTooSlow } = this.#pace;
+    const isRepeated = last?.lastLsn === fromLsn;
+    const isInVain = isRepeated && last.tries >= MAX_FETCHES_IN_VAIN;
+    const isSlow = last !== null && isTooSlow(last.pace);
     let files: WalFile[] = [];
     try {
-      if (!isInVain && !isTooSlow) files = await this.#readArchive(epoch, fromLsn, toLsn);
+      if (!isInVain && !isSlow) files = await this.#readArchive(epoch, fromLsn, toLsn);
     } finally {
-      // Only the time of the read counts, because no other source would help a slow replay. A failure counts a second.
+      // Only the time of the read counts, because no other source would help a slow replay.
       const fetchedBytes = files.reduce((sum, { bytes }) => sum + bytes.length, 0);
-      const ms = Math.max(this.ctx.nowMs - startMs, fetchedBytes === 0 ? PACE_INTERVAL_MS : 0);
-      this.#pace.record({ fetchedBytes, writtenBytes: growthOf(endLsn, this.#walEndOf(upstream?.id ?? 0)), ms });
+      this.#apply({
+        kind: "wal_fetched",
+        fromLsn,
+        endLsn: Math.max(toLsn, endLsn ?? 0),
+        fetchedBytes,
+        writtenBytes: growthOf(endLsn, this.#walEndOf(upstream?.id ?? 0)),
+        ms: Math.max(this.ctx.nowMs - startMs, fetchedBytes === 0 ? FAILED_FETCH_MS : 0),
+      });
     }
-    this.#fetched = { lsn: fromLsn, tries: lsn === fromLsn ? tries + 1 : 1 };
     for (const file of files) await pg.wal.putWalFile(file);
-    if (files.length > 0) return lsn === fromLsn ? await this.ctx.waker.sleep(FETCH_IN_VAIN_PAUSE_MS) : undefined;
-    this.#archiveLackedBy = copyInEpoch(store.saved);
-    this.#fetched = { lsn: 0, tries: 0 };
-    if (isTooSlow) this.#warnOfSlowTarget();
+    if (files.length > 0) return isRepeated ? await this.ctx.waker.sleep(FETCH_IN_VAIN_PAUSE_MS) : undefined;
+    this.#apply({ kind: "archive_failed", epoch: store.saved.epoch });
+    if (isSlow) log("warning", "The backup target fails or is slower than the WAL grows, so a clone follows");
     else log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
   }
 
@@ -452,7 +406,7 @@ export class Jobs {
     const { ports, log, state } = this.ctx;
     const wal = await this.#awaitWal(epoch, fromLsn, ports.readReplayedWal(replay, fromLsn));
     await this.#append(archivedEnd(state, replay).epoch, wal);
-    this.#replayed = { epoch, lsn: wal.endLsn };
+    this.#apply({ kind: "archive_replayed", epoch, lsn: wal.endLsn });
     log("info", `Took WAL from the archive, up to ${formatLsn(wal.endLsn)} of ${formatLsn(replay.endLsn)}`);
   }
 
@@ -461,7 +415,7 @@ export class Jobs {
     const { ports, log } = this.ctx;
     const wal = await this.#awaitWal(epoch, fromLsn, ports.readMemberWal(catchUp, fromLsn));
     await this.#append(catchUp.epoch, wal);
-    this.#caughtUp = { catchUp, lsn: wal.endLsn };
+    this.#apply({ kind: "caught_up", catchUp, lsn: wal.endLsn });
     log(
       "info",
       `Took WAL from ${this.ctx.nameOf(catchUp.source.id)}, ` +
@@ -516,10 +470,6 @@ export class Jobs {
     if (read) return read.value;
     throw new Error(`The WAL at ${formatLsn(fromLsn)} did not arrive in time`);
   }
-}
-
-function copyInEpoch({ incarnation, epoch }: DurableState): string {
-  return `${incarnation} ${epoch}`;
 }
 
 function growthOf(before: Lsn | null, after: Lsn | null): number {

@@ -101,8 +101,7 @@ export class MemberDuties {
         return DONE;
       case "restart":
         this.jobs.cancelClone();
-        // The operator may have mended what has made the copy look damaged.
-        this.server.deaths = this.#ctx.failures.failedStarts = 0;
+        this.server.resetStartFailures();
         await this.server.stop("fast", "An operator asks for a restart");
         waker.wake();
         return null;

@@ -345,15 +345,9 @@ export class Observer {
     try {
       const found = await pg.data.inspect();
       const why = kind === "stopped" && found.kind === "present" ? await pg.data.whyNotMounted() : null;
-      if (why !== null) {
-        // A clone into the mount point would be hidden by the older files when their disk is back.
-        const task = ports.state().members.get(this.ctx.options.id)?.task;
-        return {
-          kind: "unusable",
-          why,
-          ...(task?.kind !== "reinit" || task.outcome !== null) && { barsClone: true },
-        };
-      }
+      // A clone into the mount point would be hidden by the older files when their disk is back.
+      if (why !== null) return this.#inaccessibleData(why);
+      if (found.kind === "unusable" && found.isUnreadable) return this.#inaccessibleData(found.reason);
       const data = dataOf(found, isRunning);
       const isDatabase = found.kind === "present" || (found.kind === "unusable" && found.isOtherVersion);
       if (!isDatabase) return data;
@@ -367,8 +361,15 @@ export class Observer {
       const isOurs = data.kind === "present" && data.systemId === ports.state().systemId;
       return isOurs ? { kind: "unusable", why: "The data directory holds another copy" } : FOREIGN_DATA;
     } catch (error) {
-      return { kind: "unusable", why: messageOf(error) };
+      return this.#inaccessibleData(messageOf(error));
     }
+  }
+
+  /** Data that cannot be examined may be intact, so only a reinit replaces it. */
+  #inaccessibleData(why: string): DataView {
+    const task = this.ctx.state.members.get(this.ctx.options.id)?.task;
+    const isReinitPending = task?.kind === "reinit" && task.outcome === null;
+    return isReinitPending ? { kind: "unusable", why } : { kind: "unusable", why, barsClone: true };
   }
 
   /** Forgets the observations of a stopped server. */

@@ -1,31 +1,27 @@
-import type { CopyProgress, CopySource } from "../policy/mod.ts";
+import type { CopyProgress } from "../policy/mod.ts";
 
 /** An earlier estimate would mostly measure the start. */
 const ESTIMATE_AFTER_MS = 3000;
 /** How long a backup target may be slower than the WAL grows. Within these bounds, as long as it has been faster. */
 const PATIENCE = { minMs: 30_000, maxMs: 900_000 };
 
-/** How far a copy from one source is. Its total may grow, so the time left follows from how fast the rest shrinks. */
-export class Progress {
-  #first: { readonly leftBytes: number; readonly atMs: number } | null = null;
-  #report: CopyProgress;
+/** A transfer's latest progress, and the first sample, from which its rate is measured. */
+export interface Progress {
+  readonly first: { readonly leftBytes: number; readonly atMs: number };
+  readonly report: CopyProgress;
+}
 
-  constructor(source: CopySource) {
-    this.#report = { source, doneBytes: 0, totalBytes: 0, leftMs: null };
-  }
+export type ProgressSample = Omit<CopyProgress, "leftMs">;
 
-  get report(): CopyProgress {
-    return this.#report;
-  }
-
-  record(doneBytes: number, totalBytes: number, nowMs: number): void {
-    const leftBytes = Math.max(0, totalBytes - doneBytes);
-    const first = this.#first ??= { leftBytes, atMs: nowMs };
-    const [gainedBytes, elapsedMs] = [first.leftBytes - leftBytes, nowMs - first.atMs];
-    const isKnown = gainedBytes > 0 && elapsedMs >= ESTIMATE_AFTER_MS;
-    const leftMs = isKnown ? Math.round(elapsedMs * leftBytes / gainedBytes) : null;
-    this.#report = { source: this.#report.source, doneBytes, totalBytes, leftMs };
-  }
+/** Adds a sample. The total may grow, so the time left follows from how fast the remainder shrinks. */
+export function nextProgress(last: Progress | null, sample: ProgressSample, nowMs: number): Progress {
+  const leftBytes = Math.max(0, sample.totalBytes - sample.doneBytes);
+  const first = last?.first ?? { leftBytes, atMs: nowMs };
+  const gainedBytes = first.leftBytes - leftBytes;
+  const elapsedMs = nowMs - first.atMs;
+  const isKnown = gainedBytes > 0 && elapsedMs >= ESTIMATE_AFTER_MS;
+  const leftMs = isKnown ? Math.round(elapsedMs * leftBytes / gainedBytes) : null;
+  return { first, report: { ...sample, leftMs } };
 }
 
 /** What a backup target has given in a span of time, and the WAL that the primary has written meanwhile. */
@@ -35,23 +31,23 @@ export interface PaceSample {
   readonly ms: number;
 }
 
-/**
- * Tells whether a copy from the backup target would never catch up. The target is behind while it gives nothing, and
- * until it has made up for the WAL that was written meanwhile.
- */
-export class Pace {
-  #owedBytes = 0;
-  #aheadMs = 0;
-  #behindMs = 0;
+/** The archive is behind while it delivers nothing, and until it has made up for the WAL written meanwhile. */
+export interface Pace {
+  readonly owedBytes: number;
+  readonly aheadMs: number;
+  readonly behindMs: number;
+}
 
-  record({ fetchedBytes, writtenBytes, ms }: PaceSample): void {
-    this.#owedBytes = Math.max(0, this.#owedBytes + writtenBytes - fetchedBytes);
-    const isAhead = fetchedBytes > 0 && this.#owedBytes === 0;
-    if (isAhead) this.#aheadMs += ms;
-    this.#behindMs = isAhead ? 0 : this.#behindMs + ms;
-  }
+export const INITIAL_PACE: Pace = { owedBytes: 0, aheadMs: 0, behindMs: 0 };
 
-  get isTooSlow(): boolean {
-    return this.#behindMs >= Math.min(Math.max(PATIENCE.minMs, this.#aheadMs), PATIENCE.maxMs);
-  }
+export function nextPace(pace: Pace, { fetchedBytes, writtenBytes, ms }: PaceSample): Pace {
+  const owedBytes = Math.max(0, pace.owedBytes + writtenBytes - fetchedBytes);
+  return fetchedBytes > 0 && owedBytes === 0
+    ? { owedBytes, aheadMs: pace.aheadMs + ms, behindMs: 0 }
+    : { ...pace, owedBytes, behindMs: pace.behindMs + ms };
+}
+
+/** Whether a standby would never catch up from the archive (R41). */
+export function isTooSlow({ aheadMs, behindMs }: Pace): boolean {
+  return behindMs >= Math.min(Math.max(PATIENCE.minMs, aheadMs), PATIENCE.maxMs);
 }

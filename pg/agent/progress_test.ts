@@ -1,22 +1,20 @@
 import { assertEquals } from "@std/assert";
-import { Pace, Progress } from "./progress.ts";
+import { INITIAL_PACE, isTooSlow, nextPace, nextProgress } from "./progress.ts";
 
 Deno.test("the time left counts the WAL that is written meanwhile", () => {
-  const progress = new Progress({ kind: "archive" });
-  progress.record(500, 1000, 0);
-  progress.record(550, 1000, 1000);
-  assertEquals(progress.report.leftMs, null);
-  progress.record(700, 1100, 10_000);
-  assertEquals(progress.report.leftMs, 40_000);
-  progress.record(800, 1400, 20_000);
-  assertEquals(progress.report.leftMs, null);
+  const source = { kind: "archive" } as const;
+  const first = nextProgress(null, { source, doneBytes: 500, totalBytes: 1000 }, 0);
+  const early = nextProgress(first, { source, doneBytes: 550, totalBytes: 1000 }, 1000);
+  const gaining = nextProgress(early, { source, doneBytes: 700, totalBytes: 1100 }, 10_000);
+  const losing = nextProgress(gaining, { source, doneBytes: 800, totalBytes: 1400 }, 20_000);
+  assertEquals([early, gaining, losing].map(({ report }) => report.leftMs), [null, 40_000, null]);
 });
 
 /** For so many seconds, the bytes that are fetched and written in each. */
 type Span = readonly [seconds: number, fetchedBytes: number, writtenBytes: number];
 
 for (
-  const [name, spans, isTooSlow] of [
+  const [name, spans, expected] of [
     ["is faster than the WAL", [[600, 2, 1]], false],
     ["is slower than the WAL for a moment", [[29, 1, 2]], false],
     ["stays slower than the WAL", [[30, 1, 2]], true],
@@ -27,11 +25,11 @@ for (
     ["is away for a quarter of an hour after a day of work", [[86_400, 2, 1], [900, 0, 1]], true],
   ] satisfies [string, Span[], boolean][]
 ) {
-  Deno.test(`a target that ${name} is ${isTooSlow ? "given up" : "kept"} (R29)`, () => {
-    const pace = new Pace();
+  Deno.test(`a target that ${name} is ${expected ? "given up" : "kept"} (R41)`, () => {
+    let pace = INITIAL_PACE;
     for (const [seconds, fetchedBytes, writtenBytes] of spans) {
-      for (let second = 0; second < seconds; second++) pace.record({ fetchedBytes, writtenBytes, ms: 1000 });
+      for (let second = 0; second < seconds; second++) pace = nextPace(pace, { fetchedBytes, writtenBytes, ms: 1000 });
     }
-    assertEquals(pace.isTooSlow, isTooSlow);
+    assertEquals(isTooSlow(pace), expected);
   });
 }

@@ -9,7 +9,7 @@ import {
   UNCOUNTED,
 } from "../cluster/mod.ts";
 import { admitsNoQuery, type Guard, hasCode } from "../instance/mod.ts";
-import type { PrimaryServer, StandbyServer, UnloggedReport, UpstreamMember } from "../policy/mod.ts";
+import type { LocalView, PrimaryServer, StandbyServer, UnloggedReport, UpstreamMember } from "../policy/mod.ts";
 import { BRIEFLY, type Context, type Reports } from "./context.ts";
 import type { Observer } from "./observer.ts";
 import type { ClusterParameters, ServerFiles } from "./server_files.ts";
@@ -31,6 +31,9 @@ const PRIMARY_START_TIMEOUT_MS = 15_000;
 const WARM_MS = { firstMs: 1000, maxMs: 600_000 };
 /** After so many starts in a row that did not get to the end of WAL, one is tried without hot standby. */
 const MAX_HOT_STARTS = 2;
+/** After this many failed starts or exits, a standby is reported as failing, and further starts are delayed. */
+const CRASH_LOOP_COUNT = 5;
+const CRASH_LOOP_RETRY = { firstMs: 1000, maxMs: 10_000 };
 /** How long a standby's stop waits for the routers. A container gets ten seconds for all of its stop. */
 const HOLD_TIMEOUT_MS = 6000;
 const HOLD_POLL_MS = 5;
@@ -58,8 +61,8 @@ export class ServerControl {
   unlogged: UnloggedReport | null = null;
   /** Whether a start has found the files of a promotion that died, and none has succeeded since. */
   hasPromotionDied = false;
-  /** How often a standby has ended by itself since it last streamed. It streams only after it has replayed its own WAL. */
-  deaths = 0;
+  /** The failed starts and unexpected exits since the server last streamed. It may exit late in each replay. */
+  #crashes: { readonly count: number; readonly error: string; readonly atMs: number } | null = null;
   /** Whether a start has succeeded, and the agent has not stopped the server since. */
   #shouldRun = false;
   readonly #ctx: Context;
@@ -85,6 +88,23 @@ export class ServerControl {
     this.#reports = reports;
   }
 
+  get crashLoop(): LocalView["crashLoop"] {
+    if (!this.#crashes || this.#crashes.count < CRASH_LOOP_COUNT) return undefined;
+    const { count, error, atMs } = this.#crashes;
+    const delayMs = backoffMs(count - CRASH_LOOP_COUNT + 1, CRASH_LOOP_RETRY);
+    return { error, isRetryDue: this.#ctx.nowMs >= atMs + delayMs };
+  }
+
+  #recordCrash(error: string): void {
+    this.#crashes = { count: (this.#crashes?.count ?? 0) + 1, error, atMs: this.#ctx.nowMs };
+  }
+
+  /** Forgets failed starts, because the data was replaced or an operator may have fixed the cause. */
+  resetStartFailures(): void {
+    this.#crashes = null;
+    this.#ctx.failures.failedStarts = 0;
+  }
+
   get isHotStandbyDue(): boolean {
     return this.#observer.isWarm && this.#ctx.nowMs >= this.#hotStandbyDueAtMs;
   }
@@ -96,9 +116,14 @@ export class ServerControl {
   async startStandby(): Promise<void> {
     const ctx = this.#ctx;
     const { pg, saved: { promotesTo } } = ctx;
-    // A clone does not cure a full disk.
-    if (this.#shouldRun && this.#observer.probe.hasRoom) this.deaths += 1;
+    const hasExited = this.#shouldRun;
     this.#shouldRun = false;
+    // A full disk has its own health finding, and another remedy.
+    if (hasExited && this.#observer.probe.hasRoom) {
+      this.#recordCrash(`PostgreSQL exited unexpectedly: ${await pg.lastErrors().catch(messageOf)}`);
+      // The next plan decides whether the start may wait.
+      if (this.crashLoop) return;
+    }
     if (pg.processes.isOccupied()) await pg.stop("immediate");
     await this.#listingUnlogged;
     if (promotesTo !== undefined && await pg.wal.undoPromotion(promotesTo)) this.hasPromotionDied = true;
@@ -142,7 +167,8 @@ export class ServerControl {
         const why = messageOf(error);
         const isMended = await this.#ctx.pg.files.disableFatalAlterations(why).catch(() => false);
         if (!isMended && !await this.#parameters.revert(why)) {
-          failures.startFailed();
+          failures.failedStarts += 1;
+          this.#recordCrash(why);
           this.#hotStarts += 1;
         }
       }
@@ -158,8 +184,8 @@ export class ServerControl {
   /** Records a successful start. A rewound copy is then consistent. */
   async noteStarted(server: StandbyServer | PrimaryServer): Promise<void> {
     const { failures, store } = this.#ctx;
-    failures.startSucceeded();
-    if (server.kind === "primary" || server.streaming) this.deaths = 0;
+    failures.failedStarts = 0;
+    if (server.kind === "primary" || server.streaming) this.#crashes = null;
     if (server.kind === "primary" || server.replayDone && !server.unanswered) this.#hotStarts = this.#warmStarts = 0;
     if (this.#parameters.isStartPending) await this.#parameters.prove();
     if (store.saved.rewound > 0) await store.update({ rewound: 0 });

@@ -100,6 +100,8 @@ export type DataState =
     readonly isOtherVersion?: true;
     /** Set if a rewind was interrupted. */
     readonly isHalfRewound?: true;
+    /** Set if it cannot be read, so that nothing is known about the data. */
+    readonly isUnreadable?: true;
     /** Set if its WAL is missing. */
     readonly lacksWal?: true;
     /** Set if a clone must wait for the WAL disk. */
@@ -522,6 +524,7 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
       );
     }
     if (!(error instanceof Deno.errors.PermissionDenied || error instanceof Deno.errors.NotADirectory)) throw error;
-    return unusable(`"${dataDir}" cannot be read: it must be a directory that this user may enter`);
+    const reason = `"${dataDir}" cannot be read: it must be a directory that this user may enter`;
+    return { kind: "unusable", isUnreadable: true, reason };
   }
 }

@@ -347,6 +347,11 @@ export class Instance {
     );
   }
 
+  /** The last errors that the server has logged since it was started. */
+  lastErrors(): Promise<string> {
+    return this.serverLog.tail(this.#logBytes, faultLines);
+  }
+
   /** `pg_ctl restart` would repeat it, and so start with the rules that admit clients (R25). */
   async #forgetCommandLine(): Promise<void> {
     const { path, options } = this.data;

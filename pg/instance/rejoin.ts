@@ -26,6 +26,7 @@ import { listWalFiles, segmentOf, segmentOfName, walSegmentName } from "./wal_re
 
 /** A clone that runs for a week is considered stuck. */
 const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;
+const CRASH_RECOVERY_TIMEOUT_MS = 3_600_000;
 const KIB = 1024;
 
 /** The upstream settings, which a clone must not inherit. */
@@ -35,6 +36,9 @@ const NOT_INHERITED: ReadonlyMap<string, string> = new Map([["primary_conninfo",
 ]]);
 /** Each try fetches twice as many segments as the last. */
 const MAX_DRY_RUNS = 16;
+/** pg_rewind has one exit code for all errors. With --progress, it prints this before it touches any file. */
+const CONNECTED = /connected to server/;
+const CONNECTION_LOST = /FATAL: |server closed the connection|could not (receive|send) data|SSL (SYSCALL|connection)/;
 const NOT_BELIEVED = "pg_rewind found nothing to rewind although the data has diverged: a clone is needed";
 
 export interface CloneOptions extends ReplicationLogin {
@@ -54,7 +58,7 @@ export interface CloneOptions extends ReplicationLogin {
   readonly openBackup?: (signal: AbortSignal | undefined) => AsyncIterable<Uint8Array>;
 }
 
-interface RewindOptions extends ReplicationLogin {
+export interface RewindOptions extends ReplicationLogin {
   /** The source server. It must have run a checkpoint since its promotion (T17). */
   readonly source: HostPort;
   /** Why the WAL after the fork may go. */
@@ -65,12 +69,25 @@ interface RewindOptions extends ReplicationLogin {
   readonly timeoutMs: number;
   /** Gives up when aborted. */
   readonly signal?: AbortSignal;
+  /** Called whenever pg_rewind reports progress. */
+  readonly onProgress?: () => void;
   /** Copies the archived segment that has an LSN into `pg_wal`. Returns false if there is none. */
   readonly restoreWal?: (lsn: Lsn) => Promise<boolean>;
 }
 
+/** One run of pg_rewind. The exit code is null if it was aborted or could not be run. */
+interface RewindRun {
+  readonly code: number | null;
+  readonly said: string;
+}
+
 /** How a rewind ended. */
-type RewindResult = { readonly kind: "done" } | { readonly kind: "failed"; readonly why: string };
+export type RewindResult =
+  | { readonly kind: "done" }
+  /** It could not use its source, and has changed nothing. Another attempt may succeed. */
+  | { readonly kind: "not_started"; readonly why: string }
+  /** The rewind is impossible, or has left the directory half rewound. */
+  | { readonly kind: "failed"; readonly why: string };
 
 /** Brings a stopped server's data onto another server's history, by a clone or a rewind (R29). */
 export class Rejoin {
@@ -195,26 +212,20 @@ export class Rejoin {
    * required" is a failure: the caller knows from the epochs that the data has diverged.
    */
   async rewind(options: RewindOptions): Promise<RewindResult> {
-    const why = await this.#tryRewind(options);
-    return why === null ? { kind: "done" } : { kind: "failed", why };
-  }
-
-  /** Returns why it failed, or null. */
-  async #tryRewind(options: RewindOptions): Promise<string | null> {
     const data = this.data;
     const { path } = data;
     data.requireStopped("rewind");
     const state = await data.inspect();
-    if (state.kind !== "present") return state.kind === "empty" ? "there is no data" : state.reason;
+    if (state.kind !== "present") return failed(state.kind === "empty" ? "there is no data" : state.reason);
     const { controlState, segmentBytes } = state;
-    if (!data.options.binaries.hasRewind) return "there is no pg_rewind";
-    if (!state.hasChecksums && !state.walLogHints) return "the data has neither checksums nor wal_log_hints";
+    if (!data.options.binaries.hasRewind) return failed("there is no pg_rewind");
+    if (!state.hasChecksums && !state.walLogHints) return failed("the data has neither checksums nor wal_log_hints");
     // To end such a recovery, pg_rewind would run single-user mode, which ignores timelines (T20).
-    if (controlState === "in archive recovery") return "the standby was not stopped cleanly";
+    if (controlState === "in archive recovery") return failed("the standby was not stopped cleanly");
     const unmounted = await data.whyNotMounted();
-    if (unmounted !== null) return unmounted;
+    if (unmounted !== null) return failed(unmounted);
     const shared = await findSharedTablespace(path);
-    if (shared !== null) return `it would delete what else is in ${shared}`;
+    if (shared !== null) return failed(`it would delete what else is in ${shared}`);
     await this.processes.removeStaleFiles();
     await this.files.writePassFile(options, options.source);
     // pg_rewind refuses a directory with a signal file if it must recover it first (T18).
@@ -224,29 +235,40 @@ export class Rejoin {
       // pg_rewind would run crash recovery itself, but then no dry run is possible and any failure would leave the
       // marker.
       if (!controlState.startsWith("shut down")) {
-        await data.run("postgres", ["--single", "-D", path, "template1"], { timeoutMs: options.timeoutMs });
+        await data.run("postgres", ["--single", "-D", path, "template1"], {
+          timeoutMs: Math.min(options.timeoutMs, CRASH_RECOVERY_TIMEOUT_MS),
+        });
       }
       const trial = await this.#dryRun(options, segmentBytes);
-      if (trial.code !== 0) return faultLines(trial.said);
-      if (/no rewind required/.test(trial.said)) return NOT_BELIEVED;
+      if (trial.code !== 0) {
+        const lacksSource = !CONNECTED.test(trial.said) || CONNECTION_LOST.test(trial.said);
+        return { kind: lacksSource || trial.code === null ? "not_started" : "failed", why: faultLines(trial.said) };
+      }
+      if (/no rewind required/.test(trial.said)) return failed(NOT_BELIEVED);
       if ((forkIn(trial.said).forkLsn ?? Infinity) > (options.latestForkLsn ?? Infinity)) {
-        return "pg_rewind finds the fork too late";
+        return failed("pg_rewind finds the fork too late");
       }
       const marker = rewindMarker(path);
       const { code, said } = await destroy(`Rewinding "${path}"`, options.reason, async () => {
         await writeDurably(marker, await Deno.readFile(data.file("global/pg_control")));
         return await this.#runRewind(options, "real");
       });
-      if (code !== 0) return faultLines(said);
+      // The source may have run out of connections since the dry run.
+      if (code === 1 && CONNECTED.test(trial.said) && !CONNECTED.test(said)) {
+        await removeIfThere(marker);
+        await syncPath(data.file(".."));
+        return { kind: "not_started", why: faultLines(said) };
+      }
+      if (code !== 0) return failed(faultLines(said));
       const isNeeded = !/no rewind required/.test(said);
       if (isNeeded && !await eraseDivergedWal(path, said, segmentBytes)) {
-        return "pg_rewind did not say where the WAL forks";
+        return failed("pg_rewind did not say where the WAL forks");
       }
       if (isNeeded) await removeHigherTimelines(data);
       await this.files.writeClosedStandby();
       await removeIfThere(marker);
       await syncPath(data.file(".."));
-      return isNeeded ? null : NOT_BELIEVED;
+      return isNeeded ? { kind: "done" } : failed(NOT_BELIEVED);
     } finally {
       await this.files.writeClosedStandby();
     }
@@ -254,12 +276,12 @@ export class Rejoin {
 
   /** A dry run would fetch all files only to drop them, so it is ended as soon as it has its plan. */
   async #runRewind(
-    { source, timeoutMs, signal }: RewindOptions,
+    { source, timeoutMs, signal, onProgress }: RewindOptions,
     mode: "dry" | "real",
-  ): Promise<{ code: number; said: string }> {
+  ): Promise<RewindRun> {
     const { path } = this.data;
     const server = conninfo({ ...this.files.conninfo(source, "pgraft_rewind"), dbname: "postgres" });
-    const args = ["-D", path, `--source-server=${server}`, ...mode === "dry" ? ["--dry-run", "--progress"] : []];
+    const args = ["-D", path, `--source-server=${server}`, "--progress", ...mode === "dry" ? ["--dry-run"] : []];
     const planned = new AbortController();
     let said = "";
     try {
@@ -270,19 +292,20 @@ export class Rejoin {
         signal: signal ? AbortSignal.any([planned.signal, signal]) : planned.signal,
         onError: (text) => {
           said += text;
+          onProgress?.();
           if (mode === "dry" && /need to copy \d+ MB/.test(said)) planned.abort();
         },
       });
       return { code, said };
     } catch (error) {
-      return planned.signal.aborted && !signal?.aborted ? { code: 0, said } : { code: 1, said: messageOf(error) };
+      return planned.signal.aborted && !signal?.aborted ? { code: 0, said } : { code: null, said: messageOf(error) };
     }
   }
 
   /**
    * pg_rewind reads backwards to the last checkpoint before the fork. WAL that it misses comes from the archive (R41).
    */
-  async #dryRun(options: RewindOptions, segmentBytes: number): Promise<{ code: number; said: string }> {
+  async #dryRun(options: RewindOptions, segmentBytes: number): Promise<RewindRun> {
     let formerName = "";
     for (let tries = 0;; tries++) {
       const result = await this.#runRewind(options, "dry");
@@ -295,6 +318,10 @@ export class Rejoin {
       }
     }
   }
+}
+
+function failed(why: string): RewindResult {
+  return { kind: "failed", why };
 }
 
 async function checkCopy({ staging, options: { binaries } }: DataDir, options: CloneOptions): Promise<void> {

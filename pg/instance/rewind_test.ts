@@ -143,10 +143,27 @@ testRewind("rewind() that cannot reach its source leaves the directory as it was
       source: sourceOf(next),
       timeoutMs: LIMIT_MS,
     });
-    assertEquals(result.kind, "failed");
+    assertEquals(result.kind, "not_started");
     assertEquals((await old.instance.data.inspect()).kind, "present");
     await old.instance.start();
     assertEquals(await readRows(old), [1, 3]);
+  }));
+
+testRewind("rewind() whose source refuses it after the dry run leaves no marker", () =>
+  withKit(async (kit) => {
+    const { old, next } = await diverge(kit, (old) => writeRow(old, 3));
+    await next.instance.checkpoint(LIMIT);
+    const source = { ...sourceOf(next) };
+    const result = await old.instance.rejoin.rewind({
+      reason: { kind: "scratch" },
+      ...LOGIN,
+      source,
+      timeoutMs: LIMIT_MS,
+      // Nothing listens on the stopped server's port.
+      onProgress: () => source.port = old.port,
+    });
+    assertEquals(result.kind, "not_started");
+    assertEquals((await old.instance.data.inspect()).kind, "present");
   }));
 
 testRewind("a killed rewind leaves a marker, and a clone mends it (R29)", () =>
@@ -216,7 +233,7 @@ testRewind(
         });
         await untilInstance("it is seen", () => old.instance.processes.isOccupied());
         aborting.abort();
-        assertEquals((await rewinding).kind, "failed");
+        assertEquals((await rewinding).kind, "not_started");
         assertEquals(old.instance.processes.isOccupied(), false);
       } finally {
         Deno.kill(postmaster.pid, "SIGCONT");

@@ -34,15 +34,14 @@ export const UNGRANTED: Epoch = -1;
 const MARK_CHARS = 12;
 /** How long a clone or rewind from a doubtful source may make no progress. */
 const STALE_JOB_TIMEOUT_MS = 10_000;
+/** The same for a rewind from the current primary. pg_rewind reports no progress while it reads WAL or syncs files. */
+const STALLED_REWIND_TIMEOUT_MS = 3_600_000;
 /** With less, tables can't grow. The write probe does not notice, because WAL segments are reused. */
 const FULL_BELOW_BYTES = 1 << 20;
 /** With less, a WAL receiver can't create its next segment. */
 const SEGMENT_ROOM_BYTES = 16 << 20;
 /** A standby with less would be full again right after it took over. */
 export const DISK_ROOM_BYTES = 256 << 20;
-
-/** After this many failed starts the data is considered damaged. */
-export const MAX_START_FAILURES = 5;
 
 /** The active epoch's phase and grant. */
 export interface ActiveEpoch {
@@ -240,6 +239,7 @@ export function isJobStale(
   noProgressMs: number,
   isDoubted = false,
 ): boolean {
+  if (kind === "rewind" && noProgressMs >= STALLED_REWIND_TIMEOUT_MS) return true;
   const isCopy = kind === "clone" || kind === "rewind";
   const active = activeEpoch(state);
   return isCopy && active > 0 && (epoch < active || isDoubted) && noProgressMs >= STALE_JOB_TIMEOUT_MS;

@@ -3,7 +3,14 @@
  *
  * @module
  */
-import { type ClusterState, grantOf, type MemberTask, newestEpoch, streamTimeoutMs } from "../cluster/mod.ts";
+import {
+  type ClusterState,
+  grantOf,
+  type MemberTask,
+  newestEpoch,
+  primaryId,
+  streamTimeoutMs,
+} from "../cluster/mod.ts";
 import { hasData, isJobStale, wantsCheckpoint } from "./local_copy.ts";
 import { planUpgradeChore } from "./upgrade.ts";
 import { type AgentStep, isServerUp, type LocalView } from "./view.ts";
@@ -113,10 +120,17 @@ export function* planUpkeep(state: ClusterState, view: LocalView): Generator<Age
   }
 }
 
-/** An operator's task does not disturb a member during a change of primary. */
-export function dueTask({ phase, members }: ClusterState, { id }: LocalView): MemberTask | null {
-  const task = members.get(id)?.task;
-  return task?.outcome === null && phase.kind === "open" && !phase.switchover ? task : null;
+/**
+ * An operator's task does not disturb a node during a change of primary. The exception is a standby that the new
+ * primary may be waiting for: it accepts a reinit, and the restart that cancels one (R21).
+ */
+export function dueTask(state: ClusterState, view: LocalView): MemberTask | null {
+  const { phase, members } = state;
+  const task = members.get(view.id)?.task;
+  if (task?.outcome !== null) return null;
+  if (phase.kind === "open") return phase.switchover ? null : task;
+  if (phase.kind !== "granted" || primaryId(state) === view.id) return null;
+  return task.kind === "reinit" || task.kind === "restart" && view.mustClone ? task : null;
 }
 
 export function planTask(state: ClusterState, view: LocalView): AgentStep[] {

@@ -91,8 +91,9 @@ Deno.test("a reinit is taken up before a clone begins, so that the node does not
   };
   assertEquals(stepsOf(openState(), 0), ["idle"]);
   assertEquals(stepsOf(openState(), 1), ["clone"]);
-  // No task runs before the primary opens, and that may wait for this clone (R21).
-  assertEquals(stepsOf(grantedState(), 0), ["clone"]);
+  // The opening may wait for this clone, so the task does not wait for the opening (R21).
+  assertEquals(stepsOf(grantedState(), 0), ["idle"]);
+  assertEquals(stepsOf(grantedState(), 1), ["clone"]);
 });
 
 Deno.test("a restart ends the running clone of a reinit, and no other", () => {
@@ -107,7 +108,7 @@ Deno.test("a restart ends the running clone of a reinit, and no other", () => {
   assertEquals([aborts(openState(), true), aborts(openState(), false), aborts(grantedState(), true)], [
     true,
     false,
-    false,
+    true,
   ]);
 });
 

@@ -3,6 +3,7 @@ import {
   type ClusterState,
   type Copy,
   copyOf,
+  type Epoch,
   hasCopy,
   hasLostOwnWal,
   holdsLostWal,
@@ -10,6 +11,8 @@ import {
   mayBeAcknowledged,
   nameOf,
   newestRule,
+  type Position,
+  positionOf,
   recordOf,
   relationTo,
   slotName,
@@ -25,7 +28,6 @@ import {
   knownPosition,
   lacksRoomForWal,
   markDataUngranted,
-  MAX_START_FAILURES,
   planLogins,
   planSlots,
   stopBrokenServer,
@@ -39,16 +41,18 @@ import type { AgentStep, DivergedWal, LocalView, ServerView, StandbyServer } fro
  *
  * A member without data clones, and so does one that must replace its copy, once the epoch is open. A copy that may
  * have the only trace of acknowledged commits is kept as it is (R38). For any other, the steps lead to a running
- * standby: a broken server or a primary is stopped, and a stopped one is started, or cloned if it is damaged.
+ * standby: a broken server or a primary is stopped, and a stopped one is started.
  * {@linkcode planStandby} then compares its history with the epoch's.
  */
 export function planFollowing(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
   if (!hasData(state, view)) return planClone(state, active, view);
   const { phase } = active;
-  // Before the epoch opens, this standby may be the only one that can confirm the barrier (R21).
-  const mayClone = phase.kind === "open" && view.server.kind !== "primary";
-  if (view.mustClone && mayClone) return planClone(state, active, view);
   const kept = planKeeping(state, active, view);
+  // Before the epoch opens, this standby may be the only one that can confirm the barrier (R21). So a reinit waits
+  // for the opening, unless the standby cannot stream without it.
+  const cannotStream = kept !== null || view.crashLoop !== undefined || view.jobFailure !== undefined;
+  const mayClone = (phase.kind === "open" || cannotStream) && view.server.kind !== "primary";
+  if (view.mustClone && mayClone) return planClone(state, active, view);
   if (kept) return kept;
   const { server } = view;
   // If the winner fails before it opens, a site that has not followed it needs no rewind across the link (R46).
@@ -69,7 +73,8 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
       return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
     }
     case "stopped":
-      if (isDamaged(view)) return planClone(state, active, view);
+      if (view.crashLoop && isProvenUnusable(state, active, view, server)) return planClone(state, active, view);
+      if (view.crashLoop?.isRetryDue === false) return idle({ kind: "start_failed", text: view.crashLoop.error });
       return mayStartLater(state, active, view) ? idle("start_delayed") : { kind: "start" };
     case "standby":
       return planStandby(state, active, view, server);
@@ -80,7 +85,7 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
 function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, view: LocalView): AgentStep | null {
   const { server, saved, rendered } = view;
   // A copy that does not start has no position, but its WAL may be the only one.
-  const position = server.kind === "stopped" && isDamaged(view)
+  const position = server.kind === "stopped" && view.crashLoop
     ? knownPosition(state, { ...view, failedStarts: 0 })
     : server.kind === "standby" && saved.upstream === null
     ? knownPosition(state, view)
@@ -148,9 +153,27 @@ function planGap(
     : null;
 }
 
-/** Whether the data is considered damaged. A copy may start well each time, and die later in its replay. */
-function isDamaged({ failedStarts, deaths = 0 }: LocalView): boolean {
-  return Math.max(failedStarts, deaths) >= MAX_START_FAILURES;
+/**
+ * Whether the files of a server that does not start prove that it could not follow even if it did. Failed starts
+ * alone prove nothing: the cause may be a permission or a missing library.
+ */
+function isProvenUnusable(
+  state: ClusterState,
+  { phase: { epoch } }: ActiveEpoch,
+  view: LocalView,
+  { end }: Extract<ServerView, { kind: "stopped" }>,
+): boolean {
+  const { rewound } = view.saved;
+  if (!end) return false;
+  if (rewound > 0) return end.isShort && rewound !== epoch;
+  if (end.isShort || isUngrantedTimeline(state, view, end.timeline)) return true;
+  return lacksOwnWal(state, view, positionOf(state, view.saved.epoch, end.lsn), epoch);
+}
+
+/** Whether this is a former primary that has lost WAL which it wrote (R38). */
+function lacksOwnWal(state: ClusterState, { id, saved }: LocalView, position: Position, epoch: Epoch): boolean {
+  const own = { id, incarnation: saved.incarnation ?? 0 };
+  return saved.epoch === position.epoch && hasLostOwnWal(state, own, position, epoch);
 }
 
 function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
@@ -181,8 +204,7 @@ function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, 
   if (position === null) return idle("reading_wal");
   const relation = relationTo(state, position, epoch);
   if (relation.kind === "prefix") {
-    const own = { id: view.id, incarnation: saved.incarnation ?? 0 };
-    return saved.epoch === position.epoch && hasLostOwnWal(state, own, position, epoch)
+    return lacksOwnWal(state, view, position, epoch)
       ? planClone(state, active, view)
       : { kind: "follow", epoch, upstream };
   }

@@ -25,6 +25,8 @@ function returning(server: StandbyServer, patch: ViewPatch = {}): LocalView {
   });
 }
 
+const CRASH_LOOP = { error: "Permission denied", isRetryDue: true };
+
 Deno.test("a prefix follows, and a diverged copy is rewound or cloned, decided by epochs (R29)", () => {
   const at = (lsn: number, patch: ViewPatch = {}): AgentStep =>
     nextStep(followed({ rules: [] }), returning(cutStandby({ endLsn: lsn, replayLsn: lsn }), patch));
@@ -182,10 +184,12 @@ Deno.test("an unresponsive server is stopped with the observed reason", () => {
   assertEquals(nextStep(followed(), view), { kind: "stop", mode: "immediate", why: detail });
 });
 
-Deno.test("a requested clone starts only while a primary is open (R21)", () => {
+Deno.test("a requested clone waits for an open primary, unless the standby cannot stream (R21)", () => {
   const view = returning(cutStandby(), { mustClone: true });
   assertEquals(nextStepKind(followed({ rules: [] }), view), "clone");
   assertEquals(nextStepKind(grantedState(), view), "follow");
+  assertEquals(nextStepKind(grantedState(), { ...view, crashLoop: CRASH_LOOP }), "clone");
+  assertEquals(nextStepKind(grantedState(), { ...view, jobFailure: "No connection" }), "clone");
 });
 
 Deno.test("a copy is deleted before its clone only on request, if the open primary has all its WAL (R4)", () => {
@@ -202,7 +206,7 @@ Deno.test("a copy is deleted before its clone only on request, if the open prima
     ["its end is not known", released, {}, "clone"],
     ["it can't be read", released, { saved: { epoch: 2 }, data: UNUSABLE }, "clone"],
     ["it was promoted by hand", released, { saved: { epoch: -1 } }, "clone"],
-    ["the primary is not open", grantedState(), { saved: { epoch: 2 }, failedStarts: 5 }, "clone"],
+    ["the primary is not open", grantedState(), { saved: { epoch: 2 }, crashLoop: CRASH_LOOP }, "clone"],
     ["the primary is silent", released, { saved: { epoch: 2 }, source: "unheard" }, "idle"],
     ["the newest rule names it", followed({ rules: [named] }), { saved: { epoch: 2 } }, "await_leave"],
   ];
@@ -224,7 +228,7 @@ Deno.test("a copy is discarded if the rule can't be met without it, and only the
   assertEquals(nextStepKind(state([1], 2), view), "await_leave");
 });
 
-Deno.test("a wiped or half written directory is cloned, and so is one that never starts (R29, R34)", () => {
+Deno.test("a wiped or half written directory is cloned, but not one that fails to start (R29, R34)", () => {
   const state = followed({ rules: [] });
   const at = (patch: ViewPatch): AgentStep["kind"] =>
     nextStepKind(state, returning(cutStandby(), { server: STOPPED, ...patch }));
@@ -232,7 +236,10 @@ Deno.test("a wiped or half written directory is cloned, and so is one that never
   assertEquals(at({ data: UNUSABLE }), "clone");
   assertEquals(at({ saved: { incarnation: null } }), "clone");
   assertEquals(at({ failures: 9, failedStarts: 4 }), "start");
-  assertEquals(at({ failedStarts: 5 }), "clone");
+  assertEquals(at({ failedStarts: 50, crashLoop: CRASH_LOOP }), "start");
+  assertEquals(at({ crashLoop: { ...CRASH_LOOP, isRetryDue: false } }), "idle");
+  const lacksWal = { ...STOPPED, end: { lsn: 100, timeline: 2, isShort: true } };
+  assertEquals(at({ crashLoop: CRASH_LOOP, server: lacksWal }), "clone");
 });
 
 Deno.test("a rewound copy streams from its source before it is consistent, and from nobody else (R29)", () => {
@@ -336,7 +343,10 @@ Deno.test("what a diverged copy holds follows from the proof of the grant (R38)"
   assertEquals(at("none"), { ...rewind, lost: { sinceLsn: 100, mayBeAcknowledged: true } });
   assertEquals(at("primary").kind, "keep");
   const end = { lsn: 101, timeline: 2, isShort: false };
-  assertEquals(at("primary", { server: { kind: "stopped", end }, failedStarts: 5 }).kind, "keep");
+  assertEquals(
+    at("primary", { server: { kind: "stopped", end }, failedStarts: 5, crashLoop: CRASH_LOOP }).kind,
+    "keep",
+  );
   assertEquals(at("primary", { mustClone: true }).kind, "clone");
 });
 

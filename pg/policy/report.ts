@@ -199,6 +199,8 @@ export type Trouble =
   | { readonly kind: "replay_backlog"; readonly bytes: number }
   | { readonly kind: "awaits_standbys"; readonly required: number }
   | { readonly kind: "keeps_old_version"; readonly major: number }
+  /** A standby keeps failing to start, or exits before it streams. */
+  | { readonly kind: "start_failed"; readonly text: string }
   /** It has WAL that the primary which wrote it had lost (R38). */
   | { readonly kind: "holds_lost_wal"; readonly position: Position };
 

@@ -103,7 +103,7 @@ function stateOf(state: ClusterState, view: LocalView, sealed: boolean): Instanc
   if (isForeignDatabase(state, view)) return "failed";
   switch (server.kind) {
     case "stopped":
-      return data.kind === "unusable" || view.failures > 0 ? "failed" : "stopped";
+      return data.kind === "unusable" || view.failures > 0 || view.crashLoop ? "failed" : "stopped";
     case "leftovers":
     case "hung":
       return "failed";
@@ -252,6 +252,9 @@ function troubleOf(view: LocalView, step: AgentStep): Trouble | null {
     case "idle":
     case "keep":
       return step.why;
+    case "rewind":
+    case "clone":
+      return error(view.jobFailure);
     case "unblock_replay":
       return { kind: "replaying" };
     case "fetch_wal":

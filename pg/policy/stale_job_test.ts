@@ -15,3 +15,8 @@ Deno.test("a stalled copy job is aborted once there is a newer primary, and no s
   const adopting = { kind: "adopt", epoch: 0 } as const;
   assertEquals(isJobStale(next, adopting, 60_000), false);
 });
+
+Deno.test("a rewind from the current primary is aborted after an hour without progress", () => {
+  const rewind = { kind: "rewind", epoch: 2 } as const;
+  assertEquals([3_599_999, 3_600_000].map((ms) => isJobStale(grantedState(), rewind, ms)), [false, true]);
+});

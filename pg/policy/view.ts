@@ -311,6 +311,8 @@ export interface LocalView {
   readonly source: SourceView;
   /** The epoch for which a rewind failed; 0 for none. */
   readonly rewindFailed: Epoch;
+  /** Why the last job of this epoch failed, until one succeeds. */
+  readonly jobFailure?: string | undefined;
   /** The oldest LSN that the upstream can stream; null if unknown. */
   readonly upstreamOldestLsn: Lsn | null;
   /** Whether there is an archive, and it has not turned out to lack the WAL that this copy needs next. */
@@ -327,10 +329,10 @@ export interface LocalView {
   readonly isShutDownByHand: boolean;
   /** The least free space of the last seconds, for the data or its WAL; absent if unknown. */
   readonly freeBytes?: number;
-  /** How often in a row the server could not start from its data. After a clone in vain, each counts less. */
+  /** How often in a row the server could not start from its data. */
   readonly failedStarts: number;
-  /** How often the server has ended by itself after a good start, since it last streamed. */
-  readonly deaths?: number;
+  /** Set if the server has repeatedly failed to start, or exited, since it last streamed. */
+  readonly crashLoop?: { readonly error: string; readonly isRetryDue: boolean } | undefined;
   /** Whether the server runs without hot standby, and it is time to try with it again. */
   readonly isHotStandbyDue?: boolean;
   /** How often in a row the last kind of step failed. */

@@ -115,6 +115,9 @@ export function describeTrouble(state: ClusterState, id: MemberId, trouble: Trou
       return `Waiting for ${trouble.required} standbys that hold commits`;
     case "keeps_old_version":
       return `It keeps PostgreSQL ${trouble.major} as the way back from the upgrade`;
+    case "start_failed":
+      return `The standby keeps failing, and is retried. ${trouble.text.replace(/\.$/, "")}. ` +
+        `Fix the cause, or replace its data with pgraft ctl nodes reinit ${argumentFor(state, id)}`;
     case "holds_lost_wal": {
       const writer = nameOf(state, grantOf(state, trouble.position.epoch)?.winner.id ?? 0);
       const own = argumentFor(state, id);

@@ -9,6 +9,7 @@ import {
   freezeTitled,
   LONG_STATEMENT_MS,
   testUnderLoad,
+  untilTrouble,
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -69,12 +70,20 @@ test("a tablespace on another disk does not count against the room for a clone",
   }));
 
 for (
-  const [name, script] of [
-    ["half rewound", 'cp -a "$0/global/pg_control" "$0.rewinding"; bulk="$0/base/bulk"'],
-    ["set aside by an interrupted clone", 'mv "$0" "$0.pgraft-old"; bulk="$0.pgraft-old/base/bulk"'],
-  ]
+  const [name, script, needsOperator] of [
+    [
+      "half rewound is deleted before its clone",
+      'cp -a "$0/global/pg_control" "$0.rewinding"; bulk="$0/base/bulk"',
+      false,
+    ],
+    [
+      "set aside by an interrupted clone can be discarded",
+      'mv "$0" "$0.pgraft-old"; bulk="$0.pgraft-old/base/bulk"',
+      true,
+    ],
+  ] as const
 ) {
-  test(`R4: a copy that is ${name} can be discarded`, () =>
+  test(`R4: a copy that is ${name}`, () =>
     withPgCluster({ size: 2, witness: true, flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
       const standby = present((await cluster.standbys())[0], "a standby");
       await using _disk = await moveToSmallDisk(standby);
@@ -82,8 +91,11 @@ for (
       const fill = 'fallocate -l $(($(df --output=avail -k "${0%/*}" | tail -1) - 12000))K "$bulk"';
       await run("sh", "-c", `${script}; ${fill}`, standby.dataDir);
       standby.restart();
-      await untilLogged(standby, /clone failed/);
-      await runCtl(cluster, `nodes reinit ${standby.id} --discard --yes --timeout 60`);
+      if (needsOperator) {
+        await untilLogged(standby, /clone failed/);
+        await runCtl(cluster, `nodes reinit ${standby.id} --discard --yes --timeout 60`);
+      }
+      await untilLogged(standby, /Cloned from/);
       await cluster.settled();
     }));
 }
@@ -195,7 +207,7 @@ testUnderLoad(
   },
 );
 
-Deno.test("a standby that starts well and dies late in its replay, every time, is cloned", () =>
+Deno.test("a standby that starts well and dies late in its replay, every time, is reported until a reinit", () =>
   withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
     const { primary } = await cluster.settled();
     const [standby] = await bothStandbys(cluster);
@@ -210,7 +222,8 @@ Deno.test("a standby that starts well and dies late in its replay, every time, i
     using session = await primary.connect("other");
     await session.query("create table fatal ()");
     sendSignal(startup, "SIGCONT");
-    await untilState(cluster, standby, /cloning/);
+    await untilTrouble(cluster, standby, /Permission denied[^]*nodes reinit/);
+    await runCtl(cluster, `nodes reinit ${standby.id} --yes --timeout 60`);
     await cluster.settled();
   }));
 
@@ -229,6 +242,8 @@ test("R29: a restart tries a standby again that has kept dying, and whose clone 
     await primary.query("drop tablespace gone");
     await Deno.remove(location, { recursive: true });
     await tryCtl(cluster, `nodes start ${standby.id} --timeout 1`);
+    await untilTrouble(cluster, standby, /keeps failing/);
+    await post(standby, `/v1/nodes/${standby.id}/reinit`, {});
     await untilLogged(standby, /The clone failed/);
 
     await makeLocation();
@@ -237,3 +252,41 @@ test("R29: a restart tries a standby again that has kept dying, and whose clone 
     await cluster.settled();
     assertNotMatch(standby.agent.process().output(), /Cloned from[^]*Cloned from/);
   }));
+
+Deno.test("R29: a standby with wrong permissions is reported, and rejoins without a clone", () =>
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const [standby] = await bothStandbys(cluster);
+    for (
+      const [path, mode, error] of [
+        [standby.dataDir, 0o777, /invalid permissions[^]*nodes reinit/],
+        [join(standby.dataDir, "global"), 0, /cannot be read/],
+      ] as const
+    ) {
+      const { length } = standby.agent.output();
+      await Deno.chmod(path, mode);
+      standby.killPostmaster();
+      await untilTrouble(cluster, standby, error);
+      assertMatch((await tryCtl(cluster, "status")).out.replace(/\s+/g, " "), error);
+      await Deno.chmod(path, 0o700);
+      await cluster.settled();
+      assertNotMatch(standby.agent.output().slice(length), /Cloning from/);
+    }
+  }));
+
+Deno.test("R21: reinit replaces a standby that fails to start while the promoted primary waits for it", () =>
+  withPgCluster(
+    { size: 2, witness: true, flags: { ...LONG_TIMEOUT_FLAGS, "cluster-synchronous-mode": "strict" } },
+    async (cluster) => {
+      const { primary, epoch } = await cluster.settled();
+      const standby = present((await cluster.standbys())[0], "a standby");
+      await Deno.remove(join(standby.dataDir, "pg_notify"));
+      standby.killPostmaster();
+      await untilTrouble(cluster, standby, /pg_notify[^]*nodes reinit/);
+      primary.killPostmaster();
+      await untilLogged(primary, /Promoted to[^]*Promoted to/);
+
+      await runCtl(cluster, `nodes reinit ${standby.id} --yes --timeout 60`);
+
+      await cluster.opened(epoch);
+    },
+  ));

@@ -1,8 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { present, sendSignal } from "../../../base/mod.ts";
+import { present } from "../../../base/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
-import { until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 
@@ -44,17 +43,6 @@ testUnderLoad(
     primary.restart();
   },
 );
-
-testUnderLoad("R41: a standby that no longer starts is cloned once, and streams again", {}, async ({ cluster }) => {
-  const [standby] = await bothStandbys(cluster);
-  const countClones = (): number => standby.agent.process().output().split("Cloned from").length;
-  const before = countClones();
-  await Deno.remove(join(standby.dataDir, "pg_notify"));
-  sendSignal(present(standby.postmaster(), "its postmaster"), "SIGKILL");
-  await until(() => countClones() > before || null, { what: "it is cloned" });
-  await cluster.settled();
-  assertEquals(countClones(), before + 1);
-});
 
 testUnderLoad(
   "R37: a standby without a free connection is promoted, and all members open again",

@@ -1,7 +1,13 @@
 import { type Lsn, messageOf, present } from "../../../base/mod.ts";
-import type { Postgres, ReplayedWal } from "../../../pg/agent/mod.ts";
+import type { ReplayedWal } from "../../../pg/agent/mod.ts";
 import { type ArchiveReplay, type CatchUp, type Epoch, grantOf } from "../../../pg/cluster/mod.ts";
-import { type CloneOptions, InstanceError, type WalFile } from "../../../pg/instance/mod.ts";
+import {
+  type CloneOptions,
+  InstanceError,
+  type RewindOptions,
+  type RewindResult,
+  type WalFile,
+} from "../../../pg/instance/mod.ts";
 import { chance } from "../raft/mod.ts";
 import { checkDiscard, checkJoin } from "./checks_local.ts";
 import { isPgLinkUpBothWays } from "./net.ts";
@@ -31,6 +37,8 @@ import {
 
 /** How a modelled data directory gets its content: initdb, a clone, a rewind, and the archive. */
 
+const PROGRESS_INTERVAL_MS = 500;
+
 /** The WAL that each file from the archive stands for. */
 const ARCHIVED = new WeakMap<WalFile, Pick<PgDisk, "wal" | "roles">>();
 
@@ -54,6 +62,7 @@ function reachSource({ sim, node }: Scheduler, id: number, server?: PgProcess): 
   if (!source || !proc?.hasPostmaster || proc.mode === "starting" || proc !== (server ?? proc)) throw fail("is down");
   if (!isPgLinkUpBothWays(sim.net, node.id, id) || !isPortOpen(sim, source)) throw fail("is not reached");
   if (!acceptsMemberLogin(source, node.id)) throw fail("does not let it in");
+  if (!server && sim.world.nowMs < node.refusedUntilMs) throw fail("has too many connections");
   if (source.disk.major !== node.programs) throw fail("has another version");
   return [source, proc];
 }
@@ -74,14 +83,31 @@ export async function whileCopying<T>(scheduler: Scheduler, copy: () => Promise<
   return await copy().finally(() => agent.isCopying = false);
 }
 
+/** Takes the extra time of a slow clone or rewind. */
+async function transfer(
+  scheduler: Scheduler,
+  { signal, onProgress }: Pick<CloneOptions, "signal" | "onProgress">,
+): Promise<void> {
+  const { ms = 0, isStalled = false } = scheduler.node.slowCopy ?? {};
+  scheduler.node.slowCopy = null;
+  for (let doneMs = 0; doneMs < ms; doneMs += PROGRESS_INTERVAL_MS) {
+    if (await scheduler.until(PROGRESS_INTERVAL_MS, () => signal?.aborted === true)) {
+      throw new InstanceError("aborted", "The transfer was aborted");
+    }
+    if (!isStalled) onProgress?.(doneMs, ms);
+  }
+}
+
 /** Copies a server beside the data directory, which is replaced only when the copy is whole. */
 export function cloneSimData(
   scheduler: Scheduler,
-  { source: { port }, beforeReplacing }: CloneOptions,
+  options: CloneOptions,
 ): Promise<void> {
   const { sim, node } = scheduler;
+  const { source: { port }, beforeReplacing } = options;
   return whileCopying(scheduler, async () => {
     const [source, server] = await scheduler.act([0.5, 2], () => reachSource(scheduler, port));
+    await transfer(scheduler, options);
     const content = await scheduler.act([50, 700], () => {
       reachSource(scheduler, port, server);
       return contentOf(source);
@@ -89,19 +115,28 @@ export function cloneSimData(
     await beforeReplacing?.();
     await scheduler.act([1, 50], () => {
       checkDiscard(sim, node, "clones over");
-      Object.assign(node.disk, content, { kind: "present", marker: null, consistentLsn: 0, isDamaged: false });
+      Object.assign(node.disk, content, {
+        kind: "present",
+        marker: null,
+        consistentLsn: 0,
+        isDamaged: false,
+        isCorrupt: false,
+      });
       countSimEvent(sim, "clones");
     });
   });
 }
 
 /** Rewinds a stopped server. A marker is set while the directory is inconsistent (R29). */
-export function rewindSimData(scheduler: Scheduler, from: number): ReturnType<Postgres["rejoin"]["rewind"]> {
+export function rewindSimData(scheduler: Scheduler, options: RewindOptions): Promise<RewindResult> {
+  const from = options.source.port;
   const { sim, node } = scheduler;
   const { disk } = node;
+  let failure: "not_started" | "failed" = "not_started";
   const rewind = async (): Promise<void> => {
     const [source, server] = await scheduler.act([1, 3], () => {
       const [source, server] = reachSource(scheduler, from);
+      failure = "failed";
       // Before a checkpoint the source's control file shows the old timeline (T17).
       if (server.mode !== "primary" || !hasCheckpoint(source.disk.wal)) {
         throw new InstanceError("command_failed", "pg_rewind found nothing to rewind");
@@ -110,6 +145,7 @@ export function rewindSimData(scheduler: Scheduler, from: number): ReturnType<Po
       disk.marker = "rewind";
       return [source, server] as const;
     });
+    await transfer(scheduler, options);
     await scheduler.act([20, 300], () => {
       if (chance(sim.world, sim.rewindFailure)) throw new InstanceError("command_failed", "pg_rewind gave up");
       reachSource(scheduler, from, server);
@@ -126,7 +162,7 @@ export function rewindSimData(scheduler: Scheduler, from: number): ReturnType<Po
   return whileCopying(
     scheduler,
     () =>
-      rewind().then(() => ({ kind: "done" } as const), (error) => ({ kind: "failed", why: messageOf(error) } as const)),
+      rewind().then(() => ({ kind: "done" } as const), (error) => ({ kind: failure, why: messageOf(error) } as const)),
   );
 }
 
@@ -136,7 +172,7 @@ export function readSimArchive(sim: PgSim, node: SimPgNode, epoch: Epoch, toLsn:
   if (source?.proc?.epoch !== epoch) throw new InstanceError("timeout", "The archive does not answer");
   checkJoin(sim, node, source);
   const { wal, roles } = source.disk;
-  const file = { name: "", bytes: new Uint8Array() };
+  const file = { name: "", bytes: new Uint8Array(SEGMENT_BYTES) };
   ARCHIVED.set(file, { wal: { ...wal, records: wal.records.filter(({ lsn }) => lsn < toLsn) }, roles });
   return [file];
 }

@@ -190,6 +190,18 @@ export function restartOf({ world }: PgSim, { id }: SimPgNode): ClusterCommand {
   return { type: "task", id, kind: "restart", inPlace: true, atMs: Math.round(world.nowMs) };
 }
 
+/** An operator's request to replace a standby's data directory. */
+export function reinitOf({ world }: PgSim, { id }: SimPgNode, discards = false): ClusterCommand {
+  return {
+    type: "task",
+    id,
+    kind: "reinit",
+    inPlace: false,
+    ...discards && { discards },
+    atMs: Math.round(world.nowMs),
+  };
+}
+
 const FAULTS: readonly (readonly [string, number, Fault])[] = [
   ["kill PostgreSQL", 8, (sim) => {
     const node = victim(sim);

@@ -42,6 +42,8 @@ export interface PgDisk {
   oldestLsn: number;
   /** Whether the WAL has lost its tail. The tables may then have changes that it does not describe. */
   isDamaged: boolean;
+  /** Whether every start fails until a clone replaces the directory. */
+  isCorrupt: boolean;
   /** The LSN of the shutdown checkpoint after a primary's clean shutdown. */
   shutdownLsn: number | null;
   /** The LSN of the last replayed record after a standby's clean shutdown. */
@@ -213,6 +215,12 @@ export interface SimPgNode {
   frozenUntilMs: number;
   diskHungUntilMs: number;
   diskFullUntilMs: number;
+  /** Until when PostgreSQL fails to start for a reason outside its data, such as wrong permissions. */
+  startsFailUntilMs: number;
+  /** Until when sources refuse this node's clones and rewinds, as when they have no free connection. */
+  refusedUntilMs: number;
+  /** How much longer than usual its next clone or rewind takes, and whether that makes progress meanwhile. */
+  slowCopy: { readonly ms: number; readonly isStalled: boolean } | null;
   /** Until when the others can't reach its PostgreSQL, although they reach its agent. */
   portCutUntilMs: number;
   /** How much longer than usual its next start takes. */
@@ -362,6 +370,7 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
       consistentLsn: 0,
       oldestLsn: 0,
       isDamaged: false,
+      isCorrupt: false,
       shutdownLsn: null,
       restartLsn: null,
       wiped: null,
@@ -384,6 +393,9 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
     frozenUntilMs: 0,
     diskHungUntilMs: 0,
     diskFullUntilMs: 0,
+    startsFailUntilMs: 0,
+    refusedUntilMs: 0,
+    slowCopy: null,
     portCutUntilMs: 0,
     slowStartMs: 0,
     readingWalUntilMs: 0,

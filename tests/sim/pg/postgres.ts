@@ -61,6 +61,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
   const nothing = answering(undefined);
   return {
     query: answering([]),
+    lastErrors: answering("terminated by a signal"),
     onConnectionLost: () => {},
     close: nothing,
     keepClosed: nothing,
@@ -95,27 +96,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     },
     serverLog: { rotate: answering(false) },
     upgrade: modelUpgrade(scheduler),
-    data: {
-      whyNotMounted: () => Promise.resolve(null),
-      inspect: () => scheduler.after([0.1, 1], () => inspect(node)),
-      readMark: () => Promise.resolve(disk.mark),
-      writeMark: (mark) => scheduler.act([0.2, 4], () => void (disk.mark = mark)),
-      diskFreeBytes: () => Promise.resolve(sim.world.nowMs < node.diskFullUntilMs ? 0 : FREE_BYTES),
-      listFilledUnlogged: answering([]),
-      dropOld: nothing,
-      clearDropped: nothing,
-      vacate: () =>
-        scheduler.act([1, 5], () => {
-          checkDiscard(sim, node, "deletes");
-          Object.assign(disk, { kind: "empty", wal: { records: [], tail: 0, history: [] }, shutdownLsn: null });
-        }),
-      moveAside: (suffix) =>
-        scheduler.act([1, 5], () => {
-          disk.kind = "empty";
-          disk.wal = { records: [], tail: 0, history: [] };
-          return suffix;
-        }),
-    },
+    data: modelData(scheduler),
     wal: modelWal(scheduler),
     processes: {
       postmaster: () =>
@@ -170,8 +151,34 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     bootstrap: { initialize: () => scheduler.act([50, 400], () => initializeSimData(sim, node)), adopt: notModelled },
     rejoin: {
       clone: (options) => cloneSimData(scheduler, options),
-      rewind: ({ source }) => rewindSimData(scheduler, source.port),
+      rewind: (options) => rewindSimData(scheduler, options),
     },
+  };
+}
+
+function modelData(scheduler: Scheduler): Postgres["data"] {
+  const { sim, node } = scheduler;
+  const { disk } = node;
+  return {
+    whyNotMounted: () => Promise.resolve(null),
+    inspect: () => scheduler.after([0.1, 1], () => inspect(node)),
+    readMark: () => Promise.resolve(disk.mark),
+    writeMark: (mark) => scheduler.act([0.2, 4], () => void (disk.mark = mark)),
+    diskFreeBytes: () => Promise.resolve(sim.world.nowMs < node.diskFullUntilMs ? 0 : FREE_BYTES),
+    listFilledUnlogged: answering([]),
+    dropOld: answering(undefined),
+    clearDropped: answering(undefined),
+    vacate: () =>
+      scheduler.act([1, 5], () => {
+        checkDiscard(sim, node, "deletes");
+        Object.assign(disk, { kind: "empty", wal: { records: [], tail: 0, history: [] }, shutdownLsn: null });
+      }),
+    moveAside: (suffix) =>
+      scheduler.act([1, 5], () => {
+        disk.kind = "empty";
+        disk.wal = { records: [], tail: 0, history: [] };
+        return suffix;
+      }),
   };
 }
 
@@ -370,6 +377,10 @@ class ServerModel {
       throw new InstanceError("unreadable_data", "There is no data to start on");
     }
     if (proc) throw new InstanceError("not_stopped", "Processes are left");
+    if (disk.isCorrupt || this.#sim.world.nowMs < this.#node.startsFailUntilMs) {
+      countSimEvent(this.#sim, "failed starts");
+      throw new InstanceError("start_failed", "PostgreSQL could not open a file");
+    }
     checkVersion(this.#sim, this.#node);
     // Fillers must not be there when a standby starts (R17).
     disk.knownTimeline = timelineOf(disk.wal);
@@ -518,8 +529,8 @@ function endSenders(proc: PgProcess, matches: (stream: SimWalStream) => boolean)
 }
 
 function inspect({ disk, programs }: SimPgNode): DataState {
-  if (disk.marker) return { kind: "unusable", reason: `A ${disk.marker} broke` };
   if (disk.kind === "empty") return { kind: "empty" };
+  if (disk.marker) return { kind: "unusable", isHalfRewound: true, reason: "A rewind did not finish" };
   if (disk.major !== programs) return { kind: "unusable", isOtherVersion: true, reason: "It is of another version" };
   return {
     kind: "present",

@@ -164,6 +164,9 @@ export function healPgSim(sim: PgSim): void {
     node.frozenUntilMs = 0;
     node.diskHungUntilMs = 0;
     node.diskFullUntilMs = 0;
+    node.startsFailUntilMs = 0;
+    node.refusedUntilMs = 0;
+    node.slowCopy = null;
     node.portCutUntilMs = 0;
     if (node.agent) node.agent.lagUntilMs = 0;
     if (node.proc) {

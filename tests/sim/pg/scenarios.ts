@@ -9,6 +9,7 @@ import { LATER_SCENARIOS } from "./scenarios_later.ts";
 import { PLACE_SCENARIOS } from "./scenarios_places.ts";
 import { killServer, startSimServer } from "./server.ts";
 import { timelineOf } from "./wal.ts";
+import { REJOIN_SCENARIOS } from "./scenarios_rejoin.ts";
 
 const THREE: SimTopology = { data: 3, witness: false };
 const TWO: SimTopology = { data: 2, witness: true };
@@ -243,6 +244,7 @@ export const SCENARIOS: readonly SimScenario[] = [
   ...HARDSHIP_SCENARIOS,
   ...PLACE_SCENARIOS,
   ...CLAIM_SCENARIOS,
+  ...REJOIN_SCENARIOS,
 ];
 
 /**

@@ -250,6 +250,50 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     seeds: 1,
   },
   {
+    name: "pg_failed_starts_clone",
+    wrong: "A standby is cloned because it fails to start.",
+    standsFor: "R29",
+    edits: [{
+      file: "pg/policy/plan_following.ts",
+      old: "view.crashLoop && isProvenUnusable(state, active, view, server)",
+      new: "view.crashLoop",
+    }],
+    seeds: 1,
+  },
+  {
+    name: "pg_reinit_awaits_opening",
+    wrong: "A reinit waits for an opening that needs its standby.",
+    standsFor: "R21",
+    edits: [{
+      file: "pg/policy/plan_following.ts",
+      old: 'phase.kind === "open" || cannotStream',
+      new: 'phase.kind === "open"',
+    }],
+    seeds: 1,
+  },
+  {
+    name: "pg_rewind_progress_ignored",
+    wrong: "A rewind that makes progress counts as stalled.",
+    standsFor: "R29",
+    edits: [{
+      file: "pg/agent/jobs.ts",
+      old: 'this.#apply({ kind: "rewind_progressed" })',
+      new: "{}",
+    }],
+    seeds: 1,
+  },
+  {
+    name: "pg_half_rewound_kept",
+    wrong: "A half-rewound directory takes the disk space of its clone.",
+    standsFor: "R4",
+    edits: [{
+      file: "pg/agent/jobs.ts",
+      old: "data.isHalfRewound",
+      new: "false",
+    }],
+    seeds: 1,
+  },
+  {
     name: "pg_seals_before_replay",
     wrong: "The survivor of a forced failover seals before it has taken the archive's WAL.",
     standsFor: "R43",
