@@ -2,6 +2,7 @@ import { backoffMs, delayToNextTick, messageOf, Mutex, pause, Scope, withTimeout
 import { countsForQuorum, currentPrimary, type MemberId, newestGrant, newestRule, primaryId } from "../cluster/mod.ts";
 import {
   type AgentStep,
+  assertStepIsSafe,
   type DataView,
   isSealed,
   isStuck,
@@ -283,6 +284,8 @@ export class Agent {
     const server = this.#server;
     const primary = this.#primary;
     const jobs = this.#jobs;
+    // An earlier step of the same plan may have changed the files since the observation.
+    assertStepIsSafe(ctx.state, { ...view, saved: ctx.saved, rendered: this.#files.rendered }, step);
     switch (step.kind) {
       case "idle":
       case "await_leave":

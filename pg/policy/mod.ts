@@ -6,6 +6,7 @@
  */
 export * from "./choose_winner.ts";
 export * from "./clone_source.ts";
+export * from "./invariants.ts";
 export * from "./decide.ts";
 export * from "./local_copy.ts";
 export * from "./logical_slots.ts";

@@ -18,7 +18,7 @@ import {
 } from "../../../pg/cluster/mod.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
 import { type AgentReport, decide, type DurableState, isStopPrepared } from "../../../pg/policy/mod.ts";
-import { randomBetween, schedule, traceLine } from "../raft/mod.ts";
+import { randomBetween, schedule, traceLine, Violation } from "../raft/mod.ts";
 import { checkSaved } from "./checks_local.ts";
 import { ELECTION_TIMEOUT_MS, proposeSimCommand, readIndex } from "./consensus.ts";
 import { readSimArchive, readSimMemberWal, readSimReplay } from "./copies.ts";
@@ -151,6 +151,12 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
     clock,
     random: { next: () => nextRandom(world.random) },
     log(level, message): void {
+      // The agent survives a failed step, so only its log shows a broken invariant.
+      if (message.includes("Invariant broken")) {
+        schedule(world, 0, () => {
+          throw new Violation(`Node ${id}: ${message}`);
+        });
+      }
       if (level !== "debug") traceLine(world, () => `${id} ${level}: ${message}`);
     },
     onStep: (step) => scheduler.onStep(step),
