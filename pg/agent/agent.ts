@@ -222,8 +222,10 @@ export class Agent {
     const waits = isWaiting(steps[0]) || pauseMs > 0;
     const errors: unknown[] = [];
     const choreErrors: unknown[] = [];
-    const tend = (chore: AgentStep): Promise<unknown> =>
-      this.#execute(chore, view).catch((error) => choreErrors.push(error));
+    const tend = (chore: AgentStep): Promise<unknown> => {
+      ctx.options.onChore?.(chore);
+      return this.#execute(chore, view).catch((error) => choreErrors.push(error));
+    };
     await this.#whileReporting(async () => {
       for (const chore of first) await tend(chore);
       try {

@@ -246,6 +246,8 @@ export interface AgentOptions {
   readonly log: InstanceLog;
   /** Sees each planned step before it runs. The simulator uses it to crash an agent within a step. */
   readonly onStep?: (step: AgentStep) => void;
+  /** Sees each chore before it runs. */
+  readonly onChore?: (chore: AgentStep) => void;
 }
 
 /** The write probe's commits since the agent's start, and how long they took together without the standbys. */

@@ -15,8 +15,13 @@ import { runSearch } from "./search/main.ts";
 /** Each simulator, with its number of seeds for `--ci` and for `--fresh`. */
 const SIMULATORS = [
   { name: "Raft", run: runSimulator, ci: 250, fresh: 3000 },
-  { name: "PostgreSQL", run: runPgSimulator, ci: 80, fresh: 1000 },
-  { name: "Upgrades", run: (args: string[]) => runPgSimulator(["--upgrades", ...args]), ci: 5, fresh: 400 },
+  { name: "PostgreSQL", run: (args: string[]) => runPgSimulator(["--every-step", ...args]), ci: 80, fresh: 1000 },
+  {
+    name: "Upgrades",
+    run: (args: string[]) => runPgSimulator(["--upgrades", "--every-step", ...args]),
+    ci: 5,
+    fresh: 400,
+  },
   { name: "Archive", run: runArchiveSimulator, ci: 40, fresh: 400 },
 ] as const;
 

@@ -4,6 +4,7 @@ import {
   type AgentPorts,
   AgentReports,
   type Machine,
+  type OnStop,
   peerAgentPorts,
   startAgent,
   STATE_FILE,
@@ -72,6 +73,7 @@ export function startSimAgent(sim: PgSim, node: SimPgNode): void {
     step: "idle",
     guards: new Set(),
     isCopying: false,
+    isStopping: false,
     isRemoved: false,
     applied: floor,
     commit: floor,
@@ -114,6 +116,24 @@ export function crashAgent(sim: PgSim, node: SimPgNode): void {
   }
 }
 
+/** Stops an agent as SIGTERM does. Its process exits when the stop has ended, even with an error of PostgreSQL. */
+export function stopSimAgent(sim: PgSim, node: SimPgNode, onStop: OnStop, onExit: () => void): void {
+  const { agent } = node;
+  if (!agent?.running || agent.isStopping) return;
+  const { running } = agent;
+  const scheduler = new Scheduler(sim, node, agent);
+  agent.isStopping = true;
+  scheduler.clock.after(0, async () => {
+    const [result] = await Promise.allSettled([running.stop(onStop)]);
+    scheduler.schedule(0, () => {
+      if (result.status === "rejected" && !(result.reason instanceof InstanceError)) throw result.reason;
+      countSimEvent(sim, "agent stops");
+      crashAgent(sim, node);
+      onExit();
+    });
+  });
+}
+
 function optionsOf(scheduler: Scheduler): AgentOptions {
   const { sim: { world, places }, node: { id }, clock } = scheduler;
   return {
@@ -135,7 +155,7 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
     },
     parameters: new Map(),
     hba: [],
-    adopt: false,
+    adopt: scheduler.sim.adopts,
     firstContent: () =>
       Promise.resolve({
         locale: null,
@@ -160,6 +180,7 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
       if (level !== "debug") traceLine(world, () => `${id} ${level}: ${message}`);
     },
     onStep: (step) => scheduler.onStep(step),
+    onChore: ({ kind }) => countSimEvent(scheduler.sim, `step: ${kind}`),
   };
 }
 

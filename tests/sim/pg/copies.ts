@@ -110,6 +110,10 @@ export function cloneSimData(
     await transfer(scheduler, options);
     const content = await scheduler.act([50, 700], () => {
       reachSource(scheduler, port, server);
+      if (sim.cloneFailure > 0 && chance(sim.world, sim.cloneFailure)) {
+        countSimEvent(sim, "failed clones");
+        throw new InstanceError("command_failed", "pg_basebackup gave up");
+      }
       return contentOf(source);
     });
     await beforeReplacing?.();

@@ -1,13 +1,15 @@
-import { type ClusterCommand, NO_TAGS, zoneSidesOf } from "../../../pg/cluster/mod.ts";
+import { type ClusterCommand, findInArchive, NO_TAGS, zoneSidesOf } from "../../../pg/cluster/mod.ts";
 import { chance, pickRandom, randomBetween, schedule, traceLine } from "../raft/mod.ts";
-import { crashAgent, startSimAgent } from "./agent.ts";
+import { crashAgent, startSimAgent, stopSimAgent } from "./agent.ts";
 import { electSimLeader, proposeSimCommand } from "./consensus.ts";
 import { lockCatalog } from "./locks.ts";
 import { setPgLinkCut } from "./net.ts";
 import { committedState, countSimEvent, hasWholeCopy, type PgSim, type SimPgNode } from "./node.ts";
 import { killServer, orphanServer, promoteSimServer, shutDownSimServer, startSimServer } from "./server.ts";
 import { cancelWaits } from "./waits.ts";
-import { simWalEnd, truncateWal } from "./wal.ts";
+import { appendRecord, copyWal, simWalEnd, timelineOf, truncateWal } from "./wal.ts";
+import { endReceiver } from "./streaming.ts";
+import { writeProbe } from "./commit.ts";
 
 /** The steps during which an agent can be crashed. */
 const STEP_KINDS = [
@@ -32,6 +34,7 @@ const STEP_KINDS = [
   "stop",
   "unblock_replay",
   "fetch_wal",
+  "replay_archive",
   "propose",
 ];
 
@@ -202,6 +205,54 @@ export function reinitOf({ world }: PgSim, { id }: SimPgNode, discards = false):
   };
 }
 
+/** The primary dies with WAL that only the archive has, and an operator forces a failover that replays it (R43). */
+function forceFailoverWithArchive(sim: PgSim): void {
+  const primary = grantedSimPrimary(sim);
+  if (!sim.hasArchive || !primary?.proc || !isFullyReplicated(sim)) return;
+  const { epoch } = primary.proc;
+  writeProbe(sim, primary, primary.proc);
+  killNode(sim, primary);
+  reviveLater(sim, primary);
+  const { wal, roles } = primary.disk;
+  sim.archived = { wal: copyWal(wal), roles };
+  const reach = {
+    history: wal.history.map(({ timeline, lsn }) => ({ timeline, beginLsn: lsn })),
+    stretches: [{ startLsn: 0, endLsn: simWalEnd(wal), atMs: 0 }],
+    timeline: timelineOf(wal),
+  };
+  const survivors = dataNodes(sim).filter(({ agent }) => agent).map(({ id, disk }) => ({
+    id,
+    position: { epoch, lsn: simWalEnd(disk.wal) },
+  }));
+  const archive = findInArchive(committedState(sim), { ok: true, value: reach }, survivors, {
+    target: null,
+    skipArchive: false,
+  });
+  if ("refusal" in archive) return;
+  const forceWhenSealing = (): void => {
+    if (!sim.running) return;
+    if (committedState(sim).phase.kind === "open") return schedule(sim.world, 2, forceWhenSealing);
+    proposeAsOperator(sim, { type: "force", epoch: epoch + 1, target: null, archive, atMs: 0 });
+  };
+  forceWhenSealing();
+}
+
+/** All nodes lose power. The primary's disk loses a record that one standby has, and that standby returns last (R38). */
+function loseSentWal(sim: PgSim): void {
+  const primary = grantedSimPrimary(sim);
+  const standby = anyData(sim);
+  if (!primary?.proc || !standby?.proc?.receiver || !isFullyReplicated(sim)) return;
+  const { wal } = primary.disk;
+  const count = wal.records.length;
+  writeProbe(sim, primary, primary.proc);
+  for (const record of wal.records.slice(standby.disk.wal.records.length)) appendRecord(standby.disk.wal, record);
+  for (const node of sim.nodes.values()) {
+    killNode(sim, node);
+    schedule(sim.world, randomBetween(sim.world, 5, node === standby ? 15_000 : 300), () => startSimAgent(sim, node));
+  }
+  truncateWal(wal, count);
+}
+
 const FAULTS: readonly (readonly [string, number, Fault])[] = [
   ["kill PostgreSQL", 8, (sim) => {
     const node = victim(sim);
@@ -224,6 +275,50 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
     if (!node?.agent) return;
     crashAgent(sim, node);
     reviveLater(sim, node);
+  }],
+  ["stop agent", 8, (sim) => {
+    const node = victim(sim);
+    if (node) stopSimAgent(sim, node, chance(sim.world, 0.5) ? "keep" : "stop", () => reviveLater(sim, node));
+  }],
+  ["reinit", 5, (sim) => {
+    const node = anyData(sim);
+    if (!node || !isFullyReplicated(sim)) return;
+    proposeAsOperator(sim, reinitOf(sim, node, chance(sim.world, 0.3)));
+    // A restart cancels the reinit.
+    if (chance(sim.world, 0.3)) {
+      schedule(sim.world, randomBetween(sim.world, 10, 1000), () => proposeAsOperator(sim, restartOf(sim, node)));
+    }
+  }],
+  ["failing starts", 3, (sim) => {
+    const node = victim(sim);
+    if (!node) return;
+    node.startsFailUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, 8000);
+    killServer(sim, node);
+  }],
+  ["refused clones and rewinds", 4, (sim) => {
+    const node = victim(sim);
+    if (node) node.refusedUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, 15_000);
+  }],
+  ["slow clone or rewind", 3, (sim) => {
+    const node = victim(sim);
+    if (node) node.slowCopy = { ms: randomBetween(sim.world, 1000, 15_000), isStalled: chance(sim.world, 0.5) };
+  }],
+  ["forced failover with the archive", 2, forceFailoverWithArchive],
+  ["lost WAL", 2, loseSentWal],
+  ["paused replay", 2, (sim) => {
+    const { proc } = anyData(sim) ?? {};
+    if (proc?.mode === "standby") proc.isReplayPaused = true;
+  }],
+  ["invalid WAL", 2, (sim) => {
+    const node = anyData(sim);
+    if (!node?.proc?.receiver) return;
+    endReceiver(sim, node.proc.receiver);
+    node.proc.hasInvalidWal = true;
+    node.proc.receivedLsn = simWalEnd(node.disk.wal) + 1;
+  }],
+  ["changed setting", 1, (sim) => {
+    const { proc } = anyData(sim) ?? {};
+    if (proc) proc.hasDrift = true;
   }],
   ["kill node", 10, (sim) => {
     const node = victim(sim);

@@ -4,6 +4,7 @@
  * - `--seeds 200` runs many seeds, `--from N` the first of them
  * - `--seed N` replays one, with a readable trace
  * - `--until-failure` ends at the first seed that fails
+ * - `--every-step` fails unless the seeds reach every kind of step of the agent
  * - `--upgrades` takes the seeds or scenarios in which an operator upgrades
  * - `--scenarios` runs the scripted scenarios for the rules in docs/internals/rules.md
  * - `--first R12,T3` begins with the scenarios of those rules and traps
@@ -17,6 +18,7 @@ import { simulatePg } from "./run.ts";
 import type { SimScenario } from "./scenario_cluster.ts";
 import { runScenario, SCENARIOS } from "./scenarios.ts";
 import { UPGRADE_SCENARIOS } from "./scenarios_upgrade.ts";
+import { unreachedSteps } from "./coverage.ts";
 
 const DEFAULT_SEEDS = 200;
 
@@ -38,9 +40,10 @@ export interface PgSeeds {
   readonly seeds: number;
   readonly untilFailure: boolean;
   readonly upgrades: boolean;
+  readonly everyStep: boolean;
 }
 
-/** Runs seeds and prints what they did; returns how many failed. */
+/** Runs seeds and prints what they did; returns the number of failures. */
 async function runPgSeeds(options: PgSeeds): Promise<number> {
   const { from, seeds, untilFailure, upgrades } = options;
   const totals: Totals = { runs: 0, failed: 0, simulatedMs: 0, events: 0, counts: new Map() };
@@ -52,7 +55,11 @@ async function runPgSeeds(options: PgSeeds): Promise<number> {
     }
   }
   printTotals(totals);
-  return totals.failed;
+  const unreached = options.everyStep ? unreachedSteps(totals.counts, upgrades ? "upgrades" : "faults") : [];
+  if (unreached.length > 0) {
+    print(`No seed reached these steps: ${unreached.join(", ")}. Add a fault that leads to each`);
+  }
+  return totals.failed + unreached.length;
 }
 
 async function runOne(seed: number, upgrades: boolean, totals: Totals): Promise<boolean> {
@@ -123,7 +130,7 @@ async function playScenarios(scenarios: readonly SimScenario[], untilFailure: bo
 export async function runPgSimulator(args: string[]): Promise<number> {
   const flags = parseArgs(args, {
     string: ["seed", "seeds", "from", "first"],
-    boolean: ["pg", "until-failure", "scenarios", "upgrades"],
+    boolean: ["pg", "until-failure", "scenarios", "upgrades", "every-step"],
     unknown: rejectUnknownOption,
   });
   const upgrades = flags.upgrades === true;
@@ -139,6 +146,7 @@ export async function runPgSimulator(args: string[]): Promise<number> {
     from: parseIntegerOption("from", flags.from, 1),
     seeds: parseIntegerOption("seeds", flags.seeds, DEFAULT_SEEDS),
     untilFailure: flags["until-failure"] === true,
+    everyStep: flags["every-step"] === true,
     upgrades,
   });
   return failed === 0 ? 0 : 1;

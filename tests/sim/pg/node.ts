@@ -142,6 +142,12 @@ export interface PgProcess {
   replayHeldUntilMs: number;
   /** Whether a query blocks replay, for as long as its session lasts. */
   isReplayBlocked: boolean;
+  /** Whether somebody has called pg_wal_replay_pause(). */
+  isReplayPaused: boolean;
+  /** Whether it has received invalid WAL, after which it asks for no stream. */
+  hasInvalidWal: boolean;
+  /** Whether somebody has changed a setting that the agent owns, since the agent last wrote its files. */
+  hasDrift: boolean;
   /** When the standby last had WAL to replay before it could ask for a stream. */
   replayingAtMs: number;
   receiver: SimWalStream | null;
@@ -177,6 +183,7 @@ export interface SimAgent {
   readonly guards: Set<GuardOptions>;
   /** Whether a clone, a rewind or an upgrade works in the data directory. */
   isCopying: boolean;
+  isStopping: boolean;
   isRemoved: boolean;
   /** When it last heard a leader. */
   leaderAtMs: number;
@@ -306,6 +313,10 @@ export interface PgSim {
   running: boolean;
   /** The probability that a rewind fails midway. */
   rewindFailure: number;
+  /** The same for a clone. */
+  cloneFailure: number;
+  /** Whether the cluster adopts an existing database of node 1. */
+  adopts: boolean;
   /** Whether recycled WAL can be had from an archive. */
   hasArchive: boolean;
   /** What a forced attempt can replay (R43). */

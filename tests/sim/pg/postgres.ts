@@ -60,7 +60,10 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
   const server = new ServerModel(scheduler);
   const nothing = answering(undefined);
   return {
-    query: answering([]),
+    async query(sql): Promise<never[]> {
+      if (sql.includes("pg_wal_replay_resume")) await server.run((proc) => proc.isReplayPaused = false);
+      return [];
+    },
     lastErrors: answering("terminated by a signal"),
     onConnectionLost: () => {},
     close: nothing,
@@ -148,7 +151,10 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
           return [];
         }),
     },
-    bootstrap: { initialize: () => scheduler.act([50, 400], () => initializeSimData(sim, node)), adopt: notModelled },
+    bootstrap: {
+      initialize: () => scheduler.act([50, 400], () => initializeSimData(sim, node)),
+      adopt: () => scheduler.act([50, 400], () => {}),
+    },
     rejoin: {
       clone: (options) => cloneSimData(scheduler, options),
       rewind: (options) => rewindSimData(scheduler, options),
@@ -191,6 +197,7 @@ function modelFiles(scheduler: Scheduler): Postgres["files"] {
         disk.conninfo = upstream && { upstream: upstream.port, name: upstream.applicationName };
         disk.hbaOpen = hba === "open";
         disk.syncList = synchronousStandbyNames;
+        if (scheduler.node.proc) scheduler.node.proc.hasDrift = false;
         return former !== JSON.stringify([disk.conninfo, disk.hbaOpen, disk.syncList]);
       }),
     configure: answering(false),
@@ -573,7 +580,7 @@ function observe({ world }: PgSim, node: SimPgNode, proc: PgProcess): ServerObse
     startupWaits: false,
     startupPid: null,
     isReplayBlocked: isReplayBlocked(node, proc),
-    replayPaused: false,
+    replayPaused: inRecovery && proc.isReplayPaused,
     replication: senders.map(({ name, flushLsn }) => ({ name, state: "streaming", flushLsn, replayLsn: null, pid: 0 })),
     replicationRoles: roles,
     replicationUsers: senders.map(({ standby }) => roleName(standby.id)),
@@ -581,7 +588,7 @@ function observe({ world }: PgSim, node: SimPgNode, proc: PgProcess): ServerObse
     syncWaiters: proc.waiters.length,
     unsafeSubscriptions: [],
     settings: new Map([["primary_conninfo", proc.conninfo?.name ?? ""]]),
-    drift: [],
+    drift: proc.hasDrift ? [{ name: "hot_standby_feedback", expected: "on", actual: "off" }] : [],
     systemId,
     version: `${node.disk.major}.10`,
     loadedAt: "",

@@ -22,11 +22,20 @@ import { startSimAgent } from "./agent.ts";
 import { createPgChecks } from "./checks.ts";
 import { startPgSimClients } from "./clients.ts";
 import { createConsensus, superviseElections } from "./consensus.ts";
-import { grantedSimPrimary, isFullyReplicated, isInAnySyncRule, proposeAsOperator, startFaults } from "./faults.ts";
+import {
+  grantedSimPrimary,
+  isFullyReplicated,
+  isInAnySyncRule,
+  proposeAsOperator,
+  reinitOf,
+  startFaults,
+} from "./faults.ts";
 import { createNet, healNet } from "./net.ts";
 import { committedState, countSimEvent, createSimPgNode, type PgSim, type SimPgNode } from "./node.ts";
 import { losePrimary } from "./primary_loss.ts";
 import { endSimUpgrade, isOnOneVersion, startUpgrades } from "./upgrade_operator.ts";
+import { present } from "../../../base/mod.ts";
+import { initializeSimData } from "./copies.ts";
 
 /** Options of {@linkcode simulatePg}. */
 export interface PgSimOptions {
@@ -103,6 +112,8 @@ export function createPgSim(
     hasWokenAgent: false,
     running: true,
     rewindFailure: 1 / 6,
+    cloneFailure: 0,
+    adopts: false,
     hasArchive: seed % 2 === 0,
     archived: null,
     statesUntilMs: new Map(),
@@ -125,6 +136,9 @@ export async function simulatePg(options: PgSimOptions): Promise<PgSimReport> {
   const { seed, faultsMs = FAULTS_MS, trace = null } = options;
   const sim = createPgSim(seed, null, trace);
   const { world } = sim;
+  sim.cloneFailure = 1 / 6;
+  sim.adopts = chance(world, 0.1);
+  if (sim.adopts) initializeSimData(sim, present(sim.nodes.get(1), "node 1"));
   startPgSimClients(sim, 3 + Math.floor(randomBetween(world, 0, 4)));
   if (chance(world, 0.8)) await runUntil(sim, 8000, () => isFullyReplicated(sim));
   if (options.upgrades) startUpgrades(sim);
@@ -157,6 +171,7 @@ export function healPgSim(sim: PgSim): void {
   traceLine(sim.world, () => "== the faults end");
   const { world, net, nodes, consensus } = sim;
   sim.crashPoint = null;
+  sim.cloneFailure = 0;
   const healedAtMs = world.nowMs;
   healNet(net);
   sim.statesUntilMs.clear();
@@ -172,6 +187,8 @@ export function healPgSim(sim: PgSim): void {
     if (node.proc) {
       node.proc.postmasterFrozenUntilMs = 0;
       node.proc.replayHeldUntilMs = 0;
+      node.proc.isReplayPaused = false;
+      node.proc.hasInvalidWal = false;
       node.proc.checkpointerStalledUntilMs = 0;
     }
   }
@@ -179,6 +196,11 @@ export function healPgSim(sim: PgSim): void {
     const state = committedState(sim);
     for (const node of nodes.values()) {
       startSimAgent(sim, node);
+      // The operator follows the advice of status.
+      const trouble = node.agent?.reports.report(node.id)?.trouble?.kind;
+      if (trouble === "holds_lost_wal" && state.members.get(node.id)?.task?.outcome !== null) {
+        proposeAsOperator(sim, reinitOf(sim, node));
+      }
       // A leaving member finishes leaving, then rejoins as a new member.
       if (!state.members.get(node.id)?.leaving) consensus.members.add(node.id);
       else if (!isInAnySyncRule(sim, node.id)) {

@@ -111,6 +111,7 @@ export class Scheduler {
   /** Notes the step that the agent has planned. A job goes on while the agent's loop waits. */
   onStep(step: AgentStep): void {
     const { sim, node, agent } = this;
+    countSimEvent(sim, `step: ${step.kind}`);
     const isJob = agent.step === "clone" || agent.step === "rewind" || agent.step === "upgrade_work";
     if (isJob && isWaiting(step)) return;
     if (!isWaiting(step)) traceLine(sim.world, () => `${node.id} ${JSON.stringify(step).slice(0, 160)}`);

@@ -39,6 +39,9 @@ export function startSimServer(sim: PgSim, node: SimPgNode, isWarm = false): PgP
     replayed: Math.floor(disk.wal.records.length * randomBetween(world, 0.6, 1)),
     replayHeldUntilMs: 0,
     isReplayBlocked: false,
+    isReplayPaused: false,
+    hasInvalidWal: false,
+    hasDrift: false,
     replayingAtMs: world.nowMs,
     receiver: null,
     retryAtMs: 0,
@@ -96,6 +99,7 @@ function replay({ world }: PgSim, { disk }: SimPgNode, proc: PgProcess): void {
     proc.replayingAtMs = world.nowMs;
   }
   if (world.nowMs < proc.replayHeldUntilMs || proc.isReplayBlocked) return;
+  if (proc.isReplayPaused && !proc.promoting) return;
   const left = disk.wal.records.length - proc.replayed;
   const whole = chance(world, 0.7);
   proc.replayed += whole ? left : Math.floor(left * randomBetween(world, 0, 1));

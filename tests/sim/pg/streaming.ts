@@ -32,7 +32,7 @@ export function tryConnect(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   const { conninfo } = proc;
   const { wal } = node.disk;
   // The startup process requests streaming only after it has replayed all local WAL.
-  if (!conninfo || proc.mode === "primary" || proc.promoting) return;
+  if (!conninfo || proc.mode === "primary" || proc.promoting || proc.hasInvalidWal) return;
   // Files that name no upstream have no password, so a walreceiver that starts later can't log in (R12).
   if (node.disk.conninfo === null || world.nowMs < proc.retryAtMs) return;
   if (proc.replayed < wal.records.length) return;
