@@ -337,15 +337,16 @@ export class ServerControl {
     await waker.sleep(isLong ? REPLAY_POLL_MS.long : REPLAY_POLL_MS.short);
   }
 
-  /** Starts a guard that stops PostgreSQL if the agent dies and is not replaced in time (R8). */
+  /** Starts a guard that stops this primary if the agent dies and is not replaced in time (R8). */
   async holdGuard(): Promise<void> {
     const { pg, state: { members }, deadlines: { agentGraceMs: graceMs } } = this.#ctx;
     const isAlone = members.size === 1;
-    const wanted = JSON.stringify({ graceMs, isAlone });
-    if (this.#guardWanted === wanted) return;
+    const postmaster = await pg.processes.postmaster();
+    const wanted = JSON.stringify({ postmaster, graceMs, isAlone });
+    if (postmaster === null || this.#guardWanted === wanted) return;
     // Start the new guard before releasing the old one.
     const former = this.#guard;
-    this.#guard = await pg.processes.startGuard({ graceMs });
+    this.#guard = await pg.processes.startGuard({ postmaster, graceMs });
     await former?.release();
     // No other member could be granted (R39). The guard was started only to dismiss that of an earlier agent.
     if (isAlone) await this.releaseGuard();

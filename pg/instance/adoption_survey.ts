@@ -1,10 +1,10 @@
 /** The last check before pgraft takes a stopped database over. */
 import { join } from "node:path";
-import { currentUserAndGroup, pathExists, pidsIn, readTextFileIfExists } from "../../base/mod.ts";
+import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../base/mod.ts";
 import { showSetting } from "./checks.ts";
 import { dataDirParentProblem, inspectDataDir, type InstanceOptions, type PresentData } from "./data_dir.ts";
 import { OWNED_FILE_MARK } from "./hba.ts";
-import { lastLines } from "./processes.ts";
+import { lastLines, postgresPidsIn } from "./processes.ts";
 
 /** Settings that stop recovery before the end of WAL. */
 const TARGETS = ["", "_lsn", "_name", "_time", "_xid"].map((kind) => `recovery_target${kind}`);
@@ -41,7 +41,7 @@ async function ownerProblem(dataDir: string): Promise<string | null> {
 }
 
 function runningProblem(dataDir: string): string | null {
-  const [pid] = pidsIn(dataDir);
+  const [pid] = postgresPidsIn(dataDir);
   return pid
     ? `PostgreSQL runs in "${dataDir}" (process ${pid}): stop it in order, with pg_ctl stop -m fast or its service, and see to it that nothing starts it again`
     : null;

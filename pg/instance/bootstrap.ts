@@ -9,7 +9,6 @@ import {
   nullIfClosed,
   pathExists,
   pause,
-  pidsIn,
   quoteIdentifier,
   quoteLiteral,
   readTextFileIfExists,
@@ -27,7 +26,15 @@ import { makePrivate, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { groupStatements, QUIET_SETTINGS } from "./logins.ts";
 import { type Processes, socketIn } from "./postmaster.ts";
-import { CLOCK, commandFailed, runCommand, settingFlags, settleWithin, type SubprocessResult } from "./processes.ts";
+import {
+  CLOCK,
+  commandFailed,
+  postgresPidsIn,
+  runCommand,
+  settingFlags,
+  settleWithin,
+  type SubprocessResult,
+} from "./processes.ts";
 import { fixedSettings } from "./settings.ts";
 import type { Wal } from "./wal.ts";
 
@@ -257,7 +264,7 @@ export class Bootstrap {
 
   /** Why the data is not a stopped standby that has replayed a primary's WAL exactly to its end; null if it is. */
   async whyNotAt(end: ShutdownCheckpoint): Promise<string | null> {
-    const [pid] = pidsIn(this.data.path);
+    const [pid] = postgresPidsIn(this.data.path);
     if (pid !== undefined) return `process ${pid} works in it`;
     const data = await this.data.inspect();
     if (data.kind === "empty") return "it is empty";

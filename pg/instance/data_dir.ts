@@ -9,7 +9,6 @@ import {
   messageOf,
   nullIfMissing,
   pathExists,
-  pidsIn,
   readTextFileIfExists,
   removeIfThere,
   syncPath,
@@ -23,6 +22,7 @@ import {
   type CommandOptions,
   killProcessesIn,
   MAX_OUTPUT_CHARS,
+  postgresPidsIn,
   runCommand,
   settleWithin,
   type SubprocessResult,
@@ -262,7 +262,7 @@ export class DataDir {
 
   /** Throws if any process runs in the data directory. */
   requireStopped(what: string): void {
-    const { length } = pidsIn(this.path);
+    const { length } = postgresPidsIn(this.path);
     if (length > 0) {
       throw new InstanceError(
         "not_stopped",

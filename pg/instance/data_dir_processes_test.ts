@@ -7,7 +7,7 @@ interface Sleeper extends AsyncDisposable {
 }
 
 function sleepIn(directory: string): Sleeper {
-  const child = new Deno.Command("sleep", {
+  const child = new Deno.Command(`${directory}/postgres`, {
     args: ["600"],
     cwd: directory,
     stdin: "null",
@@ -34,6 +34,7 @@ function sleepIn(directory: string): Sleeper {
 Deno.test("the data directory's processes are found and killed, and later ones too (R23)", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-occupants-" });
   try {
+    await Deno.symlink("/bin/sleep", `${root}/postgres`);
     const occupants = new Occupants(root);
     assertEquals(occupants.isAny(), false);
     await using first = sleepIn(root);
@@ -53,10 +54,11 @@ Deno.test("the data directory's processes are found and killed, and later ones t
 
 Deno.test("no process that is killed sees another one die (T40)", async () => {
   const root = await Deno.realPath(await Deno.makeTempDir());
+  await Deno.symlink("/bin/sh", `${root}/postgres`);
   // As in PostgreSQL, each child has a session of its own, and watches a pipe that only the parent holds.
-  const child = "setsid sh -c 'echo; read line; : >noticed' <pipe 3>&- &";
+  const child = "setsid ./postgres -c 'echo; read line; : >noticed' <pipe 3>&- &";
   const count = 40;
-  const parent = new Deno.Command("sh", {
+  const parent = new Deno.Command(`${root}/postgres`, {
     args: ["-c", `mkfifo pipe; exec 3<>pipe; ${child.repeat(count)} wait`],
     cwd: root,
     stdout: "piped",
@@ -69,6 +71,6 @@ Deno.test("no process that is killed sees another one die (T40)", async () => {
   const occupants = new Occupants(root);
   assertEquals(await holdsWithin(KILL_TIMEOUT_MS, () => !occupants.kill()), true);
   await parent.status;
-  assertEquals((await Array.fromAsync(Deno.readDir(root))).map(({ name }) => name), ["pipe"]);
+  assertEquals((await Array.fromAsync(Deno.readDir(root))).map(({ name }) => name).sort(), ["pipe", "postgres"]);
   await Deno.remove(root, { recursive: true });
 });

@@ -171,7 +171,7 @@ async function findWalEnd({ wal }: Instance): Promise<FoundWalEnd> {
  */
 export async function ejectCopy(instance: Instance, options: EjectionOptions): Promise<void> {
   const { data, files } = instance;
-  // The guard of a killed agent would stop any server in the directory, unless it finds another token (R8).
+  // The guard of a killed agent would interrupt the clean shutdown, unless it finds another token (R8).
   await writeDurably(join(data.runDir, GUARD_TAKEOVER_FILE), `${RECOVERY_NAME}\n`);
   await instance.stop("fast");
   await files.prepare();

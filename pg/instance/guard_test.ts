@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
+import { cwdOf, present } from "../../base/mod.ts";
 import {
   type InstanceKit,
   LIMIT_MS,
@@ -7,8 +8,8 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { GUARD_TAKEOVER_FILE } from "./postmaster.ts";
-import { titleOf } from "./processes.ts";
+import { GUARD_TAKEOVER_FILE, type Postmaster } from "./postmaster.ts";
+import { helpersAmong, listTitles, titleOf } from "./processes.ts";
 
 const GRACE_MS = 300;
 
@@ -19,7 +20,7 @@ const options = JSON.parse(Deno.args[1]);
 const instance = await createInstance({
   ...options, parameters: new Map(), hbaRules: [], log: () => {},
 });
-await instance.processes.startGuard({ graceMs: ${GRACE_MS} });
+await instance.processes.startGuard({ graceMs: ${GRACE_MS}, postmaster: await instance.processes.postmaster() });
 Deno.stdout.writeSync(new TextEncoder().encode("guarded"));
 setInterval(() => {}, 1000);
 `;
@@ -45,6 +46,19 @@ async function started(kit: InstanceKit): Promise<TestInstance> {
   await made.instance.files.render(STANDALONE);
   await made.instance.start();
   return made;
+}
+
+async function postmasterOf(made: TestInstance): Promise<Postmaster> {
+  return present(await made.instance.processes.postmaster(), "a postmaster");
+}
+
+/** Runs a program called `name` in the data directory, and deletes its file as a package upgrade does. */
+async function runInDataDir(kit: InstanceKit, made: TestInstance, name: string): Promise<Deno.ChildProcess> {
+  const path = `${kit.root}/${name}`;
+  await Deno.copyFile("/bin/sleep", path);
+  const child = new Deno.Command(path, { args: ["600"], cwd: made.dataDir }).spawn();
+  await Deno.remove(path);
+  return child;
 }
 
 function guards(made: TestInstance): number {
@@ -86,7 +100,7 @@ Deno.test("a guard that was taken over leaves PostgreSQL alone (R8)", () =>
   withKit(async (kit) => {
     const made = await started(kit);
     const agent = await startAgent(kit, made);
-    const guard = await made.instance.processes.startGuard({ graceMs: LIMIT_MS });
+    const guard = await made.instance.processes.startGuard({ graceMs: LIMIT_MS, postmaster: await postmasterOf(made) });
     assertEquals(guards(made), 2);
     await kill(agent);
     await untilInstance("the former guard is gone", () => guards(made) === 1);
@@ -101,18 +115,59 @@ Deno.test("a guard whose token can't be written exits and leaves PostgreSQL runn
     const made = await started(kit);
     const { processes, data } = made.instance;
     await Deno.mkdir(`${data.runDir}/${GUARD_TAKEOVER_FILE}`);
-    await assertRejects(() => processes.startGuard({ graceMs: GRACE_MS }));
+    const postmaster = await postmasterOf(made);
+    await assertRejects(() => processes.startGuard({ graceMs: GRACE_MS, postmaster }));
     await untilInstance("the guard is gone", () => guards(made) === 0 || !processes.isOccupied());
     assert(processes.isOccupied(), "PostgreSQL was stopped");
   }));
 
-Deno.test("the guard of a dead agent leaves alone what the next agent has started (R8)", () =>
+Deno.test("the guard does not stop a later server in the same data directory (R8)", () =>
   withKit(async (kit) => {
     const made = await started(kit);
     const agent = await startAgent(kit, made);
+    const tokenFile = `${made.instance.data.runDir}/${GUARD_TAKEOVER_FILE}`;
+    const token = await Deno.readTextFile(tokenFile);
     await made.instance.processes.killAll();
     await made.instance.start();
+    // The token is unchanged if the guard's own agent has restarted the server.
+    await Deno.writeTextFile(tokenFile, token);
     await kill(agent);
     await untilInstance("the guard is gone", () => guards(made) === 0);
     assert(made.instance.processes.isOccupied(), "PostgreSQL was stopped");
+  }));
+
+Deno.test("the guard kills the children of its dead postmaster, and no other program (R8)", () =>
+  withKit(async (kit) => {
+    const made = await started(kit);
+    const agent = await startAgent(kit, made);
+    await using shell = await runInDataDir(kit, made, "bash");
+    const orphan = present(helpersAmong(listTitles(made.dataDir), "startup")[0], "the startup process");
+    Deno.kill(orphan.pid, "SIGSTOP");
+    Deno.kill((await postmasterOf(made)).pid, "SIGKILL");
+    await kill(agent);
+    await untilInstance("the guard is gone", () => guards(made) === 0);
+    assertEquals([cwdOf(orphan.pid), cwdOf(shell.pid)], [null, made.dataDir]);
+  }));
+
+Deno.test("other programs in the data directory survive a stop and do not block a start (R23)", () =>
+  withKit(async (kit) => {
+    const made = await started(kit);
+    await using shell = await runInDataDir(kit, made, "bash");
+    await using client = await runInDataDir(kit, made, "psql");
+    await made.instance.stop("fast");
+    await made.instance.processes.killAll();
+    made.instance.data.requireStopped("rewind");
+    await made.instance.start();
+    assertEquals([cwdOf(shell.pid), cwdOf(client.pid)], [made.dataDir, made.dataDir]);
+  }));
+
+Deno.test("a stop kills postgres and pg_rewind even if their binaries were replaced (R23)", () =>
+  withKit(async (kit) => {
+    const made = await kit.initialized("a");
+    for (const name of ["postgres", "pg_rewind"]) {
+      await using orphan = await runInDataDir(kit, made, name);
+      assert(made.instance.processes.isOccupied(), name);
+      await made.instance.stop("immediate");
+      assertEquals((await orphan.status).signal, "SIGKILL");
+    }
   }));

@@ -36,6 +36,7 @@ import {
   holdsWithin,
   listTitles,
   pollFor,
+  postgresPidsIn,
   runCommand,
   settingFlags,
   type Timeout,
@@ -70,7 +71,7 @@ const SENDER_END_MS = 2000;
 const SENDER_SIGNAL_MS = 100;
 const SHUTDOWN_PROCESS =
   /: (checkpointer|background writer|walwriter|archiver|logger|io worker|walsummarizer|stats collector|startup|walreceiver)\b/;
-/** How long a running `archive_command`, or another process in the directory, may continue after the shutdown. */
+/** How long a running `archive_command`, or another child of the postmaster, may continue after the shutdown. */
 const COMMAND_GRACE_MS = 250;
 /** If a reload takes longer than this, the files are checked for bad lines. */
 const ASK_AFTER_MS = 100;
@@ -264,7 +265,7 @@ export class Instance {
         `PostgreSQL already runs in "${data.path}" as process ${postmaster.pid}: stop it first, or adopt it`,
       );
     }
-    const left = pidsIn(data.path);
+    const left = postgresPidsIn(data.path);
     if (left.length > 0) {
       throw new InstanceError(
         "not_stopped",
@@ -673,7 +674,7 @@ async function whyCannotListen({ options: { listen }, socketDirs }: DataDir): Pr
 }
 
 function pidsTitled({ path, options }: DataDir, kind: string): number[] {
-  return pidsIn(path).filter((pid) => titleOf(pid).startsWith(`postgres: ${options.clusterName}: ${kind}`));
+  return postgresPidsIn(path).filter((pid) => titleOf(pid).startsWith(`postgres: ${options.clusterName}: ${kind}`));
 }
 
 /** Keeps PostgreSQL's archiver from starting another command. Returns its process; null if there is none. */
@@ -710,12 +711,8 @@ async function endSuspendedArchiver(data: DataDir, pid: number, timeoutMs: numbe
     const hasCrashed = pidsTitled(data, "checkpointer").length === 0;
     return (isDown || hasCrashed) && pidsTitled(data, "walsender").length === 0;
   }, ARCHIVER_POLL_MS);
-  // Any other title means that a command is running.
-  await holdsWithin(
-    COMMAND_GRACE_MS,
-    () => listTitles(data.path).every(({ title }) => /^postgres: |^\S*postgres -D /.test(title)),
-    ARCHIVER_POLL_MS,
-  );
+  const isCommand = (other: number): boolean => other !== pid && readProcessStat(other)?.session === pid;
+  await holdsWithin(COMMAND_GRACE_MS, () => !pidsIn(data.path).some(isCommand), ARCHIVER_POLL_MS);
   // The archiver leads the process group of its command.
-  if (pidsIn(data.path).includes(pid)) sendSignal(-pid, "SIGKILL");
+  if (postgresPidsIn(data.path).includes(pid)) sendSignal(-pid, "SIGKILL");
 }

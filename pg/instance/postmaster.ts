@@ -1,13 +1,11 @@
 import { join } from "node:path";
 import {
-  cwdOf,
   inOwnSession,
   messageOf,
   Mutex,
   nullIfClosed,
   nullIfMissing,
   pathExists,
-  pidsIn,
   readCpuWaitMs,
   readProcessStat,
   readTextFileIfExists,
@@ -23,9 +21,12 @@ import {
   childEnvironment,
   feed,
   holdsWithin,
+  isPostgresIn,
   KILL_TIMEOUT_MS,
   lastLines,
   Occupants,
+  postgresPidsIn,
+  SERVER_PROGRAMS,
   settleWithin,
 } from "./processes.ts";
 import type { Wal } from "./wal.ts";
@@ -48,31 +49,36 @@ const GUARD_TOKEN = crypto.randomUUID();
 
 /**
  * Blocks on stdin, which closes when the agent dies. Unless another agent writes its token within the grace period, it
- * stops all processes in the data directory (R23).
+ * stops the server that it was started for (R8).
+ *
+ * The `postgres` processes in the data directory belong to that server while its postmaster runs, or while
+ * postmaster.pid names it after a crash. `survivors` checks this after listing them, so the list never includes a later
+ * server. Field 22 of /proc/PID/stat is the start time, which detects a reused PID.
  */
 const GUARD_SCRIPT = `
-token=$1 file=$2 data=$3 grace=$4 quit_steps=$5
+token=$1 file=$2 data=$3 grace=$4 quit_steps=$5 pid=$6 start_time=$7
 taken() { read -r now <"$file" && [ "$now" != "$token" ]; }
-inside() {
-  ls -ld /proc/[0-9]*/cwd 2>/dev/null | while read -r line; do
-    case "$line" in *" -> $data")
-      line="\${line%" -> $data"}"
-      line="\${line%/cwd}"
-      echo "\${line##*/}" ;;
-    esac
+inside() { [ "/proc/$1/cwd" -ef "$data" ]; }
+running() { inside "$pid" && read -r stat <"/proc/$pid/stat" && set -- $stat && [ "\${22}" = "$start_time" ]; }
+crashed() { ! inside "$pid" && read -r owner <"$data/postmaster.pid" && [ "$owner" = "$pid" ]; }
+survivors() {
+  found=
+  for each in /proc/[0-9]*; do
+    each=\${each#/proc/}
+    inside "$each" && read -r name <"/proc/$each/comm" || continue
+    case "$name" in ${SERVER_PROGRAMS.join("|")}) found="$found $each" ;; esac
   done
+  [ -n "$found" ] && { running || crashed; }
 }
 stop() {
-  read -r pid <"$data/postmaster.pid"
-  for each in $(inside); do [ "$each" = "$pid" ] && kill -QUIT "$pid"; done
-  steps=$quit_steps
-  while [ -n "$(inside)" ] && [ "$steps" -gt 0 ]; do
+  running && kill -QUIT "$pid"
+  while running && [ "$quit_steps" -gt 0 ]; do
     sleep 0.1
-    steps=$((steps - 1))
+    quit_steps=$((quit_steps - 1))
   done
-  while each=$(inside) && [ -n "$each" ]; do
-    kill -STOP $each
-    kill -KILL $each
+  while survivors; do
+    kill -STOP $found
+    for each in $found; do kill -KILL "$each" "-$each"; done
     sleep 0.1
   done
 }
@@ -105,8 +111,9 @@ export function hasReacted(result: PingResult): boolean {
   return result === "answered" || result === "cannot_fork";
 }
 
-/** When a guard stops PostgreSQL. */
+/** Which server a guard stops, and when. */
 export interface GuardOptions {
+  readonly postmaster: Postmaster;
   /** How long after the agent's death. */
   readonly graceMs: number;
 }
@@ -208,9 +215,9 @@ export class Processes {
     return this.#last ? readCpuWaitMs(this.#last.pid) : 0;
   }
 
-  /** Whether a process's working directory is the data directory. This guards against PID reuse. */
+  /** Whether a process is one of PostgreSQL's in the data directory. This guards against PID reuse. */
   has(pid: number): boolean {
-    return cwdOf(pid) === this.data.path;
+    return isPostgresIn(pid, this.data.path);
   }
 
   /** Signals one of the server's processes, unless it has exited. */
@@ -218,7 +225,7 @@ export class Processes {
     if (this.has(pid)) sendSignal(pid, signal);
   }
 
-  /** Whether processes have their working directory in the data directory (R23). */
+  /** Whether any of PostgreSQL's programs runs in the data directory (R23). */
   isOccupied(): boolean {
     return this.#occupants.isAny();
   }
@@ -238,20 +245,19 @@ export class Processes {
     const { path } = this.data;
     throw new InstanceError(
       "stop_failed",
-      `Processes ${pidsIn(path).join(", ")} in "${path}" survive SIGKILL, so the disk hangs: ` +
+      `Processes ${postgresPidsIn(path).join(", ")} in "${path}" survive SIGKILL, so the disk hangs: ` +
         "mend it, or reset the machine",
     );
   }
 
   /**
    * Removes a killed server's pid file and sockets (R23). The caller has seen that no process is left. Does nothing if
-   * a server has started since. It also dismisses a dead agent's guard, which would kill the next server or rewind (R8).
+   * a server has started since.
    */
   async removeStaleFiles(): Promise<void> {
     const { path, socketDir, socketDirs, options } = this.data;
     if (await this.postmaster()) return;
     await removeIfThere(this.#pidFile);
-    await this.#dismissFormerGuard().catch((error) => options.log("debug", messageOf(error)));
     for (const directory of socketDirs) {
       const socket = socketIn(directory, options.listen.port);
       const lock = await readTextFileIfExists(`${socket}.lock`);
@@ -260,11 +266,6 @@ export class Processes {
       await removeIfThere(socket);
       await removeIfThere(`${socket}.lock`);
     }
-  }
-
-  async #dismissFormerGuard(): Promise<void> {
-    const token = await readTextFileIfExists(this.#takeoverFile);
-    if (token?.includes(GUARD_TOKEN) === false) await writeDurably(this.#takeoverFile, `${GUARD_TOKEN}\n`);
   }
 
   /**
@@ -287,7 +288,7 @@ export class Processes {
   }
 
   /** Starts a guard that outlives this process (R8). Its token in the file takes over from any earlier guard. */
-  async startGuard({ graceMs }: GuardOptions): Promise<Guard> {
+  async startGuard({ postmaster, graceMs }: GuardOptions): Promise<Guard> {
     const { program, args } = inOwnSession("/bin/sh", [
       "-c",
       GUARD_SCRIPT,
@@ -297,6 +298,8 @@ export class Processes {
       this.data.path,
       String(Math.ceil(graceMs / STEP_MS)),
       String(STOP_STEPS),
+      String(postmaster.pid),
+      postmaster.startTime,
     ]);
     const child = new Deno.Command(program, {
       args: [...args],

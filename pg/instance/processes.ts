@@ -8,6 +8,7 @@ import {
   pidsIn,
   pollUntil,
   readCommandLine,
+  readKernelFile,
   readProcessStat,
   sendSignal,
   systemClock,
@@ -31,6 +32,11 @@ export const CLIENT_ADDRESS = /\(\d+\)|\[local\]/;
 /** A backend that waits for a lock on a catalog before its session has begun. */
 const LOCKED_LOGIN = /(?:\(\d+\)|\[local\]) (?:authentication|startup) waiting$/;
 const MAX_LINES = 8;
+
+/** The names under which the server runs. `postmaster` is a link to `postgres` before PostgreSQL 16. */
+export const SERVER_PROGRAMS = ["postgres", "postmaster"];
+/** The programs that write to a data directory. Clients such as psql do not count. */
+const DATA_PROGRAMS = [...SERVER_PROGRAMS, "pg_rewind", "pg_resetwal", "pg_checksums", "pg_upgrade", "initdb"];
 
 /** The environment variables passed to children. None configures libpq or PostgreSQL. */
 const PASSED_ON = ["PATH", "TZ", "LD_LIBRARY_PATH", "RES_OPTIONS", "PG_OOM_ADJUST_FILE", "PG_OOM_ADJUST_VALUE"];
@@ -72,10 +78,25 @@ export function titleOf(pid: number): string {
   return readCommandLine(pid).join(" ").trim();
 }
 
-/** Kills the server that runs in an unfinished copy, and waits for its end. */
-export async function killProcessesIn(directory: string): Promise<void> {
-  for (const pid of pidsIn(directory)) sendSignal(pid, "SIGKILL");
-  await holdsWithin(KILL_TIMEOUT_MS, () => pidsIn(directory).length === 0);
+/** The kernel records the name at exec. Unlike /proc/PID/exe, it stays when the binary is replaced or renamed. */
+function isDataProgram(pid: number): boolean {
+  return DATA_PROGRAMS.includes(readKernelFile(`/proc/${pid}/comm`)?.trim() ?? "");
+}
+
+/** Whether a process runs one of PostgreSQL's programs in a data directory (R23). */
+export function isPostgresIn(pid: number, dataDir: string): boolean {
+  return cwdOf(pid) === dataDir && isDataProgram(pid);
+}
+
+/** Lists the processes that run one of PostgreSQL's programs in a data directory (R23). */
+export function postgresPidsIn(dataDir: string): number[] {
+  return pidsIn(dataDir).filter(isDataProgram);
+}
+
+/** Kills the processes in a directory and waits for their exit. The default, all of them, is for staging directories. */
+export async function killProcessesIn(directory: string, list = pidsIn): Promise<void> {
+  for (const pid of list(directory)) sendSignal(pid, "SIGKILL");
+  await holdsWithin(KILL_TIMEOUT_MS, () => list(directory).length === 0);
 }
 
 export function childEnvironment(): Record<string, string> {
@@ -215,7 +236,7 @@ export function isLoginLocked(dataDir: string, user: string, database: string): 
 }
 
 /**
- * Tracks the processes whose working directory is the data directory (R23). Scanning /proc is expensive, so it is
+ * Tracks the processes of PostgreSQL's programs in the data directory (R23). Scanning /proc is expensive, so it is
  * repeated only when all known ones have exited.
  */
 export class Occupants {
@@ -226,10 +247,10 @@ export class Occupants {
 
   isAny(): boolean {
     for (let last = this.#seen.at(-1); last !== undefined; last = this.#seen.at(-1)) {
-      if (cwdOf(last) === this.dataDir) return true;
+      if (isPostgresIn(last, this.dataDir)) return true;
       this.#seen.pop();
     }
-    this.#seen = pidsIn(this.dataDir);
+    this.#seen = postgresPidsIn(this.dataDir);
     this.#areKilled = false;
     return this.#seen.length > 0;
   }
@@ -237,10 +258,14 @@ export class Occupants {
   /** Kills those not yet killed. Returns whether any remain. */
   kill(): boolean {
     if (!this.#areKilled) {
-      this.#seen = pidsIn(this.dataDir);
+      this.#seen = postgresPidsIn(this.dataDir);
       // A subscription's worker that saw the postmaster die would confirm rows that no standby has (T40).
       for (const pid of this.#seen) sendSignal(pid, "SIGSTOP");
-      for (const pid of this.#seen) sendSignal(pid, "SIGKILL");
+      for (const pid of this.#seen) {
+        // Like PostgreSQL, also signal the process group, which holds a running archive_command or COPY PROGRAM.
+        sendSignal(-pid, "SIGKILL");
+        sendSignal(pid, "SIGKILL");
+      }
       this.#areKilled = true;
     }
     return this.isAny();

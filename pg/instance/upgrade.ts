@@ -10,7 +10,6 @@ import {
   listNames,
   messageOf,
   pathExists,
-  pidsIn,
   pollUntil,
   present,
   quoteIdentifier,
@@ -31,7 +30,15 @@ import { type DataDir, dataMajor, writeStandbySignal } from "./data_dir.ts";
 import { locationsOf, makePrivate, parseMountPoints, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError, sqlStateOf } from "./errors.ts";
 import type { Bootstrap } from "./bootstrap.ts";
-import { CLOCK, commandFailed, holdsWithin, KILL_TIMEOUT_MS, killProcessesIn, runCommand } from "./processes.ts";
+import {
+  CLOCK,
+  commandFailed,
+  holdsWithin,
+  KILL_TIMEOUT_MS,
+  killProcessesIn,
+  postgresPidsIn,
+  runCommand,
+} from "./processes.ts";
 import { SLOT_PREFIX } from "./sessions.ts";
 import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
 import { formatSettings } from "./settings.ts";
@@ -221,8 +228,10 @@ export class MajorUpgrade {
   async #stopOldServer(): Promise<void> {
     const { path } = this.data;
     const pid = parseInt(await readTextFileIfExists(join(path, "postmaster.pid")) ?? "", 10);
-    if (pidsIn(path).includes(pid)) sendSignal(pid, "SIGINT");
-    if (!await holdsWithin(KILL_TIMEOUT_MS, () => pidsIn(path).length === 0)) await killProcessesIn(path);
+    if (postgresPidsIn(path).includes(pid)) sendSignal(pid, "SIGINT");
+    if (!await holdsWithin(KILL_TIMEOUT_MS, () => postgresPidsIn(path).length === 0)) {
+      await killProcessesIn(path, postgresPidsIn);
+    }
   }
 
   /** Checks the new programs against this member's data, and on the primary rehearses, while the server runs. */

@@ -6,9 +6,7 @@ import {
   findAccount,
   listPids,
   pathExists,
-  pidsIn,
   readCommandLine,
-  readProcessStat,
   readTextFileIfExists,
   removeIfThere,
   syncPath,
@@ -51,12 +49,6 @@ async function findPostmaster(dataDir: string | undefined): Promise<number> {
   }
   if (pid !== undefined) return pid;
   throw new Error(`No PostgreSQL runs ${dataDir ? `in ${dataDir}` : "on this machine"}: start it, or give --from URL`);
-}
-
-/** Whether a process runs, and is neither the postmaster nor one of its descendants. */
-function isStranger(pid: number, postmaster: number): boolean {
-  const parent = pid === postmaster ? undefined : readProcessStat(pid)?.parent;
-  return parent !== undefined && (parent === 0 || isStranger(parent, postmaster));
 }
 
 /** A server that was started by hand is in the group of whichever service started the shell. */
@@ -114,9 +106,6 @@ export async function surveyLocalServer({ given, password }: StepInput<"survey">
   ];
   const problems = [
     !server.isPrimary && "The server is a standby: adopt its primary",
-    ...pidsIn(dataDir).filter((one) => isStranger(one, pid)).map((one) =>
-      `Process ${one}, perhaps a shell, works in ${dataDir}, and would pass for the server: have it leave that directory`
-    ),
     startText !== null && await runOnMember("test", ["-w", startPath]).then(() => false, () => true) &&
     `The adoption and its way back must write ${startPath}: chown ${user} ${startPath}`,
     await pathExists(join(dataDir, "patroni.dynamic.json")) &&

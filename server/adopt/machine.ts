@@ -1,7 +1,13 @@
 /** What a step can do on its machine: run programs, wait, query a server, and give up root. */
 import { basename, join } from "node:path";
-import { currentUserAndGroup, formatLsn, messageOf, pidsIn, pollUntil, systemClock } from "../../base/mod.ts";
-import { clientEnvironment, conninfo, runCommand, type ShutdownCheckpoint } from "../../pg/instance/mod.ts";
+import { currentUserAndGroup, formatLsn, messageOf, pollUntil, systemClock } from "../../base/mod.ts";
+import {
+  clientEnvironment,
+  conninfo,
+  postgresPidsIn,
+  runCommand,
+  type ShutdownCheckpoint,
+} from "../../pg/instance/mod.ts";
 import { nodeAccount } from "../members/host_checks.ts";
 import { becomeUser } from "../platform/os/user.ts";
 
@@ -77,7 +83,7 @@ export async function shutDown(binDir: string, dataDir: string): Promise<void> {
   // pg_ctl returns when the PID file is gone, a moment before the last process.
   await waitOnMember(
     "all processes, also shells, to leave the data directory",
-    () => pidsIn(dataDir).length === 0,
+    () => postgresPidsIn(dataDir).length === 0,
     PAUSE_WAIT_MS,
   );
 }

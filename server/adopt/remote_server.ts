@@ -141,7 +141,7 @@ export class Copy {
   }
 
   get #isRunning(): boolean {
-    return pidsIn(this.node.instance.data.path).length > 0;
+    return this.node.instance.processes.isOccupied();
   }
 
   /** Replay pauses when the source raises a limit that a standby must match (T30). The stream goes on meanwhile. */
@@ -361,7 +361,7 @@ export class Copy {
     const { workDir, instance: { data } } = this.node;
     if (!await this.requireSource(plan)) return;
     await killProcessesIn(workDir);
-    await killProcessesIn(data.path);
+    await this.node.instance.processes.killAll();
     const prefix = quoteLiteral(slotPrefix(plan.id));
     const slots = `pg_catalog.pg_replication_slots where pg_catalog.starts_with(slot_name, ${prefix})`;
     await waitOnMember("the source to drop the slots", async () => {

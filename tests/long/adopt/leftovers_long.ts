@@ -13,9 +13,9 @@ Deno.test("what an operator has left on a server does no harm in its adoption, o
       `cd pg/data; setpriv --reuid=postgres --regid=postgres --clear-groups sleep 600 >/dev/null 2>&1 & echo $!`,
     );
 
-  await t.step("a shell in the data directory is an obstacle", async () => {
+  await t.step("a shell in the data directory does not block the adoption", async () => {
     const pid = await enterDataDir();
-    assertMatch(await server.adopt(`${flags} --dry-run`, 1).finally(() => server.run(`kill ${pid}`)), RegExp(pid));
+    await server.adopt(`${flags} --dry-run`).finally(() => server.run(`kill ${pid}`));
   });
   await t.step("the way back starts the server although a shell has entered its directory", async () => {
     await server.adopt(flags, KILLED, { KILL_AT: "keepData" });

@@ -111,7 +111,8 @@ export function crashAgent(sim: PgSim, node: SimPgNode): void {
   traceLine(sim.world, () => `${node.id} agent is gone`);
   for (const guard of agent.guards) {
     schedule(sim.world, guard.graceMs, () => {
-      if (node.guard === guard && !isFrozen(sim, node)) killServer(sim, node);
+      const isGuarded = node.guard === guard && node.proc?.life === guard.postmaster.pid;
+      if (isGuarded && !isFrozen(sim, node)) killServer(sim, node);
     });
   }
 }

@@ -38,8 +38,8 @@ export const STAND_BUGS: readonly StandBug[] = [
   bug("raft_log_not_synced", "any-majority", ["raft/log/log_writer.ts", "log.file.syncData()", "Promise.resolve()"]),
   bug("guard_never_acts", "dead-agent", [
     "pg/agent/server.ts",
-    "startGuard({ graceMs })",
-    "startGuard({ graceMs: 600_000 })",
+    "startGuard({ postmaster, graceMs })",
+    "startGuard({ postmaster, graceMs: 600_000 })",
   ]),
   bug("free_space_misread", "full-disk", [
     "pg/instance/disk.ts",
