@@ -22,6 +22,7 @@ import {
   type CommandOptions,
   killProcessesIn,
   MAX_OUTPUT_CHARS,
+  passEnvironment,
   postgresPidsIn,
   runCommand,
   settleWithin,
@@ -78,6 +79,8 @@ export interface InstanceOptions {
   readonly tls?: TlsFiles | null;
   /** The rotation size and file count of the server log. */
   readonly serverLog?: { readonly maxBytes: number; readonly files: number };
+  /** The names of further environment variables to pass to PostgreSQL's programs. */
+  readonly passEnvironment?: readonly string[];
   /** The users' own parameters. */
   readonly parameters: ReadonlyMap<string, string>;
   /** The users' own lines for pg_hba.conf, in order. */
@@ -148,6 +151,7 @@ export class DataDir {
         "Root runs no PostgreSQL, and touches nothing of it: its user could have prepared what is there",
       );
     }
+    passEnvironment(options.passEnvironment ?? []);
     const path = await findDataDir(options.dataDir);
     await makePrivate(options.runDir);
     const runDir = await Deno.realPath(options.runDir);

@@ -41,6 +41,12 @@ const DATA_PROGRAMS = [...SERVER_PROGRAMS, "pg_rewind", "pg_resetwal", "pg_check
 /** The environment variables passed to children. None configures libpq or PostgreSQL. */
 const PASSED_ON = ["PATH", "TZ", "LD_LIBRARY_PATH", "RES_OPTIONS", "PG_OOM_ADJUST_FILE", "PG_OOM_ADJUST_VALUE"];
 
+/**
+ * Further variables that the operator has named. Like the environment itself, they apply to the whole process: a
+ * preloaded library needs them in every server, including those of a configuration check, a restore and an upgrade.
+ */
+let extraVariables: readonly string[] = [];
+
 export interface Timeout {
   readonly timeoutMs: number;
 }
@@ -99,9 +105,14 @@ export async function killProcessesIn(directory: string, list = pidsIn): Promise
   await holdsWithin(KILL_TIMEOUT_MS, () => list(directory).length === 0);
 }
 
+/** Sets which further variables of this process's environment its children receive. */
+export function passEnvironment(names: readonly string[]): void {
+  extraVariables = names;
+}
+
 export function childEnvironment(): Record<string, string> {
   const env: Record<string, string> = { LC_ALL: "C", HOME: "/" };
-  for (const name of PASSED_ON) {
+  for (const name of [...PASSED_ON, ...extraVariables]) {
     const value = Deno.env.get(name);
     if (value !== undefined) env[name] = value;
   }

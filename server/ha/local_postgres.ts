@@ -145,6 +145,7 @@ export function instanceOptions(config: NodeConfig, found: Pick<InstanceOptions,
     listen: postgresql.listen,
     hasPublicSocket: postgresql.publicSocket,
     clusterName: cluster.name,
+    passEnvironment: postgresql.passEnvironment,
     serverLog: { maxBytes: postgresql.serverLogSize, files: postgresql.serverLogFiles },
     parameters: postgresql.parameters,
   };

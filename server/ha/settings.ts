@@ -10,6 +10,7 @@ import {
   PATH_TYPE,
   type SettingType,
   USER_TYPE,
+  VARIABLES_TYPE,
 } from "../platform/config/value_types.ts";
 
 const KB = 1024;
@@ -60,6 +61,12 @@ export const POSTGRESQL_SETTINGS = {
     default: "",
     help: "The directory of PostgreSQL's programs",
     aliases: ["postgresql_bin_dir"],
+  }),
+  passEnvironment: defineSetting({
+    key: "pass_environment",
+    type: VARIABLES_TYPE,
+    default: "",
+    help: "Further environment variables that PostgreSQL inherits from pgraft",
   }),
   version: defineSetting({
     key: "version",

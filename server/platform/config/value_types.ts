@@ -185,6 +185,20 @@ export const CUSTOM_SETTINGS_TYPE: SettingType<readonly string[]> = listType(
   String,
 );
 
+/**
+ * pgraft's own variables may hold secrets, those of libpq and the server would override its connection settings, and
+ * `LC_ALL` would translate the output that it parses.
+ */
+const RESERVED_VARIABLE = /^(PGRAFT_.*|PG[A-Z]+|PGCONNECT_TIMEOUT|LC_ALL)$/;
+
+/** Names of environment variables that may be passed to PostgreSQL. */
+export const VARIABLES_TYPE: SettingType<readonly string[]> = listType(
+  "NAMES",
+  "ORACLE_HOME, TNS_ADMIN (not LC_ALL, or a variable of pgraft or libpq)",
+  (item) => /^[a-z_]\w*$/i.test(item) && !RESERVED_VARIABLE.test(item) ? item : undefined,
+  String,
+);
+
 /** Host names and IP addresses. */
 export const HOSTS_TYPE: SettingType<readonly string[]> = listType(
   "HOSTS",
