@@ -252,6 +252,8 @@ export interface AgentReport {
   readonly unreachable?: readonly MemberId[];
   /** The members of the Raft group that this one is not in contact with; absent for none. */
   readonly unreachedNodes?: readonly MemberId[];
+  /** Whether a database cannot be opened on this node. It affects status, but not failover. */
+  readonly hasFailedDatabase?: boolean;
   /** How long ago this member has last connected to each standby's PostgreSQL; absent if its last try has failed. */
   readonly connectedMs?: Readonly<Record<MemberId, number>>;
   /** The version of the configuration whose pg_hba rules are in force; 0 for the node's own file. */

@@ -8,6 +8,7 @@ import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadl
 import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
+import { DatabaseCheck } from "./database_check.ts";
 import { createInspectConnection, type InspectQuery } from "./inspect.ts";
 import { LocalAgent } from "./local_agent.ts";
 import type { LocalPostgres } from "./local_postgres.ts";
@@ -43,7 +44,7 @@ export class Ha {
   static create(node: LocalNode, local: LocalPostgres | null): Ha {
     const reports = new AgentReports(node);
     const inspect = createInspectConnection(() => ha.requireQueryable(), node.clock);
-    const agent = new LocalAgent(node, local, reports);
+    const agent = new LocalAgent(node, local, reports, new DatabaseCheck(() => ha.servingInstance()));
     const ha: Ha = new Ha(
       node,
       local,

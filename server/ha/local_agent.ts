@@ -15,6 +15,7 @@ import type { AgentReport, RouterReport } from "../../pg/policy/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { SendNote } from "../platform/peers/peers.ts";
+import type { DatabaseCheck } from "./database_check.ts";
 import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
 import { measureMachine } from "./machine.ts";
 import { readMemberWal, serveWalFile } from "./member_wal.ts";
@@ -59,6 +60,7 @@ export class LocalAgent {
     private readonly node: LocalNode,
     private readonly local: LocalPostgres | null,
     private readonly reports: AgentReports,
+    readonly databases: DatabaseCheck,
   ) {
     const openBackup = createBackupSource(local?.instance ?? null);
     node.peers.downloads.push((name) =>
@@ -89,6 +91,7 @@ export class LocalAgent {
     const hook = new RoleHook(node, log);
     // A server that runs already would lose its agent for the time of that check.
     let removalChecked = local.instance.processes.isOccupied() ? Promise.resolve() : null;
+    const { databases } = this;
     let sentAtMs = -Infinity;
     const agent = await startAgent({
       id,
@@ -154,6 +157,7 @@ export class LocalAgent {
             ...roleChange && { roleChange },
             ...router && { router },
             ...unreachedNodes.length > 0 && { unreachedNodes },
+            ...databases.failures.length > 0 && { hasFailedDatabase: true },
           };
           if (!reports.record(report) && clock.nowMs() - sentAtMs < REPEAT_REPORT_MS) return;
           sentAtMs = clock.nowMs();
@@ -169,6 +173,7 @@ export class LocalAgent {
       },
     });
     this.#running = { agent, hook };
+    node.scope.spawn((signal) => databases.run(clock, signal));
   }
 
   /** Makes the agent report at once. */

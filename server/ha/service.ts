@@ -9,6 +9,7 @@ import {
   claimSurvival,
   claimWritable,
   countLocalMembers,
+  currentReport,
   cutOffFrom,
   type GroupView,
   isEligible,
@@ -73,6 +74,11 @@ export function describeService(evidence: Evidence): ServiceJson {
     const [code, text] = describeOutage(claim, evidence);
     return { code, writable: false, spare_nodes: 0, text };
   }
+  const databaseFailure = describeDatabaseFailure(evidence);
+  if (databaseFailure) {
+    const text = `Writable on ${nameOf(claim.primary)}, but ${databaseFailure}`;
+    return { code: "unprotected", writable: true, spare_nodes: 0, text };
+  }
   const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
   const isExpected = countLocalMembers(state) > 1 && state.mode !== "off" && !state.paused;
   const lack = isExpected && spareNodes === 0 ? obstacle : null;
@@ -83,6 +89,14 @@ export function describeService(evidence: Evidence): ServiceJson {
     ? ASYNCHRONOUS_SUMMARY
     : describeSpare(code, spareNodes);
   return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${rest}` };
+}
+
+/** A failover may promote a node that cannot open a database, so no fault tolerance is claimed while there is one. */
+function describeDatabaseFailure({ state, observations, nameOf }: Evidence): string | null {
+  const member = state.members.values().find(({ id, isRemote }) =>
+    !isRemote && currentReport(observations, id)?.hasFailedDatabase
+  );
+  return member ? `a database cannot be opened on ${nameOf(member.id)}` : null;
 }
 
 /** Says what the cluster survives, in a sentence without a period. */
@@ -255,7 +269,7 @@ export function describeZones(
   voters: readonly PlacedNode[],
 ): { readonly survives: boolean; readonly text: string } {
   const { state, observations } = evidence;
-  const unfit = whyUnfitForZones(state, voters);
+  const unfit = whyUnfitForZones(state, voters) ?? describeDatabaseFailure(evidence);
   if (unfit) return { survives: false, text: `Does not survive the loss of every zone: ${unfit}` };
   const stop = whyZoneLossStops(state, observations, voters);
   if (!stop) return { survives: true, text: "Survives the loss of any one zone" };

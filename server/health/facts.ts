@@ -2,6 +2,7 @@ import { present } from "../../base/mod.ts";
 import type { ProbeTotals } from "../../pg/agent/mod.ts";
 import { copyOfName } from "../../pg/cluster/mod.ts";
 import type { LackingExtension } from "../catalog/extensions.ts";
+import type { DatabaseFailure } from "../ha/database_check.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
 import { ALTERED_SETTINGS } from "../ha/member_settings.ts";
 import type { Machine } from "../ha/tuning.ts";
@@ -32,6 +33,7 @@ export interface Measured {
   /** Null unless PostgreSQL serves and answers in time. */
   readonly server: ServerFacts | null;
   readonly lackingExtensions?: readonly LackingExtension[];
+  readonly failedDatabases?: readonly DatabaseFailure[];
   readonly failingSubscriptions?: readonly SubscriptionFacts[];
   /** Null unless a wait is long. */
   readonly locks: LockWaits | null;
@@ -217,11 +219,14 @@ where exists (select from pg_catalog.unnest(s.setconfig) as one where one ~* '^$
 order by 1, 2 limit ${MAX_ROLE_DEFAULTS}`;
 }
 
-/** The databases whose text was sorted by another version of the C library or of ICU than this machine has. */
-const OTHER_COLLATIONS = `
+/**
+ * The databases whose text was sorted by another version of the C library or of ICU than this machine has. Those that
+ * cannot be opened are skipped, because a missing locale would fail the whole query.
+ */
+const otherCollations = (skipped: readonly DatabaseFailure[]): string => `
 select datname as database, datcollversion as recorded, here
 from pg_catalog.pg_database, pg_catalog.pg_database_collation_actual_version(oid) as here
-where datcollversion <> here order by 1 limit ${MAX_DATABASES}`;
+where oid <> all ('{${skipped.map(({ oid }) => oid)}}') and datcollversion <> here order by 1 limit ${MAX_DATABASES}`;
 
 /** PostgreSQL counts no failure for a command that is not found, is killed or hangs. Only the waiting files show it. */
 const IS_ARCHIVE_FAILING = `
@@ -240,7 +245,7 @@ function rowsSince15(major: number, query: string): string {
  * Columns that not every version has are read through JSON. The read-only default is read from the files, because
  * pgraft's own sessions override it.
  */
-const serverQuery = (major: number): string => `
+const serverQuery = (major: number, failed: readonly DatabaseFailure[]): string => `
 select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "startedAtMs",
   pg_catalog.current_setting('server_version_num')::int as version,
   extract(epoch from pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "replayedAtMs",
@@ -263,7 +268,7 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
       not temporary and j ->> 'invalidation_reason' is null as "isUsable"
     from pg_catalog.pg_replication_slots as s, pg_catalog.to_jsonb(s) as j order by slot_name) as slot) as slots,
   ${rowsSince15(major, SUBSCRIPTIONS)} as subscriptions,
-  ${rowsSince15(major, OTHER_COLLATIONS)} as "otherCollations",
+  ${rowsSince15(major, otherCollations(failed))} as "otherCollations",
   pg_catalog.current_setting('max_replication_slots')::int as "maxSlots",
   pg_catalog.current_setting('max_slot_wal_keep_size') = '-1' as "isSlotWalUnlimited",
   pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) as "maxWalBytes",
@@ -299,8 +304,12 @@ export function querySlots(query: InspectQuery): Promise<LocalSlot[]> {
   return query(`select ${SLOT_COLUMNS} from pg_catalog.pg_replication_slots order by slot_name`);
 }
 
-export async function queryServer(query: InspectQuery, major: number): Promise<ServerFacts> {
-  const [row] = await query<ServerFacts>(serverQuery(major), [null]);
+export async function queryServer(
+  query: InspectQuery,
+  major: number,
+  failed: readonly DatabaseFailure[] = [],
+): Promise<ServerFacts> {
+  const [row] = await query<ServerFacts>(serverQuery(major, failed), [null]);
   return present(row, "one row");
 }
 

@@ -153,7 +153,7 @@ export class Meter {
       ),
       this.#measureMachine(),
       local && ha.inspect(async (query) => {
-        const server = await queryServer(query, local.binaries.major);
+        const server = await queryServer(query, local.binaries.major, ha.agent.databases.failures);
         const locks = server.mayWaitForLock ? await queryLocks(query) : null;
         return { server, locks, weakCommits: await queryWeakCommits(query) };
       }).catch((error) => ({ failure: messageOf(error) })),
@@ -178,6 +178,7 @@ export class Meter {
       ...machine,
       ...database,
       lackingExtensions: this.#extensions.lacking,
+      failedDatabases: this.#ha.agent.databases.failures,
       failingSubscriptions: this.#subscriptions.failing,
     };
   }
@@ -191,6 +192,7 @@ export class Meter {
       server,
       failure: this.#server.failure,
       lackingExtensions: this.#extensions.lacking,
+      failedDatabases: this.#ha.agent.databases.failures,
       failingSubscriptions: this.#subscriptions.failing,
       // pg_locks can be large, so it is read on a connection of its own.
       ...server?.mayWaitForLock &&
@@ -222,6 +224,7 @@ export class Meter {
         instance.query(text, params, { timeoutMs: MEASURE_TIMEOUT_MS, connection: "waits" })
       ),
       ha.local.binaries.major,
+      ha.agent.databases.failures,
     );
     this.#subscriptions.note(server.subscriptions, ha.node.clock.nowMs());
     const probe = ha.agent.probeTotals();

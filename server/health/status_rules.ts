@@ -432,6 +432,14 @@ export const STATUS_RULES: readonly Rule[] = [{
         `pgraft ctl extension list --database ${commandWord(database)}`,
       );
     }
+    for (const { name: database, error } of member.failedDatabases ?? []) {
+      yield problem(
+        "database_unavailable",
+        `the database ${database} cannot be opened on ${name}`,
+        `PostgreSQL reports: ${error}. Failover does not take this into account. The server log has the details`,
+        serverLog(member),
+      );
+    }
     const [other, ...more] = member.server?.otherCollations ?? [];
     if (other) {
       yield problem(

@@ -1,0 +1,38 @@
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { until } from "../../kits/nodes/mod.ts";
+import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { CHANGE_TIMEOUT_MS, LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+
+Deno.test("status claims no fault tolerance while a database cannot be opened on some node", (t) =>
+  withPgCluster({ flags: LONG_TIMEOUT_FLAGS }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    const [standby] = await cluster.standbys();
+    assert(standby);
+    const untilHealth = (pattern: RegExp, spareNodes: number): Promise<unknown> =>
+      until(async () => {
+        const { out } = await tryCtl(cluster, "health");
+        assertMatch(out, pattern);
+        assertNotMatch(out, /is unknown/);
+        assertEquals((await cluster.view()).service?.spare_nodes, spareNodes);
+      }, { what: `health reports ${pattern}`, timeoutMs: CHANGE_TIMEOUT_MS });
+    await primary.query("create database shop oid 50000");
+    const session = await until(() => standby.connect("shop"), { what: "the standby has the database" });
+    session[Symbol.dispose]();
+
+    await t.step("a file is missing on one standby, and is then restored", async () => {
+      const path = `${standby.dataDir}/base/50000/PG_VERSION`;
+      await Deno.rename(path, `${path}.moved`);
+      await untilHealth(new RegExp(`database shop cannot be opened on node${standby.id}`), 0);
+      assertNotMatch((await tryCtl(cluster, "status")).out, /Survives/);
+      await Deno.rename(`${path}.moved`, path);
+      await untilHealth(/^Healthy/, 1);
+    });
+    await t.step("the locale is not installed, and the database is then dropped", async () => {
+      await primary.queryLocally("update pg_database set datcollate = 'xx_XX.UTF-8' where datname = 'shop'");
+      await untilHealth(/locale\s+is\s+incompatible/, 0);
+      await primary.query("drop database shop");
+      await untilHealth(/^Healthy/, 1);
+    });
+    assertEquals((await cluster.settled()).epoch, epoch);
+  }));
