@@ -6,6 +6,7 @@
  * @module
  */
 export * from "./address.ts";
+export * from "./address_cache.ts";
 export * from "./bytes.ts";
 export * from "./cgroup.ts";
 export * from "./clock.ts";

@@ -1,6 +1,7 @@
 import { closeSync, openSync } from "node:fs";
 import { basename, dirname } from "node:path";
 import type { HostPort } from "./address.ts";
+import { PEER_ADDRESSES } from "./address_cache.ts";
 import { messageOf } from "./errors.ts";
 import { type Random, randomBelow, systemRandom } from "./random.ts";
 
@@ -79,8 +80,25 @@ export type PortState =
   /** The probe was inconclusive. */
   | { readonly kind: "unknown"; readonly why: string };
 
-/** Opens a TCP connection that `signal` can abort. */
+/** Opens a TCP connection that `signal` can abort. While DNS fails, it uses the host's last known addresses. */
 export async function connectTo(address: HostPort, signal: AbortSignal): Promise<Deno.TcpConn> {
+  const hosts = await PEER_ADDRESSES.fallbackFor(address.host);
+  if (hosts.length === 0) return await connectOnce(address, signal);
+  // The attempts run at once, because an unreachable address would use up the caller's deadline.
+  const connected = new AbortController();
+  const attempts = hosts.map(async (host) => {
+    const connection = await connectOnce({ host, port: address.port }, AbortSignal.any([signal, connected.signal]));
+    if (connected.signal.aborted) connection.close();
+    connected.abort();
+    return connection;
+  });
+  return await Promise.any(attempts).catch(({ errors }: AggregateError) => {
+    // A refusal proves that nothing listens only if every address refuses.
+    throw errors.find((error) => !(error instanceof Deno.errors.ConnectionRefused)) ?? errors[0];
+  });
+}
+
+async function connectOnce(address: HostPort, signal: AbortSignal): Promise<Deno.TcpConn> {
   const ending = new AbortController();
   // Deno leaks a connection that is established in the same event loop turn in which its signal is aborted. So abort
   // one turn later, when such a connection has been returned.

@@ -6,6 +6,7 @@ import {
   type HostPort,
   type Lsn,
   nullIfClosed,
+  PEER_ADDRESSES,
   type PortState,
   probePort,
   type Random,
@@ -190,6 +191,8 @@ export interface Machine {
   /** Replaces a file atomically, with fsync. */
   save(name: string, value: unknown): Promise<void>;
   saveUnsynced(name: string, value: unknown): Promise<void>;
+  /** The last known IP addresses of a host name. */
+  addressesOf(host: string): readonly string[];
   probePort(address: HostPort, signal: AbortSignal): Promise<PortState>;
   /** Resolves once the postmaster at an address has shown that it is alive. */
   ping(address: HostPort, signal: AbortSignal): Promise<void>;
@@ -202,6 +205,7 @@ export function localMachine(directory: string): Machine {
     load: async (name) => JSON.parse(await readTextFileIfExists(join(directory, name)) ?? "null"),
     save: (name, value) => writePrivateFile(join(directory, name), `${JSON.stringify(value)}\n`),
     saveUnsynced: (name, value) => Deno.writeTextFile(join(directory, name), JSON.stringify(value), { mode: 0o600 }),
+    addressesOf: (host) => PEER_ADDRESSES.lastKnown(host),
     probePort,
     cpuWaitMs: () => readCpuWaitMs(Deno.pid),
     // The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing.

@@ -318,6 +318,7 @@ export class ServerControl {
     await this.#files.apply({
       upstream: {
         ...address,
+        addresses: this.#ctx.machine.addressesOf(address.host),
         applicationName: applicationName({ id, incarnation }, upstream.epoch),
         slotName: slotName(id),
       },

@@ -148,11 +148,14 @@ export class ServerFiles {
     if (await this.write()) await pg.reload({ settle: false });
   }
 
-  /** If the upstream has registered another address, makes the next plan configure it again. */
+  /** If the upstream has registered or resolves to another address, makes the next plan configure it again. */
   forgetMovedUpstream(): void {
     const member = this.ctx.state.members.get(this.rendered.upstream?.id ?? 0);
     const { upstream } = this.written;
-    if (member && (member.host !== upstream?.host || member.port !== upstream.port)) this.loaded({ upstream: null });
+    if (!member) return;
+    const isSame = member.host === upstream?.host && member.port === upstream.port &&
+      this.ctx.machine.addressesOf(member.host).join() === upstream.addresses?.join();
+    if (!isSame) this.loaded({ upstream: null });
   }
 
   /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */

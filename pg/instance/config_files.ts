@@ -6,6 +6,7 @@ import {
   messageOf,
   nullIfMissing,
   pathExists,
+  PEER_ADDRESSES,
   readTextFileIfExists,
 } from "../../base/mod.ts";
 import {
@@ -74,8 +75,14 @@ export interface ReplicationLogin {
   readonly replicationPassword: string;
 }
 
+/** Another node's PostgreSQL. */
+export interface ResolvedServer extends HostPort {
+  /** The IP addresses of `host`; by default the last known ones. If there are none, libpq resolves the name. */
+  readonly addresses?: readonly string[];
+}
+
 /** A standby's connection to its upstream. */
-export interface UpstreamConnection extends HostPort {
+export interface UpstreamConnection extends ResolvedServer {
   /** This standby's name in the sync rule (R3). */
   readonly applicationName: string;
   /** This standby's slot on the upstream. */
@@ -200,11 +207,17 @@ export class ConfigFiles {
   }
 
   /** How this node reaches another PostgreSQL as its replication role. */
-  conninfo({ host, port }: HostPort, applicationName: string, timeoutMs = TOOL_TIMEOUT_MS): Record<string, string> {
+  conninfo(server: ResolvedServer, applicationName: string, timeoutMs = TOOL_TIMEOUT_MS): Record<string, string> {
+    const { host, port, addresses = PEER_ADDRESSES.lastKnown(host) } = server;
     // libpq 14 can't match an IP address with a certificate. Channel binding still proves that the server has the password.
     const sslmode = this.#options.binaries.major < 15 && isIP(host) ? "verify-ca" : "verify-full";
+    // With hostaddr, libpq uses the name only for the certificate and the password file. It is set even while DNS works,
+    // because a walreceiver that hangs in a lookup would delay the next failover.
+    const target = addresses.length > 0
+      ? { host: addresses.map(() => host).join(), hostaddr: addresses.join() }
+      : { host };
     return {
-      host,
+      ...target,
       port: String(port),
       user: this.#role,
       passfile: this.#passFile,

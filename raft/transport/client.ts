@@ -1,6 +1,7 @@
 import { chunksOf, type HostPort, type Timer, Watchdog } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
 import { removedContent, type Responder, type SignedRequest } from "./auth.ts";
+import { fallbackProxyFor } from "./dns_fallback.ts";
 import {
   BOOT_HEADER,
   CHALLENGE_HEADER,
@@ -26,7 +27,7 @@ import {
  * call.
  */
 const SHARED_CLIENT_MS = 1000;
-const PROXY_VARIABLES = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
+const PROXY_VARIABLES = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
 
 /** How a node listens and connects, for example with TLS. */
 export interface PeerDialer {
@@ -83,8 +84,8 @@ export class PeerClient {
   readonly #context: PeerContext;
   readonly #dialer: PeerDialer;
   /**
-   * The shared clients, by scheme. An unauthenticated peer can cause many calls, and each TLS handshake takes time and
-   * memory.
+   * The shared clients, by scheme and route. An unauthenticated peer can cause many calls, and each TLS handshake takes
+   * time and memory.
    */
   readonly #shared = new Map<string, Deno.HttpClient>();
   #timer: Timer | null = null;
@@ -134,11 +135,12 @@ export class PeerClient {
     this.#shared.clear();
   }
 
-  #sharedClient(scheme: string, tls: Deno.CreateHttpClientOptions | null): Deno.HttpClient {
+  #sharedClient(scheme: string, options: Deno.CreateHttpClientOptions): Deno.HttpClient {
     const { clock } = this.#context;
     this.#timer ??= clock.after(SHARED_CLIENT_MS, () => this.#retireShared());
-    const client = this.#shared.get(scheme) ?? createDirectClient({ ...tls, http2: false });
-    this.#shared.set(scheme, client);
+    const key = `${scheme} ${options.proxy ? "relayed" : "direct"}`;
+    const client = this.#shared.get(key) ?? createDirectClient({ ...options, http2: false });
+    this.#shared.set(key, client);
     return client;
   }
 
@@ -150,14 +152,19 @@ export class PeerClient {
     signal: AbortSignal,
   ): Promise<[SignedRequest, Response]> {
     const { self, versions, authenticator, keys } = this.#context;
-    const tls = await this.#dialer.tlsFor(parseAddress(peer.address), signal);
+    const address = parseAddress(peer.address);
+    const tls = await this.#dialer.tlsFor(address, signal);
+    const proxy = await fallbackProxyFor(address.host);
+    const options = { ...tls, ...proxy && { proxy } };
     const scheme = tls ? "https" : "http";
     const isStream = path === STREAM_PATH;
-    using own = isStream || this.#isClosed ? createDirectClient({ ...tls, http1: !isStream, http2: isStream }) : null;
+    using own = isStream || this.#isClosed
+      ? createDirectClient({ ...options, http1: !isStream, http2: isStream })
+      : null;
     const send = (path: string, init?: RequestInit): Promise<Response> =>
       fetch(`${scheme}://${peer.address}${path}`, {
         ...init,
-        client: own ?? this.#sharedClient(scheme, tls),
+        client: own ?? this.#sharedClient(scheme, options),
         redirect: "error",
         signal,
       }).catch((error) => {
@@ -241,8 +248,8 @@ export function createDirectClient(options: Deno.CreateHttpClientOptions): Deno.
     return Deno.createHttpClient(options);
   }
   const former = Deno.env.get("NO_PROXY");
-  // In NO_PROXY, `*` matches only host names, not IP addresses.
-  Deno.env.set("NO_PROXY", "*,0.0.0.0/0,::/0");
+  // In NO_PROXY, `*` matches only host names, not IP addresses. It would also disable an explicit proxy.
+  Deno.env.set("NO_PROXY", options.proxy ? "" : "*,0.0.0.0/0,::/0");
   try {
     return Deno.createHttpClient(options);
   } finally {

@@ -9,6 +9,7 @@
  */
 export * from "./auth.ts";
 export * from "./client.ts";
+export * from "./dns_fallback.ts";
 export * from "./handler.ts";
 export * from "./memory.ts";
 export * from "./peer.ts";

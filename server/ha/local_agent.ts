@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { systemRandom } from "../../base/mod.ts";
+import { pause, PEER_ADDRESSES, systemRandom } from "../../base/mod.ts";
 import {
   type Agent,
   type AgentPorts,
@@ -33,6 +33,8 @@ const CONFIRM_TIMEOUT_MS = 1000;
 
 /** A report that is no news is not sent again so soon. In a failover it would take the processor from every member. */
 const REPEAT_REPORT_MS = 40;
+
+const RESOLVE_INTERVAL_MS = 5000;
 
 const LOG = logger("postgresql");
 
@@ -88,6 +90,7 @@ export class LocalAgent {
     const { id, raft, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
     const state = (): ClusterState => node.state(CLUSTER);
     const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
+    node.scope.spawn(() => keepMembersResolved(node));
     const hook = new RoleHook(node, log);
     // A server that runs already would lose its agent for the time of that check.
     let removalChecked = local.instance.processes.isOccupied() ? Promise.resolve() : null;
@@ -194,6 +197,14 @@ export class LocalAgent {
     await using hook = this.#running?.hook;
     await this.#running?.agent.stop(onStop);
     if (onStop === "stop") await hook?.serverStopped();
+  }
+}
+
+/** Any member may become this node's upstream, so its address must be known before DNS fails. */
+async function keepMembersResolved(node: LocalNode): Promise<void> {
+  while (!node.signal.aborted) {
+    for (const { host } of node.state(CLUSTER).members.values()) PEER_ADDRESSES.lastKnown(host);
+    await pause(node.clock, RESOLVE_INTERVAL_MS, node.signal);
   }
 }
 

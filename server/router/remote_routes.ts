@@ -1,5 +1,6 @@
 import { type Clock, messageOf, pause, present, Scope, withDeadline } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
+import { createDirectClient, fallbackProxyFor } from "../../raft/transport/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { LEVELS } from "../platform/state/level.ts";
 import { POLL_MS, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
@@ -46,6 +47,8 @@ interface NodeLink {
   update: RouterUpdate | null;
   isRefusing: boolean;
   lastError: string;
+  /** Whether the client was created while DNS failed. */
+  isRelayed?: boolean;
 }
 
 function dropClient(link: NodeLink): void {
@@ -189,8 +192,13 @@ export class RemoteRoutes implements RouteSource {
   async #post<T>(link: NodeLink, path: string, body: unknown, timeoutMs: number): Promise<T> {
     const { clock, authorities, rereadToken } = this.options;
     const token = this.options.token();
+    const proxy = await fallbackProxyFor(new URL(link.url).hostname);
     link.scope.signal.throwIfAborted();
-    const client = link.client ??= Deno.createHttpClient({ caCerts: authorities() });
+    if (link.isRelayed !== (proxy !== null)) dropClient(link);
+    link.isRelayed = proxy !== null;
+    const client = link.client ??= proxy
+      ? createDirectClient({ caCerts: authorities(), proxy })
+      : Deno.createHttpClient({ caCerts: authorities() });
     return await withDeadline(clock, timeoutMs, link.scope.signal, async (signal) => {
       const response = await fetch(`${link.url}/v1/routers/${path}`, {
         method: "POST",

@@ -3,6 +3,7 @@ import net from "node:net";
 import { dirname, join } from "node:path";
 import {
   type Clock,
+  formatHostPort,
   type HostPort,
   nullIfMissing,
   openFileLimit,
@@ -10,7 +11,14 @@ import {
   shareFiles,
   withTimeout,
 } from "../../../base/mod.ts";
-import type { PeerDialer, PeerListener, ServePeer } from "../../../raft/transport/mod.ts";
+import {
+  CHALLENGE_PATH,
+  createDirectClient,
+  fallbackProxyFor,
+  type PeerDialer,
+  type PeerListener,
+  type ServePeer,
+} from "../../../raft/transport/mod.ts";
 import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "../http/connection_table.ts";
 import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
 import { describeTlsError, type TlsStore } from "../http/tls.ts";
@@ -55,7 +63,7 @@ export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
       const own = { cert, key, caCerts: ca === null ? [] : [ca] };
       if (!isOptional) return own;
       // The probe can't be aborted: with a silent address it stays pending until TCP times out.
-      const probe = await withTimeout(speaksTls({ hostname: address.host, port: address.port, ...own }), {
+      const probe = await withTimeout(speaksTls(address, own), {
         clock,
         timeoutMs: TLS_PROBE_TIMEOUT_MS,
         signal,
@@ -67,9 +75,22 @@ export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
 }
 
 /** A plaintext server fails the handshake at once. */
-async function speaksTls(options: Parameters<typeof Deno.connectTls>[0]): Promise<boolean> {
+async function speaksTls(address: HostPort, own: Deno.TlsCertifiedKeyPem & { caCerts: string[] }): Promise<boolean> {
   try {
-    using conn = await Deno.connectTls(options);
+    const proxy = await fallbackProxyFor(address.host);
+    if (proxy) {
+      // connectTls() would resolve the name itself.
+      using client = createDirectClient({ ...own, proxy, http2: false });
+      const signal = AbortSignal.timeout(TLS_PROBE_TIMEOUT_MS);
+      const response = await fetch(`https://${formatHostPort(address)}${CHALLENGE_PATH}`, {
+        client,
+        signal,
+        redirect: "error",
+      });
+      await response.body?.cancel();
+      return true;
+    }
+    using conn = await Deno.connectTls({ hostname: address.host, port: address.port, ...own });
     await conn.handshake();
     return true;
   } catch {

@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
-import { formatHostPort, systemClock } from "../../../base/mod.ts";
+import { formatHostPort, PEER_ADDRESSES, systemClock } from "../../../base/mod.ts";
 import { createHttpTransport, HandshakeRefusedError, type HttpTransport } from "../../../raft/transport/mod.ts";
 import { openTlsStore, type TlsStore } from "../../../server/platform/http/tls.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
@@ -38,7 +38,7 @@ function feedOf(name: string): ReadableStream<Uint8Array<ArrayBuffer>> | null {
 }
 
 async function openStore(authority: Authority, id: number): Promise<TlsStore> {
-  const files = await authority.issue(`node${id}`);
+  const files = await authority.issue(`node${id}`, { names: `IP:${HOST},DNS:node${id}.invalid` });
   return await openTlsStore({
     files: { section: "raft", ...files, ca: authority.ca },
     use: { name: { host: HOST, setting: "raft.advertise" }, isCaller: true },
@@ -66,6 +66,7 @@ async function withPeers(
         clusterId: "cluster",
         secret: new TextEncoder().encode("a secret of some length"),
         listen: { host: HOST, port: ports[at] ?? 0 },
+        names: [`node${id}.invalid`],
         wire: createPeerDialer({
           clock: systemClock(),
           tls,
@@ -179,6 +180,39 @@ for (const [what, two] of UNTRUSTED_PEERS) {
         assertEquals(error.reason, "untrusted");
         assertEquals(first.refusals, ["untrusted"]);
         assert(!isConnected(first) && !isConnected(second));
+      });
+    }));
+}
+
+/** Pretends that every name has resolved to the loopback address, and that DNS has failed since. */
+function failDns(): Disposable {
+  const { fallbackFor } = PEER_ADDRESSES;
+  PEER_ADDRESSES.fallbackFor = (host) => Promise.resolve(host === HOST ? [] : ["127.0.0.2", HOST]);
+  return { [Symbol.dispose]: () => void (PEER_ADDRESSES.fallbackFor = fallbackFor) };
+}
+
+for (const tls of ["off", "optional", "required"]) {
+  Deno.test({
+    name: `while DNS fails, a peer is reached at its last address with the same certificate checks: TLS ${tls}`,
+    // The relay listens until the process exits.
+    sanitizeOps: false,
+    sanitizeResources: false,
+  }, () =>
+    withCertificates(async (directory) => {
+      using _outage = failDns();
+      const authority = tls === "off" ? null : await makeAuthority(directory);
+      await withPeers([{ authority, isOptional: tls === "optional" }, { authority }], async (first, second) => {
+        const download = async (name: string): Promise<number> => {
+          const peer = { id: second.id, address: addressOf(second).replace(HOST, name) };
+          const feed = first.transport.download(peer, "large", { idleTimeoutMs: CALL_TIMEOUT_MS });
+          let bytes = 0;
+          for await (const piece of feed) bytes += piece.length;
+          return bytes;
+        };
+        assertEquals(await download("node2.invalid"), FEED_BYTES);
+        if (tls !== "required") return;
+        const error = await assertRejects(() => download("node1.invalid"), HandshakeRefusedError);
+        assertEquals(error.reason, "untrusted");
       });
     }));
 }

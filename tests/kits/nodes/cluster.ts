@@ -30,6 +30,8 @@ export interface ClusterOptions {
    * @default {every setting is a flag of serve, and there is no TLS}
    */
   readonly init?: { edit(text: string, id: number): string };
+  /** The host name that `pgraft init` gets for a node, instead of the loopback address. */
+  readonly hostNameOf?: (id: number) => string;
   /**
    * The number of initial members.
    *
@@ -317,7 +319,15 @@ async function runInit(
 ): Promise<string> {
   const [command = "", ...args] = [
     ...programOf(options),
-    ...["init", "--yes", "--address", HOST, "--dir", dirname(place.configFile), ...words],
+    ...[
+      "init",
+      "--yes",
+      "--address",
+      options.hostNameOf?.(place.id) ?? HOST,
+      "--dir",
+      dirname(place.configFile),
+      ...words,
+    ],
     ...flagsOf({ "postgresql-os-user": nodeAccount()?.name ?? null, ...settingsOf(root, options, place) }),
   ];
   await using init = startProcess({ name: "init", command, args });

@@ -276,6 +276,7 @@ function machineOf(scheduler: Scheduler): Machine {
       return scheduler.act([hungMs + 0.2, hungMs + 4], () => write(name, value));
     },
     saveUnsynced: (name, value) => scheduler.act([0.1, 0.5], () => write(name, value)),
+    addressesOf: () => [],
     probePort(address): Promise<PortState> {
       const other = reach(address);
       return other

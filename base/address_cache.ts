@@ -1,0 +1,87 @@
+import { lookup } from "node:dns/promises";
+import { isIP } from "node:net";
+import { type Clock, systemClock } from "./clock.ts";
+import { withTimeout } from "./wait.ts";
+
+/** The minimum interval between two lookups of a name. */
+export const LOOKUP_INTERVAL_MS = 1000;
+/** A lookup counts as failed after this time, until it answers. The resolver's own timeout is many seconds. */
+export const LOOKUP_TIMEOUT_MS = 200;
+/** A cluster has far fewer members. */
+const MAX_HOSTS = 1000;
+
+interface Entry {
+  addresses: readonly string[];
+  /** The start and the state of the latest lookup. */
+  startedAtMs: number;
+  pending: Promise<void> | null;
+  isFailing: boolean;
+}
+
+/**
+ * Remembers the last addresses of host names, so that a failover does not depend on DNS. Any failed lookup keeps them,
+ * including "no such name", and any answer replaces them. An IP address needs no lookup and has no entry.
+ */
+export class AddressCache {
+  readonly #entries = new Map<string, Entry>();
+
+  constructor(private readonly clock: Clock, private readonly resolve: (host: string) => Promise<readonly string[]>) {}
+
+  /** Returns the last answer, or none, and refreshes it in the background. */
+  lastKnown(host: string): readonly string[] {
+    return this.#refresh(host)?.addresses ?? [];
+  }
+
+  /** Returns the addresses to use because DNS fails. If there are none, the caller connects by name. */
+  async fallbackFor(host: string): Promise<readonly string[]> {
+    const entry = this.#refresh(host);
+    if (!entry || entry.addresses.length === 0) return [];
+    if (entry.pending && !entry.isFailing) {
+      const timeoutMs = entry.startedAtMs + LOOKUP_TIMEOUT_MS - this.clock.nowMs();
+      const finished = await withTimeout(entry.pending, { clock: this.clock, timeoutMs });
+      if (!finished) entry.isFailing = true;
+    }
+    return entry.isFailing ? entry.addresses : [];
+  }
+
+  /** A lookup holds a thread and cannot be aborted, so only one runs for each name. */
+  #refresh(host: string): Entry | null {
+    // The host of a URL has an IPv6 address in brackets.
+    if (isIP(host) !== 0 || host.startsWith("[")) return null;
+    const entry = this.#entries.get(host) ?? this.#add(host);
+    const nowMs = this.clock.nowMs();
+    if (entry.pending || nowMs - entry.startedAtMs < LOOKUP_INTERVAL_MS) return entry;
+    entry.startedAtMs = nowMs;
+    entry.pending = this.resolve(host).then((addresses) => this.#record(entry, addresses), () => {
+      entry.isFailing = true;
+    }).finally(() => entry.pending = null);
+    return entry;
+  }
+
+  #add(host: string): Entry {
+    const [oldest] = this.#entries.keys();
+    if (oldest !== undefined && this.#entries.size >= MAX_HOSTS) this.#entries.delete(oldest);
+    const entry = { addresses: [], startedAtMs: -Infinity, pending: null, isFailing: false };
+    this.#entries.set(host, entry);
+    return entry;
+  }
+
+  #record(entry: Entry, addresses: readonly string[]): void {
+    const [before, after] = [new Set(entry.addresses), new Set(addresses)];
+    entry.isFailing = false;
+    // Name servers rotate their answers. That is no change, and must not restart a WAL stream.
+    if (before.symmetricDifference(after).size === 0) return;
+    entry.addresses = [...after];
+    // The address of a deleted pod can be given to another member. It then no longer leads to the former owner.
+    const gained = after.difference(before);
+    for (const other of this.#entries.values()) {
+      if (other.isFailing) other.addresses = other.addresses.filter((address) => !gained.has(address));
+    }
+  }
+}
+
+/** The cache for this process's connections to other nodes. */
+export const PEER_ADDRESSES: AddressCache = new AddressCache(
+  systemClock(),
+  async (host) => (await lookup(host, { all: true })).map(({ address }) => address),
+);
