@@ -141,7 +141,13 @@ export class Processes {
   }
 
   async #readPidFile(): Promise<string[]> {
-    return (await readTextFileIfExists(this.#pidFile) ?? "").split("\n");
+    try {
+      return (await readTextFileIfExists(this.#pidFile) ?? "").split("\n");
+    } catch (error) {
+      // PostgreSQL cannot run there either. The inspection of the data directory reports the permissions.
+      if (error instanceof Deno.errors.PermissionDenied) return [];
+      throw error;
+    }
   }
 
   /** Finds the postmaster, even if pgraft did not start it. The result is cached while that process lives. */

@@ -260,6 +260,7 @@ Deno.test("R29: a standby with wrong permissions is reported, and rejoins withou
       const [path, mode, error] of [
         [standby.dataDir, 0o777, /invalid permissions[^]*nodes reinit/],
         [join(standby.dataDir, "global"), 0, /cannot be read/],
+        [standby.dataDir, 0, /cannot be read/],
       ] as const
     ) {
       const { length } = standby.agent.output();
