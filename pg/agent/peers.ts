@@ -136,7 +136,7 @@ export class AgentReports {
   #agentOf(id: MemberId): AgentRecord {
     const atMs = this.#startedAtMs ?? this.node.clock.nowMs();
     const agent = this.#agents.get(id) ??
-      { report: null, gist: "", heardAtMs: atMs, committedAtMs: -Infinity, presentAtMs: atMs, goneSinceMs: null };
+      { report: null, gist: "", heardAtMs: atMs, committedAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
     if (this.isStarted) this.#agents.set(id, agent);
     return agent;
   }
@@ -144,13 +144,12 @@ export class AgentReports {
   #observe(id: MemberId): Observation {
     const { heardAtMs, committedAtMs, presentAtMs, goneSinceMs, report, asPrimary } = this.#agentOf(id);
     const { clock, electionTimeoutMs } = this.node;
-    const reportMs = clock.nowMs() - heardAtMs;
+    const silentMs = clock.nowMs() - heardAtMs;
     return {
-      agent: goneSinceMs !== null ? "gone" : reportMs >= electionTimeoutMs ? "silent" : "alive",
-      silentMs: reportMs,
+      agent: goneSinceMs !== null ? "gone" : silentMs >= electionTimeoutMs ? "silent" : "alive",
+      silentMs,
       absentMs: clock.nowMs() - Math.max(heardAtMs, presentAtMs),
       report,
-      reportMs,
       sinceCommitMs: clock.nowMs() - committedAtMs,
       ...asPrimary && { asPrimary },
       ...this.#starting.has(id) && { isStarting: true },
@@ -194,7 +193,7 @@ export function peerAgentPorts(reports: AgentReports, state: () => ClusterState)
   const report = (id: MemberId): AgentReport | null => reports.isLost(id) ? null : reports.report(id);
   return {
     isAgentLost: (id) => reports.isLost(id),
-    silentMsOf: (id) => reports.observations().get(id)?.reportMs ?? Infinity,
+    silentMsOf: (id) => reports.observations().get(id)?.silentMs ?? Infinity,
     reportOf: report,
     isStreaming(id, epoch): boolean {
       const following = report(id)?.following;

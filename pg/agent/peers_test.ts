@@ -70,7 +70,7 @@ Deno.test("a report that arrives out of order is ignored (R10)", () => {
   clock.pass(10);
   for (const sequence of [4, 5]) reports.record(report(2, { sequence }));
   assertEquals(reports.report(2)?.pledge, 3);
-  assertEquals(reports.observations().get(2)?.reportMs, 10);
+  assertEquals(reports.observations().get(2)?.silentMs, 10);
   assertEquals(news(), 1);
   // Another process counts anew.
   reports.record(report(2, { boot: "b", sequence: 1, pledge: 4 }));

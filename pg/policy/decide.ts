@@ -71,7 +71,7 @@ function decideWithPrimary(
       return { command, findings: [assessment, ...findings] };
     }
   }
-  const { reason, detail, cause, lostMs } = assessment;
+  const { reason, detail, cause } = assessment;
   const primary = primaryId(state);
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
   const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
@@ -87,7 +87,7 @@ function decideWithPrimary(
       reason,
       detail,
       ...cause !== undefined && { cause },
-      lostAtMs: Math.round(input.wallMs - (downtimeMs(input.observations) ?? lostMs)),
+      lostAtMs: Math.round(input.wallMs - downtimeMs(input.observations)),
       atMs: input.wallMs,
     },
     findings: [assessment],

@@ -41,19 +41,19 @@ export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryA
 }
 
 /**
- * The time since the last evidence that a commit could succeed; null if this node has seen none. The evidence may be
+ * The time since the last evidence that a commit could succeed. The evidence may be
  * from an earlier primary, so the downtime includes takeovers that have failed.
  */
-export function downtimeMs(observations: Observations): number | null {
+export function downtimeMs(observations: Observations): number {
   const sinceCommitMs = Math.min(...observations.values().map((seen) => seen.sinceCommitMs));
-  return sinceCommitMs === Infinity ? null : sinceCommitMs;
+  return sinceCommitMs === Infinity ? 0 : sinceCommitMs;
 }
 
 /** The primary's agent is alive, so its report decides (R7 a). */
 function assessAlive(
   state: ClusterState,
   primary: Copy,
-  { report, reportMs }: Observation,
+  { report }: Observation,
   input: PolicyInput,
 ): PrimaryAssessment {
   const epoch = activeEpoch(state);
@@ -61,13 +61,13 @@ function assessAlive(
   // over.
   if (report?.failure?.epoch === epoch) {
     const { failure } = report;
-    return unlessIrreplaceable(state, primary, input, { ...failure, kind: "lost", lostMs: failure.lostMs + reportMs });
+    return unlessIrreplaceable(state, primary, input, { ...failure, kind: "lost" });
   }
   const member = primary.id;
   if (report?.incarnation !== primary.incarnation) {
     // A report from before the grant proves nothing.
     return report && report.pledge >= epoch && report.state !== "starting"
-      ? { kind: "lost", reason: "postmaster_gone", detail: { kind: "data_gone", member }, lostMs: reportMs }
+      ? { kind: "lost", reason: "postmaster_gone", detail: { kind: "data_gone", member } }
       : { kind: "watch", why: "unreported" };
   }
   if (isSwitchStuck(state, primary, input)) {
@@ -75,7 +75,6 @@ function assessAlive(
       kind: "lost",
       reason: "takeover_failed",
       detail: { kind: "site_switch_stuck", member },
-      lostMs: input.phaseMs,
     };
   }
   const lostMs = unreachedMs(state, primary, input);
@@ -87,7 +86,6 @@ function assessAlive(
     kind: "lost",
     reason: isHung ? "postmaster_hung" : "unreachable",
     detail: { kind: isHung ? "hung" : "unreached", member, address: formatHostPort({ host, port }), ms: lostMs },
-    lostMs,
   });
 }
 
@@ -180,17 +178,15 @@ function assessUnheard(
       kind: "lost",
       reason: isGone ? "node_gone" : "node_silent",
       detail: { kind: "lost_before_opening", member, isGone },
-      lostMs: silentMs,
     };
   }
   if (!isDown && successorsOf(state, primary, input).length === 0) return { ...watch, why: "no_standby" };
-  const lostMs = stream.kind === "unseen" ? silentMs : Math.min(silentMs, stream.silentMs);
-  if (isDown || stream.kind === "followed" && lostMs >= settings.failoverMs) {
+  const isSilent = stream.kind === "followed" && Math.min(silentMs, stream.silentMs) >= settings.failoverMs;
+  if (isDown || isSilent) {
     return {
       kind: "lost",
       reason: isDown ? "node_gone" : "node_silent",
       detail: { kind: "wal_stopped", member, isGone },
-      lostMs,
     };
   }
   if (state.members.get(primary.id)?.away) return { ...watch, why: "away" };
@@ -200,7 +196,7 @@ function assessUnheard(
   }
   const absentMs = seen?.absentMs ?? input.phaseMs;
   if (absentMs < settings.agentGraceMs) return { ...watch, why: stream.kind === "unseen" ? "unseen" : "flows" };
-  return { kind: "lost", reason: "agent_gone", detail: { kind: "agent_absent", member, ms: silentMs }, lostMs };
+  return { kind: "lost", reason: "agent_gone", detail: { kind: "agent_absent", member, ms: silentMs } };
 }
 
 /** What the reachable standbys see of the primary. `silentMs` is the age of its last message to any of them. */
@@ -212,10 +208,10 @@ type StreamState =
   | { readonly kind: "unseen" };
 
 function streamState(state: ClusterState, primary: Copy, { observations, settings }: PolicyInput): StreamState {
-  const streams = [...observations].flatMap(([id, { reportMs }]) => {
+  const streams = [...observations].flatMap(([id, seen]) => {
     const following = state.members.has(id) ? currentReport(observations, id)?.following : null;
     if (following?.upstream !== primary.id || following.epoch !== activeEpoch(state)) return [];
-    return { isRefused: !following.streaming && following.refused, silentMs: following.silentMs + reportMs };
+    return { isRefused: !following.streaming && following.refused, silentMs: following.silentMs + seen.silentMs };
   });
   if (streams.length === 0) return { kind: "unseen" };
   // One refusal is enough: a killed container refuses connections only until its address is removed.

@@ -76,8 +76,8 @@ Deno.test("a primary whose agent is gone is lost when its WAL has stopped too (R
 });
 
 Deno.test("a report's age is added to the silence that it reports (R7 b)", () => {
-  const seen = (id: number, reportMs: number): Observation =>
-    alive(report(id, { following: { ...FLOWS, silentMs: 4600 } }), { reportMs });
+  const seen = (id: number, silentMs: number): Observation =>
+    alive(report(id, { following: { ...FLOWS, silentMs: 4600 } }), { silentMs });
   const all = (ms: number): Record<number, Observation> => ({
     1: unheard("silent", 5500),
     2: seen(2, 400),

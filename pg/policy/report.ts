@@ -236,8 +236,8 @@ export interface AgentReport {
   /** The highest timeline in the data directory. */
   readonly timeline: Timeline;
   readonly replayLsn: Lsn;
-  /** Set if the member has failed as a primary, `lostMs` ago. */
-  readonly failure?: PrimaryFailure & { readonly epoch: Epoch; readonly lostMs: number };
+  /** Set if the member has failed as a primary. */
+  readonly failure?: PrimaryFailure & { readonly epoch: Epoch };
   /** Set while the node has a local system error. It is then no successor for a running primary (R9). */
   readonly hasSystemError?: true;
   /** Why clients cannot log in although the server is open; absent if they can. */
@@ -299,18 +299,16 @@ export interface AgentReport {
 export interface Observation {
   /** `gone`: its stream broke and a reconnect is refused; `silent`: nothing came for an election timeout. */
   readonly agent: "alive" | "silent" | "gone";
-  /** The time since the last message. */
+  /** The time since its last report. */
   readonly silentMs: number;
   /** Like `silentMs`, but a new process at the member's address also resets it: that may still be starting (R7 c). */
   readonly absentMs: number;
   /** Its process has connected, and has sent no report since: it may still be confirming its state (R15). */
   readonly isStarting?: true;
   readonly report: AgentReport | null;
-  /** How old its report is. */
-  readonly reportMs: number;
   /** What it last reported as a primary. The reports of a server that stops no longer have that (R30). */
   readonly asPrimary?: PrimaryReport;
-  /** The age of the last evidence that a commit could succeed on it; Infinity if none has arrived. */
+  /** The age of the last evidence that a commit could succeed on it, or else the time since this node's start. */
   readonly sinceCommitMs: number;
 }
 
@@ -348,7 +346,7 @@ export type PrimaryAssessment =
     readonly isGone: boolean;
     readonly silentMs: number;
   }
-  | PrimaryFailure & { readonly kind: "lost"; readonly lostMs: number };
+  | PrimaryFailure & { readonly kind: "lost" };
 
 /** One explanation from the policy. */
 export type PolicyFinding =

@@ -63,7 +63,6 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
           ...failure,
           epoch: activeEpoch(state),
           detail: redacted(state, failure.detail),
-          lostMs: view.lostMs,
         },
       },
     ...view.agentRefused !== undefined && { agentRefused: view.agentRefused },

@@ -145,7 +145,7 @@ export function whyUnconfirmed(observations: Observations, id: MemberId): "catch
   const absent = upstream.report.primary?.absent.find((one) => one.id === id);
   if (!absent || absent.ms < MIN_ABSENT_MS) return null;
   // The last report of a frozen node still says that WAL arrives.
-  return Math.max(following.silentMs, observations.get(id)?.reportMs ?? 0) < MIN_ABSENT_MS ? "catches_up" : "stalled";
+  return Math.max(following.silentMs, observations.get(id)?.silentMs ?? 0) < MIN_ABSENT_MS ? "catches_up" : "stalled";
 }
 
 /** Whether a standby says that it streams, and its upstream does not contradict. */

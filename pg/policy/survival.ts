@@ -36,7 +36,6 @@ const GONE: Observation = {
   absentMs: LONG_AGO_MS,
   sinceCommitMs: Infinity,
   report: null,
-  reportMs: LONG_AGO_MS,
 };
 
 /** A member of the Raft group, with or without PostgreSQL. */
@@ -158,8 +157,8 @@ function whyWinnerFails(state: ClusterState, observations: Observations, left: r
 
 /** The members that have lately connected to a standby's PostgreSQL. */
 function connectedTo(observations: Observations, member: MemberId): MemberId[] {
-  return [...observations].filter(([id, { reportMs }]) =>
-    (currentReport(observations, id)?.connectedMs?.[member] ?? Infinity) + reportMs <= MAX_CONNECTION_AGE_MS
+  return [...observations].filter(([id, { silentMs }]) =>
+    (currentReport(observations, id)?.connectedMs?.[member] ?? Infinity) + silentMs <= MAX_CONNECTION_AGE_MS
   ).map(([id]) => id);
 }
 
@@ -172,7 +171,7 @@ function rehearse(before: ClusterState, known: Observations, left: readonly Memb
     for (const id of left) {
       const now = currentReport(known, id);
       const report = now && reportAfterLoss(state, now, left, ahead);
-      observations.set(id, { agent: "alive", silentMs: 0, absentMs: 0, reportMs: 0, sinceCommitMs: 0, report });
+      observations.set(id, { agent: "alive", silentMs: 0, absentMs: 0, sinceCommitMs: 0, report });
     }
     const { command } = decide(state, {
       observations,

@@ -211,7 +211,7 @@ export async function failOver(
     // The history says "forced" only where commits may be lost.
     reason: allowDataLoss ? "forced" : "requested",
     detail: { kind: "failover_requested" },
-    lostAtMs: Math.round(Date.now() - (downtimeMs(ha.reports.observations()) ?? 0)),
+    lostAtMs: Math.round(Date.now() - downtimeMs(ha.reports.observations())),
     atMs: Date.now(),
   });
   const result = await waitForNewPrimary(ha, epoch, target);

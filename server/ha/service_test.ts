@@ -172,7 +172,7 @@ Deno.test("survival is unknown while a connection between the standbys is missin
     ["it is recent", alive(report(3, { connectedMs: { 2: 4000 } })), "writable"],
     ["there is none", alive(report(3, { connectedMs: {} })), "protection_unknown"],
     ["it is old", alive(report(3, { connectedMs: { 2: 5000 } })), "protection_unknown"],
-    ["its report has aged", alive(report(3, { connectedMs: { 2: 4000 } }), { reportMs: 900 }), "protection_unknown"],
+    ["its report has aged", alive(report(3, { connectedMs: { 2: 4000 } }), { silentMs: 900 }), "protection_unknown"],
     ["it keeps failing", alive(report(3, { connectedMs: {}, unreachable: [2] })), "unprotected"],
   ] as const;
   for (const [name, third, expected] of cases) {

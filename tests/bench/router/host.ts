@@ -40,7 +40,6 @@ const SEEN: Observations = new Map([[1, {
   silentMs: 0,
   absentMs: 0,
   sinceCommitMs: 0,
-  reportMs: 0,
   report: {
     id: 1,
     boot: "",

@@ -94,7 +94,7 @@ export function primaryReport(patch: Partial<PrimaryReport> = {}, others: Partia
 
 /** A member whose agent responds. */
 export function alive(told: AgentReport | null, patch: Partial<Observation> = {}): Observation {
-  const now = { silentMs: 10, absentMs: 10, reportMs: 0, sinceCommitMs: told?.primary ? 0 : Infinity };
+  const now = { silentMs: 0, absentMs: 10, sinceCommitMs: told?.primary ? 0 : Infinity };
   return { agent: "alive", report: told, ...now, ...patch };
 }
 
@@ -103,8 +103,8 @@ export function unheard(agent: "gone" | "silent", silentMs: number, told: AgentR
   const since = {
     silentMs,
     absentMs: silentMs,
-    reportMs: silentMs,
-    sinceCommitMs: told?.primary ? silentMs : Infinity,
+
+    sinceCommitMs: silentMs,
   };
   return { agent, report: told, ...since, ...told?.primary && { asPrimary: told.primary } };
 }
@@ -259,5 +259,5 @@ export function commandTypeOf({ command }: { readonly command: { readonly type: 
 
 /** The part of a report that says why the primary of an epoch has failed. */
 export function failed(reason: EpochEndReason, epoch = 1, cause?: string): Pick<AgentReport, "failure"> {
-  return { failure: { reason, epoch, detail: { kind: "stopped" }, lostMs: 0, ...cause && { cause } } };
+  return { failure: { reason, epoch, detail: { kind: "stopped" }, ...cause && { cause } } };
 }

@@ -115,7 +115,7 @@ export function routedStandbyReport(id: MemberId, epoch: Epoch, patch: Partial<A
 }
 
 function observed(report: AgentReport): Observation {
-  return { agent: "alive", silentMs: 0, absentMs: 0, sinceCommitMs: 0, report, reportMs: 0 };
+  return { agent: "alive", silentMs: 0, absentMs: 0, sinceCommitMs: 0, report };
 }
 
 /** Indexes observations by member id. */
