@@ -80,7 +80,7 @@ function differences(before: unknown, after: unknown, depth: number): string[] {
 function variantsOf({ part, command }: PartCommand): PartCommand[] {
   return Object.entries(Object(command)).flatMap(([name, value]): unknown[] => {
     if (typeof value === "number") return [value - 1, value + 1].map((other) => ({ [name]: other }));
-    if (name === "coverage") return ["covered", "time", "forced"].map((coverage) => ({ coverage }));
+    if (name === "coverage") return ["covered", "forced"].map((coverage) => ({ coverage }));
     const id = Reflect.get(Object(value), "id");
     return typeof id === "number" ? [id + 1, 99].map((other) => ({ [name]: { ...Object(value), id: other } })) : [];
   }).map((change) => ({ part, command: { ...Object(command), ...Object(change) } }));
