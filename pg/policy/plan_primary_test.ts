@@ -99,7 +99,8 @@ Deno.test("a changed rule is applied and passes a barrier before the others are 
 Deno.test("an isolated primary closes, and opens again when contact returns (R28)", () => {
   const at = (patch: ViewPatch): AgentStep["kind"] => nextStepKind(openState(), primaryTestView(patch));
   const cut = { sinceLeaderContactMs: 7000, unacknowledgedMs: 7000 };
-  assertEquals(at(cut), "close");
+  const step = nextStep(openState(), primaryTestView(cut));
+  assert(step.kind === "close" && step.why, "self-fencing has a reason, which the agent logs");
   assertEquals(at({ ...cut, unacknowledgedMs: 6999 }), "idle");
   assertEquals(at({ ...cut, sinceLeaderContactMs: 6999 }), "idle");
   const closed = { rendered: { hba: "closed", rule: 1 } } as const;

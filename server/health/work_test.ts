@@ -85,3 +85,10 @@ Deno.test("a join lasts until the copy has started, replayed its WAL and caught 
     assertEquals(troubleCodeOf(report(2, { trouble })), "work", trouble.kind);
   }
 });
+
+Deno.test("a pending first measurement is work, and a failed one is not", () => {
+  for (const [failure, expected] of [[null, true], ["It timed out", undefined]] as const) {
+    const findings = new Findings().of(factsWith({ each: { 2: { server: null, failure } } }));
+    assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["unmeasured", expected]]);
+  }
+});

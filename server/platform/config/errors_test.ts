@@ -159,6 +159,9 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   [["--log-level", "--log-format=json"], [
     "--log-level: A value is missing after it; allowed: debug, info, warning, error, fatal",
   ]],
+  [["--cluster-stall-timeout=5s"], [
+    "--cluster-stall-timeout: cluster.stall_timeout was removed; use failover_timeout instead",
+  ]],
   [["-x"], ["-x: No such argument is expected here"]],
   [["--"], ["--: No such argument is expected here"]],
   [["--config"], ["--config: A file is missing after it"]],

@@ -151,6 +151,7 @@ Deno.test("loadConfiguration() reads the flat files and names of the programs it
     "pgraft.heartbeat_interval = 250",
     "postgresql_shmem_key = 12345",
     "[cluster]",
+    "failover_timeout_ms = 30000",
     "primary_port = 5433",
     "data_directory = /old/pg",
     "replica_ports = 5434,5435",
@@ -168,6 +169,7 @@ Deno.test("loadConfiguration() reads the flat files and names of the programs it
   assertEquals(cluster.members.map(({ id }) => id), [1, 2]);
   assertEquals([raft.listen, raft.advertise].map(formatHostPort), ["[::1]:7500", "[::1]:7500"]);
   assertEquals([raft.heartbeatIntervalMs, raft.electionTimeoutMs], [250, 5000]);
+  assertEquals(cluster.failoverTimeoutMs, 30_000);
   assertEquals(formatHostPort(postgresql.listen), "0.0.0.0:5433");
   assertEquals(postgresql.dataDir, "/old/pg");
   assertEquals([...postgresql.parameters], [["max_wal_senders", "10"], ["wal_level", "replica"]]);

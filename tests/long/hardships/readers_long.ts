@@ -1,8 +1,8 @@
-import { assertEquals, assertNotMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
-import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
 const UNLIMITED_STANDBY_DELAY = { parameters: { max_standby_streaming_delay: "-1", max_standby_archive_delay: "-1" } };
@@ -85,6 +85,7 @@ Deno.test("users may set hot_standby_feedback and the WAL timeouts, which have P
     const settings =
       "select current_setting('hot_standby_feedback') || current_setting('wal_receiver_timeout') || current_setting('wal_sender_timeout')";
     assertEquals(await valueOn(standby, settings), "off1min1min");
+    assertMatch((await tryCtl(cluster, "config set stall_timeout=60s")).err, /use failover_timeout instead/);
     await runCtl(cluster, "config set hot_standby_feedback=true wal_receiver_timeout=2min wal_sender_timeout=3min");
     await until(async () => await valueOn(standby, settings) === "on2min3min" || null, { what: "they are in force" });
     await cluster.settled();
