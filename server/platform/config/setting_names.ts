@@ -255,9 +255,13 @@ function listSettings(): KnownSetting[] {
   return (Object.keys(CONFIG_SECTIONS) as SectionName[]).flatMap((section) =>
     Object.entries<SettingDefinition<unknown>>(CONFIG_SECTIONS[section]).map(([property, row]) => {
       const name = `${section}.${row.key}`;
-      return { section, property, row, name, flag: `--${name.replaceAll(/[._]/g, "-")}`, variable: variableOf(name) };
+      return { section, property, row, name, flag: flagOf(name), variable: variableOf(name) };
     })
   );
+}
+
+function flagOf(name: string): string {
+  return `--${name.replaceAll(/[._]/g, "-")}`;
 }
 
 function variableOf(name: string): string {
@@ -317,6 +321,12 @@ export function lookUpSettingName(name: string, key: string): NameTarget | null 
 export function whyRemoved(name: string): string | null {
   const target = TARGETS.get(name) ?? TARGETS.get(`cluster.${name}`);
   return target?.kind === "removed" ? target.message : null;
+}
+
+/** Finds the current or removed setting that a flag stands for. */
+export function nameOfFlag(flag: string): string | null {
+  const names = [...KNOWN_SETTINGS.map(({ name }) => name), ...Object.keys(REMOVED_SETTINGS)];
+  return names.find((name) => flagOf(name) === flag) ?? null;
 }
 
 /** Finds the name that an environment variable stands for. */

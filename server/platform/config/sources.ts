@@ -6,6 +6,7 @@ import {
   keyOfSetting,
   KNOWN_SETTINGS,
   lookUpSettingName,
+  nameOfFlag,
   nameOfVariable,
   type NameTarget,
   VARIABLE_PREFIX,
@@ -155,7 +156,7 @@ export function readEnvironmentLayer(env: Environment): ConfigLayer {
 /** The setting or ignored key that a flag stands for. */
 function lookUpFlag(written: string): { flag: string; name: string; target: NameTarget | null } {
   const flag = SHORT_FLAGS.get(written) ?? written;
-  const name = KNOWN_SETTINGS.find((one) => one.flag === flag)?.name ?? flag.slice(2).replaceAll("-", "_");
+  const name = nameOfFlag(flag) ?? flag.slice(2).replaceAll("-", "_");
   return { flag, name, target: lookUpSettingName(name, name) };
 }
 
