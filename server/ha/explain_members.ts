@@ -88,10 +88,12 @@ function explainStandby(
     ? "it holds commits"
     : "it does not hold commits";
   if (primary) {
+    const trouble = seen?.report && troubleTextOf(state, seen.report);
+    const detail = trouble ?? `${nameOf(state, primary.id)} is the primary`;
     return say(
       id,
       "standby",
-      `${nameOf(state, id)} stands by at ${where}, ${holds}: ${nameOf(state, primary.id)} is the primary`,
+      `${nameOf(state, id)} stands by at ${where}, ${holds}: ${detail}`,
     );
   }
   return ahead
