@@ -326,7 +326,10 @@ function catchUpFor(
     phase,
     able.filter(({ position }) => runner !== null && comparePositions(position, runner.position) === 0),
   );
-  if (!best.isAlive || !target) return wait({ kind: "highest_unreachable", member: best.member.id });
+  // A node that is shutting down cannot win, but it still serves its WAL (R30).
+  if (observations.get(best.member.id)?.agent !== "alive" || !target) {
+    return wait({ kind: "highest_unreachable", member: best.member.id });
+  }
   // A target is not sealed meanwhile. Switching to another target would let neither finish.
   const isUnderWay = isSameCopy(catchUp?.source, best.copy) &&
     (isSameCopy(catchUp?.target, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
