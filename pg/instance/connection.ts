@@ -13,7 +13,7 @@ import {
 import type { InstanceLog } from "./data_dir.ts";
 import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
 import { CLOCK, isLoginLocked, settleWithin, type Timeout, titleOf } from "./processes.ts";
-import { sessionSettings, type Settings } from "./session_settings.ts";
+import { sessionSettings, type Settings, withoutPreloadOverrides } from "./session_settings.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
 export type ConnectionName = "control" | "probe" | "work" | "waits";
@@ -102,6 +102,8 @@ export interface ConnectionOptions extends Timeout {
    * before its own statements, and it is terminated with the clients.
    */
   readonly isForUsers?: boolean;
+  /** Whether the session loads the configured libraries, as a client's does. A missing one then fails the login. */
+  readonly loadsLibraries?: boolean;
 }
 
 /** A connection and its backend PID, which is 0 until the first response. */
@@ -227,7 +229,7 @@ export class Connections {
   }
 
   #connect(
-    { settings, database = "postgres", user = this.#target.superuser, tcp, isForUsers }: Omit<
+    { settings, database = "postgres", user = this.#target.superuser, tcp, isForUsers, loadsLibraries }: Omit<
       ConnectionOptions,
       "timeoutMs"
     >,
@@ -237,6 +239,10 @@ export class Connections {
       throw new InstanceError("query_failed", "No name has a NUL character", "3D000");
     }
     const major = this.#target.major();
+    const overrides = sessionSettings(
+      major,
+      isForUsers ? "users" : user === this.#target.superuser ? "superuser" : "member",
+    );
     const sql = postgres({
       // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
       ...tcp
@@ -260,7 +266,7 @@ export class Connections {
       },
       connection: {
         application_name: "pgraft",
-        ...sessionSettings(major, isForUsers ? "users" : user === this.#target.superuser ? "superuser" : "member"),
+        ...loadsLibraries ? withoutPreloadOverrides(overrides) : overrides,
         ...settings,
       },
     });

@@ -75,3 +75,7 @@ export function clientEnvironment(major: number, use: Exclude<SessionUse, "users
   );
   return { PGOPTIONS: flags.join(" ") };
 }
+
+export function withoutPreloadOverrides(settings: Settings): Settings {
+  return Object.fromEntries(Object.entries(settings).filter(([name]) => !name.endsWith("_preload_libraries")));
+}

@@ -11,10 +11,13 @@ const MAX_FAILURES = 10;
 /** SQLSTATEs that say nothing about the database: a lost connection, a recovery conflict, overload, a lock, a shutdown. */
 const INCONCLUSIVE = /^(08|40|53|55P03|57)/;
 
-/** The agent itself checks `postgres`. A connection limit of -2 marks an interrupted DROP DATABASE. */
+/** A connection limit of -2 marks an interrupted DROP DATABASE. */
 const DATABASES = `
 select oid::bigint, datname as name from pg_catalog.pg_database
-where datallowconn and not datistemplate and datconnlimit <> -2 and datname <> 'postgres'`;
+where datallowconn and not datistemplate and datconnlimit <> -2`;
+
+/** Its real OID is unknown while the list cannot be read. */
+const POSTGRES: Database = { oid: 0, name: "postgres" };
 
 const LOG = logger("postgresql");
 
@@ -50,7 +53,12 @@ export class DatabaseCheck {
   }
 
   async #checkRound(): Promise<void> {
-    const databases = await this.#list();
+    const databases = await this.#list().catch(async (error) => {
+      // The list is read in `postgres`, without which this node cannot become the primary at all.
+      const failure = await this.#tryLogin(POSTGRES);
+      if (failure) this.failures = [failure, ...this.failures.filter(({ name }) => name !== POSTGRES.name)];
+      throw error;
+    });
     if (databases === null) return;
     const tried = new Set(this.#tried.filter((oid) => databases.has(oid)));
     const untried = databases.keys().filter((oid) => !tried.has(oid)).take(MAX_NEW_PER_ROUND);
@@ -85,7 +93,11 @@ export class DatabaseCheck {
     const instance = this.serving();
     if (instance === null) return previous;
     try {
-      const connection = await instance.open({ database: database.name, timeoutMs: LOGIN_TIMEOUT_MS });
+      const connection = await instance.open({
+        database: database.name,
+        loadsLibraries: true,
+        timeoutMs: LOGIN_TIMEOUT_MS,
+      });
       await connection.end();
       return null;
     } catch (error) {

@@ -28,6 +28,21 @@ Deno.test("status claims no fault tolerance while a database cannot be opened on
       await Deno.rename(`${path}.moved`, path);
       await untilHealth(/^Healthy/, 1);
     });
+    await t.step("the database postgres is damaged on one standby", async () => {
+      const path = `${standby.dataDir}/base/5/PG_VERSION`;
+      await Deno.rename(path, `${path}.moved`);
+      await until(async () => assertMatch((await cluster.view()).service?.text ?? "", /cannot be opened/), {
+        what: "status reports it",
+        timeoutMs: CHANGE_TIMEOUT_MS,
+      });
+      await Deno.rename(`${path}.moved`, path);
+      await untilHealth(/^Healthy/, 1);
+    });
+    await t.step("a library that its sessions preload is missing", async () => {
+      await primary.queryLocally("alter database shop set session_preload_libraries = 'missing'");
+      await untilHealth(/could\s+not\s+access\s+file/, 0);
+      await primary.queryLocally("alter database shop reset all");
+    });
     await t.step("the locale is not installed, and the database is then dropped", async () => {
       await primary.queryLocally("update pg_database set datcollate = 'xx_XX.UTF-8' where datname = 'shop'");
       await untilHealth(/locale\s+is\s+incompatible/, 0);
