@@ -372,7 +372,7 @@ export class Agent {
         return ctx.startOnce(step.kind, () => primary.checkpointTimeline());
       case "stop_stuck":
         this.#restartedEpoch = step.epoch;
-        return await server.stop("fast", `It does not follow timeline ${newestGrant(ctx.state)?.timeline}`);
+        return await server.stop("fast", step.why);
       case "abort_job":
         return jobs.abort();
       case "abort_upgrade_work":

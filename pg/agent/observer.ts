@@ -100,13 +100,15 @@ export class Observer {
     this.probe = new WriteProbe(ctx, reports);
   }
 
-  view(): Pick<LocalView, "slots" | "idleSlots" | "logins" | "isShutDownByHand" | "hasOldHost"> {
+  view(): Pick<LocalView, "slots" | "idleSlots" | "logins" | "isShutDownByHand" | "hasOldHost" | "brokenLoginsMs"> {
+    const { systemError } = this.probe;
     return {
       slots: this.#slots,
       idleSlots: this.#seen?.idleSlots ?? [],
       logins: { roles: this.#seen?.replicationRoles ?? new Map(), users: this.#seen?.replicationUsers ?? [] },
       isShutDownByHand: this.#isShutDownByHand,
       hasOldHost: this.#hasOldHost,
+      brokenLoginsMs: systemError?.mayNeedRestart ? this.ctx.nowMs - systemError.sinceMs : null,
     };
   }
 
@@ -121,7 +123,7 @@ export class Observer {
       ...seen && { version: seen.version },
       ...logicalSlots.length > 0 && { logicalSlots },
       ...unsafeSubscriptions.length > 0 && { unsafeSubscriptions },
-      ...this.probe.systemError && { hasSystemError: true },
+      ...this.probe.systemError !== undefined && { hasSystemError: this.probe.systemError !== null },
       ...this.probe.hasRoom && { hasRoom: true },
     };
   }
@@ -413,8 +415,8 @@ function dataOf(state: DataState, isRunning: boolean): DataView {
 
 /** The write probe of a primary and the ping of a standby (R9), and the free space of every member. */
 class WriteProbe {
-  /** The error that every check since `sinceMs` has found. */
-  systemError: SystemError & { readonly sinceMs: number } | null = null;
+  /** The error that every check since `sinceMs` has found; null for none, and undefined before the first check. */
+  systemError: SystemError & { readonly sinceMs: number } | null | undefined;
   /** Why the last write probe missed its deadline; null if it did not. */
   #hung: string | null = null;
   /** When the last commit was made that k standbys are known to hold (R28). */
@@ -496,7 +498,7 @@ class WriteProbe {
       if (ctx.isUp) await this.#checkSystem().catch(ctx.warn);
       const checks = ctx.server?.kind === "standby" ? SYSTEM_CHECKS.standby : SYSTEM_CHECKS.primary;
       // An error must be continuous to count, so it is checked again with each probe.
-      const intervalMs = this.systemError
+      const intervalMs = this.systemError !== null
         ? 0
         : Math.min(ctx.deadlines.failoverMs / checks, SYSTEM_CHECKS.maxIntervalMs);
       await ctx.pause(delayToNextTick(ctx.nowMs, Math.max(intervalMs, PROBE_INTERVAL_MS)));
@@ -588,7 +590,8 @@ class WriteProbe {
   }
 
   forget(): void {
-    this.#hung = this.systemError = null;
+    this.#hung = null;
+    this.systemError = undefined;
     this.lacksIds = false;
     this.#unconfirmed = [];
     this.#unansweredSinceMs = Infinity;

@@ -251,6 +251,8 @@ type ProbeResult =
 export interface SystemError {
   readonly reason: "system_error" | "disk_full";
   readonly detail: string;
+  /** Set if a restart may fix it, as when the shared memory files were deleted. */
+  readonly mayNeedRestart?: true;
 }
 
 /** A row as JSON, with LSNs as strings. */
@@ -372,7 +374,9 @@ export class Status {
       if (!(error instanceof InstanceError)) throw error;
       const detail = `New connections fail. ${error.message}`;
       if (error.sqlState === DISK_FULL) return { reason: "disk_full", detail };
-      return error.sqlState?.startsWith(SYSTEM_ERROR_CLASS) ? { reason: "system_error", detail } : null;
+      return error.sqlState?.startsWith(SYSTEM_ERROR_CLASS)
+        ? { reason: "system_error", detail, mayNeedRestart: true }
+        : null;
     }
   }
 

@@ -20,16 +20,21 @@ const HURRY_MS = 1000;
 
 /** Stops a standby that only a new start brings further. */
 export function planRestart(state: ClusterState, view: LocalView): AgentStep | null {
-  const { server, stuckMs, noProgressMs, restartedEpoch } = view;
+  const { server, stuckMs, noProgressMs, restartedEpoch, brokenLoginsMs } = view;
   if (server.kind !== "standby") return null;
   // It has paused its replay. A start raises these settings to the values in pg_control (T30).
   if (server.pausedFor?.length) {
     return { kind: "stop", mode: "fast", why: `The primary has higher values of ${server.pausedFor.join(", ")}` };
   }
   const epoch = newestEpoch(state);
+  if (restartedEpoch === epoch) return null;
+  // Such a server could not serve as a primary, so during a change of primary it does not wait (R9).
+  if (brokenLoginsMs !== null && (state.phase.kind !== "open" || brokenLoginsMs >= view.deadlines.failoverMs)) {
+    return { kind: "stop_stuck", epoch, why: "New connections fail with a system error" };
+  }
   // One that replays WAL from the archive is on an earlier timeline for a good reason.
-  return Math.min(stuckMs, noProgressMs) >= view.deadlines.stuckMs && restartedEpoch !== epoch && server.replayDone
-    ? { kind: "stop_stuck", epoch }
+  return Math.min(stuckMs, noProgressMs) >= view.deadlines.stuckMs && server.replayDone
+    ? { kind: "stop_stuck", epoch, why: `It does not follow timeline ${grantOf(state, epoch)?.timeline}` }
     : null;
 }
 

@@ -104,7 +104,7 @@ function successorsOf(state: ClusterState, primary: Copy, { observations }: Poli
   return [...state.members.values()].filter((member) => {
     const report = currentReport(observations, member.id);
     if (member.id === primary.id || !isEligible(member) || report?.role !== "standby") return false;
-    return report.position !== null && !report.isKept && !report.hasSystemError;
+    return report.position !== null && !report.isKept;
   });
 }
 
@@ -119,7 +119,11 @@ function unlessIrreplaceable(
   input: PolicyInput,
   loss: Extract<PrimaryAssessment, { kind: "lost" }>,
 ): PrimaryAssessment {
-  const successors = successorsOf(state, primary, input);
+  const successors = successorsOf(state, primary, input).filter(({ id }) => {
+    const hasSystemError = input.observations.get(id)?.report?.hasSystemError;
+    // A standby that has not been checked yet may share the primary's error (R9).
+    return loss.reason === "system_error" ? hasSystemError === false : !hasSystemError;
+  });
   const hasSuccessor = successors.length > 0;
   if (loss.reason === "open_failed" || loss.reason === "unreachable") {
     const alike = failuresSinceOpening(state).filter(({ reason, cause }) =>

@@ -231,7 +231,8 @@ Deno.test("during a pause a stopped primary restarts only if it still has its da
 Deno.test("a standby with a system error is no successor, so a shared cause starts no failover (R9)", () => {
   const failing = alive(primaryReport({}, failed("system_error")));
   const broken = (id: number): Observation => alive(report(id, { hasSystemError: true }));
-  assertEquals(kindOf({ 1: failing, 2: broken(2), 3: alive(report(3)) }), "system_error");
+  assertEquals(kindOf({ 1: failing, 2: broken(2), 3: alive(report(3, { hasSystemError: false })) }), "system_error");
+  assertEquals(kindOf({ 1: failing, 2: broken(2), 3: alive(report(3)) }), "watch", "it has not been checked");
   assertEquals(kindOf({ 1: failing, 2: broken(2), 3: broken(3) }), "watch");
 });
 

@@ -238,8 +238,8 @@ export interface AgentReport {
   readonly replayLsn: Lsn;
   /** Set if the member has failed as a primary. */
   readonly failure?: PrimaryFailure & { readonly epoch: Epoch };
-  /** Set while the node has a local system error. It is then no successor for a running primary (R9). */
-  readonly hasSystemError?: true;
+  /** Whether the node has a local system error; absent until its PostgreSQL has been checked (R9). */
+  readonly hasSystemError?: boolean;
   /** Why clients cannot log in although the server is open; absent if they can. */
   readonly loginsRefused?: string;
   /** Set while PostgreSQL has long kept the checks that clients can log in waiting, as a lock on a catalog does. */

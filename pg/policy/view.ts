@@ -280,6 +280,8 @@ export interface LocalView {
   readonly hasDrift: boolean;
   /** Whether PostgreSQL was started with another host than the node's file has. */
   readonly hasOldHost: boolean;
+  /** How long logins have failed with a system error that a restart may fix; null if they have not (R9). */
+  readonly brokenLoginsMs: number | null;
   readonly job: Job | null;
   /** How long the job has made no progress, and whether its source is a standby that no longer streams. */
   readonly stall?: { readonly ms: number; readonly isSourceLost: boolean };
@@ -479,7 +481,7 @@ export type AgentStep =
     readonly discards?: true;
   }
   /** Stops a standby that would never stream, once in an epoch. */
-  | { readonly kind: "stop_stuck"; readonly epoch: Epoch }
+  | { readonly kind: "stop_stuck"; readonly epoch: Epoch; readonly why: string }
   /** Records a successful start. A rewound copy is then consistent. */
   | { readonly kind: "note_started"; readonly server: StandbyServer | PrimaryServer }
   /** Moves the slots of members that stream elsewhere, and fits the limit of all slots to the disk (R41). */

@@ -6,6 +6,7 @@ import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import {
   bothStandbys,
+  LONG_STATEMENT_MS,
   reportGap,
   testUnderLoad,
   untilFinding,
@@ -106,29 +107,42 @@ testUnderLoad(
   "R9: a primary that fails every login with a system error is replaced by a healthy standby",
   POSIX_MEMORY,
   async ({ cluster, before }) => {
-    const [broken, healthy] = await bothStandbys(cluster);
-    await removePosixMemory(broken);
     await removePosixMemory(before.primary);
-    assertEquals(await untilFailover(cluster, before.epoch), healthy);
+    assert(await untilFailover(cluster, before.epoch) !== before.primary);
     assertEquals((await cluster.history())[0]?.reason, "system_error");
-    await runCtl(cluster, `nodes restart ${broken.id} --allow-downtime --yes`);
   },
 );
 
-Deno.test("R9: a system error on all nodes causes no failover, and restarts fix it", () =>
-  withPgCluster(POSIX_MEMORY, async (cluster) => {
-    const { primary, epoch } = await cluster.settled();
-    using session = await primary.connect();
-    for (const node of cluster.nodes) await removePosixMemory(node);
-    assertMatch(await untilFinding(cluster, /^watch$/), /58P01.*nobody could take over/);
-    await session.query("create table survived ()");
-    assertEquals((await cluster.view()).primary?.epoch, epoch);
+Deno.test("R9: a system error on all nodes causes no failover, even when a standby's agent restarts", () =>
+  withPgCluster({}, async (cluster) => {
+    const before = await cluster.settled();
+    const [standby] = await bothStandbys(cluster);
+    using session = await before.primary.connect();
+    for (const node of cluster.nodes) await limitProcesses(node, "1");
+    assertMatch(await untilFinding(cluster, /^watch$/), /could not fork.*nobody could take over/);
     const { out } = await tryCtl(cluster, "status");
     assertMatch(out, /system error/);
     assertNotMatch(out, /hba/);
-    for (const { id } of cluster.nodes) await runCtl(cluster, `nodes restart ${id} --in-place --allow-downtime --yes`);
-    await cluster.settled();
+    await standby.killAgent();
+    standby.restart();
+    await session.query("select pg_sleep(10); create table survived ()", LONG_STATEMENT_MS);
+    for (const node of [before.primary, ...await cluster.standbys()]) await limitProcesses(node, "4000");
+    assertEquals((await cluster.opened()).epoch, before.epoch);
   }));
+
+for (const isPrimaryLost of [false, true]) {
+  Deno.test(`R9: standbys without their shared memory restart, and replace a ${isPrimaryLost ? "lost" : "broken"} primary`, () =>
+    withPgCluster(POSIX_MEMORY, async (cluster) => {
+      const { primary, epoch } = await cluster.settled();
+      const standbys = await bothStandbys(cluster);
+      for (const node of cluster.nodes) await removePosixMemory(node);
+      for (const standby of standbys) await untilTrouble(cluster, standby, /58P01/);
+      if (isPrimaryLost) await primary.kill();
+      const next = await untilFailover(cluster, epoch);
+      await next.query("create table recovered ()");
+      assertEquals((await cluster.opened()).epoch, epoch + 1);
+    }));
+}
 
 Deno.test("R32: a switchover succeeds although the primary fails every login", () =>
   withPgCluster({ ...POSIX_MEMORY, flags: { "cluster-failover-timeout": "5min" } }, async (cluster) => {

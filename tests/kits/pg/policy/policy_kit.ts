@@ -199,6 +199,7 @@ export function testView(id: MemberId, { saved: savedPatch, ...patch }: ViewPatc
     isFirst: false,
     hasDrift: false,
     hasOldHost: false,
+    brokenLoginsMs: null,
     mayHaveOldData: false,
     startedTask: 0,
     isCheckpointAwaited: false,
