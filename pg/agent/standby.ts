@@ -1,8 +1,15 @@
 import { type Clock, type Lsn, nullIfMissing, type PortState, withDeadline, withTimeout } from "../../base/mod.ts";
-import { type Epoch, grantOf, type MemberId, newestEpoch, streamTimeoutMs } from "../cluster/mod.ts";
+import {
+  type Epoch,
+  type FailoverDeadlines,
+  grantOf,
+  type MemberId,
+  newestEpoch,
+  streamTimeoutMs,
+} from "../cluster/mod.ts";
 import type { OutsideView, ServerObservation } from "../instance/mod.ts";
 import type { StandbyServer, WalEnd } from "../policy/mod.ts";
-import { BRIEFLY, type Context } from "./context.ts";
+import { BRIEFLY, type Context, Stopwatch } from "./context.ts";
 
 /** How long to wait for a refusal. A timeout proves nothing. */
 const REFUSAL_TIMEOUT_MS = 50;
@@ -14,6 +21,8 @@ interface StandbySigns extends
     "receiver" | "streaming" | "isReplayBlocked" | "sessions" | "unanswered" | "replayLsn" | "timeline" | "pausedFor"
   > {
   readonly activity: UpstreamActivity | null;
+  /** The walreceiver, while it streams; else null. */
+  readonly pid: number | null;
   readonly receiveLsn: Lsn;
   /** Replay counts as done if the WAL ends here or before. */
   readonly doneLsn: Lsn;
@@ -25,6 +34,13 @@ interface UpstreamActivity {
   readonly messageId: string;
   /** How long ago the last message came, by the server's clock, which may jump. */
   readonly agoMs: number;
+}
+
+interface StreamSample {
+  pid: number | null;
+  readonly endLsn: Lsn;
+  /** The end of the upstream's WAL, by its last report; 0 if unknown. */
+  readonly upstreamLsn: Lsn;
 }
 
 /** Observes a standby's replay and its upstream (R7, R13). */
@@ -63,6 +79,7 @@ export class Standby {
         : null,
       receiver: receiver !== null || (seen.settings.get("primary_conninfo") ?? "") !== "",
       streaming,
+      pid: streaming ? receiver.pid : null,
       receiveLsn,
       replayLsn,
       doneLsn: replayLsn,
@@ -88,6 +105,7 @@ export class Standby {
       activity: flushLsn === null ? null : { messageId: `${flushLsn}`, agoMs: 0 },
       receiver: receiver !== null || hasUpstream,
       streaming: flushLsn !== null,
+      pid: receiver && flushLsn !== null ? receiver.pid : null,
       receiveLsn: flushLsn ?? 0,
       replayLsn: Math.max(this.#replayLsn ?? 0, replaying?.startLsn ?? 0),
       doneLsn: isReplayBlocked ? 0 : replaying?.endLsn ?? Infinity,
@@ -98,8 +116,11 @@ export class Standby {
     });
   }
 
-  async #viewOf(postmaster: number, { activity, receiveLsn, doneLsn, ...signs }: StandbySigns): Promise<StandbyServer> {
-    const { saved, state, pg, nowMs } = this.ctx;
+  async #viewOf(
+    postmaster: number,
+    { activity, pid, receiveLsn, doneLsn, ...signs }: StandbySigns,
+  ): Promise<StandbyServer> {
+    const { saved, state, pg, ports, deadlines, nowMs } = this.ctx;
     const promoting = this.viewDuringPromotion(postmaster);
     if (promoting) return promoting;
     const { upstream } = this;
@@ -115,10 +136,9 @@ export class Standby {
     const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
     const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
     if (!streaming && !replayDone) upstream.recordReplaying(nowMs);
-    // A connection that the upstream is about to reject, as when the slot is in use, does not restart the wait.
-    const isConnecting = streaming && activity === null;
-    if (streaming && !isConnecting) upstream.limitUnreached(nowMs, this.#maxBlockedMs(endLsn));
     upstream.recordActivity(activity, nowMs);
+    const upstreamLsn = ports.reportOf(saved.upstream?.id ?? 0)?.position?.lsn ?? 0;
+    const waits = upstream.recordStream({ pid, endLsn, upstreamLsn }, deadlines, nowMs);
     // A standby may report an outdated timeline, which would hide an ungranted promotion (R33).
     const timeline = end?.timeline ?? signs.timeline;
     const wanted = grantOf(state, saved.upstream?.epoch ?? 0)?.timeline ?? 0;
@@ -134,18 +154,8 @@ export class Standby {
       ...ignoresHistory && { ignoresHistory },
       silentMs: nowMs - upstream.messageAtMs,
       refused: saved.upstream !== null && upstream.recordPort(port),
-      unreachedMs: isConnecting ? 0 : Math.round(upstream.unreachedMs(nowMs)),
+      ...waits,
     };
-  }
-
-  /**
-   * How much silence on an open stream counts against the upstream (R40). None does if the upstream has nothing to
-   * send. Otherwise the walreceiver is terminated at the stream timeout, and a late exit is this standby's fault.
-   */
-  #maxBlockedMs(endLsn: Lsn): number {
-    const { ports, saved, deadlines } = this.ctx;
-    const upstreamLsn = ports.reportOf(saved.upstream?.id ?? 0)?.position?.lsn ?? 0;
-    return upstreamLsn > endLsn ? streamTimeoutMs(deadlines.failoverMs) : 0;
   }
 
   async #probePort(id: MemberId): Promise<PortState["kind"]> {
@@ -237,8 +247,11 @@ export class UpstreamWatch {
   messageAtMs: number;
   #messageId = "";
   #checkedAtMs = -Infinity;
-  /** The start of the wait for a stream, moved on by the time spent on replay. */
+  /** The start of the wait for WAL, moved on by the time spent on replay. */
   #unreachedSinceMs: number;
+  /** The most WAL received so far, and the walreceiver with which the wait for more began. */
+  #progress: Pick<StreamSample, "pid" | "endLsn"> = { pid: null, endLsn: 0 };
+  readonly #connection = new Stopwatch();
   /** Whether its port has refused a connection, with no sign of life since. */
   #isRefusing = false;
   #isProbing = false;
@@ -249,7 +262,8 @@ export class UpstreamWatch {
 
   /** Restarts the measurement of silence for a new upstream. */
   restart(nowMs: number): void {
-    this.messageAtMs = nowMs;
+    this.messageAtMs = this.#unreachedSinceMs = nowMs;
+    this.#progress = { pid: null, endLsn: 0 };
     this.#isRefusing = false;
   }
 
@@ -267,16 +281,34 @@ export class UpstreamWatch {
    * not ask for a stream. The silence before that still counts.
    */
   recordReplaying(nowMs: number): void {
-    this.#unreachedSinceMs = nowMs - Math.max(0, this.unreachedMs(this.#checkedAtMs));
+    this.#unreachedSinceMs = nowMs - Math.max(0, this.#checkedAtMs - this.#unreachedSinceMs);
   }
 
-  limitUnreached(nowMs: number, maxMs: number): void {
-    this.#unreachedSinceMs = Math.max(this.#unreachedSinceMs, nowMs - maxMs);
-  }
+  /**
+   * Measures the wait for WAL across reconnections (R40). Only new WAL ends it, or a stream from an upstream that has
+   * nothing to send. A connection does not, because a path that drops large packets accepts every login.
+   */
+  recordStream(
+    { pid, endLsn, upstreamLsn }: StreamSample,
+    { failoverMs, staleMs }: FailoverDeadlines,
+    nowMs: number,
+  ): Pick<StandbyServer, "unreachedMs" | "blockedMs"> {
+    if (endLsn > this.#progress.endLsn || pid !== null && upstreamLsn <= endLsn) {
+      this.#progress = { pid, endLsn };
+      this.#unreachedSinceMs = nowMs;
+    }
+    const waitedMs = nowMs - this.#unreachedSinceMs;
+    const silentMs = nowMs - this.messageAtMs;
+    const blockedMs = Math.min(waitedMs, silentMs, this.#connection.unchangedMs(pid, nowMs));
+    if (pid === null) return { unreachedMs: waitedMs, blockedMs: 0 };
 
-  /** How long the standby has waited in vain for a message. */
-  unreachedMs(nowMs: number): number {
-    return nowMs - Math.max(this.messageAtMs, this.#unreachedSinceMs);
+    this.#progress.pid ??= pid;
+    // A new connection first receives the start of the current segment again, which is no failure.
+    if (pid !== this.#progress.pid) return { unreachedMs: silentMs >= staleMs ? waitedMs : 0, blockedMs };
+
+    // Until it has reconnected, this standby's own disk may be the cause. A late exit of its walreceiver does not count.
+    this.#unreachedSinceMs = Math.max(this.#unreachedSinceMs, nowMs - streamTimeoutMs(failoverMs));
+    return { unreachedMs: 0, blockedMs };
   }
 
   /**

@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import type { OutsideView, ServerObservation } from "../instance/mod.ts";
 import { grantedState } from "../../tests/kits/pg/cluster/state_kit.ts";
-import { cutStandby } from "../../tests/kits/pg/policy/policy_kit.ts";
+import { cutStandby, POLICY_SETTINGS } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { Context } from "./context.ts";
 import { Standby } from "./standby.ts";
 
@@ -55,6 +55,7 @@ Deno.test("R41: a standby does not stream WAL that its upstream has removed, wha
     nowMs: 0,
     state: { ...grantedState(), members: new Map() },
     saved: { epoch: 2, upstream: { id: 1, epoch: 2 } },
+    deadlines: POLICY_SETTINGS,
     ports: { reportOf: () => ({ oldestLsn: 500 }) },
     pg: { wal: { findWalEnd: () => Promise.resolve(null), history: () => Promise.resolve(null) } },
   };

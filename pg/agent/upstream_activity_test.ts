@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
+import { failoverDeadlines } from "../cluster/mod.ts";
 import { UpstreamWatch } from "./standby.ts";
 
 const HOUR_MS = 3_600_000;
@@ -35,4 +36,22 @@ Deno.test("a name lookup that hangs holds up no observation, and is not repeated
   assertEquals(await upstream.probePort(systemClock(), hang), "unknown");
   assertEquals(await upstream.probePort(systemClock(), hang), "unknown");
   assertEquals(probes, 1);
+});
+
+Deno.test("the wait for WAL counts against the upstream only after a reconnection has not helped (R40)", () => {
+  const upstream = new UpstreamWatch(0);
+  const cases = [
+    // name, time, walreceiver, own LSN, upstream's LSN, unreachedMs, blockedMs
+    ["an idle upstream", 60_000, 7, 100, 100, 0, 0],
+    ["pending WAL", 65_000, 7, 100, 200, 0, 5000],
+    ["a walreceiver that does not exit", 90_000, 7, 100, 200, 0, 30_000],
+    ["no connection", 90_500, null, 90, 200, 5500, 0],
+    ["a new connection", 91_000, 8, 100, 200, 6000, 0],
+    ["which blocks too", 96_000, 8, 100, 200, 11_000, 5000],
+    ["new WAL", 96_500, 8, 150, 200, 0, 0],
+  ] as const;
+  for (const [name, nowMs, pid, endLsn, upstreamLsn, unreachedMs, blockedMs] of cases) {
+    const waits = upstream.recordStream({ pid, endLsn, upstreamLsn }, failoverDeadlines(1000, 10_000), nowMs);
+    assertEquals(waits, { unreachedMs, blockedMs }, name);
+  }
 });

@@ -38,7 +38,7 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
   'flushLsn', case when pg_catalog.pg_is_in_recovery() then null else pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text end,
   'replayPaused', case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_is_wal_replay_paused() else false end,
   'receiver', (select pg_catalog.json_build_object(
-      'status', status, 'lastMessageAt', nullif(last_msg_receipt_time, last_msg_send_time)::pg_catalog.text,
+      'pid', pid, 'status', status, 'lastMessageAt', nullif(last_msg_receipt_time, last_msg_send_time)::pg_catalog.text,
       'heardAgoMs', 1000 * extract(epoch from pg_catalog.clock_timestamp() - last_msg_receipt_time), 'receivedTli', received_tli,
       'senderPort', sender_port)
     from pg_catalog.pg_stat_wal_receiver where pid is not null),
@@ -117,6 +117,7 @@ where name = any(pg_catalog.string_to_array($1, ','))`;
 
 /** The walreceiver of a standby. */
 interface ReceiverView {
+  readonly pid: number;
   /** Such as `streaming`. */
   readonly status: string;
   /**
@@ -217,7 +218,7 @@ export interface OutsideView {
   /** Whether it is past its crash recovery, and past the end of the base backup or rewind that it began from. */
   readonly isInStandbyMode: boolean;
   /** Null without a walreceiver. `flushLsn` is null until it streams. */
-  readonly receiver: { readonly flushLsn: Lsn | null } | null;
+  readonly receiver: { readonly pid: number; readonly flushLsn: Lsn | null } | null;
   /** The WAL segment that is being replayed; null for none. */
   readonly replaying: { readonly startLsn: Lsn; readonly endLsn: Lsn } | null;
   /** Whether replay waits for sessions. */
@@ -342,7 +343,7 @@ export class Status {
     return {
       state: states[status] ?? "starting",
       isInStandbyMode: controlState === "in archive recovery" && !hasLabel && backupStartLsn === 0,
-      receiver: receiver ? { flushLsn: parseLsn(flushed) } : null,
+      receiver: receiver ? { pid: receiver.pid, flushLsn: parseLsn(flushed) } : null,
       replaying: startLsn ? { startLsn, endLsn: startLsn + segmentBytes } : null,
       isReplayBlocked: replay.endsWith(" waiting"),
       timeline,

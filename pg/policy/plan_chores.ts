@@ -97,7 +97,7 @@ export function* planUpkeep(state: ClusterState, view: LocalView): Generator<Age
   if (server.kind === "standby" && server.streaming) {
     yield { kind: "release_guard" };
     // This replaces a short `wal_receiver_timeout`, which would also apply to logical replication (R40).
-    if (server.unreachedMs >= streamTimeoutMs(view.deadlines.failoverMs)) yield { kind: "reconnect_stream" };
+    if (server.blockedMs >= streamTimeoutMs(view.deadlines.failoverMs)) yield { kind: "reconnect_stream" };
     // When a clone begins or goes on, the copy that it will set aside may still stream (R29).
     const isReplaced = job || view.mustClone || isReinitDue(state, view);
     if (view.mayHaveOldData && !isReplaced && saved.upstream) {

@@ -121,7 +121,7 @@ Deno.test("an operator's task comes last, and waits for the end of a change of p
 });
 
 Deno.test("a standby reconnects a stream that has been blocked for half of failover_timeout (R40)", () => {
-  const reconnects = (unreachedMs: number): boolean =>
-    kindsOf(openState(), testView(2, { server: standby({ unreachedMs }) })).includes("reconnect_stream");
+  const reconnects = (blockedMs: number): boolean =>
+    kindsOf(openState(), testView(2, { server: standby({ blockedMs }) })).includes("reconnect_stream");
   assertEquals([reconnects(2499), reconnects(2500)], [false, true]);
 });

@@ -77,7 +77,7 @@ export interface FollowReport {
   readonly silentMs: number;
   /** Whether the upstream's port refuses connections. */
   readonly refused: boolean;
-  /** How long the standby has tried in vain to stream; 0 if it streams, or if the cause is its own. */
+  /** How long the standby has tried in vain to get WAL; 0 if it gets some, or if the cause is its own. */
   readonly unreachedMs: number;
 }
 

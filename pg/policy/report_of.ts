@@ -234,8 +234,7 @@ function followReport(view: LocalView, step: AgentStep): FollowReport | null {
     silentMs: server.silentMs,
     refused: server.refused,
     // A copy that fetches WAL, waits for its clone or has a full disk would do the same under another primary.
-    // So would one whose walreceiver is stuck, and still counts as streaming after `reconnect_stream`.
-    unreachedMs: step.kind === "idle" && !server.streaming && !lacksRoomForWal(view) ? server.unreachedMs : 0,
+    unreachedMs: step.kind === "idle" && !lacksRoomForWal(view) ? server.unreachedMs : 0,
   };
 }
 

@@ -169,7 +169,9 @@ export interface StandbyServer {
   readonly timeline: Timeline;
   /** The number of sessions other than the agent's. */
   readonly sessions: number;
-  /** How long it has waited for a stream with nothing left to replay, or on a stream for WAL that the upstream has. */
+  /** How long its present stream has been silent, although the upstream has more WAL. */
+  readonly blockedMs: number;
+  /** How long it has waited for WAL with nothing left to replay; 0 unless connecting has failed to help (R40). */
   readonly unreachedMs: number;
   /** Why it answers no query; null if it does. The other fields then come from its files and processes (R37). */
   readonly unanswered: string | null;

@@ -40,6 +40,19 @@ testWithProxies(
 );
 
 testWithProxies(
+  "R40: a primary whose streams block again after each reconnection is replaced",
+  async ({ cluster, ledger, before }, proxies) => {
+    await before.primary.query("select pg_logical_emit_message(true, 'test', repeat('x', 1 << 20))");
+    const sinceMs = performance.now();
+    proxies.limit(before.primary, 1 << 16);
+    await cluster.opened(before.epoch);
+    await reportGap(ledger, sinceMs, "streams that block");
+    assertEquals((await cluster.history())[0]?.reason, "unreachable");
+    proxies.limit(before.primary, Infinity);
+  },
+);
+
+testWithProxies(
   "R32: the target of a failover wins, although the old primary has more WAL",
   async ({ cluster, before }, proxies) => {
     await runCtl(cluster, "pause");

@@ -98,6 +98,8 @@ export interface WaitingCommit {
 
 /** A replication connection: a walsender here, a walreceiver there. */
 export interface SimWalStream {
+  /** Stands for the walreceiver's PID. */
+  readonly pid: number;
   readonly standby: SimPgNode;
   readonly standbyLife: number;
   readonly upstream: SimPgNode;

@@ -571,6 +571,7 @@ function observe({ world }: PgSim, node: SimPgNode, proc: PgProcess): ServerObse
     replayLsn: endAfter(wal, proc.replayed),
     flushLsn: inRecovery ? null : simWalEnd(wal),
     receiver: proc.receiver && {
+      pid: proc.receiver.pid,
       status: proc.receiver.senderEnded ? "stopping" : "streaming",
       lastMessageAt: String(proc.heardAtMs),
       heardAgoMs: (world.nowMs - proc.heardAtMs) * node.clockRate,
@@ -609,7 +610,8 @@ function viewFromOutside(node: SimPgNode, pid: number): OutsideView | null {
   return {
     state: proc.isStopping ? "stopping" : proc.mode === "starting" && proc.isWarm ? "warm" : proc.mode,
     isInStandbyMode: proc.isConsistent && proc.mode !== "primary",
-    receiver: proc.receiver && { flushLsn: proc.receiver.senderEnded ? null : simWalEnd(wal) + wal.tail },
+    receiver: proc.receiver &&
+      { pid: proc.receiver.pid, flushLsn: proc.receiver.senderEnded ? null : simWalEnd(wal) + wal.tail },
     replaying: proc.mode === "primary" ? null : { startLsn, endLsn: startLsn + SEGMENT_BYTES },
     isReplayBlocked: isReplayBlocked(node, proc),
     timeline: timelineOf(wal),

@@ -78,6 +78,7 @@ function connect(
   proc.receivedLsn = Math.floor(simWalEnd(wal) / SEGMENT_BYTES) * SEGMENT_BYTES;
   proc.heardAtMs = world.nowMs;
   const stream: SimWalStream = {
+    pid: world.ran,
     standby: node,
     standbyLife: proc.life,
     upstream,

@@ -140,6 +140,7 @@ export function standby(patch: Partial<StandbyServer> = {}): StandbyServer {
     isEndKnown: patch.streaming === false,
     isReplayBlocked: false,
     unreachedMs: 0,
+    blockedMs: 0,
     unanswered: null,
     ...patch,
   };
