@@ -230,19 +230,17 @@ function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean
   const { observations, settings } = input;
   // A primary that hangs cuts off its standby. Under a rule without it, that standby could not take over (R6).
   if (primary.isStalled && observations.get(copy.id)?.agent === "alive") return false;
-  const { following, unreachedNodes = [] } = observations.get(copy.id)?.report ?? {};
-  const unreachedMs = following?.unreachedMs ?? 0;
+  const following = observations.get(copy.id)?.report?.following;
+  const isCutOff = (following?.unreachedMs ?? 0) >= settings.failoverMs;
   // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
-  if (primary.isUnresponsive) return isUnheard(copy.id, input) || !following || unreachedMs >= settings.failoverMs;
+  if (primary.isUnresponsive) return isUnheard(copy.id, input) || !following || isCutOff;
   const absent = primary.absent.find(({ id }) => id === copy.id);
   if (!absent) return false;
   const isConnected = primary.standbys.some((standby) => isSameCopy(standby.copy, copy));
   // A quick restart of the standby does not lower durability.
   const staysStopped = absent.ms >= settings.staleMs && isStopped(currentReport(observations, copy.id));
   const isDown = !isConnected && (isUnheard(copy.id, input) || staysStopped);
-  // If the nodes reach each other and only PostgreSQL's port is blocked, so may clients be. A failover goes first (R40).
-  const isPortBlocked = unreachedMs > 0 && !unreachedNodes.includes(following?.upstream ?? 0);
-  return isDown || Math.max(absent.ms, unreachedMs) >= (isPortBlocked ? 2 : 1) * settings.failoverMs;
+  return isDown || isCutOff || absent.ms >= settings.failoverMs;
 }
 
 /** Whether a standby's own agent reports that it is stopped or being rebuilt. Unlike silence, that is proof. */
