@@ -154,6 +154,7 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     options: {
       all: flagOption("Every node with PostgreSQL; the default without NODE"),
       yes: flagOption("Has no effect: reload does not ask"),
+      timeout: waitTimeoutOption(1),
     },
     args: { node: OPTIONAL_NODE_ARGUMENT },
     run: async ({ options: { all }, args: { node } }, session) => {
