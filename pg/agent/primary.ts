@@ -20,6 +20,7 @@ import {
 import {
   hasCode,
   InstanceError,
+  isSystemError,
   lacksTransactionIds,
   type ReplicationRoles,
   sqlStateOf,
@@ -357,7 +358,7 @@ export class Primary {
     try {
       // The checkpoint only shortens the shutdown, so a server that cannot be asked for it does without.
       await this.#checkpointUntilShort().catch((error) =>
-        hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || this.#observer.probe.systemError ||
+        hasCode(error, "locked") || sqlStateOf(error) === TOO_MANY_CONNECTIONS || isSystemError(error) ||
         Promise.reject(error)
       );
       this.#checkpointed = switchover;

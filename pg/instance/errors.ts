@@ -55,6 +55,11 @@ export function lacksTransactionIds(error: unknown): boolean {
   return sqlStateOf(error) === "54000";
 }
 
+/** Whether PostgreSQL reported an error of its operating system: SQLSTATE class 58. */
+export function isSystemError(error: unknown): boolean {
+  return sqlStateOf(error)?.startsWith("58") ?? false;
+}
+
 /** Whether a running server could not be asked, because a catalog is locked or the login was refused (R37). */
 export function admitsNoQuery(error: unknown): boolean {
   return hasCode(error, "locked") || hasCode(error, "query_failed") || hasCode(error, "no_connection");

@@ -4,7 +4,7 @@ import type { ConfigFiles } from "./config_files.ts";
 import type { Connections } from "./connection.ts";
 import { LEAST_SETTING_NAMES } from "./control_file.ts";
 import type { DataDir } from "./data_dir.ts";
-import { InstanceError, lacksTransactionIds } from "./errors.ts";
+import { InstanceError, isSystemError, lacksTransactionIds } from "./errors.ts";
 import { withoutPasswords } from "./hba.ts";
 import { impersonatesMemberSql, memberRoleSql, revocableImpersonatorSql, usableVerifierSql } from "./logins.ts";
 import type { Processes } from "./postmaster.ts";
@@ -90,7 +90,6 @@ export const RECORD_WITHOUT_ID =
 /** The interval between two writes to each disk of a primary. */
 const DISK_PROBE_INTERVAL_MS = 1000;
 const DISK_FULL = "53100";
-const SYSTEM_ERROR_CLASS = "58";
 /** A hostssl rule without TLS is harmless: it never matches. */
 export const HBA_FAULT = `
   select pg_catalog.format('line %s: %s', line_number, error) as fault from pg_catalog.pg_hba_file_rules
@@ -375,9 +374,7 @@ export class Status {
       if (!(error instanceof InstanceError)) throw error;
       const detail = `New connections fail. ${error.message}`;
       if (error.sqlState === DISK_FULL) return { reason: "disk_full", detail };
-      return error.sqlState?.startsWith(SYSTEM_ERROR_CLASS)
-        ? { reason: "system_error", detail, mayNeedRestart: true }
-        : null;
+      return isSystemError(error) ? { reason: "system_error", detail, mayNeedRestart: true } : null;
     }
   }
 
