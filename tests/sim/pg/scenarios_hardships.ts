@@ -313,7 +313,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
   },
   {
     name: "R40: the standbys can't reach the primary's port",
-    shape: THREE,
+    shape: { ...THREE, failoverTimeoutMs: 5000 },
     play: async (cluster) => {
       cluster.primary().portCutUntilMs = Infinity;
       await untilWritten(cluster, 8000);
