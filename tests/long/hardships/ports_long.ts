@@ -14,7 +14,7 @@ import {
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
-import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
+import { CHANGE_TIMEOUT_MS, type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 import { PortProxies } from "./port_proxies.ts";
 
 function testWithProxies(name: string, run: (scenario: FaultUnderLoad, proxies: PortProxies) => Promise<void>): void {
@@ -51,6 +51,21 @@ testWithProxies(
     proxies.limit(before.primary, Infinity);
   },
 );
+
+Deno.test("R6: a primary that its only standby cannot reach continues alone, and a requested failover loses nothing", async () => {
+  await using proxies = new PortProxies();
+  await withPgCluster({ size: 2, witness: true, advertise: proxies.advertise }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    proxies.cut(primary);
+    await primary.query("create table alone as select 1", CHANGE_TIMEOUT_MS);
+    assertEquals((await cluster.opened()).epoch, epoch);
+    const [standby] = await cluster.standbys();
+    await runCtl(cluster, `failover ${standby?.id} --yes`);
+    const next = await cluster.opened(epoch);
+    assertNotEquals(next.primary.id, primary.id);
+    assertEquals(await valueOn(next.primary, "table alone"), "1");
+  });
+});
 
 testWithProxies(
   "R32: the target of a failover wins, although the old primary has more WAL",
