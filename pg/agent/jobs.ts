@@ -23,7 +23,6 @@ import {
 } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
 import type { ReplayedWal } from "./ports.ts";
-import { isTooSlow } from "./progress.ts";
 import type { ServerControl } from "./server.ts";
 import { failedJobsIn, INITIAL_REJOIN_STATE, nextRejoinState, type RejoinEvent } from "./rejoin_state.ts";
 
@@ -32,12 +31,10 @@ const REWIND_TIMEOUT_MS = 7 * 24 * 3_600_000;
 /** How long a failed bootstrap node reports its failure and is skipped, unless it is the only candidate. */
 const BOOTSTRAP_FAILED_MS = 30_000;
 
-/** After so many tries that brought a copy no further, it is cloned. */
-const MAX_FETCHES_IN_VAIN = 10;
-/** After each, PostgreSQL gets time to ask its upstream for the rest. */
-const FETCH_IN_VAIN_PAUSE_MS = 500;
-/** A failed read counts at least this long against the archive. */
-const FAILED_FETCH_MS = 1000;
+/** A standby is cloned when reads from the archive have made no progress for this long (R41). */
+const MAX_STALLED_FETCH_MS = 30_000;
+/** After a repeated read, PostgreSQL gets time to ask its upstream for the rest. */
+const REPEATED_FETCH_PAUSE_MS = 500;
 
 type Step<Kind> = Extract<AgentStep, { kind: Kind }>;
 
@@ -290,11 +287,6 @@ export class Jobs {
     log("info", `Cloned from ${origin}`);
   }
 
-  /** Where a member has last reported its WAL to end; null if it is not heard. */
-  #walEndOf(id: MemberId): Lsn | null {
-    return this.ctx.ports.reportOf(id)?.position?.lsn ?? null;
-  }
-
   /**
    * Deletes the copy to make room for its successor (R4). Nothing can be written before, so the rename of the directory
    * is what a crash leaves behind: without it, the copy has no position.
@@ -371,34 +363,24 @@ export class Jobs {
    * (R12). The upstream has removed these segments, so no walreceiver writes to them.
    */
   async fetchWal({ epoch, fromLsn, toLsn }: Step<"fetch_wal">): Promise<void> {
-    const { pg, log, store, saved: { upstream }, nowMs: startMs } = this.ctx;
+    const { pg, ports, log, store, saved: { upstream }, nowMs: startMs } = this.ctx;
     const { activity } = this.#state;
     const last = activity.kind === "fetching" ? activity : null;
     if (!last) log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
-    const endLsn = this.#walEndOf(upstream?.id ?? 0);
+    const endLsn = Math.max(toLsn, ports.reportOf(upstream?.id ?? 0)?.position?.lsn ?? 0);
     const isRepeated = last?.lastLsn === fromLsn;
-    const isInVain = isRepeated && last.tries >= MAX_FETCHES_IN_VAIN;
-    const isSlow = last !== null && isTooSlow(last.pace);
     let files: WalFile[] = [];
     try {
-      if (!isInVain && !isSlow) files = await this.#readArchive(epoch, fromLsn, toLsn);
+      if (!last || last.stalledMs < MAX_STALLED_FETCH_MS) files = await this.#readArchive(epoch, fromLsn, toLsn);
     } finally {
       // Only the time of the read counts, because no other source would help a slow replay.
-      const fetchedBytes = files.reduce((sum, { bytes }) => sum + bytes.length, 0);
-      this.#apply({
-        kind: "wal_fetched",
-        fromLsn,
-        endLsn: Math.max(toLsn, endLsn ?? 0),
-        fetchedBytes,
-        writtenBytes: growthOf(endLsn, this.#walEndOf(upstream?.id ?? 0)),
-        ms: Math.max(this.ctx.nowMs - startMs, fetchedBytes === 0 ? FAILED_FETCH_MS : 0),
-      });
+      const tookMs = this.ctx.nowMs - startMs;
+      this.#apply({ kind: "wal_fetched", fromLsn, endLsn, hasFailed: files.length === 0, tookMs });
     }
     for (const file of files) await pg.wal.putWalFile(file);
-    if (files.length > 0) return isRepeated ? await this.ctx.waker.sleep(FETCH_IN_VAIN_PAUSE_MS) : undefined;
+    if (files.length > 0) return isRepeated ? await this.ctx.waker.sleep(REPEATED_FETCH_PAUSE_MS) : undefined;
     this.#apply({ kind: "archive_failed", epoch: store.saved.epoch });
-    if (isSlow) log("warning", "The backup target fails or is slower than the WAL grows, so a clone follows");
-    else log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
+    log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
   }
 
   /** Copies the next segments that the archive has beyond this copy. It has no upstream, and is not sealed yet (R43). */
@@ -470,8 +452,4 @@ export class Jobs {
     if (read) return read.value;
     throw new Error(`The WAL at ${formatLsn(fromLsn)} did not arrive in time`);
   }
-}
-
-function growthOf(before: Lsn | null, after: Lsn | null): number {
-  return before === null || after === null ? 0 : Math.max(0, after - before);
 }

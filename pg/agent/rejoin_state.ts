@@ -7,20 +7,15 @@
 import { backoffMs, invariant, type Lsn } from "../../base/mod.ts";
 import type { CatchUp, Epoch, MemberId } from "../cluster/mod.ts";
 import type { Job } from "../policy/mod.ts";
-import {
-  INITIAL_PACE,
-  nextPace,
-  nextProgress,
-  type Pace,
-  type PaceSample,
-  type Progress,
-  type ProgressSample,
-} from "./progress.ts";
+import { nextProgress, type Progress, type ProgressSample } from "./progress.ts";
 
 /** The delay before a failed job is retried. */
 const RETRY = { firstMs: 100, maxMs: 5000 };
 /** The same after a clone that has cost its source a checkpoint, and perhaps a read of all its data. */
 const COSTLY_RETRY = { firstMs: 1000, maxMs: 600_000 };
+
+/** A read from the archive that makes no progress counts at least this long, which covers the delay of its retry. */
+const MIN_STALLED_READ_MS = 1000;
 
 /** A background job owns the data directory. */
 interface Running {
@@ -38,10 +33,10 @@ interface Running {
 interface Fetching {
   readonly kind: "fetching";
   readonly startLsn: Lsn;
-  /** Where the last successful read began, and how many began there. */
+  /** Where the last successful read began. */
   readonly lastLsn: Lsn;
-  readonly tries: number;
-  readonly pace: Pace;
+  /** The time spent on reads that have failed, or that have repeated that one. */
+  readonly stalledMs: number;
   readonly progress: Progress | null;
 }
 
@@ -81,12 +76,14 @@ type JobEvent =
   | { readonly kind: "job_failed"; readonly error: string }
   | { readonly kind: "rewind_progressed" | "rewind_impossible" | "job_finished" };
 
-/** A read from the archive has ended. It has failed if it fetched no bytes. */
-interface WalFetched extends PaceSample {
+/** A read from the archive has ended. */
+interface WalFetched {
   readonly kind: "wal_fetched";
   readonly fromLsn: Lsn;
   /** Where the upstream's WAL ends. */
   readonly endLsn: Lsn;
+  readonly hasFailed: boolean;
+  readonly tookMs: number;
 }
 
 export type RejoinEvent =
@@ -192,16 +189,12 @@ function afterJobEvent(state: RejoinState, running: Running, event: JobEvent, no
 }
 
 function afterFetch(last: Fetching | null, event: WalFetched, nowMs: number): Fetching {
-  const { fromLsn, endLsn, fetchedBytes } = event;
+  const { fromLsn, endLsn, hasFailed, tookMs } = event;
   const before = last ??
-    { kind: "fetching", startLsn: fromLsn, lastLsn: 0, tries: 0, pace: INITIAL_PACE, progress: null };
+    { kind: "fetching", startLsn: fromLsn, lastLsn: 0, stalledMs: 0, progress: null };
   const doneBytes = Math.max(0, fromLsn - before.startLsn);
   const sample = { source: { kind: "archive" }, doneBytes, totalBytes: doneBytes + endLsn - fromLsn } as const;
-  const measured = {
-    ...before,
-    pace: nextPace(before.pace, event),
-    progress: nextProgress(before.progress, sample, nowMs),
-  };
-  if (fetchedBytes === 0) return measured;
-  return { ...measured, lastLsn: fromLsn, tries: before.lastLsn === fromLsn ? before.tries + 1 : 1 };
+  const progress = nextProgress(before.progress, sample, nowMs);
+  if (!hasFailed && fromLsn !== before.lastLsn) return { ...before, progress, lastLsn: fromLsn, stalledMs: 0 };
+  return { ...before, progress, stalledMs: before.stalledMs + Math.max(tookMs, MIN_STALLED_READ_MS) };
 }

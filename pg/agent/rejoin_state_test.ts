@@ -16,7 +16,7 @@ const COPIED = {
 const FAILED = { kind: "job_failed", error: "No connection" } as const;
 const FINISHED = { kind: "job_finished" } as const;
 const REINIT = { kind: "reinit_requested", task: 1, discards: false } as const;
-const FETCHED = { kind: "wal_fetched", fromLsn: 100, endLsn: 200, fetchedBytes: 1, writtenBytes: 0, ms: 1 } as const;
+const FETCHED = { kind: "wal_fetched", fromLsn: 100, endLsn: 200, hasFailed: false, tookMs: 1 } as const;
 
 function after(...events: readonly RejoinEvent[]): RejoinState {
   return events.reduce((state, event) => nextRejoinState(state, event, 0), INITIAL_REJOIN_STATE);
@@ -58,13 +58,22 @@ Deno.test("rejoining ends a fetch from the archive, but not a job", () => {
   assertEquals([FETCHED, CLONE].map((event) => after(event, { kind: "rejoined" }).activity.kind), ["idle", "running"]);
 });
 
-Deno.test("only successful reads from the same position count as tries", () => {
-  const { activity } = after({ ...FETCHED, fromLsn: 50 }, FETCHED, { ...FETCHED, fetchedBytes: 0 }, FETCHED);
-  assertEquals(activity.kind === "fetching" && activity.tries, 2);
-});
-
 Deno.test("an event that is impossible in the current state is rejected", () => {
   for (const events of [[CLONE, REWIND], [CLONE, FETCHED], [FINISHED]]) {
     assertThrows(() => after(...events), Error, "Invariant");
   }
 });
+
+for (
+  const [name, read, expectedMs] of [
+    ["a slow read that advances", { fromLsn: 150, tookMs: 50_000 }, 0],
+    ["a repeated read", {}, 2000],
+    ["a read that fails at once", { fromLsn: 150, hasFailed: true }, 2000],
+    ["a read that times out", { fromLsn: 150, hasFailed: true, tookMs: 60_000 }, 61_000],
+  ] as const
+) {
+  Deno.test(`after one repetition and ${name}, the archive has stalled for ${expectedMs} ms (R41)`, () => {
+    const { activity } = after(FETCHED, FETCHED, { ...FETCHED, ...read });
+    assertEquals(activity.kind === "fetching" && activity.stalledMs, expectedMs);
+  });
+}
