@@ -29,12 +29,11 @@ interface RecoverFlags {
   readonly lost: readonly string[];
   readonly site: string | null;
   readonly skipArchive: boolean;
-  readonly fence: boolean;
   readonly dryRun: boolean;
 }
 
 async function recover(
-  { lost: given, site, skipArchive, fence, dryRun }: RecoverFlags,
+  { lost: given, site, skipArchive, dryRun }: RecoverFlags,
   args: readonly string[],
   context: CliContext,
 ): Outcome {
@@ -48,7 +47,7 @@ async function recover(
     await using recovery = await openQuorumRecovery(
       config,
       STATE_PARTS,
-      { surveyArchive, skipArchive, fence },
+      { surveyArchive, skipArchive },
       request,
     );
     const { lines, lost } = recovery;
@@ -105,7 +104,6 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
     }),
     site: valueOption(textType("SITE"), "Keep all members of this node's site"),
     skipArchive: flagOption("Replay nothing from the archive, and give up what only it has"),
-    fence: flagOption("If the other site still archives, close it for good through the backup target"),
     dryRun: flagOption("Say what would happen, and change nothing"),
   },
   ...NODE_ARGUMENTS,

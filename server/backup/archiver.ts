@@ -1,4 +1,4 @@
-import { formatByteSize, formatLsn, type Lsn, messageOf, pathExists, pollUntil } from "../../base/mod.ts";
+import { formatByteSize, formatLsn, type Lsn, messageOf, pathExists } from "../../base/mod.ts";
 import {
   activeBackupJob,
   backlogStartLsn,
@@ -18,12 +18,9 @@ import {
 } from "../../pg/archive/mod.ts";
 import { grantOf } from "../../pg/cluster/mod.ts";
 import { segmentOf } from "../../pg/instance/mod.ts";
-import { readWalEnd } from "../members/site_recovery.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { moveSlot, readRange, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
+import { moveSlot, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 import { archivingMembers, type BackupMember, generateBackupKey, randomId, type ServingCopy } from "./member.ts";
-import { closingKeyOf } from "./removal_notice.ts";
-import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
 /** How long a segment that no member gives is waited for. All later WAL waits with it. */
@@ -32,8 +29,6 @@ const MISSING_WAIT_MS = { someAway: 300_000, allServing: 20_000 };
 const MAX_SEGMENT_BYTES = 64 * 1024 ** 2;
 /** More WAL in one round is not searched for anything but probes. */
 const MAX_PROBE_BYTES = 64 * 1024;
-/** How a fenced primary waits for its server to stop. */
-const STOP_WAIT = { timeoutMs: 300_000, everyMs: 50 };
 const LOG = logger("backup");
 
 /** Adds the time of each timeline's grant, by which a restore finds the timeline of a past second. */
@@ -128,7 +123,6 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
 export class Archiver {
   /** The archive and the epoch whose history is known to be in the target. */
   #claimed = "";
-  #claimedCopy: ServingCopy | null = null;
   /** The ID of the key of the last upload. */
   #keyId: string | undefined;
   /** Since when a segment is missing, and since when all members have been there to be asked for it. */
@@ -163,29 +157,6 @@ export class Archiver {
         return LOG.error("WAL is not archived", { why });
       }
     }
-  }
-
-  /** Archives the last WAL of a fenced primary, and confirms its end. It can commit nothing in Raft any more (R48). */
-  async finish(target: BackupTarget): Promise<void> {
-    const [member, copy] = [this.member, this.#claimedCopy];
-    const { clock, signal, config } = member.node;
-    const { archive } = member.state();
-    if (!copy || !archive || this.#claimed !== `${archive.id} ${archive.epoch}` || archive.branch.isCopy) return;
-    const { processes } = member.local.instance;
-    const end = await pollUntil(() => !processes.isOccupied() || null, { clock, signal, ...STOP_WAIT }) &&
-      await readWalEnd(config);
-    if (!end || end.epoch !== copy.epoch) return;
-    let { position } = archive;
-    while (position.lsn < end.lsn) {
-      const to = await uploadWalObjects(
-        target.archive(archive.id),
-        nextWalObjects({ ...archive, position }, { lsn: end.lsn, atMs: Date.now() }),
-        (range) => readRange(member.walPath(walFileOf(copy, range)), copy, range),
-      );
-      if (to === null) return;
-      position = to;
-    }
-    await createJsonObject(target.store, closingKeyOf(position.lsn), {});
   }
 
   /** An idle database would cost a request each second. Its commits are all archived, so only the time moves on. */
@@ -240,7 +211,6 @@ export class Archiver {
     const to = await uploadWalObjects(store, objects, (range) => this.backlog.read(copy, range));
     await target.confirm();
     this.#claimed = claim;
-    this.#claimedCopy = copy;
     if (to === null) return await this.#skipMissing(archive, objects[0]?.endLsn ?? 0);
     this.#missing = null;
     this.#keyId = keyId;

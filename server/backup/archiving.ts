@@ -23,7 +23,7 @@ import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } from "./member.ts";
 import { offerOwnTarget, takeOffer } from "./offer.ts";
-import { revokeFence, writeRemovalNotices } from "./removal_notice.ts";
+import { writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import { temporaryDestinationOf } from "./scratch_directories.ts";
@@ -73,14 +73,12 @@ export class Archiving {
   #listed: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
   /** The same for the replay of a forced attempt. */
   #replayed: { readonly replay: ArchiveReplay; readonly wal: ArchivedWal } | null = null;
-  #mayBeFenced = false;
 
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
     const { ha, local, node: { config } } = this.#member = member;
     const targets = this.#targets = new TargetCheck(member);
     const heartbeats = createHeartbeats(member, targets);
     const archiver = new Archiver(member, targets, backlog, heartbeats);
-    targets.onFenced = (target) => archiver.finish(target);
     const scheduler = new Scheduler(member, targets, backlog, heartbeats);
     const recorder = new ClusterRecorder(member, targets, heartbeats);
     const compare = defineComparison(member, targets);
@@ -107,7 +105,6 @@ export class Archiving {
         await writeRemovalNotices(
           (await targets.require(archive)).store,
           lost.members,
-          { expiresAtMs: null },
           archive.branch,
         );
         announcedEpoch = lost.epoch;
@@ -136,16 +133,10 @@ export class Archiving {
   }
 
   async #seekRemoval(): Promise<void> {
-    const { isCutOff, node } = this.#member;
     const { archive } = this.#member.state();
-    this.#mayBeFenced ||= isCutOff;
-    if (!archive || !this.#mayBeFenced) return;
-    const { store } = await this.#targets.require(archive);
+    if (!archive || !this.#member.isCutOff) return;
+    await this.#targets.require(archive);
     this.hasSoughtRemoval = true;
-    if (isCutOff) return;
-    // The sites are together again, so the next cut must not find the fence of a recovery that was given up.
-    await revokeFence(store, node);
-    this.#mayBeFenced = false;
   }
 
   async #openWal(archive: WalArchive, history: WalHistory): Promise<ArchivedWal> {

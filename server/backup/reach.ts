@@ -32,7 +32,7 @@ import {
   REACH_TIMEOUT_MS,
   readLocalKeys,
 } from "./member.ts";
-import { closingKeyOf, readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
+import { readRemovalNotice, removalKeyOf, writeRemovalNotices } from "./removal_notice.ts";
 import {
   accessTarget,
   type BackupTarget,
@@ -147,22 +147,14 @@ export async function surveyArchiveForRecovery(config: NodeConfig, machine: Node
   const surveyed = read?.ok ? read.value : null;
   return {
     reach: read?.ok === false ? read : surveyed && { ok: true, value: surveyed.reach },
-    async announceRemoval(members, expiresAtMs): Promise<string | null> {
+    async announceRemoval(members): Promise<string | null> {
       const written = await lookIntoTarget(config, machine, async (target) => {
         const { archive } = machine.get(ARCHIVE);
         // If those members in fact run, their health then fails, before a cut makes them obey.
-        if (archive && expiresAtMs === null) await writeHeartbeat(target.archive(archive.id), archive.branch);
-        await writeRemovalNotices(target.store, members, { expiresAtMs }, archive?.branch);
+        if (archive) await writeHeartbeat(target.archive(archive.id), archive.branch);
+        await writeRemovalNotices(target.store, members, archive?.branch);
       });
       return written.ok ? null : written.reason;
-    },
-    async isClosedAt(endLsn): Promise<boolean> {
-      const closing = await lookIntoTarget(
-        config,
-        machine,
-        ({ store }) => store.read(closingKeyOf(endLsn)),
-      );
-      return closing.ok && closing.value !== null;
     },
     async findRemoval(member): Promise<string | null> {
       if (surveyed === null) return null;

@@ -5,7 +5,7 @@ import { generateBackupKey } from "./member.ts";
 import { readRemovalNotice, writeRemovalNotices } from "./removal_notice.ts";
 import { Envelopes, withEncoding } from "./envelope.ts";
 
-Deno.test("a notice removes only its member, with the cluster's key, and not after a fence was given up (R48)", async () => {
+Deno.test("a notice removes only its member, and only with the cluster's key (R48)", async () => {
   await using stack = new AsyncDisposableStack();
   const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
   const withNewKey = (): ObjectStore => {
@@ -17,11 +17,8 @@ Deno.test("a notice removes only its member, with the cluster's key, and not aft
     });
   };
   const [store, member] = [withNewKey(), { id: 1, incarnation: 10 }];
-  await writeRemovalNotices(store, [member], { expiresAtMs: 1 });
-  assertEquals(await readRemovalNotice(store, member), null);
-  await writeRemovalNotices(store, [member], { expiresAtMs: null });
-  await writeRemovalNotices(store, [member], { expiresAtMs: 1 });
-  assertEquals(await readRemovalNotice(store, member), { expiresAtMs: null });
+  await writeRemovalNotices(store, [member]);
+  assertEquals(await readRemovalNotice(store, member), {});
   assertEquals(await readRemovalNotice(store, { ...member, incarnation: 11 }), null);
   assertEquals(await readRemovalNotice(withNewKey(), member), null);
 });
@@ -31,9 +28,9 @@ Deno.test("a rehearsal's notice is void once the real cluster is chosen, and mak
   const directory = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
   const [store, member] = [createDirectoryStore(directory, new AbortController().signal), { id: 1, incarnation: 10 }];
   const chosen = newBranch("a", { supersedes: { b: 0 } });
-  await writeRemovalNotices(store, [member], { expiresAtMs: null }, newBranch("b"));
+  await writeRemovalNotices(store, [member], newBranch("b"));
   assertEquals((await readRemovalNotice(store, member, newBranch("a")))?.branch, "b");
   assertEquals(await readRemovalNotice(store, member, chosen), null);
-  await writeRemovalNotices(store, [member], { expiresAtMs: null }, { ...chosen, id: "c" });
+  await writeRemovalNotices(store, [member], { ...chosen, id: "c" });
   assertEquals((await readRemovalNotice(store, member, chosen))?.branch, "c");
 });

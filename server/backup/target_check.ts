@@ -95,9 +95,6 @@ export class TargetCheck {
   #looking: Promise<void> | null = null;
   #lookedMs = -Infinity;
 
-  /** Called once, after a recovery that is not done yet has removed this node. */
-  onFenced: (target: BackupTarget) => Promise<void> = () => Promise.resolve();
-
   constructor(member: BackupMember) {
     this.#member = member;
   }
@@ -143,12 +140,9 @@ export class TargetCheck {
     const { node, ha } = this.#member;
     const notice = await readRemovalNotice(target.store, node, this.#member.state().archive?.branch);
     if (notice === null) return;
-    const isNewFence = notice.expiresAtMs !== null && node.stage !== "removed";
-    node.leftBehind =
-      "pgraft recover has closed it from another site. If that site has not opened, run the command there again";
+    node.leftBehind = "pgraft recover has closed it from another site";
     node.peers.on.removed();
     ha.agent.report();
-    if (isNewFence) await this.onFenced(target);
     throw new Error("Another site has been recovered without this node");
   }
 

@@ -2,14 +2,12 @@ import { join } from "node:path";
 import {
   destroy,
   type HostPort,
-  type Lsn,
   type NameOf,
   nodeArgument,
   nullIfMissing,
   parseHostPort,
   pathExists,
   pause,
-  pollUntil,
   type Result,
   systemClock,
 } from "../../base/mod.ts";
@@ -61,8 +59,6 @@ export const APPLY_TIMEOUT_MS = 60_000;
  * `noProgressMs`, and its end is as old as a slow failover or upload may take.
  */
 const ARCHIVING = { noProgressMs: 3000, ageMs: 15_000 };
-/** How long a fence may take, and how long its notice is valid if the recovery is given up. */
-const FENCE = { timeoutMs: 60_000, validMs: 300_000 };
 
 /** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
 interface QuorumRecovery extends AsyncDisposable {
@@ -88,9 +84,7 @@ interface ArchiveSurvey {
   /** Why it can't be read, or null if there is no archive. */
   readonly reach: Result<ArchiveReach> | null;
   /** Leaves word for the lost members. Returns why it could not, or null. */
-  announceRemoval(members: readonly Member[], expiresAtMs: number | null): Promise<string | null>;
-  /** Whether a fenced primary has confirmed that its WAL ends there. */
-  isClosedAt(endLsn: Lsn): Promise<boolean>;
+  announceRemoval(members: readonly Member[]): Promise<string | null>;
   /** Says where such word for a member is; null for none. */
   findRemoval(member: Pick<Member, "id" | "incarnation">): Promise<string | null>;
   /** Brings the survivor's state of the backups up to date. */
@@ -103,8 +97,6 @@ export type SurveyArchive = (config: NodeConfig, machine: NodeMachine) => Promis
 interface ArchiveUse {
   readonly surveyArchive: SurveyArchive;
   readonly skipArchive: boolean;
-  /** Whether a site that still archives is closed through the target. Otherwise the recovery is refused. */
-  readonly fence: boolean;
 }
 
 /** The site that the operator wants to go on, and the names or IDs of the nodes that are given as lost so far. */
@@ -119,7 +111,7 @@ interface SiteRequest {
  * 1. Open its Raft log as the only voter, without keeping that, and apply all entries.
  * 2. Survey its copy, its site and the archive. With two sites, survey again after a wait: an archive that grows shows
  *    that the other site still has a primary.
- * 3. The operator reads the result. `commit` then surveys once more, and with `fence` waits until the other site has closed.
+ * 3. The operator reads the result. `commit` then surveys once more.
  * 4. It proposes what the state has missed of the archive, and the forced failover with a new secret. Only then is the
  *    new membership kept, and the lost members are told through the target.
  *
@@ -146,20 +138,20 @@ export async function openQuorumRecovery(
   const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
   let last = hasSites ? await archiveUse.surveyArchive(config, machine) : null;
   await refuseRemoved(config, await last?.findRemoval(group.raft.status()));
-  const check = async (waitMs: number): Promise<Recoverable & { readonly isArchiving: boolean }> => {
+  const check = async (waitMs: number): Promise<Recoverable> => {
     const before = endOf(last);
     const [seen] = await Promise.all([surveySite?.(), pause(systemClock(), before ? waitMs : 0)]);
     const found = await checkRecoverable(config, group, machine, archiveUse, seen);
     if (before && !endOf(found)) throw new Error("The backup target no longer answers: try again");
     const isArchiving = before !== null && before.endLsn !== endOf(found)?.endLsn;
-    if (isArchiving && !archiveUse.fence) throw new Error(STILL_ARCHIVING);
+    if (isArchiving) throw new Error(STILL_ARCHIVING);
     last &&= found;
-    return { ...found, isArchiving };
+    return found;
   };
   const ageMs = Math.max(0, Date.now() - (endOf(last)?.atMs ?? 0));
   const first = await check(ARCHIVING.noProgressMs);
   const leftMs = ARCHIVING.ageMs - ARCHIVING.noProgressMs - ageMs;
-  const { survey, isArchiving } = first.isArchiving || leftMs <= 0 ? first : await check(leftMs);
+  const { survey } = leftMs <= 0 ? first : await check(leftMs);
   const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
   const kept = held.move();
   return {
@@ -167,33 +159,12 @@ export async function openQuorumRecovery(
     lines: [
       ...describeRecovery(survey),
       ...survey.archive ? [NEW_BRANCH] : [],
-      ...isArchiving ? ["The other site has an open primary, which would be closed for good"] : [],
     ],
     lost: lostMemberIds(survey).map((id) => nodeArgument(id, survey.nameOf(id))),
     isLost: (named) => namesAllLostMembers(survey, idsOf(named)),
     commit: async (note) => {
       // A member may have come back while the operator was answering, or have archived more.
-      let latest = await check(0);
-      if (archiveUse.fence) {
-        const why = hasSites
-          ? await latest.announceRemoval(members, Date.now() + FENCE.validMs)
-          : "there is only one site";
-        if (why !== null) throw new Error(`The other site can't be fenced: ${why}`);
-        await note(
-          "The backup target now tells the other site to close for good. If this command is interrupted, run it again",
-        );
-        let wasOpen = isArchiving || latest.isArchiving;
-        const closed = await pollUntil(async () => {
-          const now = await check(ARCHIVING.noProgressMs);
-          wasOpen ||= now.isArchiving;
-          // An archive also stands still if its primary has only lost the target.
-          return !now.isArchiving && (!wasOpen || await now.isClosedAt(endOf(now)?.endLsn ?? 0)) ? now : null;
-        }, { clock: systemClock(), timeoutMs: FENCE.timeoutMs, everyMs: 0 });
-        if (!closed) {
-          throw new Error("The other site has not confirmed that it is closed: switch its nodes off, and try again");
-        }
-        latest = closed;
-      }
+      const latest = await check(0);
       const secret = await generateNextSecret(config);
       const proposer = proposerOf(group.raft, machine);
       await latest.catchUp(proposer);
@@ -208,7 +179,7 @@ export async function openQuorumRecovery(
       const reason = { kind: "operator", command: "pgraft recover" } as const;
       await destroy("Removing the lost nodes from the cluster", reason, () => group.keep(latest.survey.site?.kept));
       if (!hasSites || latest.reach === null) return;
-      const why = await latest.announceRemoval(members, null);
+      const why = await latest.announceRemoval(members);
       await note(
         why === null
           ? "The backup target now tells the lost nodes of their removal"
@@ -223,7 +194,7 @@ const NEW_BRANCH =
   `It archives again once no other cluster has written to the archive for ${QUIET_PERIOD_MS / 1000} s. ` +
   "If this is a rehearsal, take its right to write to the backup target away first";
 const STILL_ARCHIVING = "The archive grows, so the other site has an open primary, and only the link is cut. " +
-  "Mend the link, and nothing is lost. To close that site for good through the backup target, add --fence";
+  "Restore the link, and nothing is lost. Otherwise power that site off, and try again";
 
 type Recoverable = ArchiveSurvey & { readonly survey: RecoverySurvey };
 

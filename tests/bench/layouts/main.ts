@@ -17,9 +17,9 @@ import { printToTerminal } from "../measure/terminal.ts";
 import { type Acknowledged, longestWriteGap } from "../measure/write_probe.ts";
 
 const USAGE = `Usage: deno task bench layouts zones|sites [--rounds N]   (as root)
-       deno task bench layouts sites --disaster sudden|cut|fenced
+       deno task bench layouts sites --disaster sudden|cut
 
-sudden: the primary's site loses power. cut: its link fails first. fenced: only the link fails.
+sudden: the primary's site loses power. cut: its link fails first.
 
 Without a disaster, it fails if one of the stand's clients loses an acknowledged row.`;
 const PAUSE_MS = 20;
@@ -131,10 +131,10 @@ async function loseSite(stand: Stand, how: string): Promise<void> {
   await using _writing = { [Symbol.asyncDispose]: () => (writer.disconnect(), writer.stop()) };
   await run(stand, "wait 10s");
   if (how !== "sudden") await run(stand, "brainsplit near", "wait 5s");
-  if (how === "fenced") await assertRejects(() => recover(), Error, "The archive grows");
-  else await run(stand, "brainsplit near", "freeze near", "poweroff near", "wait 2s");
+  if (how === "cut") await assertRejects(() => recover(), Error, "The archive grows");
+  await run(stand, "brainsplit near", "freeze near", "poweroff near", "wait 2s");
   const startMs = performance.now();
-  await (how === "fenced" ? recover("--fence") : recover());
+  await recover();
   using session = present(far[0], "a machine").connect(STAND_PORTS.readWrite);
   const rows = await stand.expect(
     "the site opens",
@@ -156,7 +156,7 @@ async function main(): Promise<number> {
     string: ["rounds", "disaster"],
     default: { rounds: "5" },
   });
-  const isKnown = !disaster || name === "sites" && ["sudden", "cut", "fenced"].includes(disaster);
+  const isKnown = !disaster || name === "sites" && ["sudden", "cut"].includes(disaster);
   if (help || !isKnown || name !== "zones" && name !== "sites" || !(Number(rounds) >= 1)) {
     await say(USAGE);
     return help ? 0 : 2;
