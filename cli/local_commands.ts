@@ -89,7 +89,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
   summary: "Go on with one node or site when the majority is lost for good",
   about: [
     "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
-    "It first replays what the archive has beyond this node. " +
+    "It refuses if the WAL archive is ahead of this node. " +
     "The node is then the only member of its cluster; pgraft init --replace brings the others back.",
     "With --site, all members of that site stay, and the best of their copies becomes the primary. They must be running.",
   ],
@@ -103,7 +103,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
       fallback: "asked for",
     }),
     site: valueOption(textType("SITE"), "Keep all members of this node's site"),
-    skipArchive: flagOption("Replay nothing from the archive, and give up what only it has"),
+    skipArchive: flagOption("Continue without the commits that only the archive has"),
     dryRun: flagOption("Say what would happen, and change nothing"),
   },
   ...NODE_ARGUMENTS,

@@ -222,7 +222,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     "Use this if the primary is broken but pgraft considers it alive, or if the cluster " +
     "does not become writable by itself. If acknowledged commits could be lost, the failover is refused, " +
     "and the nodes and rules are named; --allow-data-loss gives those rules up and records it in " +
-    "the history. It first replays what the archive has beyond the reachable nodes. Try pgraft ctl switchover first.",
+    "the history. It still refuses if the WAL archive is ahead of the reachable nodes. Try pgraft ctl switchover first.",
   ],
   examples: {
     "pgraft ctl failover": "Let the best standby take over",
@@ -232,7 +232,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   options: {
     allowDataLoss: flagOption("Accept the loss of commits that no reachable node is known to hold"),
     ignoreLag: flagOption("With --allow-data-loss in mode off: fail over even beyond maximum_lag_on_failover"),
-    skipArchive: flagOption("With --allow-data-loss: replay nothing from the archive, and give up what only it has"),
+    skipArchive: flagOption("With --allow-data-loss: continue without the commits that only the archive has"),
     candidate: CANDIDATE,
     ...CONFIRM_OPTIONS,
     timeout: timeoutOption("failover"),

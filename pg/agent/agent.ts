@@ -320,8 +320,6 @@ export class Agent {
         return await jobs.moveAside(step.why);
       case "fetch_wal":
         return await jobs.fetchWal(step);
-      case "replay_archive":
-        return await jobs.replayArchive(step);
       case "stop":
         return await server.stop(step.mode, step.why);
       case "start":

@@ -1,6 +1,5 @@
 import { formatLsn, type Lsn, messageOf, Mutex, randomIdentity, Scope, withTimeout } from "../../base/mod.ts";
 import {
-  archivedEnd,
   argumentFor,
   type CatchUp,
   type ClusterState,
@@ -22,7 +21,6 @@ import {
   type ServerView,
 } from "../policy/mod.ts";
 import type { Context } from "./context.ts";
-import type { ReplayedWal } from "./ports.ts";
 import type { ServerControl } from "./server.ts";
 import { failedJobsIn, INITIAL_REJOIN_STATE, nextRejoinState, type RejoinEvent } from "./rejoin_state.ts";
 
@@ -65,11 +63,10 @@ export class Jobs {
     | "jobFailure"
     | "mayFetchWal"
     | "fetchedFromLsn"
-    | "replayedArchiveLsn"
     | "caughtUpLsn"
   > {
     const { ports, saved, state, nowMs } = this.ctx;
-    const { activity, request, mayHaveOldData, rewindFailed, archiveFailed, replayed, caughtUp } = this.#state;
+    const { activity, request, mayHaveOldData, rewindFailed, archiveFailed, caughtUp } = this.#state;
     const epoch = newestEpoch(state);
     const stall = activity.kind === "running" && !this.#abort.signal.aborted && {
       ms: nowMs - activity.progressAtMs,
@@ -78,7 +75,6 @@ export class Jobs {
     return {
       ...stall && { stall },
       mayHaveOldData,
-      replayedArchiveLsn: replayed?.epoch === epoch ? replayed.lsn : 0,
       caughtUpLsn: state.phase.kind === "sealing" && caughtUp?.catchUp === state.phase.catchUp ? caughtUp.lsn : 0,
       mustClone: this.mustClone,
       mayDiscard: request?.discards ?? false,
@@ -383,32 +379,15 @@ export class Jobs {
     log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
   }
 
-  /** Copies the next segments that the archive has beyond this copy. It has no upstream, and is not sealed yet (R43). */
-  async replayArchive({ epoch, replay, fromLsn }: Step<"replay_archive">): Promise<void> {
-    const { ports, log, state } = this.ctx;
-    const wal = await this.#awaitWal(epoch, fromLsn, ports.readReplayedWal(replay, fromLsn));
-    await this.#append(archivedEnd(state, replay).epoch, wal);
-    this.#apply({ kind: "archive_replayed", epoch, lsn: wal.endLsn });
-    log("info", `Took WAL from the archive, up to ${formatLsn(wal.endLsn)} of ${formatLsn(replay.endLsn)}`);
-  }
-
   /** Copies the next segment from a sealed member's agent. Its PostgreSQL may be stopped, or admit no login (R16, R37). */
   async catchUp({ epoch, catchUp, fromLsn }: Step<"catch_up">): Promise<void> {
-    const { ports, log } = this.ctx;
-    const wal = await this.#awaitWal(epoch, fromLsn, ports.readMemberWal(catchUp, fromLsn));
-    await this.#append(catchUp.epoch, wal);
-    this.#apply({ kind: "caught_up", catchUp, lsn: wal.endLsn });
-    log(
-      "info",
-      `Took WAL from ${this.ctx.nameOf(catchUp.source.id)}, ` +
-        `up to ${formatLsn(wal.endLsn)} of ${formatLsn(catchUp.lsn)}`,
+    const { pg, ports, store, log } = this.ctx;
+    const { segments, timeline, history, endLsn } = await this.#awaitWal(
+      epoch,
+      fromLsn,
+      ports.readMemberWal(catchUp, fromLsn),
     );
-  }
-
-  /** Adds WAL of an epoch's history to a copy without an upstream. */
-  async #append(epoch: Epoch, { segments, timeline, history }: ReplayedWal): Promise<void> {
-    const { pg, store } = this.ctx;
-    await store.update({ epoch });
+    await store.update({ epoch: catchUp.epoch });
     // Not earlier, or a promotion before the fork would name this timeline as its parent.
     if (await pg.wal.history(timeline) === null) {
       // A start aims at the newest timeline, also if the running server aims at that of a failed takeover.
@@ -419,6 +398,12 @@ export class Jobs {
     for (const segment of segments) await pg.wal.putWalFile(segment);
     // An observation that began before the last file was there must not pass for the seal (R12).
     this.ctx.dataChanged();
+    this.#apply({ kind: "caught_up", catchUp, lsn: endLsn });
+    log(
+      "info",
+      `Took WAL from ${this.ctx.nameOf(catchUp.source.id)}, ` +
+        `up to ${formatLsn(endLsn)} of ${formatLsn(catchUp.lsn)}`,
+    );
   }
 
   /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */

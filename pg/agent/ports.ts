@@ -15,7 +15,6 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import type {
-  ArchiveReplay,
   CatchUp,
   ClusterCommand,
   ClusterSettings,
@@ -90,10 +89,8 @@ export interface AgentPorts {
   hasArchive(): boolean;
   /** Reads the first few archived segments of a range in an epoch's history. None if the archive lacks the first. */
   readArchivedWal(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]>;
-  /** Reads the next few segments of a replay, the unfinished last one too. Rejects if the archive lacks them (R43). */
-  readReplayedWal(replay: ArchiveReplay, fromLsn: Lsn): Promise<ReplayedWal>;
   /** Reads the segment that has an LSN from the agent of a catch-up's source (R16). */
-  readMemberWal(catchUp: CatchUp, fromLsn: Lsn): Promise<ReplayedWal>;
+  readMemberWal(catchUp: CatchUp, fromLsn: Lsn): Promise<CatchUpWal>;
   /** Whether the standbys keep what `archive_command` lacks, for the next primary. */
   keepsUnarchivedWal(): boolean;
   /** Puts this member's trouble into words, for its log. */
@@ -106,8 +103,8 @@ export interface AgentPorts {
   takeReloadRequest(): boolean;
 }
 
-/** Some segments of a replay or a catch-up. */
-export interface ReplayedWal {
+/** Some segments of a catch-up. */
+export interface CatchUpWal {
   readonly segments: readonly WalFile[];
   readonly endLsn: Lsn;
   /** The timeline on which they end, and its history file. */

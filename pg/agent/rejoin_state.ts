@@ -63,8 +63,6 @@ export interface RejoinState {
   readonly archiveFailed: Epoch;
   /** Whether data that a clone replaced may still exist. */
   readonly mayHaveOldData: boolean;
-  /** How far the archive is copied, and for which attempt (R43). */
-  readonly replayed: { readonly epoch: Epoch; readonly lsn: Lsn } | null;
   /** How far another node's WAL is copied, and for which catch-up (R16). */
   readonly caughtUp: { readonly catchUp: CatchUp; readonly lsn: Lsn } | null;
 }
@@ -92,7 +90,6 @@ export type RejoinEvent =
   | { readonly kind: "job_started"; readonly job: Job }
   | { readonly kind: "reinit_requested"; readonly task: number; readonly discards: boolean }
   | { readonly kind: "archive_failed"; readonly epoch: Epoch }
-  | { readonly kind: "archive_replayed"; readonly epoch: Epoch; readonly lsn: Lsn }
   | { readonly kind: "caught_up"; readonly catchUp: CatchUp; readonly lsn: Lsn }
   | { readonly kind: "reinit_cancelled" | "rejoined" | "old_data_dropped" };
 
@@ -106,7 +103,6 @@ export const INITIAL_REJOIN_STATE: RejoinState = {
   rewindFailed: 0,
   archiveFailed: 0,
   mayHaveOldData: true,
-  replayed: null,
   caughtUp: null,
 };
 
@@ -144,8 +140,6 @@ export function nextRejoinState(state: RejoinState, event: RejoinEvent, nowMs: n
       return activity.kind === "fetching" ? { ...state, activity: IDLE } : state;
     case "old_data_dropped":
       return { ...state, mayHaveOldData: false };
-    case "archive_replayed":
-      return { ...state, replayed: event };
     case "caught_up":
       return { ...state, caughtUp: event };
     default:

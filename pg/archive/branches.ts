@@ -266,7 +266,7 @@ interface BranchSurvey {
 
 /**
  * Finds the branch that a survivor's state belongs to, or the only one that counts in an archive that it does not know.
- * A branch that has superseded the survivor's may be a rehearsal, so its WAL is never replayed.
+ * A branch that has superseded the survivor's may be a rehearsal, so its WAL is not compared.
  *
  * @throws {Error} If no branch can be the survivor's, or if only others have WAL.
  */
@@ -298,7 +298,7 @@ export async function surveyBranch(store: ObjectStore, archive: string, own: Bra
   const others = heads.filter((one) => one !== followed).map(describeBranch);
   return {
     ...others.length > 0 &&
-      { warning: `Another cluster has used the archive, and its commits are not replayed: ${others.join("; ")}` },
+      { warning: `Another cluster has used the archive, and its commits are not compared: ${others.join("; ")}` },
     branch: followed ? { heartbeat: followed.heartbeat, supersedes: followed.supersedes, activity } : null,
     history,
     timeline,

@@ -1,5 +1,4 @@
 import { addConfig } from "./apply_config.ts";
-import { archiveReplayOf, withArchivedTimelines } from "./archived.ts";
 import type {
   AppointCommand,
   AttemptCommand,
@@ -21,7 +20,6 @@ import {
   grantOf,
   isSameCopy,
   newestEpoch,
-  newestGrant,
   newestRule,
   primaryId,
   requiredStandbyCount,
@@ -33,7 +31,6 @@ import {
   type ClusterPhase,
   type ClusterState,
   type Copy,
-  type Epoch,
   type Grant,
   type GrantProof,
   type HistoryRecord,
@@ -141,7 +138,7 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
     rules: bindingRules(state),
     phase: { kind: "sealing", epoch, attempt: command.attempt, catchUp: null },
   };
-  const begun = beginRecord(next, {
+  return beginRecord(next, {
     epoch,
     kind: recordKindOf(command),
     reason: command.reason,
@@ -151,18 +148,6 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
     lostAtMs: command.lostAtMs,
     detectedAtMs: command.atMs,
   });
-  return withReplayedEpochs(begun, epoch);
-}
-
-/** Enters the timelines that an attempt replays, and moves the attempt behind them, to `leastEpoch` at least (R43). */
-function withReplayedEpochs(state: ClusterState, leastEpoch: Epoch): ClusterState {
-  const { phase } = state;
-  if (phase.kind !== "sealing") return state;
-  const replay = archiveReplayOf(phase.attempt);
-  const next = replay ? withArchivedTimelines(state, replay.history, phase.epoch) : state;
-  const epoch = Math.max(leastEpoch, (newestGrant(next)?.epoch ?? 0) + 1);
-  if (epoch === phase.epoch) return next;
-  return amendRecord({ ...next, phase: { ...phase, epoch, catchUp: null } }, phase.epoch, { epoch });
 }
 
 function recordKindOf({ attempt: { kind }, reason }: AttemptCommand): HistoryRecord["kind"] {
@@ -183,10 +168,7 @@ export function forceAttempt(state: ClusterState, command: ForceCommand): Transi
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) return "That attempt is over";
   const { target, archive } = command;
   const forced: ClusterPhase = { ...phase, attempt: { kind: "forced", target, ...archive && { archive } } };
-  // A replay moves a position, so no seal from before it began, or from before it was called off, may count (R12).
-  const sealsAgain = archive?.replay || archiveReplayOf(phase.attempt);
-  const next = amendRecord({ ...state, phase: forced }, command.epoch, { kind: "forced" });
-  return withReplayedEpochs(next, sealsAgain ? phase.epoch + 1 : phase.epoch);
+  return amendRecord({ ...state, phase: forced }, command.epoch, { kind: "forced" });
 }
 
 /** Grants an epoch, once (R2, R10, R17). */

@@ -56,7 +56,7 @@ export function failoverDeadlines(electionMs: number, failoverMs: number) {
     evidenceMs: Math.max(60_000, failoverMs),
     /** A primary restarts in its place, and a standby takes over instead. */
     restartMs: Math.max(60_000, failoverMs),
-    /** One read of WAL from another member or the archive (R16, R43). */
+    /** One read of WAL from another member or the archive (R16, R41). */
     walFetchMs: Math.max(60_000, failoverMs),
     /** A stopped member delays its start, whose I/O would slow down the seals and the takeover on a shared disk. */
     startDelayMs: 300,

@@ -313,7 +313,7 @@ export type WinnerReason =
     readonly kind: "highest" | "named";
     readonly winner: MemberPosition;
     readonly others: readonly (MemberPosition & { readonly lacks: Shortcoming })[];
-    readonly archive?: ArchiveVerdict | undefined;
+    readonly archive?: ArchiveFinding | undefined;
   };
 
 /** Why acknowledged commits may be missing. */
@@ -328,12 +328,6 @@ export interface Damage extends MemberPosition {
   readonly wasAlone: boolean;
 }
 
-/** Why a copy can't replay the archive. With a `hole`, the archive goes on at `lsn`. */
-export interface ReplayObstacle extends MemberPosition {
-  readonly kind: "too_old" | "diverged" | "hole";
-  readonly lsn: Lsn;
-}
-
 /** How the archive compares with the copies that are left (R43). */
 export type ArchiveComparison =
   | { readonly kind: "empty" }
@@ -341,17 +335,9 @@ export type ArchiveComparison =
   | { readonly kind: "history_lost"; readonly timeline: Timeline }
   | { readonly endLsn: Lsn; readonly atMs: number }
     & (
-      | { readonly kind: "other_history" }
+      | { readonly kind: "unknown_timeline" | "no_survivor" }
       | { readonly kind: "held" | "ahead"; readonly survivor: MemberPosition }
-      | { readonly kind: "unreplayable"; readonly obstacles: readonly ReplayObstacle[] }
     );
-
-/** A comparison, and what follows from it. */
-export interface ArchiveVerdict {
-  readonly comparison: ArchiveComparison;
-  readonly outcome: "needless" | "replayed" | "skipped" | "refused";
-  readonly warning?: string | undefined;
-}
 
 /** Why a major upgrade was given up. */
 export type UpgradeFailure =
@@ -390,24 +376,15 @@ export type AttemptKind =
     readonly awaitsTarget?: true;
   };
 
-/** The timelines that lead to the archive's newest, oldest first. */
-export type ArchivedTimelines = readonly { readonly timeline: Timeline; readonly beginLsn: Lsn }[];
-
-/** One member takes the archived WAL beyond its own before it seals (R43). */
-export interface ArchiveReplay {
-  readonly member: MemberId;
-  readonly history: ArchivedTimelines;
-  readonly endLsn: Lsn;
-}
-
 /** What the archive had when an operator forced an attempt (R43). */
 export interface ArchiveFinding {
-  readonly verdict: ArchiveVerdict;
+  readonly comparison: ArchiveComparison;
+  readonly outcome: "passed" | "skipped" | "refused";
+  readonly warning?: string | undefined;
   /** Its highest timeline; 0 if it could not be read. */
   readonly timeline: Timeline;
   /** Whether it is known to have WAL that no reachable member has. */
   readonly isAhead: boolean;
-  readonly replay: ArchiveReplay | null;
 }
 
 /** A standby copies missing WAL from another member before it can win (R16). */

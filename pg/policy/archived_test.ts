@@ -4,15 +4,7 @@ import { describeArchive, describeWinner } from "../../server/ha/history_texts.t
 import { applyAccepted, grantAt, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { policyInput } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { membersSealedAt } from "../../tests/kits/pg/policy/sealing_kit.ts";
-import {
-  type ArchiveFinding,
-  type ArchiveReach,
-  type ClusterCommand,
-  findInArchive,
-  newestEpoch,
-  type Position,
-  withArchivedTimelines,
-} from "../cluster/mod.ts";
+import { type ArchiveFinding, type ArchiveReach, findInArchive } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 
 /** The log knows only timeline 2. The others went on with 6 at 500, and with 10 at 700. */
@@ -25,78 +17,49 @@ function find(
   reach: Partial<ArchiveReach> | string,
   lsn: Lsn,
   { skipArchive = false, state = openState() } = {},
-): ArchiveFinding | string {
+): ArchiveFinding {
   const whole: Result<ArchiveReach> = typeof reach === "string"
     ? { ok: false, reason: reach }
     : { ok: true, value: { ...REACH, ...reach } };
-  const found = findInArchive(state, whole, [{ id: 2, position: { epoch: 1, lsn } }], { target: 2, skipArchive });
-  return "refusal" in found ? describeArchive(found.refusal, String) : found;
+  return findInArchive(state, whole, [{ id: 2, position: { epoch: 1, lsn } }], skipArchive);
 }
 
-function accepted(found: ArchiveFinding | string): ArchiveFinding {
-  assert(typeof found !== "string", String(found));
-  return found;
+/** Timeline 6 has forked from timeline 2 at 500. */
+const FORKED = openState({ grants: [grantAt(1), grantAt(2, { timeline: 6, startLsn: 500 })] });
+const SECOND = { history: HISTORY.slice(0, 3), timeline: 6 };
+
+for (
+  const [name, reach, lsn, state, text] of [
+    ["is unreadable", "it is down", 300, openState(), /can't be read \(it is down\)/],
+    ["is ahead", OWN, 899, openState(), /\(0\/384\), and is ahead of 2.*0\/383.*pgraft restore/],
+    ["is ahead beyond missing WAL", { ...OWN, ...HOLE }, 450, openState(), /is ahead of 2/],
+    ["has an unknown timeline", {}, 950, openState(), /do not know.*pgraft restore/],
+    ["has a later timeline than a survivor with a higher LSN", SECOND, 950, FORKED, /is ahead of 2/],
+    ["has lost a timeline's history", { timeline: 14 }, 300, openState(), /lost that timeline's history/],
+  ] as const
+) {
+  Deno.test(`an archive that ${name} requires --skip-archive (R43)`, () => {
+    const found = find(reach, lsn, { state });
+    assertEquals([found.outcome, find(reach, lsn, { state, skipArchive: true }).outcome], ["refused", "skipped"]);
+    assertMatch(describeArchive(found, String), text);
+  });
 }
 
-/** Node 2 is sealed at a position, in an attempt that was forced with this finding. */
-function grantAfter(archive: ArchiveFinding, position: Position): ClusterCommand | null {
+Deno.test("the check passes if the archive is empty, held by a survivor, or ahead only in abandoned WAL (R43)", () => {
+  const findings = [
+    find({ history: [], stretches: [], timeline: 0 }, 300),
+    find(OWN, 900),
+    find(OWN, 500, { state: FORKED }),
+  ];
+  assertEquals(findings.map(({ outcome }) => outcome), ["passed", "passed", "passed"]);
+});
+
+Deno.test("after --skip-archive the timeline is above the archive's, and the loss is recorded (R43)", () => {
+  const archive = find({}, 501, { skipArchive: true });
   const state = applyAccepted(sealingState(), { type: "force", epoch: 2, target: 2, archive, atMs: 0 });
-  const { 2: seen } = membersSealedAt({ 2: position.lsn });
-  assert(seen?.report);
-  const report = { ...seen.report, position, sealed: newestEpoch(state) };
-  return decide(state, policyInput({ 2: { ...seen, report } })).command;
-}
-
-Deno.test("an archive that can't be replayed is given up only with the flag (R43)", () => {
-  const cases: [Partial<ArchiveReach> | string, Lsn, RegExp][] = [
-    ["it is away", 300, /can't be read \(it is away\).*--skip-archive/],
-    [{}, 501, /has left that history at 0\/1F4.*pgraft restore/],
-    [HOLE, 300, /hole before 0\/258.*pgraft restore/],
-    [{ timeline: 14 }, 300, /lost that timeline's history/],
-  ];
-  for (const [reach, lsn, text] of cases) {
-    assertMatch(String(find(reach, lsn)), text);
-    assertEquals(accepted(find(reach, lsn, { skipArchive: true })).replay, null);
-  }
-});
-
-Deno.test("a replay ends where the archive's WAL does, or where a later primary has left it (R43)", () => {
-  const later = openState({ grants: [grantAt(1), grantAt(2, { timeline: 6, startLsn: 500 })] });
-  const cases: [ArchiveFinding | string, [Lsn, number] | null][] = [
-    [find({}, 500), [900, 4]],
-    [find({ stretches: [{ startLsn: 0, endLsn: 700, atMs: 0 }] }, 300), [700, 3]],
-    [find({ ...OWN, ...HOLE }, 650), [900, 2]],
-    [find(OWN, 300, { state: later }), [500, 2]],
-    [find(OWN, 900), null],
-    [find({ history: [], stretches: [], timeline: 0 }, 300), null],
-  ];
-  for (const [found, want] of cases) {
-    const { replay } = accepted(found);
-    assertEquals(replay && [replay.endLsn, replay.history.length], want);
-  }
-});
-
-Deno.test("a promotion that the log has missed keeps its epoch (R43)", () => {
-  const state = openState({ grants: [grantAt(1), grantAt(2, { timeline: 6, startLsn: 490, promoted: false })] });
-  assertEquals(
-    withArchivedTimelines(state, HISTORY, 3).grants.map((one) => [one.epoch, one.parent, one.startLsn, one.promoted]),
-    [[1, 0, 0, true], [2, 1, 500, true], [3, 2, 700, true]],
-  );
-});
-
-Deno.test("the new timeline is above the archive's, and the loss is recorded, with or without a replay (R43)", () => {
-  const cases: [ArchiveFinding | string, Position][] = [
-    [find({}, 300), { epoch: 3, lsn: 890 }],
-    [find({}, 501, { skipArchive: true }), { epoch: 1, lsn: 501 }],
-  ];
-  for (const [found, position] of cases) {
-    const command = grantAfter(accepted(found), position);
-    assert(command?.type === "grant");
-    assertEquals([command.timeline, command.parent, command.coverage], [14, position.epoch, "forced"]);
-    assertMatch(describeWinner(command.why, String), /The archive has the commits up to/);
-  }
-});
-
-Deno.test("a copy that has diverged since the comparison does not win (R43)", () => {
-  assertEquals(grantAfter(accepted(find({}, 300)), { epoch: 1, lsn: 501 }), null);
+  // These two cover the sync rule, so only the archive shows the loss.
+  const { command } = decide(state, policyInput(membersSealedAt({ 2: 501, 3: 501 })));
+  assert(command?.type === "grant");
+  assertEquals([command.timeline, command.coverage], [14, "forced"]);
+  assertMatch(describeWinner(command.why, String), /The archive has the commits up to/);
 });

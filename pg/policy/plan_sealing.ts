@@ -1,12 +1,8 @@
-import type { Lsn } from "../../base/mod.ts";
 import {
-  archivedEnd,
-  archiveReplayOf,
   type ClusterState,
   isSameCopy,
   newestGrant,
   newestRule,
-  type Position,
   recordOf,
   relationTo,
   type SealingPhase,
@@ -91,20 +87,13 @@ function sealStandby(state: ClusterState, phase: SealingPhase, view: LocalView, 
   return { kind: "cut_upstream" };
 }
 
-/** The step that this copy owes before it may seal: WAL from the archive (R43), or from another member (R16). */
-function nextWal(state: ClusterState, { attempt, epoch, catchUp }: SealingPhase, view: LocalView): AgentStep | null {
+/** The target of a catch-up copies the WAL that it lacks before it may seal (R16). */
+function nextWal(state: ClusterState, { epoch, catchUp }: SealingPhase, view: LocalView): AgentStep | null {
   const position = knownPosition(state, view);
-  if (!position) return null;
-  const lacks = (end: Position, fromLsn: Lsn): boolean =>
-    fromLsn < end.lsn && relationTo(state, position, end.epoch).kind === "prefix";
-  const replay = archiveReplayOf(attempt);
-  if (replay?.member === view.id) {
-    const fromLsn = Math.max(position.lsn, view.replayedArchiveLsn);
-    if (lacks(archivedEnd(state, replay), fromLsn)) return { kind: "replay_archive", epoch, replay, fromLsn };
-  }
-  if (!catchUp || !isSameCopy(catchUp.target, localCopy(view))) return null;
+  if (!position || !catchUp || !isSameCopy(catchUp.target, localCopy(view))) return null;
   const fromLsn = Math.max(position.lsn, view.caughtUpLsn ?? 0);
-  return lacks(catchUp, fromLsn) ? { kind: "catch_up", epoch, catchUp, fromLsn } : null;
+  const isBehind = fromLsn < catchUp.lsn && relationTo(state, position, catchUp.epoch).kind === "prefix";
+  return isBehind ? { kind: "catch_up", epoch, catchUp, fromLsn } : null;
 }
 
 /** Whether this copy is sealed for the current attempt: its reported position can no longer grow. */

@@ -378,7 +378,6 @@ export type PolicyFinding =
   | { readonly kind: "several_databases" | "evidence"; readonly members: readonly MemberId[] }
   | { readonly kind: "catching_up" | "catch_up_lost"; readonly member: MemberId; readonly source: MemberId }
   | { readonly kind: "lacks_slots"; readonly member: MemberId; readonly slots: readonly string[] }
-  | { readonly kind: "archive"; readonly member: MemberId; readonly endLsn: Lsn }
   | { readonly kind: "uncovered"; readonly missing: readonly MemberId[]; readonly rules: readonly SyncRule[] }
   | { readonly kind: "wal_lost"; readonly missing: readonly MemberId[]; readonly sealed: readonly MemberPosition[] }
   | { readonly kind: "chosen"; readonly member: MemberId; readonly why: WinnerReason }

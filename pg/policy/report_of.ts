@@ -256,7 +256,6 @@ function troubleOf(view: LocalView, step: AgentStep): Trouble | null {
     case "unblock_replay":
       return { kind: "replaying" };
     case "fetch_wal":
-    case "replay_archive":
       return { kind: "fetching_wal" };
     case "catch_up":
       return { kind: "catching_up", member: step.catchUp.source.id };

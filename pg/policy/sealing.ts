@@ -1,6 +1,4 @@
 import {
-  archivedEnd,
-  archiveReplayOf,
   type ClusterState,
   comparePositions,
   type Copy,
@@ -20,7 +18,6 @@ import {
   type Position,
   type PossibleLoss,
   type ProposedRule,
-  relationTo,
   requiredStandbyCount,
   type SealedAt,
   type SealingPhase,
@@ -59,7 +56,7 @@ import { type AgentReport, type Decision, isUnheard, type PolicyFinding, type Po
  * 2. `sound` are those without a former primary that has lost WAL (R38). `usable` may win: the sound ones, or in a forced
  *    failover without any, all.
  * 3. `covering` count towards the rules: the sound ones, and `others`, which can't win but hide no commit.
- * 4. Wait for a replay of the archive, and for a recovery's target (R43, R48).
+ * 4. Wait for a recovery's target (R48).
  * 5. Wait until no rule is uncovered, and a usable copy reaches what standbys had flushed. Only an operator
  *    overrules that.
  * 6. Wait for the positions that would show whether the old primary has lost WAL.
@@ -87,10 +84,10 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const covering = [...sound.map(toSealedAt), ...others];
   const uncovered = uncoveredRules(state, covering);
   const isShort = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
-  const archive = judgeArchive(state, phase, usable);
-  if (archive.wait) return wait(archive.wait);
+  // An archive that is ahead proves a loss, whatever the sync rules of an outdated log say (R43).
+  const isArchiveAhead = phase.attempt.kind === "forced" && phase.attempt.archive?.isAhead === true;
   if (lacksTarget(phase, all)) return wait({ kind: "best_copy" });
-  const coverage = coverageOf(phase, uncovered, isShort || archive.isLacked);
+  const coverage = coverageOf(phase, uncovered, isShort || isArchiveAhead);
   if (coverage === null) return waitFor(state, { all, covering, uncovered, damage });
   const awaited = isForced ? [] : awaitedEvidence(state, phase, sound, others, input);
   if (awaited.length > 0) return wait({ kind: "evidence", members: awaited });
@@ -99,26 +96,6 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   if (kept) return grant(state, phase, kept, { ...choice, coverage: "forced", sealed: usable });
   const sealed = awaitsRestart(state, phase, input) ? usable : selectCandidates(state, phase, usable, others, coverage);
   return chooseAmong(state, phase, { ...choice, sealed });
-}
-
-/**
- * Whether the grant must wait for a replay, and whether the archive proves that the members lacked WAL. They then
- * cover nothing, whatever the rules say that a log from before the loss knows (R43).
- */
-function judgeArchive(
-  state: ClusterState,
-  { attempt }: SealingPhase,
-  sealed: readonly SealedMember[],
-): { readonly wait: PolicyFinding | null; readonly isLacked: boolean } {
-  const replay = archiveReplayOf(attempt);
-  if (!replay) return { wait: null, isLacked: attempt.kind === "forced" && attempt.archive?.isAhead === true };
-  const end = archivedEnd(state, replay);
-  const hasAll = sealed.some((one) => one.member.id !== replay.member && comparePositions(one.position, end) >= 0);
-  if (hasAll) return { wait: null, isLacked: false };
-  // The archive may end within a record, so the member's seal says that it is done, and not its position.
-  const own = sealed.find(({ member }) => member.id === replay.member)?.position;
-  const isDone = own && (comparePositions(own, end) >= 0 || relationTo(state, own, end.epoch).kind === "prefix");
-  return { wait: isDone ? null : { kind: "archive", member: replay.member, endLsn: end.lsn }, isLacked: true };
 }
 
 /** A leader that has only just started has heard from nobody, and would grant the epoch to its own copy (R48). */
@@ -360,7 +337,7 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
   const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
   // The lost site may still promote in steps of 4. This one adds 2 to the timeline ID, so that none collide (R48).
   const isSiteRecovery = winner.member.isRemote && coverage === "forced";
-  const why = { ...whyChosen(state, phase, winner, sealed), archive: archive?.verdict };
+  const why = { ...whyChosen(state, phase, winner, sealed), archive };
   return {
     command: {
       type: "grant",

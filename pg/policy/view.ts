@@ -1,6 +1,5 @@
 import type { Lsn } from "../../base/mod.ts";
 import type {
-  ArchiveReplay,
   CatchUp,
   ClusterCommand,
   CopyIncarnation,
@@ -323,9 +322,7 @@ export interface LocalView {
   readonly mayFetchWal: boolean;
   /** Where this copy's WAL ended before the last fetch from the archive. */
   readonly fetchedFromLsn?: Lsn;
-  /** How far this agent has copied the archive for the current attempt; 0 for not at all (R43). */
-  readonly replayedArchiveLsn: Lsn;
-  /** The same for the current catch-up (R16). */
+  /** How far this agent has copied another node's WAL for the current catch-up (R16). */
   readonly caughtUpLsn?: Lsn;
   /** Whether fewer than k standbys of the sync rule stream, so that commits wait. */
   readonly areCommitsWaiting: boolean;
@@ -453,8 +450,6 @@ export type AgentStep =
     /** From here on the upstream can stream. */
     readonly toLsn: Lsn;
   }
-  /** Copies the next WAL that the archive has beyond this copy, within the attempt for `epoch` (R43). */
-  | { readonly kind: "replay_archive"; readonly epoch: Epoch; readonly replay: ArchiveReplay; readonly fromLsn: Lsn }
   /** Saves the epoch that the local data belongs to. */
   | { readonly kind: "own"; readonly epoch: Epoch }
   /** Promotes to a timeline of that number (R17, R19). */

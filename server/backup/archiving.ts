@@ -1,10 +1,8 @@
-import { messageOf, numbersBetween, present } from "../../base/mod.ts";
+import { messageOf, numbersBetween } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
   damageOf,
-  encodeWalHistory,
-  headOfHistory,
   Heartbeats,
   NO_ARCHIVE,
   type ObjectStore,
@@ -13,8 +11,8 @@ import {
   type WalHistory,
 } from "../../pg/archive/mod.ts";
 import { removeTemporaryCopy, segmentFileName } from "../../pg/backup/mod.ts";
-import { type ArchiveReplay, branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
-import { historyFileName, segmentOf, type WalFile } from "../../pg/instance/mod.ts";
+import { branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
+import { segmentOf, type WalFile } from "../../pg/instance/mod.ts";
 import { LOST_SITE } from "../members/lost_site.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
@@ -49,15 +47,14 @@ function createHeartbeats(member: BackupMember, targets: TargetCheck): Heartbeat
   });
 }
 
-/** Reads some segments at once, with zeros from `endLsn` on. */
+/** Reads some segments at once. */
 function readSegmentFiles(
   wal: ArchivedWal,
   segments: readonly number[],
-  endLsn = Infinity,
 ): Promise<WalFile[]> {
   return Promise.all(segments.map(async (segment) => ({
     name: segmentFileName(wal, segment),
-    bytes: await wal.readSegment(segment, Math.min(endLsn, (segment + 1) * wal.segmentBytes)),
+    bytes: await wal.readSegment(segment, (segment + 1) * wal.segmentBytes),
   })));
 }
 
@@ -71,8 +68,6 @@ export class Archiving {
   readonly #targets: TargetCheck;
   /** Listing an archive is slow, so a listing is used for as long as it has what is asked for. */
   #listed: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
-  /** The same for the replay of a forced attempt. */
-  #replayed: { readonly replay: ArchiveReplay; readonly wal: ArchivedWal } | null = null;
 
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
     const { ha, local, node: { config } } = this.#member = member;
@@ -168,22 +163,6 @@ export class Archiving {
       LOG.warning("Archived WAL can't be used", { why: damageOf(error).message });
       return [];
     });
-  };
-
-  /** Lets the survivor of a forced attempt take all that the archive has beyond it (R43). */
-  readonly readReplayedWal: AgentPorts["readReplayedWal"] = async (replay, fromLsn) => {
-    const archive = present(this.#member.state().archive, "the archive");
-    const { history } = replay;
-    const { segmentBytes } = archive;
-    if (this.#replayed?.replay !== replay) this.#replayed = { replay, wal: await this.#openWal(archive, history) };
-    const { wal } = this.#replayed;
-    const first = segmentOf(fromLsn, segmentBytes);
-    const endLsn = Math.min(replay.endLsn, (first + MAX_SEGMENTS) * segmentBytes);
-    const segments = await readSegmentFiles(wal, [...numbersBetween(first, Math.ceil(endLsn / segmentBytes))], endLsn);
-    const reached = history.filter(({ beginLsn }) => beginLsn < endLsn);
-    const { timeline } = headOfHistory(reached);
-    const bytes = encodeWalHistory(reached);
-    return { segments, endLsn, timeline, history: { name: historyFileName(timeline), bytes } };
   };
 }
 

@@ -55,7 +55,7 @@ function savedNameOf(copy: ServingCopy, range: WalRange): string {
   return `${copy.systemId}-${walFileOf(copy, range)}`;
 }
 
-export async function readRange(
+async function readRange(
   path: string,
   { segmentBytes }: ServingCopy,
   { startLsn, endLsn }: WalRange,

@@ -61,7 +61,7 @@ async function readReach(
   const wal = await openArchivedWal(store, history, segmentBytes);
   const last = wal.stretches.at(-1);
   if (last) await wal.proveTime(last);
-  // A replay copies whole files, so it can't begin in a segment whose start is missing.
+  // Recovery reads whole segments, so it can't begin in a segment whose start is missing.
   const stretches = wal.stretches.map((one) => ({
     ...one,
     startLsn: Math.ceil(one.startLsn / segmentBytes) * segmentBytes,
@@ -110,7 +110,7 @@ async function findNewestArchive(
   }
   const later: StoredIdentity[] = [];
   for (const id of ids.filter((id) => id > (known?.id ?? ""))) {
-    // Without an archive that can be replayed, one with an unknown key is likely to be this cluster's.
+    // Without a known archive, one with an unknown key is likely to be this cluster's.
     const identity = await readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch((error) =>
       known || id < compactTime(bootstrappedAtMs) ? nullIfDamaged(error) : Promise.reject(error)
     );

@@ -59,9 +59,8 @@ export class BackupService {
   }
 
   /** What the agent takes from the archive. */
-  readonly ports: Pick<AgentPorts, "readArchivedWal" | "readReplayedWal" | "saveUnarchivedWal"> = {
+  readonly ports: Pick<AgentPorts, "readArchivedWal" | "saveUnarchivedWal"> = {
     readArchivedWal: async (...args) => this.#hasHadTarget() ? (await this.#load()).readArchivedWal(...args) : [],
-    readReplayedWal: async (...args) => (await this.#load()).readReplayedWal(...args),
     saveUnarchivedWal: () =>
       this.#backlog.saveBeforeClone().catch((error) =>
         LOG.warning("Unarchived WAL could not be saved before the clone", { why: messageOf(error) })

@@ -3,16 +3,15 @@
  *
  * @module
  */
-import { formatLsn, formatRoundedBytes, type Lsn, type NameOf } from "../../base/mod.ts";
+import { formatLsn, type NameOf } from "../../base/mod.ts";
 import {
   type ArchiveComparison,
-  type ArchiveVerdict,
+  type ArchiveFinding,
   type Damage,
   type EpochEndDetail,
   MAX_ANALYSES,
   type Position,
   type PossibleLoss,
-  type ReplayObstacle,
   type Shortcoming,
   type SyncRule,
   type Upgrade,
@@ -132,8 +131,8 @@ export function describeWinner(why: WinnerReason | null | undefined, nameOf: Nam
       const rest =
         others.map(({ id, position, lacks }) => `${nameOf(id)}, at ${formatPosition(position)}, ${SHORTCOMINGS[lacks]}`)
           .join("; ") || "nobody else is sealed";
-      const replay = archive ? `. ${describeArchive(archive, nameOf)}` : "";
-      return `${nameOf(winner.id)} ${what}, ${formatPosition(winner.position)}; ${rest}${replay}`;
+      const comparison = archive ? `. ${describeArchive(archive, nameOf)}` : "";
+      return `${nameOf(winner.id)} ${what}, ${formatPosition(winner.position)}; ${rest}${comparison}`;
     }
   }
 }
@@ -160,15 +159,14 @@ export function describeDamage(damage: readonly Damage[], nameOf: NameOf): strin
   ).join(". ");
 }
 
-export function describeArchive({ comparison, outcome, warning }: ArchiveVerdict, nameOf: NameOf): string {
+export function describeArchive({ comparison, outcome, warning }: ArchiveFinding, nameOf: NameOf): string {
   const way = comparison.kind === "unreadable"
     ? "Make the target reachable and try again"
-    : "To keep those commits, make a new cluster from the archive with pgraft restore";
+    : "To keep those commits, create a new cluster from the archive with pgraft restore";
   const consequence = {
-    needless: "",
-    replayed: "That WAL is replayed first",
-    skipped: "With --skip-archive, none is replayed",
-    refused: `${way}. To go on without them, add --skip-archive`,
+    passed: "",
+    skipped: "With --skip-archive, the cluster continues without those commits",
+    refused: `${way}. To continue without them, add --skip-archive`,
   }[outcome];
   return [warning, describeComparison(comparison, nameOf), consequence].filter(Boolean).join(". ");
 }
@@ -179,36 +177,21 @@ function describeComparison(found: ArchiveComparison, nameOf: NameOf): string {
     : "";
   switch (found.kind) {
     case "empty":
-      return "The archive has no WAL to replay";
+      return "The archive has no WAL";
     case "unreadable":
       return `The archive may have commits that are missing here, but it can't be read (${found.text})`;
     case "history_lost":
       return `The archive has WAL of timeline ${found.timeline}, but has lost that timeline's history`;
-    case "other_history":
-      return `${reach}, but of another history`;
+    case "unknown_timeline":
+      return `${reach}, on a timeline that the surviving nodes do not know`;
     case "held":
       return `${reach}, and nothing that ${nameOf(found.survivor.id)} lacks`;
     case "ahead": {
       const { id, position } = found.survivor;
-      return `${reach}, which is ${formatRoundedBytes(found.endLsn - position.lsn)} of WAL beyond ${nameOf(id)}`;
+      return `${reach}, and is ahead of ${nameOf(id)}, which ends at ${formatPosition(position)}`;
     }
-    case "unreplayable": {
-      const obstacles = found.obstacles.map((one) => describeObstacle(one, nameOf(one.id), found.endLsn));
-      return `${reach}, but ${obstacles.join("; ") || "no node has valid data"}`;
-    }
-  }
-}
-
-function describeObstacle({ kind, lsn, position }: ReplayObstacle, name: string, endLsn: Lsn): string {
-  switch (kind) {
-    case "too_old":
-      return `${name} is too far behind to be compared with it`;
-    case "diverged":
-      return `${name} has left that history at ${formatLsn(lsn)}, ` +
-        `and can't replay the ${formatRoundedBytes(endLsn - lsn)} of WAL after that`;
-    case "hole":
-      return `it has a hole before ${formatLsn(lsn)}, so ${name}, at ${formatLsn(position.lsn)}, ` +
-        `can't replay those ${formatRoundedBytes(endLsn - position.lsn)} of WAL`;
+    case "no_survivor":
+      return `${reach}, and no node has valid data`;
   }
 }
 

@@ -45,7 +45,6 @@ type AgentServices =
     | "saveUnarchivedWal"
     | "hasArchive"
     | "readArchivedWal"
-    | "readReplayedWal"
     | "keepsUnarchivedWal"
     | "configurationLoaded"
     | "takeReloadRequest"

@@ -1,7 +1,7 @@
 /** The two ends of a catch-up: one agent gives another the files in its `pg_wal` (R16). */
 import { Buffer } from "node:buffer";
 import { type Lsn, nullIfMissing, present } from "../../base/mod.ts";
-import type { ReplayedWal } from "../../pg/agent/mod.ts";
+import type { CatchUpWal } from "../../pg/agent/mod.ts";
 import { type CatchUp, grantOf, positionOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, type Instance, segmentOf, type WalFile, walSegmentName } from "../../pg/instance/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -24,7 +24,7 @@ export async function readMemberWal(
   { data }: Instance,
   { source, epoch, lsn }: CatchUp,
   fromLsn: Lsn,
-): Promise<ReplayedWal> {
+): Promise<CatchUpWal> {
   const state = node.state(CLUSTER);
   const { segmentBytes } = present(await data.control(), "a valid pg_control");
   const segment = segmentOf(fromLsn, segmentBytes);

@@ -162,7 +162,7 @@ export type AskArchiveReach = (id: MemberId) => Promise<Result<ArchiveReach> | n
 /**
  * Compares the archive with the members that can be reached, for a forced failover (R43).
  *
- * @throws {Problem} If it may have commits that can't be replayed, and the operator has not given them up.
+ * @throws {Problem} If it may have commits that they lack, and the operator has not accepted that loss.
  */
 export async function surveyArchive(
   ha: Ha,
@@ -177,8 +177,8 @@ export async function surveyArchive(
     );
   const reach = await askReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
   if (reach === null) return;
-  const found = findInArchive(ha.state(), reach, survivors(), request);
-  if ("refusal" in found) throw new Problem("conflict", describeArchive(found.refusal, ha.node.nameOf));
+  const found = findInArchive(ha.state(), reach, survivors(), request.skipArchive);
+  if (found.outcome === "refused") throw new Problem("conflict", describeArchive(found, ha.node.nameOf));
   return found;
 }
 

@@ -121,7 +121,7 @@ export class PolicyLoop {
     const { input, decision: { command, findings } } = this.evaluate();
     if (!command) return;
     const state = this.node.state(CLUSTER);
-    const why = findings.map((one) => explainFinding(state, input.observations, one).text).join("; ");
+    const why = findings.map((one) => explainFinding(state, one).text).join("; ");
     const key = `${command.type} ${"epoch" in command ? command.epoch : ""} ${why}`;
     if (key !== this.#lastLogged) logDecision(command, why, this.node.nameOf);
     this.#lastLogged = key;

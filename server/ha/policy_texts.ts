@@ -3,9 +3,9 @@
  *
  * @module
  */
-import { formatLsn, type NameOf } from "../../base/mod.ts";
+import { type NameOf } from "../../base/mod.ts";
 import { type ClusterState, type MemberId, nameOf, primaryId } from "../../pg/cluster/mod.ts";
-import { type Observations, type PolicyFinding, targetOf } from "../../pg/policy/mod.ts";
+import { type PolicyFinding, targetOf } from "../../pg/policy/mod.ts";
 import {
   describeDamage,
   describeEpochEnd,
@@ -16,7 +16,6 @@ import {
   describeWinner,
   formatPosition,
 } from "./history_texts.ts";
-import { troubleTextOf } from "./trouble_texts.ts";
 
 /** One line of `pgraft ctl explain`. */
 export interface Explanation {
@@ -26,8 +25,8 @@ export interface Explanation {
   readonly text: string;
 }
 
-/** Explains a finding with the state and the observations that the policy was given. */
-export function explainFinding(state: ClusterState, observations: Observations, finding: PolicyFinding): Explanation {
+/** Explains a finding with the state that the policy was given. */
+export function explainFinding(state: ClusterState, finding: PolicyFinding): Explanation {
   const { phase, flushed } = state;
   const named = (id: MemberId): string => nameOf(state, id);
   const list = (ids: readonly MemberId[]): string => ids.map(named).join(", ");
@@ -105,15 +104,6 @@ export function explainFinding(state: ClusterState, observations: Observations, 
       return sayOf(finding.member, `${name} takes from ${named(finding.source)} what it lacks before it can win`);
     case "catch_up_lost":
       return sayOf(finding.member, `${name} did not get what it lacks from ${named(finding.source)}`);
-    case "archive": {
-      const report = observations.get(finding.member)?.report;
-      return say(sentences(
-        `${name} replays the archive up to ${formatLsn(finding.endLsn)}`,
-        report?.position && `It is at ${formatLsn(report.position.lsn)}`,
-        report && troubleTextOf(state, report),
-        "To go on without the rest: pgraft ctl failover --allow-data-loss --skip-archive",
-      ));
-    }
     case "uncovered": {
       const rules = finding.rules.map((rule) => describeRule(rule, named)).join("; ");
       const missing = finding.missing.length > 0 ? `not sealed yet: ${list(finding.missing)}; and ` : "";

@@ -265,7 +265,7 @@ export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
     rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
     flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next: decision.command?.type ?? null,
-    findings: decision.findings.map((one) => explainFinding(state, input.observations, one)),
+    findings: decision.findings.map((one) => explainFinding(state, one)),
     members: explainMembers(state, input),
   };
 }

@@ -140,7 +140,7 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       const nodes = dryRun(ha, body);
       if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
       const archive = await surveyArchive(ha, askReach, { target: body.target, skipArchive: body.skip_archive });
-      return { nodes, ...archive && { archive: describeArchive(archive.verdict, node.nameOf) } };
+      return { nodes, ...archive && { archive: describeArchive(archive, node.nameOf) } };
     },
     "POST /v1/nodes/:id/stop": async ({ id }, call) => {
       const ha = await shared.confirmedFor(call);

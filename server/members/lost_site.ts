@@ -50,7 +50,7 @@ interface Fork {
   readonly epoch: Epoch;
   readonly timeline: Timeline;
   readonly lsn: Lsn;
-  /** The copy that was that epoch's primary; 0 if only the archive knows the epoch. */
+  /** The copy that was that epoch's primary. */
   readonly writer: CopyIncarnation;
 }
 
@@ -86,7 +86,7 @@ export async function prepareRewind(
   }
   const isShort = ((await readWalEnd(config))?.lsn ?? 0) < fork.lsn;
   // Its tables may have changes that its WAL no longer describes (R38).
-  if (isShort && [0, incarnation].includes(fork.writer)) return { ok: false, reason: "its disk may have lost WAL" };
+  if (isShort && fork.writer === incarnation) return { ok: false, reason: "its disk may have lost WAL" };
   await wal.copyTo(aside);
   const isKnown = epoch >= fork.epoch && rewound === 0 && await wal.newestTimeline() === fork.timeline;
   const position = isKnown ? { epoch: fork.epoch } : { epoch: UNGRANTED, forkLsn: fork.lsn };

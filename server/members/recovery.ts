@@ -145,6 +145,9 @@ export async function openQuorumRecovery(
     if (before && !endOf(found)) throw new Error("The backup target no longer answers: try again");
     const isArchiving = before !== null && before.endLsn !== endOf(found)?.endLsn;
     if (isArchiving) throw new Error(STILL_ARCHIVING);
+    // A growing archive is also ahead, but --skip-archive would be the wrong advice for it.
+    const { archive, nameOf } = found.survey;
+    if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
     last &&= found;
     return found;
   };
@@ -284,8 +287,7 @@ async function checkRecoverable(
   const found = await surveyArchive(config, machine);
   const { reach } = found;
   if (reach === null) return { ...found, survey };
-  const archive = findInArchive(survey.state, reach, survivors, { target: successorOf(survey), skipArchive });
-  if ("refusal" in archive) throw new Error(describeArchive(archive.refusal, survey.nameOf));
+  const archive = findInArchive(survey.state, reach, survivors, skipArchive);
   return { ...found, survey: { ...survey, archive } };
 }
 
@@ -332,8 +334,8 @@ function lostMemberIds(survey: RecoverySurvey): NodeId[] {
   return survey.members.map(({ id }) => id).filter((id) => !keptMemberIds(survey).includes(id));
 }
 
-/** The member that becomes the primary: the one with the best copy, once the archive is replayed. */
-function successorOf({ id, state, site, archive }: RecoverySurvey): NodeId {
+/** The member that becomes the primary: the one with the best copy. */
+function successorOf({ id, state, site }: RecoverySurvey): NodeId {
   if (!site) return id;
   const isBarred = (one: MemberPosition): number => {
     const member = state.members.get(one.id);
@@ -342,7 +344,7 @@ function successorOf({ id, state, site, archive }: RecoverySurvey): NodeId {
   const [best] = survivorsOf(state, site).sort((a, b) =>
     comparePositions(b.position, a.position) || isBarred(a) - isBarred(b)
   );
-  return archive?.replay?.member ?? best?.id ?? id;
+  return best?.id ?? id;
 }
 
 /** Returns why the survivor may not continue alone, with advice; null if only the operator's confirmation is needed. */
@@ -403,10 +405,9 @@ export function describeRecovery(survey: RecoverySurvey): string[] {
     if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
     else if (!archive?.isAhead) lines.push("As far as it knows, it has every commit that was acknowledged");
   }
-  if (archive) lines.push(describeArchive(archive.verdict, nameOf));
+  if (archive) lines.push(describeArchive(archive, nameOf));
   if (lostVoters > voters.length / 2) {
-    const unless = archive?.replay ? " and did not archive" : "";
-    lines.push(`Any writes that ${lost} committed without ${nameOf(id)}${unless} will be discarded`);
+    lines.push(`Any writes that ${lost} committed without ${nameOf(id)} will be discarded`);
   }
   return lines;
 }
@@ -415,15 +416,14 @@ function describeSiteRecovery(survey: RecoverySurvey, site: SiteSurvey): string[
   const { state, archive, nameOf } = survey;
   const lost = lostMemberIds(survey);
   const running = lost.filter((id) => site.standings.get(id) && copyOf(state, id));
-  const orArchive = archive?.replay ? " or the archive" : "";
   return [
     `Site ${site.name} would go on with ${site.kept.map(nameOf).join(", ")}, ` +
     `and without ${lost.map(nameOf).join(", ")}`,
     ...survivorsOf(state, site).map(({ id, position }) => `${nameOf(id)} is at ${formatPosition(position)}`),
     ...state.flushed ? [`Commits were acknowledged at least up to ${formatPosition(state.flushed)}`] : [],
-    archive ? describeArchive(archive.verdict, nameOf) : "There is no archive",
+    archive ? describeArchive(archive, nameOf) : "There is no archive",
     `${nameOf(successorOf(survey))} would become the primary`,
-    `Commits that had not reached site ${site.name}${orArchive} will be missing, although they were acknowledged`,
+    `Commits that had not reached site ${site.name} will be missing, although they were acknowledged`,
     ...running.map((id) => `${nameOf(id)} still answers and may have them, but its copy is not used`),
   ];
 }

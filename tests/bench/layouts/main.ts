@@ -134,7 +134,7 @@ async function loseSite(stand: Stand, how: string): Promise<void> {
   if (how === "cut") await assertRejects(() => recover(), Error, "The archive grows");
   await run(stand, "brainsplit near", "freeze near", "poweroff near", "wait 2s");
   const startMs = performance.now();
-  await recover();
+  await recover("--skip-archive");
   using session = present(far[0], "a machine").connect(STAND_PORTS.readWrite);
   const rows = await stand.expect(
     "the site opens",

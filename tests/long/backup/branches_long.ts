@@ -50,7 +50,7 @@ class Copy implements AsyncDisposable {
   }
 
   async recover(lost: readonly PgNode[]): Promise<void> {
-    await using process = this.start("recover", `--lost=${lost.map(({ id }) => id)}`);
+    await using process = this.start("recover", "--skip-archive", `--lost=${lost.map(({ id }) => id)}`);
     assertEquals((await process.ended).code, 0, process.output());
   }
 

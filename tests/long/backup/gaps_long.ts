@@ -37,8 +37,10 @@ async function backupCtl(cluster: PgCluster, words: string): Promise<void> {
 async function assertGoesOn(cluster: PgCluster, before: BackupsJson): Promise<void> {
   const { archive, backups, warnings } = await untilRestorable(cluster);
   assertEquals([archive?.id, archive?.gaps, warnings], [before.archive?.id, [], []]);
-  assertEquals(backups, before.backups);
-  assertEquals(await onPrimary(cluster, "select count(*) from late"), "1");
+  // Those backups contain commits that the survivor lacks, so only a new one leads to the present.
+  const missed = before.backups.map(({ id }) => backups.find((one) => one.id === id)?.reaches_present);
+  assertEquals(missed, [false]);
+  assertEquals(await onPrimary(cluster, "select to_regclass('late') is null"), "t");
   await backupCtl(cluster, "verify");
 }
 
@@ -55,7 +57,7 @@ Deno.test("after recover, the backups that the survivor has missed are listed", 
     const catalog = join(target.path, `${(await untilRestorable(cluster)).archive?.id}/catalog`);
     await until(async () => assertEquals((await listNames(catalog)).length, 1) ?? true, { what: "it is removed" });
     const before = await untilRestorable(cluster);
-    const done = await command(await loseOthers(cluster, survivor));
+    const done = await command(`${await loseOthers(cluster, survivor)} --skip-archive`);
     assertEquals(done.code, 0, done.text);
     survivor.restart();
     await assertGoesOn(cluster, before);
@@ -89,7 +91,7 @@ Deno.test("a survivor that never knew the archive finds it", async () => {
     assertMatch(refused.text, /can't be read .*unknown key.*--skip-archive/);
     await Deno.copyFile(keysOf(primary), keysOf(survivor));
     await giveToNodes(keysOf(survivor));
-    const done = await command(line);
+    const done = await command(`${line} --skip-archive`);
     assertEquals(done.code, 0, done.text);
     survivor.restart();
     await assertGoesOn(cluster, before);

@@ -147,7 +147,7 @@ async function keepsItsKey(cluster: PgCluster): Promise<void> {
   await until(async () => await survivor.agent.client.leaderId() === 0 || null, {
     what: "the survivor knows no leader",
   });
-  const { code, text } = await (await localCommandOf(survivor.agent))("recover --lost 2,3");
+  const { code, text } = await (await localCommandOf(survivor.agent))("recover --lost 2,3 --skip-archive");
   assertEquals(code, 0, text);
   await cluster.opened(epoch);
   assertEquals((await untilRestorable(cluster)).key, key);

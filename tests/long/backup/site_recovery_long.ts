@@ -125,7 +125,7 @@ Deno.test("a site goes on with its best copy, although another member has the ne
     assertMatch(await replace(cluster, 2, "--rewind", 400), /not rewound[^]*former database is kept/);
   }));
 
-Deno.test("a site that was cut off recovers once, with the archive, and the old site stays out (R48)", async (t) => {
+Deno.test("a site that was cut off recovers once, and the old site stays out (R48)", async (t) => {
   await using target = await makeTestTarget();
   await withPgCluster({ ...LAYOUT, flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
     const { a, b, run, assertRecovered } = await addSite(cluster);
@@ -147,11 +147,11 @@ Deno.test("a site that was cut off recovers once, with the archive, and the old 
     await start(b);
 
     await t.step("of two commands at once, one goes on", async () => {
-      const outputs = await Promise.all(b.map(({ id }) => run(id, RECOVER)));
+      const outputs = await Promise.all(b.map(({ id }) => run(id, `${RECOVER} --skip-archive`)));
       const text = outputs.map((one) => one.text).join("\n");
       assertEquals(outputs.map(({ code }) => code).sort(), [0, 1], text);
-      assertMatch(text, /That WAL is replayed first/);
-      await assertRecovered(200);
+      assertMatch(text, /continues without those commits/);
+      await assertRecovered(100);
       for (const { id } of b) assertOutput(await run(id, RECOVER), 1, /has a majority/);
       assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
     });
@@ -165,15 +165,15 @@ Deno.test("a site that was cut off recovers once, with the archive, and the old 
         assertNotMatch(agent.process().output(), /Accepting clients/);
       }
       await start(b);
-      for (const node of a) await untilLeftWith(node, "3");
-      await untilRows(b, 300);
+      for (const node of a) await untilLeftWith(node, "4");
+      await untilRows(b, 200);
     });
 
     await t.step("init --replace brings a member back, and keeps its database", async () => {
-      const text = await replace(cluster, 2, "", 300);
+      const text = await replace(cluster, 2, "", 200);
       assert((await Deno.stat(`${/database is kept in (\S+)/.exec(text)?.[1]}/pg_wal`)).isDirectory);
     });
-    await t.step("with --rewind it keeps the WAL", () => assertRewinds(cluster, 1, 300));
+    await t.step("with --rewind it keeps the WAL", () => assertRewinds(cluster, 1, 200));
   });
 });
 

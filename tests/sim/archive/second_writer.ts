@@ -50,7 +50,7 @@ function copyOf(first: ArchiveSim, state: ArchiveSim["state"], history: WalHisto
   };
 }
 
-/** As R43, it first takes all that the archive has. */
+/** The survivor has all the WAL of the archive, as R43 requires without `--skip-archive`. */
 async function recover(first: ArchiveSim, state: ArchiveSim["state"]): Promise<ArchiveSim | null> {
   const store = faultlessStore(first);
   const archive = committedArchive({ ...first, state });

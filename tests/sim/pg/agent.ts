@@ -22,7 +22,7 @@ import { type AgentReport, decide, type DurableState, isStopPrepared } from "../
 import { randomBetween, schedule, traceLine, Violation } from "../raft/mod.ts";
 import { checkSaved } from "./checks_local.ts";
 import { ELECTION_TIMEOUT_MS, proposeSimCommand, readIndex } from "./consensus.ts";
-import { readSimArchive, readSimMemberWal, readSimReplay } from "./copies.ts";
+import { readSimArchive, readSimMemberWal } from "./copies.ts";
 import { isPgLinkUpBothWays, sendOverPgLink } from "./net.ts";
 import {
   appliedSimState,
@@ -206,7 +206,6 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     hasArchive: () => sim.hasArchive,
     readArchivedWal: (epoch, _fromLsn, toLsn) =>
       scheduler.after([1, 30], () => readSimArchive(sim, node, epoch, toLsn)),
-    readReplayedWal: (replay, fromLsn) => scheduler.after([1, 900], () => readSimReplay(sim, replay, fromLsn)),
     readMemberWal: (catchUp, fromLsn) => scheduler.after([1, 100], () => readSimMemberWal(scheduler, catchUp, fromLsn)),
     keepsUnarchivedWal: () => false,
     wallMs: () => Math.round(sim.world.nowMs),

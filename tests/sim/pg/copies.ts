@@ -1,6 +1,6 @@
 import { type Lsn, messageOf, present } from "../../../base/mod.ts";
-import type { ReplayedWal } from "../../../pg/agent/mod.ts";
-import { type ArchiveReplay, type CatchUp, type Epoch, grantOf } from "../../../pg/cluster/mod.ts";
+import type { CatchUpWal } from "../../../pg/agent/mod.ts";
+import { type CatchUp, type Epoch, grantOf } from "../../../pg/cluster/mod.ts";
 import {
   type CloneOptions,
   InstanceError,
@@ -187,16 +187,8 @@ function fileUpTo({ wal, roles }: Pick<PgDisk, "wal" | "roles">, lsn: Lsn): WalF
   return file;
 }
 
-/** Reads a third of the archive at most, so that a replay can take several steps (R43). */
-export function readSimReplay(sim: PgSim, replay: ArchiveReplay, fromLsn: Lsn): ReplayedWal {
-  const disk = present(sim.archived, "an archive");
-  const endLsn = Math.min(replay.endLsn, fromLsn + Math.ceil(replay.endLsn / 3));
-  const { timeline } = present(replay.history.findLast(({ beginLsn }) => beginLsn < endLsn), "a timeline");
-  return { segments: [fileUpTo(disk, endLsn)], endLsn, timeline, history: fileUpTo(disk, 0) };
-}
-
 /** Reads a segment from the source of a catch-up, whose agent must be reached. */
-export function readSimMemberWal({ sim, node }: Scheduler, catchUp: CatchUp, fromLsn: Lsn): ReplayedWal {
+export function readSimMemberWal({ sim, node }: Scheduler, catchUp: CatchUp, fromLsn: Lsn): CatchUpWal {
   const source = sim.nodes.get(catchUp.source.id);
   if (!source?.agent || isFrozen(sim, source) || !isPgLinkUpBothWays(sim.net, node.id, source.id)) {
     throw new InstanceError("timeout", "The source does not answer");

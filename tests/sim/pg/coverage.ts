@@ -42,7 +42,6 @@ const REACHED_BY: Record<AgentStep["kind"], "faults" | "upgrades"> = {
   release_guard: "faults",
   reload_if_asked: "faults",
   renew_login: "faults",
-  replay_archive: "faults",
   resume_replay: "faults",
   retain_wal: "faults",
   retire_rules: "faults",

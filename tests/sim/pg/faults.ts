@@ -1,4 +1,4 @@
-import { type ClusterCommand, findInArchive, NO_TAGS, zoneSidesOf } from "../../../pg/cluster/mod.ts";
+import { type ClusterCommand, NO_TAGS, zoneSidesOf } from "../../../pg/cluster/mod.ts";
 import { chance, pickRandom, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { crashAgent, startSimAgent, stopSimAgent } from "./agent.ts";
 import { electSimLeader, proposeSimCommand } from "./consensus.ts";
@@ -7,7 +7,7 @@ import { setPgLinkCut } from "./net.ts";
 import { committedState, countSimEvent, hasWholeCopy, type PgSim, type SimPgNode } from "./node.ts";
 import { killServer, orphanServer, promoteSimServer, shutDownSimServer, startSimServer } from "./server.ts";
 import { cancelWaits } from "./waits.ts";
-import { appendRecord, copyWal, simWalEnd, timelineOf, truncateWal } from "./wal.ts";
+import { appendRecord, simWalEnd, truncateWal } from "./wal.ts";
 import { endReceiver } from "./streaming.ts";
 import { writeProbe } from "./commit.ts";
 
@@ -34,7 +34,6 @@ const STEP_KINDS = [
   "stop",
   "unblock_replay",
   "fetch_wal",
-  "replay_archive",
   "propose",
 ];
 
@@ -205,38 +204,6 @@ export function reinitOf({ world }: PgSim, { id }: SimPgNode, discards = false):
   };
 }
 
-/** The primary dies with WAL that only the archive has, and an operator forces a failover that replays it (R43). */
-function forceFailoverWithArchive(sim: PgSim): void {
-  const primary = grantedSimPrimary(sim);
-  if (!sim.hasArchive || !primary?.proc || !isFullyReplicated(sim)) return;
-  const { epoch } = primary.proc;
-  writeProbe(sim, primary, primary.proc);
-  killNode(sim, primary);
-  reviveLater(sim, primary);
-  const { wal, roles } = primary.disk;
-  sim.archived = { wal: copyWal(wal), roles };
-  const reach = {
-    history: wal.history.map(({ timeline, lsn }) => ({ timeline, beginLsn: lsn })),
-    stretches: [{ startLsn: 0, endLsn: simWalEnd(wal), atMs: 0 }],
-    timeline: timelineOf(wal),
-  };
-  const survivors = dataNodes(sim).filter(({ agent }) => agent).map(({ id, disk }) => ({
-    id,
-    position: { epoch, lsn: simWalEnd(disk.wal) },
-  }));
-  const archive = findInArchive(committedState(sim), { ok: true, value: reach }, survivors, {
-    target: null,
-    skipArchive: false,
-  });
-  if ("refusal" in archive) return;
-  const forceWhenSealing = (): void => {
-    if (!sim.running) return;
-    if (committedState(sim).phase.kind === "open") return schedule(sim.world, 2, forceWhenSealing);
-    proposeAsOperator(sim, { type: "force", epoch: epoch + 1, target: null, archive, atMs: 0 });
-  };
-  forceWhenSealing();
-}
-
 /** All nodes lose power. The primary's disk loses a record that one standby has, and that standby returns last (R38). */
 function loseSentWal(sim: PgSim): void {
   const primary = grantedSimPrimary(sim);
@@ -303,7 +270,6 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
     const node = victim(sim);
     if (node) node.slowCopy = { ms: randomBetween(sim.world, 1000, 15_000), isStalled: chance(sim.world, 0.5) };
   }],
-  ["forced failover with the archive", 2, forceFailoverWithArchive],
   ["lost WAL", 2, loseSentWal],
   ["paused replay", 2, (sim) => {
     const { proc } = anyData(sim) ?? {};

@@ -321,8 +321,6 @@ export interface PgSim {
   adopts: boolean;
   /** Whether recycled WAL can be had from an archive. */
   hasArchive: boolean;
-  /** What a forced attempt can replay (R43). */
-  archived: Pick<PgDisk, "wal" | "roles"> | null;
   /** Until when the database is in each state. */
   readonly statesUntilMs: Map<DatabaseState, number>;
   /** The node that is never restarted; 0 for none. */

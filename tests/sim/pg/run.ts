@@ -115,7 +115,6 @@ export function createPgSim(
     cloneFailure: 0,
     adopts: false,
     hasArchive: seed % 2 === 0,
-    archived: null,
     statesUntilMs: new Map(),
     gone: 0,
     counts: new Map(),

@@ -1,5 +1,5 @@
 import { present } from "../../../base/mod.ts";
-import { findInArchive, newestEpoch, NO_TAGS } from "../../../pg/cluster/mod.ts";
+import { newestEpoch, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import { damageWal, loseDirectory, recycleWal, restartOf } from "./faults.ts";
 import { lockCatalog } from "./locks.ts";
 import { committedState, isCatalogLocked, type SimPgNode } from "./node.ts";
@@ -7,7 +7,7 @@ import type { SimTopology } from "./run.ts";
 import { forceSimLeader, type ScenarioCluster, type SimScenario } from "./scenario_cluster.ts";
 import { killServer } from "./server.ts";
 import { endReceiver } from "./streaming.ts";
-import { copyWal, hasWalRecord, simWalEnd, truncateWal } from "./wal.ts";
+import { hasWalRecord, truncateWal } from "./wal.ts";
 
 const THREE: SimTopology = { data: 3, witness: false };
 const TWO: SimTopology = { data: 2, witness: true };
@@ -334,46 +334,6 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
         !cluster.sim.hasArchive || a.saved.incarnation === incarnation,
         "It was cloned although the archive had its WAL",
       );
-    },
-  },
-  {
-    name: "R43: a forced failover replays the archive on a standby that has missed an epoch",
-    shape: { data: 3, witness: true, moreWitnesses: 1 },
-    play: async (cluster) => {
-      const { sim } = cluster;
-      const [a] = both(cluster);
-      const position = { epoch: a.saved.epoch, lsn: simWalEnd(a.disk.wal) };
-      cluster.kill(a);
-      await cluster.wait(500);
-      killServer(sim, cluster.primary());
-      await untilWritten(cluster, 8000);
-      await cluster.wait(500);
-      const { wal, roles } = cluster.primary().disk;
-      sim.archived = { wal: copyWal(wal), roles };
-      const last = present(wal.records.at(-1), "a record");
-      const history = wal.history.map(({ timeline, lsn }) => ({ timeline, beginLsn: lsn }));
-      // The archive ends within a record.
-      const reach = { history, stretches: [{ startLsn: 0, endLsn: last.end + 1, atMs: 0 }], timeline: last.timeline };
-      await cluster.wait(100);
-      const lost = [cluster.primary(), ...cluster.standbys()].filter((node) => node !== a);
-      for (const node of lost) cluster.kill(node);
-      cluster.revive(a);
-      await cluster.wait(5000);
-      // The operator finds an attempt under way, for which the survivor has sealed already.
-      const epoch = cluster.openEpoch();
-      const why = { reason: "node_gone", detail: { kind: "stopped" }, lostAtMs: 0, atMs: 0 } as const;
-      const expected = { kind: "open", epoch };
-      cluster.propose({ type: "attempt", epoch: epoch + 1, expected, attempt: { kind: "automatic" }, ...why });
-      await cluster.until("it seals", () => a.saved.pledge > epoch);
-      await cluster.wait(3000);
-      const request = { target: null, skipArchive: false };
-      const archive = findInArchive(committedState(sim), { ok: true, value: reach }, [{ id: a.id, position }], request);
-      if ("refusal" in archive) return cluster.expect(false, JSON.stringify(archive));
-      // It hears of the request late, and goes on reporting its old seal meanwhile.
-      present(a.agent, "the survivor's agent").lagUntilMs = sim.world.nowMs + 500;
-      cluster.propose({ type: "force", epoch: epochs(cluster), target: null, archive, atMs: 0 });
-      await cluster.until("it is promoted", () => a.proc?.mode === "primary");
-      cluster.expect(hasWalRecord(a.disk.wal, last), "It has given up WAL that the archive has");
     },
   },
   {

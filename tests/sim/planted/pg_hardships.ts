@@ -294,28 +294,6 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     seeds: 1,
   },
   {
-    name: "pg_seals_before_replay",
-    wrong: "The survivor of a forced failover seals before it has taken the archive's WAL.",
-    standsFor: "R43",
-    edits: [{
-      file: "pg/policy/plan_sealing.ts",
-      old: "if (nextWal(state, phase, view)) return false;",
-      new: "",
-    }],
-    seeds: 1,
-  },
-  {
-    name: "pg_old_seal_outlives_replay",
-    wrong: "A seal from before the operator asked for a replay still counts.",
-    standsFor: "R43",
-    edits: [{
-      file: "pg/cluster/apply_epoch.ts",
-      old: "sealsAgain ? phase.epoch + 1 : phase.epoch",
-      new: "sealsAgain ? phase.epoch : phase.epoch",
-    }],
-    seeds: 1,
-  },
-  {
     name: "pg_waits_for_recycled_wal",
     wrong: "A standby waits for ever for WAL that is nowhere.",
     standsFor: "R41",

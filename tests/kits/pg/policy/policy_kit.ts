@@ -220,7 +220,6 @@ export function testView(id: MemberId, { saved: savedPatch, ...patch }: ViewPatc
     rewindFailed: 0,
     upstreamOldestLsn: null,
     mayFetchWal: false,
-    replayedArchiveLsn: 0,
     areCommitsWaiting: false,
     isShutDownByHand: false,
     failedStarts: 0,

@@ -23,7 +23,7 @@ export function outcome(seen: ObservedMembers, state = sealingState(), phaseMs =
   if (command?.type === "catch_up") {
     return ["catch_up", command.catchUp?.target.id ?? null];
   }
-  return [finding ? explainFinding(state, input.observations, finding).code : null, null];
+  return [finding ? explainFinding(state, finding).code : null, null];
 }
 
 /** Builds observations of sealed members from their WAL end positions. */
