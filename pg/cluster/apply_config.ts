@@ -21,6 +21,5 @@ export function applyConfigure(
 export function addConfig(state: ClusterState, config: Omit<ConfigVersion, "version">): ClusterState {
   const version = (newestConfig(state)?.version ?? 0) + 1;
   const configs = [...state.configs, { version, ...config }].slice(-MAX_CONFIGS);
-  const { synchronousMode, maximumLagBytes } = config.cluster;
-  return { ...state, configs, mode: synchronousMode, seeded: true, maximumLagBytes };
+  return { ...state, configs, mode: config.cluster.synchronousMode, seeded: true };
 }

@@ -240,7 +240,6 @@ export type EpochEndReason =
   /** An I/O error, a read-only file system, a failed fork, or logins that fail with SQLSTATE class 58. */
   | "system_error"
   | "disk_full"
-  | "crash_loop"
   | "node_gone"
   | "node_silent"
   | "agent_gone"
@@ -573,8 +572,6 @@ export interface ClusterState {
   /** It tells a restored cluster from its original, which has the same name and system identifier. */
   readonly bootstrappedAtMs?: number;
   readonly mode: SyncMode;
-  /** See {@linkcode ClusterSettings}; null before there is a database. */
-  readonly maximumLagBytes: number | null;
   /** Whether `mode` is set in the replicated state, rather than taken from the members' configuration files. */
   readonly seeded: boolean;
   readonly paused: boolean;
@@ -599,7 +596,6 @@ export interface ClusterState {
 export const EMPTY_STATE: ClusterState = {
   systemId: null,
   mode: "quorum",
-  maximumLagBytes: null,
   seeded: false,
   paused: false,
   members: new Map(),

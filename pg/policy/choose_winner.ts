@@ -56,7 +56,6 @@ const LASTING_REASONS: readonly EpochEndReason[] = [
   "postmaster_hung",
   "system_error",
   "disk_full",
-  "crash_loop",
   "takeover_failed",
   "open_failed",
   "unreachable",

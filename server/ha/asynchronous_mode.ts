@@ -5,7 +5,7 @@
  * @module
  */
 import { formatRoundedBytes } from "../../base/mod.ts";
-import type { ClusterState } from "../../pg/cluster/mod.ts";
+import { type ClusterState, newestConfig } from "../../pg/cluster/mod.ts";
 import type { Observations } from "../../pg/policy/mod.ts";
 
 export const ASYNCHRONOUS_SUMMARY =
@@ -25,10 +25,11 @@ const OVERRIDE = "To fail over anyway, add ignore_lag (ctl: --ignore-lag)";
  * against the primary's last report, so WAL written after that report is not included.
  */
 export function whyLagIsTooHigh(state: ClusterState, observations: Observations): string | null {
-  const { mode, rules, maximumLagBytes } = state;
+  const { mode, rules } = state;
+  const maximumLagBytes = newestConfig(state)?.cluster.maximumLagBytes;
   // The oldest rule belongs to the last primary that accepted writes (R1).
   const [rule] = rules;
-  if (mode !== "off" || maximumLagBytes === null || !rule) return null;
+  if (mode !== "off" || maximumLagBytes === undefined || !rule) return null;
 
   const survivors = [...observations].flatMap(([id, { agent, report }]) =>
     agent === "alive" && report?.position ? [{ id, ...report.position }] : []

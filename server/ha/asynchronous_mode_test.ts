@@ -18,7 +18,9 @@ Deno.test("maximum_lag_on_failover bounds a forced failover in mode off (R30)", 
     ["quorum", lostAt(9000), /^allowed$/],
   ] as const;
   for (const [mode, primary, expected] of cases) {
-    const state = openState({ mode, rules: [rule([], 0)], maximumLagBytes: 1000 });
+    const cluster = { synchronousMode: mode, maximumLagBytes: 1000, failoverTimeoutMs: 5000, kvQuotaBytes: 0 };
+    const config = { version: 1, cluster, parameters: {}, hba: [], author: "", comment: "", atMs: 0 };
+    const state = openState({ mode, rules: [rule([], 0)], configs: [config] });
     const unreachable = unheard("silent", 60_000, report(3, { position: { epoch: 1, lsn: 9000 } }));
     const { observations } = policyInput({ 1: primary, 2: alive(report(2)), 3: unreachable });
     assertMatch(whyLagIsTooHigh(state, observations) ?? "allowed", expected);

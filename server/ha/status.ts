@@ -1,5 +1,5 @@
 import { parseByteSize } from "../../base/mod.ts";
-import { currentPrimary, primaryId } from "../../pg/cluster/mod.ts";
+import { currentPrimary, newestConfig, primaryId } from "../../pg/cluster/mod.ts";
 import { type AgentReport, MIN_STALLED_MS, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../raft/mod.ts";
 import { type Parameter, stringParameter } from "../platform/http/contract.ts";
@@ -88,7 +88,7 @@ export function roleRoutes(ha: Ha): Route[] {
     params: { lag: LAG_PARAMETER, mode: stringParameter("With `write`, WAL counts once it is received") },
     response: ROLE_RESPONSE,
   }, ({ lag, mode }) => {
-    const limit = lag === Infinity ? ha.state().maximumLagBytes ?? lag : lag;
+    const limit = lag === Infinity ? newestConfig(ha.state())?.cluster.maximumLagBytes ?? lag : lag;
     return { ok: isPrimary(ha) || streamsWithin(ha, limit, mode === "write" ? "write" : "apply") };
   }, ({ ok }) => ok);
   return [...checks, readiness];
