@@ -41,8 +41,10 @@ Deno.test("a winner that can't open is replaced only while another may do better
   assertEquals(kindOf(afterFailures([1, "A"])), "lost");
   assertEquals(kindOf(afterFailures([1, "A"], [3, "B"])), "lost");
   assertEquals(kindOf(afterFailures([1, "A"], [3, "A"])), "watch");
-  assertEquals(kindOf(afterFailures([2, "A"])), "watch");
+  assertEquals(kindOf(afterFailures([2, "A"])), "lost");
+  assertEquals(kindOf(afterFailures([2, "A"], [2, "A"])), "watch");
   const gone = unheard("gone", 5000);
+  assertEquals(kindOf(afterFailures([2, "A"]), { 1: gone }), "watch");
   assertEquals(kindOf(afterFailures([3, "A"]), { 1: gone }), "watch");
   assertEquals(kindOf(afterFailures(), { 1: gone, 3: gone }), "watch");
   assertEquals(kindOf(afterFailures([1, "A"], [3, "A"]), { 2: gone }), "lost");
@@ -78,4 +80,14 @@ Deno.test("a member that the others can't reach is left out only if they cover e
     3: alive(sealedReport(3, 100, { unreachable: [2] })),
   };
   assertEquals(outcome(five, fiveNodes()), ["grant", 3]);
+});
+
+Deno.test("a winner that has failed to open does not win again before a live standby has sealed (R49)", () => {
+  const expected = { kind: "granted", epoch: 2 } as const;
+  const state = applyAccepted(grantedState(), { ...attemptCommand(), epoch: 3, expected, reason: "open_failed" });
+  const sealedAt = (id: number, lsn: number): Observation => alive(sealedReport(id, lsn, { pledge: 3, sealed: 3 }));
+  const seen = { 1: alive(report(1)), 2: sealedAt(2, 200), 3: sealedAt(3, 100) };
+  assertEquals(outcome(seen, state, 100)[1], null);
+  assertEquals(outcome({ ...seen, 1: sealedAt(1, 200) }, state, 100), ["grant", 1]);
+  assertEquals(outcome(seen, state, 10_000), ["grant", 2]);
 });

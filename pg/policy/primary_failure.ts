@@ -111,7 +111,7 @@ function successorsOf(state: ClusterState, primary: Copy, { observations }: Poli
 /**
  * A primary that is alive is stopped only if another member can take over (R39). A winner that can't open also stays
  * if the failure follows the data: all possible successors have failed in the same way since the last opening, or the
- * epoch has come back to this one (R49).
+ * epoch keeps coming back to this one (R49).
  */
 function unlessIrreplaceable(
   state: ClusterState,
@@ -130,7 +130,10 @@ function unlessIrreplaceable(
       reason === loss.reason && cause === loss.cause
     );
     const hasFailed = ({ id }: { readonly id: MemberId }): boolean => alike.some(({ from }) => from === id);
-    if (hasFailed(primary) || hasSuccessor && successors.every(hasFailed)) {
+    // It may have won again only because the others could not cover the rules yet. It then yields once more.
+    const maxFailures = couldCoverWithout(state, primary, input) ? 2 : 1;
+    const isExhausted = alike.filter(({ from }) => from === primary.id).length >= maxFailures;
+    if (isExhausted || hasSuccessor && successors.every(hasFailed)) {
       return { kind: "watch", why: "others_failed", failure: loss };
     }
   }

@@ -18,6 +18,7 @@ import {
   type Position,
   type PossibleLoss,
   type ProposedRule,
+  recordOf,
   requiredStandbyCount,
   type SealedAt,
   type SealingPhase,
@@ -230,16 +231,19 @@ function isTooEarly(
   });
 }
 
-/** On a busy machine the old primary may seal long before the standby that is meant to take over (R32). */
+/** An old primary, or a winner that has failed to open, may seal long before the standby that should take over (R32, R49). */
 function awaitsSuccessor(
   state: ClusterState,
   { attempt, epoch }: SealingPhase,
   winner: SealedMember,
   { phaseMs, observations }: PolicyInput,
 ): boolean {
-  if (attempt.kind !== "planned" || phaseMs >= SWITCHOVER.successorMs) return false;
+  const stepsDown = attempt.kind === "planned" || recordOf(state, epoch)?.reason === "open_failed";
+  if (!stepsDown || phaseMs >= SWITCHOVER.successorMs) return false;
   if (!isSameCopy(winner.copy, newestGrant(state)?.winner)) return false;
-  const awaited = attempt.target === null ? [...state.members.keys()] : [attempt.target];
+  const awaited = attempt.kind === "automatic" || attempt.target === null
+    ? [...state.members.keys()]
+    : [attempt.target];
   return awaited.some((id) => {
     const seen = observations.get(id);
     return seen?.agent !== "gone" && seen?.report?.role === "standby" && seen.silentMs < SWITCHOVER.sealMs &&

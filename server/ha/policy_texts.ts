@@ -83,7 +83,7 @@ export function explainFinding(state: ClusterState, finding: PolicyFinding): Exp
         phase.kind === "sealing" ? phase.attempt.kind : finding.kind,
       );
     case "awaits_target":
-      return say("Waiting for the switchover's target to seal", "planned");
+      return say("Waiting for the standby that should take over to seal", "planned");
     case "best_copy":
       return say(
         `Waiting for ${target}, which has the best copy. To go on without it: pgraft ctl failover NODE --allow-data-loss`,

@@ -2,6 +2,7 @@ import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { historyFileName } from "../../../pg/instance/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 
@@ -68,5 +69,25 @@ testUnderLoad(
     for (const standby of await cluster.standbys()) {
       await standby.query("select");
     }
+  },
+);
+
+testUnderLoad(
+  "R49: the old primary returns and takes over from a standby whose promotion keeps failing",
+  {},
+  async ({ cluster, before: { primary, epoch } }) => {
+    const [broken, behind] = await bothStandbys(cluster);
+    await behind.kill();
+    await primary.query("create table only_on_one_standby ()");
+    const walDirectory = join(broken.dataDir, "pg_wal");
+    await Deno.chmod(walDirectory, 0o500);
+    await primary.kill();
+    behind.restart();
+    await until(async () => (await cluster.history()).filter(({ to }) => to === broken.id).length >= 2 || null, {
+      what: "the only standby with all commits has won twice",
+    });
+    primary.restart();
+    assert((await cluster.opened(epoch)).primary !== broken);
+    await Deno.chmod(walDirectory, 0o700);
   },
 );
