@@ -12,9 +12,8 @@ import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";
 import { EXPECT_TIMEOUT_MS, Stand } from "../../stand/stand.ts";
 import { parseStandLayout, runSystemProgram, STAND_PORTS, STAND_SPREADS } from "../../stand/system.ts";
-import { median } from "../measure/figures.ts";
+import { measureWrites } from "../measure/stand_writer.ts";
 import { printToTerminal } from "../measure/terminal.ts";
-import { type Acknowledged, longestWriteGap } from "../measure/write_probe.ts";
 
 const USAGE = `Usage: deno task bench layouts zones|sites [--rounds N]   (as root)
        deno task bench layouts sites --disaster sudden|cut
@@ -26,13 +25,6 @@ const PAUSE_MS = 20;
 const MAX_RECOVER_TRIES = 20;
 const LOG_LINES = 40;
 
-/** What one client saw. */
-interface Figures {
-  readonly gapMs: number;
-  readonly commitMs: number;
-  readonly errors: number;
-}
-
 function say(line: string): Promise<void> {
   return printToTerminal(`${line}\n`);
 }
@@ -41,48 +33,21 @@ async function run(stand: Stand, ...lines: string[]): Promise<void> {
   for (const line of lines) await runStandLine(stand, line);
 }
 
-/** Runs commands of the stand while a client writes through a node's router. */
-async function measure(stand: Stand, node: string, ...lines: string[]): Promise<Figures> {
-  const machine = present(stand.named([node])[0], "a machine");
-  const commits: Acknowledged[] = [];
-  const writer = new LedgerWriter({
-    everyMs: PAUSE_MS,
-    retryMs: PAUSE_MS,
-    connect: () => machine.connect(STAND_PORTS.readWrite),
-    insert: async (session, number) => {
-      const sentMs = performance.now();
-      await session.run(`insert into stand_rows values ('bench', ${number})`, EXPECT_TIMEOUT_MS);
-      commits.push({ sentMs, ackMs: performance.now() });
-    },
-  });
-  await using _writing = { [Symbol.asyncDispose]: () => writer.stop() };
-  await stand.expect("the client writes", () => commits.length > 0);
-  const fromMs = performance.now();
-  await run(stand, ...lines);
-  const untilMs = performance.now();
-  await stand.expect("the client writes again", () => (commits.at(-1)?.sentMs ?? 0) > untilMs);
-  return {
-    gapMs: Math.round(longestWriteGap(commits, fromMs, untilMs).lengthMs),
-    commitMs: median(commits.map(({ sentMs, ackMs }) => ackMs - sentMs)),
-    errors: writer.doubtful.length,
-  };
-}
-
 async function loseZones(stand: Stand, withLeader: boolean): Promise<void> {
   for (const [lost, left, name] of [["near", "far", "primary's"], ["far", "near", "other"]] as const) {
     const leader = withLeader ? "with" : "without";
     const id = stand.named([withLeader ? lost : left])[0]?.id;
     if (id !== stand.roles?.leader_id) await run(stand, `ctl raft transfer ${id}`, "expect healthy");
-    const { gapMs } = await measure(stand, left, `brainsplit ${lost}`, "wait 1s");
+    const { downtimeMs } = await measureWrites(stand, left, `brainsplit ${lost}`, "wait 1s");
     await run(stand, "heal", "expect healthy");
-    await say(`The ${name} zone goes silent, ${leader} the leader: gap ${gapMs} ms, no row lost`);
+    await say(`The ${name} zone goes silent, ${leader} the leader: gap ${downtimeMs} ms, no row lost`);
   }
 }
 
 async function switchSite(stand: Stand): Promise<void> {
-  const both = await measure(stand, "primary", "wait 3s");
+  const both = await measureWrites(stand, "primary", "wait 3s");
   await run(stand, "stop far");
-  const one = await measure(stand, "primary", "wait 3s");
+  const one = await measureWrites(stand, "primary", "wait 3s");
   await say(
     `A commit takes ${both.commitMs.toFixed(2)} ms, and ${one.commitMs.toFixed(2)} ms with the second site stopped`,
   );
@@ -90,8 +55,8 @@ async function switchSite(stand: Stand): Promise<void> {
   const countErrors = (): number =>
     stand.clients.flatMap(({ via, writer }) => via === "router" ? writer.doubtful : []).length;
   const before = countErrors();
-  const { gapMs, errors } = await measure(stand, "primary", "ctl site switch @far --yes", "expect healthy");
-  await say(`A switch of site: pause ${gapMs} ms, ${errors + countErrors() - before} client errors, no row lost`);
+  const { downtimeMs, errors } = await measureWrites(stand, "primary", "ctl site switch @far --yes", "expect healthy");
+  await say(`A switch of site: pause ${downtimeMs} ms, ${errors + countErrors() - before} client errors, no row lost`);
 }
 
 async function loseSite(stand: Stand, how: string): Promise<void> {

@@ -6,15 +6,15 @@
  */
 import { parseArgs } from "@std/cli";
 import { present } from "../../../base/mod.ts";
-import { type LabSession, LedgerWriter } from "../../../cli/lab/ledger.ts";
+import { type LabSession } from "../../../cli/lab/ledger.ts";
 import { StopListener } from "../../../cli/lab/processes.ts";
 import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../stand/run.ts";
 import { EXPECT_TIMEOUT_MS, Stand } from "../../stand/stand.ts";
 import { parseStandLayout, STAND_PORTS } from "../../stand/system.ts";
+import { measureWrites } from "../measure/stand_writer.ts";
 import { printToTerminal } from "../measure/terminal.ts";
-import { type Acknowledged, longestWriteGap } from "../measure/write_probe.ts";
 
 interface Fault {
   /** The stand's commands that inject it. */
@@ -43,7 +43,6 @@ Faults (by default all): ${Object.keys(FAULTS).join(", ")}
 
 The primary is the Raft leader in odd rounds, and a standby in even rounds. The exit status is 1 if a pause causes a
 failover or terminates an idle session, or if an acknowledged row is lost.`;
-const WRITE_INTERVAL_MS = 20;
 const LOG_LINES = 40;
 const BUSY_QUERY = "do $$ begin loop end loop; end $$";
 
@@ -61,36 +60,13 @@ async function backendPid(session: LabSession): Promise<unknown> {
   return row?.["pid"];
 }
 
-/** Runs commands while a client writes through a standby's router. Returns its longest time without a commit. */
-async function measureDowntimeMs(stand: Stand, commands: readonly string[]): Promise<number> {
-  const machine = present(stand.named(["standby1"])[0], "a standby");
-  const commits: Acknowledged[] = [];
-  const writer = new LedgerWriter({
-    everyMs: WRITE_INTERVAL_MS,
-    retryMs: WRITE_INTERVAL_MS,
-    connect: () => machine.connect(STAND_PORTS.readWrite),
-    insert: async (session, number) => {
-      const sentMs = performance.now();
-      await session.run(`insert into stand_rows values ('bench', ${number})`, EXPECT_TIMEOUT_MS);
-      commits.push({ sentMs, ackMs: performance.now() });
-    },
-  });
-  await using _writing = { [Symbol.asyncDispose]: () => writer.stop() };
-  await stand.expect("the client writes", () => commits.length > 0);
-  const fromMs = performance.now();
-  await run(stand, ...commands);
-  const untilMs = performance.now();
-  await stand.expect("the client writes again", () => (commits.at(-1)?.sentMs ?? 0) > untilMs);
-  return Math.round(longestWriteGap(commits, fromMs, untilMs).lengthMs);
-}
-
 async function measurePause(stand: Stand, { commands }: Fault): Promise<string> {
   using stack = new DisposableStack();
   const direct = stand.machines.map((machine) => stack.use(machine.connect()));
   const routed = stand.machines.map((machine) => stack.use(machine.connect(STAND_PORTS.readWrite)));
   const sessions = [...direct, ...routed];
   const before = await Promise.all(sessions.map(backendPid));
-  const downtimeMs = await measureDowntimeMs(stand, commands);
+  const { downtimeMs } = await measureWrites(stand, "standby1", ...commands);
   // Observe until well after failover_timeout, counted from the start of the pause.
   await run(stand, "wait 5s", "expect no-failover");
   const after = await Promise.all(sessions.map(backendPid));
@@ -104,7 +80,7 @@ async function measureFailover(stand: Stand, { commands, busyQueries = 0 }: Faul
   const busy = Promise.allSettled(
     Array.from({ length: busyQueries }, () => standby.query(BUSY_QUERY, EXPECT_TIMEOUT_MS)),
   );
-  const downtimeMs = await measureDowntimeMs(stand, [...commands, "expect failover"]);
+  const { downtimeMs } = await measureWrites(stand, "standby1", ...commands, "expect failover");
   await run(
     stand,
     `sql standby2 select from pg_stat_activity where case when query = '${BUSY_QUERY}' then not pg_terminate_backend(pid) end`,
