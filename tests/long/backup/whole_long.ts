@@ -64,7 +64,7 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
   await ctl(old, "kv put late 2");
   await asApp(old, "insert into ledger values (6)");
   const [token] = /pgraft_\S+/.exec(await ctl(old, "token create grafana --right read")) ?? [];
-  await ctl(old, "config set work_mem=7MB synchronous_mode=strict");
+  await ctl(old, "config set work_mem=7MB synchronous_mode=strict failover_timeout=20s");
   await ctl(old, "config set --unset hba.door");
   const chosen = new Date();
   await untilRecorded(4);
@@ -116,6 +116,7 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
     async () => {
       const config = await ctl(two, "config show");
       assertMatch(config, /synchronous_mode\W+strict/);
+      assertMatch(config, /failover_timeout\W+20 ?s/);
       assertEquals(config.includes("hba.door"), false);
       await run(`umask 077; echo ${token} > token`);
       const api = `--api https://${three.api} --ca-file ${three.directory}/ca.crt --token-file token`;
