@@ -1,11 +1,12 @@
 import { assert, assertEquals } from "@std/assert";
 import type { DoctorJson } from "../../../server/health/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { type PgNode, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import { type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertSameRows,
   killWithUnsentRow,
+  sourceAt,
   SUBSCRIPTION,
   switchOverTo,
   untilDelivered,
@@ -58,3 +59,31 @@ Deno.test("a subscriber gets exactly the primary's rows through a switchover and
       );
     }
   }));
+
+Deno.test("a subscriber that is busy for longer than failover_timeout keeps its connection", () =>
+  withPgCluster(
+    { size: 1 },
+    (other) =>
+      withPgCluster({ size: 1, parameters: { wal_level: "logical" } }, async (cluster) => {
+        const [publisher, subscriber] = [cluster.node(1), other.node(1)];
+        await publisher.query("create table slow (n int); create publication slow for table slow");
+        await subscriber.query(
+          `create table slow (n int);
+         create function delay() returns trigger language plpgsql as $$ begin perform pg_sleep(15); return new; end $$;
+         create trigger delay before insert on slow for each row execute function delay();
+         alter table slow enable replica trigger delay`,
+        );
+        await subscriber.query(
+          `create subscription slow connection '${
+            sourceAt([publisher.port])
+          }' publication slow with (copy_data = false)`,
+          CHANGE_TIMEOUT_MS,
+        );
+        const sender = "from pg_stat_replication where application_name = 'slow' and state = 'streaming'";
+        await untilTrue(publisher, `select true ${sender}`);
+        const before = await publisher.query(`select pid ${sender}`);
+        await publisher.query("insert into slow values (1)");
+        await untilTrue(subscriber, "select true from slow");
+        assertEquals((await publisher.query(`select pid ${sender}`)).rows, before.rows);
+      }),
+  ));
