@@ -445,7 +445,7 @@ export class Agent {
       : server?.kind === "starting";
     if (isCatchingUp) return LATE_POLL_MS;
     const isAlarmed = server?.kind === "standby" && upstream !== null && !server.refused &&
-      ports.isAgentLost(upstream.id);
+      ports.reportOf(upstream.id) === null;
     const alarmMs = this.#since.alarm.unchangedMs(isAlarmed, nowMs);
     if (!isAlarmed) return delayToNextTick(nowMs, Math.min(AGENT_POLL_MS, options.electionTimeoutMs / 2));
     if (state.members.get(upstream.id)?.away) return AWAY_POLL_MS;

@@ -178,7 +178,6 @@ function isOlder(report: AgentReport, known: AgentReport | null): boolean {
 
 type PeerAgentPorts = Pick<
   AgentPorts,
-  | "isAgentLost"
   | "silentMsOf"
   | "reportOf"
   | "isStreaming"
@@ -192,7 +191,6 @@ type PeerAgentPorts = Pick<
 export function peerAgentPorts(reports: AgentReports, state: () => ClusterState): PeerAgentPorts {
   const report = (id: MemberId): AgentReport | null => reports.isLost(id) ? null : reports.report(id);
   return {
-    isAgentLost: (id) => reports.isLost(id),
     silentMsOf: (id) => reports.observations().get(id)?.silentMs ?? Infinity,
     reportOf: report,
     isStreaming(id, epoch): boolean {

@@ -61,8 +61,6 @@ export interface AgentPorts {
   broadcast(report: AgentReport): void;
   /** Whether a leader with a quorum is known. */
   hasLeader(): boolean;
-  /** Whether a member's agent is gone, or has been silent for an election timeout. */
-  isAgentLost(id: MemberId): boolean;
   /** How long ago a member's agent was last heard. */
   silentMsOf(id: MemberId): number;
   /** A member's newest report; null if its agent is lost. */
