@@ -99,7 +99,7 @@ export interface ServerFileSettings extends ReplicationLogin {
   readonly hba: Admission;
   /** The roles that `repair` admits, where pg_ident.conf must name each. */
   readonly roles?: readonly string[];
-  /** The replication timeout for a silent peer (R39). */
+  /** The timeouts of the WAL stream derive from this (R40). */
   readonly failoverTimeoutMs: number;
   /** The settings for failover slots; absent if there are none. */
   readonly slots?: SlotSettings;

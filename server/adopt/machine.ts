@@ -82,7 +82,7 @@ export async function shutDown(binDir: string, dataDir: string): Promise<void> {
   }
   // pg_ctl returns when the PID file is gone, a moment before the last process.
   await waitOnMember(
-    "all processes, also shells, to leave the data directory",
+    "PostgreSQL's processes to leave the data directory",
     () => postgresPidsIn(dataDir).length === 0,
     PAUSE_WAIT_MS,
   );

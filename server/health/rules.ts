@@ -109,8 +109,8 @@ export interface Facts extends ClusterView {
 /** A finding as a rule makes it. Most rules do not know when it began. */
 export type Draft = Pick<FindingJson, "severity" | "code" | "title" | "text" | "command"> & {
   readonly since_ms?: number;
-  /** The findings that would explain it, the likeliest first. */
   readonly is_work?: true;
+  /** The findings that would explain it, the likeliest first. */
   readonly causes: readonly Cause[];
 };
 
