@@ -145,9 +145,6 @@ export async function openQuorumRecovery(
     if (before && !endOf(found)) throw new Error("The backup target no longer answers: try again");
     const isArchiving = before !== null && before.endLsn !== endOf(found)?.endLsn;
     if (isArchiving) throw new Error(STILL_ARCHIVING);
-    // A growing archive is also ahead, but --skip-archive would be the wrong advice for it.
-    const { archive, nameOf } = found.survey;
-    if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
     last &&= found;
     return found;
   };
@@ -155,6 +152,8 @@ export async function openQuorumRecovery(
   const first = await check(ARCHIVING.noProgressMs);
   const leftMs = ARCHIVING.ageMs - ARCHIVING.noProgressMs - ageMs;
   const { survey } = leftMs <= 0 ? first : await check(leftMs);
+  // Only after the whole wait: a growing archive is also ahead, but neither remedy for that would be safe.
+  refuseArchivedLoss(survey);
   const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
   const kept = held.move();
   return {
@@ -168,6 +167,7 @@ export async function openQuorumRecovery(
     commit: async (note) => {
       // A member may have come back while the operator was answering, or have archived more.
       const latest = await check(0);
+      refuseArchivedLoss(latest.survey);
       const secret = await generateNextSecret(config);
       const proposer = proposerOf(group.raft, machine);
       await latest.catchUp(proposer);
@@ -203,6 +203,10 @@ type Recoverable = ArchiveSurvey & { readonly survey: RecoverySurvey };
 
 function endOf(survey: ArchiveSurvey | null): ArchiveReach["stretches"][number] | null {
   return survey?.reach?.ok ? survey.reach.value.stretches.at(-1) ?? null : null;
+}
+
+function refuseArchivedLoss({ archive, nameOf }: RecoverySurvey): void {
+  if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
 }
 
 async function refuseRemoved({ node }: NodeConfig, notice?: string | null): Promise<void> {
