@@ -1,4 +1,4 @@
-import { invariant, present, type Result, sendSignal, waitForChange } from "../../base/mod.ts";
+import { invariant, pause, present, type Result, sendSignal, waitForChange } from "../../base/mod.ts";
 import {
   applyCommand,
   type ArchiveFinding,
@@ -177,6 +177,8 @@ export async function surveyArchive(
     );
   const reach = await askReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
   if (reach === null) return;
+  // While the primary still archives, reports from before that read would be behind the archive.
+  await pause(ha.node.clock, ha.node.config.raft.electionTimeoutMs, ha.node.signal);
   const found = findInArchive(ha.state(), reach, survivors(), request.skipArchive);
   if (found.outcome === "refused") throw new Problem("conflict", describeArchive(found, ha.node.nameOf));
   return found;
