@@ -42,7 +42,8 @@ Deno.test("a winner that can't open is replaced only while another may do better
   assertEquals(kindOf(afterFailures([1, "A"], [3, "B"])), "lost");
   assertEquals(kindOf(afterFailures([1, "A"], [3, "A"])), "watch");
   assertEquals(kindOf(afterFailures([2, "A"])), "lost");
-  assertEquals(kindOf(afterFailures([2, "A"], [2, "A"])), "watch");
+  assertEquals(kindOf(afterFailures([2, "A"], [2, "A"], [2, "A"])), "watch");
+  assertEquals(kindOf(afterFailures([2, "A"]), { 1: alive(report(1, { state: "starting", role: "none" })) }), "watch");
   const gone = unheard("gone", 5000);
   assertEquals(kindOf(afterFailures([2, "A"]), { 1: gone }), "watch");
   assertEquals(kindOf(afterFailures([3, "A"]), { 1: gone }), "watch");

@@ -29,6 +29,9 @@ import { isStreaming } from "./service.ts";
 /** The failures in which the primary's machine and its PostgreSQL are alive. */
 const ALIVE_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "system_error", "unreachable", "disk_full"];
 
+/** How often one node is replaced for the same failure before it stays, whatever the others could do (R49). */
+const MAX_FAILED_TAKEOVERS = 3;
+
 /** Assesses the copy that is or is becoming the primary (R7). */
 export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryAssessment {
   const primary = currentPrimary(state);
@@ -130,8 +133,10 @@ function unlessIrreplaceable(
       reason === loss.reason && cause === loss.cause
     );
     const hasFailed = ({ id }: { readonly id: MemberId }): boolean => alike.some(({ from }) => from === id);
-    // It may have won again only because the others could not cover the rules yet. It then yields once more.
-    const maxFailures = couldCoverWithout(state, primary, input) ? 2 : 1;
+    // It may have won again only because the others could not cover the rules yet, so it yields when they can.
+    // A node in crash recovery does not count: it would seal too late, and use up the attempts.
+    const observations = new Map(input.observations.entries().filter(([, seen]) => seen.report?.role === "standby"));
+    const maxFailures = couldCoverWithout(state, primary, { ...input, observations }) ? MAX_FAILED_TAKEOVERS : 1;
     const isExhausted = alike.filter(({ from }) => from === primary.id).length >= maxFailures;
     if (isExhausted || hasSuccessor && successors.every(hasFailed)) {
       return { kind: "watch", why: "others_failed", failure: loss };
