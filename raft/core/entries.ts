@@ -55,10 +55,13 @@ export function advanceCommit(core: Core, index: Index): void {
   if (after.index > before.index) updateRemovedAt(core, before, after);
 }
 
-/** Updates `removedAt` from the newly committed configuration. */
+/**
+ * Updates `removedAt` from the newly committed configuration. A node that reuses an ID replays the removal of its
+ * predecessor, so the incarnation must match.
+ */
 function updateRemovedAt(core: Core, before: ConfigurationAt, after: ConfigurationAt): void {
-  const wasMember = memberOf(before.configuration, core.id) !== undefined;
-  const isMember = memberOf(after.configuration, core.id) !== undefined;
+  const wasMember = memberOf(before.configuration, core.id)?.incarnation === core.incarnation;
+  const isMember = memberOf(after.configuration, core.id)?.incarnation === core.incarnation;
   if (wasMember && !isMember) core.removedAt = after.index;
   if (isMember) core.removedAt = 0;
 }

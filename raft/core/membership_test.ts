@@ -5,6 +5,7 @@ import {
   coreNode,
   crash,
   deliverAll,
+  deliverOne,
   elapse,
   electNode,
   healCluster,
@@ -15,7 +16,13 @@ import {
   stepCore,
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
-import { configurationEntry, testConfiguration, type TestDisk, testDisk } from "../../tests/kits/raft/core/fixtures.ts";
+import {
+  configurationEntry,
+  testConfiguration,
+  type TestDisk,
+  testDisk,
+  testMessage,
+} from "../../tests/kits/raft/core/fixtures.ts";
 import { configurationAt, type ConfigurationChange, describeConfiguration } from "./configuration.ts";
 import { lastIndex } from "./log.ts";
 import { configurationOf } from "./state.ts";
@@ -213,4 +220,14 @@ Deno.test("a wiped member comes back under a new incarnation after its removal o
   elapse(cluster, 500);
   assertEquals(membersAt(cluster, 3), "[1 2 3]");
   assertEquals(coreAt(cluster, 3).commit, coreAt(cluster, 1).commit);
+});
+
+Deno.test("a node that catches up is not removed by the removal of an earlier incarnation of its ID", () => {
+  const members = testConfiguration("1 2 3").members.map((one) => one.id === 3 ? { ...one, incarnation: 29 } : one);
+  const cluster = startCores("1 2 3", {}, { 3: testDisk({ members }) });
+  // This batch ends before the entry that adds the new incarnation.
+  const entries = [configurationEntry(2, 1, testConfiguration("1 2"))];
+  deliverOne(cluster, testMessage(1, 3, 1, { kind: "append", prevIndex: 1, prevTerm: 1, entries, commit: 2 }));
+  const { commit, removedAt } = coreAt(cluster, 3);
+  assertEquals({ commit, removedAt }, { commit: 2, removedAt: 0 });
 });
