@@ -99,7 +99,7 @@ function isSwitchStuck(state: ClusterState, winner: Copy, input: PolicyInput): b
   const rule = newestRule(state);
   if (!rule || !former?.isRemote || former.leaving || !newestGrant(state)?.promoted) return false;
   return rule.standbys.filter(({ id }) => isStreaming(input.observations, id)).length < rule.required &&
-    couldCoverWithout(state, winner, input);
+    couldCoverWithout(state, winner, input.observations);
 }
 
 /** The standbys that could be promoted now. */
@@ -132,13 +132,15 @@ function unlessIrreplaceable(
     const alike = failuresSinceOpening(state).filter(({ reason, cause }) =>
       reason === loss.reason && cause === loss.cause
     );
-    const hasFailed = ({ id }: { readonly id: MemberId }): boolean => alike.some(({ from }) => from === id);
-    // It may have won again only because the others could not cover the rules yet, so it yields when they can.
+    const hasFailed = (id: MemberId): boolean => alike.some(({ from }) => from === id);
+    // It may have won again only because the untried nodes could not cover the rules yet, so it yields when they can.
     // A node in crash recovery does not count: it would seal too late, and use up the attempts.
-    const observations = new Map(input.observations.entries().filter(([, seen]) => seen.report?.role === "standby"));
-    const maxFailures = couldCoverWithout(state, primary, { ...input, observations }) ? MAX_FAILED_TAKEOVERS : 1;
+    const untried = input.observations.entries().filter(([id, seen]) =>
+      seen.report?.role === "standby" && !hasFailed(id)
+    );
+    const maxFailures = couldCoverWithout(state, primary, new Map(untried)) ? MAX_FAILED_TAKEOVERS : 1;
     const isExhausted = alike.filter(({ from }) => from === primary.id).length >= maxFailures;
-    if (isExhausted || hasSuccessor && successors.every(hasFailed)) {
+    if (isExhausted || hasSuccessor && successors.every(({ id }) => hasFailed(id))) {
       return { kind: "watch", why: "others_failed", failure: loss };
     }
   }
@@ -147,7 +149,7 @@ function unlessIrreplaceable(
   if (loss.reason === "open_failed") return hasSuccessor ? loss : stays;
   if (!ALIVE_REASONS.includes(loss.reason)) return loss;
   // In mode off the primary's agent, which is alive, covers the rule by sealing (R30).
-  const canCover = state.mode === "off" || couldCoverWithout(state, primary, input);
+  const canCover = state.mode === "off" || couldCoverWithout(state, primary, input.observations);
   return hasSuccessor && canCover ? loss : stays;
 }
 
@@ -184,7 +186,7 @@ function assessUnheard(
   const stream = streamState(state, primary, input);
   const isDown = stream.kind === "refused";
   if (!isGone && !isDown && silentMs < settings.failoverMs) return { ...watch, why: "too_early" };
-  if (!couldCoverWithout(state, primary, input)) return { ...watch, why: "uncovered" };
+  if (!couldCoverWithout(state, primary, input.observations)) return { ...watch, why: "uncovered" };
   if (state.phase.kind === "granted") {
     return {
       kind: "lost",
@@ -237,7 +239,7 @@ function streamState(state: ClusterState, primary: Copy, { observations, setting
  * Whether the live members could cover every sync rule without the primary. If they cannot, as with k = 0, an attempt
  * would stop writes and produce no new primary (R6).
  */
-function couldCoverWithout(state: ClusterState, primary: Copy, { observations }: PolicyInput): boolean {
+function couldCoverWithout(state: ClusterState, primary: Copy, observations: Observations): boolean {
   const copies: SealedAt[] = [];
   for (const { id } of state.members.values()) {
     const report = currentReport(observations, id);

@@ -75,8 +75,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R49",
     edits: [{
       file: "pg/policy/primary_failure.ts",
-      old: "if (isExhausted || hasSuccessor && successors.every(hasFailed)) {",
-      new: "if (isExhausted && hasFailed({ id: 0 })) {",
+      old: "if (isExhausted || hasSuccessor && successors.every(({ id }) => hasFailed(id))) {",
+      new: "if (isExhausted && hasFailed(0)) {",
     }],
     seeds: 1,
   },
