@@ -95,7 +95,9 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const choice = { others, coverage, uncovered, damage, input };
   const kept = keptTarget(state, phase, usable);
   if (kept) return grant(state, phase, kept, { ...choice, coverage: "forced", sealed: usable });
-  const sealed = awaitsRestart(state, phase, input) ? usable : selectCandidates(state, phase, usable, others, coverage);
+  const sealed = awaitsRestart(state, phase, usable, input)
+    ? usable
+    : selectCandidates(state, phase, usable, others, coverage);
   return chooseAmong(state, phase, { ...choice, sealed });
 }
 
@@ -110,7 +112,7 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
   const best = mostAdvanced(sealed);
   if (!best) return wait({ kind: "no_data" });
   if (isTooEarly(state, phase, input)) return wait({ kind: "awaits_seals" });
-  const isRestart = awaitsRestart(state, phase, input);
+  const isRestart = awaitsRestart(state, phase, sealed, input);
   const eligible = sealed.filter((one) =>
     isRestart ? one.member.id === targetOf(phase) && one.isAlive : mayWin(state, one, coverage)
   );
@@ -133,12 +135,14 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
 function awaitsRestart(
   { paused }: ClusterState,
   { attempt, epoch }: SealingPhase,
+  usable: readonly SealedMember[],
   { observations, settings, phaseMs }: PolicyInput,
 ): boolean {
   if (attempt.kind !== "restart") return false;
   const seen = observations.get(attempt.target);
-  const hasNoData = seen?.report?.sealed === epoch && seen.report.position === null;
-  const mayStart = seen?.agent === "alive" && seen.report?.state !== "failed" && !hasNoData;
+  // It has sealed without data, or has lost WAL (R38).
+  const cannotWin = seen?.report?.sealed === epoch && !usable.some(({ member }) => member.id === attempt.target);
+  const mayStart = seen?.agent === "alive" && seen.report?.state !== "failed" && !cannotWin;
   return paused || phaseMs < settings.restartMs && mayStart;
 }
 

@@ -273,3 +273,10 @@ Deno.test("the recovery of a site grants nothing before its best copy has sealed
   assertEquals(outcome(membersSealedAt({ 2: 90 }), state), ["best_copy", null]);
   assertEquals(outcome(membersSealedAt({ 2: 90, 3: 100 }), state), ["grant", 3]);
 });
+
+Deno.test("a restart does not wait for an old primary that has lost WAL (R38)", () => {
+  const state = sealingState({
+    phase: { kind: "sealing", epoch: 2, attempt: { kind: "restart", target: 1 }, catchUp: null },
+  });
+  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 100, 3: 200 }), state, 100), ["grant", 3]);
+});
