@@ -292,9 +292,8 @@ export class Agent {
       case "idle":
       case "await_leave":
       case "await_checkpoint":
-        return;
       case "keep":
-        return ctx.failures.alarm(ports.describeTrouble(step.why));
+        return;
       case "pledge":
         if (step.epoch > store.saved.pledge) await store.update({ pledge: step.epoch });
         return;

@@ -149,7 +149,6 @@ export class Failures {
   ofChores: readonly string[] = [];
   /** The number of failed starts. A port in use does not count. */
   failedStarts = 0;
-  #alarm = "";
 
   constructor(private readonly log: InstanceLog) {}
 
@@ -173,12 +172,6 @@ export class Failures {
   /** The job has changed the data, so earlier starts say nothing. The last error stays, so it is not logged again. */
   jobSucceeded(): void {
     this.count = this.failedStarts = 0;
-  }
-
-  /** Logs an error that lasts until an operator acts, unless it was the last such one. */
-  alarm(message: string): void {
-    if (message !== this.#alarm) this.log("error", message);
-    this.#alarm = message;
   }
 }
 

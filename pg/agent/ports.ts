@@ -45,7 +45,7 @@ import type {
   Wal,
   WalFile,
 } from "../instance/mod.ts";
-import type { AgentReport, AgentStep, SourceView, Trouble } from "../policy/mod.ts";
+import type { AgentReport, AgentStep, SourceView } from "../policy/mod.ts";
 
 /** What an agent needs of its node. */
 export interface AgentPorts {
@@ -91,8 +91,6 @@ export interface AgentPorts {
   readMemberWal(catchUp: CatchUp, fromLsn: Lsn): Promise<CatchUpWal>;
   /** Whether the standbys keep what `archive_command` lacks, for the next primary. */
   keepsUnarchivedWal(): boolean;
-  /** Puts this member's trouble into words, for its log. */
-  describeTrouble(trouble: Trouble): string;
   /** Unix milliseconds, for the history. */
   wallMs(): number;
   /** The server has read its configuration files again, or was looked at for the first time. */

@@ -21,7 +21,6 @@ import { measureMachine } from "./machine.ts";
 import { readMemberWal, serveWalFile } from "./member_wal.ts";
 import { RoleHook } from "./role_hook.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
-import { describeTrouble } from "./trouble_texts.ts";
 import { describeMachine, formatTuned, tuneAround, tuningComment } from "./tuning.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
@@ -170,7 +169,6 @@ export class LocalAgent {
         openBackup: (from, signal) => node.download(from, BACKUP_DOWNLOAD, signal),
         openUpgrade: (from, signal) => node.download(from, UPGRADE_DOWNLOAD, signal),
         readMemberWal: (catchUp, fromLsn) => readMemberWal(node, local.instance, catchUp, fromLsn),
-        describeTrouble: (trouble) => describeTrouble(state(), id, trouble),
         wallMs: () => Date.now(),
       },
     });

@@ -209,7 +209,6 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     readMemberWal: (catchUp, fromLsn) => scheduler.after([1, 100], () => readSimMemberWal(scheduler, catchUp, fromLsn)),
     keepsUnarchivedWal: () => false,
     wallMs: () => Math.round(sim.world.nowMs),
-    describeTrouble: JSON.stringify,
     configurationLoaded: () => {},
     takeReloadRequest: () => false,
   };
