@@ -162,7 +162,7 @@ export function describeDamage(damage: readonly Damage[], nameOf: NameOf): strin
 export function describeArchive({ comparison, outcome, warning }: ArchiveFinding, nameOf: NameOf): string {
   const way = comparison.kind === "unreadable"
     ? "Make the target reachable and try again"
-    : "To keep those commits, create a new cluster from the archive with pgraft restore";
+    : "To keep those commits, create a new cluster from the archive with pgraft restore. Check first with its --dry-run that a backup reaches them";
   const consequence = {
     passed: "",
     skipped: "With --skip-archive, the cluster continues without those commits",
