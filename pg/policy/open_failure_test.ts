@@ -33,6 +33,10 @@ function afterFailures(...failures: readonly (readonly [MemberId, string])[]): C
   );
 }
 
+function unpromoted(state: ClusterState): ClusterState {
+  return { ...state, grants: state.grants.map((grant) => ({ ...grant, promoted: grant.epoch < 2 })) };
+}
+
 Deno.test("a winner that can't open is replaced only while another may do better (R49)", () => {
   const failing = alive(report(2, { pledge: 2, ...failed("open_failed", 2, "A") }));
   const kindOf = (state: ClusterState, seen: Record<number, Observation> = {}): string =>
@@ -41,11 +45,15 @@ Deno.test("a winner that can't open is replaced only while another may do better
   assertEquals(kindOf(afterFailures([1, "A"])), "lost");
   assertEquals(kindOf(afterFailures([1, "A"], [3, "B"])), "lost");
   assertEquals(kindOf(afterFailures([1, "A"], [3, "A"])), "watch");
-  assertEquals(kindOf(afterFailures([2, "A"])), "lost");
-  assertEquals(kindOf(afterFailures([2, "A"], [2, "A"], [2, "A"])), "watch");
-  assertEquals(kindOf(afterFailures([2, "A"]), { 1: alive(report(1, { state: "starting", role: "none" })) }), "watch");
+  assertEquals(kindOf(afterFailures([2, "A"])), "watch");
+  assertEquals(kindOf(unpromoted(afterFailures([2, "A"]))), "lost");
+  assertEquals(kindOf(unpromoted(afterFailures([2, "A"], [2, "A"], [2, "A"]))), "watch");
+  assertEquals(
+    kindOf(unpromoted(afterFailures([2, "A"])), { 1: alive(report(1, { state: "starting", role: "none" })) }),
+    "watch",
+  );
   const gone = unheard("gone", 5000);
-  assertEquals(kindOf(afterFailures([2, "A"]), { 1: gone }), "watch");
+  assertEquals(kindOf(unpromoted(afterFailures([2, "A"])), { 1: gone }), "watch");
   assertEquals(kindOf(afterFailures([3, "A"]), { 1: gone }), "watch");
   assertEquals(kindOf(afterFailures(), { 1: gone, 3: gone }), "watch");
   assertEquals(kindOf(afterFailures([1, "A"], [3, "A"]), { 2: gone }), "lost");

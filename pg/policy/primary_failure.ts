@@ -138,7 +138,9 @@ function unlessIrreplaceable(
     const untried = input.observations.entries().filter(([id, seen]) =>
       seen.report?.role === "standby" && !hasFailed(id)
     );
-    const maxFailures = couldCoverWithout(state, primary, new Map(untried)) ? MAX_FAILED_TAKEOVERS : 1;
+    // A promoted winner does not yield again, because that would discard an operator's repair.
+    const mayYield = !newestGrant(state)?.promoted && couldCoverWithout(state, primary, new Map(untried));
+    const maxFailures = mayYield ? MAX_FAILED_TAKEOVERS : 1;
     const isExhausted = alike.filter(({ from }) => from === primary.id).length >= maxFailures;
     if (isExhausted || hasSuccessor && successors.every(({ id }) => hasFailed(id))) {
       return { kind: "watch", why: "others_failed", failure: loss };
