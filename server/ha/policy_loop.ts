@@ -118,7 +118,7 @@ export class PolicyLoop {
   }
 
   async #decide(): Promise<void> {
-    const { input, decision: { command, findings } } = this.evaluate();
+    const { decision: { command, findings } } = this.evaluate();
     if (!command) return;
     const state = this.node.state(CLUSTER);
     const why = findings.map((one) => explainFinding(state, one).text).join("; ");

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { type NameOf } from "../../base/mod.ts";
+import type { NameOf } from "../../base/mod.ts";
 import { type ClusterState, type MemberId, nameOf, primaryId } from "../../pg/cluster/mod.ts";
 import { type PolicyFinding, targetOf } from "../../pg/policy/mod.ts";
 import {

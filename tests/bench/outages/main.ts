@@ -6,7 +6,7 @@
  */
 import { parseArgs } from "@std/cli";
 import { present } from "../../../base/mod.ts";
-import { type LabSession } from "../../../cli/lab/ledger.ts";
+import type { LabSession } from "../../../cli/lab/ledger.ts";
 import { StopListener } from "../../../cli/lab/processes.ts";
 import type { HistoryRecordJson } from "../../../server/ha/schemas.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
