@@ -21,6 +21,8 @@ const DONE: TaskOutcome = { done: true, why: "" };
 const MAX_AGE_MS = 600_000;
 /** How long a copy that is to be discarded has to find the end of its WAL. */
 const FIND_END_MS = 30_000;
+/** How long a restart waits for a running standby to accept connections. */
+const ACCEPT_WAIT_MS = 10_000;
 /** When all nodes are stopped at once, the reports that say so arrive within this time. */
 const OTHERS_STOP_MS = 150;
 
@@ -34,6 +36,7 @@ export class MemberDuties {
   /** The number of the last started task; 0 for none. */
   startedTask = 0;
   readonly #pending = new Stopwatch();
+  readonly #restarted = new Stopwatch();
   /** Whether an operator has requested a new password. */
   #mustRotate = false;
 
@@ -115,13 +118,15 @@ export class MemberDuties {
     }
   }
 
-  #isDone({ kind }: MemberTask): boolean {
-    const { server, isUp, ports, store } = this.#ctx;
+  #isDone({ kind, number, inPlace }: MemberTask): boolean {
+    const { server, isUp, ports, store, view, nowMs } = this.#ctx;
     switch (kind) {
       case "reload":
         return true;
       case "restart":
-        return isUp;
+        if (!isUp || inPlace) return isUp;
+        // A standby rejects connections until it streams (T21), which it never does without a primary.
+        return view?.rendered.hba === "open" || this.#restarted.unchangedMs(number, nowMs) >= ACCEPT_WAIT_MS;
       case "password":
         return !this.#mustRotate && ports.isAdmitted(store.password.verifier);
       case "reinit":

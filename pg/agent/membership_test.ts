@@ -35,3 +35,34 @@ Deno.test("a reinit ends when its node becomes the primary, so that no later dem
 
   assertEquals([jobs.mustClone, outcomes], [false, [false]]);
 });
+
+for (
+  const [when, hba, elapsedMs] of [["it accepts connections", "open", 1], [
+    "its wait has timed out",
+    "closed",
+    60_000,
+  ]] as const
+) {
+  Deno.test(`the restart of a standby is done only when ${when}`, async () => {
+    const task = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
+    const proposed: string[] = [];
+    const world = {
+      state: patchMember(openState(), 2, { ...present(openState().members.get(2), "node 2"), task }),
+      isUp: true,
+      view: { rendered: { hba: "closed" } },
+      nowMs: 0,
+      options: { id: 2 },
+      ports: { propose: ({ type }: ClusterCommand) => proposed.push(type) },
+    };
+    const duties = new MemberDuties({ ctx: world } as unknown as ServerParts, {} as ServerControl, {} as Jobs);
+    duties.startedTask = task.number;
+    await duties.runTask(task);
+    assertEquals(proposed, []);
+
+    world.view.rendered.hba = hba;
+    world.nowMs = elapsedMs;
+    await duties.runTask(task);
+
+    assertEquals(proposed, ["fulfil"]);
+  });
+}
