@@ -73,6 +73,10 @@ export async function readArchivedHistory(store: ObjectStore, timeline: number):
   return parseWalHistory(timeline, new TextDecoder().decode(await readObject(store, historyKey(timeline))));
 }
 
+export function claimKey(number: number): string {
+  return `claims/${hex(number, 8)}`;
+}
+
 export function heartbeatKey({ branch, number, nonce, atMs }: Heartbeat): string {
   return `heartbeats/${branch}-${hex(number, 8)}-${nonce}-${atMs}`;
 }

@@ -7,6 +7,7 @@
 export * from "./audit.ts";
 export * from "./branches.ts";
 export * from "./catalog.ts";
+export * from "./claims.ts";
 export * from "./cleanup.ts";
 export * from "./dropped_tables.ts";
 export * from "./health.ts";

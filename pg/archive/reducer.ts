@@ -136,6 +136,8 @@ function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistor
     epoch,
     history,
     branch: newBranch(firstBranchId(identity.id)),
+    claim: { number: 1, nonce: identity.id },
+    closedBy: null,
     position,
     trouble: null,
     gaps: [],
@@ -156,9 +158,19 @@ function applyPrimaryChange(
   change: Exclude<PrimaryArchiveChange, { type: "begin" | "end" | "expire" | "forget" | "command" }>,
   epoch: number,
 ): WalArchive | Refusal {
+  if (archive.closedBy !== null || "archive" in change && change.archive !== archive.id) {
+    return refused("The archive is closed");
+  }
   switch (change.type) {
+    case "claim":
+      if (change.claim.number !== archive.claim.number + 1) return refused("The claim is outdated");
+      return { ...archive, claim: change.claim };
+    case "claim_lost":
+      if (change.number !== archive.claim.number) return refused("The claim is outdated");
+      return { ...archive, epoch: 0, closedBy: "lost_claim" };
     case "resume":
-      return archive.epoch === epoch ? archive : { ...withOwnTimeline(onHistory(archive, change.history)), epoch };
+      if (archive.epoch === epoch) return archive;
+      return { ...withoutBackupJob(withOwnTimeline(onHistory(archive, change.history))), epoch };
     case "heartbeat":
       return change.archive === archive.id
         ? { ...archive, branch: withHeartbeat(archive, change) }
@@ -181,6 +193,14 @@ function applyPrimaryChange(
     case "assign":
       return assignBackupJob(archive, change, epoch);
   }
+}
+
+/** A new epoch fails even a waiting backup: if this cluster is a copy, its original has used that backup's ID (R50). */
+function withoutBackupJob(archive: WalArchive): WalArchive {
+  const job = activeBackupJob(archive);
+  if (job === null || job.task.kind === "test") return archive;
+  const failed = { ...job, state: "failed", text: "The primary has changed", endedAtMs: job.createdAtMs } as const;
+  return { ...withJob(archive, failed), garbage: [...archive.garbage, job.id] };
 }
 
 /** Marks the first timeline of a new branch. */

@@ -192,12 +192,23 @@ export interface FoundBranch extends Pick<Branch, "heartbeat" | "supersedes"> {
   readonly activity: string;
 }
 
+/** One link in the chain that proves ownership of an archive (R50). It is committed before it is written. */
+export interface Claim {
+  readonly number: number;
+  /** Distinguishes two copies of one cluster that have reached the same number. */
+  readonly nonce: string;
+}
+
 /** The archive that the cluster writes to. */
 export interface WalArchive extends ArchiveIdentity {
-  /** The epoch whose history the position is on. */
+  /** The epoch whose history the position is on. Only its primary may change the archive; 0 once that is closed. */
   readonly epoch: number;
   readonly history: WalHistory;
   readonly branch: Branch;
+  /** The last committed claim. All earlier ones were written. */
+  readonly claim: Claim;
+  /** Why the cluster must start another archive. It changes nothing more in this one. */
+  readonly closedBy: "recovery" | "lost_claim" | null;
   readonly position: ArchivedPosition;
   /** Why the primary can't upload. */
   readonly trouble: string | null;
@@ -292,6 +303,8 @@ export type PrimaryArchiveChange =
   | { readonly type: "forget"; readonly archive: string }
   | { readonly type: "command"; readonly progress: CommandProgress | null }
   | BranchChange
+  | { readonly type: "claim"; readonly archive: string; readonly claim: Claim }
+  | { readonly type: "claim_lost"; readonly archive: string; readonly number: number }
   | { readonly type: "resume"; readonly history: WalHistory }
   | { readonly type: "advance"; readonly archive: string; readonly fromLsn: Lsn; readonly to: ArchivedPosition }
   | { readonly type: "gap"; readonly toLsn: Lsn; readonly why: string }

@@ -27,6 +27,7 @@ import {
   type ArchiveSim,
   committedArchive,
   SIM_SEGMENT_BYTES,
+  stopCluster,
   trueWal,
   type WalBranch,
   wallClockOf,
@@ -45,6 +46,10 @@ type Step = () => Promise<void>;
 function manager({ sim, process, propose }: ArchivePorts): Step {
   return async () => {
     const { view, branch: { epoch, history, flushedLsn } } = process;
+    if (view.closedBy !== null) {
+      if (!sim.hasRival && !sim.hasLostObjects) throw new Violation("The only cluster has lost its claim");
+      return stopCluster(sim);
+    }
     if (view.epoch !== epoch) {
       return await propose({ type: "resume", epoch, history });
     }
@@ -55,31 +60,21 @@ function manager({ sim, process, propose }: ArchivePorts): Step {
   };
 }
 
-function heart({ process, heartbeats }: ArchivePorts): Step {
+function claimer({ process, ownership }: ArchivePorts): Step {
   return async () => {
-    if (process.view.epoch === process.branch.epoch) await heartbeats.beatIfDue(process.view).catch(asFault);
+    if (process.view.epoch === process.branch.epoch) await ownership.renewIfDue(process.view);
   };
 }
 
-/** A heartbeat says by a plain error that this primary must not go on now. */
-function asFault(error: Error): never {
-  throw error.constructor === Error ? new InjectedFault(error.message) : error;
-}
-
-function uploader({ sim, process, store, propose, heartbeats }: ArchivePorts): Step {
+function uploader({ sim, process, store, propose, ownership }: ArchivePorts): Step {
   const { world, trueTimes } = sim;
   const { epoch, history } = process.branch;
   let isClaimed = false;
 
   async function uploadNext(flushed: FlushedWal): Promise<void> {
-    const view = await heartbeats.requireWriter(process.view).catch(asFault);
-    if (view.branch.isCopy || !isClaimed && !await claimTimeline(store, view)) {
-      if (epoch !== sim.openEpoch) throw new InjectedFault("The epoch has ended");
-      if (!sim.hasRival) throw new Error("The open primary can't claim its timeline");
-      sim.hasEnded = true;
-      for (const one of sim.processes) one.status = "dead";
-      throw new InjectedFault("It begins an archive of its own");
-    }
+    const { view } = process;
+    await ownership.requireForUpload(view);
+    if (!isClaimed) await claimTimeline(store, view);
     const objects = nextWalObjects(view, flushed);
     const to = await uploadWalObjects(
       store,
@@ -113,7 +108,7 @@ function uploader({ sim, process, store, propose, heartbeats }: ArchivePorts): S
   };
 }
 
-function scheduler({ sim, process, propose, heartbeats }: ArchivePorts): Step {
+function scheduler({ sim, process, propose }: ArchivePorts): Step {
   return async () => {
     const { view, branch: { epoch, flushedLsn } } = process;
     if (view.epoch !== epoch) return;
@@ -121,7 +116,7 @@ function scheduler({ sim, process, propose, heartbeats }: ArchivePorts): Step {
     const atMs = wallClockOf(sim, process);
     if (job?.state === "waiting") {
       // A job waits for an audit, which needs that.
-      if (!heartbeats.mayWrite(view) || view.branch.isCopy) return;
+      if (view.position.timeline !== epoch) return;
       return await propose({ type: "assign", epoch, id: job.id, member: 1, checkpointLsn: flushedLsn });
     }
     if (job) {
@@ -130,14 +125,14 @@ function scheduler({ sim, process, propose, heartbeats }: ArchivePorts): Step {
       }
       return;
     }
-    const expiry = heartbeats.hasLooked(view) && dueExpiry(view, sim.policy, atMs);
+    const expiry = dueExpiry(view, sim.policy, atMs);
     if (expiry) return await propose(expiry);
     const task = dueBackupTask(view, sim.policy, atMs);
     if (task) await propose({ type: "request", task, atMs });
   };
 }
 
-function cleaner({ sim, process, store, propose, heartbeats }: ArchivePorts): Step {
+function cleaner({ sim, process, store, propose, ownership }: ArchivePorts): Step {
   const { world, policy } = sim;
   const { epoch, history } = process.branch;
   let [keptFor, tailsDueMs, auditDueMs] = ["", 0, 0];
@@ -155,7 +150,8 @@ function cleaner({ sim, process, store, propose, heartbeats }: ArchivePorts): St
   }
   return async () => {
     if (process.view.epoch !== epoch) return;
-    const view = await heartbeats.requireLook(process.view).catch(asFault);
+    const { view } = process;
+    await ownership.requireForDeletion(view);
     for (const id of isContested(view) ? [] : view.garbage) {
       await removeBackupObjects(store, id);
       await propose({ type: "removed", id });
@@ -170,7 +166,7 @@ function cleaner({ sim, process, store, propose, heartbeats }: ArchivePorts): St
       await removeNeedlessWal(store, view, "tail");
     }
     if (world.nowMs < auditDueMs || process.view.position.timeline !== epoch) return;
-    await audit(await heartbeats.requireWriter(process.view).catch(asFault));
+    await audit(process.view);
   };
 }
 
@@ -250,7 +246,7 @@ export function startArchiveProcess(sim: ArchiveSim, branch: WalBranch): void {
   };
   sim.processes = [...sim.processes.filter(({ status }) => status !== "dead"), process];
   const ports = createArchivePorts(sim, process);
-  for (const create of [manager, heart, uploader, scheduler, cleaner, worker]) {
+  for (const create of [manager, claimer, uploader, scheduler, cleaner, worker]) {
     repeat(ports, create(ports)).catch((error) => sim.errors.push(error));
   }
 }

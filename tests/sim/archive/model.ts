@@ -37,9 +37,11 @@ export interface ArchiveSim {
   readonly objects: Map<string, Uint8Array<ArrayBuffer>>;
   /** The first content of each key, also after its removal. */
   readonly written: Map<string, Uint8Array>;
+  /** The keys that this cluster has created or deleted. */
+  readonly changedKeys: string[];
   /** Until then, whatever an audit misses is a false alarm. */
   hasLostObjects: boolean;
-  /** Whether another cluster may have taken a timeline's number. */
+  /** Whether another cluster may claim the archive. */
   hasRival: boolean;
   /** It was stopped, or has left for an archive of its own. */
   hasEnded: boolean;
@@ -111,4 +113,9 @@ export function trueWal(
     }
   }
   return file.subarray(startLsn - firstLsn, endLsn - firstLsn);
+}
+
+export function stopCluster(sim: ArchiveSim): void {
+  sim.hasEnded = true;
+  for (const process of sim.processes) process.status = "dead";
 }

@@ -1,7 +1,13 @@
 import { Buffer } from "node:buffer";
-import { applyArchiveCommand, type ArchiveCommand, Heartbeats, type ObjectStore } from "../../../pg/archive/mod.ts";
+import {
+  applyArchiveCommand,
+  type ArchiveCommand,
+  NotOwner,
+  type ObjectStore,
+  Ownership,
+} from "../../../pg/archive/mod.ts";
 import { chance, randomBetween, schedule, traceLine, Violation } from "../raft/mod.ts";
-import { type ArchiveProcess, type ArchiveSim, committedArchive, noteArchiveEvent, wallClockOf } from "./model.ts";
+import { type ArchiveProcess, type ArchiveSim, committedArchive, noteArchiveEvent } from "./model.ts";
 
 const DELAY_MS = { usual: 80, slow: 5000, afterFailure: 20_000 };
 
@@ -15,23 +21,25 @@ export interface ArchivePorts {
   readonly sim: ArchiveSim;
   readonly process: ArchiveProcess;
   readonly store: ObjectStore;
-  readonly heartbeats: Heartbeats;
+  readonly ownership: Ownership;
   sleep(delayMs: number): Promise<void>;
   propose(command: ArchiveCommand): Promise<void>;
 }
 
 function storeBehind(
-  { world, objects, written, errors }: ArchiveSim,
+  { world, objects, written, changedKeys, errors }: ArchiveSim,
   call: <T>(effect: () => T) => Promise<T>,
 ): ObjectStore {
   return {
     create: (key, bytes) =>
       call(() => {
-        if (Buffer.compare(written.get(key) ?? bytes, bytes) !== 0) {
+        // Two clusters compete for a claim with different nonces.
+        if (!key.startsWith("claims/") && Buffer.compare(written.get(key) ?? bytes, bytes) !== 0) {
           errors.push(new Violation(`The key ${key} gets a second content`));
         }
         if (objects.has(key)) return "exists";
         traceLine(world, () => `create ${key}`);
+        changedKeys.push(key);
         written.set(key, bytes);
         objects.set(key, bytes);
         return "created";
@@ -45,7 +53,9 @@ function storeBehind(
       ),
     remove: (key) =>
       call(() => {
-        if (objects.delete(key)) traceLine(world, () => `remove ${key}`);
+        if (!objects.delete(key)) return;
+        changedKeys.push(key);
+        traceLine(world, () => `remove ${key}`);
       }),
   };
 }
@@ -98,18 +108,18 @@ export function createArchivePorts(sim: ArchiveSim, process: ArchiveProcess): Ar
   }
 
   const store = storeBehind(sim, (effect) => call(effect, world.nowMs < sim.outageUntilMs));
-  const heartbeats = new Heartbeats({
+  const ownership = new Ownership({
     nowMs: () => world.nowMs,
-    wallMs: () => wallClockOf(sim, process),
-    randomId: () => Math.floor(randomBetween(world, 2 ** 28, 2 ** 32)).toString(16),
+    randomNonce: () => Math.floor(randomBetween(world, 2 ** 28, 2 ** 32)).toString(16),
     archive: () => process.view,
     propose,
-    withStore: (_archive, run) => run(store),
+    openStore: () => Promise.resolve(store),
+    confirmRepository: () => Promise.resolve(),
   });
-  return { sim, process, sleep, store, heartbeats, propose };
+  return { sim, process, sleep, store, ownership, propose };
 }
 
-/** Rethrows all but an injected fault. */
+/** Rethrows all but the failures that faults cause. */
 export function ignoreInjectedFault(error: unknown): void {
-  if (!(error instanceof InjectedFault)) throw error;
+  if (!(error instanceof InjectedFault || error instanceof NotOwner)) throw error;
 }

@@ -35,6 +35,7 @@ function createSim(world: World): ArchiveSim {
     maxBacklogBytes: oneOf(2, 8, 1000) * SIM_SEGMENT_BYTES,
     objects: new Map(),
     written: new Map(),
+    changedKeys: [],
     hasLostObjects: false,
     hasRival: false,
     hasEnded: false,

@@ -85,6 +85,8 @@ export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
     epoch: 2,
     history: [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 8 }],
     branch: newBranch("a"),
+    claim: { number: 2, nonce: "n" },
+    closedBy: null,
     position: { timeline: 2, lsn: 4000, atMs: backupDay(1) },
     trouble: null,
     gaps: [],

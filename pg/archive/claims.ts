@@ -1,0 +1,133 @@
+/**
+ * Ownership of an archive (R50).
+ *
+ * A copy of a cluster has the archive's ID, the key and the Raft log of its original, so nothing in its own state tells
+ * the two apart. The repository does. The primary commits a claim, which is the next number with a random nonce, and
+ * then creates the object of that number if it is absent. Two clusters commit different nonces, and only one of them
+ * can create the object. The other has lost the archive.
+ *
+ * @module
+ */
+import { ArchiveDamage, claimKey, damageOf, IDENTITY_KEY } from "./keys.ts";
+import type { ArchiveCommand, Claim, ObjectStore, WalArchive } from "./types.ts";
+
+/** A copy that is older than this always loses to a running original. */
+export const CLAIM_INTERVAL_MS = 60_000;
+
+/** Returns null if there is no such claim. An unreadable one may have a copy's new key, so it matches no nonce. */
+async function readNonce(store: ObjectStore, number: number): Promise<string | null> {
+  const bytes = await store.read(claimKey(number)).catch(damageOf);
+  if (bytes instanceof ArchiveDamage) return "";
+  return bytes && new TextDecoder().decode(bytes);
+}
+
+/**
+ * Compares a cluster's last committed claim with the repository.
+ *
+ * An absent claim was either never written or has expired. Claims expire oldest first and are read here newest first, so
+ * finding one proves that the absent ones after it were never written.
+ */
+export async function checkClaim(store: ObjectStore, { number, nonce }: Claim): Promise<"held" | "unwritten" | "lost"> {
+  if (await readNonce(store, number + 1) !== null) return "lost";
+  const stored = await readNonce(store, number);
+  if (stored !== null) return stored === nonce ? "held" : "lost";
+  // The first claim has no predecessor, but it is written before any other object.
+  const hasExpired = number === 1
+    ? await store.read(IDENTITY_KEY).catch(damageOf) !== null
+    : await readNonce(store, number - 1) === null;
+  return hasExpired ? "lost" : "unwritten";
+}
+
+/** What {@linkcode Ownership} needs from its node. */
+export interface OwnershipPorts {
+  /** Monotonic. */
+  nowMs(): number;
+  randomNonce(): string;
+  archive(): WalArchive | null;
+  /** Resolves once the command is applied on this node. */
+  propose(command: ArchiveCommand): Promise<void>;
+  openStore(archive: WalArchive): Promise<ObjectStore>;
+  /** Throws if the repository is unmounted, in which case all claims appear to be absent. */
+  confirmRepository(archive: WalArchive): Promise<void>;
+}
+
+/** This node must not change the archive. */
+export class NotOwner extends Error {
+  override readonly name = "NotOwner";
+}
+
+/** Identifies the period in which one primary writes to one archive. */
+export function tenureOf({ id, epoch }: WalArchive): string {
+  return `${id} ${epoch}`;
+}
+
+/** Renews the primary's claim, and verifies it before the archive is changed. */
+export class Ownership {
+  readonly #ports: OwnershipPorts;
+  /** The last renewal by this process. A disk snapshot does not include it, so a copy must renew before it writes. */
+  #renewed = { tenure: "", atMs: 0 };
+  #renewing: Promise<void> | null = null;
+
+  constructor(ports: OwnershipPorts) {
+    this.#ports = ports;
+  }
+
+  async renewIfDue(archive: WalArchive): Promise<void> {
+    const { tenure, atMs } = this.#renewed;
+    if (tenure === tenureOf(archive) && this.#ports.nowMs() - atMs < CLAIM_INTERVAL_MS) return;
+    await (this.#renewing ??= this.#renew(archive).finally(() => this.#renewing = null));
+  }
+
+  /** Throws unless objects may be created. After the first renewal this needs no quorum. */
+  async requireForUpload(archive: WalArchive): Promise<void> {
+    if (this.#renewed.tenure === tenureOf(archive)) return void await this.#verify(archive);
+    await this.renewIfDue(archive);
+    if (this.#renewed.tenure !== tenureOf(archive)) throw new NotOwner("The archive has not been claimed yet");
+  }
+
+  /** Throws unless objects may be deleted. A full repository accepts no new claim, so the previous one is enough. */
+  async requireForDeletion(archive: WalArchive): Promise<void> {
+    await this.requireForUpload(archive).catch(() => this.#verify(archive));
+  }
+
+  async #renew(archive: WalArchive): Promise<void> {
+    const ports = this.#ports;
+    // The chain must have no hole, so a claim that an earlier primary has only committed is written first.
+    const { number } = await this.#write(archive);
+    const claim = { number: number + 1, nonce: ports.randomNonce() };
+    await ports.propose({ type: "claim", epoch: archive.epoch, archive: archive.id, claim });
+    await this.#write(archive);
+    this.#renewed = { tenure: tenureOf(archive), atMs: ports.nowMs() };
+  }
+
+  /** Returns the last committed claim, once it is in the repository. */
+  async #write(archive: WalArchive): Promise<Claim> {
+    const { claim, isWritten } = await this.#verify(archive);
+    if (isWritten) return claim;
+    const store = await this.#ports.openStore(archive);
+    await store.create(claimKey(claim.number), new TextEncoder().encode(claim.nonce));
+    // The result of the call is no proof: a retry finds its own object, and some storage overwrites.
+    if ((await this.#verify(archive)).isWritten) return claim;
+    throw new NotOwner(`The repository does not return ${claimKey(claim.number)}, which was just written`);
+  }
+
+  /** Throws if the claim is lost, after recording that in the replicated state. */
+  async #verify(archive: WalArchive): Promise<{ readonly claim: Claim; readonly isWritten: boolean }> {
+    const ports = this.#ports;
+    const claim = this.#committedClaim(archive);
+    const status = await checkClaim(await ports.openStore(archive), claim);
+    if (status !== "lost") return { claim, isWritten: status === "held" };
+    // A concurrent renewal has written the next claim.
+    if (this.#committedClaim(archive).number !== claim.number) return await this.#verify(archive);
+    await ports.confirmRepository(archive);
+    // A deposed primary finds its successor's claim. The reducer refuses its command.
+    await ports.propose({ type: "claim_lost", epoch: archive.epoch, archive: archive.id, number: claim.number });
+    throw new NotOwner(`Another cluster has claimed archive ${archive.id}`);
+  }
+
+  #committedClaim(archive: WalArchive): Claim {
+    const current = this.#ports.archive();
+    if (current && tenureOf(current) === tenureOf(archive)) return current.claim;
+    throw new NotOwner(`This node no longer writes to archive ${archive.id}`);
+  }
+}
