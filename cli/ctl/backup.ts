@@ -19,10 +19,8 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
     name,
     hint: `${LIST_COMMAND} shows it; pgraft ctl backup cancel ends it`,
     look: async () => {
-      let job = started;
-      for (const one of (await session.client.call("GET /v1/backups")).jobs) {
-        if (one.id === (job.next ?? job.id)) job = one;
-      }
+      const { jobs } = await session.client.call("GET /v1/backups");
+      const job = jobs.find(({ id }) => id === started.id) ?? started;
       return job.state === "done" || job.state === "failed"
         ? { text: "", result: job }
         : { text: job.text && `${session.nameOf(job.member_id)}: ${job.text}`, result: null };
@@ -141,7 +139,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl backup create",
-    summary: "Make a base backup now, on a standby if there is one",
+    summary: "Take a base backup of the primary now",
     about: [
       "It stores the pages that have changed since the last backup. Without --keep it expires, also if it has a name.",
     ],

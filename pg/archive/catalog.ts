@@ -81,10 +81,14 @@ export function soundBackups(archive: WalArchive): BaseBackup[] {
   );
 }
 
-/** What an incremental backup builds on; null if it must be full. A bad page would stay in the chain. */
-export function parentForIncremental(archive: WalArchive): BaseBackup | null {
+/**
+ * The parent of an incremental backup of a data directory; null if the backup must be full. A corrupt page of the parent
+ * would stay in the chain, and so would an undetected one of another data directory.
+ */
+export function parentForIncremental(archive: WalArchive, incarnation: number): BaseBackup | null {
   const newest = newestBackup(archive);
-  return newest && !newest.hasOldKey && !newest.badPage && soundBackups(archive).includes(newest) ? newest : null;
+  if (newest?.incarnation !== incarnation || newest.hasOldKey || newest.badPage) return null;
+  return soundBackups(archive).includes(newest) ? newest : null;
 }
 
 /** The backups from which the newest archived state can be reached. */

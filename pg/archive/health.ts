@@ -148,12 +148,12 @@ function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: n
 }
 
 function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
-  const failedBackups = failedBackupJobs(archive, "backup").filter(({ next }) => next === undefined);
+  const failedBackups = failedBackupJobs(archive, "backup");
   if (failedBackups.length >= REPEATED_FAILURES) {
     yield problem("backup_failed", "backups keep failing", `Backups keep failing: ${failedBackups.at(-1)?.text}`);
   }
   const failedTests = failedBackupJobs(archive, "test");
-  const damage = failedTests.findLast(({ isDamage }) => isDamage);
+  const damage = failedTests.findLast(({ hasFailedRestore }) => hasFailedRestore);
   if (damage) {
     yield problem(
       "backup_test_failed",
@@ -176,15 +176,14 @@ function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number):
   }
 }
 
-function badPageProblems({ badPages }: WalArchive, members: readonly number[], nameOf: NameOf): BackupProblem[] {
-  const bad = members.filter((id) => id in badPages);
-  if (bad.length === 0) return [];
-  const remedy = bad.length < members.length
-    ? "Check that disk, and replace the copy with pgraft ctl nodes reinit, after a switchover if it is the primary's. " +
-      "This ends with the next backup"
-    : "No member has a good copy, so the newest backup has the page too. Get the table back with pgraft ctl rescue";
-  const text = `${bad.map((id) => `${nameOf(id)}: ${badPages[id]}`).join(". ")}. ${remedy}`;
-  return [problem("backup_bad_page", `a data page is damaged on ${bad.map(nameOf).join(" and ")}`, text)];
+function badPageProblems({ backups }: WalArchive, nameOf: NameOf): BackupProblem[] {
+  const newest = backups.at(-1);
+  if (!newest?.badPage) return [];
+  const name = nameOf(newest.member);
+  const text = `${name}: ${newest.badPage}, and the newest backup contains that page. Check the disk, switch over, ` +
+    `and run pgraft ctl backup create. If that backup is clean, run pgraft ctl nodes reinit ${name}. ` +
+    "Otherwise restore the table with pgraft ctl rescue";
+  return [problem("backup_bad_page", `a data page is damaged on ${name}`, text)];
 }
 
 type Restorability =
@@ -193,13 +192,15 @@ type Restorability =
 
 /**
  * The claim that the present can be restored, up to the age of the archive's end. It needs an archive that no other
- * cluster uses, a base backup from which the WAL is whole, no test that found damage, and a recent audit that has seen
+ * cluster uses, a base backup from which the WAL is whole, no failed test restore, and a recent audit that has seen
  * the objects in the target. While archiving fails, the target may be gone with all that the audit has seen.
  */
 function claimRestorable(archive: WalArchive, policy: BackupPolicy, nowMs: number): Restorability {
   if (archive.branch.rivals.length > 0) return { kind: "contested" };
   if (currentBackups(archive).length === 0 || isContested(archive)) return { kind: "no_backup" };
-  if (failedBackupJobs(archive, "test").some(({ isDamage }) => isDamage)) return { kind: "test_failed" };
+  if (failedBackupJobs(archive, "test").some(({ hasFailedRestore }) => hasFailedRestore)) {
+    return { kind: "test_failed" };
+  }
   const auditAgeMs = nowMs - (archive.auditedAtMs ?? archive.beganAtMs);
   if (isOverdue(auditAgeMs, policy.auditIntervalMs)) return { kind: "unaudited", ageMs: auditAgeMs };
   return { kind: archive.trouble === null ? "restorable" : "failing", ageMs: nowMs - archive.position.atMs };
@@ -265,7 +266,7 @@ export function backupHealthOf(
       ...[branchProblems, walProblems, baseBackupProblems, jobProblems].flatMap((
         find,
       ) => [...find(archive, policy, nowMs)]),
-      ...badPageProblems(archive, members, nameOf),
+      ...badPageProblems(archive, nameOf),
       ...problems,
     ],
   };

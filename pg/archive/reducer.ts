@@ -148,7 +148,6 @@ function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistor
     auditedAtMs: null,
     missing: [],
     damaged: [],
-    badPages: {},
     tested: null,
   };
 }
@@ -199,8 +198,7 @@ function applyPrimaryChange(
 function withoutBackupJob(archive: WalArchive): WalArchive {
   const job = activeBackupJob(archive);
   if (job === null || job.task.kind === "test") return archive;
-  const failed = { ...job, state: "failed", text: "The primary has changed", endedAtMs: job.createdAtMs } as const;
-  return { ...withJob(archive, failed), garbage: [...archive.garbage, job.id] };
+  return failJob(archive, { ...job, state: "failed", text: "The primary has changed", endedAtMs: job.createdAtMs });
 }
 
 /** Marks the first timeline of a new branch. */
@@ -322,7 +320,7 @@ function applyBackupChange(archive: WalArchive, change: BackupChange, entry: Arc
   const { text } = change;
   if (change.type === "progress") return withJob(archive, { ...job, state: "running", text });
   const ended = { ...job, text, endedAtMs: change.atMs };
-  if (change.type === "fail") return failJob(archive, { ...ended, state: "failed" }, change.fault, entry);
+  if (change.type === "fail") return failJob(archive, { ...ended, state: "failed" }, change.fault);
   const done = withJob(archive, { ...ended, state: "done" });
   const { result, atMs } = change;
   if (result.kind === "test") {
@@ -332,48 +330,28 @@ function applyBackupChange(archive: WalArchive, change: BackupChange, entry: Arc
   }
   if (job.epoch !== entry.openEpoch) return refused("The primary has changed");
   if (!hasWalOf(archive, result.backup)) return refused("The archive lacks WAL that the backup needs");
-  return withBadPage({ ...done, backups: [...backups, result.backup] }, job.member, result.backup.badPage);
+  return { ...done, backups: [...backups, result.backup] };
 }
 
-function failJob(
-  archive: WalArchive,
-  job: BackupJob & { readonly endedAtMs: number },
-  fault: JobFault | undefined,
-  entry: ArchiveEntry,
-): WalArchive {
-  const { id, task, member, text, endedAtMs } = job;
-  if (task.kind === "test") {
-    if (fault?.kind !== "damage") return withJob(archive, job);
-    return withMarks(withJob(archive, { ...job, isDamage: true }), fault.backups, { damage: text });
-  }
-  const failed = { ...withJob(archive, job), garbage: [...archive.garbage, id] };
-  if (fault?.kind !== "bad_page") return failed;
-  const handedOn = withJob(withBadPage(failed, member, text), { ...job, next: jobIdOf(endedAtMs, entry) });
-  return withNewJob(handedOn, { ...task, tried: [...task.tried ?? [], member] }, endedAtMs, entry);
+function failJob(archive: WalArchive, job: BackupJob, fault?: JobFault): WalArchive {
+  if (job.task.kind !== "test") return { ...withJob(archive, job), garbage: [...archive.garbage, job.id] };
+  if (!fault) return withJob(archive, job);
+  return withMarks(withJob(archive, { ...job, hasFailedRestore: true }), fault.damaged, { damage: job.text });
 }
 
 function withMarks(archive: WalArchive, ids: readonly string[], marks: Partial<BaseBackup>): WalArchive {
   return { ...archive, backups: archive.backups.map((one) => ids.includes(one.id) ? { ...one, ...marks } : one) };
 }
 
-function withBadPage(archive: WalArchive, member: number, text: string | undefined): WalArchive {
-  const { [member]: _former, ...others } = archive.badPages;
-  return { ...archive, badPages: text === undefined ? others : { ...others, [member]: text } };
-}
-
-function jobIdOf(atMs: number, { index }: ArchiveEntry): string {
-  return `${compactTime(atMs)}-${index}`;
-}
-
 /** Gives the waiting job to a member. */
 function assignBackupJob(
   archive: WalArchive,
-  { id, member, checkpointLsn, isLastTry = false }: Pick<BackupJob, "id" | "member" | "checkpointLsn" | "isLastTry">,
+  { id, member }: Pick<BackupJob, "id" | "member">,
   epoch: number,
 ): WalArchive | Refusal {
   const job = activeBackupJob(archive);
   if (job?.id !== id || job.state !== "waiting") return refused(`Job ${id} does not wait`);
-  return withJob(archive, { ...job, state: "assigned", member, epoch, checkpointLsn, isLastTry });
+  return withJob(archive, { ...job, state: "assigned", member, epoch });
 }
 
 function hasWalOf(archive: WalArchive, { startLsn, endLsn }: BaseBackup): boolean {
@@ -387,12 +365,11 @@ function withJob(archive: WalArchive, job: BackupJob): WalArchive {
 
 function withNewJob(archive: WalArchive, task: BackupTask, createdAtMs: number, entry: ArchiveEntry): WalArchive {
   const job: BackupJob = {
-    id: jobIdOf(createdAtMs, entry),
+    id: `${compactTime(createdAtMs)}-${entry.index}`,
     task,
     state: "waiting",
     member: 0,
     epoch: 0,
-    checkpointLsn: 0,
     text: "",
     createdAtMs,
     endedAtMs: null,

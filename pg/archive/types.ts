@@ -8,6 +8,8 @@ export interface BaseBackup {
   /** The backup that has the unchanged pages; null for a full backup. */
   readonly parent: string | null;
   readonly member: number;
+  /** The incarnation of the data directory that it was copied from. */
+  readonly incarnation: number;
   readonly timeline: number;
   readonly startLsn: Lsn;
   readonly endLsn: Lsn;
@@ -24,8 +26,8 @@ export interface BaseBackup {
   readonly hasOldKey?: true;
   /** A failover has discarded WAL before its end. Only its own state can be restored. */
   readonly isAbandoned?: true;
-  /** Names a page with a wrong checksum. No member could make the backup without one. */
-  readonly badPage?: string;
+  /** Names a page with a wrong checksum. */
+  readonly badPage: string | null;
   /** An operator keeps it for good. */
   readonly isKept?: boolean;
   /** It was kept from the start. This never changes, so the target has it for a recovery. */
@@ -80,8 +82,6 @@ export type BackupTask =
     readonly kind: "full" | "incremental";
     readonly name: string | null;
     readonly isKept?: boolean;
-    /** The members that have given this backup up because of a bad page. */
-    readonly tried?: readonly number[];
   }
   | {
     readonly kind: "test";
@@ -100,18 +100,12 @@ export interface BackupJob {
   /** The member that does the work; 0 while the job waits. */
   readonly member: number;
   readonly epoch: number;
-  /** A standby must have replayed to here before its backup starts. */
-  readonly checkpointLsn: Lsn;
   /** What it does now, or how it ended. */
   readonly text: string;
   readonly createdAtMs: number;
   readonly endedAtMs: number | null;
-  /** No other member is left to try, so a bad page does not end the backup. */
-  readonly isLastTry?: boolean;
-  /** The job that tries again on another member. */
-  readonly next?: string;
-  /** The test has failed because of what is in the archive. */
-  readonly isDamage?: true;
+  /** The test has failed during the restore itself, rather than being cancelled or interrupted. */
+  readonly hasFailedRestore?: true;
 }
 
 /** What never changes about an archive. Each database gets its own, so none writes over another's. */
@@ -225,8 +219,6 @@ export interface WalArchive extends ArchiveIdentity {
   readonly missing: readonly Defect[];
   /** What the last test could not read. */
   readonly damaged: readonly Defect[];
-  /** By member ID, a page with a wrong checksum that its last backup has met. */
-  readonly badPages: Readonly<Record<number, string>>;
   /** The last test of the whole archive that passed. Without room for a copy it only reads. */
   readonly tested: { readonly atMs: number; readonly tookMs: number; readonly isRestored: boolean } | null;
 }
@@ -315,7 +307,7 @@ export type PrimaryArchiveChange =
     readonly missing: readonly Defect[];
     readonly mended: readonly WalSpan[];
   }
-  | { readonly type: "assign" } & Pick<BackupJob, "id" | "member" | "checkpointLsn" | "isLastTry">;
+  | { readonly type: "assign" } & Pick<BackupJob, "id" | "member">;
 
 /** WAL between two positions. */
 export type WalSpan = Pick<WalGap, "fromLsn" | "toLsn">;
@@ -325,10 +317,11 @@ export type JobResult =
   | { readonly kind: "backup"; readonly backup: BaseBackup }
   | { readonly kind: "test"; readonly passed: readonly string[]; readonly isRestored: boolean };
 
-/** Why a job has failed, if that says something about the data. */
-export type JobFault =
-  | { readonly kind: "bad_page" }
-  | { readonly kind: "damage"; readonly backups: readonly string[] };
+/** A failed test restore. */
+export interface JobFault {
+  /** The backups with a missing object or a wrong checksum. Empty if the restore has failed for another reason. */
+  readonly damaged: readonly string[];
+}
 
 /** A change of jobs and backups. */
 export type BackupChange =

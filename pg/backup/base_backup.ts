@@ -4,7 +4,6 @@ import { backupKeys, type BaseBackup, type ObjectStore } from "../archive/mod.ts
 import {
   type BackupFile,
   CLOCK,
-  CONTROL_FILE,
   type DedicatedConnection,
   listBackup,
   readControl,
@@ -17,8 +16,6 @@ import { concurrencyOf, type FileRange, MAX_PIECES, PART_BYTES, runDataTask } fr
 
 /** Of a file that the parent has, a task reads this many times as much, since it keeps few of the pages. */
 const INCREMENTAL_FACTOR = 16;
-/** Each takes a second to confirm, and more would tell nothing new. */
-const MAX_BAD_PAGES = 10;
 /** The start includes a checkpoint. */
 const STATEMENT_TIMEOUT_MS = 3_600_000;
 
@@ -37,8 +34,6 @@ interface BaseBackupOptions extends Pick<BackupManifest, "major" | "superuser" |
   readonly maxRate: number;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
-  /** Gets a sentence that names a page with a wrong checksum. The backup goes on unless it throws. */
-  readonly onBadPage: (text: string) => void;
 }
 
 /** Groups files into the ranges of tasks. `known` has the parent's sizes of those whose pages tell when they changed. */
@@ -70,14 +65,15 @@ function* planTasks(
 
 /** `checkedLsn` is the backup's start, or null if pages can't be checked. Returns the files as they were read. */
 async function storeParts(
-  { id, store, dataDir, parent, maxRate, signal, onProgress, onBadPage }: BaseBackupOptions,
+  { id, store, dataDir, parent, maxRate, signal, onProgress }: BaseBackupOptions,
   listed: readonly BackupFile[],
   known: ReadonlyMap<string, number>,
   checkedLsn: Lsn | null,
-): Promise<Pick<BackupManifest, "files" | "parts">> {
+): Promise<Pick<BackupManifest, "files" | "parts"> & Pick<BaseBackup, "badPage">> {
   const sizes = new Map<string, number>();
   const advance = startProgress("Copying", totalBytesOf(listed), onProgress);
-  let [parts, badPages, dueMs] = [0, 0, CLOCK.nowMs()];
+  let [parts, dueMs] = [0, CLOCK.nowMs()];
+  let firstBadPage: string | null = null;
   const copy = async (ranges: readonly FileRange[]): Promise<void> => {
     while (ranges.length > 0) {
       const { files, readBytes, badPage, rest } = await runDataTask(store, {
@@ -86,10 +82,11 @@ async function storeParts(
         dataDir,
         ranges,
         sinceLsn: parent?.startLsn ?? 0,
-        checkedLsn: badPages < MAX_BAD_PAGES ? checkedLsn : null,
+        // Each corrupt page takes a second to confirm, and one is enough to mark the backup.
+        checkedLsn: firstBadPage === null ? checkedLsn : null,
       }, signal);
       for (const { path, bytes } of files) sizes.set(path, Math.max(bytes, sizes.get(path) ?? 0));
-      if (badPage !== null && badPages++ < MAX_BAD_PAGES) onBadPage(badPage);
+      firstBadPage ??= badPage;
       advance(readBytes);
       // Rate limit: after a stall, allow a burst of at most one second.
       if (maxRate > 0) dueMs = Math.max(dueMs, CLOCK.nowMs() - 1000) + 1000 * readBytes / maxRate;
@@ -97,14 +94,8 @@ async function storeParts(
       ranges = rest;
     }
   };
-  await forEachInParallel(
-    planTasks(listed.filter(({ path }) => path !== CONTROL_FILE), known, maxRate),
-    concurrencyOf(store),
-    copy,
-  );
-  // On a standby it says how far the WAL must be replayed for all pages that were read before it.
-  await copy([{ path: CONTROL_FILE, offset: 0, end: null, knownBytes: 0 }]);
-  return { parts, files: Array.from(sizes, ([path, bytes]) => ({ path, bytes })) };
+  await forEachInParallel(planTasks(listed, known, maxRate), concurrencyOf(store), copy);
+  return { parts, badPage: firstBadPage, files: Array.from(sizes, ([path, bytes]) => ({ path, bytes })) };
 }
 
 /** A database that was made or moved since the parent has copied pages, which look older than they are. */
@@ -129,11 +120,11 @@ async function readDatabaseVersions(session: DedicatedConnection): Promise<strin
   return JSON.stringify(await session.run(sql, [], STATEMENT_TIMEOUT_MS));
 }
 
-/** Copies a running server's files into the archive. The caller enters it in the catalog once its WAL is there. */
+/** Copies the primary's files into the archive. The caller enters it in the catalog once its WAL is there. */
 export async function copyBaseBackup(
   options: BaseBackupOptions,
 ): Promise<
-  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest"> & {
+  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest" | "badPage"> & {
     readonly parts: number;
     /** If so, its WAL must pass `findDamagedDatabase`. */
     readonly hasChangedDatabases: boolean;
@@ -158,12 +149,11 @@ export async function copyBaseBackup(
   const known = former?.hasChecksums === hasChecksums ? comparableFiles(former, databases) : new Map();
   const listing = await listBackup(dataDir);
   const checkedLsn = hasChecksums && rows.length > 0 ? backup.startLsn : null;
-  const { files, parts } = await storeParts(options, listing.files, known, checkedLsn);
+  const { files, parts, badPage } = await storeParts(options, listing.files, known, checkedLsn);
   if ((await store.list(backupKeys(id).folder)).length < parts) {
     throw new Error("The target lacks parts that it had taken: check its storage");
   }
-  const { lsn, label } = await backup.stop();
-  const endLsn = Math.max(lsn, await backup.walEnd(STATEMENT_TIMEOUT_MS));
+  const { lsn: endLsn, label } = await backup.stop();
   await refuseNewTablespace(options);
   const hasChangedDatabases = versions !== await readDatabaseVersions(session);
   const manifest: BackupManifest = {
@@ -184,6 +174,7 @@ export async function copyBaseBackup(
     startLsn: backup.startLsn,
     endLsn,
     parts,
+    badPage,
     hasChangedDatabases,
     databaseBytes: totalBytesOf(files),
   };

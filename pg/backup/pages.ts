@@ -1,8 +1,6 @@
 import { join } from "node:path";
 import { type Lsn, nullIfMissing, pause, readFully } from "../../base/mod.ts";
-import type { BaseBackup } from "../archive/mod.ts";
-import { CLOCK, listBackup, type Piece } from "../instance/mod.ts";
-import type { BackupManifest } from "./manifest.ts";
+import { CLOCK, type Piece } from "../instance/mod.ts";
 
 /** The size of a page of a table or index. */
 export const DATA_PAGE_BYTES = 8192;
@@ -16,9 +14,6 @@ const CHECKSUM_WORD = 2;
 const REREAD_PAUSES_MS = [0, 50, 1000];
 /** No server writes this much WAL during one backup, so a later position in a page is garbage. */
 const MAX_WAL_BYTES = 2 ** 44;
-
-/** How much is read of what a file has gained during a backup, in search of an older page. */
-const MAX_COMPARED_BYTES = 32 * DATA_PAGE_BYTES;
 
 /** The start values of the 32 sums, which are part of PostgreSQL's page format. */
 // deno-fmt-ignore
@@ -125,34 +120,6 @@ export async function findBadPage(
       if (pauseMs === undefined) return `Block ${block} of ${path} has a wrong checksum`;
       await pause(CLOCK, pauseMs);
       if (!await readPageAgain(join(dataDir, path), offset + at, page)) return null;
-    }
-  }
-  return null;
-}
-
-/**
- * Compares a standby's backup with the primary's files, and returns a sentence on the first that the backup lacks a
- * page of. Only a page from before the backup counts: the WAL has the later ones, and none of those that are empty.
- */
-export async function findLackedPage(
-  dataDir: string,
-  { files, databases }: Pick<BackupManifest, "files" | "databases">,
-  { startLsn, startedAtMs }: Pick<BaseBackup, "startLsn" | "startedAtMs">,
-): Promise<string | null> {
-  const sizes = new Map(files.map(({ path, bytes }) => [path, bytes]));
-  const page = new Uint8Array(DATA_PAGE_BYTES);
-  for (const { path, bytes } of (await listBackup(dataDir)).files) {
-    const copied = sizes.get(path) ?? 0;
-    if (copied >= bytes || !Object.hasOwn(databases, databaseOfMainFork(path) ?? "")) continue;
-    const file = join(dataDir, path);
-    // A database that is moved to another tablespace has new files with old pages.
-    const { birthtime } = await nullIfMissing(Deno.stat(file)) ?? {};
-    if (birthtime && birthtime.getTime() >= startedAtMs) continue;
-    const first = copied - copied % DATA_PAGE_BYTES;
-    for (let offset = first; offset < bytes && offset < first + MAX_COMPARED_BYTES; offset += DATA_PAGE_BYTES) {
-      if (await readPageAgain(file, offset, page) && isPageUnchanged(page, startLsn)) {
-        return `The file ${path} has ${copied} bytes here, and ${bytes} on the primary`;
-      }
     }
   }
   return null;

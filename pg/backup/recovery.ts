@@ -16,7 +16,6 @@ import {
   Scope,
 } from "../../base/mod.ts";
 import {
-  ArchiveDamage,
   type ArchivedWal,
   createWalScanner,
   encodeWalHistory,
@@ -64,6 +63,11 @@ const DISABLE_SUBSCRIPTIONS =
 
 /** A replay to a time goes on to the next commit. DROP DATABASE has removed the files before its own. */
 const HALF_DROPPED = "select datname as name from pg_catalog.pg_database where datconnlimit = -2";
+
+/** The replay has failed, without evidence that the base backup is damaged. A missing library is one cause. */
+export class ReplayFailure extends Error {
+  override readonly name = "ReplayFailure";
+}
 
 /** The state that a recovery has reached. */
 export interface RecoveredState {
@@ -151,7 +155,7 @@ async function replay(
     feed.requireNothingWithheld();
     // PostgreSQL takes a damaged record for the end.
     if (!feed.isEnd(lsn)) {
-      throw new ArchiveDamage(
+      throw new ReplayFailure(
         `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
       );
     }
@@ -241,7 +245,7 @@ export async function restoreDatabase(
     if (starts === MAX_STARTS || !isAtEnd && !isAtLimit) {
       // The files may be the cause, so the next run begins anew.
       await removeIfThere(join(destination.dataDir, SIGNAL_FILE));
-      throw new ArchiveDamage(`PostgreSQL could not recover backup ${plan.backup.id}: ${result.reason}`);
+      throw new ReplayFailure(`PostgreSQL could not recover backup ${plan.backup.id}: ${result.reason}`);
     }
     if (isAtEnd) stop = { kind: "latest" };
   }
@@ -369,7 +373,7 @@ class WalFeed {
       if (stop.kind === "time" ? stop.atMs <= atMs : stop.kind === "lsn" && stop.lsn <= endLsn) return;
       const what = `The WAL ends at ${formatLsn(endLsn)}. ${messageOf(damage)}`;
       if (stop.kind === "latest" && mayEndEarly) return this.destination.onProgress(what);
-      throw new ArchiveDamage(`${what}. To restore all before that, use --to latest --allow-short`);
+      throw new ReplayFailure(`${what}. To restore all before that, use --to latest --allow-short`);
     }
     if (!this.#withheld) return;
     const { lsn, text } = this.#withheld;

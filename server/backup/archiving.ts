@@ -18,7 +18,7 @@ import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
-import { defineComparison, runOwnJob } from "./jobs.ts";
+import { runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } from "./member.ts";
 import { offerOwnTarget, takeOffer } from "./offer.ts";
 import { writeRemovalNotices } from "./removal_notice.ts";
@@ -76,7 +76,6 @@ export class Archiving {
     const archiver = new Archiver(member, targets, backlog, heartbeats);
     const scheduler = new Scheduler(member, targets, backlog, heartbeats);
     const recorder = new ClusterRecorder(member, targets, heartbeats);
-    const compare = defineComparison(member, targets);
     let keptKeys = NO_ARCHIVE.keys;
     let announcedEpoch = 0;
     let isClean = false;
@@ -122,7 +121,7 @@ export class Archiving {
           );
         }
         isClean = true;
-        await runOwnJob(member, targets, { exportKeys, compare });
+        await runOwnJob(member, targets, exportKeys);
       },
     };
   }

@@ -1,7 +1,8 @@
-import { endOf, formatLsn, messageOf, pollUntil, present, withTimeout } from "../../base/mod.ts";
+import { endOf, formatLsn, type Lsn, messageOf, pollUntil, present, withTimeout } from "../../base/mod.ts";
 import {
   activeBackupJob,
   ArchiveDamage,
+  type ArchivedPosition,
   type BackupJob,
   backupKeys,
   type BackupTask,
@@ -26,17 +27,15 @@ import {
   sharedWalEnd,
   takeInventory,
   type WalArchive,
-  type WalHistory,
   walObjectKey,
 } from "../../pg/archive/mod.ts";
 import {
   type BackupProgress,
   copyBaseBackup,
-  findLackedPage,
   NoRoom,
-  readManifest,
   readPlannedManifest,
   removeTemporaryCopy,
+  ReplayFailure,
   restoreDatabase,
   type RetryOptions,
   startProgress,
@@ -45,7 +44,6 @@ import {
 import { grantOf, newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
 import { findDamagedDatabase } from "../../pg/instance/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import { Question } from "../platform/peers/question.ts";
 import type { BackupMember } from "./member.ts";
 import { type KeySnapshot, saveKeySnapshot } from "./saved_keys.ts";
 import { requireScratchDirectory, temporaryDestinationOf } from "./scratch_directories.ts";
@@ -55,8 +53,6 @@ import type { TargetCheck } from "./target_check.ts";
 const POLL_MS = 20;
 const PROGRESS_INTERVAL_MS = 1000;
 const CONNECT_TIMEOUT_MS = 30_000;
-const REPLAY_WAIT_MS = 120_000;
-const COMPARE_TIMEOUT_MS = 600_000;
 const ARCHIVE_WAIT_MS = 3_600_000;
 /** So many objects are read between two reports of progress. */
 const KEYS_PER_READ = 64;
@@ -69,14 +65,13 @@ interface Work {
   readonly archive: WalArchive;
   readonly target: BackupTarget;
   readonly exportKeys: () => KeySnapshot;
-  readonly compare: ReturnType<typeof defineComparison>;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
 }
 
 type Outcome = { readonly text: string; readonly result: JobResult };
 
-/** A failure that says something about the data. */
+/** A test restore has failed, which fails health. */
 class JobFailure extends Error {
   override readonly name = "JobFailure";
 
@@ -85,22 +80,20 @@ class JobFailure extends Error {
   }
 }
 
-async function waitFor<T>(
-  { member, signal, onProgress }: Work,
-  what: string,
-  timeoutMs: number,
-  read: () => T | null | Promise<T | null>,
-): Promise<T> {
-  onProgress(`Waiting for ${what}`);
-  const found = await pollUntil(read, { clock: member.node.clock, everyMs: POLL_MS, timeoutMs, signal });
+/** Returns the archive's position once it has reached `lsn`. */
+async function waitUntilArchived({ member, archive, signal, onProgress }: Work, lsn: Lsn): Promise<ArchivedPosition> {
+  onProgress("Waiting for its WAL to be archived");
+  const reached = await pollUntil(() => {
+    const { position } = member.state().archive ?? archive;
+    return position.lsn >= lsn ? position : null;
+  }, { clock: member.node.clock, everyMs: POLL_MS, timeoutMs: ARCHIVE_WAIT_MS, signal });
   signal.throwIfAborted();
-  if (found === null) throw new Error(`It has waited ${timeoutMs / 60_000} minutes for ${what}; see pgraft ctl health`);
-  return found;
+  if (reached) return reached;
+  throw new Error(`Its WAL was not archived within ${ARCHIVE_WAIT_MS / 60_000} minutes; see pgraft ctl health`);
 }
 
 async function refuseDamagedDatabase(
-  { member, archive: { id, segmentBytes }, target, signal, onProgress }: Work,
-  history: WalHistory,
+  { member, archive: { id, history, segmentBytes }, target, signal, onProgress }: Work,
   { startLsn, endLsn }: Pick<BaseBackup, "startLsn" | "endLsn">,
 ): Promise<void> {
   onProgress("Reading its WAL, since a database has changed");
@@ -118,21 +111,13 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
   const { member, job, archive, target, signal, onProgress } = work;
   const { dataDir, superuser } = member.node.config.postgresql;
   const { maxRate } = member.settings;
-  const { history, role } = await waitFor(work, "the checkpoint to be replayed", REPLAY_WAIT_MS, async () => {
-    const copy = await member.servingCopy();
-    return copy?.epoch === job.epoch && await member.walEnd(copy) >= job.checkpointLsn ? copy : null;
-  });
+  const { incarnation } = present(grantOf(member.ha.state(), job.epoch), "the job's grant").winner;
   let storedBytes = 0;
   const store = target.archive(archive.id, (bytes) => storedBytes += bytes);
   const { id } = job;
   const session = await member.local.instance.open({ timeoutMs: CONNECT_TIMEOUT_MS });
   // This also ends the wait for a long checkpoint.
   signal.addEventListener("abort", () => member.node.background.spawn(() => session.end()));
-  let badPage = "";
-  const onBadPage = (text: string): void => {
-    if (!job.isLastTry) throw new JobFailure(text, { kind: "bad_page" });
-    badPage ||= text;
-  };
   const { hasChangedDatabases, ...copied } = await copyBaseBackup({
     id,
     store,
@@ -142,27 +127,17 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     maxRate,
     signal,
     onProgress,
-    onBadPage,
     requestedAtMs: job.createdAtMs,
     major: member.local.binaries.major,
     config: newestConfig(member.ha.state()),
-    parent: job.task.kind === "full" ? null : parentForIncremental(archive),
+    parent: job.task.kind === "full" ? null : parentForIncremental(archive, incarnation),
   }).finally(() => session.end());
   const extras = await saveKeySnapshot(store, id, work.exportKeys());
   const copiedAtMs = Date.now();
-  // This wakes the primary's uploader.
+  // Stopping the backup has switched segments. This command wakes the uploader.
   await member.propose({ type: "progress", id, text: "Copied" });
-  const { atMs } = await waitFor(work, "its WAL to be archived", ARCHIVE_WAIT_MS, () => {
-    const { position } = member.state().archive ?? archive;
-    return position.lsn >= copied.endLsn ? position : null;
-  });
-  if (hasChangedDatabases) await refuseDamagedDatabase(work, history, copied);
-  if (role === "standby") {
-    onProgress("Comparing the files with the primary's");
-    const primary = present(grantOf(member.ha.state(), job.epoch), "the job's grant").winner.id;
-    const lacked = await work.compare.ask(primary, { id, ...copied, startedAtMs: job.createdAtMs });
-    if (lacked !== null) onBadPage(lacked);
-  }
+  const { atMs } = await waitUntilArchived(work, copied.endLsn);
+  if (hasChangedDatabases) await refuseDamagedDatabase(work, copied);
   const backup: BaseBackup = {
     id,
     name,
@@ -170,15 +145,16 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     ...copied,
     extras,
     member: member.node.id,
-    timeline: headOfHistory(history).timeline,
+    incarnation,
+    timeline: headOfHistory(archive.history).timeline,
     startedAtMs: job.createdAtMs,
     endedAtMs: Math.max(copiedAtMs, atMs),
     ...isKept && { isKept, isMadeToKeep: true },
-    ...badPage && { badPage },
   };
   await createCatalogEntry(store, archive, backup);
   await target.confirm();
-  const text = `Backup ${id} is complete${badPage && `, but no member could make it without a bad page. ${badPage}`}`;
+  const warning = backup.badPage ? `, but contains a corrupt page. ${backup.badPage}` : "";
+  const text = `Backup ${id} is complete${warning}`;
   return { text, result: { kind: "backup", backup } };
 }
 
@@ -265,13 +241,13 @@ async function testRestore(work: Work, task: BackupTask & { kind: "test" }): Pro
   const [defect] = isOfAll ? await readEveryObject(work) : [];
   // The schedule goes on with what is left, since the defect is a finding by now.
   if (defect && !task.isScheduled) throw new Error(defect.why);
-  let chain: string[] = [];
+  let restored: string[] = [];
   try {
     const plan = await planTest(work, task);
     // The schedule still proves that the rest can be restored. An operator who asks must not hear that all is well.
     if (plan.backup.badPage && !task.isScheduled) throw new ArchiveDamage(plan.backup.badPage);
-    chain = plan.chain.map(({ id }) => id);
-    const passed = plan.backup.badPage ? [] : chain;
+    restored = [plan.backup.id];
+    const passed = plan.backup.badPage ? [] : plan.chain.map(({ id }) => id);
     return await restoreAsTest(work, plan).then(
       (text) => ({ text, result: { kind: "test", passed, isRestored: true } }),
       (error) => {
@@ -281,7 +257,9 @@ async function testRestore(work: Work, task: BackupTask & { kind: "test" }): Pro
       },
     );
   } catch (error) {
-    throw error instanceof ArchiveDamage ? new JobFailure(error.message, { kind: "damage", backups: chain }) : error;
+    if (error instanceof ArchiveDamage) throw new JobFailure(error.message, { damaged: restored });
+    if (error instanceof ReplayFailure) throw new JobFailure(error.message, { damaged: [] });
+    throw error;
   }
 }
 
@@ -317,24 +295,11 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
   return await running;
 }
 
-/** Nobody reads a standby's cold files, so only the primary can tell that one of them is short or gone. */
-export function defineComparison(
-  member: BackupMember,
-  targets: TargetCheck,
-): Question<Pick<BaseBackup, "id" | "manifestDigest" | "startLsn" | "startedAtMs">, string | null> {
-  const { node } = member;
-  return new Question(node, "compare_backup", async (backup) => {
-    const archive = present(member.state().archive, "the archive");
-    const manifest = await readManifest((await targets.require(archive)).archive(archive.id), backup);
-    return await findLackedPage(node.config.postgresql.dataDir, manifest, backup);
-  }, { timeoutMs: COMPARE_TIMEOUT_MS });
-}
-
 /** Runs the job that this member was given, if there is one. */
 export async function runOwnJob(
   member: BackupMember,
   targets: TargetCheck,
-  helpers: Pick<Work, "exportKeys" | "compare">,
+  exportKeys: () => KeySnapshot,
 ): Promise<void> {
   const { archive } = member.state();
   const job = archive && activeBackupJob(archive);
@@ -357,7 +322,7 @@ export async function runOwnJob(
   }
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
-    const outcome = await supervise({ member, job, archive, ...helpers, target: await targets.require(archive) });
+    const outcome = await supervise({ member, job, archive, exportKeys, target: await targets.require(archive) });
     await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
     LOG.info(outcome.text);
   } catch (error) {

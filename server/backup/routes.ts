@@ -154,8 +154,8 @@ function backupKeyToJson({ machine }: LocalNode): BackupKeyJson | null {
     : null;
 }
 
-export function backupJobToJson({ id, task, state, member, text, next }: BackupJob): BackupJobJson {
-  return { id, kind: task.kind, state, member_id: member, text, next: next ?? null };
+export function backupJobToJson({ id, task, state, member, text }: BackupJob): BackupJobJson {
+  return { id, kind: task.kind, state, member_id: member, text };
 }
 
 /** Returns the function that converts this archive's backups. */

@@ -28,47 +28,26 @@ import { archivingMembers, type BackupMember, type ServingCopy } from "./member.
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
-/** A standby that has more to replay makes no backup. */
-const MAX_STANDBY_LAG_BYTES = 256 * 1024 ** 2;
-const CHECKPOINT_TIMEOUT_MS = 3_600_000;
 /** A job fails when its member has been away for this long. */
 const MEMBER_WAIT_MS = 15_000;
 const TAIL_CLEANUP_INTERVAL_MS = 15_000;
 const LOG = logger("backup");
 
 /**
- * The members that can run a job, best first: one whose bad page may be gone by now, then standbys. After a failure,
- * such as too little room, the next member has its turn.
+ * Backups are taken on the primary, whose data clients see. Tests prefer standbys, and after a failure, such as a lack
+ * of disk space, the next node has its turn.
  */
-function rankMembers(member: BackupMember, archive: WalArchive, { task }: BackupJob): number[] {
+function chooseMember(member: BackupMember, archive: WalArchive, { task }: BackupJob): number {
   const { ha, node } = member;
-  const replayed = (id: number): number => ha.reports.report(id)?.replayLsn ?? 0;
+  if (task.kind !== "test") return node.id;
   const standbys = archivingMembers(ha.state()).filter((id) => {
     const report = member.state().targets[id];
     return member.roleIn(archive.epoch, id) === "standby" && !ha.state().members.get(id)?.maintenance &&
-      report?.kind === "usable" && report.marker === archive.marker &&
-      archive.position.lsn - replayed(id) <= MAX_STANDBY_LAG_BYTES;
+      report?.kind === "usable" && report.marker === archive.marker;
   });
-  const failed = failedBackupJobs(archive, task.kind === "test" ? "test" : "backup").map((job) => job.member);
-  const isSuspect = (id: number): number => Number(task.kind !== "test" && id in archive.badPages);
-  const untried = [...standbys, node.id].filter((id) => task.kind === "test" || !task.tried?.includes(id));
-  return untried.sort((a, b) => failed.lastIndexOf(a) - failed.lastIndexOf(b) || isSuspect(b) - isSuspect(a));
-}
-
-async function assign(member: BackupMember, copy: ServingCopy, archive: WalArchive, job: BackupJob): Promise<void> {
-  const [chosen = member.node.id, ...others] = rankMembers(member, archive, job);
-  // A standby's backup starts at the last checkpoint that it has replayed.
-  if (job.task.kind !== "test" && chosen !== member.node.id) {
-    await member.local.instance.checkpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS });
-  }
-  await member.propose({
-    type: "assign",
-    epoch: copy.epoch,
-    id: job.id,
-    member: chosen,
-    isLastTry: others.length === 0,
-    checkpointLsn: await member.walEnd(copy),
-  });
+  const failed = failedBackupJobs(archive, "test").map((job) => job.member);
+  const [chosen = node.id] = [...standbys, node.id].sort((a, b) => failed.lastIndexOf(a) - failed.lastIndexOf(b));
+  return chosen;
 }
 
 /** What the primary does about jobs, old backups and the audit. */
@@ -106,7 +85,9 @@ export class Scheduler {
       return;
     }
     if (job.state === "waiting") {
-      return this.#auditedFor === job.id ? await assign(member, copy, archive, job) : undefined;
+      if (this.#auditedFor !== job.id) return;
+      const chosen = chooseMember(member, archive, job);
+      return await member.propose({ type: "assign", epoch: copy.epoch, id: job.id, member: chosen });
     }
     const isThere = ha.state().members.has(job.member) && ha.reports.report(job.member) !== null &&
       !ha.reports.isLost(job.member);

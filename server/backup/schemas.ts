@@ -34,7 +34,6 @@ const BACKUP_JOB_RESPONSE = responseSchema("A backup or a test restore that a me
   state: v.picklist(["waiting", "assigned", "running", "done", "failed"]),
   member_id: described(UINT, "0 while it waits"),
   text: described(v.string(), "What it does now, or how it ended"),
-  next: described(v.nullable(v.string()), "The job that tries again on another member, after a bad page"),
 });
 /** A backup or a test restore. */
 export type BackupJobJson = JsonOf<typeof BACKUP_JOB_RESPONSE>;

@@ -110,14 +110,14 @@ function uploader({ sim, process, store, propose, ownership }: ArchivePorts): St
 
 function scheduler({ sim, process, propose }: ArchivePorts): Step {
   return async () => {
-    const { view, branch: { epoch, flushedLsn } } = process;
+    const { view, branch: { epoch } } = process;
     if (view.epoch !== epoch) return;
     const job = activeBackupJob(view);
     const atMs = wallClockOf(sim, process);
     if (job?.state === "waiting") {
       // A job waits for an audit, which needs that.
       if (view.position.timeline !== epoch) return;
-      return await propose({ type: "assign", epoch, id: job.id, member: 1, checkpointLsn: flushedLsn });
+      return await propose({ type: "assign", epoch, id: job.id, member: 1 });
     }
     if (job) {
       if (job.epoch !== epoch) {
@@ -170,13 +170,22 @@ function cleaner({ sim, process, store, propose, ownership }: ArchivePorts): Ste
   };
 }
 
+/** A primary does this at the start and at the end of a backup. */
+function switchSegment(branch: WalBranch): void {
+  branch.flushedLsn = Math.ceil(branch.flushedLsn / SIM_SEGMENT_BYTES) * SIM_SEGMENT_BYTES;
+}
+
 async function makeBackup({ sim, process, store, sleep }: ArchivePorts, job: BackupJob): Promise<BaseBackup> {
-  const { id, task, checkpointLsn: startLsn } = job;
+  const { id, task } = job;
+  const incarnation = job.epoch % 2;
+  switchSegment(process.branch);
+  const startLsn = ++process.branch.flushedLsn;
   const keys = backupKeys(id);
-  const parent = task.kind === "full" ? null : parentForIncremental(process.view)?.id ?? null;
+  const parent = task.kind === "full" ? null : parentForIncremental(process.view, incarnation)?.id ?? null;
   await createJsonObject(store, keys.part(0), { copiedAtMs: sim.world.nowMs });
   await sleep(randomBetween(sim.world, 0, 3 * INTERVAL_MS));
   const endLsn = ++process.branch.flushedLsn;
+  switchSegment(process.branch);
   for (const key of [keys.manifest, keys.manifestCopy]) await createJsonObject(store, key, { endLsn });
   const copiedAtMs = wallClockOf(sim, process);
   while (process.view.position.lsn < endLsn) {
@@ -186,8 +195,8 @@ async function makeBackup({ sim, process, store, sleep }: ArchivePorts, job: Bac
     await sleep(INTERVAL_MS);
   }
   const backup = {
-    ...{ id, parent, startLsn, endLsn, timeline: job.epoch },
-    ...{ name: null, member: 1, databaseBytes: 0, storedBytes: 0 },
+    ...{ id, parent, incarnation, startLsn, endLsn, timeline: job.epoch },
+    ...{ name: null, badPage: null, member: 1, databaseBytes: 0, storedBytes: 0 },
     parts: 1,
     manifestDigest: "",
     startedAtMs: job.createdAtMs,
