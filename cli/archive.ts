@@ -37,7 +37,6 @@ const WAL_GET_EXIT = { noSuchFile: 1, abort: 255 };
 const TARGET_OPTIONS = {
   target: valueOption(textType("TARGET"), "Where the backups are; by default target in [backup]"),
   archive: valueOption(textType("ID"), "Which of the target's archives, if it has several"),
-  branch: SHARED_OPTIONS.branch,
   oldKeys: SHARED_OPTIONS.oldKeys,
   unverified: SHARED_OPTIONS.unverified,
 };

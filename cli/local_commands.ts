@@ -39,15 +39,14 @@ async function recover(
 ): Outcome {
   const { io } = context;
   const config = await loadLocalConfig(context, args);
-  const { openQuorumRecovery, STATE_PARTS, surveyArchiveForRecovery: surveyArchive } = await import("../server/mod.ts");
+  const { openQuorumRecovery, STATE_PARTS, RECOVERY_ARCHIVE } = await import("../server/mod.ts");
   let done: string;
-  let failure = "Nothing was done";
   try {
     const request = site === null ? null : { name: site, lost: given };
     await using recovery = await openQuorumRecovery(
       config,
       STATE_PARTS,
-      { surveyArchive, skipArchive },
+      { ...RECOVERY_ARCHIVE, skipArchive, onProgress: (line) => io.err(formatLines(line)) },
       request,
     );
     const { lines, lost } = recovery;
@@ -67,17 +66,14 @@ async function recover(
     await using showing = new Scope();
     logDestructionTo((level, line) => level === "info" && showing.spawn(() => io.err(formatLines(line))));
     showing.defer(() => logDestructionTo(null));
-    await recovery.commit((line) => {
-      failure = "Nothing else was done";
-      return io.err(formatLines(line));
-    });
+    await recovery.commit();
     const next = recovery.wasRunning ? "this node" : "start this node, and it";
     const outcome = site === null ? "becomes the primary" : `opens site ${site}, whose other members need no command`;
     done =
       `Done: ${next} ${outcome}. Bring back each lost node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n` +
       "A node that pgraft init did not set up runs pgraft rejoin, with the new secret that pgraft ctl secret show prints here.\n";
   } catch (error) {
-    await io.err(`${failure}. ${messageOf(error)}\n`);
+    await io.err(`Nothing was done. ${messageOf(error)}\n`);
     return EXIT.failure;
   }
   await io.out(done);
@@ -89,7 +85,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
   summary: "Go on with one node or site when the majority is lost for good",
   about: [
     "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
-    "It refuses if the WAL archive is ahead of this node. " +
+    "It refuses if the WAL archive is ahead of this node, or still growing. " +
     "The node is then the only member of its cluster; pgraft init --replace brings the others back.",
     "With --site, all members of that site stay, and the best of their copies becomes the primary. They must be running.",
   ],
@@ -103,7 +99,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
       fallback: "asked for",
     }),
     site: valueOption(textType("SITE"), "Keep all members of this node's site"),
-    skipArchive: flagOption("Continue without the commits that only the archive has"),
+    skipArchive: flagOption("Continue without the commits that only the archive has, even if it is still growing"),
     dryRun: flagOption("Say what would happen, and change nothing"),
   },
   ...NODE_ARGUMENTS,

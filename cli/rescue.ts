@@ -1,8 +1,9 @@
 import { resolve } from "node:path";
-import { clipIdentifier, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
+import { clipIdentifier, parseLsn, pollUntil, resetPriority, systemClock, type ValueType } from "../base/mod.ts";
 import type { RestoreTarget } from "../pg/archive/mod.ts";
 import type { RestoreChoice } from "../server/backup/find_plan.ts";
 import type { TableName } from "../server/backup/past_copy.ts";
+import type { BackupsJson } from "../server/backup/schemas.ts";
 import {
   type CliCommand,
   type CliContext,
@@ -55,15 +56,29 @@ interface RescueRequest extends Values<typeof COPY_OPTIONS> {
   readonly beforeDrop: TableName | null;
 }
 
+/** Covers the default `upload_interval`. */
+const UPLOAD_WAIT = { timeoutMs: 15_000, everyMs: 250 };
+
+/** Returns the node's view of the backups, after waiting for recent commits to be archived; null if it is down. */
+async function waitForUpload(client: CtlClient, to: RestoreTarget): Promise<BackupsJson | null> {
+  const wantedMs = Math.min(Date.now(), to.kind === "time" ? to.atMs : Infinity);
+  let answer: BackupsJson | null = null;
+  await pollUntil(async () => {
+    answer = await client.call("GET /v1/backups").catch(() => null);
+    const isBackup = to.kind === "name" && answer?.backups.some(({ id, name }) => [id, name].includes(to.name));
+    return isBackup || (answer?.archive?.archived_at_ms ?? Infinity) >= wantedMs || null;
+  }, { clock: systemClock(), ...UPLOAD_WAIT });
+  return answer;
+}
+
 /** A copy of the cluster may write to the same target. Without an answer from the node, all archives are searched. */
-async function askForOwnArchive(client: CtlClient, { to, branch }: RescueRequest): Promise<Partial<RestoreChoice>> {
-  const { archive, backups: current = [], former_archives: former = [] } =
-    await client.call("GET /v1/backups").catch(() => null) ?? {};
+async function askForOwnArchive(client: CtlClient, { to }: RescueRequest): Promise<Partial<RestoreChoice>> {
+  const { archive, backups: current = [], former_archives: former = [] } = await waitForUpload(client, to) ?? {};
   const old = former.findLast((one) =>
     to.kind === "time" && to.atMs <= one.archived_at_ms && one.backups.some(({ ended_at_ms }) => ended_at_ms <= to.atMs)
   );
   const own = old ?? archive;
-  if (!own || branch !== null && branch !== archive?.branch) return {};
+  if (!own) return {};
   const backups = old?.backups ?? current;
   const known = {
     archive: own.id,

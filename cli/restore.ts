@@ -23,9 +23,8 @@ import { loadLocalConfig, NODE_ARGUMENTS, resolveSecretFlags } from "./node_flag
 import { type NodeRequest, restoreNode } from "./restore_node.ts";
 
 export const SHARED_OPTIONS = {
-  archive: valueOption(textType("ID"), "Which of the target's archives, if several have that state"),
+  archive: valueOption(textType("ID"), "Which archive to use, if the repository has several"),
   from: valueOption(textType("BACKUP"), "Begin with this backup, if a newer one is damaged"),
-  branch: valueOption(textType("ID"), "Which cluster to follow, if several have used one archive"),
   timeline: valueOption(wholeNumberType("N", 1), "Follow this timeline, which a failover has abandoned"),
   allowShort: flagOption("With latest, stop at a hole or a damaged object instead of failing"),
   oldKeys: flagOption("Trust objects with a replaced key, which whoever knew it could forge"),
@@ -64,8 +63,7 @@ export function previewText({ text, socketDir, port, superuser }: OpenPreview): 
 }
 
 async function restore(
-  { to, archive, from, branch, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, ...node }:
-    RestoreRequest,
+  { to, archive, from, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, ...node }: RestoreRequest,
   context: CliContext,
 ): Outcome {
   const { io } = context;
@@ -76,7 +74,6 @@ async function restore(
     to: to(io.now()),
     archive,
     from,
-    branch,
     timeline,
     allowShort,
     oldKeys,

@@ -40,7 +40,6 @@ export async function startMember({ ha, routing, sql, onStop }: Features, scope:
   scope.defer(() => ha.agent.stop(onStop()));
   const started = ha.agent.start({
     ...backups.ports,
-    checkRemoval: () => backups.checkRemoval(),
     hasArchive: () => node.state(ARCHIVE).archive !== null,
     keepsUnarchivedWal: () => node.state(ARCHIVE).command !== null,
     configurationLoaded: () => sql.configurationLoaded(),

@@ -6,7 +6,7 @@
 export { setUpForRestore } from "./backup/empty_machine.ts";
 export { exportFromTarget, listTarget, readWalFile } from "./backup/open_archive.ts";
 export { previewRestore } from "./backup/preview.ts";
-export { surveyArchiveForRecovery } from "./backup/reach.ts";
+export { RECOVERY_ARCHIVE } from "./backup/reach.ts";
 export { restoreLocalNode } from "./backup/restore.ts";
 export { ejectLocalNode } from "./members/eject.ts";
 export { dropRootPrivileges } from "./members/host_checks.ts";

@@ -35,7 +35,7 @@ function* summaryLines(session: CtlSession, { health, warnings, archive, key, jo
   yield health?.text ?? "There are no backups: turn them on with pgraft ctl backup setup TARGET";
   yield* [...health?.problems ?? [], ...warnings];
   if (!archive) return;
-  yield `Archive ${archive.id} in ${archive.target}, branch ${archive.branch}, up to ${archive.lsn}`;
+  yield `Archive ${archive.id} in ${archive.target}, up to ${archive.lsn}`;
   if (archive.audited_at_ms !== null) yield `The target was last audited at ${formatUtc(archive.audited_at_ms)}`;
   if (key) {
     const advice = key.is_kept ? "A copy is confirmed" : "Keep a copy; see pgraft ctl backup key --help";
@@ -202,28 +202,6 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
       if (!await session.mayProceed(options, warning)) return;
       const backup = await session.client.call("DELETE /v1/backups/:backup", { backup: id }, LIST_COMMAND);
       await session.printSuccess(backup, escapeLine(`Backup ${id} is deleted`));
-    },
-  }),
-  ctlCommand({
-    path: "ctl backup choose",
-    summary: "Say that this cluster counts, after another has used its archive",
-    about: [
-      "Stop the other cluster first, or give it another target. Nothing is deleted, but backups expire again, and a " +
-      "restore follows this branch unless --branch names another.",
-    ],
-    examples: { "pgraft ctl backup choose 5c1e07ab": "Choose the branch that pgraft ctl backup list names as its own" },
-    options: CONFIRM_OPTIONS,
-    args: { branch: requiredArgument(textType("BRANCH"), "This cluster's branch") },
-    run: async ({ options, args: { branch } }, session) => {
-      const warning = [
-        "A restore of the latest state will follow this cluster, and lack the commits of any other.",
-      ];
-      if (!await session.mayProceed(options, warning)) return;
-      const chosen = await session.client.call("PUT /v1/backup-branch", { body: { branch } }, LIST_COMMAND);
-      await session.printSuccess(
-        chosen,
-        escapeLine(`The branch ${branch} counts from its next heartbeat on, which ${LIST_COMMAND} shows`),
-      );
     },
   }),
   {

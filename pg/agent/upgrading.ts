@@ -70,6 +70,7 @@ export class Upgrading {
         }
         const own = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
         await this.#propose(upgrade, { step: "stopped", end: own });
+        await ports.archiveFinalWal();
         log("info", `Running pg_upgrade to PostgreSQL ${to.major}`);
         return await pg.upgrade.run(upgrade, signal);
       }

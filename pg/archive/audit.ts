@@ -5,23 +5,19 @@
  * @module
  */
 import { forEachInParallel, formatLsn, numbersBetween } from "../../base/mod.ts";
-import { overlaps, walOfBackup } from "./catalog.ts";
+import { hasGapWithin, overlaps, walOfBackup } from "./catalog.ts";
 import { removeLateBackups } from "./cleanup.ts";
 import {
   backupKeys,
   CATALOG_FOLDERS,
   createCatalogEntry,
-  createJsonObject,
   findLackedKey,
   historyKey,
   IDENTITY_KEY,
-  listArchivedWal,
   listKeys,
   nullIfDamaged,
+  readHistories,
   readObject,
-  storedIdentityOf,
-  type WalObject,
-  walObjectKey,
 } from "./keys.ts";
 import {
   type BaseBackup,
@@ -33,7 +29,17 @@ import {
   type WalArchive,
   type WalSpan,
 } from "./types.ts";
-import { claimTimeline, piecesOf, readTimelineEnds, type ReadWalRange, stretchesOf, type TimelineEnds } from "./wal.ts";
+import { type ListedWal, piecesOf, stretchesOf } from "./wal.ts";
+import {
+  createFolderEntries,
+  createFolderSummary,
+  folderEntryKeys,
+  listRanges,
+  listWalFolders,
+  walFolderName,
+  walObjectKey,
+} from "./wal_index.ts";
+import { createArchiveMetadata, type ReadWalRange } from "./wal_writer.ts";
 
 /** More holes are merged into the last, which only makes less count as restorable. */
 const MAX_HOLES = 20;
@@ -43,21 +49,34 @@ const MAX_MENDED_SEGMENTS = 64;
 const MAX_LISTINGS = 4;
 
 /** The objects that an archive has in its target. */
-export interface Inventory {
-  readonly wal: readonly WalObject[];
+export interface Inventory extends ListedWal {
   /** Of all other objects that the state knows. */
   readonly keys: ReadonlySet<string>;
-  readonly ends: TimelineEnds;
 }
 
-export async function takeInventory(store: ObjectStore, { backups, history }: WalArchive): Promise<Inventory> {
+/** A quick audit trusts the summaries of full WAL folders, so its cost does not grow with the archive. */
+export type AuditDepth = "full" | "quick";
+
+export async function takeInventory(store: ObjectStore, archive: WalArchive, depth: AuditDepth): Promise<Inventory> {
+  const { backups, history } = archive;
   const keys = new Set<string>();
   const folders = [...CATALOG_FOLDERS, "history", "cluster", ...backups.map(({ id }) => backupKeys(id).folder)];
   await forEachInParallel(folders, MAX_LISTINGS, async (folder) => {
     for (const key of await listKeys(store, folder)) keys.add(key);
   });
-  const wal = await listArchivedWal(store);
-  return { keys, wal, ends: await readTimelineEnds(store, history, wal) };
+  const walFolders = (await listWalFolders(store)).map(({ summary, ...folder }) => {
+    const isTrusted = depth === "quick" && summary && !hasGapWithin(archive, summary.startLsn, summary.endLsn);
+    return { ...folder, summary: isTrusted ? summary : null };
+  });
+  return { keys, ranges: await listRanges(store, walFolders), histories: await readHistories(store, [history]) };
+}
+
+async function repairWalIndex(store: ObjectStore, { position }: WalArchive): Promise<void> {
+  const folders = await listWalFolders(store);
+  const entries = new Set(folders.flatMap(({ entries }) => entries));
+  for (const name of new Set([...folders.map(({ name }) => name), position.folder])) {
+    if (!folderEntryKeys(name).every((key) => entries.has(key))) await createFolderEntries(store, name);
+  }
 }
 
 /** The WAL that the state counts as archived, and that a backup needs. */
@@ -70,8 +89,8 @@ function neededWal(archive: WalArchive): WalSpan[] {
   ];
 }
 
-function findHoles(archive: WalArchive, { wal, ends }: Inventory): WalSpan[] {
-  const stretches = stretchesOf(piecesOf(wal, ends)).map(({ startLsn, endLsn }) => ({
+function findHoles(archive: WalArchive, listed: ListedWal): WalSpan[] {
+  const stretches = stretchesOf(piecesOf(listed, archive.history)).map(({ startLsn, endLsn }) => ({
     fromLsn: startLsn,
     toLsn: endLsn,
   }));
@@ -114,16 +133,18 @@ async function mendWal(
   if (end - first > MAX_MENDED_SEGMENTS) return false;
   for (const segment of numbersBetween(first, end)) {
     const endLsn = Math.min(position.lsn, (segment + 1) * segmentBytes);
-    const object: WalObject = {
-      folder: endLsn % segmentBytes === 0 ? "wal" : "tail",
-      timeline: timelineOfSegment(history, segment, segmentBytes),
-      startLsn: segment * segmentBytes,
-      endLsn,
-      // The state knows only the time of the archive's end. An earlier time promises less.
-      atMs: endLsn === position.lsn ? position.atMs - 1 : 0,
-    };
-    const bytes = await readWal(object);
-    if (bytes === null || await store.create(walObjectKey(object), bytes) === "exists") return false;
+    const startLsn = segment * segmentBytes;
+    const bytes = await readWal({ timeline: timelineOfSegment(history, segment, segmentBytes), startLsn, endLsn });
+    if (bytes === null) return false;
+    // The state knows only the time of the archive's end.
+    const atMs = endLsn === position.lsn ? position.atMs : 0;
+    // No writer has claim 0, so the segment gets a folder of its own.
+    const folder = walFolderName(0, headOfHistory(history).timeline, startLsn);
+    await createFolderEntries(store, folder);
+    const key = walObjectKey(folder, { startLsn, endLsn, durableLsn: startLsn, atMs });
+    // An existing object is the damaged one.
+    if (await store.create(key, bytes) === "exists") return false;
+    await createFolderSummary(store, folder, endLsn, atMs);
   }
   return true;
 }
@@ -166,11 +187,13 @@ export async function auditArchive(
   store: ObjectStore,
   archive: WalArchive,
   readWal: ReadWalRange,
+  depth: AuditDepth,
 ): Promise<{ readonly missing: Defect[]; readonly mended: WalSpan[] }> {
   await removeLateBackups(store, archive);
-  const found = await takeInventory(store, archive);
-  if (!found.keys.has(IDENTITY_KEY)) await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
-  if (!found.keys.has(historyKey(headOfHistory(archive.history).timeline))) await claimTimeline(store, archive);
+  await repairWalIndex(store, archive);
+  const found = await takeInventory(store, archive, depth);
+  const hasMetadata = found.keys.has(IDENTITY_KEY) && found.keys.has(historyKey(archive.position.timeline));
+  if (!hasMetadata) await createArchiveMetadata(store, archive);
   const missing: Defect[] = [];
   for (const backup of archive.backups) {
     const why = await mendBackup(store, archive, backup, found);
@@ -207,12 +230,14 @@ export function defectsOfDamage(archive: WalArchive, found: Inventory, damage: R
     const why = suspects.map((key) => damage.get(key)).find((one) => one !== undefined);
     if (why !== undefined) defects.push({ kind: "backup", id: backup.id, why });
   }
-  const bad = found.wal.filter((one) => damage.has(walObjectKey(one)));
+  const bad = found.ranges.filter((one) => damage.has(one.key));
   const whyOf = (hole: WalSpan): string => {
     const object = bad.find(({ startLsn, endLsn }) => overlaps(hole, startLsn, endLsn));
-    return object && damage.get(walObjectKey(object)) || "";
+    return object && damage.get(object.key) || "";
   };
-  const holes = findHoles(archive, { ...found, wal: found.wal.filter((one) => !bad.includes(one)) }).filter(whyOf);
+  const holes = findHoles(archive, { ...found, ranges: found.ranges.filter((one) => !bad.includes(one)) }).filter(
+    whyOf,
+  );
   defects.push(...defectsOfHoles(archive, holes, whyOf));
   // Without the newest history, the WAL since the last backup of an earlier timeline can't be placed.
   const { timeline, beginLsn } = headOfHistory(archive.history);
@@ -225,11 +250,11 @@ export function defectsOfDamage(archive: WalArchive, found: Inventory, damage: R
 }
 
 /** The objects that may rightly have a key which was replaced: all from before the first backup with the new one. */
-export function keysWithReplacedKey({ backups }: WalArchive, { keys, wal }: Inventory): Set<string> {
+export function keysWithReplacedKey({ backups }: WalArchive, { keys, ranges }: Inventory): Set<string> {
   const firstLsn = backups.find(({ hasOldKey }) => !hasOldKey)?.startLsn ?? Infinity;
   const old = new Set(backups.filter(({ hasOldKey }) => hasOldKey).map(({ id }) => id));
   return new Set([
     ...keys.values().filter((key) => key.startsWith("cluster/") || old.has(key.split("/")[1] ?? "")),
-    ...wal.filter(({ startLsn }) => startLsn < firstLsn).map(walObjectKey),
+    ...ranges.filter(({ startLsn }) => startLsn < firstLsn).map(({ key }) => key),
   ]);
 }

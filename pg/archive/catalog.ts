@@ -1,5 +1,4 @@
 import { backoffMs, type Lsn } from "../../base/mod.ts";
-import { isContested } from "./branches.ts";
 import type {
   ArchiveState,
   BackupChange,
@@ -108,7 +107,6 @@ export function trustedBackup(archive: WalArchive): BaseBackup | null {
 export function whyNotDelete(archive: WalArchive, ids: readonly string[]): string | null {
   const job = activeBackupJob(archive);
   if (job) return `Job ${job.id} may need it; wait for its end`;
-  if (isContested(archive)) return "Another cluster may need it; see pgraft ctl backup list";
   const backups = archive.backups.filter(({ id }) => !ids.includes(id));
   if (backups.length + ids.length !== archive.backups.length) return "It is deleted already";
   const child = backups.find(({ parent }) => parent !== null && ids.includes(parent));
@@ -134,6 +132,7 @@ export function commonBackupPolicy({ targets }: ArchiveState, members: readonly 
   const most = (key: keyof BackupPolicy): number => Math.max(...policies.map((one) => one[key]));
   const shortest = (key: keyof BackupPolicy): number => Math.min(...policies.map((one) => one[key] || most(key)));
   return {
+    uploadIntervalMs: most("uploadIntervalMs"),
     intervalMs: shortest("intervalMs"),
     startTimeMs: most("startTimeMs"),
     fullIntervalMs: shortest("fullIntervalMs"),
@@ -162,7 +161,7 @@ export function failedBackupJobs({ jobs }: WalArchive, kind: "backup" | "test"):
  * backup is from another period, or backups have failed repeatedly.
  */
 export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupTask | null {
-  if (activeBackupJob(archive) !== null || archive.trouble !== null || archive.branch.waiting) return null;
+  if (activeBackupJob(archive) !== null || archive.trouble !== null) return null;
   // "Not equal", so that one job under a clock that ran ahead does not stop the schedule.
   const isDue = (lastMs: number | undefined, intervalMs: number): boolean =>
     intervalMs > 0 &&
@@ -177,8 +176,10 @@ export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: 
   // Backups that take longer than their interval must leave room for a test.
   const isTestsTurn = isTestDue && archive.jobs.at(-1)?.task.kind !== "test" &&
     !isDue(newest.endedAtMs, policy.intervalMs);
+  // A cluster that has left an archive needs a backup in the new one, even without a schedule.
+  const isBackupDue = isDue(newest?.startedAtMs, policy.intervalMs) || archive.origin !== null && last === null;
   if (
-    !isTestsTurn && isDue(newest?.startedAtMs, policy.intervalMs) &&
+    !isTestsTurn && isBackupDue &&
     mayTry(failedBackupJobs(archive, "backup"), BACKUP_RETRY)
   ) {
     const [full] = newest ? backupChain(archive.backups, newest) : [];
@@ -210,7 +211,6 @@ function lastingBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, nowM
  * backups; null for nothing. Only sound backups count for these.
  */
 export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupChange | null {
-  if (isContested(archive)) return null;
   const { backups } = archive;
   const usable = soundBackups(archive).filter(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone);
   const byAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - policy.keepForMs);

@@ -78,11 +78,12 @@ export class Ownership {
     await (this.#renewing ??= this.#renew(archive).finally(() => this.#renewing = null));
   }
 
-  /** Throws unless objects may be created. After the first renewal this needs no quorum. */
-  async requireForUpload(archive: WalArchive): Promise<void> {
-    if (this.#renewed.tenure === tenureOf(archive)) return void await this.#verify(archive);
-    await this.renewIfDue(archive);
+  /** Throws unless objects may be created, and returns the current state. Only the first call needs a quorum. */
+  async requireForUpload(archive: WalArchive): Promise<WalArchive> {
+    if (this.#renewed.tenure === tenureOf(archive)) await this.#verify(archive);
+    else await this.renewIfDue(archive);
     if (this.#renewed.tenure !== tenureOf(archive)) throw new NotOwner("The archive has not been claimed yet");
+    return this.#current(archive);
   }
 
   /** Throws unless objects may be deleted. A full repository accepts no new claim, so the previous one is enough. */
@@ -114,20 +115,20 @@ export class Ownership {
   /** Throws if the claim is lost, after recording that in the replicated state. */
   async #verify(archive: WalArchive): Promise<{ readonly claim: Claim; readonly isWritten: boolean }> {
     const ports = this.#ports;
-    const claim = this.#committedClaim(archive);
+    const { claim } = this.#current(archive);
     const status = await checkClaim(await ports.openStore(archive), claim);
     if (status !== "lost") return { claim, isWritten: status === "held" };
     // A concurrent renewal has written the next claim.
-    if (this.#committedClaim(archive).number !== claim.number) return await this.#verify(archive);
+    if (this.#current(archive).claim.number !== claim.number) return await this.#verify(archive);
     await ports.confirmRepository(archive);
     // A deposed primary finds its successor's claim. The reducer refuses its command.
     await ports.propose({ type: "claim_lost", epoch: archive.epoch, archive: archive.id, number: claim.number });
     throw new NotOwner(`Another cluster has claimed archive ${archive.id}`);
   }
 
-  #committedClaim(archive: WalArchive): Claim {
+  #current(archive: WalArchive): WalArchive {
     const current = this.#ports.archive();
-    if (current && tenureOf(current) === tenureOf(archive)) return current.claim;
+    if (current && tenureOf(current) === tenureOf(archive)) return current;
     throw new NotOwner(`This node no longer writes to archive ${archive.id}`);
   }
 }

@@ -1,61 +1,43 @@
-import { destroy, forEachInParallel } from "../../base/mod.ts";
-import { isContested } from "./branches.ts";
-import { hasGapWithin, oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
-import { backupKeys, listCatalog, listKeys, listWalObjects, type WalObject, walObjectKey } from "./keys.ts";
-import { headOfHistory, type ObjectStore, timelineOfSegment, type WalArchive } from "./types.ts";
+import { destroy, forEachInParallel, numbersBetween } from "../../base/mod.ts";
+import { oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
+import { backupKeys, claimKey, listCatalog, listKeys } from "./keys.ts";
+import { headOfHistory, type ObjectStore, type WalArchive } from "./types.ts";
+import { claimOfFolder, listWalFolders, listWalObjects, WAL_INDEX } from "./wal_index.ts";
 
 const MAX_REMOVALS = 4;
+/** Claims are deleted one at a time, so a round is bounded to let other work proceed. */
+const MAX_EXPIRED_CLAIMS = 200;
+/** A delayed request must not create a claim again after its successor has expired (R50). */
+const KEPT_CLAIMS = 3;
 
-function hasWholeSegment(archive: WalArchive, { timeline, startLsn }: WalObject): boolean {
-  const { segmentBytes, history, position } = archive;
-  const segment = Math.floor(startLsn / segmentBytes);
-  const endLsn = (segment + 1) * segmentBytes;
-  return endLsn <= position.lsn && timeline === timelineOfSegment(history, segment, segmentBytes) &&
-    !hasGapWithin(archive, endLsn - 1, endLsn);
-}
-
-/** The tails whose bytes are also in a longer one that the cluster has counted, and that is therefore durable. */
-function repeatedTails({ position }: WalArchive, tails: readonly WalObject[]): WalObject[] {
-  let coveredLsn = 0;
-  return tails.filter(({ timeline, endLsn }) => timeline === position.timeline && endLsn <= position.lsn).sort((a, b) =>
-    a.startLsn - b.startLsn || b.endLsn - a.endLsn || b.atMs - a.atMs
-  ).filter(({ endLsn }) => {
-    const isRepeated = endLsn <= coveredLsn;
-    coveredLsn = Math.max(coveredLsn, endLsn);
-    return isRepeated;
-  });
-}
-
-/**
- * Removes the WAL of a folder that no backup needs, or that another object has too. An outdated state only removes
- * less, so a former primary does no harm.
- */
-export async function removeNeedlessWal(
-  store: ObjectStore,
-  archive: WalArchive,
-  folder: WalObject["folder"],
-): Promise<void> {
-  if (archive.branch.waiting || archive.branch.isCopy) return;
-  const neededLsn = isContested(archive) ? 0 : oldestNeededLsn(archive);
+/** Deletes the WAL that no backup needs. An outdated state only deletes less, so a former primary does no harm. */
+export async function removeExpiredWal(store: ObjectStore, archive: WalArchive): Promise<void> {
+  const neededLsn = oldestNeededLsn(archive);
   const spans = archive.backups.map((one) => walOfBackup(archive, one));
-  const known = (await listWalObjects(store, folder)).filter(({ timeline }) =>
-    timeline <= headOfHistory(archive.history).timeline
-  );
-  const needless = new Set([
-    ...known.filter((one) =>
+  for (const { name, timeline, startLsn, summary, entries } of await listWalFolders(store)) {
+    if (startLsn >= neededLsn || timeline > headOfHistory(archive.history).timeline) continue;
+    if (summary) await removeKeys(store, [summary.key]);
+    const objects = await listWalObjects(store, name, timeline);
+    const expired = objects.filter((one) =>
       one.endLsn <= neededLsn && !spans.some((span) => overlaps(span, one.startLsn, one.endLsn))
-    ),
-    ...folder === "tail"
-      ? [...known.filter((one) => hasWholeSegment(archive, one)), ...repeatedTails(archive, known)]
-      : [],
-  ]);
-  await forEachInParallel(needless, MAX_REMOVALS, (object) => removeUnwanted(store, walObjectKey(object)));
+    );
+    await removeKeys(store, expired.map(({ key }) => key));
+    if (expired.length === objects.length && name < archive.position.folder) await removeKeys(store, entries);
+  }
+}
+
+/** Deletes claims from before the oldest retained WAL, oldest first (R50). Returns the last expired number. */
+export async function removeExpiredClaims(store: ObjectStore, { backups, expiredClaims }: WalArchive): Promise<number> {
+  const oldest = backups.find(({ isStandalone }) => !isStandalone);
+  const last = Math.min(oldest ? claimOfFolder(oldest.walFolder) - KEPT_CLAIMS : 0, expiredClaims + MAX_EXPIRED_CLAIMS);
+  for (let number = expiredClaims + 1; number <= last; number++) await removeKeys(store, [claimKey(number)]);
+  return Math.max(expiredClaims, last);
 }
 
 export async function removeBackupObjects(store: ObjectStore, id: string): Promise<void> {
   const { entries, folder } = backupKeys(id);
-  for (const key of entries) await removeUnwanted(store, key);
-  await forEachInParallel(await store.list(folder), MAX_REMOVALS, (name) => removeUnwanted(store, `${folder}/${name}`));
+  await removeKeys(store, entries);
+  await removeKeys(store, await listKeys(store, folder));
 }
 
 /**
@@ -63,7 +45,6 @@ export async function removeBackupObjects(store: ObjectStore, id: string): Promi
  * primary. Any other that has a part stays, because this state may be outdated too.
  */
 export async function removeLateBackups(store: ObjectStore, archive: WalArchive): Promise<void> {
-  if (isContested(archive)) return;
   const { backups, jobs } = archive;
   for (const id of await listCatalog(store)) {
     if (backups.some((one) => one.id === id)) continue;
@@ -71,20 +52,27 @@ export async function removeLateBackups(store: ObjectStore, archive: WalArchive)
     const { entries, folder, manifest, manifestCopy } = backupKeys(id);
     if ((await listKeys(store, folder)).some((key) => key !== manifest && key !== manifestCopy)) continue;
     // Only the entries: if the listing was wrong, the audit of a primary that knows the backup writes them again.
-    for (const key of entries) await removeUnwanted(store, key);
+    await removeKeys(store, entries);
   }
 }
 
 /** Removes a whole archive. Its backups go first, so that no restore begins with one whose WAL is gone. */
-export async function removeArchive(store: ObjectStore, { garbage, jobs }: WalArchive): Promise<void> {
+export async function removeArchive(store: ObjectStore, archive: WalArchive): Promise<void> {
+  const { garbage, jobs, expiredClaims, claim } = archive;
   for (const id of new Set([...await listCatalog(store), ...garbage, ...jobs.map(({ id }) => id)])) {
     await removeBackupObjects(store, id);
   }
-  for (const folder of ["wal", "tail", "history", "cluster", "heartbeats", "index"]) {
-    await forEachInParallel(await listKeys(store, folder), MAX_REMOVALS, (key) => removeUnwanted(store, key));
+  for (const number of numbersBetween(expiredClaims + 1, claim.number + 1)) await removeKeys(store, [claimKey(number)]);
+  const walFolders = (await listWalFolders(store)).map(({ name }) => `wal/${name}`);
+  for (const folder of [...walFolders, WAL_INDEX, "history", "cluster", "index"]) {
+    await removeKeys(store, await listKeys(store, folder));
   }
 }
 
-function removeUnwanted(store: ObjectStore, key: string): Promise<void> {
-  return destroy(`Deleting ${key} from the backup target`, { kind: "unwanted" }, () => store.remove(key));
+function removeKeys(store: ObjectStore, keys: readonly string[]): Promise<void> {
+  return forEachInParallel(
+    keys,
+    MAX_REMOVALS,
+    (key) => destroy(`Deleting ${key} from the backup repository`, { kind: "unwanted" }, () => store.remove(key)),
+  );
 }

@@ -1,6 +1,4 @@
 import { formatLsn, type NameOf } from "../../base/mod.ts";
-import { isContested } from "./branches.ts";
-import { WAITING_TEXT } from "./heartbeats.ts";
 import { commonBackupPolicy, currentBackups, defectsOf, failedBackupJobs, REPEATED_FAILURES } from "./catalog.ts";
 import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
 import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
@@ -66,25 +64,22 @@ function isOverdue(elapsedMs: number, intervalMs: number): boolean {
   return intervalMs > 0 && elapsedMs > 2 * intervalMs + GRACE_MS;
 }
 
-function* branchProblems({ branch: { id, rivals, waiting } }: WalArchive): Generator<BackupProblem> {
-  if (rivals.length === 0) return;
-  const others = rivals.map(({ branch, atMs }) => `${branch}, last seen at ${new Date(atMs).toISOString()}`);
-  yield problem(
-    "backup_branch",
-    "another cluster uses the archive",
-    `Another cluster uses the archive. This one is the branch ${id}, and the other ${others.join(", and ")}. ` +
-      `${waiting ? "No WAL is archived, nothing" : "Nothing"} expires, and a restore must be told which to follow. ` +
-      "Stop the cluster that does not count, or give it another target. " +
-      `If this one counts, then run pgraft ctl backup choose ${id}`,
+function* ownershipProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+  const { id, origin, beganAtMs } = archive;
+  if (origin?.closedBy !== "lost_claim" || nowMs - beganAtMs > Math.max(policy.keepForMs, GRACE_MS)) return;
+  yield warning(
+    "backup_claim_lost",
+    "another cluster has claimed the previous archive",
+    `This cluster lost its claim on archive ${origin.id} ${ago(nowMs - beganAtMs)}, and now writes to ${id}. ` +
+      "Either it was started from a snapshot, or a copy of it was. Stop the copy, and pass --archive to pgraft restore",
   );
 }
 
 function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
-  const { position, beganAtMs, auditedAtMs, branch } = archive;
-  const trouble = archive.trouble ?? (branch.waiting && WAITING_TEXT);
+  const { position, beganAtMs, auditedAtMs, trouble } = archive;
   const lagMs = nowMs - (position.atMs || beganAtMs);
   if (trouble !== null) yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}`);
-  else if (lagMs > MAX_LAG_MS) {
+  else if (lagMs > policy.uploadIntervalMs + MAX_LAG_MS) {
     yield problem(
       "backup_behind",
       `the archive ends ${ago(lagMs)}`,
@@ -187,17 +182,16 @@ function badPageProblems({ backups }: WalArchive, nameOf: NameOf): BackupProblem
 }
 
 type Restorability =
-  | { readonly kind: "contested" | "no_backup" | "test_failed" }
+  | { readonly kind: "no_backup" | "test_failed" }
   | { readonly kind: "restorable" | "unaudited" | "failing"; readonly ageMs: number };
 
 /**
- * The claim that the present can be restored, up to the age of the archive's end. It needs an archive that no other
- * cluster uses, a base backup from which the WAL is whole, no failed test restore, and a recent audit that has seen
+ * The claim that the present can be restored, up to the age of the archive's end. It needs a base backup from which the
+ * WAL is complete, no failed test restore, and a recent audit that has seen
  * the objects in the target. While archiving fails, the target may be gone with all that the audit has seen.
  */
 function claimRestorable(archive: WalArchive, policy: BackupPolicy, nowMs: number): Restorability {
-  if (archive.branch.rivals.length > 0) return { kind: "contested" };
-  if (currentBackups(archive).length === 0 || isContested(archive)) return { kind: "no_backup" };
+  if (currentBackups(archive).length === 0) return { kind: "no_backup" };
   if (failedBackupJobs(archive, "test").some(({ hasFailedRestore }) => hasFailedRestore)) {
     return { kind: "test_failed" };
   }
@@ -208,8 +202,6 @@ function claimRestorable(archive: WalArchive, policy: BackupPolicy, nowMs: numbe
 
 function describeRestorability(claim: Restorability): string {
   switch (claim.kind) {
-    case "contested":
-      return "Several clusters use the archive";
     case "no_backup":
       return "The present can't be restored";
     case "test_failed":
@@ -236,7 +228,7 @@ export function backupHealthOf(
   const problems = targetProblems(state, members, nameOf).map((text) =>
     problem("backup_target", "a node can't use the backup target", text)
   );
-  if (!archive) {
+  if (!archive || archive.closedBy !== null) {
     return {
       text: "Nothing is archived",
       claim: "Nothing is archived",
@@ -263,7 +255,7 @@ export function backupHealthOf(
     text: restorability.kind === "restorable" ? `${claim}, ${tested}` : claim,
     claim,
     problems: [
-      ...[branchProblems, walProblems, baseBackupProblems, jobProblems].flatMap((
+      ...[ownershipProblems, walProblems, baseBackupProblems, jobProblems].flatMap((
         find,
       ) => [...find(archive, policy, nowMs)]),
       ...badPageProblems(archive, nameOf),

@@ -1,9 +1,8 @@
-import { decodeJson, encodeJson, type Lsn, numbersBetween, present } from "../../base/mod.ts";
+import { decodeJson, encodeJson, forEachInParallel, numbersBetween, present } from "../../base/mod.ts";
 import {
   type BaseBackup,
   type Bytes,
   type CatalogEntry,
-  type Heartbeat,
   historyUpTo,
   type ObjectStore,
   parseWalHistory,
@@ -12,52 +11,21 @@ import {
   type WalHistory,
 } from "./types.ts";
 
+const MAX_READS = 8;
+
 /** The folder that lists a target's archives, with a copy of each one's catalog. */
 export const ARCHIVES_FOLDER = "archives";
 export const IDENTITY_KEY = "index/identity";
 /** Each entry is stored in both, so that the loss of one object loses no backup. */
 export const CATALOG_FOLDERS = ["catalog", "index"];
 
-/** A part of one segment file. */
-export interface WalRange {
-  readonly timeline: number;
-  readonly startLsn: Lsn;
-  readonly endLsn: Lsn;
-}
-
-/** Archived WAL: a whole segment in the folder `wal`, or a part of an unfinished one in `tail`. */
-export interface WalObject extends WalRange {
-  readonly folder: "wal" | "tail";
-  /** Every commit that was acknowledged before this time is before `endLsn`. */
-  readonly atMs: number;
-}
-
 /** Formats a time for an ID: `20270131-020000`. */
 export function compactTime(atMs: number): string {
   return new Date(atMs).toISOString().slice(0, 19).replaceAll(/[-:]/g, "").replace("T", "-");
 }
 
-function hex(value: number, digits: number): string {
+export function hex(value: number, digits: number): string {
   return value.toString(16).toUpperCase().padStart(digits, "0");
-}
-
-/** The key of archived WAL. Only one primary ever writes a timeline, so a key never has two contents. */
-export function walObjectKey({ folder, timeline, startLsn, endLsn, atMs }: WalObject): string {
-  return `${folder}/${hex(timeline, 8)}-${hex(startLsn, 16)}-${hex(endLsn, 16)}-${atMs}`;
-}
-
-/** Lists archived WAL. */
-export async function listWalObjects(store: ObjectStore, folder: WalObject["folder"]): Promise<WalObject[]> {
-  return (await store.list(folder)).flatMap((name) => {
-    const match = /^([0-9A-F]{8})-([0-9A-F]{16})-([0-9A-F]{16})-(\d+)$/.exec(name);
-    const [timeline = 0, startLsn = 0, endLsn = 0] = match?.slice(1).map((part) => parseInt(part, 16)) ?? [];
-    return match ? [{ folder, timeline, startLsn, endLsn, atMs: Number(match[4]) }] : [];
-  });
-}
-
-/** Lists all archived WAL. A tail goes only after its segment has come, so in this order nothing is missed. */
-export async function listArchivedWal(store: ObjectStore): Promise<WalObject[]> {
-  return [...await listWalObjects(store, "tail"), ...await listWalObjects(store, "wal")];
 }
 
 export function historyKey(timeline: number): string {
@@ -69,24 +37,34 @@ export async function listArchivedTimelines(store: ObjectStore): Promise<number[
   return (await store.list("history")).filter((name) => /^[0-9A-F]{8}$/.test(name)).map((name) => parseInt(name, 16));
 }
 
-export async function readArchivedHistory(store: ObjectStore, timeline: number): Promise<WalHistory> {
+async function readArchivedHistory(store: ObjectStore, timeline: number): Promise<WalHistory> {
   return parseWalHistory(timeline, new TextDecoder().decode(await readObject(store, historyKey(timeline))));
+}
+
+/** Reads all histories, by timeline. Each also gives those of its older timelines, so the loss of one rarely matters. */
+export async function readHistories(
+  store: ObjectStore,
+  known: readonly WalHistory[] = [],
+): Promise<Map<number, WalHistory>> {
+  const found = [...known];
+  await forEachInParallel(await listArchivedTimelines(store), MAX_READS, async (timeline) => {
+    found.push(await readArchivedHistory(store, timeline).catch(nullIfDamaged) ?? []);
+  });
+  const histories = new Map<number, WalHistory>();
+  for (const history of found) {
+    for (const { timeline } of history) {
+      if (!histories.has(timeline)) histories.set(timeline, historyUpTo(history, timeline));
+    }
+  }
+  return histories;
+}
+
+export function newestHistory(histories: ReadonlyMap<number, WalHistory>): WalHistory {
+  return histories.get(Math.max(...histories.keys())) ?? [];
 }
 
 export function claimKey(number: number): string {
   return `claims/${hex(number, 8)}`;
-}
-
-export function heartbeatKey({ branch, number, nonce, atMs }: Heartbeat): string {
-  return `heartbeats/${branch}-${hex(number, 8)}-${nonce}-${atMs}`;
-}
-
-export async function listHeartbeats(store: ObjectStore): Promise<Heartbeat[]> {
-  return (await store.list("heartbeats")).flatMap((name) => {
-    const [, branch, number = "", nonce = "", time] =
-      /^([\da-f]{1,8})-([\dA-F]{8})-([\da-f]{8})-([1-9]\d{0,13})$/.exec(name) ?? [];
-    return branch ? [{ branch, number: parseInt(number, 16), nonce, atMs: Number(time) }] : [];
-  });
 }
 
 /** The keys of a backup. Its entries in the catalog are written last and removed first. */
@@ -137,7 +115,7 @@ export function storedIdentityOf(archive: WalArchive): StoredIdentity {
     systemId,
     major,
     follows,
-    ...origin && { origin },
+    origin,
     segmentBytes,
     bootstrappedAtMs,
     beganAtMs,
@@ -166,6 +144,13 @@ export class ReplacedKey extends ArchiveDamage {
 /** The target does not answer now, and another try may work. A refusal, as for wrong credentials, is a plain error. */
 export class TargetAway extends Error {
   override readonly name = "TargetAway";
+}
+
+export function oldFormatError(subject: string): Error {
+  return new Error(
+    `${subject} has backup format 1, which is no longer supported. Nothing was changed. ` +
+      "Restore it with the pgraft version that wrote it, and use an empty directory or prefix for new backups",
+  );
 }
 
 /** Reads an object that must exist. */

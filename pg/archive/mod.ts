@@ -5,16 +5,16 @@
  * @module
  */
 export * from "./audit.ts";
-export * from "./branches.ts";
 export * from "./catalog.ts";
 export * from "./claims.ts";
 export * from "./cleanup.ts";
 export * from "./dropped_tables.ts";
 export * from "./health.ts";
-export * from "./heartbeats.ts";
 export * from "./keys.ts";
 export * from "./reducer.ts";
 export * from "./restore_plan.ts";
 export * from "./types.ts";
 export * from "./wal.ts";
+export * from "./wal_index.ts";
 export * from "./wal_records.ts";
+export * from "./wal_writer.ts";

@@ -1,5 +1,4 @@
-import { branchAfterRecovery, branchIdOf, firstBranchId, newBranch, withHeartbeat } from "./branches.ts";
-import { activeBackupJob, backupChain, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
+import { activeBackupJob, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
 import { compactTime } from "./keys.ts";
 import {
   type ArchiveCommand,
@@ -13,13 +12,10 @@ import {
   type BackupTask,
   type BaseBackup,
   type Defect,
-  type FoundArchive,
-  headOfHistory,
   type JobFault,
   type KeyChange,
   type PrimaryArchiveChange,
   sharedWalEnd,
-  timelineEndLsn,
   type WalArchive,
   type WalHistory,
 } from "./types.ts";
@@ -69,7 +65,7 @@ export function applyArchiveCommand(
  *
  * The commands that change which archives there are stand here. The cluster writes to at most one. `end` adds that to
  * `former` if another follows it, `expire` turns a former one's backups into garbage, and `forget` drops it. `begin`
- * keeps only the former archives that are in the same target. What happens within an archive is left to {@linkcode
+ * keeps only the former archives that the new one follows. What happens within an archive is left to {@linkcode
  * applyPrimaryChange} and {@linkcode applyBackupChange}.
  */
 function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveEntry): ArchiveState | Refusal {
@@ -78,13 +74,7 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     return { ...state, targets: command.report ? { ...others, [command.member]: command.report } : others };
   }
   const { former } = state;
-  if (command.type === "recover") {
-    const { found, branch, atMs } = command;
-    const known = afterRecovery(state.archive, found);
-    const archive = known &&
-      { ...known, branch: branchAfterRecovery(known.branch, branch, atMs, found?.branch ?? null) };
-    return { ...state, archive, former: former.filter(({ id }) => id !== archive?.id) };
-  }
+  if (command.type === "recover") return { ...state, archive: state.archive && closed(state.archive, "recovery") };
   if (command.type === "keys" || command.type === "keys_kept") return applyKeyChange(state, command, entry);
   if ("epoch" in command && command.epoch !== entry.openEpoch) return refused(`Epoch ${command.epoch} has ended`);
   if (command.type === "command") return { ...state, command: command.progress };
@@ -113,14 +103,8 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     return { ...state, former: former.map((one) => withMarks(one, [command.id], { isKept: command.isKept })) };
   }
   if (command.type === "begin") {
-    // PostgreSQL copies the lines of a restored history into its own, with the branches of the archive that it came from.
-    const history = command.history.map(({ branch: _foreign, ...one }) => one);
-    const begun = newArchive(command.identity, command.epoch, history);
-    // A rival still makes a restore from this target ambiguous, and one that was superseded has left notices.
-    const left = state.archive ?? former.at(-1);
-    const { rivals, supersedes } = left?.marker === begun.marker ? left.branch : begun.branch;
-    const archive = { ...begun, branch: { ...begun.branch, rivals, supersedes } };
-    return { ...state, archive, former: former.filter(({ marker }) => marker === archive.marker) };
+    const archive = newArchive(command.identity, command.epoch, command.history);
+    return { ...state, archive, former: former.filter(({ id }) => archive.follows.includes(id)) };
   }
   if (state.archive === null) return refused(NOT_BEGUN);
   const archive = "epoch" in command
@@ -129,14 +113,18 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
   return isRefusal(archive) ? archive : { ...state, archive };
 }
 
+function closed(archive: WalArchive, closedBy: WalArchive["closedBy"]): WalArchive {
+  return { ...withoutBackupJob(archive), epoch: 0, closedBy };
+}
+
 function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistory): WalArchive {
-  const position = { timeline: 0, lsn: identity.firstLsn, atMs: 0 };
+  const position = { timeline: 0, folder: "", lsn: identity.firstLsn, atMs: 0 };
   return {
     ...identity,
     epoch,
     history,
-    branch: newBranch(firstBranchId(identity.id)),
     claim: { number: 1, nonce: identity.id },
+    expiredClaims: 0,
     closedBy: null,
     position,
     trouble: null,
@@ -166,16 +154,14 @@ function applyPrimaryChange(
       return { ...archive, claim: change.claim };
     case "claim_lost":
       if (change.number !== archive.claim.number) return refused("The claim is outdated");
-      return { ...archive, epoch: 0, closedBy: "lost_claim" };
+      return closed(archive, "lost_claim");
+    case "claims_expired":
+      return { ...archive, expiredClaims: change.number };
     case "resume":
       if (archive.epoch === epoch) return archive;
-      return { ...withoutBackupJob(withOwnTimeline(onHistory(archive, change.history))), epoch };
-    case "heartbeat":
-      return change.archive === archive.id
-        ? { ...archive, branch: withHeartbeat(archive, change) }
-        : refused("The archive has ended");
+      return { ...withoutBackupJob(onHistory(archive, change.history)), epoch };
     case "advance":
-      return change.archive === archive.id && change.fromLsn === archive.position.lsn
+      return change.to.lsn >= archive.position.lsn
         ? { ...archive, position: change.to, trouble: null }
         : refused("The archive has moved on");
     case "gap":
@@ -201,20 +187,13 @@ function withoutBackupJob(archive: WalArchive): WalArchive {
   return failJob(archive, { ...job, state: "failed", text: "The primary has changed", endedAtMs: job.createdAtMs });
 }
 
-/** Marks the first timeline of a new branch. */
-function withOwnTimeline(archive: WalArchive): WalArchive {
-  const { id, history, branch } = archive;
-  if (branchIdOf(id, history) === branch.id) return archive;
-  return { ...archive, history: history.with(-1, { ...headOfHistory(history), branch: branch.id }) };
-}
-
 function withGap(archive: WalArchive, toLsn: number, why: string): WalArchive {
   const { position, gaps } = archive;
   if (toLsn <= position.lsn) return archive;
   const last = gaps.at(-1);
   return {
     ...archive,
-    // The next tail then begins with its segment, whose header a restore needs.
+    // The next object then begins with its segment, whose header a restore needs.
     position: { ...position, timeline: 0, lsn: toLsn },
     gaps: last && (last.toLsn === position.lsn || gaps.length >= MAX_GAPS)
       ? gaps.with(-1, { ...last, toLsn })
@@ -250,38 +229,6 @@ function onHistory(archive: WalArchive, given: WalHistory): WalArchive {
   };
 }
 
-/** The state of a node that was down is old, so the target says which backups there are. */
-function afterRecovery(stale: WalArchive | null, found: FoundArchive | null): WalArchive | null {
-  // That job may have made a backup since, whose objects would be removed if it failed now.
-  const known = stale && { ...stale, jobs: stale.jobs.filter(({ endedAtMs }) => endedAtMs !== null) };
-  if (!found?.stretches[0]) return known;
-  const { identity, history, stretches, listed } = found;
-  const own = known?.id === identity.id
-    ? known
-    : newArchive({ ...identity, firstLsn: found.stretches[0].startLsn }, 0, history);
-  if (headOfHistory(history).timeline < headOfHistory(own.history).timeline) return own;
-  const ended = [...own.garbage, ...own.jobs.map(({ id }) => id)];
-  const missed = found.backups.filter(({ id }) => !ended.includes(id))
-    .map((one) => one.endLsn <= timelineEndLsn(history, one.timeline) ? one : { ...one, isAbandoned: true as const });
-  if (own === known && missed.length === 0) return own;
-  let archive = onHistory(own, history);
-  // A hole after the last backup is left to the next primary, which may have that WAL.
-  const lastLsn = Math.max(archive.position.lsn, ...missed.map((one) => one.isAbandoned ? 0 : one.startLsn));
-  for (const { startLsn, endLsn, atMs } of stretches) {
-    if (startLsn > lastLsn || endLsn <= Math.max(startLsn, archive.position.lsn)) continue;
-    const position = {
-      timeline: history.findLast(({ beginLsn }) => beginLsn < endLsn)?.timeline ?? 0,
-      lsn: endLsn,
-      atMs,
-    };
-    archive = { ...withGap(archive, startLsn, "the target lacked that WAL at a recovery"), position };
-  }
-  const backups = [...archive.backups.filter(({ id }) => listed.includes(id)), ...missed].sort((a, b) =>
-    a.timeline - b.timeline || a.endLsn - b.endLsn
-  );
-  return { ...archive, backups: backups.filter((one) => backupChain(backups, one).length > 0) };
-}
-
 /** Applies a change of jobs and backups, or returns why it is refused. */
 function applyBackupChange(archive: WalArchive, change: BackupChange, entry: ArchiveEntry): WalArchive | Refusal {
   const { backups, garbage } = archive;
@@ -305,12 +252,6 @@ function applyBackupChange(archive: WalArchive, change: BackupChange, entry: Arc
       return findBackup(backups, change.id)
         ? withMarks(archive, [change.id], { isKept: change.isKept })
         : refused("It is deleted");
-    case "choose":
-      if (change.branch === archive.branch.id) return { ...archive, branch: { ...archive.branch, isChosen: true } };
-      return refused(
-        `This cluster is the branch ${archive.branch.id}. Run the command on the cluster that counts, ` +
-          "or found one from its branch with pgraft restore --branch",
-      );
     case "removed":
       return { ...archive, garbage: garbage.filter((id) => id !== change.id) };
   }

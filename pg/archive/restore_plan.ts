@@ -1,28 +1,18 @@
-import { forEachInParallel, formatLsn, type Lsn, messageOf } from "../../base/mod.ts";
-import {
-  type ArchivedBranch,
-  BranchConflict,
-  branchIdOf,
-  describeBranch,
-  headsOf,
-  historyOfBranch,
-  readBranches,
-  readHistories,
-  splitAtMs,
-} from "./branches.ts";
+import { forEachInParallel, formatLsn, type Lsn } from "../../base/mod.ts";
 import { backupChain, findBackup, hasGapWithin, soundBackups } from "./catalog.ts";
 import {
   ArchiveDamage,
   backupKeys,
+  damageOf,
   findLackedKey,
   historyKey,
-  listArchivedWal,
   listCatalog,
   listKeys,
-  nullIfDamaged,
+  newestHistory,
+  oldFormatError,
   readAnyCopy,
+  readHistories,
   readJsonObject,
-  type WalObject,
 } from "./keys.ts";
 import {
   type AbandonedTimeline,
@@ -36,7 +26,8 @@ import {
   type WalArchive,
   type WalHistory,
 } from "./types.ts";
-import { type ArchivedWal, openArchivedWal, type WalStretch } from "./wal.ts";
+import { type ArchivedWal, archivedWalOf, type ListedWal, type WalStretch } from "./wal.ts";
+import { listArchivedWal } from "./wal_index.ts";
 import { createWalScanner } from "./wal_records.ts";
 
 const MAX_READS = 8;
@@ -59,21 +50,13 @@ export interface TimedAbandonedTimeline extends AbandonedTimeline {
 }
 
 /** What an archive holds. It is read from the target alone. */
-export interface ArchiveContent {
+export interface ArchiveContent extends ListedWal {
   readonly store: ObjectStore;
   readonly identity: StoredIdentity;
   /** Oldest first. */
   readonly backups: readonly BaseBackup[];
-  /** All, oldest first. */
-  readonly branches: readonly ArchivedBranch[];
-  /** The one that is followed. */
-  readonly branch: ArchivedBranch;
-  /** The branches that count, if there are several and none was asked for; else empty. */
-  readonly rivals: readonly ArchivedBranch[];
-  /** On the newest history of that branch. */
+  /** On the newest history. */
   readonly wal: ArchivedWal;
-  /** By timeline. */
-  readonly histories: ReadonlyMap<number, WalHistory>;
   /** The WAL that is not on that history, oldest first. */
   readonly abandoned: readonly TimedAbandonedTimeline[];
   /** The backups that are not trusted, can't be read or lack an object, oldest first. */
@@ -94,32 +77,17 @@ export interface RestorePlan {
   readonly mayEndEarly?: boolean;
 }
 
-/** Throws unless the backup has all its objects. */
-export async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
-  const { entries, folder } = backupKeys(id);
-  const entry = await readAnyCopy(entries, (key) => readJsonObject<CatalogEntry>(store, key));
-  const lacked = findLackedKey(entry, new Set(await listKeys(store, folder)));
-  if (lacked === null) return entry;
-  throw new ArchiveDamage(`Backup ${id} can't be used: the object ${entry.identity.id}/${lacked} is missing`);
+async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
+  const entry = await readAnyCopy(backupKeys(id).entries, (key) => readJsonObject<CatalogEntry>(store, key));
+  // The repository's marker has the format too, but a restore works without it.
+  if (entry.walFolder === undefined) throw oldFormatError(`Archive ${entry.identity.id}`);
+  return entry;
 }
 
-/** False for the timelines of other branches, and for those that a parent has begun after this branch had left it. */
-function isInLineage(archive: string, newest: WalHistory, history: WalHistory): boolean {
-  const then = newest.filter(({ timeline }) => timeline <= (history.at(-1)?.timeline ?? 0));
-  return branchIdOf(archive, history) === branchIdOf(archive, then);
-}
-
-function findAbandoned(
-  archive: string,
-  objects: readonly WalObject[],
-  histories: ArchiveContent["histories"],
-  newest: WalHistory,
-): TimedAbandonedTimeline[] {
-  const isOwn = (history: WalHistory): boolean => isInLineage(archive, newest, history);
-  const heads = [...histories.values()].filter(isOwn).map(headOfHistory).sort((a, b) => a.timeline - b.timeline);
-  return [...Map.groupBy(objects, ({ timeline }) => timeline)].flatMap(([timeline, own]) => {
+function findAbandoned({ ranges, histories }: ListedWal, newest: WalHistory): TimedAbandonedTimeline[] {
+  const heads = [...histories.values()].map(headOfHistory).sort((a, b) => a.timeline - b.timeline);
+  return [...Map.groupBy(ranges, ({ timeline }) => timeline)].flatMap(([timeline, own]) => {
     const history = histories.get(timeline) ?? null;
-    if (history && !isOwn(history)) return [];
     const { endLsn, atMs } = own.reduce((last, one) => one.endLsn > last.endLsn ? one : last);
     const forkLsn = history ? sharedWalEnd(history, newest) : 0;
     const fromMs = heads.findLast((one) => one.timeline <= timeline)?.beganAtMs ?? 0;
@@ -128,64 +96,57 @@ function findAbandoned(
   }).sort((a, b) => a.timeline - b.timeline);
 }
 
+/** The newest backup that ends before a target. Unless the archive is damaged, a restore usually starts from it. */
+export function newestBackupBefore(backups: readonly BaseBackup[], target: RestoreTarget): BaseBackup | null {
+  if (target.kind === "name") return findBackup(backups, target.name);
+  return backups.findLast(({ endedAtMs, endLsn }) =>
+    target.kind === "time" ? endedAtMs <= target.atMs : target.kind === "latest" || endLsn <= target.lsn
+  ) ?? null;
+}
+
 /**
- * Reads an archive, on the history of a branch's last primary. Returns null if it has no backup.
+ * Reads an archive, on the history of its last primary. Returns null if it has no backup.
  *
- * @param wanted The branch's ID; by default the oldest that counts. One that the archive lacks gives null too.
+ * @param select Limits the listings to one backup's chain and the WAL after it. If it returns null, no backup is listed.
  */
 export async function readArchiveContent(
   store: ObjectStore,
-  wanted: string | null = null,
+  select?: (backups: readonly BaseBackup[]) => BaseBackup | null,
 ): Promise<ArchiveContent | null> {
-  const backups: CatalogEntry[] = [];
+  const entries: CatalogEntry[] = [];
   const ids = await listCatalog(store);
   const refused: { id: string; why: string }[] = [];
   // One damaged backup must not hide the others.
-  await forEachInParallel(ids, MAX_READS, (id) =>
-    readCatalogEntry(store, id).then(
-      (one) => backups.push(one),
-      (error) => nullIfDamaged(error) ?? refused.push({ id, why: messageOf(error) }),
-    ));
-  refused.sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
-  const [{ identity } = { identity: null }] = backups.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
-  if (identity === null && refused.length > 0) throw new ArchiveDamage(refused.at(-1)?.why);
-  if (identity === null) return null;
-  // In this order, WAL of a running cluster's new timeline is not seen without its history.
-  const objects = await listArchivedWal(store);
-  const histories = await readHistories(store, backups.map(({ history }) => history));
-  const all = [...histories.values()];
-  const branches = await readBranches(store, identity.id, all);
-  const heads = headsOf(branches);
-  const historyOf = (one: ArchivedBranch): WalHistory | null => historyOfBranch(identity.id, branches, all, one);
-  const branch = wanted === null ? [...heads, ...branches].find(historyOf) : branches.find(({ id }) => id === wanted);
-  if (!branch) return null;
-  const history = historyOf(branch);
-  if (!history) throw new Error(`The branch ${branch.id} has put nothing into the archive ${identity.id}`);
-  const wal = await openArchivedWal(store, history, identity.segmentBytes);
-  const rivals = wanted === null && (heads.length > 1 || !heads.includes(branch))
-    ? [...new Set([branch, ...heads])]
-    : [];
-  const reached = objects.filter(({ timeline }) => timeline <= (branch.timeline ?? Infinity));
-  const abandoned = findAbandoned(identity.id, reached, histories, history);
-  // A name must not lead to another cluster's backup, nor to one that a living parent has made since.
-  const own = backups.filter((one) => {
-    const maker = branchIdOf(identity.id, one.history);
-    return isInLineage(identity.id, history, one.history) &&
-      (maker === branch.id || maker in branch.supersedes || one.endLsn <= timelineEndLsn(history, one.timeline));
+  await forEachInParallel(ids, MAX_READS, async (id) => {
+    const entry = await readCatalogEntry(store, id).catch(damageOf);
+    if (entry instanceof ArchiveDamage) refused.push({ id, why: entry.message });
+    else entries.push(entry);
   });
-  return { store, identity, backups: own, refused, branches, branch, rivals, wal, histories, abandoned };
+  entries.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
+  const identity = entries[0]?.identity;
+  const selected = select?.(entries);
+  const chain = selected ? backupChain(entries, selected) : [];
+  await forEachInParallel(select ? chain : entries, MAX_READS, async (backup) => {
+    const { id } = backup;
+    const key = findLackedKey(backup, new Set(await listKeys(store, backupKeys(id).folder)));
+    if (key) refused.push({ id, why: `Backup ${id} can't be used: the object ${identity?.id}/${key} is missing` });
+  });
+  refused.sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
+  const backups = entries.filter(({ id }) => !refused.some((one) => one.id === id));
+  if (backups.length === 0 && refused.length > 0) throw new ArchiveDamage(refused.at(-1)?.why);
+  if (!identity) return null;
+  // In this order, WAL of a running cluster's new timeline is not seen without its history.
+  const ranges = await listArchivedWal(store, selected?.walFolder);
+  const listed = { ranges, histories: await readHistories(store, backups.map(({ history }) => history)) };
+  const wal = archivedWalOf(store, listed, newestHistory(listed.histories), identity.segmentBytes);
+  return { ...listed, store, identity, backups, refused, wal, abandoned: findAbandoned(listed, wal.history) };
 }
 
 /** The same archive on the history of another timeline; null if that is not known. */
-export async function contentOnTimeline(content: ArchiveContent, timeline: number): Promise<ArchiveContent | null> {
+export function contentOnTimeline(content: ArchiveContent, timeline: number): ArchiveContent | null {
   const history = content.histories.get(timeline);
   if (!history) return null;
-  return {
-    ...content,
-    abandoned: [],
-    rivals: [],
-    wal: await openArchivedWal(content.store, history, content.wal.segmentBytes),
-  };
+  return { ...content, abandoned: [], wal: archivedWalOf(content.store, content, history, content.wal.segmentBytes) };
 }
 
 /** One plan for each backup that can be restored, oldest first. */
@@ -207,34 +168,24 @@ function reachesStop({ backup, stretch, stop }: RestorePlan): boolean {
   return stop.kind === "latest" || backup.endLsn <= stop.lsn && stop.lsn <= stretch.endLsn;
 }
 
-/** Whether only one branch can mean a target. Among rivals that is only a time before they split. */
-function isUnambiguous({ branches, rivals }: ArchiveContent, target: RestoreTarget): boolean {
-  return rivals.length === 0 || target.kind === "time" && target.atMs < splitAtMs(branches, rivals);
-}
-
-/**
- * Chooses the newest backup from which the target can be reached; null if there is none.
- *
- * @throws {BranchConflict} If two branches could answer.
- */
+/** Chooses the newest backup from which the target can be reached; null if there is none. */
 export async function planRestore(content: ArchiveContent, target: RestoreTarget): Promise<RestorePlan | null> {
-  if (!isUnambiguous(content, target)) throw new BranchConflict(content.identity.id, content.rivals);
-  if (target.kind === "time") return await planTime(content, target);
+  if (target.kind === "time") return planTime(content, target);
   if (target.kind !== "name") return plansOf(content, target).findLast(reachesStop) ?? null;
   const named = findBackup(content.backups, target.name);
   if (!named) return await planRestorePoint(content, target.name);
-  const own = await contentOnTimeline(content, named.timeline);
+  const own = contentOnTimeline(content, named.timeline);
   return own && (plansOf(own, { kind: "lsn", lsn: named.endLsn }).find(({ backup }) => backup === named) ?? null);
 }
 
 /** A time means the timeline that was the primary's at that time, even if a failover has abandoned it since. */
-async function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "time" }): Promise<RestorePlan | null> {
+function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "time" }): RestorePlan | null {
   const newest = headOfHistory(content.wal.history).timeline;
   const left = content.abandoned.findLast(({ timeline, fromMs, untilMs }) =>
     timeline < newest && fromMs <= stop.atMs && stop.atMs < untilMs
   );
   if (!left) return plansOf(content, stop).findLast(reachesStop) ?? null;
-  const own = await contentOnTimeline(content, left.timeline);
+  const own = contentOnTimeline(content, left.timeline);
   if (own === null) {
     throw new ArchiveDamage(
       `Timeline ${left.timeline} may have been the primary's at that time, but its history is lost. Put the object ` +
@@ -250,12 +201,9 @@ async function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "t
 
 /** Says what the archive has, or had, beyond the end of a plan for its latest state; null if nothing is known. */
 export function whyShort(
-  { wal, abandoned, identity, backups, branch }: ArchiveContent,
+  { wal, abandoned, identity, backups }: ArchiveContent,
   { stretch }: RestorePlan,
 ): string | null {
-  if (branch.id !== branchIdOf(identity.id, wal.history) && branch.heartbeat.number > 0) {
-    return `A cluster has gone on as ${describeBranch(branch)}, but has archived nothing yet`;
-  }
   const unplaced = abandoned.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
   if (unplaced) {
     return `The archive has WAL of timeline ${unplaced.timeline} up to ${new Date(unplaced.atMs).toISOString()}, ` +
@@ -271,10 +219,7 @@ export function whyShort(
     endLsn > stretch.endLsn && endLsn <= timelineEndLsn(wal.history, timeline)
   );
   if (later) return `${lacks} on, although backup ${later.id} had it up to ${new Date(later.endedAtMs).toISOString()}`;
-  const { timeline, beginLsn } = headOfHistory(wal.history);
-  return beginLsn > stretch.endLsn
-    ? `${lacks} on, although timeline ${timeline} begins at ${formatLsn(beginLsn)}`
-    : null;
+  return null;
 }
 
 /**
@@ -328,12 +273,6 @@ export function describeRestorable(content: ArchiveContent): string[] {
       const what = stretch.atMs < backup.endedAtMs ? `backup ${backup.id}` : times.join(" to ");
       return `${what} (${formatLsn(backup.endLsn)} to ${formatLsn(stretch.endLsn)})`;
     }),
-    ...content.branches.length > 1
-      ? content.branches.map((one) => {
-        const state = one === content.branch ? "the times above are its own" : "--branch chooses it";
-        return `${describeBranch(one)}: ${state}${content.rivals.includes(one) ? ", and it has a rival" : ""}`;
-      })
-      : [],
     ...content.abandoned.map((left) =>
       left.history ? describeAbandoned(left) : `timeline ${left.timeline} has WAL, but its history is lost`
     ),

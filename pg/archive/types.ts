@@ -13,6 +13,8 @@ export interface BaseBackup {
   readonly timeline: number;
   readonly startLsn: Lsn;
   readonly endLsn: Lsn;
+  /** The folder in which its WAL starts, or an earlier one. */
+  readonly walFolder: string;
   readonly startedAtMs: number;
   readonly endedAtMs: number;
   readonly databaseBytes: number;
@@ -30,8 +32,6 @@ export interface BaseBackup {
   readonly badPage: string | null;
   /** An operator keeps it for good. */
   readonly isKept?: boolean;
-  /** It was kept from the start. This never changes, so the target has it for a recovery. */
-  readonly isMadeToKeep?: true;
   /** It has passed a test. */
   readonly isTested?: boolean;
   /** Why a test could not restore it. */
@@ -120,8 +120,8 @@ export interface ArchiveIdentity {
   readonly major: number;
   /** The IDs of the archives that its cluster has left at major upgrades and their rollbacks. */
   readonly follows: readonly string[];
-  /** The archive that its cluster has just left, and its branch there. A copy has the bootstrap of its original. */
-  readonly origin?: { readonly archive: string; readonly branch: string };
+  /** The archive that its cluster has left for it; null for a cluster's first. */
+  readonly origin: Pick<WalArchive, "id" | "closedBy"> | null;
   readonly segmentBytes: number;
   readonly firstLsn: Lsn;
   /** Of its cluster. A restore bootstraps a new one. */
@@ -136,54 +136,11 @@ export type StoredIdentity = Omit<ArchiveIdentity, "firstLsn">;
 export interface ArchivedPosition {
   /** The timeline of the last upload; 0 at first, and after a gap. */
   readonly timeline: number;
+  /** The folder of the last upload; empty at first. */
+  readonly folder: string;
   readonly lsn: Lsn;
   /** Every commit that was acknowledged before this time is before `lsn`. By the primary's clock. */
   readonly atMs: number;
-}
-
-/** A branch's sign of life in its archive. Each is committed before it is written. */
-export interface Heartbeat {
-  readonly branch: string;
-  readonly number: number;
-  /** Tells apart two copies of one cluster that have reached the same number. */
-  readonly nonce: string;
-  readonly atMs: number;
-}
-
-/** One history of grants, with its abandoned timelines: all that one cluster puts into an archive (R50). */
-export interface Branch {
-  readonly id: string;
-  /** The branch that it has left, and when; null and 0 for an archive's first. */
-  readonly parent: string | null;
-  readonly beganAtMs: number;
-  /** The last that was committed. */
-  readonly heartbeat: Heartbeat;
-  /** By branch ID, the number of the heartbeat up to which this branch counts in its place. */
-  readonly supersedes: Readonly<Record<string, number>>;
-  /** The newest heartbeat of each other branch that counts too. */
-  readonly rivals: readonly Heartbeat[];
-  /** While a new branch waits for the archive to be still: what was last seen of the others. */
-  readonly waiting: { readonly activity: string | null } | null;
-  /** It may have gone on in its parent's timeline, so it needs an archive of its own. */
-  readonly isCopy?: true;
-  /** An operator has chosen it. Its next heartbeat supersedes all rivals. */
-  readonly isChosen?: true;
-}
-
-/** What a primary has found in the archive, and its next heartbeat. */
-export interface BranchChange extends Pick<Heartbeat, "nonce" | "atMs"> {
-  readonly type: "heartbeat";
-  readonly archive: string;
-  /** The newest of each branch. */
-  readonly found: readonly Heartbeat[];
-  /** Null unless the branch waits. */
-  readonly activity: string | null;
-  readonly isQuiet: boolean;
-}
-
-/** The branch that `pgraft recover` continues, as the target shows it. */
-export interface FoundBranch extends Pick<Branch, "heartbeat" | "supersedes"> {
-  readonly activity: string;
 }
 
 /** One link in the chain that proves ownership of an archive (R50). It is committed before it is written. */
@@ -198,9 +155,10 @@ export interface WalArchive extends ArchiveIdentity {
   /** The epoch whose history the position is on. Only its primary may change the archive; 0 once that is closed. */
   readonly epoch: number;
   readonly history: WalHistory;
-  readonly branch: Branch;
   /** The last committed claim. All earlier ones were written. */
   readonly claim: Claim;
+  /** The claims up to this number have been deleted. */
+  readonly expiredClaims: number;
   /** Why the cluster must start another archive. It changes nothing more in this one. */
   readonly closedBy: "recovery" | "lost_claim" | null;
   readonly position: ArchivedPosition;
@@ -231,6 +189,7 @@ export interface FormerArchive extends WalArchive {
 
 /** When backups are made, and how long they stay. An interval of 0 means never. */
 export interface BackupPolicy {
+  readonly uploadIntervalMs: number;
   readonly intervalMs: number;
   /** The intervals are counted from this time after midnight, UTC. */
   readonly startTimeMs: number;
@@ -294,15 +253,16 @@ export type PrimaryArchiveChange =
   | { readonly type: "expire"; readonly archive: string }
   | { readonly type: "forget"; readonly archive: string }
   | { readonly type: "command"; readonly progress: CommandProgress | null }
-  | BranchChange
+  | { readonly type: "claims_expired"; readonly archive: string; readonly number: number }
   | { readonly type: "claim"; readonly archive: string; readonly claim: Claim }
   | { readonly type: "claim_lost"; readonly archive: string; readonly number: number }
   | { readonly type: "resume"; readonly history: WalHistory }
-  | { readonly type: "advance"; readonly archive: string; readonly fromLsn: Lsn; readonly to: ArchivedPosition }
-  | { readonly type: "gap"; readonly toLsn: Lsn; readonly why: string }
+  | { readonly type: "advance"; readonly archive: string; readonly to: ArchivedPosition }
+  | { readonly type: "gap"; readonly archive: string; readonly toLsn: Lsn; readonly why: string }
   | { readonly type: "trouble"; readonly why: string }
   | {
     readonly type: "audit";
+    readonly archive: string;
     readonly atMs: number;
     readonly missing: readonly Defect[];
     readonly mended: readonly WalSpan[];
@@ -346,26 +306,12 @@ export type BackupChange =
   /** Lets the WAL after these backups expire. */
   | { readonly type: "trim"; readonly ids: readonly string[] }
   | { readonly type: "keep"; readonly id: string; readonly isKept: boolean }
-  | { readonly type: "choose"; readonly branch: string }
   | { readonly type: "removed"; readonly id: string };
-
-/** What `pgraft recover` has read in the target. */
-export interface FoundArchive {
-  readonly identity: StoredIdentity;
-  readonly history: WalHistory;
-  /** The WAL without holes, each from the start of a segment. */
-  readonly stretches: readonly { readonly startLsn: Lsn; readonly endLsn: Lsn; readonly atMs: number }[];
-  readonly branch: FoundBranch | null;
-  /** The IDs in the catalog. */
-  readonly listed: readonly string[];
-  /** Those of them that the survivor does not know, and that are whole. */
-  readonly backups: readonly BaseBackup[];
-}
 
 /** A change of {@linkcode ArchiveState}. */
 export type ArchiveCommand =
   | { readonly type: "target"; readonly member: number; readonly report: TargetReport | null }
-  | { readonly type: "recover"; readonly found: FoundArchive | null; readonly branch: string; readonly atMs: number }
+  | { readonly type: "recover" }
   | (PrimaryArchiveChange & { readonly epoch: number })
   | BackupChange
   | KeyChange;
@@ -397,29 +343,26 @@ export type WalHistory = readonly {
   readonly timeline: number;
   readonly beginLsn: Lsn;
   readonly beganAtMs?: number;
-  /** The ID of the branch that begins with it, unless that is the archive's first. */
-  readonly branch?: string;
 }[];
 
 /** Parses PostgreSQL's history file of a timeline. */
 export function parseWalHistory(timeline: number, text: string): WalHistory {
-  const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)(?:\tpgraft(?: (\d+))?(?: branch (\w+))?)?/gm)];
+  const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)(?:\tpgraft (\d+))?/gm)];
   return [...lines.map(([, number]) => Number(number)), timeline].map((one, at) => {
-    const [, , lsn = "", time, branch] = lines[at - 1] ?? [];
+    const [, , lsn = "", time] = lines[at - 1] ?? [];
     return {
       timeline: one,
       beginLsn: parseLsn(lsn) ?? 0,
       ...time && { beganAtMs: Number(time) },
-      ...branch && { branch },
     };
   });
 }
 
 /** Writes a history file. PostgreSQL ignores the third column. */
 export function formatWalHistory(history: WalHistory): string {
-  return history.slice(1).map(({ beginLsn, beganAtMs, branch }, at) => {
-    const note = ["pgraft", ...beganAtMs === undefined ? [] : [beganAtMs], ...branch ? ["branch", branch] : []];
-    return `${history[at]?.timeline}\t${formatLsn(beginLsn)}\t${note.join(" ")}\n`;
+  return history.slice(1).map(({ beginLsn, beganAtMs }, at) => {
+    const note = beganAtMs === undefined ? "pgraft" : `pgraft ${beganAtMs}`;
+    return `${history[at]?.timeline}\t${formatLsn(beginLsn)}\t${note}\n`;
   }).join("");
 }
 

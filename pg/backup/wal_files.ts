@@ -4,7 +4,6 @@ import {
   type ArchiveContent,
   ArchiveDamage,
   type ArchivedWal,
-  BranchConflict,
   contentOnTimeline,
   formatWalHistory,
   headOfHistory,
@@ -34,11 +33,11 @@ function historyFileOf(content: ArchiveContent, timeline: number): Uint8Array | 
 }
 
 /** The WAL of the newest history if that has a file of this name, because only there all later WAL is seen. */
-async function walOfFile(content: ArchiveContent, timeline: number, segment: number): Promise<ArchivedWal | null> {
+function walOfFile(content: ArchiveContent, timeline: number, segment: number): ArchivedWal | null {
   const hasFile = ({ history, segmentBytes }: ArchivedWal): boolean =>
     timelineOfSegment(history, segment, segmentBytes) === timeline;
   if (hasFile(content.wal)) return content.wal;
-  const own = await contentOnTimeline(content, timeline);
+  const own = contentOnTimeline(content, timeline);
   return own && hasFile(own.wal) ? own.wal : null;
 }
 
@@ -49,7 +48,7 @@ function knownEndLsn({ backups }: ArchiveContent, { history, stretches }: Archiv
 }
 
 async function readSegmentFile(content: ArchiveContent, timeline: number, segment: number): Promise<Uint8Array | null> {
-  const wal = await walOfFile(content, timeline, segment);
+  const wal = walOfFile(content, timeline, segment);
   if (wal === null) {
     requireHistories(content, timeline);
     return null;
@@ -75,7 +74,6 @@ async function readSegmentFile(content: ArchiveContent, timeline: number, segmen
  * @returns Null only if a recovery may end for want of this file.
  */
 export async function readStockWalFile(content: ArchiveContent, name: string): Promise<Uint8Array | null> {
-  if (content.rivals.length > 0) throw new BranchConflict(content.identity.id, content.rivals);
   const timeline = parseInt(name.slice(0, 8), 16);
   return name.endsWith(".history")
     ? historyFileOf(content, timeline)

@@ -14,10 +14,8 @@ export interface ArchiveReach {
   readonly stretches: readonly { readonly startLsn: Lsn; readonly endLsn: Lsn; readonly atMs: number }[];
   /** The highest timeline of that history, or of WAL that no history places. */
   readonly timeline: Timeline;
-  /** The highest of all branches, if that is higher. */
-  readonly highestTimeline?: Timeline;
-  /** What else the operator must know of the archive. */
-  readonly warning?: string;
+  /** The ID of a later archive that the cluster, or a copy of it, has started. */
+  readonly successor: string | null;
 }
 
 /** A primary that came after the archive's last has left that history here. What lies beyond was given up then. */
@@ -41,9 +39,10 @@ function hasOtherTimeline(state: ClusterState, history: ArchivedTimelines): bool
 
 function compare(
   state: ClusterState,
-  { history: whole, stretches, timeline }: ArchiveReach,
+  { history: whole, stretches, timeline, successor }: ArchiveReach,
   survivors: readonly MemberPosition[],
 ): ArchiveComparison {
+  if (successor !== null) return { kind: "successor", archive: successor };
   if (timeline > (whole.at(-1)?.timeline ?? 0)) return { kind: "history_lost", timeline };
   const limitLsn = forkOfLaterPrimary(state, whole);
   const last = stretches.findLast(({ startLsn }) => startLsn < limitLsn);
@@ -81,8 +80,8 @@ export function findInArchive(
       isAhead: false,
     };
   }
-  const { warning, highestTimeline: timeline = read.value.timeline } = read.value;
+  const { timeline } = read.value;
   const comparison = compare(state, read.value, survivors);
   const isAhead = comparison.kind !== "empty" && comparison.kind !== "held";
-  return { comparison, outcome: isAhead ? outcomeOfLoss : "passed", warning, timeline, isAhead };
+  return { comparison, outcome: isAhead ? outcomeOfLoss : "passed", timeline, isAhead };
 }

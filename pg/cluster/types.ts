@@ -331,6 +331,7 @@ export interface Damage extends MemberPosition {
 export type ArchiveComparison =
   | { readonly kind: "empty" }
   | { readonly kind: "unreadable"; readonly text: string }
+  | { readonly kind: "successor"; readonly archive: string }
   | { readonly kind: "history_lost"; readonly timeline: Timeline }
   | { readonly endLsn: Lsn; readonly atMs: number }
     & (
@@ -379,7 +380,6 @@ export type AttemptKind =
 export interface ArchiveFinding {
   readonly comparison: ArchiveComparison;
   readonly outcome: "passed" | "skipped" | "refused";
-  readonly warning?: string | undefined;
   /** Its highest timeline; 0 if it could not be read. */
   readonly timeline: Timeline;
   /** Whether it is known to have WAL that no reachable member has. */

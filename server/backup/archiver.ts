@@ -1,24 +1,20 @@
-import { formatByteSize, formatLsn, type Lsn, messageOf, pathExists } from "../../base/mod.ts";
+import { formatByteSize, formatLsn, type Lsn, messageOf, Mutex, pathExists } from "../../base/mod.ts";
 import {
-  activeBackupJob,
   backlogStartLsn,
-  claimTimeline,
   compactTime,
-  createJsonObject,
   type FlushedWal,
   hasOnlyProbes,
   headOfHistory,
-  type Heartbeats,
-  IDENTITY_KEY,
-  nextWalObjects,
-  storedIdentityOf,
-  uploadWalObjects,
+  type Ownership,
+  type ReadWalRange,
+  tenureOf,
   type WalArchive,
   type WalHistory,
+  WalWriter,
 } from "../../pg/archive/mod.ts";
 import { grantOf } from "../../pg/cluster/mod.ts";
 import { segmentOf } from "../../pg/instance/mod.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { moveSlot, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 import { archivingMembers, type BackupMember, generateBackupKey, randomId, type ServingCopy } from "./member.ts";
 import type { TargetCheck } from "./target_check.ts";
@@ -29,6 +25,8 @@ const MISSING_WAIT_MS = { someAway: 300_000, allServing: 20_000 };
 const MAX_SEGMENT_BYTES = 64 * 1024 ** 2;
 /** More WAL in one round is not searched for anything but probes. */
 const MAX_PROBE_BYTES = 64 * 1024;
+/** The uploader runs once a second, and timer jitter must not delay an upload by a whole tick. */
+const TICK_SLACK_MS = 500;
 const LOG = logger("backup");
 
 /** Adds the time of each timeline's grant, by which a restore finds the timeline of a past second. */
@@ -57,31 +55,34 @@ async function beginArchive(
   const id = `${compactTime(beganAtMs)}-${randomId()}`;
   const cluster = member.node.clusterName;
   const left = member.state().archive ?? member.state().former.at(-1);
+  // Another cluster may still need the archives that this one has inherited.
+  const followed = left?.closedBy ? [] : member.state().former.filter((one) => one.marker === marker);
   const identity = {
-    ...left && { origin: { archive: left.id, branch: left.branch.id } },
+    origin: left ? { id: left.id, closedBy: left.closedBy } : null,
     id,
     cluster,
     target,
     marker,
     systemId,
     major: member.local.binaries.major,
-    follows: member.state().former.map(({ id }) => id),
+    follows: followed.map(({ id }) => id),
     segmentBytes,
     bootstrappedAtMs: member.ha.state().bootstrappedAtMs ?? 0,
     beganAtMs,
     firstLsn: lsn - lsn % segmentBytes,
   };
   await member.propose({ type: "begin", epoch, history: timedHistory(member, copy), identity });
+  if (left?.closedBy === "lost_claim") LOG.warning("Another cluster has claimed the archive", { archive: left.id });
   LOG.info("A new archive has begun", { target, archive: id });
 }
 
 async function declareGap(
   member: BackupMember,
-  { epoch, position }: WalArchive,
+  { id, epoch, position }: WalArchive,
   toLsn: Lsn,
   why: string,
 ): Promise<void> {
-  await member.propose({ type: "gap", epoch, toLsn, why });
+  await member.propose({ type: "gap", epoch, archive: id, toLsn, why });
   LOG.error("The archive has a gap", { from: formatLsn(position.lsn), to: formatLsn(toLsn), why });
 }
 
@@ -107,6 +108,7 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
   const own = member.readyTarget();
   if (own && own.marker !== archive?.marker) return await beginArchive(member, copy, own);
   if (!archive) return;
+  if (archive.closedBy !== null) return await beginArchive(member, copy, archive);
   if (archive.epoch !== epoch) {
     return await member.propose({ type: "resume", epoch, history: timedHistory(member, copy) });
   }
@@ -119,103 +121,138 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
   }
 }
 
-/** Uploads the primary's WAL. */
+/** What the primary remembers while it writes to one archive in one epoch. */
+interface Tenure {
+  readonly id: string;
+  readonly copy: ServingCopy;
+  readonly writer: WalWriter;
+  /** When the last upload of all flushed WAL began, by the monotonic clock. */
+  flushedAtMs: number;
+  /** From the end of that upload up to here, the WAL has only probes. Null if WAL has been uploaded since. */
+  idleLsn: Lsn | null;
+}
+
+/** Uploads the primary's WAL: complete segments at once, and the rest after `upload_interval`. */
 export class Archiver {
-  /** The archive and the epoch whose history is known to be in the target. */
-  #claimed = "";
-  /** The ID of the key of the last upload. */
-  #keyId: string | undefined;
+  readonly #uploading = new Mutex();
+  #tenure: Tenure | null = null;
+  #isCommitting = false;
   /** Since when a segment is missing, and since when all members have been there to be asked for it. */
   #missing: { sinceMs: number; allAskedMs: number } | null = null;
-  /** From the archive's position up to here, the WAL has only probes. */
-  #idle = { claim: "", lsn: 0 };
 
   constructor(
     private readonly member: BackupMember,
     private readonly targets: TargetCheck,
     private readonly backlog: WalBacklog,
-    private readonly heartbeats: Heartbeats,
+    private readonly ownership: Ownership,
   ) {}
 
-  /** Archives what is flushed now. */
   async run(copy: ServingCopy): Promise<void> {
     const { member } = this;
-    const { epoch } = copy;
-    if (member.state().archive?.epoch !== epoch) return;
+    const { archive } = member.state();
+    if (archive?.epoch !== copy.epoch) return;
+    if (this.#tenure?.id !== tenureOf(archive)) {
+      const writer = new WalWriter(archive);
+      this.#tenure = { id: tenureOf(archive), copy, writer, flushedAtMs: -Infinity, idleLsn: null };
+      this.#missing = null;
+    }
+    const tenure = this.#tenure;
     const flushed = { atMs: Date.now(), lsn: await member.walEnd(copy) };
-    // A site that is cut off sees from the growing archive that this primary is open (R48).
-    if (!member.isCutOff && await this.#skipProbes(copy, flushed)) return;
-    for (;;) {
-      const { archive } = member.state();
-      if (archive?.epoch !== epoch || archive.position.lsn >= flushed.lsn) return;
-      try {
-        await this.#uploadNext(copy, await this.heartbeats.requireWriter(archive), flushed);
-      } catch (error) {
-        const why = messageOf(error);
-        if (member.node.signal.aborted || member.node.stage === "removed" || why === archive.trouble) return;
-        await member.propose({ type: "trouble", epoch, why });
-        return LOG.error("WAL is not archived", { why });
-      }
+    try {
+      await this.#uploading.run(() => this.#uploadWhatIsDue(tenure, archive, flushed));
+    } catch (error) {
+      const why = messageOf(error);
+      if (member.node.signal.aborted || member.node.stage === "removed") return;
+      if (this.#archiveOf(tenure) === null || why === archive.trouble) return;
+      await member.propose({ type: "trouble", epoch: copy.epoch, why });
+      LOG.error("WAL is not archived", { why });
     }
   }
 
-  /** An idle database would cost a request each second. Its commits are all archived, so only the time moves on. */
-  async #skipProbes(copy: ServingCopy, { lsn: endLsn, atMs }: FlushedWal): Promise<boolean> {
-    const { archive, keys } = this.member.state();
-    if (!archive || !this.heartbeats.mayWrite(archive) || archive.branch.isCopy) return false;
-    const { id, epoch, position, segmentBytes, trouble } = archive;
-    const { timeline } = headOfHistory(archive.history);
-    const claim = `${id} ${epoch}`;
-    const startLsn = Math.max(position.lsn, this.#idle.claim === claim ? this.#idle.lsn : 0);
-    // A base backup waits for the WAL up to its end.
-    const isAwaited = (activeBackupJob(archive)?.task.kind ?? "test") !== "test";
-    const isSteady = this.#claimed === claim && position.timeline === timeline && keys.at(-1)?.id === this.#keyId;
-    const isSmall = endLsn - startLsn <= MAX_PROBE_BYTES &&
-      segmentOf(endLsn, segmentBytes) === segmentOf(position.lsn, segmentBytes);
-    if (isAwaited || trouble !== null || !isSteady || !isSmall || endLsn < startLsn) return false;
-    const bytes = await this.backlog.read(copy, { timeline, startLsn, endLsn });
-    if (!bytes || !hasOnlyProbes(bytes, startLsn)) return false;
-    this.#idle = { claim, lsn: endLsn };
-    await this.member.propose({
-      type: "advance",
-      epoch,
-      archive: id,
-      fromLsn: position.lsn,
-      to: { ...position, atMs },
-    });
-    return true;
+  /** Uploads all WAL of a primary that is running or has shut down cleanly. It needs no quorum. */
+  async flush(): Promise<void> {
+    const tenure = this.#tenure;
+    const archive = tenure && this.#archiveOf(tenure);
+    if (!archive) return;
+    const { copy } = tenure;
+    const atMs = Date.now();
+    const data = await this.member.local.instance.data.inspect();
+    const isShutDown = data.kind === "present" && data.controlState === "shut down" &&
+      data.systemId === copy.systemId && data.timeline === headOfHistory(copy.history).timeline;
+    if (!isShutDown && this.member.roleIn(copy.epoch) === null) return;
+    const lsn = isShutDown ? data.checkpointLsn : await this.member.walEnd(copy);
+    const readWal: ReadWalRange = (range) => this.backlog.readLocal(copy, range);
+    await this.#uploading.run(() => this.#upload(tenure, archive, { lsn, atMs }, readWal));
   }
 
-  async #uploadNext(copy: ServingCopy, archive: WalArchive, flushed: FlushedWal): Promise<void> {
-    const { member } = this;
-    const { id, epoch, position, segmentBytes } = archive;
+  #archiveOf({ id }: Tenure): WalArchive | null {
+    const { archive } = this.member.state();
+    return archive && tenureOf(archive) === id ? archive : null;
+  }
+
+  async #uploadWhatIsDue(tenure: Tenure, archive: WalArchive, flushed: FlushedWal): Promise<void> {
+    const { node, settings } = this.member;
+    const { copy, writer } = tenure;
+    const readWal: ReadWalRange = (range) => this.backlog.read(copy, range);
+    const nowMs = node.clock.nowMs();
+    if (nowMs - tenure.flushedAtMs < settings.uploadIntervalMs - TICK_SLACK_MS) {
+      const lsn = flushed.lsn - flushed.lsn % copy.segmentBytes;
+      return await this.#upload(tenure, archive, { lsn, atMs: writer.positionIn(archive).atMs }, readWal);
+    }
+    if (await this.#isIdle(tenure, archive, flushed.lsn)) await this.ownership.requireForUpload(archive);
+    else await this.#upload(tenure, archive, flushed, readWal);
+    writer.markIdleUntil(flushed.atMs);
+    tenure.flushedAtMs = nowMs;
+    tenure.idleLsn = flushed.lsn;
+    this.#commitPosition(tenure);
+  }
+
+  /** Probes alone are not worth a request. All commits are archived then, and only the archive's time advances. */
+  async #isIdle({ copy, idleLsn }: Tenure, { trouble, segmentBytes }: WalArchive, endLsn: Lsn): Promise<boolean> {
+    // A site that is cut off sees from the growing archive that this primary accepts writes (R48).
+    if (idleLsn === null || trouble !== null || this.member.isCutOff) return false;
+    const isSameSegment = segmentOf(endLsn, segmentBytes) === segmentOf(idleLsn, segmentBytes);
+    if (!isSameSegment || endLsn - idleLsn > MAX_PROBE_BYTES) return false;
+    const { timeline } = headOfHistory(copy.history);
+    const bytes = await this.backlog.read(copy, { timeline, startLsn: idleLsn, endLsn });
+    return bytes !== null && hasOnlyProbes(bytes, idleLsn);
+  }
+
+  async #upload(tenure: Tenure, archive: WalArchive, flushed: FlushedWal, readWal: ReadWalRange): Promise<void> {
+    const { writer, copy: { segmentBytes } } = tenure;
     if (segmentBytes > MAX_SEGMENT_BYTES) {
       throw new Error(
         `pgraft archives segments of up to ${formatByteSize(MAX_SEGMENT_BYTES)}: use archive_command instead`,
       );
     }
-    if (archive.branch.isCopy) return await beginArchive(member, copy, archive);
-    const target = await this.targets.require(archive);
-    const store = target.archive(id);
-    await target.confirm();
-    const claim = `${id} ${epoch}`;
-    if (this.#claimed !== claim) {
-      await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
-      if (!await claimTimeline(store, archive)) return await beginArchive(member, copy, archive);
-      this.#missing = null;
+    while (writer.positionIn(archive).lsn < flushed.lsn) {
+      tenure.idleLsn = null;
+      archive = await this.ownership.requireForUpload(archive);
+      const store = (await this.targets.require(archive)).archive(archive.id);
+      if (await writer.upload(store, archive, flushed, readWal)) {
+        this.#missing = null;
+        this.#commitPosition(tenure);
+      } else {
+        await this.#skipMissing(archive, (segmentOf(writer.positionIn(archive).lsn, segmentBytes) + 1) * segmentBytes);
+      }
     }
-    // The first tail with a key begins with its segment, so that the next backup needs nothing with the former key.
-    const keyId = member.state().keys.at(-1)?.id;
-    const timeline = keyId === this.#keyId ? position.timeline : 0;
-    const objects = nextWalObjects({ ...archive, position: { ...position, timeline } }, flushed);
-    const to = await uploadWalObjects(store, objects, (range) => this.backlog.read(copy, range));
-    await target.confirm();
-    this.#claimed = claim;
-    if (to === null) return await this.#skipMissing(archive, objects[0]?.endLsn ?? 0);
-    this.#missing = null;
-    this.#keyId = keyId;
-    await member.propose({ type: "advance", epoch, archive: id, fromLsn: position.lsn, to });
-    if (archive.trouble !== null) LOG.info("WAL is archived again");
+  }
+
+  /** Commits the writer's position in the background, so that no upload waits for a quorum. */
+  #commitPosition(tenure: Tenure): void {
+    const { member } = this;
+    const archive = this.#archiveOf(tenure);
+    if (!archive || this.#isCommitting || member.node.signal.aborted) return;
+    const to = tenure.writer.positionIn(archive);
+    this.#isCommitting = true;
+    member.node.background.spawn(async () => {
+      await member.propose({ type: "advance", epoch: archive.epoch, archive: archive.id, to }).then(
+        () => archive.trouble !== null && LOG.info("WAL is archived again"),
+        logAtDebug("The archive's position was not committed"),
+      );
+      this.#isCommitting = false;
+      if (tenure.writer.positionIn(archive) !== to) this.#commitPosition(tenure);
+    });
   }
 
   async #skipMissing(archive: WalArchive, toLsn: Lsn): Promise<void> {

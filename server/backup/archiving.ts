@@ -3,25 +3,22 @@ import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
   damageOf,
-  Heartbeats,
   NO_ARCHIVE,
-  type ObjectStore,
   openArchivedWal,
+  Ownership,
   type WalArchive,
   type WalHistory,
 } from "../../pg/archive/mod.ts";
 import { removeTemporaryCopy, segmentFileName } from "../../pg/backup/mod.ts";
 import { branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
 import { segmentOf, type WalFile } from "../../pg/instance/mod.ts";
-import { LOST_SITE } from "../members/lost_site.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { runOwnJob } from "./jobs.ts";
-import { archiveOfDatabase, type BackupMember, keepKeys, randomId, type Step } from "./member.ts";
+import { archiveOfDatabase, type BackupMember, keepKeys, type Step } from "./member.ts";
 import { offerOwnTarget, takeOffer } from "./offer.ts";
-import { writeRemovalNotices } from "./removal_notice.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import { temporaryDestinationOf } from "./scratch_directories.ts";
@@ -31,19 +28,14 @@ const LOG = logger("backup");
 /** How many segments one call reads, all at once. */
 const MAX_SEGMENTS = 4;
 
-function createHeartbeats(member: BackupMember, targets: TargetCheck): Heartbeats {
-  return new Heartbeats({
+function createOwnership(member: BackupMember, targets: TargetCheck): Ownership {
+  return new Ownership({
     nowMs: () => member.node.clock.nowMs(),
-    wallMs: Date.now,
-    randomId,
+    randomNonce: () => crypto.randomUUID(),
     archive: () => member.state().archive,
     propose: (command) => member.propose(command),
-    async withStore<T>(archive: WalArchive, run: (store: ObjectStore) => Promise<T>): Promise<T> {
-      const target = await targets.require(archive);
-      const result = await run(target.archive(archive.id));
-      await target.confirm();
-      return result;
-    },
+    openStore: async (archive) => (await targets.require(archive)).archive(archive.id),
+    confirmRepository: async (archive) => await (await targets.require(archive)).confirm(),
   });
 }
 
@@ -62,8 +54,7 @@ function readSegmentFiles(
 export class Archiving {
   /** Each runs in a loop of its own. */
   readonly steps: Readonly<Record<string, Step>>;
-  /** Whether the target has answered once that it has no notice of removal for this node. */
-  hasSoughtRemoval = false;
+  readonly archiver: Archiver;
   readonly #member: BackupMember;
   readonly #targets: TargetCheck;
   /** Listing an archive is slow, so a listing is used for as long as it has what is asked for. */
@@ -72,12 +63,11 @@ export class Archiving {
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
     const { ha, local, node: { config } } = this.#member = member;
     const targets = this.#targets = new TargetCheck(member);
-    const heartbeats = createHeartbeats(member, targets);
-    const archiver = new Archiver(member, targets, backlog, heartbeats);
-    const scheduler = new Scheduler(member, targets, backlog, heartbeats);
-    const recorder = new ClusterRecorder(member, targets, heartbeats);
+    const ownership = createOwnership(member, targets);
+    const archiver = this.archiver = new Archiver(member, targets, backlog, ownership);
+    const scheduler = new Scheduler(member, targets, backlog, ownership);
+    const recorder = new ClusterRecorder(member, targets, ownership);
     let keptKeys = NO_ARCHIVE.keys;
-    let announcedEpoch = 0;
     let isClean = false;
     let hasOffered = false;
     this.steps = {
@@ -91,22 +81,10 @@ export class Archiving {
         await takeOffer(ha);
         await targets.run();
       },
-      removal: () => this.#seekRemoval(),
-      // The target may have been away during the recovery.
-      notices: member.step("primary", async () => {
-        const [lost, { archive }] = [ha.node.state(LOST_SITE), member.state()];
-        if (!lost || !archive || lost.epoch === announcedEpoch) return;
-        await writeRemovalNotices(
-          (await targets.require(archive)).store,
-          lost.members,
-          archive.branch,
-        );
-        announcedEpoch = lost.epoch;
-      }),
       archive: member.step("primary", (copy) => manageArchive(member, copy)),
-      heartbeat: member.step("primary", async ({ epoch }) => {
+      claim: member.step("primary", async ({ epoch }) => {
         const { archive } = member.state();
-        if (archive?.epoch === epoch) await heartbeats.beatIfDue(archive);
+        if (archive?.epoch === epoch) await ownership.renewIfDue(archive);
       }),
       upload: member.step("primary", (copy) => archiver.run(copy)),
       cluster: member.step("primary", (copy) => recorder.run(copy)),
@@ -124,13 +102,6 @@ export class Archiving {
         await runOwnJob(member, targets, exportKeys);
       },
     };
-  }
-
-  async #seekRemoval(): Promise<void> {
-    const { archive } = this.#member.state();
-    if (!archive || !this.#member.isCutOff) return;
-    await this.#targets.require(archive);
-    this.hasSoughtRemoval = true;
   }
 
   async #openWal(archive: WalArchive, history: WalHistory): Promise<ArchivedWal> {

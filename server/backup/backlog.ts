@@ -164,7 +164,7 @@ export class WalBacklog {
   async read(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
     const { ha, node } = this.#member;
     const here = await this.#readHere(copy, range);
-    if (here || range.endLsn - range.startLsn < copy.segmentBytes) return here;
+    if (here || range.endLsn % copy.segmentBytes !== 0) return here;
     for (const id of archivingMembers(ha.state())) {
       if (id === node.id || ha.reports.isLost(id)) continue;
       const bytes = new Uint8Array(copy.segmentBytes);
@@ -177,7 +177,10 @@ export class WalBacklog {
       } catch {
         // That member does not have it.
       }
-      if (length === bytes.length && hasOwnWalPages(bytes, range.startLsn)) return bytes;
+      const segmentLsn = range.endLsn - copy.segmentBytes;
+      if (length === bytes.length && hasOwnWalPages(bytes, segmentLsn)) {
+        return bytes.subarray(range.startLsn - segmentLsn);
+      }
     }
     return null;
   }
@@ -194,11 +197,20 @@ export class WalBacklog {
     return segment < head && savedNameOf(copy, range) === name ? await this.#readHere(copy, range) : null;
   }
 
+  /** Reads WAL from this node's disk. The caller knows that the data directory has not been rewound. */
+  async readLocal(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
+    return await readRange(this.#member.walPath(walFileOf(copy, range)), copy, range) ??
+      await this.#readSaved(copy, range);
+  }
+
   async #readHere(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
-    const bytes = await readRange(this.#member.walPath(walFileOf(copy, range)), copy, range);
+    const bytes = await this.readLocal(copy, range);
     // A copy that does not serve may be in the middle of a rewind.
-    if (bytes && this.#member.roleIn(copy.epoch)) return bytes;
-    return await readRange(join(this.#directory, savedNameOf(copy, range)), copy, range);
+    return this.#member.roleIn(copy.epoch) ? bytes : await this.#readSaved(copy, range);
+  }
+
+  #readSaved(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
+    return readRange(join(this.#directory, savedNameOf(copy, range)), copy, range);
   }
 
   /** Removes the saved segments that are not wanted, and returns the others. */

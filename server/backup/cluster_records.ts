@@ -1,7 +1,6 @@
 /**
  * The configuration and the API tokens over time, in an archive's folder `cluster`. Each record is whole, and numbered,
- * so that a lost one is noticed. Nothing would show the loss of the newest, so each is stored twice. A new branch has
- * its ID in the names, and goes on from the records that its parent had then.
+ * so that a lost one is noticed. Nothing would show the loss of the newest, so each is stored twice.
  *
  * @module
  */
@@ -11,15 +10,12 @@ import {
   ArchiveDamage,
   createJsonObject,
   damageOf,
-  headOfHistory,
-  type Heartbeats,
-  isContested,
   isEncrypting,
   nullIfDamaged,
   type ObjectStore,
+  type Ownership,
   readAnyCopy,
   readJsonObject,
-  type WalHistory,
 } from "../../pg/archive/mod.ts";
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
 import { type NamedToken, TOKENS } from "../platform/http/tokens.ts";
@@ -58,32 +54,20 @@ export interface ClusterPast {
 interface ListedRecord {
   readonly number: number;
   readonly atMs: number;
-  /** Empty for the archive's first. */
-  readonly branch: string;
   /** The keys of the copies that are there. */
   readonly keys: readonly string[];
 }
 
-function keysOf({ number, atMs, branch }: Omit<ListedRecord, "keys">): string[] {
-  const stem = [String(number).padStart(NUMBER_DIGITS, "0"), atMs, ...branch ? [branch] : []].join("-");
-  return COPIES.map((copy) => `${FOLDER}/${stem}.${copy}`);
+function keysOf({ number, atMs }: Omit<ListedRecord, "keys">): string[] {
+  return COPIES.map((copy) => `${FOLDER}/${String(number).padStart(NUMBER_DIGITS, "0")}-${atMs}.${copy}`);
 }
 
-function branchesIn(history: WalHistory): string[] {
-  return ["", ...history.flatMap(({ branch }) => branch ?? [])];
-}
-
-/** The records that lead to a history's newest timeline. */
-async function listRecords(store: ObjectStore, history: WalHistory): Promise<ListedRecord[]> {
-  const names = (await store.list(FOLDER)).filter((name) => /^\d+-\d+(?:-\w+)?\.\w$/.test(name));
-  const all = [...Map.groupBy(names, (name) => name.slice(0, name.indexOf(".")))].map(([stem, copies]) => {
-    const [number, atMs, branch = ""] = stem.split("-");
-    return { number: Number(number), atMs: Number(atMs), branch, keys: copies.map((name) => `${FOLDER}/${name}`) };
+async function listRecords(store: ObjectStore): Promise<ListedRecord[]> {
+  const names = (await store.list(FOLDER)).filter((name) => /^\d+-\d+\.\w$/.test(name));
+  return [...Map.groupBy(names, (name) => name.slice(0, name.indexOf(".")))].map(([stem, copies]) => {
+    const [number, atMs] = stem.split("-");
+    return { number: Number(number), atMs: Number(atMs), keys: copies.map((name) => `${FOLDER}/${name}`) };
   });
-  return branchesIn(history).reduce<ListedRecord[]>((earlier, branch) => {
-    const own = all.filter((one) => one.branch === branch);
-    return [...earlier.filter(({ number }) => number < (own[0]?.number ?? Infinity)), ...own];
-  }, []);
 }
 
 /** Throws {@linkcode ArchiveDamage} if no copy can be trusted. */
@@ -135,16 +119,10 @@ function recordsAfter(
 export async function updateClusterRecords(
   store: ObjectStore,
   readState: () => Promise<RecordedState>,
-  { history, neededFromMs, nowMs }: {
-    readonly history: WalHistory;
-    readonly neededFromMs: number;
-    readonly nowMs: number;
-  },
+  { neededFromMs, nowMs }: { readonly neededFromMs: number; readonly nowMs: number },
 ): Promise<void> {
-  const listed = await listRecords(store, history);
-  const branch = branchesIn(history).at(-1) ?? "";
-  // A new branch begins with a record of its own, after which those of its parent no longer count for it.
-  const last = listed.at(-1)?.branch === branch ? await readIfSound(store, listed.at(-1)) : null;
+  const listed = await listRecords(store);
+  const last = await readIfSound(store, listed.at(-1));
   const state = await readState();
   const isNeeded = (at: number, all: readonly { atMs: number }[]): boolean =>
     (all[at + 1]?.atMs ?? Infinity) > neededFromMs;
@@ -156,7 +134,7 @@ export async function updateClusterRecords(
   for (const record of recordsAfter(last, { ...state, configs }, nowMs)) {
     // The times come from the clocks of several members.
     atMs = Math.max(atMs, last === null && listed.length > 0 ? nowMs : record.atMs);
-    for (const key of keysOf({ number: ++number, atMs, branch })) {
+    for (const key of keysOf({ number: ++number, atMs })) {
       await createJsonObject(store, key, { ...record, atMs });
     }
   }
@@ -173,8 +151,8 @@ export async function updateClusterRecords(
 }
 
 /** Reads what was in force at a time. */
-export async function readClusterPast(store: ObjectStore, history: WalHistory, atMs: number): Promise<ClusterPast> {
-  const listed = await listRecords(store, history);
+export async function readClusterPast(store: ObjectStore, atMs: number): Promise<ClusterPast> {
+  const listed = await listRecords(store);
   const newest = await readIfSound(store, listed.at(-1));
   const at = listed.findLastIndex((one) => one.atMs <= atMs);
   const [chosen, next] = [listed[at], listed[at + 1]];
@@ -199,25 +177,21 @@ export class ClusterRecorder {
   constructor(
     private readonly member: BackupMember,
     private readonly targets: TargetCheck,
-    private readonly heartbeats: Heartbeats,
+    private readonly ownership: Ownership,
   ) {}
 
   async run({ epoch }: ServingCopy): Promise<void> {
     const { ha, node } = this.member;
     const { archive, keys } = this.member.state();
-    if (archive?.epoch !== epoch || !this.heartbeats.mayWrite(archive) || archive.branch.isCopy) return;
-    const { history, position } = archive;
-    // Until it has claimed its timeline, a new branch may yet need another archive.
-    if (archive.branch.parent !== null && position.timeline !== headOfHistory(history).timeline) return;
+    if (archive?.epoch !== epoch) return;
     const { configs, encrypts } = this.#state();
     const inputs = [archive.id, epoch, keys.at(-1)?.id, configs, node.state(TOKENS), encrypts];
     if (node.clock.nowMs() < this.#dueMs && inputs.every((one, at) => one === this.#recorded[at])) return;
     const target = await this.targets.require(archive);
-    await target.confirm();
+    await this.ownership.requireForUpload(archive);
     const starts = archive.backups.map(({ startedAtMs }) => startedAtMs);
     await updateClusterRecords(target.archive(archive.id), () => ha.confirm().then(() => this.#state()), {
-      history,
-      neededFromMs: starts.length > 0 && !isContested(archive) ? Math.min(...starts) : archive.beganAtMs,
+      neededFromMs: starts.length > 0 ? Math.min(...starts) : archive.beganAtMs,
       nowMs: Date.now(),
     });
     await target.confirm();

@@ -42,7 +42,7 @@ async function surveyTarget(config: NodeConfig, target: string, options: Restore
   const { plan, notes, identity } = await findRestorePlan(access, keys, options);
   const { superuser } = await readPlannedManifest(plan);
   // In doubt, what was encrypted must not go on in clear.
-  const encrypts = (await readClusterPast(plan.store, plan.wal.history, Infinity)).newest?.encrypts ?? true;
+  const encrypts = (await readClusterPast(plan.store, Infinity)).newest?.encrypts ?? true;
   return { keys, notes, former: identity.cluster, superuser, encrypts };
 }
 

@@ -23,8 +23,8 @@ const MODES = { plain: 2, encrypted: 3 };
 const NONCE_AT = 1 + KEY_ID_BYTES;
 const HEADER_BYTES = NONCE_AT + 12;
 const TAG_BYTES = 16;
-/** An archive's identity, histories and heartbeats outlive a key. They only point to objects that need their own proof. */
-const OUTLIVES_KEY = /^archives\/[^/.]+$|^[^/]+\/(?:history|heartbeats)\//;
+/** An archive's identity, histories and claims outlive a key. They only point to objects that need their own proof. */
+const OUTLIVES_KEY = /^archives\/[^/.]+$|^[^/]+\/(?:history|claims)\//;
 const EMPTY = new Uint8Array();
 /** Compression gives way after each block, since it runs on the node's event loop if no worker starts. */
 const BLOCK_BYTES = 512 * 1024;

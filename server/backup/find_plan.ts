@@ -5,16 +5,17 @@ import {
   ARCHIVES_FOLDER,
   backupChain,
   type BackupKey,
-  branchIdOf,
+  type BaseBackup,
   contentOnTimeline,
   describeAbandoned,
   describeRestorable,
   findBackup,
   headOfHistory,
   IDENTITY_KEY,
+  newestBackupBefore,
   nullIfDamaged,
+  type ObjectStore,
   planRestore,
-  plansOf,
   readArchiveContent,
   readJsonObject,
   type RestorePlan,
@@ -23,7 +24,7 @@ import {
   whyShort,
 } from "../../pg/archive/mod.ts";
 import type { Waivers } from "./envelope.ts";
-import { type BackupTarget, openForRestore, readEnding, refuseNewerTarget, type TargetAccess } from "./target.ts";
+import { type BackupTarget, openForRestore, readEnding, requireKnownFormat, type TargetAccess } from "./target.ts";
 
 /** A plan, and what an operator should know about it. */
 export interface FoundPlan {
@@ -39,8 +40,6 @@ export interface RestoreChoice extends Waivers {
   readonly archive: string | null;
   /** The backup to begin with; null for the newest that fits. */
   readonly from: string | null;
-  /** The branch to follow, if several clusters have used the archive. */
-  readonly branch?: string | null;
   /** An abandoned timeline to follow; by default that of the wanted time, or else the newest. */
   readonly timeline?: number | null;
   /** Whether the latest state may be one before a hole. */
@@ -56,7 +55,6 @@ export interface RestoreChoice extends Waivers {
 }
 
 interface Candidate {
-  readonly id: string;
   readonly content: ArchiveContent;
   readonly plan: RestorePlan | null;
 }
@@ -75,82 +73,78 @@ export async function requireArchives(
   wanted: string | null,
 ): Promise<string[]> {
   const { name } = access;
-  await refuseNewerTarget(access);
+  await requireKnownFormat(access);
   const ids = await listArchives(target);
   if (ids.length === 0) throw new Error(`${name} holds no archive of pgraft: check the target, and that it is mounted`);
   if (wanted === null || ids.includes(wanted)) return ids;
   throw new Error(`${name} has no archive ${wanted}, but: ${ids.join(", ")}`);
 }
 
-async function readCandidate(target: BackupTarget, id: string, choice: RestoreChoice): Promise<Candidate | null> {
+async function planChoice(content: ArchiveContent, choice: RestoreChoice): Promise<RestorePlan | null> {
   const { to, from, timeline = null, known } = choice;
-  const content = await readArchiveContent(target.archive(id), choice.branch);
-  if (content === null) return null;
-  const followed = timeline === null ? content : await contentOnTimeline(content, timeline);
-  if (followed === null) return { id, content, plan: null };
+  const followed = timeline === null ? content : contentOnTimeline(content, timeline);
+  if (followed === null) return null;
   const first = from === null ? null : findBackup(content.backups, from);
   const sound = content.backups.filter((one) => !known?.damaged?.includes(one.id));
   const usable = { ...followed, backups: from === null ? sound : first ? backupChain(content.backups, first) : [] };
   const plan = await planRestore(usable, to);
-  if (plan || to.kind !== "time" || known?.archive !== id || to.atMs > known.atMs) return { id, content, plan };
+  if (plan || to.kind !== "time" || known?.archive !== content.identity.id || to.atMs > known.atMs) return plan;
   const latest = await planRestore(usable, { kind: "latest" });
   const isIdleSince = latest && latest.stretch.endLsn >= known.lsn && latest.backup.endedAtMs <= to.atMs;
-  return { id, content, plan: isIdleSince ? { ...latest, stop: to } : null };
+  return isIdleSince ? { ...latest, stop: to } : null;
+}
+
+/** Lists only what the most likely backup needs. The others are examined if the plan does not start from that one. */
+async function readCandidate(store: ObjectStore, choice: RestoreChoice): Promise<Candidate | null> {
+  let likely: BaseBackup | null = null;
+  const partial = await readArchiveContent(
+    store,
+    (backups) =>
+      likely = choice.from === null ? newestBackupBefore(backups, choice.to) : findBackup(backups, choice.from),
+  );
+  const plan = partial && likely ? await planChoice(partial, choice) : null;
+  if (partial && plan?.backup === likely) return { content: partial, plan };
+  const content = partial && await readArchiveContent(store);
+  return content && { content, plan: await planChoice(content, choice) };
 }
 
 /** Why a plan for the latest state ends before the archive did; null if nothing shows that. */
-function findShortfall({ id, content }: Candidate, plan: RestorePlan, choice: RestoreChoice): string | null {
+function findShortfall(content: ArchiveContent, plan: RestorePlan, choice: RestoreChoice): string | null {
   const { known, timeline = null } = choice;
-  if (timeline !== null) {
-    const branch = { ...content.branch, id: branchIdOf(id, plan.wal.history) };
-    return whyShort({ ...content, branch, wal: plan.wal, abandoned: [] }, plan);
-  }
-  if (known?.archive !== id) return whyShort(content, plan);
-  // A running cluster uploads several segments at once, so a hole beyond its position may be closed in a moment.
-  if (plan.stretch.endLsn >= known.lsn) return null;
+  if (timeline !== null) return whyShort({ ...content, wal: plan.wal, abandoned: [] }, plan);
+  if (known?.archive !== content.identity.id || plan.stretch.endLsn >= known.lsn) return whyShort(content, plan);
   return `The cluster has archived WAL up to ${formatLsn(known.lsn)}, ` +
     `but the target lacks it after ${formatLsn(plan.stretch.endLsn)}`;
 }
 
-/** Says in which later archive the followed branch has gone on with the same database; null for none. */
-async function findMove(
-  target: BackupTarget,
-  ids: readonly string[],
-  { identity, branch }: ArchiveContent,
-): Promise<string | null> {
-  for (const id of ids.filter((one) => one !== identity.id)) {
-    const { origin, systemId } =
-      await readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch(nullIfDamaged) ?? {};
-    if (origin?.archive !== identity.id || origin.branch !== branch.id || systemId !== identity.systemId) continue;
-    return `That cluster has gone on in another archive, which --archive ${id} chooses`;
+/** Returns null if the identity is lost, damaged or has an unknown key. */
+export function readIdentity(target: BackupTarget, id: string): Promise<StoredIdentity | null> {
+  return readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch(nullIfDamaged);
+}
+
+/** Lists archives with their time ranges, on a line each. */
+async function describeArchives(target: BackupTarget, ids: readonly string[]): Promise<string> {
+  let text = "";
+  for (const id of ids) {
+    const lines = await readArchiveContent(target.archive(id)).then(
+      (content) => content ? [...describeRestorable(content), ...content.refused.slice(-1).map(({ why }) => why)] : [],
+      (error) => [messageOf(error)],
+    );
+    for (const line of lines.length > 0 ? lines : ["no finished backup"]) text += `\n  archive ${id}: ${line}`;
   }
-  return null;
+  return text;
 }
 
 /**
- * The IDs that an upgrade or a rollback has left, even if the next archive has no backup yet. None if one of them went
- * on later, as after a recovery on a member that had missed the upgrade, or if only a copy was upgraded.
+ * The archive that follows all others through major upgrades; null if there is none. Any other archive may belong to a
+ * rehearsal or a copy, and nothing in the repository tells which cluster is the real one (R50).
  */
-function leftArchives(identities: readonly StoredIdentity[], candidates: readonly Candidate[]): string[] {
-  const wentOn = identities.some(({ follows, beganAtMs, origin }) =>
-    candidates.some(({ id, plan, content }) =>
-      follows.includes(id) &&
-      ((plan?.stretch.atMs ?? 0) > beganAtMs || origin?.archive === id && origin.branch !== content.branch.id)
-    )
-  );
-  return wentOn ? [] : identities.flatMap(({ follows }) => follows);
-}
-
-function offers(candidates: readonly Candidate[], isChoice = false): string {
-  return candidates.flatMap(({ id, content }) =>
-    [
-      ...describeRestorable(content),
-      ...isChoice
-        ? [`its cluster was bootstrapped at ${new Date(content.identity.bootstrappedAtMs).toISOString()}`]
-        : [],
-      ...content.refused.slice(-1).map(({ why }) => why),
-    ].map((line) => `\n  archive ${id}: ${line}`)
-  ).join("");
+async function findLastOfUpgrades(target: BackupTarget, ids: readonly string[]): Promise<StoredIdentity | null> {
+  for (const id of ids) {
+    const identity = await readIdentity(target, id);
+    if (identity && ids.every((other) => other === id || identity.follows.includes(other))) return identity;
+  }
+  return null;
 }
 
 function describeTarget(to: RestoreTarget): string {
@@ -167,10 +161,10 @@ function describeTarget(to: RestoreTarget): string {
 }
 
 /**
- * Finds the way to a state in a target. A target has one archive for each bootstrap and each major version.
+ * Finds the way to a state in a target.
  *
  * @param keys Those that prove its objects, oldest first.
- * @throws {Error} If no archive has that state, or several have. It says what would work.
+ * @throws {Error} If no archive has that state, or the choice is ambiguous. It says what would work.
  */
 export async function findRestorePlan(
   access: TargetAccess,
@@ -180,57 +174,32 @@ export async function findRestorePlan(
   const { to, archive: only, from, unverified } = choice;
   const target = openForRestore(access, keys, choice);
   const ids = await requireArchives(access, target, only);
-  const candidates: Candidate[] = [];
-  const unread = new Map<string, string>();
-  const identities: StoredIdentity[] = [];
-  for (const id of only === null ? ids : [only]) {
-    try {
-      const candidate = await readCandidate(target, id, choice);
-      if (candidate) candidates.push(candidate);
-      const identity = candidate?.content.identity ??
-        await readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch(nullIfDamaged);
-      if (identity) identities.push(identity);
-    } catch (error) {
-      if (only !== null || ids.length === 1) throw error;
-      unread.set(id, messageOf(error));
+  const searched = only === null ? ids : [only];
+  const ambiguous = async (): Promise<Error> =>
+    new Error(`${access.name} has several archives. Choose one with --archive:${await describeArchives(target, ids)}`);
+  const last = searched.length > 1 ? await findLastOfUpgrades(target, ids) : null;
+  if (searched.length > 1 && last === null) throw await ambiguous();
+  let chosen: Candidate | null = null;
+  for (const id of searched) {
+    const candidate = await readCandidate(target.archive(id), choice);
+    if (last && id !== last.id) {
+      // If it has grown since the upgrade, only a copy of its cluster was upgraded.
+      if ((candidate?.content.wal.stretches.at(-1)?.atMs ?? 0) > last.beganAtMs) throw await ambiguous();
+      if (to.kind === "latest" && from === null) continue;
     }
+    if (candidate?.plan && chosen) throw await ambiguous();
+    if (candidate?.plan) chosen = candidate;
   }
-  const unreadLines = [...unread].map(([id, why]) => `\n  archive ${id}: ${why}`).join("");
-  const left = to.kind === "latest" && from === null ? leftArchives(identities, candidates) : [];
-  const fitting = candidates.filter(({ id, plan }) => plan !== null && !left.includes(id));
-  const chosen = fitting.at(-1);
   if (!chosen?.plan) {
-    const afterBackup = from === null ? "" : ` after a backup ${from}`;
-    const onBranch = choice.branch ? ` on a branch ${choice.branch}` : "";
-    const nothing = choice.branch ? " no such branch; pgraft archive list shows them" : " no finished backup";
-    const found = offers(candidates) + unreadLines || nothing;
-    const hint = left.length > 0 ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : "";
-    throw new Error(
-      `${access.name} does not have ${describeTarget(to)}${afterBackup}${onBranch}. It has${found}${hint}`,
-    );
+    const wanted = describeTarget(to) + (from === null ? "" : ` after a backup ${from}`);
+    const hint = last ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : "";
+    throw new Error(`${access.name} does not have ${wanted}. It has${await describeArchives(target, searched)}${hint}`);
   }
-  // The newest may be that of an empty cluster which was started by mistake, so it is not simply taken.
-  if (fitting.length > 1) {
-    throw new Error(`Several archives have ${describeTarget(to)}. Choose one with --archive:${offers(fitting, true)}`);
-  }
-  const { plan, content, id } = chosen;
-  if (unread.size > 0) {
-    throw new Error(`Not all archives can be read. Choose one with --archive:${offers(fitting, true)}${unreadLines}`);
-  }
-  // Nothing in the target tells a cluster that was lost from one that is idle, or whose archive is damaged.
-  const original = identities.find(({ bootstrappedAtMs }) => bootstrappedAtMs < content.identity.bootstrappedAtMs);
-  if (original && from === null && !choice.branch) {
-    throw new Error(
-      `Only the archive ${id} has ${describeTarget(to)}, but it may be that of a rehearsal, ` +
-        `because the cluster of ${original.id} is older. ` +
-        `Choose one with --archive:${offers(candidates, true)}`,
-    );
-  }
+  const { plan, content } = chosen;
+  const { id } = content.identity;
   const unused = to.kind === "latest" && id !== ids.at(-1) ? [`The newer archive ${ids.at(-1)} is not used`] : [];
   const end = await describeEnd(plan, choice);
-  const shortfall = to.kind === "latest"
-    ? findShortfall(chosen, plan, choice) ?? await findMove(target, ids, content) ?? await readEnding(access, id)
-    : null;
+  const shortfall = to.kind === "latest" ? findShortfall(content, plan, choice) ?? await readEnding(access, id) : null;
   if (shortfall !== null && !choice.allowShort) {
     throw new ArchiveDamage(
       `${shortfall}. Unless you can get what is missing, add --allow-short to restore only up to ${end}`,
@@ -261,7 +230,7 @@ function describeEnd({ wal, stretch }: RestorePlan, { to, allowShort }: RestoreC
 }
 
 function* notesOn(
-  { backup, chain, wal, store, stop, stretch }: RestorePlan,
+  { backup, chain, wal }: RestorePlan,
   { identity, backups, refused, abandoned }: ArchiveContent,
   end: string,
 ): Generator<string> {
@@ -269,8 +238,6 @@ function* notesOn(
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
   const left = abandoned.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
   if (left) yield `This follows ${describeAbandoned(left)}, which a failover has left behind`;
-  const older = plansOf({ store, backups, wal }, stop).findLast((one) =>
-    one.stretch.startLsn === stretch.startLsn && one.backup.endLsn < (chain[0]?.endLsn ?? 0)
-  )?.backup;
+  const older = backups.findLast(({ endLsn }) => endLsn < (chain[0]?.endLsn ?? 0));
   if (older) yield `If that backup is damaged, --from ${older.id} begins with an older one`;
 }

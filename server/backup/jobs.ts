@@ -27,7 +27,6 @@ import {
   sharedWalEnd,
   takeInventory,
   type WalArchive,
-  walObjectKey,
 } from "../../pg/archive/mod.ts";
 import {
   type BackupProgress,
@@ -147,9 +146,10 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     member: member.node.id,
     incarnation,
     timeline: headOfHistory(archive.history).timeline,
+    walFolder: archive.position.folder,
     startedAtMs: job.createdAtMs,
     endedAtMs: Math.max(copiedAtMs, atMs),
-    ...isKept && { isKept, isMadeToKeep: true },
+    ...isKept && { isKept },
   };
   await createCatalogEntry(store, archive, backup);
   await target.confirm();
@@ -161,8 +161,8 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
 /** Reads and checks every object of the archive, which needs no disk. Returns what the damaged ones cost. */
 async function readEveryObject({ member, job, archive, target, signal, onProgress }: Work): Promise<Defect[]> {
   const store = target.archive(archive.id);
-  const found = await takeInventory(store, archive);
-  const keys = [...found.keys, ...found.wal.map(walObjectKey)];
+  const found = await takeInventory(store, archive, "full");
+  const keys = [...found.keys, ...found.ranges.map(({ key }) => key)];
   const errors = new Map<string, Error>();
   const advance = startProgress("Reading all objects", keys.length, onProgress);
   for (let at = 0; at < keys.length; at += KEYS_PER_READ) {
@@ -171,10 +171,10 @@ async function readEveryObject({ member, job, archive, target, signal, onProgres
     }
     advance(KEYS_PER_READ);
   }
-  // Tails are replaced meanwhile. What is gone is the audit's matter, and the inventory must match the state.
+  // Objects may expire meanwhile. What is gone is the audit's matter, and the inventory must match the state.
   const now = member.state().archive ?? archive;
-  const after = await takeInventory(store, now);
-  const listed = new Set([...after.keys, ...after.wal.map(walObjectKey)]);
+  const after = await takeInventory(store, now, "full");
+  const listed = new Set([...after.keys, ...after.ranges.map(({ key }) => key)]);
   const old = keysWithReplacedKey(now, after);
   const damage = new Map<string, string>();
   for (const [key, error] of errors) {
@@ -189,7 +189,7 @@ async function readEveryObject({ member, job, archive, target, signal, onProgres
 /** Plans as a restore after a disaster would, and compares that with what the cluster believes. */
 async function planTest({ member, archive, target }: Work, task: BackupTask & { kind: "test" }): Promise<RestorePlan> {
   const now = member.state().archive ?? archive;
-  const content = await readArchiveContent(target.archive(archive.id), now.branch.id);
+  const content = await readArchiveContent(target.archive(archive.id));
   const wanted = task.backup === null ? newestBackup(now) : findBackup(now.backups, task.backup);
   const plan = content &&
     (task.isScheduled

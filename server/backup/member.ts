@@ -92,7 +92,7 @@ export class BackupMember {
     return following?.epoch === epoch && following.streaming ? "standby" : null;
   }
 
-  /** Whether a whole site is not heard. It may then be recovered, and only the target connects the two (R48). */
+  /** Whether a whole site is not heard. A recovery there can detect this primary only through the archive (R48). */
   get isCutOff(): boolean {
     const { reports } = this.ha;
     const { members } = this.ha.state();
@@ -167,7 +167,7 @@ function keyOf(secret: string): BackupKey {
   return { id: digest.digest("hex").slice(0, 2 * KEY_ID_BYTES), secret };
 }
 
-/** Eight hexadecimal digits, for an archive, a branch or a heartbeat. */
+/** Eight hexadecimal digits, for an archive. */
 export function randomId(): string {
   return crypto.randomUUID().slice(0, 8);
 }

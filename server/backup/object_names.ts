@@ -20,7 +20,7 @@ const REPORT_INTERVAL_MS = 3_600_000;
 /** Parts of letters, digits and `._-`. None begins with a dot, so none leads out of its folder. */
 const KEY = /^\w[\w.-]{0,199}(?:\/\w[\w.-]{0,199}){0,4}$/;
 /** Hexadecimal numbers, times and IDs, perhaps with the letter of a copy; and the few names that are words. */
-const OWN_NAME = /^(?:[\dA-Fa-f][\dA-Fa-f.-]{0,199}(?:\.[a-z])?|manifest(?:\.copy)?|kv[\d-]{0,40}|closed-at-\d{1,20})$/;
+const OWN_NAME = /^(?:[\dA-Fa-f][\dA-Fa-f.-]{0,199}(?:\.[a-z])?|manifest(?:\.copy)?|kv[\d-]{0,40})$/;
 /** A draft's name is a time and a random ID. */
 const DRAFT_NAME = /^\d{13}-[\da-f-]{36}$/;
 const DRAFT_LIFETIME_MS = 3_600_000;
@@ -29,11 +29,11 @@ const LOG = logger("backup");
 
 /** How large an object can be, by its key. */
 export function maxBytesOf(key: string): number {
-  const [, start, end] = /(?:^|\/)(?:wal|tail)\/\w{8}-([\dA-F]{16})-([\dA-F]{16})-/.exec(key) ?? [];
+  const [, start, end] = /(?:^|\/)wal\/[^/]+\/([\dA-F]{16})-([\dA-F]{16})-/.exec(key) ?? [];
   if (start && end) return Math.min(MAX_TRANSFER_BYTES, parseInt(end, 16) - parseInt(start, 16) + OVERHEAD_BYTES);
   if (/\/base\/[^/]+\/(?:manifest|kv)/.test(key)) return MAX_TRANSFER_BYTES;
   if (/\/(?:base|cluster)\//.test(key)) return 16 * MB + OVERHEAD_BYTES;
-  return /^(?:pgraft-target|ended|removed)\b/.test(key) ? MB / 16 : 4 * MB;
+  return /^(?:pgraft-target|ended)\b/.test(key) ? MB / 16 : 4 * MB;
 }
 
 /** The error for an object that is larger than {@linkcode maxBytesOf} allows. */

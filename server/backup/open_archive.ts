@@ -37,7 +37,6 @@ export interface ArchiveSource {
 interface ArchiveChoice extends Waivers {
   /** Null for all. */
   readonly archive: string | null;
-  readonly branch?: string | null;
 }
 
 /** One archive, as `pgraft archive list --json` prints it. */
@@ -156,7 +155,7 @@ export async function listTarget(source: ArchiveSource, choice: ArchiveChoice): 
       problems: [],
     };
     listed.push(
-      await readArchiveContent(store, choice.branch).then(
+      await readArchiveContent(store).then(
         (content) => ({ ...empty, ...content && describeContent(content) }),
         (error) => ({ ...empty, is_readable: false, problems: [messageOf(error)] }),
       ),
@@ -175,12 +174,8 @@ export async function readWalFile(
   const archives = await chooseArchives(access, source, choice);
   const ids = archives.map(({ id }) => id).join(", ");
   if (archives.length > 1) throw new Error(`${access.name} has several archives. Choose one with --archive: ${ids}`);
-  const content = archives[0] && await readArchiveContent(archives[0].store, choice.branch);
-  if (!content) {
-    throw new Error(
-      `The archive ${ids} has no ${choice.branch ? "such branch" : "finished backup"}: see pgraft archive list`,
-    );
-  }
+  const content = archives[0] && await readArchiveContent(archives[0].store, () => null);
+  if (!content) throw new Error(`The archive ${ids} has no finished backup: see pgraft archive list`);
   return await readStockWalFile(content, name);
 }
 

@@ -202,7 +202,7 @@ async function readRestoredCluster(
   const { synchronousMode, maximumLagBytes, failoverTimeoutMs, kvQuotaBytes, survive, preferredZone } = config.cluster;
   const { parameters, hba } = config.postgresql;
   const restored = restoredClusterOf({
-    past: await readClusterPast(plan.store, plan.wal.history, Math.max(atMs, plan.backup.endedAtMs)),
+    past: await readClusterPast(plan.store, Math.max(atMs, plan.backup.endedAtMs)),
     ofBackup: manifest.config,
     own: {
       parameters: Object.fromEntries(parameters),
@@ -222,12 +222,12 @@ async function readRestoredCluster(
 /** The former cluster may have had that setting from another member, and the new one makes a backup at once. */
 async function refuseLostEncryption(
   { backup }: NodeConfig,
-  { store, wal }: RestorePlan,
+  { store }: RestorePlan,
   flags: readonly string[],
 ): Promise<void> {
   const isDecided = backup.encrypt || flags.includes("backup.encrypt") ||
     backup.keyFile !== null && !flags.includes("backup.key_file");
-  if (isDecided || !(await readClusterPast(store, wal.history, Infinity)).newest?.encrypts) return;
+  if (isDecided || !(await readClusterPast(store, Infinity)).newest?.encrypts) return;
   throw new Error(
     "The former cluster encrypted its backups, and this node would not: set encrypt = true in [backup], or add --backup-encrypt=false",
   );

@@ -11,7 +11,6 @@ import {
   currentBackups,
   defectsOf,
   findBackup,
-  isContested,
   isEncrypting,
   type KeyChange,
   oldestNeededLsn,
@@ -87,11 +86,6 @@ export function backupRoutes(ha: Ha): Route[] {
       const backup = requireBackup(archive, wanted);
       await propose(ha.node, call, { type: "keep", id: backup.id, isKept });
       return { ...backupWriter(archive)(backup), is_kept: isKept };
-    },
-    "PUT /v1/backup-branch": async ({ body: { branch } }, call) => {
-      await requireArchive(ha, call);
-      await propose(ha.node, call, { type: "choose", branch });
-      return { branch };
     },
     "POST /v1/backup-key": (_input, call) =>
       changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
@@ -190,12 +184,10 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
   return {
     id,
     target,
-    branch: archive.branch.id,
-    rival_branches: archive.branch.rivals.map(({ branch }) => branch),
     timeline: position.timeline,
     lsn: formatLsn(position.lsn),
     archived_at_ms: position.atMs || null,
-    restorable_from_ms: isContested(archive) ? null : currentBackups(archive)[0]?.endedAtMs ?? null,
+    restorable_from_ms: archive.closedBy ? null : currentBackups(archive)[0]?.endedAtMs ?? null,
     tested_at_ms: tested?.atMs ?? null,
     test_took_ms: tested?.tookMs ?? null,
     audited_at_ms: archive.auditedAtMs,

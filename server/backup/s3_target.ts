@@ -461,16 +461,13 @@ function awsEndpoint(region: string): string {
   return `https://s3.${region}.${domain}`;
 }
 
-/**
- * Cheaper classes bill each object for a month or more, and a tail lives for minutes. A probe gets the class, so that a
- * server that lacks it is found out before the first backup.
- */
+/** A probe gets the storage class too, so that a server without it is detected before the first backup. */
 function putHeaders(
   { s3Encryption, s3KmsKey, s3StorageClass }: S3Storage,
   key: string,
   sizeBytes: number,
 ): Record<string, string> {
-  const isClassed = key.startsWith("probes/") || (sizeBytes >= MIN_CLASSED_BYTES && !key.includes("/tail/"));
+  const isClassed = key.startsWith("probes/") || sizeBytes >= MIN_CLASSED_BYTES;
   return {
     "if-none-match": "*",
     ...(s3Encryption ? { "x-amz-server-side-encryption": s3Encryption } : {}),

@@ -4,20 +4,20 @@ import {
   auditArchive,
   type BackupJob,
   type BackupPolicy,
+  checkClaim,
   commonBackupPolicy,
   dueBackupTask,
   dueExpiry,
   dueFormerArchive,
   failedBackupJobs,
-  hasNewRival,
   headOfHistory,
-  type Heartbeats,
-  isContested,
-  listHeartbeats,
   oldestNeededLsn,
+  type Ownership,
+  type ReadWalRange,
   removeArchive,
   removeBackupObjects,
-  removeNeedlessWal,
+  removeExpiredClaims,
+  removeExpiredWal,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
 import { activeUpgrade } from "../../pg/cluster/mod.ts";
@@ -30,7 +30,6 @@ import type { TargetCheck } from "./target_check.ts";
 
 /** A job fails when its member has been away for this long. */
 const MEMBER_WAIT_MS = 15_000;
-const TAIL_CLEANUP_INTERVAL_MS = 15_000;
 const LOG = logger("backup");
 
 /**
@@ -58,13 +57,12 @@ export class Scheduler {
   #auditedFor = "";
   /** The backups whose WAL was needed at the last removal. */
   #walKeptFor = "";
-  #tails = { dueMs: 0, lsn: 0 };
 
   constructor(
     private readonly member: BackupMember,
     private readonly targets: TargetCheck,
     private readonly backlog: WalBacklog,
-    private readonly heartbeats: Heartbeats,
+    private readonly ownership: Ownership,
   ) {}
 
   /** Starts, assigns and watches jobs, and lets backups expire. */
@@ -78,7 +76,7 @@ export class Scheduler {
     if (job === null) {
       const policy = this.#policy();
       if (policy === null) return;
-      const expiry = this.heartbeats.hasLooked(archive) && dueExpiry(archive, policy, atMs);
+      const expiry = dueExpiry(archive, policy, atMs);
       if (expiry) return await member.propose(expiry);
       const task = dueBackupTask(archive, policy, atMs);
       if (task) await member.propose({ type: "request", task, atMs });
@@ -105,7 +103,7 @@ export class Scheduler {
     try {
       const target = await this.targets.require(archive);
       // Also while uploads fail: a removal needs no room, and may be what they wait for.
-      await this.#cleanUp(target, await this.heartbeats.requireLook(archive));
+      await this.#cleanUp(target, archive);
       await this.#auditIfDue(target, copy);
     } catch (error) {
       if (job?.state !== "waiting" || this.#auditedFor === job.id) throw error;
@@ -120,12 +118,15 @@ export class Scheduler {
     const policy = this.#policy();
     if (archive?.epoch !== epoch || policy === null || activeUpgrade(member.ha.state())) return;
     const old = former.find(({ isExpired }) => isExpired) ?? dueFormerArchive(member.state(), policy, Date.now());
-    if (!old || isContested(old) || isContested(await this.heartbeats.requireLook(archive))) return;
+    if (!old) return;
+    await this.ownership.requireForDeletion(archive);
     const target = await this.targets.require(archive);
-    // This may be a copy whose original has stayed on the old version.
-    if (hasNewRival(old.branch, await listHeartbeats(target.archive(old.id)))) return;
-    // After this entry, nobody can mark one of its backups to keep.
-    if (!old.isExpired) return await member.propose({ type: "expire", epoch, archive: old.id });
+    if (!old.isExpired) {
+      // This may be a copy whose original has stayed on the old version.
+      const isLost = await checkClaim(target.archive(old.id), old.claim) === "lost";
+      // After either command, nobody can mark one of its backups to keep.
+      return await member.propose({ type: isLost ? "forget" : "expire", epoch, archive: old.id });
+    }
     await removeArchive(target.archive(old.id), old);
     await target.confirm();
     await member.propose({ type: "forget", epoch, archive: old.id });
@@ -138,19 +139,21 @@ export class Scheduler {
 
   async #cleanUp(target: BackupTarget, archive: WalArchive): Promise<void> {
     const store = target.archive(archive.id);
-    for (const id of isContested(archive) ? [] : archive.garbage) {
+    for (const id of archive.garbage) {
+      await this.ownership.requireForDeletion(archive);
       await removeBackupObjects(store, id);
       await target.confirm();
       await this.member.propose({ type: "removed", id });
     }
     const standalones = archive.backups.filter(({ isStandalone }) => isStandalone).length;
-    const keptFor = `${isContested(archive)} ${oldestNeededLsn(archive)} ${standalones}`;
-    if (this.#walKeptFor !== keptFor) await removeNeedlessWal(store, archive, "wal");
-    this.#walKeptFor = keptFor;
-    const nowMs = this.member.node.clock.nowMs();
-    if (nowMs < this.#tails.dueMs || archive.position.lsn === this.#tails.lsn) return;
-    this.#tails = { dueMs: nowMs + TAIL_CLEANUP_INTERVAL_MS, lsn: archive.position.lsn };
-    await removeNeedlessWal(store, archive, "tail");
+    const keptFor = `${archive.id} ${oldestNeededLsn(archive)} ${standalones}`;
+    if (this.#walKeptFor === keptFor) return;
+    await this.ownership.requireForDeletion(archive);
+    await removeExpiredWal(store, archive);
+    const number = await removeExpiredClaims(store, archive);
+    await target.confirm();
+    if (number === archive.expiredClaims) this.#walKeptFor = keptFor;
+    else await this.member.propose({ type: "claims_expired", epoch: archive.epoch, archive: archive.id, number });
   }
 
   async #auditIfDue(target: BackupTarget, copy: ServingCopy): Promise<void> {
@@ -162,20 +165,22 @@ export class Scheduler {
     const atMs = Date.now();
     const intervalMs = this.#policy()?.auditIntervalMs || Infinity;
     const isAwaited = job?.state === "waiting" && job.id !== this.#auditedFor;
-    if (!isAwaited && Math.abs(atMs - (archive.auditedAtMs ?? archive.beganAtMs)) < intervalMs) return;
+    const lastMs = archive.auditedAtMs ?? archive.beganAtMs;
+    const isDue = Math.abs(atMs - lastMs) >= intervalMs;
+    if (!isAwaited && !isDue) return;
     // Until this primary has uploaded, the target may still describe its predecessor.
     if (archive.position.timeline !== headOfHistory(archive.history).timeline) {
       if (archive.trouble === null) return;
       throw new Error(archive.trouble);
     }
     // This also shows that a directory is still mounted, before anything is written again.
-    await this.heartbeats.beat(archive);
-    const now = await this.heartbeats.requireWriter(archive);
-    if (now.branch.isCopy) return;
-    const found = await auditArchive(target.archive(archive.id), now, (range) => this.backlog.read(copy, range));
+    const now = await this.ownership.requireForUpload(archive);
+    const isQuick = !isDue && job?.task.kind !== "test" && intervalMs < Infinity;
+    const readWal: ReadWalRange = (range) => this.backlog.read(copy, range);
+    const found = await auditArchive(target.archive(archive.id), now, readWal, isQuick ? "quick" : "full");
     const listed = await listArchives(target);
     await target.confirm();
-    await member.propose({ type: "audit", epoch, atMs, ...found });
+    await member.propose({ type: "audit", epoch, archive: archive.id, atMs: isQuick ? lastMs : atMs, ...found });
     // An operator may have deleted one.
     for (const { id } of member.state().former) {
       if (!listed.includes(id)) await member.propose({ type: "forget", epoch, archive: id });

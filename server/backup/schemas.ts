@@ -52,8 +52,6 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
   archive: v.nullable(v.object({
     id: v.string(),
     target: v.string(),
-    branch: described(v.string(), "This cluster's branch in the archive"),
-    rival_branches: described(v.array(v.string()), "Those of other clusters that count too"),
     timeline: UINT,
     lsn: described(v.string(), "How far WAL is archived"),
     archived_at_ms: described(v.nullable(v.number()), "All commits before this time are archived"),
@@ -116,13 +114,6 @@ export const BACKUP_API = {
     params: { backup: requiredStringParameter("Its ID or name") },
     body: v.strictObject({ keep: v.boolean() }),
     response: BACKUP_RESPONSE,
-    isIdempotent: true,
-  },
-  "PUT /v1/backup-branch": {
-    access: "administer",
-    summary: "Choose this cluster's branch as the one that counts in its archive",
-    body: v.strictObject({ branch: v.pipe(v.string(), v.maxLength(63)) }),
-    response: responseSchema("The branch, which counts from its next heartbeat on", { branch: v.string() }),
     isIdempotent: true,
   },
   "POST /v1/backup-key": {

@@ -1,4 +1,4 @@
-import { delayToNextTick, messageOf, pollUntil, Scope, Waker, withTimeout } from "../../base/mod.ts";
+import { delayToNextTick, messageOf, Scope, Waker, withTimeout } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import type { ArchiveState } from "../../pg/archive/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -17,9 +17,8 @@ const INTERVAL_MS = 1000;
 const WARN_AFTER_FAILURES = 30;
 /** A step may wait for a checkpoint, which must not delay the node's stop. */
 const STOP_WAIT_MS = 5000;
-/** How long a target that does not answer delays the start of a site that is cut off. */
-const REMOVAL_WAIT_MS = 10_000;
-const REMOVAL_POLL_MS = 20;
+/** How long a stop or a major upgrade waits for the last WAL to be archived. */
+const FLUSH_WAIT_MS = 5000;
 const LOG = logger("backup");
 /** A job goes from one member to the next, and has its last WAL archived, without waiting for the ticks of these. */
 const JOB_STEPS = ["tend", "schedule", "job", "upload"];
@@ -43,7 +42,6 @@ export class BackupService {
     const archiveCommand = new ArchiveCommand(member, backlog);
     this.#exportKeys = exportKeys;
     const scope = this.#scope = new Scope(ha.node.signal);
-    scope.defer(async () => (await this.#archiving)?.close());
     ha.node.peers.downloads.push(async (name) => {
       const segment = await backlog.serve(name);
       return segment && ReadableStream.from([segment]);
@@ -55,11 +53,14 @@ export class BackupService {
         if (this.#hasHadTarget()) await this.#load();
       },
     });
+    // This runs alongside the switchover of a stopping primary, and does not delay it.
+    scope.onAbort(() => this.#flush());
     scope.onAbort(this.#wakeOnChange());
   }
 
   /** What the agent takes from the archive. */
-  readonly ports: Pick<AgentPorts, "readArchivedWal" | "saveUnarchivedWal"> = {
+  readonly ports: Pick<AgentPorts, "readArchivedWal" | "saveUnarchivedWal" | "archiveFinalWal"> = {
+    archiveFinalWal: () => this.#flush(),
     readArchivedWal: async (...args) => this.#hasHadTarget() ? (await this.#load()).readArchivedWal(...args) : [],
     saveUnarchivedWal: () =>
       this.#backlog.saveBeforeClone().catch((error) =>
@@ -67,21 +68,20 @@ export class BackupService {
       ),
   };
 
-  /** Gives the target the chance to tell of this node's removal, before a site that was off opens again (R48). */
-  async checkRemoval(): Promise<void> {
-    const { clock, signal } = this.#member.node;
-    if (!this.#member.isCutOff || !this.#member.state().archive) return;
-    const archiving = await this.#load();
-    const limits = { clock, signal, timeoutMs: REMOVAL_WAIT_MS, everyMs: REMOVAL_POLL_MS };
-    const { node } = this.#member;
-    await pollUntil(
-      () => archiving.hasSoughtRemoval || node.stage === "removed" || !this.#member.isCutOff || null,
-      limits,
-    );
+  async [Symbol.asyncDispose](): Promise<void> {
+    // The agent has stopped, so a primary that was shut down has written its last WAL.
+    await this.#flush();
+    (await this.#archiving)?.close();
+    await withTimeout(this.#scope.close(), { clock: this.#member.node.clock, timeoutMs: STOP_WAIT_MS });
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    await withTimeout(this.#scope.close(), { clock: this.#member.node.clock, timeoutMs: STOP_WAIT_MS });
+  async #flush(): Promise<void> {
+    const archiving = await this.#archiving;
+    if (!archiving) return;
+    const flushed = archiving.archiver.flush().then(() => null, messageOf);
+    const result = await withTimeout(flushed, { clock: this.#member.node.clock, timeoutMs: FLUSH_WAIT_MS });
+    const why = result ? result.value : "the repository did not respond in time";
+    if (why !== null) LOG.warning("The last WAL was not archived", { why });
   }
 
   #hasHadTarget(): boolean {

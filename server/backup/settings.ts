@@ -63,6 +63,13 @@ const TIME_OF_DAY_TYPE: SettingType<number> = {
 
 /** When backups are made, and how long they stay. Each member reports these to the cluster. */
 export const POLICY_SETTINGS = {
+  uploadIntervalMs: defineSetting({
+    key: "upload_interval",
+    isShared: true,
+    type: durationType({ min: 1000, max: 600_000 }, "s"),
+    default: "10s",
+    help: "How often the WAL of an incomplete segment is uploaded; the RPO if all nodes are lost",
+  }),
   intervalMs: defineSetting({
     key: "interval",
     isShared: true,
@@ -222,7 +229,7 @@ export const BACKUP_SETTINGS = {
       allowed: `a class that can be read at once (${STORAGE_CLASS_TYPE.allowed})`,
     }, "the usual one"),
     default: "",
-    help: "The storage class of base backups and whole WAL segments",
+    help: "The storage class of objects of 128 kB or more",
   }),
   s3CaFile: defineSetting({
     key: "s3_ca_file",

@@ -8,6 +8,7 @@ import {
   createJsonObject,
   damageOf,
   type ObjectStore,
+  oldFormatError,
   storeOfArchive,
 } from "../../pg/archive/mod.ts";
 import {
@@ -23,20 +24,24 @@ import { withOwnObjects } from "./object_names.ts";
 import { Envelopes, type Protection, type Waivers, withEncoding } from "./envelope.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
+const FORMAT = 2;
 const MARKER_KEY = "pgraft-target.json";
 const ENDINGS_FOLDER = "ended";
 const MAX_ENDING_BYTES = 500;
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
-  v.object({ format: v.literal(1), id: v.string(), cluster: v.string() }),
+  v.object({ format: v.picklist([1, FORMAT]), id: v.string(), cluster: v.string() }),
 );
 
 /** What every later format keeps in its marker, so that this build can say which version it needs. */
 const NEWER_MARKER = v.pipe(
   v.string(),
   v.parseJson(),
-  v.object({ format: v.pipe(v.number(), v.minValue(2)), since: v.pipe(v.string(), v.regex(/^[\w.-]{1,40}$/)) }),
+  v.object({
+    format: v.pipe(v.number(), v.minValue(FORMAT + 1)),
+    since: v.pipe(v.string(), v.regex(/^[\w.-]{1,40}$/)),
+  }),
 );
 
 /** The way to a target, which has not been looked at yet. */
@@ -108,9 +113,11 @@ async function openStore(
 }
 
 /** Reads the marker's text, if there is one. Throws if the target has a format that this build does not know. */
-export async function refuseNewerTarget({ raw, name }: TargetAccess): Promise<string | null> {
+export async function requireKnownFormat({ raw, name }: TargetAccess): Promise<string | null> {
   const bytes = await raw.read(MARKER_KEY);
   const text = bytes && new TextDecoder().decode(bytes);
+  const marker = v.safeParse(MARKER, text);
+  if (marker.success && marker.output.format < FORMAT) throw oldFormatError(name);
   const { success, output } = v.safeParse(NEWER_MARKER, text);
   if (!success) return text;
   throw new Error(
@@ -119,7 +126,7 @@ export async function refuseNewerTarget({ raw, name }: TargetAccess): Promise<st
 }
 
 export async function readMarker(access: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
-  const text = await refuseNewerTarget(access);
+  const text = await requireKnownFormat(access);
   if (text === null) return null;
   const { success, output } = v.safeParse(MARKER, text);
   if (success) return output;
@@ -233,5 +240,5 @@ export async function createTargetMarker(
   const store = lost && name.startsWith("/")
     ? createDirectoryStore(name, new AbortController().signal, () => [lost.id, ARCHIVES_FOLDER])
     : raw;
-  await createJsonObject(store, MARKER_KEY, { format: 1, id: lost?.marker ?? crypto.randomUUID(), cluster });
+  await createJsonObject(store, MARKER_KEY, { format: FORMAT, id: lost?.marker ?? crypto.randomUUID(), cluster });
 }

@@ -24,7 +24,6 @@ import {
   readLocalKeys,
 } from "./member.ts";
 import { awaitsOffer } from "./offer.ts";
-import { readRemovalNotice } from "./removal_notice.ts";
 import type { Protection } from "./envelope.ts";
 import { POLICY_SETTINGS } from "./settings.ts";
 import { currentSetup } from "./setup_state.ts";
@@ -84,6 +83,8 @@ async function expectedMarker(
 /** A member's view of its target. */
 export class TargetCheck {
   readonly #member: BackupMember;
+  /** Outlives the signal of the node, which uploads its last WAL while it stops. */
+  readonly #closing = new AbortController();
   /** The last is in use. */
   readonly #accesses: TargetAccess[] = [];
   /** The cluster's settings at the last look. */
@@ -123,10 +124,7 @@ export class TargetCheck {
   async require(archive: WalArchive): Promise<BackupTarget> {
     if (this.#report === null || !this.#isCurrent()) await this.#lookIfDue();
     const target = this.#target;
-    if (target?.marker === archive.marker) {
-      if (this.#member.isCutOff) await this.#stopIfRemoved(target);
-      return target;
-    }
+    if (target?.marker === archive.marker) return target;
     const name = this.#member.node.nameOf(this.#member.node.id);
     throw new Error(
       this.#report?.kind === "unusable"
@@ -135,18 +133,8 @@ export class TargetCheck {
     );
   }
 
-  /** Removes this node if a recovery in another site has left word of that in the target (R48). */
-  async #stopIfRemoved(target: BackupTarget): Promise<void> {
-    const { node, ha } = this.#member;
-    const notice = await readRemovalNotice(target.store, node, this.#member.state().archive?.branch);
-    if (notice === null) return;
-    node.leftBehind = "pgraft recover has closed it from another site";
-    node.peers.on.removed();
-    ha.agent.report();
-    throw new Error("Another site has been recovered without this node");
-  }
-
   close(): void {
+    this.#closing.abort();
     for (const access of this.#accesses) access[Symbol.dispose]();
   }
 
@@ -200,7 +188,7 @@ export class TargetCheck {
   async #access(target: string, settings: NodeConfig["backup"]): Promise<TargetAccess> {
     const last = this.#accesses.at(-1);
     if (last && JSON.stringify(last.settings) === JSON.stringify(settings)) return last;
-    const access = await accessTarget(target, settings, this.#member.node.signal);
+    const access = await accessTarget(target, settings, this.#closing.signal);
     if (this.#accesses.push(access) > MAX_ACCESSES) this.#accesses.shift()?.[Symbol.dispose]();
     return access;
   }

@@ -42,13 +42,14 @@ type AgentServices =
   & Pick<
     AgentPorts,
     | "saveUnarchivedWal"
+    | "archiveFinalWal"
     | "hasArchive"
     | "readArchivedWal"
     | "keepsUnarchivedWal"
     | "configurationLoaded"
     | "takeReloadRequest"
   >
-  & { routerReport(): RouterReport | null; checkRemoval(): Promise<void> };
+  & { routerReport(): RouterReport | null };
 
 /** Connects the agent of this node's PostgreSQL to Raft and to the other agents. */
 export class LocalAgent {
@@ -80,7 +81,7 @@ export class LocalAgent {
     };
   }
 
-  async start({ routerReport, checkRemoval, ...services }: AgentServices): Promise<void> {
+  async start({ routerReport, ...services }: AgentServices): Promise<void> {
     const [node, local, reports, sendReport] = [this.node, this.local, this.reports, this.#sendReport];
     if (!local) return;
     // This node may lead before its own agent has reported, and must wait for that copy as for any other (R38).
@@ -90,8 +91,6 @@ export class LocalAgent {
     const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
     node.scope.spawn(() => keepMembersResolved(node));
     const hook = new RoleHook(node, log);
-    // A server that runs already would lose its agent for the time of that check.
-    let removalChecked = local.instance.processes.isOccupied() ? Promise.resolve() : null;
     const { databases } = this;
     let sentAtMs = -Infinity;
     const agent = await startAgent({
@@ -143,10 +142,7 @@ export class LocalAgent {
         ...peerAgentPorts(reports, state),
         state,
         onChange: (listener) => onClusterChange(node, listener),
-        async confirm(): Promise<void> {
-          await raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS });
-          await (removalChecked ??= checkRemoval());
-        },
+        confirm: () => raft.read(() => {}, { timeoutMs: CONFIRM_TIMEOUT_MS }),
         propose: (command) => node.internal.propose(CLUSTER, command),
         broadcast(seen): void {
           hook.observe(seen);

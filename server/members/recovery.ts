@@ -2,6 +2,7 @@ import { join } from "node:path";
 import {
   destroy,
   type HostPort,
+  type Lsn,
   type NameOf,
   nodeArgument,
   nullIfMissing,
@@ -11,7 +12,6 @@ import {
   type Result,
   systemClock,
 } from "../../base/mod.ts";
-import { QUIET_PERIOD_MS } from "../../pg/archive/mod.ts";
 import {
   type ArchiveFinding,
   type ArchiveReach,
@@ -54,11 +54,8 @@ import {
 
 /** How long reading the whole state may take. */
 export const APPLY_TIMEOUT_MS = 60_000;
-/**
- * A primary that is cut off from a site archives every second. It counts as closed if the archive stands still for
- * `noProgressMs`, and its end is as old as a slow failover or upload may take.
- */
-const ARCHIVING = { noProgressMs: 3000, ageMs: 15_000 };
+/** For how many upload intervals the archive is watched. A primary that is cut off from a site uploads in each (R48). */
+const WATCHED_INTERVALS = 3;
 
 /** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
 interface QuorumRecovery extends AsyncDisposable {
@@ -71,32 +68,25 @@ interface QuorumRecovery extends AsyncDisposable {
   /**
    * Makes the survivor the only voter, with a new key and a new secret. It takes over at its next start.
    *
-   * @param note Gets each change outside this node, which stays also if the rest fails.
    * @throws {Error} When a member has come back meanwhile.
    */
-  commit(note: (line: string) => Promise<void>): Promise<void>;
+  commit(): Promise<void>;
   /** Whether the node was running. It then starts again by itself when this object is disposed of. */
   readonly wasRunning: boolean;
 }
 
-/** What the backup target has, and does for a recovery. That feature is above this one. */
-interface ArchiveSurvey {
-  /** Why it can't be read, or null if there is no archive. */
-  readonly reach: Result<ArchiveReach> | null;
-  /** Leaves word for the lost members. Returns why it could not, or null. */
-  announceRemoval(members: readonly Member[]): Promise<string | null>;
-  /** Says where such word for a member is; null for none. */
-  findRemoval(member: Pick<Member, "id" | "incarnation">): Promise<string | null>;
-  /** Brings the survivor's state of the backups up to date. */
-  catchUp(proposer: Proposer): Promise<void>;
+/** What a recovery needs from the backup feature, which is above this one. */
+export interface RecoveryArchive {
+  /** Returns why the archive can't be read, or null if there is none. */
+  readReach(config: NodeConfig, machine: NodeMachine): Promise<Result<ArchiveReach> | null>;
+  /** Makes the next primary start a new archive (R50). */
+  close(proposer: Proposer): Promise<unknown>;
 }
 
-export type SurveyArchive = (config: NodeConfig, machine: NodeMachine) => Promise<ArchiveSurvey>;
-
 /** How a recovery uses the archive (R43). */
-interface ArchiveUse {
-  readonly surveyArchive: SurveyArchive;
+interface ArchiveUse extends RecoveryArchive {
   readonly skipArchive: boolean;
+  readonly onProgress: (line: string) => Promise<void>;
 }
 
 /** The site that the operator wants to go on, and the names or IDs of the nodes that are given as lost so far. */
@@ -109,11 +99,10 @@ interface SiteRequest {
  * Examines a survivor. A running one is suspended until the result is disposed of.
  *
  * 1. Open its Raft log as the only voter, without keeping that, and apply all entries.
- * 2. Survey its copy, its site and the archive. With two sites, survey again after a wait: an archive that grows shows
- *    that the other site still has a primary.
+ * 2. Survey its copy, its site and the archive. Survey again after a wait: an archive that grows shows that a primary is
+ *    still running.
  * 3. The operator reads the result. `commit` then surveys once more.
- * 4. It proposes what the state has missed of the archive, and the forced failover with a new secret. Only then is the
- *    new membership kept, and the lost members are told through the target.
+ * 4. It closes the archive, and proposes the forced failover with a new secret. Only then is the new membership kept.
  *
  * @throws {Error} When the node must not continue without the others.
  */
@@ -135,23 +124,21 @@ export async function openQuorumRecovery(
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
   const idsOf = (named: readonly string[]): NodeId[] => findMemberIds(named, group.former.members, namesIn(machine));
   const surveySite = site && await openSiteSurvey(config, group, machine, site.name, idsOf(site.lost), held);
-  const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
-  let last = hasSites ? await archiveUse.surveyArchive(config, machine) : null;
-  await refuseRemoved(config, await last?.findRemoval(group.raft.status()));
-  const check = async (waitMs: number): Promise<Recoverable> => {
-    const before = endOf(last);
-    const [seen] = await Promise.all([surveySite?.(), pause(systemClock(), before ? waitMs : 0)]);
-    const found = await checkRecoverable(config, group, machine, archiveUse, seen);
-    if (before && !endOf(found)) throw new Error("The backup target no longer answers: try again");
-    const isArchiving = before !== null && before.endLsn !== endOf(found)?.endLsn;
-    if (isArchiving) throw new Error(STILL_ARCHIVING);
-    last &&= found;
+  await refuseRemoved(config);
+  const check = async (before?: Recoverable): Promise<Recoverable> => {
+    const found = await checkRecoverable(config, group, machine, archiveUse, await surveySite?.());
+    const hasGrown = before?.archivedLsn && found.archivedLsn && before.archivedLsn !== found.archivedLsn;
+    if (hasGrown && !archiveUse.skipArchive) throw new Error(STILL_ARCHIVING);
     return found;
   };
-  const ageMs = Math.max(0, Date.now() - (endOf(last)?.atMs ?? 0));
-  const first = await check(ARCHIVING.noProgressMs);
-  const leftMs = ARCHIVING.ageMs - ARCHIVING.noProgressMs - ageMs;
-  const { survey } = leftMs <= 0 ? first : await check(leftMs);
+  let surveyed = await check();
+  if (surveyed.archivedLsn !== null && !archiveUse.skipArchive) {
+    const waitMs = WATCHED_INTERVALS * config.backup.uploadIntervalMs;
+    await archiveUse.onProgress(`Watching the archive for ${waitMs / 1000} s, in case a primary is still running`);
+    await pause(systemClock(), waitMs);
+    surveyed = await check(surveyed);
+  }
+  const { survey } = surveyed;
   // Only after the whole wait: a growing archive is also ahead, but neither remedy for that would be safe.
   refuseArchivedLoss(survey);
   const members = group.former.members.filter(({ id }) => lostMemberIds(survey).includes(id));
@@ -160,17 +147,17 @@ export async function openQuorumRecovery(
     wasRunning,
     lines: [
       ...describeRecovery(survey),
-      ...survey.archive ? [NEW_BRANCH] : [],
+      ...survey.archive ? [NEW_ARCHIVE] : [],
     ],
     lost: lostMemberIds(survey).map((id) => nodeArgument(id, survey.nameOf(id))),
     isLost: (named) => namesAllLostMembers(survey, idsOf(named)),
-    commit: async (note) => {
+    commit: async () => {
       // A member may have come back while the operator was answering, or have archived more.
-      const latest = await check(0);
+      const latest = await check(surveyed);
       refuseArchivedLoss(latest.survey);
       const secret = await generateNextSecret(config);
       const proposer = proposerOf(group.raft, machine);
-      await latest.catchUp(proposer);
+      await archiveUse.close(proposer);
       await proposeRecovery(config, group, proposer, latest.survey, secret);
       if (site) {
         await proposer.propose(LOST_SITE, {
@@ -181,40 +168,31 @@ export async function openQuorumRecovery(
       }
       const reason = { kind: "operator", command: "pgraft recover" } as const;
       await destroy("Removing the lost nodes from the cluster", reason, () => group.keep(latest.survey.site?.kept));
-      if (!hasSites || latest.reach === null) return;
-      const why = await latest.announceRemoval(members);
-      await note(
-        why === null
-          ? "The backup target now tells the lost nodes of their removal"
-          : `The backup target can't tell the lost nodes of their removal: ${why}`,
-      );
     },
     [Symbol.asyncDispose]: () => kept.disposeAsync(),
   };
 }
 
-const NEW_BRANCH =
-  `It archives again once no other cluster has written to the archive for ${QUIET_PERIOD_MS / 1000} s. ` +
-  "If this is a rehearsal, take its right to write to the backup target away first";
-const STILL_ARCHIVING = "The archive grows, so the other site has an open primary, and only the link is cut. " +
-  "Restore the link, and nothing is lost. Otherwise power that site off, and try again";
+const NEW_ARCHIVE =
+  "The cluster will start a new archive with a full backup. The old archive stays until you delete it";
+const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
+  "is lost. Otherwise power it off, and try again. For a rehearsal on an isolated copy, add --skip-archive";
 
-type Recoverable = ArchiveSurvey & { readonly survey: RecoverySurvey };
-
-function endOf(survey: ArchiveSurvey | null): ArchiveReach["stretches"][number] | null {
-  return survey?.reach?.ok ? survey.reach.value.stretches.at(-1) ?? null : null;
+interface Recoverable {
+  readonly survey: RecoverySurvey;
+  /** The end of the archive; null if it is absent, empty or unreadable. */
+  readonly archivedLsn: Lsn | null;
 }
 
 function refuseArchivedLoss({ archive, nameOf }: RecoverySurvey): void {
   if (archive?.outcome === "refused") throw new Error(describeArchive(archive, nameOf));
 }
 
-async function refuseRemoved({ node }: NodeConfig, notice?: string | null): Promise<void> {
+async function refuseRemoved({ node }: NodeConfig): Promise<void> {
   const file = join(node.dataDir, REMOVAL_FILE);
-  const proof = await pathExists(file) ? file : notice;
-  if (!proof) return;
+  if (!await pathExists(file)) return;
   throw new Error(
-    `The cluster has gone on without ${node.name}, so this would open a second primary. Only if all that went on is lost too, stop this node, delete ${proof}, and try again`,
+    `The cluster has gone on without ${node.name}, so this would open a second primary. Only if all that went on is lost too, stop this node, delete ${file}, and try again`,
   );
 }
 
@@ -265,7 +243,7 @@ async function checkRecoverable(
   config: NodeConfig,
   { former: { members } }: SingleMemberCluster,
   machine: NodeMachine,
-  { surveyArchive, skipArchive }: ArchiveUse,
+  { readReach, skipArchive }: ArchiveUse,
   site: SiteSurvey | undefined,
 ): Promise<Recoverable> {
   const { id } = config.node;
@@ -288,11 +266,11 @@ async function checkRecoverable(
         "mount its disk, or recover another node",
     );
   }
-  const found = await surveyArchive(config, machine);
-  const { reach } = found;
-  if (reach === null) return { ...found, survey };
+  const reach = await readReach(config, machine);
+  if (reach === null) return { survey, archivedLsn: null };
   const archive = findInArchive(survey.state, reach, survivors, skipArchive);
-  return { ...found, survey: { ...survey, archive } };
+  const end = reach.ok ? reach.value.stretches.at(-1) : null;
+  return { survey: { ...survey, archive }, archivedLsn: end?.endLsn ?? null };
 }
 
 async function readLocalCopy(config: NodeConfig, state: ClusterState): Promise<MemberPosition[]> {
@@ -428,6 +406,7 @@ function describeSiteRecovery(survey: RecoverySurvey, site: SiteSurvey): string[
     archive ? describeArchive(archive, nameOf) : "There is no archive",
     `${nameOf(successorOf(survey))} would become the primary`,
     `Commits that had not reached site ${site.name} will be missing, although they were acknowledged`,
+    "Warning: the lost site keeps accepting writes unless it is powered off, and those writes will be lost",
     ...running.map((id) => `${nameOf(id)} still answers and may have them, but its copy is not used`),
   ];
 }

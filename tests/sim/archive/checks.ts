@@ -1,14 +1,12 @@
 import { Buffer } from "node:buffer";
-import type { Lsn } from "../../../base/mod.ts";
+import { type Lsn, messageOf } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
   type ArchivedWal,
   backupKeys,
   type BaseBackup,
   currentBackups,
-  hasGapWithin,
-  listArchivedWal,
-  listWalObjects,
+  hex,
   nullIfDamaged,
   planRestore,
   readArchiveContent,
@@ -23,8 +21,6 @@ import { Violation } from "../raft/mod.ts";
 import { type ArchiveSim, committedArchive, newestBranch, SIM_SEGMENT_BYTES, trueWal } from "./model.ts";
 import { faultlessStore } from "./ports.ts";
 
-/** Those of one block, those since the last cleanup, and one for each finished block. */
-const MAX_IDLE_TAILS = 30;
 const MAX_HEALED_LAG_MS = 3000;
 
 export async function checkBytes(sim: ArchiveSim, wal: ArchivedWal, startLsn: Lsn, endLsn: Lsn): Promise<void> {
@@ -55,7 +51,6 @@ async function checkBackup(
   if (!plan || !hasObjects(sim, plan)) {
     throw new Violation(`Backup ${name} can't be restored`);
   }
-  if (plan.wal === content?.wal) return;
   await checkBytes(sim, plan.wal, plan.backup.startLsn, plan.backup.endLsn);
 }
 
@@ -81,6 +76,19 @@ function checkPromise(sim: ArchiveSim, commits: ArchiveSim["commits"], atMs: num
   }
 }
 
+/** If all nodes were lost now, a restore would accept the archive's end, and find it without listing older folders. */
+async function checkLatest(sim: ArchiveSim, content: ArchiveContent): Promise<void> {
+  const plan = await planRestore(content, { kind: "latest" });
+  if (!plan || sim.counts.has("gap")) return;
+  const why = whyShort(content, plan);
+  if (why !== null && currentBackups(committedArchive(sim)).some(({ id }) => id === plan.backup.id)) {
+    throw new Violation(`A restore is refused although no WAL was lost: ${why}`);
+  }
+  const partial = await readArchiveContent(faultlessStore(sim), () => plan.backup);
+  const endLsn = partial && (await planRestore(partial, { kind: "latest" }))?.stretch.endLsn;
+  if (endLsn !== plan.stretch.endLsn) throw new Violation(`A partial listing ends at ${endLsn}`);
+}
+
 /** Restores from the target alone, and compares that with the truth and with what the state promises. */
 export async function checkArchive(sim: ArchiveSim): Promise<void> {
   const archive = committedArchive(sim);
@@ -91,9 +99,11 @@ export async function checkArchive(sim: ArchiveSim): Promise<void> {
   if (content === null) return;
   const { wal } = content;
   checkWhole(archive, wal);
+  await checkLatest(sim, content);
   for (const { startLsn, endLsn, atMs } of wal.stretches) {
     const firstLsn = Math.ceil(startLsn / SIM_SEGMENT_BYTES) * SIM_SEGMENT_BYTES;
-    await checkBytes(sim, wal, firstLsn, endLsn);
+    // A summary that is stored while retention runs may cover expired WAL.
+    await checkBytes(sim, wal, Math.max(firstLsn, sim.expiredLsn), endLsn);
     // A former primary can't know of the commits of a successor that has archived nothing.
     const epoch = wal.history.findLast(({ beginLsn }) => beginLsn < endLsn)?.timeline ?? 0;
     const known = sim.commits.filter((one) => one.epoch <= epoch && one.lsn <= timelineEndLsn(wal.history, one.epoch));
@@ -101,26 +111,14 @@ export async function checkArchive(sim: ArchiveSim): Promise<void> {
   }
 }
 
-async function checkTails(sim: ArchiveSim, idleFromLsn: Lsn): Promise<void> {
-  const archive = committedArchive(sim);
-  const tails = (await listWalObjects(faultlessStore(sim), "tail")).filter(({ timeline }) =>
-    timeline === archive.epoch
-  );
-  const idle = tails.filter(({ startLsn }) => startLsn >= idleFromLsn);
-  const replaced = tails.filter(({ endLsn }) =>
-    endLsn + SIM_SEGMENT_BYTES <= idleFromLsn && !hasGapWithin(archive, endLsn, endLsn + SIM_SEGMENT_BYTES)
-  );
-  if (idle.length > MAX_IDLE_TAILS || replaced.length > 0) {
-    throw new Violation(`Healed, but ${tails.length} tails stay`);
-  }
-}
-
-/** Checks that the archive has caught up and is tidy. The database has been idle from a position on. */
-export async function checkHealedArchive(sim: ArchiveSim, idleFromLsn: Lsn): Promise<void> {
+/** Checks that the archive has caught up, and offers no failed backup. */
+export async function checkHealedArchive(sim: ArchiveSim): Promise<void> {
   const archive = committedArchive(sim);
   const content = await readArchiveContent(faultlessStore(sim));
   const plan = content && await planRestore(content, { kind: "latest" });
-  const dueLsn = sim.commits.findLast(({ atMs }) => atMs < sim.world.nowMs - MAX_HEALED_LAG_MS)?.lsn ?? 0;
+  const dueLsn =
+    sim.commits.findLast(({ atMs }) => atMs < sim.world.nowMs - sim.policy.uploadIntervalMs - MAX_HEALED_LAG_MS)?.lsn ??
+      0;
   if (
     !content || !plan || currentBackups(archive).length === 0 ||
     sharedWalEnd(plan.wal.history, newestBranch(sim).history) < Infinity ||
@@ -131,17 +129,18 @@ export async function checkHealedArchive(sim: ArchiveSim, idleFromLsn: Lsn): Pro
   if (stray) {
     throw new Violation(`Healed, but the target offers the failed backup ${stray.id}`);
   }
-  await checkTails(sim, idleFromLsn);
 }
 
-/** Right after a loss, a restore of the latest state reaches the newest object of the newest timeline, or says why not. */
+/** Right after a loss, a restore of the latest state reaches the durable WAL of the newest timeline, or says why not. */
 export async function checkNotSilentlyShort(sim: ArchiveSim): Promise<void> {
   const store = faultlessStore(sim);
   const content = await readArchiveContent(store).catch(nullIfDamaged);
   const plan = content && await planRestore(content, { kind: "latest" });
   if (!plan || whyShort(content, plan) !== null) return;
-  const newest = (await listArchivedWal(store)).filter(({ timeline }) => timeline === newestBranch(sim).epoch);
-  if (newest.some(({ endLsn }) => endLsn > plan.stretch.endLsn) || !hasObjects(sim, plan)) {
+  // The object names are the truth here, since the index may be what was lost.
+  const prefix = new RegExp(`^wal/\\w+-${hex(newestBranch(sim).epoch, 8)}-\\w+/\\w+-\\w+-(\\w+)`);
+  const durable = [...sim.objects.keys()].map((key) => parseInt(prefix.exec(key)?.[1] ?? "0", 16));
+  if (Math.max(...durable) > plan.stretch.endLsn || !hasObjects(sim, plan)) {
     throw new Violation(`A restore silently ends at ${plan.stretch.endLsn}`);
   }
 }
@@ -149,6 +148,7 @@ export async function checkNotSilentlyShort(sim: ArchiveSim): Promise<void> {
 /** After an audit, all that the state still promises can be restored. */
 export async function checkPromisedBackups(sim: ArchiveSim): Promise<void> {
   const archive = committedArchive(sim);
+  if (archive.closedBy !== null) return;
   const content = await readArchiveContent(faultlessStore(sim)).catch(nullIfDamaged);
   for (const one of soundBackups(archive)) if (!one.isAbandoned) await checkBackup(sim, content, one);
   if (currentBackups(archive).length === 0) return;
@@ -156,4 +156,7 @@ export async function checkPromisedBackups(sim: ArchiveSim): Promise<void> {
   if (!plan || plan.stretch.endLsn < archive.position.lsn) {
     throw new Violation("The state says that the present can be restored, but the target has lost it");
   }
+  await checkBytes(sim, plan.wal, plan.backup.startLsn, archive.position.lsn).catch((error) => {
+    throw new Violation(`The state promises WAL that is unreadable: ${messageOf(error)}`);
+  });
 }

@@ -5,21 +5,20 @@ import {
   type BackupJob,
   backupKeys,
   type BaseBackup,
-  claimTimeline,
   createCatalogEntry,
   createJsonObject,
   defectsOf,
   dueBackupTask,
   dueExpiry,
   type FlushedWal,
-  isContested,
-  nextWalObjects,
   oldestNeededLsn,
   parentForIncremental,
+  type ReadWalRange,
   removeBackupObjects,
-  removeNeedlessWal,
-  uploadWalObjects,
+  removeExpiredClaims,
+  removeExpiredWal,
   type WalArchive,
+  WalWriter,
 } from "../../../pg/archive/mod.ts";
 import { chance, randomBetween, schedule, Violation } from "../raft/mod.ts";
 import {
@@ -39,7 +38,8 @@ import { type ArchivePorts, createArchivePorts, ignoreInjectedFault, InjectedFau
 export const IDLE_WRITE_BYTES = 5;
 const WRITE_INTERVAL_MS = 500;
 const INTERVAL_MS = 1000;
-const TAIL_CLEANUP_INTERVAL_MS = 5000;
+/** Small, so that a run fills many folders. */
+const FOLDER_OBJECTS = 6;
 
 type Step = () => Promise<void>;
 
@@ -55,7 +55,7 @@ function manager({ sim, process, propose }: ArchivePorts): Step {
     }
     const toLsn = backlogStartLsn(flushedLsn, sim.maxBacklogBytes, SIM_SEGMENT_BYTES);
     if (toLsn > view.position.lsn) {
-      await propose({ type: "gap", epoch, toLsn, why: "backlog" });
+      await propose({ type: "gap", epoch, archive: view.id, toLsn, why: "backlog" });
     }
   };
 }
@@ -69,36 +69,41 @@ function claimer({ process, ownership }: ArchivePorts): Step {
 function uploader({ sim, process, store, propose, ownership }: ArchivePorts): Step {
   const { world, trueTimes } = sim;
   const { epoch, history } = process.branch;
-  let isClaimed = false;
+  let writer: WalWriter | null = null;
+  let dueMs = 0;
+  const readWal: ReadWalRange = ({ startLsn, endLsn }) => {
+    const isMissing = world.nowMs < sim.missingUntilMs && chance(world, 0.5);
+    return Promise.resolve(isMissing ? null : trueWal(sim, history, startLsn, endLsn).slice());
+  };
 
-  async function uploadNext(flushed: FlushedWal): Promise<void> {
-    const { view } = process;
-    await ownership.requireForUpload(view);
-    if (!isClaimed) await claimTimeline(store, view);
-    const objects = nextWalObjects(view, flushed);
-    const to = await uploadWalObjects(
-      store,
-      objects,
-      ({ startLsn, endLsn }) =>
-        Promise.resolve(
-          world.nowMs < sim.missingUntilMs && chance(world, 0.5)
-            ? null
-            : trueWal(sim, history, startLsn, endLsn).slice(),
-        ),
-    );
-    isClaimed = true;
-    if (to !== null) {
-      return await propose({ type: "advance", epoch, archive: view.id, fromLsn: view.position.lsn, to });
+  async function upload(writer: WalWriter, flushed: FlushedWal): Promise<void> {
+    while (writer.positionIn(process.view).lsn < flushed.lsn) {
+      const view = await ownership.requireForUpload({ ...process.view, epoch });
+      const isUploaded = await writer.upload(store, view, flushed, readWal);
+      const to = writer.positionIn(view);
+      if (isUploaded) {
+        propose({ type: "advance", epoch, archive: view.id, to }).catch(ignoreInjectedFault);
+        continue;
+      }
+      if (chance(world, 0.7)) throw new InjectedFault("No node has the WAL");
+      const toLsn = to.lsn - to.lsn % SIM_SEGMENT_BYTES + SIM_SEGMENT_BYTES;
+      await propose({ type: "gap", epoch, archive: view.id, toLsn, why: "missing" });
     }
-    if (chance(world, 0.7)) throw new InjectedFault("No member gives the WAL");
-    await propose({ type: "gap", epoch, toLsn: objects[0]?.endLsn ?? 0, why: "missing" });
   }
 
   return async () => {
+    if (process.view.epoch !== epoch) return;
+    writer ??= new WalWriter(process.view, FOLDER_OBJECTS);
+    const { nowMs } = world;
     const flushed = { atMs: wallClockOf(sim, process), lsn: process.branch.flushedLsn };
-    if (!trueTimes.has(flushed.atMs)) trueTimes.set(flushed.atMs, world.nowMs);
+    if (!trueTimes.has(flushed.atMs)) trueTimes.set(flushed.atMs, nowMs);
     try {
-      while (process.view.epoch === epoch && process.view.position.lsn < flushed.lsn) await uploadNext(flushed);
+      if (nowMs < dueMs) {
+        const lsn = flushed.lsn - flushed.lsn % SIM_SEGMENT_BYTES;
+        return await upload(writer, { lsn, atMs: writer.positionIn(process.view).atMs });
+      }
+      await upload(writer, flushed);
+      dueMs = nowMs + sim.policy.uploadIntervalMs;
     } catch (error) {
       ignoreInjectedFault(error);
       if (process.view.trouble === null) {
@@ -135,15 +140,16 @@ function scheduler({ sim, process, propose }: ArchivePorts): Step {
 function cleaner({ sim, process, store, propose, ownership }: ArchivePorts): Step {
   const { world, policy } = sim;
   const { epoch, history } = process.branch;
-  let [keptFor, tailsDueMs, auditDueMs] = ["", 0, 0];
+  let [keptFor, auditDueMs] = ["", 0];
   async function audit(view: WalArchive): Promise<void> {
     const found = await auditArchive(
       store,
       view,
       ({ startLsn, endLsn }) =>
         Promise.resolve(sim.isWalRecycled ? null : trueWal(sim, history, startLsn, endLsn).slice()),
+      sim.hasLostObjects || chance(world, 0.5) ? "full" : "quick",
     );
-    await propose({ type: "audit", epoch, atMs: wallClockOf(sim, process), ...found });
+    await propose({ type: "audit", epoch, archive: view.id, atMs: wallClockOf(sim, process), ...found });
     const [alarm] = defectsOf(committedArchive(sim));
     if (alarm && !sim.hasLostObjects) throw new Violation(`A false alarm: ${alarm.why}`);
     auditDueMs = world.nowMs + policy.auditIntervalMs;
@@ -151,22 +157,23 @@ function cleaner({ sim, process, store, propose, ownership }: ArchivePorts): Ste
   return async () => {
     if (process.view.epoch !== epoch) return;
     const { view } = process;
-    await ownership.requireForDeletion(view);
-    for (const id of isContested(view) ? [] : view.garbage) {
+
+    for (const id of view.garbage) {
+      await ownership.requireForDeletion(view);
       await removeBackupObjects(store, id);
       await propose({ type: "removed", id });
     }
-    const needed = `${isContested(view)} ${oldestNeededLsn(view)} ${
-      view.backups.filter(({ isStandalone }) => isStandalone).length
-    }`;
-    if (keptFor !== needed) await removeNeedlessWal(store, view, "wal");
-    keptFor = needed;
-    if (world.nowMs >= tailsDueMs) {
-      tailsDueMs = world.nowMs + TAIL_CLEANUP_INTERVAL_MS;
-      await removeNeedlessWal(store, view, "tail");
+    const needed = `${oldestNeededLsn(view)} ${view.backups.filter(({ isStandalone }) => isStandalone).length}`;
+    if (keptFor !== needed) {
+      await ownership.requireForDeletion(view);
+      sim.expiredLsn = Math.max(sim.expiredLsn, oldestNeededLsn(view));
+      await removeExpiredWal(store, view);
+      const number = await removeExpiredClaims(store, view);
+      if (number === view.expiredClaims) keptFor = needed;
+      else await propose({ type: "claims_expired", epoch, archive: view.id, number });
     }
     if (world.nowMs < auditDueMs || process.view.position.timeline !== epoch) return;
-    await audit(process.view);
+    await audit(await ownership.requireForUpload(view));
   };
 }
 
@@ -178,6 +185,7 @@ function switchSegment(branch: WalBranch): void {
 async function makeBackup({ sim, process, store, sleep }: ArchivePorts, job: BackupJob): Promise<BaseBackup> {
   const { id, task } = job;
   const incarnation = job.epoch % 2;
+  const walFolder = process.view.position.folder;
   switchSegment(process.branch);
   const startLsn = ++process.branch.flushedLsn;
   const keys = backupKeys(id);
@@ -195,7 +203,7 @@ async function makeBackup({ sim, process, store, sleep }: ArchivePorts, job: Bac
     await sleep(INTERVAL_MS);
   }
   const backup = {
-    ...{ id, parent, incarnation, startLsn, endLsn, timeline: job.epoch },
+    ...{ id, parent, incarnation, walFolder, startLsn, endLsn, timeline: job.epoch },
     ...{ name: null, badPage: null, member: 1, databaseBytes: 0, storedBytes: 0 },
     parts: 1,
     manifestDigest: "",

@@ -62,6 +62,8 @@ export interface ArchiveSim {
   commits: { readonly epoch: number; readonly lsn: Lsn; readonly atMs: number }[];
   processes: ArchiveProcess[];
   state: ArchiveState;
+  /** The highest position before which retention may have deleted WAL. */
+  expiredLsn: Lsn;
   index: number;
   openEpoch: number;
   /** The share of calls that fail, and of those that are slow. */

@@ -23,6 +23,7 @@ function createSim(world: World): ArchiveSim {
   return {
     world,
     policy: {
+      uploadIntervalMs: oneOf(0, 2000),
       intervalMs: oneOf(8000, 20_000),
       startTimeMs: 0,
       fullIntervalMs: oneOf(15_000, 40_000),
@@ -49,6 +50,7 @@ function createSim(world: World): ArchiveSim {
     commits: [],
     processes: [],
     state: NO_ARCHIVE,
+    expiredLsn: 0,
     index: 0,
     openEpoch: 2,
     faultRate: oneOf(0, 0.05),
@@ -89,6 +91,7 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
       systemId: "1",
       major: 15,
       follows: [],
+      origin: null,
       bootstrappedAtMs: 0,
       beganAtMs: 0,
     },
@@ -105,10 +108,9 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
   await runFor(sim, MAX_ARCHIVE_FAULT_MS);
   // After many failures the schedule waits for up to an hour.
   requestSimBackup(sim, "incremental");
-  const idleFromLsn = newestBranch(sim).flushedLsn;
   await runFor(sim, IDLE_MS);
   await checkArchive(sim);
-  await checkHealedArchive(sim, idleFromLsn);
+  await checkHealedArchive(sim);
 
   if (chance(sim.world, SECOND_WRITER_SHARE)) {
     sim.maxWriteBytes = pickRandom(sim.world, [IDLE_WRITE_BYTES, 300]) ?? 0;

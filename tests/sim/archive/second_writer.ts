@@ -1,6 +1,6 @@
 /**
- * A second cluster with the same archive (R50): a booted snapshot of all nodes, or `pgraft recover` on a disk copy. The
- * original keeps running, loses the repository for a while, or stops.
+ * A second cluster with the same archive (R50): a booted snapshot of all nodes. The original
+ * keeps running, loses the repository for a while, or stops.
  *
  * A cluster that leaves the archive stops here. In production it starts another, and `restore` then requires `--archive`.
  *
@@ -51,7 +51,7 @@ function hasLeft(sim: ArchiveSim): boolean {
 async function checkOwner(owner: ArchiveSim): Promise<void> {
   const { position } = committedArchive(owner);
   const content = await readArchiveContent(faultlessStore(owner)).catch(nullIfDamaged);
-  const own = content && await contentOnTimeline(content, position.timeline);
+  const own = content && contentOnTimeline(content, position.timeline);
   if (!own) return;
   if (content.wal.history.at(-1)?.timeline !== position.timeline && position.timeline === owner.openEpoch) {
     throw new Violation("A restore follows the history of a cluster that has left the archive");

@@ -202,6 +202,7 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     isRemoved: () => agent.isRemoved,
     openBackup: notModelled,
     openUpgrade: (from) => openSimUpgrade(scheduler, from),
+    archiveFinalWal: () => Promise.resolve(),
     saveUnarchivedWal: () => Promise.resolve(),
     hasArchive: () => sim.hasArchive,
     readArchivedWal: (epoch, _fromLsn, toLsn) =>

@@ -97,14 +97,12 @@ const HARMLESS_TARGET = /\.(?:signal|pid|lock|conf|ready|done)["`]|^draft$|[a-z]
 /** The other arguments that need no gate, by file. */
 const HARMLESS_IN: Readonly<Record<string, readonly string[]>> = {
   // Stores that pass a call on, and what the target holds beside backups and WAL.
-  "pg/archive/heartbeats.ts": ["heartbeatKey(one)"],
   "pg/archive/keys.ts": ["pathOf(key)"],
   "pg/backup/retries.ts": ["key"],
   "server/backup/cluster_records.ts": ["key"],
   "server/backup/directory_target.ts": ["drafts + name", "folder + basename(key)"],
   "server/backup/object_names.ts": ["own(key)"],
   "server/backup/rclone_target.ts": ["join(folder, name)"],
-  "server/backup/removal_notice.ts": ["removalKeyOf(member)"],
   // These extend a new file.
   "pg/backup/recovery.ts": ["bytes"],
   "pg/instance/upgrade_stream.ts": ['join(newDir, "pg_wal", name)'],

@@ -5,7 +5,6 @@ import {
   type BaseBackup,
   createCatalogEntry,
   createJsonObject,
-  newBranch,
   type ObjectStore,
   type TargetReport,
   type WalArchive,
@@ -18,6 +17,7 @@ export function backupDay(days: number): number {
 
 /** The default settings. */
 export const SAMPLE_BACKUP_POLICY: BackupPolicy = {
+  uploadIntervalMs: 10_000,
   intervalMs: 86_400_000,
   startTimeMs: 7_200_000,
   fullIntervalMs: 7 * 86_400_000,
@@ -45,6 +45,7 @@ export function sampleBackup(day: number, more: Partial<BaseBackup> = {}): BaseB
     timeline: 2,
     startLsn: 100 * day + 10,
     endLsn: 100 * day + 20,
+    walFolder: walFolderName(2, 2, 0),
     startedAtMs: backupDay(day),
     endedAtMs: backupDay(day) + 60_000,
     databaseBytes: 1,
@@ -85,10 +86,11 @@ export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
     beganAtMs: backupDay(0),
     epoch: 2,
     history: [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: 8 }],
-    branch: newBranch("a"),
     claim: { number: 2, nonce: "n" },
+    expiredClaims: 0,
+    origin: null,
     closedBy: null,
-    position: { timeline: 2, lsn: 4000, atMs: backupDay(1) },
+    position: { timeline: 2, folder: walFolderName(2, 2, 0), lsn: 4000, atMs: backupDay(1) },
     trouble: null,
     gaps: [],
     backups: [sampleBackup(0)],
