@@ -190,7 +190,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl backup delete",
     summary: "Delete a base backup before it expires",
-    about: ["It refuses one that another builds on, and the last one from which the present can be restored."],
+    about: ["It refuses the parent of another backup, the newest tested one, and the last with the latest state."],
     examples: { "pgraft ctl backup delete before-migration": "Ask, and delete it" },
     options: CONFIRM_OPTIONS,
     args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },

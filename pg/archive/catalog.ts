@@ -111,11 +111,17 @@ export function whyNotDelete(archive: WalArchive, ids: readonly string[]): strin
   if (backups.length + ids.length !== archive.backups.length) return "It is deleted already";
   const child = backups.find(({ parent }) => parent !== null && ids.includes(parent));
   if (child) return `Backup ${child.id} builds on it; delete that first`;
-  // A damaged backup protects nothing, and may be what fills the target.
-  const isProtecting = soundBackups(archive).some(({ id }) => ids.includes(id));
-  return !isProtecting || currentBackups({ ...archive, backups }).length > 0
-    ? null
-    : "No backup of the present would be left; run pgraft ctl backup create --full first";
+  // A damaged backup protects nothing, and may be what fills the repository.
+  const restorable = soundBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
+  const isDeleted = (backup?: BaseBackup): boolean => backup !== undefined && ids.includes(backup.id);
+  // After a gap no backup reaches the present, and a full repository accepts no new one.
+  if (isDeleted(restorable.at(-1)) && currentBackups({ ...archive, backups }).length === 0) {
+    return "It is the newest restorable backup; run pgraft ctl backup create --full first";
+  }
+  if (isDeleted(restorable.findLast(({ isTested }) => isTested))) {
+    return "It is the newest tested backup; test a newer one with pgraft ctl backup verify first";
+  }
+  return null;
 }
 
 /** Before this position only standalone backups need WAL. */
@@ -229,9 +235,7 @@ export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: numb
   const expired = old.filter(({ id }) => !lasting.has(id)).map(({ id }) => id);
   if (expired.length > 0) return whyNotDelete(archive, expired) === null ? { type: "delete", ids: expired } : null;
   const trimmed = old.filter(({ isStandalone }) => !isStandalone).map(({ id }) => id);
-  return trimmed.length > 0 && currentBackups(archive).some(({ id }) => recent.has(id))
-    ? { type: "trim", ids: trimmed }
-    : null;
+  return trimmed.length > 0 && usable.some(({ id }) => recent.has(id)) ? { type: "trim", ids: trimmed } : null;
 }
 
 /**

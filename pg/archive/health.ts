@@ -1,5 +1,12 @@
 import { formatLsn, type NameOf } from "../../base/mod.ts";
-import { commonBackupPolicy, currentBackups, defectsOf, failedBackupJobs, REPEATED_FAILURES } from "./catalog.ts";
+import {
+  commonBackupPolicy,
+  currentBackups,
+  defectsOf,
+  failedBackupJobs,
+  REPEATED_FAILURES,
+  whyNotDelete,
+} from "./catalog.ts";
 import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
 import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
 
@@ -75,11 +82,21 @@ function* ownershipProblems(archive: WalArchive, policy: BackupPolicy, nowMs: nu
   );
 }
 
+/** Storage services report a lack of space in many ways, so this accompanies every failed write. */
+function hintIfFull(archive: WalArchive): string {
+  const idle = { ...archive, jobs: [] };
+  const deletable = archive.backups.slice(0, -1).find(({ id }) => whyNotDelete(idle, [id]) === null);
+  return deletable
+    ? `If the repository is full, lower keep_for and keep_full, or run pgraft ctl backup delete ${deletable.id}`
+    : "If the repository is full, enlarge it: only the newest restorable and tested backups are left";
+}
+
 function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
   const { position, beganAtMs, auditedAtMs, trouble } = archive;
   const lagMs = nowMs - (position.atMs || beganAtMs);
-  if (trouble !== null) yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}`);
-  else if (lagMs > policy.uploadIntervalMs + MAX_LAG_MS) {
+  if (trouble !== null) {
+    yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}. ${hintIfFull(archive)}`);
+  } else if (lagMs > policy.uploadIntervalMs + MAX_LAG_MS) {
     yield problem(
       "backup_behind",
       `the archive ends ${ago(lagMs)}`,
@@ -145,7 +162,11 @@ function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: n
 function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
   const failedBackups = failedBackupJobs(archive, "backup");
   if (failedBackups.length >= REPEATED_FAILURES) {
-    yield problem("backup_failed", "backups keep failing", `Backups keep failing: ${failedBackups.at(-1)?.text}`);
+    yield problem(
+      "backup_failed",
+      "backups keep failing",
+      `Backups keep failing: ${failedBackups.at(-1)?.text}. ${hintIfFull(archive)}`,
+    );
   }
   const failedTests = failedBackupJobs(archive, "test");
   const damage = failedTests.findLast(({ hasFailedRestore }) => hasFailedRestore);

@@ -1,4 +1,4 @@
-import { type FileHandle, open } from "node:fs/promises";
+import { type FileHandle, open, rmdir } from "node:fs/promises";
 import { constants } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import {
@@ -8,6 +8,7 @@ import {
   listNames,
   messageOf,
   nullIfMissing,
+  nullIfSystemError,
   readFully,
   removeIfThere,
   syncPath,
@@ -129,6 +130,13 @@ async function readFile(root: string, key: string): Promise<Bytes> {
   return bytes.subarray(0, await readFully(file, bytes));
 }
 
+async function removeFile(root: string, key: string): Promise<void> {
+  await inFolder(root, dirname(key), (folder) => removeIfThere(folder + basename(key)));
+  // The folders of expired WAL and backups would otherwise accumulate. This fails unless the folder is empty.
+  const [, parent, name] = /^(.+\/(?:wal|base))\/([^/]+)\//.exec(key) ?? [];
+  if (parent) await inFolder(root, parent, (folder) => rmdir(folder + name).catch(nullIfSystemError));
+}
+
 async function listFiles(path: string): Promise<string[]> {
   const names: string[] = [];
   for await (const { isFile, name } of Deno.readDir(path)) {
@@ -187,10 +195,7 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
       }),
     read: (key) => call(() => nullIfMissing(readFile(root, key))),
     list: (folder) => call(async () => await nullIfMissing(inFolder(root, folder, listFiles)) ?? []),
-    remove: (key) =>
-      call(async () =>
-        void await nullIfMissing(inFolder(root, dirname(key), (folder) => removeIfThere(folder + basename(key))))
-      ),
+    remove: (key) => call(async () => void await nullIfMissing(removeFile(root, key))),
   };
 }
 
