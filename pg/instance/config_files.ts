@@ -501,7 +501,7 @@ async function commentOut(file: string, lines: readonly number[]): Promise<void>
 }
 
 /** The free space plus the WAL on the disk. */
-async function measureRoom(data: DataDir): Promise<number | null> {
+export async function measureRoom(data: DataDir): Promise<number | null> {
   const control = await data.control();
   if (!control) return null;
   const files = await listWalFiles(data.path, /^[0-9A-F]{24}$/);

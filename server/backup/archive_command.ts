@@ -107,7 +107,7 @@ export class ArchiveCommand {
   #isResumed = false;
   #owed = new Map<string, OwedFile>();
 
-  constructor(private readonly member: BackupMember, private readonly backlog: Pick<WalBacklog, "read">) {}
+  constructor(private readonly member: BackupMember, private readonly backlog: Pick<WalBacklog, "read" | "limitBytes">) {}
 
   async run(copy: ServingCopy): Promise<void> {
     const { member } = this;
@@ -180,7 +180,7 @@ export class ArchiveCommand {
   async #withdraw(copy: ServingCopy, file: OwedFile, { archived }: ArchiverStats): Promise<void> {
     const { clock } = this.member.node;
     // An old segment keeps its .ready file. Else a checkpoint may recycle it, and the backlog drop its copy before the retry.
-    const safeLsn = await this.member.walEnd(copy) - this.member.settings.maxBacklogBytes / 2;
+    const safeLsn = await this.member.walEnd(copy) - this.backlog.limitBytes / 2;
     if ((file.segment ?? Infinity) * copy.segmentBytes < safeLsn) return;
     await this.#markDone(file.name);
     if (archived > file.refusedAt) file.refusals += 1;

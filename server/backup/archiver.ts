@@ -1,4 +1,12 @@
-import { formatByteSize, formatLsn, type Lsn, messageOf, Mutex, pathExists } from "../../base/mod.ts";
+import {
+  formatByteSize,
+  formatLsn,
+  formatRoundedBytes,
+  type Lsn,
+  messageOf,
+  Mutex,
+  pathExists,
+} from "../../base/mod.ts";
 import {
   backlogStartLsn,
   compactTime,
@@ -97,7 +105,7 @@ async function firstPresentLsn(member: BackupMember, copy: ServingCopy, fromLsn:
 }
 
 /** Begins, ends and resumes the archive, and bounds its backlog. This needs no answer from the target. */
-export async function manageArchive(member: BackupMember, copy: ServingCopy): Promise<void> {
+export async function manageArchive(member: BackupMember, copy: ServingCopy, maxBacklogBytes: number): Promise<void> {
   const { epoch, segmentBytes } = copy;
   const { archive, targets } = member.state();
   const members = archivingMembers(member.ha.state());
@@ -112,12 +120,16 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
   if (archive.epoch !== epoch) {
     return await member.propose({ type: "resume", epoch, history: timedHistory(member, copy) });
   }
-  const { maxBacklogBytes } = member.settings;
   const reportedLsn = member.ha.reports.report(member.node.id)?.position?.lsn ?? 0;
   const limitLsn = backlogStartLsn(reportedLsn, maxBacklogBytes, segmentBytes);
   const keptLsn = await firstPresentLsn(member, copy, archive.position.lsn, limitLsn);
   if (keptLsn > archive.position.lsn) {
-    await declareGap(member, archive, keptLsn, `more WAL waited than max_backlog, ${formatByteSize(maxBacklogBytes)}`);
+    await declareGap(
+      member,
+      archive,
+      keptLsn,
+      `more WAL waited than max_backlog, ${formatRoundedBytes(maxBacklogBytes)}`,
+    );
   }
 }
 

@@ -81,7 +81,7 @@ export class Archiving {
         await takeOffer(ha);
         await targets.run();
       },
-      archive: member.step("primary", (copy) => manageArchive(member, copy)),
+      archive: member.step("primary", (copy) => manageArchive(member, copy, backlog.limitBytes)),
       claim: member.step("primary", async ({ epoch }) => {
         const { archive } = member.state();
         if (archive?.epoch === epoch) await ownership.renewIfDue(archive);

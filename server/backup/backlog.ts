@@ -21,6 +21,7 @@ import {
 import {
   ARCHIVE_SLOT,
   freeBytesAt,
+  measureRoom,
   requireLsn,
   rewindMarker,
   segmentOf,
@@ -70,14 +71,14 @@ async function readRange(
 }
 
 /** The finished segments to keep. PostgreSQL itself keeps those that its own `archive_command` waits for. */
-function wantedSegments(member: BackupMember, copy: ServingCopy, endLsn: Lsn): number[] {
+function wantedSegments(member: BackupMember, copy: ServingCopy, endLsn: Lsn, limitBytes: number): number[] {
   const { archive, command } = member.state();
   const numberOf = (lsn = Infinity): number => segmentOf(lsn, copy.segmentBytes);
   const commandEnd = copy.role === "primary" ? numberOf(headOfHistory(copy.history).beginLsn) : Infinity;
   const [own, users] = [numberOf(archive?.position.lsn), numberOf(command?.lsn)];
   const first = Math.max(
     Math.min(own, users),
-    numberOf(backlogStartLsn(endLsn, member.settings.maxBacklogBytes, copy.segmentBytes)),
+    numberOf(backlogStartLsn(endLsn, limitBytes, copy.segmentBytes)),
   );
   return [...numbersBetween(first, numberOf(endLsn))].filter((segment) => segment >= own || segment < commandEnd);
 }
@@ -110,10 +111,24 @@ export class WalBacklog {
   #waiting = new Map<number, { readonly dueMs: number; readonly isMissing: boolean }>();
   /** False once it is known that nothing is kept. */
   #mayKeep = true;
+  #availableBytes = Infinity;
 
   constructor(member: BackupMember) {
     this.#member = member;
     this.#directory = join(member.node.config.node.dataDir, BACKLOG_DIRECTORY);
+  }
+
+  /** How much unarchived WAL is kept before the oldest is given up. */
+  get limitBytes(): number {
+    return this.#member.settings.maxBacklogBytes ?? this.#availableBytes / 2;
+  }
+
+  /** The available space is the free space plus the WAL on that disk (R41), which may include the saved segments. */
+  async #measureSpace({ segmentBytes }: ServingCopy): Promise<void> {
+    const member = this.#member;
+    const [saved, wal] = [await nullIfMissing(Deno.stat(this.#directory)), await Deno.stat(member.walPath())];
+    const savedBytes = saved?.dev === wal.dev ? (await listNames(this.#directory)).length * segmentBytes : 0;
+    this.#availableBytes = (await measureRoom(member.local.instance.data) ?? Infinity) + savedBytes;
   }
 
   /** Saves and releases segments, as the cluster's state says. */
@@ -132,7 +147,9 @@ export class WalBacklog {
     const endLsn = await member.walEnd(copy);
     const head = segmentOf(endLsn, copy.segmentBytes);
     this.#last = { copy, head };
-    const wanted = wantedSegments(member, copy, endLsn);
+    const oldestLsn = Math.min(archive?.position.lsn ?? endLsn, command?.lsn ?? endLsn);
+    if (endLsn - oldestLsn > copy.segmentBytes) await this.#measureSpace(copy);
+    const wanted = wantedSegments(member, copy, endLsn, this.limitBytes);
     const saved = await this.#release(copy, head, new Set(wanted));
     const fresh = { dueMs: member.node.clock.nowMs() + SAVE_AFTER_MS, isMissing: false };
     this.#waiting = new Map(

@@ -175,8 +175,8 @@ export const BACKUP_SETTINGS = {
   maxBacklogBytes: defineSetting({
     key: "max_backlog",
     isShared: true,
-    type: byteSizeType({ min: 64 * MB, max: TB }),
-    default: "4GB",
+    type: optionalType(byteSizeType({ min: 64 * MB, max: TB }), "half of the available space"),
+    default: "",
     help: "How much unarchived WAL a member keeps before the oldest is given up",
   }),
   scratchDir: defineSetting({
