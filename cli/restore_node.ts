@@ -16,7 +16,7 @@ import { loadLocalConfig, readWrittenFlags } from "./node_flags.ts";
 
 const KEPT_CONFIGURATION = [
   "This node keeps its secret and its certificate authority. If the former cluster had removed a member, run pgraft ctl secret rotate once the others have joined",
-  "Backups go to the target in this node's configuration, if it names one: check that with pgraft ctl backup list",
+  "Backups go to the repository in this node's configuration, or else to this one if the cluster has kept its name: check that with pgraft ctl backup list",
 ];
 
 /** What the operator says about the node that `pgraft restore` bootstraps a cluster on. */

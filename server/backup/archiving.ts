@@ -18,7 +18,6 @@ import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { runOwnJob } from "./jobs.ts";
 import { archiveOfDatabase, type BackupMember, keepKeys, type Step } from "./member.ts";
-import { offerOwnTarget, takeOffer } from "./offer.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import { temporaryDestinationOf } from "./scratch_directories.ts";
@@ -61,7 +60,7 @@ export class Archiving {
   #listed: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
 
   constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => KeySnapshot) {
-    const { ha, local, node: { config } } = this.#member = member;
+    const { local, node: { config } } = this.#member = member;
     const targets = this.#targets = new TargetCheck(member);
     const ownership = createOwnership(member, targets);
     const archiver = this.archiver = new Archiver(member, targets, backlog, ownership);
@@ -69,18 +68,13 @@ export class Archiving {
     const recorder = new ClusterRecorder(member, targets, ownership);
     let keptKeys = NO_ARCHIVE.keys;
     let isClean = false;
-    let hasOffered = false;
     this.steps = {
       async keys(): Promise<void> {
         const { keys } = member.state();
         if (keys !== keptKeys) await keepKeys(config.node.dataDir, keys);
         keptKeys = keys;
       },
-      async target(): Promise<void> {
-        hasOffered ||= await offerOwnTarget(ha, (archive) => targets.reaches(archive));
-        await takeOffer(ha);
-        await targets.run();
-      },
+      target: () => targets.run(),
       archive: member.step("primary", (copy) => manageArchive(member, copy, backlog.limitBytes)),
       claim: member.step("primary", async ({ epoch }) => {
         const { archive } = member.state();

@@ -7,6 +7,7 @@ import {
   listNames,
   pollUntil,
   systemClock,
+  writePrivateFile,
 } from "../../base/mod.ts";
 import { ArchiveDamage, type BackupKey, type RestorePlan } from "../../pg/archive/mod.ts";
 import {
@@ -26,7 +27,10 @@ import { findMisfit } from "../ha/tuning.ts";
 import { lockLocalNode } from "../members/local_commands.ts";
 import { tryToRenewCertificate } from "../members/membership.ts";
 import { markRestored } from "../members/restored.ts";
+import { BACKUP_CREDENTIALS_FILE } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import { readSecretFile } from "../platform/config/secret_file.ts";
+import { changedBackupTexts } from "../platform/config/shared_settings.ts";
 import { readClusterPast } from "./cluster_records.ts";
 import { findRestorePlan, type RestoreChoice } from "./find_plan.ts";
 import { keepKeys, readRestoreKeys } from "./member.ts";
@@ -52,6 +56,8 @@ export interface RestoreOptions extends RestoreChoice {
 
 interface Prepared {
   readonly keys: readonly BackupKey[];
+  /** A cluster of another name is a rehearsal, which does not write to the repository. */
+  readonly isSameCluster: boolean;
   readonly plan: RestorePlan;
   readonly manifest: BackupManifest;
   readonly instance: Instance;
@@ -68,7 +74,7 @@ async function prepare(
   if (!postgresql.managed) throw new Error("This node is a witness: restore on one with PostgreSQL");
   if (backup.target === null) throw new Error("No archive is named: give --target, or set target in [backup]");
   const keys = await readRestoreKeys(config);
-  const { plan, notes } = await findRestorePlan(
+  const { plan, notes, identity } = await findRestorePlan(
     stack.use(await accessTarget(backup.target, backup, signal, onProgress)),
     keys,
     choice,
@@ -95,7 +101,7 @@ async function prepare(
   await removeTemporaryCopy(destination.dataDir);
   // The image sets the version for an empty volume before it knows that of the backup.
   if ((postgresql.version ?? binaries.major) !== binaries.major) await rememberBinaries(instance.data.runDir, binaries);
-  return { keys, plan, manifest, instance, destination };
+  return { keys, isSameCluster: identity.cluster === config.cluster.name, plan, manifest, instance, destination };
 }
 
 export function describeState(
@@ -195,7 +201,7 @@ function timeOf({ stop }: RestorePlan, { timeline, allowShort }: RestoreChoice):
 
 async function readRestoredCluster(
   config: NodeConfig,
-  { plan, manifest, destination }: Prepared,
+  { plan, manifest, destination, isSameCluster }: Prepared,
   flags: readonly string[],
   atMs: number,
 ): Promise<ReturnType<typeof restoredClusterOf>> {
@@ -210,6 +216,7 @@ async function readRestoredCluster(
       cluster: { synchronousMode, maximumLagBytes, failoverTimeoutMs, kvQuotaBytes, survive, preferredZone },
     },
     encrypts: config.backup.encrypt,
+    backupTexts: isSameCluster ? changedBackupTexts(config) : {},
     flags,
   });
   const misfit = findMisfit(await measureMachine(config, destination.binaries), restored.cluster.parameters);
@@ -292,6 +299,10 @@ export async function restoreLocalNode(config: NodeConfig, given: BootstrapOptio
   using _lock = await lockLocalNode(config);
   await refuseUsedNode(config);
   await keepKeys(node.dataDir, prepared.keys);
+  const { s3CredentialsFile } = config.backup;
+  if (prepared.isSameCluster && s3CredentialsFile !== null) {
+    await writePrivateFile(join(node.dataDir, BACKUP_CREDENTIALS_FILE), await readSecretFile(s3CredentialsFile));
+  }
   await markRestored(config, restored.cluster, keyValues.commands);
   const reached = await installRestore(instance.data, plan, destination, async (dataDir) => {
     const state = await restoreDatabase(plan, manifest, { ...destination, dataDir });

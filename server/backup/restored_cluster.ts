@@ -16,6 +16,8 @@ export interface RestoreSources {
   readonly own: Pick<ConfigVersion, "parameters" | "hba" | "cluster">;
   /** Whether the command has found `backup.encrypt` on. */
   readonly encrypts: boolean;
+  /** The backup settings of the command. Empty if the new cluster must not write to that repository. */
+  readonly backupTexts: Readonly<Record<string, string>>;
   /** The names of the settings that the command was given as flags. */
   readonly flags: readonly string[];
 }
@@ -57,7 +59,7 @@ function* notesOn(
  * was removed since. Only flags win over the archive.
  */
 export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredCluster; notes: string[] } {
-  const { past: { record, newest }, ofBackup, own, encrypts, flags } = sources;
+  const { past: { record, newest }, ofBackup, own, encrypts, backupTexts, flags } = sources;
   const isFlag = (name: string): boolean => flags.some((flag) => flag.toLowerCase() === name.toLowerCase());
   const former = record?.config ?? ofBackup ?? own;
   const parameters = Object.entries(own.parameters).filter(([name]) =>
@@ -77,7 +79,7 @@ export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredC
     hba: [...new Map([...former.hba, ...rules].map((rule) => [rule.name, rule])).values()],
     cluster: {
       ...archived,
-      shared: Object.fromEntries(shared),
+      shared: { ...backupTexts, ...Object.fromEntries(shared) },
       ...Object.fromEntries(settings.map((name) => [name, own.cluster[name]])),
     },
     tokens: record?.tokens ?? [],

@@ -530,8 +530,8 @@ export function createS3Store(options: S3StoreOptions, clock: Clock = systemCloc
   };
 }
 
-/** They are read for each request, because temporary ones are replaced. */
-async function readS3Credentials(file: string | null, role: AwsRole): Promise<S3Credentials> {
+/** Reads a file, or else the environment. Each request does so, because temporary credentials are replaced. */
+export async function readS3Credentials(file: string | null): Promise<S3Credentials | null> {
   if (file !== null) return parseS3Credentials(await readSecretFile(file));
   const [accessKeyId, secretAccessKey, sessionToken] = [
     "AWS_ACCESS_KEY_ID",
@@ -539,8 +539,7 @@ async function readS3Credentials(file: string | null, role: AwsRole): Promise<S3
     "AWS_SESSION_TOKEN",
   ].map((name) => Deno.env.get(name));
   if (accessKeyId && secretAccessKey) return { accessKeyId, secretAccessKey, sessionToken: sessionToken || null };
-  const keys = await role.keys();
-  return { ...keys, sessionToken: keys.sessionToken ?? null };
+  return null;
 }
 
 /** Opens a target of the form `s3://BUCKET/PREFIX`. */
@@ -564,6 +563,6 @@ export async function openS3Target(
     caCerts,
     signal,
     storage: settings,
-    credentials: () => readS3Credentials(s3CredentialsFile, role),
+    credentials: async () => await readS3Credentials(s3CredentialsFile) ?? { sessionToken: null, ...await role.keys() },
   });
 }

@@ -10,7 +10,7 @@ import type { Archiving } from "./archiving.ts";
 import { WalBacklog } from "./backlog.ts";
 import { BackupMember, type Step } from "./member.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
-import { BACKUP_SETUP, targetOf } from "./setup_state.ts";
+import { BACKUP_SETUP } from "./setup_state.ts";
 
 const INTERVAL_MS = 1000;
 /** A step fails a few times in each failover. */
@@ -87,8 +87,7 @@ export class BackupService {
   #hasHadTarget(): boolean {
     const { node, settings } = this.#member;
     const { keys, targets } = this.#member.state();
-    const target = settings.target ?? targetOf(node.state(BACKUP_SETUP), node.settings.shared);
-    return target !== "" || keys.length > 0 || node.id in targets;
+    return settings.target !== null || keys.length > 0 || node.id in targets;
   }
 
   #load(): Promise<Archiving> {

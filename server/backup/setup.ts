@@ -9,6 +9,7 @@ import type { BackupSetup } from "../platform/config/backup_setup.ts";
 import { configValue } from "../platform/config/node_config.ts";
 import {
   BACKUP_TARGET,
+  changedBackupTexts,
   leadsToArchive,
   SHARED_BACKUP_SETTINGS,
   withSharedSettings,
@@ -19,9 +20,8 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { Question } from "../platform/peers/question.ts";
 import { ARCHIVE, archivingMembers } from "./member.ts";
-import { changedBackupTexts } from "./offer.ts";
 import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "./schemas.ts";
-import { BACKUP_SETUP, currentSetup, setupOf, targetOf, wayOf } from "./setup_state.ts";
+import { BACKUP_SETUP, currentSetup, formatCredentials, setupOf, wayOf } from "./setup_state.ts";
 import type { Trial } from "./target_check.ts";
 
 /** A target that needs longer for a few small objects is of no use, and an operator waits. */
@@ -47,7 +47,8 @@ function refusal(reasons: readonly string[]): Problem {
   return new Problem("conflict", `Nothing was changed. ${reasons.join(". ")}`);
 }
 
-function settingsToJson({ settings: { own } }: LocalNode, { texts, credentials }: BackupSetup): BackupSettingsJson {
+function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): BackupSettingsJson {
+  const { own } = node.settings;
   const [inForce, inFile] = [withSharedSettings(own, texts), changedBackupTexts(own)];
   return {
     settings: SHARED_BACKUP_SETTINGS.map(({ name, property, row: { key, type } }) => ({
@@ -55,7 +56,7 @@ function settingsToJson({ settings: { own } }: LocalNode, { texts, credentials }
       value: type.format(configValue(inForce, "backup", property)),
       source: name in texts ? "cluster" : name in inFile ? "file" : "default",
     })),
-    has_s3_credentials: credentials !== null,
+    has_s3_credentials: Boolean(credentials ?? node.state(BACKUP_SETUP).fallback),
   };
 }
 
@@ -68,6 +69,7 @@ interface CheckedSetup {
   readonly target: string;
   /** Whether the change names the target, even the same. */
   readonly setsTarget: boolean;
+  readonly setsCredentials: boolean;
   readonly down: readonly number[];
 }
 
@@ -103,7 +105,10 @@ export class BackupSettings {
       },
       "PATCH /v1/backup-settings": async ({ body, dry_run: isDryRun }, call) => {
         const ha = this.#ha.forCall(call);
-        const cluster = Object.fromEntries(Object.entries(body.settings).map(([key, text]) => [`backup.${key}`, text]));
+        const given = Object.fromEntries(Object.entries(body.settings).map(([key, text]) => [`backup.${key}`, text]));
+        // The first shared repository takes this node's other settings with it, such as the endpoint.
+        const isFirst = BACKUP_TARGET in given && !(BACKUP_TARGET in node.settings.shared);
+        const cluster = isFirst ? { ...changedBackupTexts(node.config), ...given } : given;
         const change = await checkConfigChange(ha, { ...NO_CHANGE, cluster, author: call.identity.caller });
         const checked = await this.#check(change, body.s3_credentials);
         if (!isDryRun) await this.#commit(call, change, checked);
@@ -119,11 +124,12 @@ export class BackupSettings {
   ): Promise<CheckedSetup> {
     const { node } = this.#ha;
     const [state, shared] = [node.state(BACKUP_SETUP), next.cluster.shared ?? {}];
-    const target = targetOf(state, shared);
+    const target = shared[BACKUP_TARGET] ?? node.settings.own.backup.target ?? node.state(ARCHIVE).archive?.target ??
+      "";
     const isBucket = target.startsWith("s3:");
     if (keys && !isBucket) throw new Problem("bad_request", "Only an s3:// target takes credentials: leave them out");
     const given = keys &&
-      `aws_access_key_id = ${keys.access_key_id}\naws_secret_access_key = ${keys.secret_access_key}\n`;
+      formatCredentials(keys.access_key_id, keys.secret_access_key);
     const former = currentSetup(node);
     const credentials = given === undefined ? former.credentials : given;
     const setup = { ...setupOf(state, shared), credentials: isBucket ? credentials : null };
@@ -132,7 +138,8 @@ export class BackupSettings {
     const down = needsTrial
       ? await this.#tryFromMembers(setup)
       : archivingMembers(this.#ha.state()).filter(this.#isDown);
-    return { setup, former, target, setsTarget: BACKUP_TARGET in request.cluster, down };
+    const setsCredentials = keys !== undefined || !isBucket && Boolean(state.fallback);
+    return { setup, former, target, setsCredentials, setsTarget: BACKUP_TARGET in request.cluster, down };
   }
 
   /**
@@ -142,7 +149,7 @@ export class BackupSettings {
   async #commit(
     call: RouteCall,
     change: CheckedConfigChange,
-    { setup, former, target, setsTarget, down }: CheckedSetup,
+    { setup, former, target, setsTarget, setsCredentials, down }: CheckedSetup,
   ): Promise<ConfigVersion> {
     const ha = this.#ha.forCall(call);
     const { node } = ha;
@@ -153,9 +160,10 @@ export class BackupSettings {
       throw refusal(["Somebody else has just changed the backup settings: see pgraft ctl backup settings"]);
     }
     const { archive } = node.state(ARCHIVE);
-    const movesCredentials = credentials !== former.credentials || node.state(BACKUP_SETUP).next !== null;
+    const movesCredentials = setsCredentials || credentials !== former.credentials ||
+      node.state(BACKUP_SETUP).next !== null;
     if (movesCredentials) {
-      const way = wayOf(node.state(BACKUP_SETUP), change.next.cluster.shared ?? {});
+      const way = wayOf(change.next.cluster.shared ?? {});
       const prepare = { type: "prepare", way, credentials, former: former.credentials } as const;
       await node.internal.proposeStep(BACKUP_SETUP, prepare, call.deadline);
     }

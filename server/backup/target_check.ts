@@ -10,11 +10,11 @@ import {
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
-import { type BackupSetup, keepBackupSetup } from "../platform/config/backup_setup.ts";
+import { type BackupSetup, keepBackupSetup, withBackupSetup } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { BACKUP_TARGET, withSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import {
   ARCHIVE,
   archivingMembers,
@@ -23,10 +23,9 @@ import {
   type LocalKeys,
   readLocalKeys,
 } from "./member.ts";
-import { awaitsOffer } from "./offer.ts";
 import type { Protection } from "./envelope.ts";
 import { POLICY_SETTINGS } from "./settings.ts";
-import { currentSetup } from "./setup_state.ts";
+import { BACKUP_SETUP, formatCredentials, localSetup } from "./setup_state.ts";
 import {
   accessTarget,
   type BackupTarget,
@@ -80,6 +79,17 @@ async function expectedMarker(
   throw markerIsGone(name);
 }
 
+/** Shares permanent S3 credentials from a restore, a file or the environment, so that nodes that join need none. */
+async function shareCredentials({ node, settings }: BackupMember): Promise<void> {
+  if (node.state(BACKUP_SETUP).fallback !== undefined || !settings.target?.startsWith("s3:")) return;
+  const { readS3Credentials } = await import("./s3_target.ts");
+  const { backup } = await withBackupSetup(node.config);
+  const own = await readS3Credentials(backup.s3CredentialsFile).catch(logAtDebug("No S3 credentials were shared"));
+  if (!own || own.sessionToken !== null) return;
+  const credentials = formatCredentials(own.accessKeyId, own.secretAccessKey);
+  await node.internal.propose(BACKUP_SETUP, { type: "share", credentials });
+}
+
 /** A member's view of its target. */
 export class TargetCheck {
   readonly #member: BackupMember;
@@ -110,14 +120,8 @@ export class TargetCheck {
     if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(this.#report)) return;
     // A node that replays its log must not report on settings of the past.
     await member.ha.confirm();
-    if (!this.#isCurrent() || this.#looking || awaitsOffer(member.node)) return;
+    if (!this.#isCurrent() || this.#looking) return;
     await member.propose({ type: "target", member: id, report: this.#report });
-  }
-
-  /** Whether this member's settings lead to an archive. */
-  async reaches({ marker }: WalArchive): Promise<boolean> {
-    await this.#lookIfDue();
-    return this.#target?.marker === marker;
   }
 
   /** Returns the target, even if it is full, or throws why this member does not reach the archive's. */
@@ -139,7 +143,7 @@ export class TargetCheck {
   }
 
   #isCurrent(): boolean {
-    return isDeepStrictEqual(this.#setup, currentSetup(this.#member.node));
+    return isDeepStrictEqual(this.#setup, localSetup(this.#member.node));
   }
 
   async #lookIfDue(): Promise<void> {
@@ -151,8 +155,9 @@ export class TargetCheck {
   }
 
   async #look(): Promise<void> {
+    await shareCredentials(this.#member);
     const { settings, node } = this.#member;
-    const setup = currentSetup(node);
+    const setup = localSetup(node);
     // A restored cluster may have no target yet. The former one is then needed to restore again.
     const keepsFormer = settings.target === null && !(BACKUP_TARGET in setup.texts);
     if (!keepsFormer && !this.#isCurrent()) await keepBackupSetup(node.config.node.dataDir, setup);
@@ -236,13 +241,14 @@ export async function tryTarget(
 ): Promise<string | null> {
   const settings = withSharedSettings(node.settings.own, setup.texts).backup;
   const target = present(settings.target, "the target that is tried");
+  const { credentials } = localSetup(node, setup);
   await using stack = new AsyncDisposableStack();
   const draft = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
-  if (setup.credentials !== null) {
+  if (credentials !== null) {
     stack.defer(async () => void await removeIfThere(draft));
-    await writePrivateFile(draft, setup.credentials);
+    await writePrivateFile(draft, credentials);
   }
-  const s3CredentialsFile = setup.credentials === null ? settings.s3CredentialsFile : draft;
+  const s3CredentialsFile = credentials === null ? settings.s3CredentialsFile : draft;
   const access = stack.use(await accessTarget(target, { ...settings, s3CredentialsFile }, signal));
   const key = `probes/${probe}`;
   if (typeof step === "object") await writeEnding(access, step.ended, step.next);

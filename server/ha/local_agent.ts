@@ -12,6 +12,7 @@ import {
 import type { ClusterState, ConfigVersion } from "../../pg/cluster/mod.ts";
 import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
 import type { AgentReport, RouterReport } from "../../pg/policy/mod.ts";
+import { initialSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { SendNote } from "../platform/peers/peers.ts";
@@ -112,7 +113,7 @@ export class LocalAgent {
         kvQuotaBytes: cluster.kvQuotaBytes,
         survive: cluster.survive,
         preferredZone: cluster.preferredZone,
-        ...cluster.shared && { shared: cluster.shared },
+        shared: initialSharedSettings(node.settings.own),
       },
       parameters: postgresql.parameters,
       hba: postgresql.hba,

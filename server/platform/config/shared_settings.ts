@@ -4,7 +4,7 @@
  * @module
  */
 import { didYouMean, editDistance, findNearestWord } from "../../../base/mod.ts";
-import type { NodeConfig } from "./node_config.ts";
+import { configValue, type NodeConfig } from "./node_config.ts";
 import { KNOWN_SETTINGS, type KnownSetting, lookUpSettingName } from "./setting_names.ts";
 import { CLUSTER_SETTING_NAMES, CONFIG_SECTIONS } from "./settings.ts";
 
@@ -57,6 +57,23 @@ export function leadsToArchive(name: string): boolean {
  */
 export function protectsBackups(name: string): boolean {
   return leadsToArchive(name) || name === "backup.encrypt" || name.startsWith("backup.keep_");
+}
+
+/** The shared backup settings that differ from their defaults. */
+export function changedBackupTexts(config: NodeConfig): Record<string, string> {
+  return Object.fromEntries(SHARED_BACKUP_SETTINGS.flatMap(({ name, property, row }) => {
+    const value = configValue(config, "backup", property);
+    const usual = row.type.parse(row.default ?? "");
+    return usual.ok && usual.value === value ? [] : [[name, row.type.format(value)]];
+  }));
+}
+
+/** The settings that a node shares when it bootstraps a cluster. Its own repository replaces that of a restore. */
+export function initialSharedSettings(own: NodeConfig): Record<string, string> {
+  const { shared = {} } = own.cluster;
+  if (own.backup.target === null) return shared;
+  const restored = Object.entries(shared).filter(([name]) => !leadsToArchive(name));
+  return { ...changedBackupTexts(own), ...Object.fromEntries(restored) };
 }
 
 /** A node's configuration with the cluster's settings, which are texts by name. */
