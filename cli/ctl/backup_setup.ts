@@ -90,6 +90,7 @@ async function changeBackupSettings(
       target === ""
         ? "Backups are off; pgraft ctl backup setup TARGET turns them on"
         : `Backups go to ${target}; pgraft ctl backup list says what can be restored`,
+      ...answer.warnings.map((text) => `Warning: ${text}`),
       ...answer.down.map((name) => `${name} is down, and gets the settings when it returns`),
       ...target !== "" && archive === null
         ? [

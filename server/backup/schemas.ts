@@ -187,6 +187,7 @@ export const BACKUP_SETUP_API = {
     body: SETTINGS_CHANGE,
     response: responseSchema("The settings after the change", {
       ...BACKUP_SETTINGS_RESPONSE.entries,
+      warnings: described(v.array(v.string()), "Guarantees that the storage cannot give"),
       down: described(v.array(v.string()), "The members that are down, and get the change when they return"),
     }),
     isIdempotent: true,

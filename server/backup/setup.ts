@@ -22,24 +22,27 @@ import { Question } from "../platform/peers/question.ts";
 import { ARCHIVE, archivingMembers } from "./member.ts";
 import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "./schemas.ts";
 import { BACKUP_SETUP, currentSetup, formatCredentials, setupOf, wayOf } from "./setup_state.ts";
-import type { Trial } from "./target_check.ts";
+import type { Trial, TrialResult } from "./target_check.ts";
 
 /** A target that needs longer for a few small objects is of no use, and an operator waits. */
 const CHECK_TIMEOUT_MS = 20_000;
 const ANSWER_TIMEOUT_MS = CHECK_TIMEOUT_MS + 5000;
 const BEGIN_WAIT_MS = 10_000;
 const KEYS_POLL_MS = 50;
+const NO_ATOMIC_CREATE =
+  "This storage has no atomic create-if-absent. If a copy of this cluster claims the archive at " +
+  "the same moment as the original, both can write to it for one round of uploads or deletions";
 const LOG = logger("backup");
 
 /** A refusal is an answer too, so that only a member that is down gives none. */
-async function answerTrial(node: LocalNode, trial: Trial): Promise<{ marker: string | null; why: string | null }> {
+async function answerTrial(node: LocalNode, trial: Trial): Promise<{ found: TrialResult | null; why: string | null }> {
   const timeout = AbortSignal.timeout(CHECK_TIMEOUT_MS);
   try {
     const { tryTarget } = await import("./target_check.ts");
-    return { marker: await tryTarget(node, trial, AbortSignal.any([node.signal, timeout])), why: null };
+    return { found: await tryTarget(node, trial, AbortSignal.any([node.signal, timeout])), why: null };
   } catch (error) {
     const silence = `The target has not answered in ${CHECK_TIMEOUT_MS / 1000} s: check its address and the network`;
-    return { marker: null, why: timeout.aborted ? silence : messageOf(error) };
+    return { found: null, why: timeout.aborted ? silence : messageOf(error) };
   }
 }
 
@@ -70,6 +73,7 @@ interface CheckedSetup {
   /** Whether the change names the target, even the same. */
   readonly setsTarget: boolean;
   readonly setsCredentials: boolean;
+  readonly warnings: readonly string[];
   readonly down: readonly number[];
 }
 
@@ -112,7 +116,8 @@ export class BackupSettings {
         const change = await checkConfigChange(ha, { ...NO_CHANGE, cluster, author: call.identity.caller });
         const checked = await this.#check(change, body.s3_credentials);
         if (!isDryRun) await this.#commit(call, change, checked);
-        return { ...settingsToJson(node, checked.setup), down: checked.down.map((id) => node.nameOf(id)) };
+        const down = checked.down.map((id) => node.nameOf(id));
+        return { ...settingsToJson(node, checked.setup), down, warnings: checked.warnings };
       },
     });
   }
@@ -135,11 +140,11 @@ export class BackupSettings {
     const setup = { ...setupOf(state, shared), credentials: isBucket ? credentials : null };
     // The schedule and the retention can be changed while the target is away or full.
     const needsTrial = target !== "" && (keys !== undefined || Object.keys(request.cluster).some(leadsToArchive));
-    const down = needsTrial
+    const tried = needsTrial
       ? await this.#tryFromMembers(setup)
-      : archivingMembers(this.#ha.state()).filter(this.#isDown);
+      : { down: archivingMembers(this.#ha.state()).filter(this.#isDown), warnings: [] };
     const setsCredentials = keys !== undefined || !isBucket && Boolean(state.fallback);
-    return { setup, former, target, setsCredentials, setsTarget: BACKUP_TARGET in request.cluster, down };
+    return { setup, former, target, setsCredentials, setsTarget: BACKUP_TARGET in request.cluster, ...tried };
   }
 
   /**
@@ -185,7 +190,7 @@ export class BackupSettings {
   }
 
   /** Throws unless the members can use a target. Returns those that are down, which only a target in use allows. */
-  async #tryFromMembers(setup: BackupSetup): Promise<number[]> {
+  async #tryFromMembers(setup: BackupSetup): Promise<Pick<CheckedSetup, "down" | "warnings">> {
     const { node } = this.#ha;
     const probe = crypto.randomUUID();
     const ask = async (ids: readonly number[], step: Trial["step"], mayMiss = (_marker: string | null) => false) => {
@@ -193,7 +198,7 @@ export class BackupSettings {
       const { answers, missing } = await this.#question.askEach(members, { setup, probe, step }, this.#isDown);
       const reasons = [...Map.groupBy(answers, ({ answer }) => answer.why)]
         .flatMap(([why, same]) => why === null ? [] : `${same.map(({ member }) => member).join(", ")}: ${why}`);
-      if (!mayMiss(answers[0]?.answer.marker ?? null)) {
+      if (!mayMiss(answers[0]?.answer.found?.marker ?? null)) {
         reasons.push(
           ...missing.map(({ member }) =>
             `${member} does not answer, and a new target is checked from every data member: start it, or remove it with pgraft ctl nodes remove ${member}`
@@ -201,11 +206,12 @@ export class BackupSettings {
         );
       }
       if (reasons.length > 0) throw refusal(reasons);
-      return answers.map(({ member_id }) => member_id);
+      return answers;
     };
     const all = archivingMembers(this.#ha.state());
     if (all.length === 0) throw refusal(["No member has a database yet; pgraft ctl status shows what they wait for"]);
-    const up = await ask(all, "check", (marker) => marker === node.state(ARCHIVE).archive?.marker);
+    const checks = await ask(all, "check", (marker) => marker === node.state(ARCHIVE).archive?.marker);
+    const up = checks.map(({ member_id }) => member_id);
     const first = up.slice(0, 1);
     try {
       await ask(first, "put");
@@ -214,7 +220,8 @@ export class BackupSettings {
       // A probe that stays is one byte, and must not hide the result.
       await ask(first, "remove").catch(logAtDebug("The probe was not removed from the target"));
     }
-    return all.filter((id) => !up.includes(id));
+    const isAtomic = checks.every(({ answer }) => answer.found?.hasAtomicCreate);
+    return { down: all.filter((id) => !up.includes(id)), warnings: isAtomic ? [] : [NO_ATOMIC_CREATE] };
   }
 
   /** Otherwise a restore from the former target would pass for the latest state. That target may be gone, though. */

@@ -213,22 +213,21 @@ export class UnfitTarget extends Error {
   override readonly name = "UnfitTarget";
 }
 
-/** Throws unless this node may write to a target, and the target refuses to overwrite. */
-export async function requireWritableTarget({ raw, name }: TargetAccess): Promise<void> {
+/** Throws unless this node may write to a repository. Returns whether it has an atomic create-if-absent. */
+export async function requireWritableTarget({ raw, name }: TargetAccess): Promise<boolean> {
   const key = `probes/${crypto.randomUUID()}`;
   await raw.create(key, Uint8Array.of(1));
   await raw.create(key, Uint8Array.of(2));
   const kept = await raw.read(key);
   const isListed = (await raw.list("probes")).some((one) => key === `probes/${one}`);
   await raw.remove(key);
-  if (kept?.[0] === 2) {
-    throw new UnfitTarget(`${name} overwrites existing objects: use a target with conditional puts (If-None-Match)`);
-  }
-  if (kept?.[0] !== 1 || !isListed) {
+  if (kept?.length !== 1 || !isListed) {
     throw new UnfitTarget(
       `${name} does not return and list what was just stored there: correct it, or use another target`,
     );
   }
+  // rclone checks, and then writes.
+  return kept[0] === 1 && !name.startsWith("rclone:");
 }
 
 /** Gives a target to a cluster, unless it has a marker by now. A lost marker goes only where its archive is. */

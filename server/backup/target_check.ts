@@ -233,12 +233,18 @@ export interface Trial {
   readonly step: "check" | "put" | "find" | "remove" | { readonly ended: string; readonly next: string };
 }
 
-/** Returns the target's marker, if it has one. Nothing but the probe stays in the target. */
+/** What the step `check` has found. */
+export interface TrialResult {
+  readonly marker: string | null;
+  readonly hasAtomicCreate: boolean;
+}
+
+/** Runs a step of a trial. Nothing but the probe stays in the target. */
 export async function tryTarget(
   node: LocalNode,
   { setup, probe, step }: Trial,
   signal: AbortSignal,
-): Promise<string | null> {
+): Promise<TrialResult | null> {
   const settings = withSharedSettings(node.settings.own, setup.texts).backup;
   const target = present(settings.target, "the target that is tried");
   const { credentials } = localSetup(node, setup);
@@ -261,6 +267,5 @@ export async function tryTarget(
   }
   if (step !== "check") return null;
   const marker = await expectedMarker(access, node.clusterName, node.state(ARCHIVE));
-  await requireWritableTarget(access);
-  return marker;
+  return { marker, hasAtomicCreate: await requireWritableTarget(access) };
 }
