@@ -1,4 +1,4 @@
-import { createHash, createHmac } from "node:crypto";
+import { AwsV4Signer } from "aws4fetch";
 import {
   backoffMs,
   type Clock,
@@ -72,9 +72,9 @@ interface S3Request {
 
 function urlOf({ base, bucket }: S3Session, { key, query = {} }: S3Request): URL {
   const url = new URL(base.origin);
-  const parts = [bucket, ...key?.split("/") ?? []].map(encodeForS3);
+  const parts = [bucket, ...key?.split("/") ?? []].map(encodeURIComponent);
   url.pathname = [base.pathname.replace(/\/+$/, ""), ...parts].join("/");
-  url.search = Object.entries(query).map(([name, value]) => `${name}=${encodeForS3(value)}`).sort().join("&");
+  url.search = Object.entries(query).map(([name, value]) => `${name}=${encodeURIComponent(value)}`).join("&");
   return url;
 }
 
@@ -116,8 +116,18 @@ async function sendS3Request(session: S3Session, request: S3Request): Promise<S3
   if (/[^!-~]/.test(credentials.accessKeyId + (credentials.sessionToken ?? ""))) {
     return refusal("the access key or the session token has a space or a strange character", "correct the credentials");
   }
-  const signed = await signAwsRequest({ method, url, headers, body, region, service: "s3" }, credentials);
-  const init = { method, body, headers: { ...signed, "accept-encoding": "identity" } };
+  const signed = await new AwsV4Signer({
+    ...credentials,
+    sessionToken: credentials.sessionToken ?? "",
+    service: "s3",
+    region,
+    method,
+    url: url.href,
+    headers: { ...headers, ...await checksumHeaders(body) },
+  }).sign();
+  // Proxies change this header, so it is not signed.
+  signed.headers.set("accept-encoding", "identity");
+  const init = { method, body, headers: signed.headers };
   const result = await withDeadline(
     clock,
     REQUEST_TIMEOUT_MS,
@@ -281,65 +291,11 @@ function explainS3FetchError(error: unknown): S3Failure {
   }
 }
 
-/** What a signature covers. */
-interface SignatureInput {
-  readonly method: string;
-  /** Its path and query are encoded by {@link encodeForS3}, and the query is sorted. */
-  readonly url: URL;
-  /** With names in lower case. */
-  readonly headers: Readonly<Record<string, string>>;
-  readonly body: Bytes | null;
-  readonly region: string;
-  readonly service: string;
-}
-
-/** Encodes one part of a path or query in the only way that signatures allow. */
-function encodeForS3(text: string): string {
-  return encodeURIComponent(text).replace(/[!'()*]/g, (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`);
-}
-
-function hmac(key: Uint8Array, text: string): Uint8Array {
-  return createHmac("sha256", key).update(text).digest();
-}
-
-/** Returns the headers of a request with AWS Signature Version 4. */
-export async function signAwsRequest(
-  { method, url, headers, body, region, service }: SignatureInput,
-  { accessKeyId, secretAccessKey, sessionToken }: S3Credentials,
-): Promise<Record<string, string>> {
-  // Unlike node:crypto, this hashes off the event loop.
-  const digest = await crypto.subtle.digest("SHA-256", body ?? new Uint8Array());
-  const bodyHash = new Uint8Array(digest).toHex();
-  const time = new Date(Date.now()).toISOString().replace(/[-:]|\.\d+/g, "");
-  const sent = {
-    ...headers,
-    "x-amz-content-sha256": bodyHash,
-    // AWS takes no object without a checksum into a bucket with Object Lock. This one costs nothing more.
-    ...(method === "PUT" && body ? { "x-amz-checksum-sha256": new Uint8Array(digest).toBase64() } : {}),
-    "x-amz-date": time,
-    ...(sessionToken ? { "x-amz-security-token": sessionToken } : {}),
-  };
-  const signed: Record<string, string> = { ...sent, host: url.host };
-  const names = Object.keys(signed).sort();
-  const requestHash = createHash("sha256").update([
-    method,
-    url.pathname,
-    url.search.slice(1),
-    names.map((name) => `${name}:${signed[name]}\n`).join(""),
-    names.join(";"),
-    bodyHash,
-  ].join("\n")).digest("hex");
-  const scope = [time.slice(0, 8), region, service, "aws4_request"];
-  const signature = hmac(
-    scope.reduce(hmac, new TextEncoder().encode(`AWS4${secretAccessKey}`)),
-    ["AWS4-HMAC-SHA256", time, scope.join("/"), requestHash].join("\n"),
-  );
-  const authorization = [
-    `AWS4-HMAC-SHA256 Credential=${accessKeyId}/${scope.join("/")}`,
-    `SignedHeaders=${names.join(";")}`,
-    `Signature=${signature.toHex()}`,
-  ].join(", ");
-  return { ...sent, authorization };
+/** S3 verifies both. A bucket with Object Lock accepts no object without the second. */
+async function checksumHeaders(body: Bytes | null): Promise<Record<string, string>> {
+  const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", body ?? new Uint8Array()));
+  const headers = { "x-amz-content-sha256": digest.toHex() };
+  return body ? { ...headers, "x-amz-checksum-sha256": digest.toBase64() } : headers;
 }
 
 /** What signs requests to S3. */

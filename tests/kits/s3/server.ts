@@ -1,5 +1,6 @@
 import { join } from "node:path";
-import { type S3Credentials, signAwsRequest, xmlTexts } from "../../../server/backup/s3_target.ts";
+import { AwsV4Signer } from "aws4fetch";
+import { type S3Credentials, xmlTexts } from "../../../server/backup/s3_target.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { until } from "../nodes/mod.ts";
 import { findProgram } from "../programs.ts";
@@ -34,12 +35,14 @@ async function send(
 ): Promise<Response> {
   using client = Deno.createHttpClient({});
   const body = text === undefined ? null : new TextEncoder().encode(text);
-  const headers = await signAwsRequest({ method, url, body, region: REGION, service, headers: more }, root);
+  const { accessKeyId, secretAccessKey } = root;
+  const request = { method, url: url.href, body, region: REGION, service, headers: more };
+  const { headers } = await new AwsV4Signer({ ...request, accessKeyId, secretAccessKey }).sign();
   const response = await fetch(url, { method, headers, body, client });
   return new Response(await response.text() || null, response);
 }
 
-/** Repeats a request until MinIO has started far enough to accept it. Returns the response's text. */
+/** Repeats a request until the server has started far enough to accept it. Returns the response's text. */
 function untilAccepted(what: string, request: () => Promise<Response>): Promise<string> {
   return until(async () => {
     const response = await request();
@@ -70,14 +73,8 @@ async function assumeRole(endpoint: string, root: S3Credentials, actions: readon
   };
 }
 
-/** Starts MinIO and its proxy on loopback. conda-forge has `minio` as `minio-server`. */
-export async function startS3Server(): Promise<S3Server> {
-  await using stack = new AsyncDisposableStack();
-  const home = await Deno.makeTempDir({ prefix: "pgraft-s3-" });
-  stack.defer(() => Deno.remove(home, { recursive: true }));
-  const [port = 0, proxyPort = 0] = allocatePorts(2);
-  const root = { accessKeyId: "pgraft-test", secretAccessKey: crypto.randomUUID(), sessionToken: null };
-  const child = stack.use(new Deno.Command(findProgram("minio"), {
+function minioCommand(home: string, port: number, root: S3Credentials): Deno.Command {
+  return new Deno.Command(findProgram("minio"), {
     args: ["server", "--quiet", `--address=127.0.0.1:${port}`, join(home, "data")],
     clearEnv: true,
     env: {
@@ -95,11 +92,54 @@ export async function startS3Server(): Promise<S3Server> {
     stdin: "null",
     stdout: "null",
     stderr: "null",
-  }).spawn());
+  });
+}
+
+function seaweedCommand(home: string, port: number, root: S3Credentials): Deno.Command {
+  const config = join(home, "s3.json");
+  const credentials = [{ accessKey: root.accessKeyId, secretKey: root.secretAccessKey }];
+  Deno.writeTextFileSync(config, JSON.stringify({ identities: [{ name: "root", credentials, actions: ["Admin"] }] }));
+  const listeners = [
+    "s3.port.grpc",
+    ...["master", "volume", "filer"].flatMap((one) => [`${one}.port`, `${one}.port.grpc`]),
+  ];
+  const ports = allocatePorts(listeners.length).map((one, at) => `-${listeners[at]}=${one}`);
+  return new Deno.Command(findProgram("weed"), {
+    args: [
+      "server",
+      `-dir=${home}`,
+      "-ip=127.0.0.1",
+      "-ip.bind=127.0.0.1",
+      "-master.telemetry=false",
+      "-master.volumeSizeLimitMB=256",
+      "-volume.max=100",
+      "-s3",
+      `-s3.config=${config}`,
+      `-s3.port=${port}`,
+      "-s3.port.iceberg=0",
+      ...ports,
+    ],
+    cwd: home,
+    clearEnv: true,
+    env: { HOME: home, TMPDIR: home },
+    stdin: "null",
+    stdout: "null",
+    stderr: "null",
+  });
+}
+
+/** Starts MinIO or SeaweedFS, and a proxy, on loopback. `.ci/install --long` installs both. */
+export async function startS3Server(program: "minio" | "weed" = "minio"): Promise<S3Server> {
+  await using stack = new AsyncDisposableStack();
+  const home = await Deno.makeTempDir({ prefix: "pgraft-s3-" });
+  stack.defer(() => Deno.remove(home, { recursive: true }));
+  const [port = 0, proxyPort = 0] = allocatePorts(2);
+  const root = { accessKeyId: "pgraft-test", secretAccessKey: crypto.randomUUID(), sessionToken: null };
+  const child = stack.use((program === "minio" ? minioCommand : seaweedCommand)(home, port, root).spawn());
   stack.defer(() => child.kill("SIGKILL"));
   const { setFault, withhold, requests } = stack.use(startS3Proxy(proxyPort, port));
   const directEndpoint = `http://127.0.0.1:${port}`;
-  await untilAccepted("MinIO makes a bucket", () => send(new URL(BUCKET, directEndpoint), root, "PUT"));
+  await untilAccepted("the server creates a bucket", () => send(new URL(BUCKET, directEndpoint), root, "PUT"));
   const owned = stack.move();
   return {
     ...root,

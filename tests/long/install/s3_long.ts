@@ -75,14 +75,21 @@ async function checkBadInput(t: Deno.TestContext, server: S3Server): Promise<voi
     await t.step(`${what} is named`, () => assertRefused(server, changes, expected));
   }
   await t.step("a wrong clock is named", async () => {
-    const { now } = Date;
+    const RealDate = Date;
+    const shiftClock = (offsetMs: number): void => {
+      const now = (): number => RealDate.now() + offsetMs;
+      globalThis.Date = new Proxy(RealDate, {
+        construct: (_target, [time = now()]) => new RealDate(time),
+        get: (target, name) => name === "now" ? now : Reflect.get(target, name),
+      });
+    };
     try {
-      Date.now = () => now() + 3 * 3_600_000;
+      shiftClock(3 * 3_600_000);
       await assertRefused(server, {}, /about 3 h ahead of/);
-      Date.now = () => now() - 40 * 60_000;
+      shiftClock(-40 * 60_000);
       await assertRefused(server, {}, /about 40 min behind/);
     } finally {
-      Date.now = now;
+      globalThis.Date = RealDate;
     }
   });
   await t.step("a large upload learns why it is refused", async () => {
@@ -142,5 +149,13 @@ Deno.test(`a bucket of a real S3 server is a backup target${ignore ? " (needs mi
   await checkStoreContract(t, store);
   await checkStorage(t, server);
   await checkBadInput(t, server);
+  await checkFaults(t, server);
+});
+
+Deno.test("a SeaweedFS bucket is a backup repository (needs weed)", { ignore: !hasProgram("weed") }, async (t) => {
+  await using server = await startS3Server("weed");
+  using store = open(server, { endpoint: server.directEndpoint, prefix: "R&D's (é)/a+b" });
+  await checkStoreContract(t, store);
+  await t.step("it verifies the signature", () => assertRefused(server, { secretAccessKey: "hunter2" }, /secret/));
   await checkFaults(t, server);
 });
