@@ -38,6 +38,7 @@ export async function makeTestTarget(): Promise<TestTarget> {
   // No scheduled job falls into a test but the first ones.
   const flags = {
     "backup-target": path,
+    "backup-upload-interval": "1s",
     "backup-start-time": new Date(Date.now() - 3_600_000).toISOString().slice(11, 16),
   };
   return {

@@ -8,6 +8,7 @@ import {
   type ObjectStore,
   type TargetReport,
   type WalArchive,
+  walFolderName,
 } from "../../../../pg/archive/mod.ts";
 
 /** A time, in days after 02:00 UTC on a Sunday. */
