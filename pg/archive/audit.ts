@@ -90,7 +90,9 @@ function neededWal(archive: WalArchive): WalSpan[] {
 }
 
 function findHoles(archive: WalArchive, listed: ListedWal): WalSpan[] {
-  const stretches = stretchesOf(piecesOf(listed, archive.history)).map(({ startLsn, endLsn }) => ({
+  const stretches = stretchesOf(piecesOf(listed, archive.history), archive.position.lsn).map((
+    { startLsn, endLsn },
+  ) => ({
     fromLsn: startLsn,
     toLsn: endLsn,
   }));

@@ -137,9 +137,9 @@ export async function readArchiveContent(
   if (!identity) return null;
   // In this order, WAL of a running cluster's new timeline is not seen without its history.
   const ranges = await listArchivedWal(store, selected?.walFolder);
-  const listed = { ranges, histories: await readHistories(store, backups.map(({ history }) => history)) };
+  const listed = { ranges, backups, histories: await readHistories(store, backups.map(({ history }) => history)) };
   const wal = archivedWalOf(store, listed, newestHistory(listed.histories), identity.segmentBytes);
-  return { ...listed, store, identity, backups, refused, wal, abandoned: findAbandoned(listed, wal.history) };
+  return { ...listed, store, identity, refused, wal, abandoned: findAbandoned(listed, wal.history) };
 }
 
 /** The same archive on the history of another timeline; null if that is not known. */

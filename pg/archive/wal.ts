@@ -1,6 +1,13 @@
 import { forEachInParallel, formatLsn, type Lsn } from "../../base/mod.ts";
 import { ArchiveDamage, damageOf, readHistories } from "./keys.ts";
-import { type Bytes, type ObjectStore, sharedWalEnd, type WalHistory } from "./types.ts";
+import {
+  type BaseBackup,
+  type Bytes,
+  type ObjectStore,
+  sharedWalEnd,
+  timelineEndLsn,
+  type WalHistory,
+} from "./types.ts";
 import { type ArchivedRange, listArchivedWal, listWalObjects, type WalObject } from "./wal_index.ts";
 
 const MAX_DOWNLOADS = 8;
@@ -63,10 +70,15 @@ export function piecesOf({ ranges, histories }: ListedWal, history: WalHistory):
  *
  * Segments are uploaded in parallel, so a crash can leave later ones without an earlier one. If no later object names
  * the missing WAL as durable, it is such an unfinished upload, and the archive ends there. Otherwise it was lost.
+ *
+ * @param knownLsn A position that is known to have been durable.
  */
-export function stretchesOf(pieces: readonly Piece[]): WalStretch[] {
+export function stretchesOf(pieces: readonly Piece[], knownLsn: Lsn): WalStretch[] {
   const stretches: { startLsn: Lsn; endLsn: Lsn; atMs: number }[] = [];
-  const durableLsn = pieces.reduce((lsn, one) => Math.max(lsn, one.kind === "object" ? one.durableLsn : one.endLsn), 0);
+  const durableLsn = pieces.reduce(
+    (lsn, one) => Math.max(lsn, one.kind === "object" ? one.durableLsn : one.endLsn),
+    knownLsn,
+  );
   for (const { startLsn, endLsn, atMs } of pieces) {
     const last = stretches.at(-1);
     if (last && startLsn > last.endLsn && last.endLsn >= durableLsn) break;
@@ -111,11 +123,12 @@ async function assemble(
 /** Reads the WAL of a history. What a former primary archived after the fork is left out. */
 export function archivedWalOf(
   store: ObjectStore,
-  listed: ListedWal,
+  listed: ListedWal & { readonly backups?: readonly BaseBackup[] },
   history: WalHistory,
   segmentBytes: number,
 ): ArchivedWal {
   const pieces = piecesOf(listed, history);
+  const backupEnds = listed.backups?.map(({ endLsn, timeline }) => Math.min(endLsn, timelineEndLsn(history, timeline)));
   const cache = new Map<string, WalObject[]>();
   async function objectsOf(range: ArchivedRange): Promise<WalObject[]> {
     if (range.kind === "object") return [range];
@@ -142,7 +155,7 @@ export function archivedWalOf(
   return {
     history,
     segmentBytes,
-    stretches: stretchesOf(pieces),
+    stretches: stretchesOf(pieces, Math.max(0, ...backupEnds ?? [])),
     readUpToDamage,
     async proveTime({ endLsn, atMs }): Promise<void> {
       const last = pieces.findLast((one) => one.endLsn === endLsn && one.atMs === atMs);
