@@ -137,13 +137,13 @@ export async function runWithNodeFlags(flags: readonly string[], line: string, c
   return process.output();
 }
 
-/** Opens a preview by such a line, and ends it as Ctrl-C does. */
+/** Opens a preview by such a line, on a running node or with a node's flags, and ends it as Ctrl-C does. */
 export async function withPreview<T>(
-  node: PgNode,
+  node: PgNode | string[],
   line: string,
   run: (session: WireConnection, socketDir: string) => Promise<T>,
 ): Promise<T> {
-  await using process = startWithNodeFlags(flagsOfNode(node), line);
+  await using process = startWithNodeFlags(Array.isArray(node) ? node : flagsOfNode(node), line);
   const [, socketDir = "", port] = await until(() => /psql -h (\S+) -p (\d+) /.exec(process.output()), {
     what: "the preview is open",
     timeoutMs: BACKUP_WAIT_MS,

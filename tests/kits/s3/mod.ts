@@ -5,3 +5,4 @@
  */
 export type { S3Fault } from "./proxy.ts";
 export { type S3Server, startS3Server } from "./server.ts";
+export * from "./flags.ts";

@@ -13,6 +13,8 @@ export interface S3Proxy extends AsyncDisposable {
   setFault(fault: S3Fault, count?: number): void;
   /** Hangs up on the requests whose first line has this text, until it is set to null. */
   withhold(text: string | null): void;
+  /** Delays each request by the time that the function returns. */
+  setLatency(nextMs: () => number): void;
   /** The first line of each request so far. */
   readonly requests: readonly string[];
 }
@@ -43,14 +45,14 @@ function firstHalf(message: Buffer): Buffer {
 async function relay(
   client: Deno.Conn,
   port: number,
-  nextFault: (line: string) => S3Fault,
+  nextFault: (line: string) => Promise<S3Fault>,
   track: (conn: Deno.Conn) => Disposable,
 ): Promise<void> {
   using _client = track(client);
   const received = await readMessage(client, "request");
   if (received.length === 0) return;
   const lineEnd = received.indexOf("\r\n");
-  const fault = nextFault(received.toString("latin1", 0, lineEnd));
+  const fault = await nextFault(received.toString("latin1", 0, lineEnd));
   if (fault === "away") return;
   if (fault === "500") {
     return await writeAll(client, "HTTP/1.1 500 Fault\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
@@ -84,8 +86,10 @@ export function startS3Proxy(port: number, serverPort: number): S3Proxy {
   let plan: { fault: S3Fault; count: number } = { fault: "none", count: 0 };
   const requests: string[] = [];
   let withheld: string | null = null;
-  const nextFault = (line: string): S3Fault => {
+  let latencyMs: (() => number) | null = null;
+  const nextFault = async (line: string): Promise<S3Fault> => {
     requests.push(line);
+    if (latencyMs) await pause(systemClock(), latencyMs());
     if (withheld !== null && line.includes(withheld)) return "away";
     if (plan.count-- <= 0) return "none";
     if (plan.fault !== "random mix") return plan.fault;
@@ -108,6 +112,7 @@ export function startS3Proxy(port: number, serverPort: number): S3Proxy {
   })();
   return {
     requests,
+    setLatency: (nextMs) => void (latencyMs = nextMs),
     withhold: (text) => void (withheld = text),
     setFault(fault, count = Infinity): void {
       plan = { fault, count };

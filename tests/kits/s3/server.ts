@@ -16,6 +16,8 @@ export interface S3Server extends S3Proxy, S3Credentials {
   readonly endpoint: string;
   /** The URL of the server itself, which no fault reaches. */
   readonly directEndpoint: string;
+  /** Where the server keeps its files. */
+  readonly directory: string;
   readonly bucket: string;
   readonly region: string;
   /** Returns temporary credentials with only these rights, such as `s3:GetObject`. */
@@ -137,7 +139,7 @@ export async function startS3Server(program: "minio" | "weed" = "minio"): Promis
   const root = { accessKeyId: "pgraft-test", secretAccessKey: crypto.randomUUID(), sessionToken: null };
   const child = stack.use((program === "minio" ? minioCommand : seaweedCommand)(home, port, root).spawn());
   stack.defer(() => child.kill("SIGKILL"));
-  const { setFault, withhold, requests } = stack.use(startS3Proxy(proxyPort, port));
+  const { setFault, setLatency, withhold, requests } = stack.use(startS3Proxy(proxyPort, port));
   const directEndpoint = `http://127.0.0.1:${port}`;
   await untilAccepted("the server creates a bucket", () => send(new URL(BUCKET, directEndpoint), root, "PUT"));
   const owned = stack.move();
@@ -148,6 +150,8 @@ export async function startS3Server(program: "minio" | "weed" = "minio"): Promis
     bucket: BUCKET,
     region: REGION,
     setFault,
+    setLatency,
+    directory: home,
     withhold,
     requests,
     credentialsFor: (actions) => assumeRole(directEndpoint, root, actions),
