@@ -25,7 +25,8 @@ export interface ArchivingBenchOptions {
   readonly seconds: number;
 }
 
-const LAG_BAR_MS = 2000;
+/** The default `upload_interval`, and a second for the upload. */
+const LAG_BAR_MS = 11_000;
 /** No divisor of a second, so that the samples fall on all phases of the archiver's round. */
 const SAMPLE_MS = 47;
 /** A newly started agent is slower. */

@@ -1,6 +1,6 @@
 /**
  * Measures a full backup and a restore against pg_basebackup and pgBackRest, the archive's lag under pgbench,
- * what archiving costs pgbench, and an idle cluster's requests to S3.
+ * what archiving costs pgbench, and on S3: requests, throughput, an aged bucket, and the RPO when all nodes are lost.
  *
  * @module
  */
@@ -10,11 +10,20 @@ import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
 import { hasProgram } from "../../kits/programs.ts";
 import { runProgram } from "../../tools/programs.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
+import { measureAgedBucket } from "./aged.ts";
 import { measureArchiving } from "./load.ts";
 import { measureBackupRates } from "./rates.ts";
 import { measureRequests } from "./requests.ts";
+import { measureThroughput } from "./throughput.ts";
+import { measureTotalLoss } from "./total_loss.ts";
 
-const PARTS = ["rates", "basebackup", "lag", "cost", "requests"];
+const S3_PARTS = {
+  requests: measureRequests,
+  throughput: measureThroughput,
+  aged: measureAgedBucket,
+  loss: measureTotalLoss,
+};
+const PARTS = ["rates", "basebackup", "lag", "cost", ...Object.keys(S3_PARTS)];
 const USAGE = `Usage: deno task bench backup [options]
 
   --parts LIST  of ${PARTS.join(", ")} (all); basebackup adds pg_basebackup to the rates
@@ -62,9 +71,11 @@ async function main(interrupted: Promise<never>): Promise<void> {
   if (parts.includes("lag") || parts.includes("cost")) {
     await measureArchiving({ ...sizes, parts }, interrupted);
   }
-  if (!parts.includes("requests")) return;
-  if (hasProgram("minio")) await measureRequests(interrupted);
-  else await printToTerminal("Left out: the requests to S3, because minio is not on PATH\n");
+  for (const [part, measure] of Object.entries(S3_PARTS)) {
+    if (!parts.includes(part)) continue;
+    if (hasProgram("minio")) await measure(interrupted);
+    else await printToTerminal(`Skipped ${part}, because minio is not on PATH\n`);
+  }
 }
 
 if (import.meta.main) await runBenchmark(main);

@@ -1,34 +1,21 @@
-import { join } from "node:path";
 import { pause, systemClock } from "../../../base/mod.ts";
-import { giveToNodes } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, runBackupCtl, untilBackups } from "../../kits/postgres/backup_kit.ts";
-import { startPgCluster } from "../../kits/postgres/mod.ts";
-import { startS3Server } from "../../kits/s3/mod.ts";
+import { runBackupCtl, untilBackups } from "../../kits/postgres/backup_kit.ts";
+import { startLedger, startPgCluster } from "../../kits/postgres/mod.ts";
+import { bucketFlags, startS3Server } from "../../kits/s3/mod.ts";
 import { printToTerminal } from "../measure/terminal.ts";
 
 /** Longer than `checkpoint_timeout`. */
-const IDLE_SECONDS = 310;
+const LOAD_SECONDS = 310;
+/** The most that the default retention keeps. */
+const RETAINED = { objects: 21 * 8640, backups: 21 };
 const DAYS = 30;
 /** AWS's prices for one request. A deletion is free. */
 const DOLLARS = { PUT: 5e-6, LIST: 5e-6, GET: 4e-7, DELETE: 0 };
 
-/** Counts what an idle cluster of three asks of S3, and says what a month of the default schedule costs. */
+/** Counts the S3 requests of three nodes under a steady small load, and prices a month of the default schedule. */
 export async function measureRequests(interrupted: Promise<never>): Promise<void> {
-  await using target = await makeTestTarget();
   await using s3 = await startS3Server();
-  const credentials = join(target.root, "credentials");
-  const keys = `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`;
-  await Deno.writeTextFile(credentials, keys, { mode: 0o600 });
-  await giveToNodes(credentials);
-  await using cluster = await startPgCluster({
-    flags: {
-      ...target.flags,
-      "backup-target": `s3://${s3.bucket}/shop`,
-      "backup-s3-endpoint": s3.endpoint,
-      "backup-s3-region": s3.region,
-      "backup-s3-credentials-file": credentials,
-    },
-  });
+  await using cluster = await startPgCluster({ flags: await bucketFlags(s3) });
   let total = 0;
   const count = async (what: string, timesADay: number, work: () => Promise<unknown>): Promise<void> => {
     const first = s3.requests.length;
@@ -52,11 +39,19 @@ export async function measureRequests(interrupted: Promise<never>): Promise<void
   await count("full backup", 1 / 7, () => runBackupCtl(cluster, "create --full"));
   await count("incremental backup", 6 / 7, () => runBackupCtl(cluster, "create"));
   await count("test", 1 / 7, () => runBackupCtl(cluster, "verify"));
-  await count(`idle for ${IDLE_SECONDS} s`, 86_400 / IDLE_SECONDS, () => pause(systemClock(), IDLE_SECONDS * 1000));
+  await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 200 });
+  await ledger.untilAcknowledged(1);
+  await count(`load for ${LOAD_SECONDS} s`, 86_400 / LOAD_SECONDS, () => pause(systemClock(), LOAD_SECONDS * 1000));
+  await ledger.stop();
   await runBackupCtl(cluster, "setup --audit-interval 10s");
   await untilAudited();
   await count("audit", 24, untilAudited);
+  // Each audit lists every folder, and each test lists them three times and reads every object.
+  const folders = RETAINED.objects / 1000 + RETAINED.backups;
+  const added = DAYS * (folders * (24 + 3 / 7) * DOLLARS.LIST + RETAINED.objects / 7 * DOLLARS.GET);
   await printToTerminal(
-    `In all $${total.toFixed(2)} a month, with three small backups in the target. The bar is $1.\n\n`,
+    `Total: $${total.toFixed(2)} a month, or a calculated $${
+      (total + added).toFixed(2)
+    } with 21 days retained. The bar is $4.\n\n`,
   );
 }
