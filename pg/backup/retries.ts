@@ -11,8 +11,6 @@ const RETRY_DELAY = { firstMs: 500, maxMs: 5000 };
 export interface RetryOptions {
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
-  /** How many cores it may use, if more than `workers` allows. */
-  readonly cores?: number;
 }
 
 /** Repeats each call of a store while the target is away. A repeated `create` has the same bytes. */

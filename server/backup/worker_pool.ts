@@ -217,7 +217,7 @@ export class WorkerPool {
 
   /** Hands the tasks and the large objects of an archive's store to the workers. */
   storeFor(own: ObjectStore, { archive, protection, retry, onStored }: Delegation): DelegatingStore {
-    const maxWorkers = Math.max(this.#open.settings.workers, retry?.cores ?? 0);
+    const maxWorkers = this.#open.settings.workers;
     const run = async (
       task: WorkerTask,
       bytes: Bytes | null,
