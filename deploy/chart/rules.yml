@@ -171,16 +171,16 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: WAL is not archived, or the archive is more than a minute behind"
-          description: "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`."
+          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: WAL is not archived, or the archive is over a minute later than upload_interval allows"
+          description: "`pgraft ctl backup list` says why. Fix the repository before the unarchived WAL exceeds `max_backlog`."
 
       - alert: PgraftBackupProblem
-        expr: max by (job) (pgraft_findings{code=~"backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_branch|backup_untested",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        expr: max by (job) (pgraft_findings{code=~"backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive has a gap or is damaged"
+          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A backup or test restore is missing or has failed, or the archive has a gap, is damaged or was claimed by another cluster"
           description: "`pgraft ctl backup list` names the problem and its remedy."
 
       - alert: PgraftDiskLow
@@ -319,7 +319,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_branch|backup_untested|disk|connections|certificate|certificate_ends|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_ends|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

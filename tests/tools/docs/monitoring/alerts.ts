@@ -198,8 +198,8 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     severity: "critical",
     expr: ofCluster("backup_upload", "backup_behind"),
     after: "2m",
-    summary: "WAL is not archived, or the archive is more than a minute behind",
-    advice: "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`.",
+    summary: "WAL is not archived, or the archive is over a minute later than upload_interval allows",
+    advice: "`pgraft ctl backup list` says why. Fix the repository before the unarchived WAL exceeds `max_backlog`.",
   },
   {
     name: "PgraftBackupProblem",
@@ -218,11 +218,12 @@ const NAMED_ALERTS: readonly AlertRule[] = [
       "backup_copy_damaged",
       "backup_bad_page",
       "backup_unaudited",
-      "backup_branch",
+      "backup_claim_lost",
       "backup_untested",
     ),
     after: "10m",
-    summary: "A backup or test restore is missing or has failed, or the archive has a gap or is damaged",
+    summary:
+      "A backup or test restore is missing or has failed, or the archive has a gap, is damaged or was claimed by another cluster",
     advice: "`pgraft ctl backup list` names the problem and its remedy.",
   },
   {
