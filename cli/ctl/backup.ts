@@ -141,7 +141,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     path: "ctl backup create",
     summary: "Take a base backup of the primary now",
     about: [
-      "It stores the pages that have changed since the last backup. Without --keep it expires, also if it has a name.",
+      "It is incremental if the last backup is of the same data directory. Without --keep it expires, even with a name.",
     ],
     examples: { "pgraft ctl backup create before-migration": "Make one with a name, and wait for it" },
     options: { full: flagOption("Store all pages"), keep: flagOption("Keep it for good"), ...WAIT_OPTIONS },

@@ -484,7 +484,7 @@ export function backupAction() {
       const last = backups.findLast(({ parent }) => (parent === null) === (kind === "full")) ?? backups.at(-1);
       return {
         effects: [
-          `A standby reads the database, or the primary if none can, and stores it in ${archive.target}. Writes go on.`,
+          `The primary copies the database to ${archive.target}. Writes continue.`,
           ...last
             ? [
               `An earlier one took ${spanText(last.ended_at_ms - last.started_at_ms)} and ` +

@@ -232,13 +232,11 @@ async function recordBackups(): Promise<ApiExample[]> {
       { key_ids: [JSON.parse(listed.response).key.id] },
       "PUT",
     );
-    const { branch } = JSON.parse(listed.response).archive;
-    const chosen = await recordCall(node, "/v1/backup-branch", { branch }, "PUT");
     const rotated = await recordCall(node, "/v1/backup-key", undefined, "POST");
     const changed = await recordCall(node, "/v1/backup-settings", { settings: { keep_for: "30d" } }, "PATCH");
     const settings = await recordCall(node, "/v1/backup-settings");
     return [
-      ...[listed, chosen, settings, changed].map((one) => ({
+      ...[listed, settings, changed].map((one) => ({
         ...one,
         response: one.response.replace(target.path, "/mnt/backups/shop"),
       })),
