@@ -52,7 +52,7 @@ backup:
 restore:
   # Empty volumes get the state that backup.target had at this time, or "latest".
   to: ""
-  # Further options of pgraft restore.
+  # Further options of pgraft restore, such as --archive=ID if the repository has several archives.
   options: []
 
 serviceAccount:
