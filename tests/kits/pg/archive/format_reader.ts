@@ -83,22 +83,30 @@ export class FormatReader {
     return files;
   }
 
+  /** The position at which a timeline's history leaves each of its timelines. */
+  #timelineEnds(archive: string, timeline: string): Map<number, number> {
+    const ends = new Map([[parseInt(timeline, 16), Infinity]]);
+    const name = this.list(`${archive}/history`).find((one) => one.startsWith(timeline));
+    for (const line of this.content(`${archive}/history/${name}`).toString().split("\n").filter(Boolean)) {
+      const [parent, high = "", low = ""] = line.split(/[\t/]/);
+      if (/^\d/.test(line)) ends.set(Number(parent), parseInt(high, 16) * 2 ** 32 + parseInt(low, 16));
+    }
+    return ends;
+  }
+
   /** A segment on the newest history. */
   segment(archive: string, number: number): Buffer {
     const { segmentBytes } = JSON.parse(this.content(`archives/${archive}`).toString());
-    const newest = this.list(`${archive}/history`).at(-1) ?? "";
-    const ends = new Map([[parseInt(newest, 16), Infinity]]);
-    for (const line of this.content(`${archive}/history/${newest}`).toString().split("\n").filter(Boolean)) {
-      const [timeline, high = "", low = ""] = line.split(/[\t/]/);
-      ends.set(Number(timeline), parseInt(high, 16) * 2 ** 32 + parseInt(low, 16));
-    }
+    const newest = this.#timelineEnds(archive, this.list(`${archive}/history`).at(-1) ?? "");
     const segment = Buffer.alloc(segmentBytes);
-    for (const folder of ["tail", "wal"]) {
-      for (const name of this.list(`${archive}/${folder}`)) {
-        const [timeline = 0, start = 0, end = 0] = name.split("-").map((part) => parseInt(part, 16));
-        const length = Math.min(end, ends.get(timeline) ?? 0) - start;
+    for (const folder of new Set(this.list(`${archive}/wal-index`).map((entry) => entry.slice(0, 34)))) {
+      const own = this.#timelineEnds(archive, folder.slice(9, 17));
+      const sharedEnd = Math.max(...[...own].map(([timeline, end]) => Math.min(end, newest.get(timeline) ?? 0)));
+      for (const name of this.list(`${archive}/wal/${folder}`)) {
+        const [start = 0, end = 0] = name.split("-").map((part) => parseInt(part, 16));
+        const length = Math.min(end, sharedEnd) - start;
         if (length <= 0 || Math.floor(start / segmentBytes) !== number) continue;
-        this.content(`${archive}/${folder}/${name}`).copy(segment, start % segmentBytes, 0, length);
+        this.content(`${archive}/wal/${folder}/${name}`).copy(segment, start % segmentBytes, 0, length);
       }
     }
     return segment;
