@@ -21,6 +21,7 @@ import {
   type RestorePlan,
   type RestoreTarget,
   type StoredIdentity,
+  timelineEndLsn,
   whyShort,
 } from "../../pg/archive/mod.ts";
 import type { Waivers } from "./envelope.ts";
@@ -238,6 +239,8 @@ function* notesOn(
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
   const left = abandoned.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
   if (left) yield `This follows ${describeAbandoned(left)}, which a failover has left behind`;
-  const older = backups.findLast(({ endLsn }) => endLsn < (chain[0]?.endLsn ?? 0));
+  const older = backups.findLast(({ endLsn, timeline }) =>
+    endLsn < (chain[0]?.endLsn ?? 0) && endLsn <= timelineEndLsn(wal.history, timeline)
+  );
   if (older) yield `If that backup is damaged, --from ${older.id} begins with an older one`;
 }
