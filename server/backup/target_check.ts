@@ -7,6 +7,7 @@ import {
   type BackupPolicy,
   isEncrypting,
   nullIfDamaged,
+  oldFormatError,
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
@@ -24,6 +25,7 @@ import {
   readLocalKeys,
 } from "./member.ts";
 import type { Protection } from "./envelope.ts";
+import { listArchives } from "./find_plan.ts";
 import { POLICY_SETTINGS } from "./settings.ts";
 import { BACKUP_SETUP, formatCredentials, localSetup } from "./setup_state.ts";
 import {
@@ -71,6 +73,10 @@ async function expectedMarker(
   const target = await readMarker(access);
   if (target && target.cluster !== cluster) {
     throw new Error(`${name} belongs to the cluster ${target.cluster}: give this one a directory or prefix of its own`);
+  }
+  for (const id of target ? [] : await listArchives({ store: access.raw })) {
+    // Only format 1 has objects directly in this folder.
+    if ((await access.raw.list(`${id}/wal`)).length > 0) throw oldFormatError(name);
   }
   if (archive?.target !== name) return target?.id ?? null;
   if (target ? target.id === archive.marker : await holdsArchive(openForRestore(access, keys), archive.id)) {
