@@ -57,7 +57,7 @@ async function readOwnArchive(
   return { history, stretches, timeline };
 }
 
-async function readReach(access: TargetAccess, config: NodeConfig, machine: NodeMachine): Promise<ArchiveReach> {
+export async function readReach(access: TargetAccess, config: NodeConfig, machine: NodeMachine): Promise<ArchiveReach> {
   const { archive, keys } = machine.get(ARCHIVE);
   await requireKnownFormat(access);
   // A node that was down may get a newer key from its files.
