@@ -4,14 +4,13 @@ import { join } from "node:path";
 import { listNames, pathExists, present } from "../base/mod.ts";
 import {
   backupKeys,
-  claimTimeline,
   createCatalogEntry,
   createJsonObject,
-  nextWalObjects,
   type ObjectStore,
   storedIdentityOf,
-  uploadWalObjects,
+  walFolderName,
   type WalHistory,
+  WalWriter,
 } from "../pg/archive/mod.ts";
 import { createManifest, encodePart } from "../pg/backup/mod.ts";
 import { generateBackupKey } from "../server/backup/member.ts";
@@ -51,15 +50,17 @@ function segmentBytes(timeline: number, segment: number, endLsn = (segment + 1) 
 }
 
 async function storeWal(store: ObjectStore, history: WalHistory, fromLsn: number, ends: number[]): Promise<void> {
-  let archive = sampleArchive({ history, segmentBytes: SEGMENT, position: { timeline: 0, lsn: fromLsn, atMs: 0 } });
-  await claimTimeline(store, archive);
+  const archive = { ...ARCHIVE, history, position: { timeline: 0, folder: "", lsn: fromLsn, atMs: 0 } };
+  const writer = new WalWriter(archive);
   for (const lsn of ends) {
-    const position = await uploadWalObjects(
-      store,
-      nextWalObjects(archive, { lsn, atMs: backupDay(2) + lsn }),
-      ({ timeline, startLsn, endLsn }) => Promise.resolve(walBytes(timeline, startLsn, endLsn)),
-    );
-    archive = { ...archive, position: present(position, "a position") };
+    while (writer.positionIn(archive).lsn < lsn) {
+      await writer.upload(
+        store,
+        archive,
+        { lsn, atMs: backupDay(2) + lsn },
+        ({ timeline, startLsn, endLsn }) => Promise.resolve(walBytes(timeline, startLsn, endLsn)),
+      );
+    }
   }
 }
 
@@ -179,7 +180,8 @@ Deno.test("archive wal-get gives what a stock archive would have", async () => {
 
 Deno.test("archive wal-get aborts a recovery at whatever is not the end of the archive", async () => {
   const third = "000000040000000000000003 FILE";
-  const wal = (sample: Sample): Promise<string> => pathOfObject(sample, "wal", "00000004-0000000000300000");
+  const wal = (sample: Sample): Promise<string> =>
+    pathOfObject(sample, `wal/${walFolderName(2, 4, 2 * SEGMENT)}`, "0000000000300000");
   const lose = (name: string) => ({ path }: Sample) => Deno.remove(join(path, name), { recursive: true });
   const cases: [string, RegExp, ((sample: Sample) => Promise<void>)?][] = [
     [third, /is damaged/, async (sample) => await flipBit(await wal(sample))],

@@ -38,14 +38,22 @@ Deno.test("backupHealthOf() names each problem of the archive", () => {
   const gaps = [{ fromLsn: 48, toLsn: 64, afterMs: 0, why: "lost" }];
   const lostPart = { kind: "backup", id: "0", why: "Gone" } as const;
   const cases: [Partial<WalArchive>, RegExp][] = [
-    [{ trouble: "Away" }, /^WAL is not archived. Away$/],
-    [{ position: { timeline: 2, lsn: 99, atMs: backupDay(0.5) } }, /ends 12 h/],
+    [{ trouble: "Away" }, /^WAL is not archived. Away. If the repository is full, enlarge it/],
+    [{
+      trouble: "Full",
+      gaps: [{ fromLsn: 300, toLsn: 400, afterMs: 0, why: "" }],
+      backups: [sampleBackup(0), sampleBackup(1)],
+    }, /If the repository is full, .* backup delete 0/],
+    [{ origin: { id: "z", closedBy: "lost_claim" } }, /^This cluster lost its claim on archive z/],
+    [{ origin: { id: "z", closedBy: "recovery" } }, /^$/],
+    [{ closedBy: "recovery" }, /has not begun to archive/],
+    [{ position: { timeline: 2, folder: "", lsn: 99, atMs: backupDay(0.5) } }, /ends 12 h/],
     [{ gaps }, /gap from 0.30 to 0.40: lost/],
     [{ gaps, backups: [sampleBackup(1)] }, /^$/],
     [{ backups: [sampleBackup(0, { isAbandoned: true })] }, /no base backup/],
     [{ backups: [sampleBackup(-2)] }, /last backup ended 3 days ago/],
     [{ jobs: [sampleBackupJob("test", 1)] }, /says nothing about the backups: No room/],
-    [{ jobs: [{ ...sampleBackupJob("test", 1), isDamage: true }] }, /^A test restore has failed/],
+    [{ jobs: [{ ...sampleBackupJob("test", 1), hasFailedRestore: true }] }, /^A test restore has failed/],
     [{ missing: [lostPart] }, /^The present can't be restored until the next backup. Gone/],
     [{ missing: [lostPart], backups: [sampleBackup(0), sampleBackup(1, { parent: "0" })] }, /^The present can't/],
     [{ missing: [lostPart], backups: [sampleBackup(0), sampleBackup(1)] }, /^Some of the past.* since backup 1 can/],
@@ -53,8 +61,8 @@ Deno.test("backupHealthOf() names each problem of the archive", () => {
     [{ damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "Rot" }] }, /^The present can't.*Rot/],
     [{ damaged: [{ kind: "copy", why: "Rot" }] }, /^No restore needs it yet. Rot/],
     [{ auditedAtMs: backupDay(0) }, /can't be listed/],
-    [{ badPages: { 2: "Block 7", 9: "has left" } }, /^node 2: Block 7. Check that disk/],
-    [{ badPages: { 1: "Block 7", 2: "Block 7" } }, /No member has a good copy/],
+    [{ backups: [sampleBackup(0, { member: 2, badPage: "Block 7" })] }, /^node 2: Block 7.*Check the disk/],
+    [{ backups: [sampleBackup(0, { badPage: "Block 7" }), sampleBackup(1)] }, /^$/],
     [{ tested: null }, /^$/],
     [{ tested: null, beganAtMs: backupDay(-14) }, /overdue/],
   ];

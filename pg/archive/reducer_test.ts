@@ -2,15 +2,12 @@ import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import { sampleArchive, sampleBackup, sampleBackupJob } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { parentForIncremental } from "./catalog.ts";
-import { storedIdentityOf } from "./keys.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, type ArchiveState, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
-const RECOVER = { type: "recover", branch: "b", atMs: 5 } as const;
-
 Deno.test("a refused archive command says why, and changes nothing", () => {
-  const to = { timeline: 2, lsn: 5000, atMs: 1 };
-  const advance = { type: "advance", epoch: 2, archive: "a", fromLsn: 4000, to } as const;
+  const to = { timeline: 2, folder: "", lsn: 5000, atMs: 1 };
+  const advance = { type: "advance", epoch: 2, archive: "a", to } as const;
   const finish = (day: number): ArchiveCommand => ({
     type: "finish",
     id: "j",
@@ -20,7 +17,7 @@ Deno.test("a refused archive command says why, and changes nothing", () => {
   });
   const remove = (id: string): ArchiveCommand => ({ type: "delete", ids: [id] });
   const create = { type: "request", atMs: 1, task: { kind: "full", name: "0" } } as const;
-  const assign = { type: "assign", epoch: 2, id: "j", member: 1, checkpointLsn: 1 } as const;
+  const assign = { type: "assign", epoch: 2, id: "j", member: 1 } as const;
   const job = sampleBackupJob("full");
   const jobs = [job];
   const gaps = [{ fromLsn: 112, toLsn: 114, afterMs: 0, why: "" }];
@@ -29,8 +26,13 @@ Deno.test("a refused archive command says why, and changes nothing", () => {
     [null, advance, "no archive"],
     [{}, { ...advance, epoch: 1 }, "Epoch 1 has ended"],
     [{}, { type: "end", epoch: 1 }, "Epoch 1 has ended"],
-    [{}, { ...advance, fromLsn: 3999 }, "moved on"],
-    [{}, { ...advance, archive: "b" }, "moved on"],
+    [{}, { ...advance, to: { ...to, lsn: 3999 } }, "moved on"],
+    [{}, { ...advance, archive: "b" }, "is closed"],
+    [{ closedBy: "lost_claim" }, advance, "is closed"],
+    [{ closedBy: "recovery" }, { type: "resume", epoch: 2, history: [] }, "is closed"],
+    [{}, { type: "claim", epoch: 2, archive: "a", claim: { number: 4, nonce: "" } }, "outdated"],
+    [{}, { type: "claim_lost", epoch: 2, archive: "a", number: 1 }, "outdated"],
+    [{}, { type: "claim_lost", epoch: 1, archive: "a", number: 2 }, "Epoch 1 has ended"],
     [{ jobs }, create, "under way"],
     [{}, create, "named 0 already"],
     [{ garbage: Array(1999).fill("x") }, create, "2000 backups"],
@@ -44,7 +46,7 @@ Deno.test("a refused archive command says why, and changes nothing", () => {
     [{ jobs, backups }, remove("2"), "may need it"],
     [{}, remove("9"), "deleted already"],
     [{ backups }, remove("0"), "2 builds on it"],
-    [{ backups, gaps }, remove("2"), "No backup of the present"],
+    [{ backups, gaps }, remove("2"), "newest restorable backup"],
   ];
   for (const [archive, command, want] of cases) {
     const before = { ...NO_ARCHIVE, archive: archive && sampleArchive(archive) };
@@ -59,64 +61,30 @@ function applied(archive: Partial<WalArchive>, command: ArchiveCommand): WalArch
   return present(applyArchiveCommand(before, command, { index: 9, openEpoch: 2 }).state.archive, "an archive");
 }
 
-Deno.test("a bad page hands the backup to another member, and stays a finding until its member makes a good one", () => {
-  const fault = { kind: "bad_page" } as const;
-  const handed = applied({ jobs: [sampleBackupJob("full")] }, {
-    type: "fail",
-    id: "j",
-    text: "Block 7",
-    atMs: 1,
-    fault,
-  });
-  const [failed, next] = handed.jobs;
-  assertEquals([failed?.next, next?.state, next?.task], [next?.id, "waiting", {
-    kind: "full",
-    name: null,
-    tried: [1],
-  }]);
-  assertEquals(handed.badPages, { 1: "Block 7" });
-  for (const [member, left] of [[2, { 1: "Block 7" }], [1, {}]] as const) {
-    const jobs = [{ ...sampleBackupJob("full"), member }];
-    const result = { kind: "backup", backup: sampleBackup(1) } as const;
-    assertEquals(applied({ ...handed, jobs }, { type: "finish", id: "j", text: "", atMs: 1, result }).badPages, left);
+Deno.test("a failed test restore marks a backup only on evidence of damage", () => {
+  const fail = { type: "fail", id: "j", text: "Block 7", atMs: 1 } as const;
+  const cases: [ArchiveCommand, hasFailedRestore: boolean, isDamaged: boolean][] = [
+    [fail, false, false],
+    [{ ...fail, fault: { damaged: [] } }, true, false],
+    [{ ...fail, fault: { damaged: ["0"] } }, true, true],
+  ];
+  for (const [command, ...want] of cases) {
+    const archive = applied({ jobs: [sampleBackupJob("test")] }, command);
+    assertEquals([archive.jobs[0]?.hasFailedRestore === true, parentForIncremental(archive, 1) === null], want);
   }
 });
 
-Deno.test("only a test that finds damage makes the next backup a full one", () => {
-  const fail = { type: "fail", id: "j", text: "", atMs: 1 } as const;
-  const jobs = [sampleBackupJob("test")];
-  assertEquals(parentForIncremental(applied({ jobs }, fail))?.id, "0");
-  const fault = { kind: "damage", backups: ["0"] } as const;
-  assertEquals(parentForIncremental(applied({ jobs }, { ...fail, text: "Block 7", fault })), null);
-});
-
-Deno.test("a recovery takes over what the survivor has missed, and lets nothing be removed", () => {
-  const history = [...sampleArchive().history, { timeline: 3, beginLsn: 5000 }];
-  const [missed, abandoned, afterGap] = [
-    sampleBackup(45, { id: "j", parent: "0" }),
-    sampleBackup(51),
-    sampleBackup(130, { timeline: 3 }),
+Deno.test("a recovery or a lost claim closes the archive, and like a new epoch fails a waiting backup", () => {
+  const { history, backups } = sampleArchive();
+  const cases: [ArchiveCommand, epoch: number, WalArchive["closedBy"]][] = [
+    [{ type: "recover" }, 0, "recovery"],
+    [{ type: "claim_lost", epoch: 2, archive: "a", number: 2 }, 0, "lost_claim"],
+    [{ type: "resume", epoch: 2, history }, 2, null],
   ];
-  const found = {
-    branch: null,
-    identity: storedIdentityOf(sampleArchive()),
-    history,
-    stretches: [{ startLsn: 0, endLsn: 8192, atMs: 1 }, { startLsn: 12288, endLsn: 14000, atMs: 2 }],
-    listed: ["0", "j", "51", "130", "47"],
-    backups: [missed, abandoned, afterGap, sampleBackup(47)],
-  };
-  // Its job has ended since, and one of its backups has expired.
-  const stale = { jobs: [sampleBackupJob("full")], backups: [sampleBackup(0), sampleBackup(1)], garbage: ["47"] };
-  const { backups, jobs, garbage, gaps, position } = applied(stale, { ...RECOVER, found });
-  assertEquals(backups, [sampleBackup(0), missed, { ...abandoned, isAbandoned: true }, afterGap]);
-  assertEquals([jobs, garbage, position], [[], ["47"], { timeline: 3, lsn: 14000, atMs: 2 }]);
-  assertEquals(gaps.map(({ fromLsn, toLsn }) => [fromLsn, toLsn]), [[8192, 12288]]);
-  // The survivor may still have the WAL of a hole after which no backup was made.
-  assertEquals(applied({}, { ...RECOVER, found: { ...found, backups: [missed] } }).position.lsn, 8192);
-  assertEquals(
-    { ...applied(stale, { ...RECOVER, found: null }), branch: sampleArchive().branch },
-    sampleArchive({ ...stale, jobs: [] }),
-  );
+  for (const [command, ...want] of cases) {
+    const after = applied({ epoch: 1, jobs: [{ ...sampleBackupJob("full"), state: "waiting" }] }, command);
+    assertEquals([after.epoch, after.closedBy, after.jobs[0]?.state, after.backups], [...want, "failed", backups]);
+  }
 });
 
 Deno.test("only an archive that an upgrade has left can expire, and not with a kept backup", () => {
@@ -125,7 +93,7 @@ Deno.test("only an archive that an upgrade has left can expire, and not with a k
     type: "begin",
     epoch: 2,
     history: [],
-    identity: sampleArchive({ id: "b", marker }),
+    identity: sampleArchive({ id: "b", marker, follows: marker === "m" ? ["a"] : [] }),
   });
   const expire = { type: "expire", epoch: 2, archive: "a" } as const;
   const keep = (isKept: boolean): ArchiveCommand => ({ type: "keep", id: "0", isKept });

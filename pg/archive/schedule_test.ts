@@ -7,7 +7,14 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
-import { commonBackupPolicy, dueBackupTask, dueExpiry, dueFormerArchive } from "./catalog.ts";
+import {
+  commonBackupPolicy,
+  dueBackupTask,
+  dueExpiry,
+  dueFormerArchive,
+  parentForIncremental,
+  whyNotDelete,
+} from "./catalog.ts";
 import { type BackupPolicy, type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () => {
@@ -47,6 +54,8 @@ Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () 
   }
   const never = { ...POLICY, intervalMs: 0, testIntervalMs: 0 };
   assertEquals(dueBackupTask(sampleArchive(), never, backupDay(30)), null);
+  const recovered = sampleArchive({ backups: [], origin: { id: "z", closedBy: "recovery" } });
+  assertEquals(dueBackupTask(recovered, never, backupDay(30))?.kind, "full");
 });
 
 function expiryOf(backups: BaseBackup[], policy: BackupPolicy): string[] {
@@ -104,7 +113,14 @@ Deno.test("dueFormerArchive() waits until the new archive serves the whole polic
   const cases: [string, Partial<WalArchive>, Partial<WalArchive>, Partial<BackupPolicy>, number, boolean][] = [
     ["the window has passed it", {}, {}, {}, 16.1, true],
     ["the window begins before the first new backup", {}, {}, {}, 15.9, false],
-    ["it reaches into the window", { position: { timeline: 2, lsn: 4000, atMs: backupDay(3) } }, {}, {}, 16.1, false],
+    [
+      "it reaches into the window",
+      { position: { timeline: 2, folder: "", lsn: 4000, atMs: backupDay(3) } },
+      {},
+      {},
+      16.1,
+      false,
+    ],
     ["no new backup", {}, { backups: [] }, { keepFull: 1 }, 99, false],
     ["too few full backups", {}, {}, { keepFull: 3 }, 99, false],
     ["a gap in the new archive", {}, { gaps }, { keepFull: 1 }, 16.1, false],
@@ -120,5 +136,31 @@ Deno.test("dueFormerArchive() waits until the new archive serves the whole polic
     const archive = sampleArchive({ id: "b", major: 18, backups, ...next });
     const state = { ...NO_ARCHIVE, archive, former: [sampleArchive(old)] };
     assertEquals(dueFormerArchive(state, { ...POLICY, ...policy }, backupDay(day))?.id, isDue ? "a" : undefined, name);
+  }
+});
+
+Deno.test("after a WAL gap, all but the newest restorable and the newest tested backup can be deleted or expire", () => {
+  const backups = [0, 1, 2, 3].map((day) => sampleBackup(day, { isTested: day < 2 }));
+  const archive = sampleArchive({ backups, gaps: [{ fromLsn: 500, toLsn: 600, afterMs: 0, why: "" }] });
+  assertEquals(backups.map(({ id }) => whyNotDelete(archive, [id])?.split(";")[0] ?? null), [
+    null,
+    "It is the newest tested backup",
+    null,
+    "It is the newest restorable backup",
+  ]);
+  assertEquals(dueExpiry(archive, { ...POLICY, keepFull: 1 }, backupDay(30)), { type: "delete", ids: ["0", "2"] });
+});
+
+Deno.test("the parent of an incremental backup is the newest backup, if it is intact and of the same data directory", () => {
+  const cases: [Partial<BaseBackup>, string | null][] = [
+    [{}, "1"],
+    [{ incarnation: 2 }, null],
+    [{ badPage: "Block 7" }, null],
+    [{ hasOldKey: true }, null],
+    [{ isAbandoned: true }, "0"],
+  ];
+  for (const [newest, want] of cases) {
+    const archive = sampleArchive({ backups: [sampleBackup(0), sampleBackup(1, newest)] });
+    assertEquals(parentForIncremental(archive, 1)?.id ?? null, want, JSON.stringify(newest));
   }
 });

@@ -9,7 +9,12 @@ import { decide } from "./decide.ts";
 
 /** The log knows only timeline 2. The others went on with 6 at 500, and with 10 at 700. */
 const HISTORY = [[1, 0], [2, 50], [6, 500], [10, 700]].map(([timeline = 0, beginLsn = 0]) => ({ timeline, beginLsn }));
-const REACH: ArchiveReach = { history: HISTORY, stretches: [{ startLsn: 0, endLsn: 900, atMs: 0 }], timeline: 10 };
+const REACH: ArchiveReach = {
+  history: HISTORY,
+  stretches: [{ startLsn: 0, endLsn: 900, atMs: 0 }],
+  timeline: 10,
+  successor: null,
+};
 const OWN = { history: HISTORY.slice(0, 2), timeline: 2 };
 const HOLE = { stretches: [{ startLsn: 0, endLsn: 400, atMs: 0 }, { startLsn: 600, endLsn: 900, atMs: 0 }] };
 
@@ -35,6 +40,7 @@ for (
     ["is ahead beyond missing WAL", { ...OWN, ...HOLE }, 450, openState(), /is ahead of 2/],
     ["has an unknown timeline", {}, 950, openState(), /do not know.*pgraft restore/],
     ["has a later timeline than a survivor with a higher LSN", SECOND, 950, FORKED, /is ahead of 2/],
+    ["has a successor", { ...OWN, successor: "next-id" }, 900, openState(), /next-id/],
     ["has lost a timeline's history", { timeline: 14 }, 300, openState(), /lost that timeline's history/],
   ] as const
 ) {

@@ -50,7 +50,7 @@ interface Primary extends AsyncDisposable {
 }
 
 async function memberIn(dataDir: string, world: World): Promise<BackupMember> {
-  const { local, sql } = await idleNode([`--postgresql-data-dir=${dataDir}`, `--backup-max-backlog=${20 * SEGMENT}`]);
+  const { local, sql } = await idleNode([`--postgresql-data-dir=${dataDir}`]);
   Object.assign(local, { clock: world.clock });
   const query = (): Promise<unknown[]> =>
     Promise.resolve([{ ...world.stats, pid: null, mode: world.mode, lsn: formatLsn(HEAD * SEGMENT + 8) }]);
@@ -76,7 +76,7 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
     const name = walFileOf(copy, range);
     return Promise.resolve(world.missing.has(name) ? null : new TextEncoder().encode(name));
   };
-  const archiveCommand = new ArchiveCommand(await memberIn(root, world), { read });
+  const archiveCommand = new ArchiveCommand(await memberIn(root, world), { read, limitBytes: 20 * SEGMENT });
   return {
     world,
     path,

@@ -51,7 +51,7 @@ function update(objects: Map<string, Bytes>, nowMs: number, neededFromMs = 0): P
     tokens: nowMs >= TOKEN.createdAtMs && nowMs < 400 ? [TOKEN] : [],
     encrypts: false,
   };
-  return updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { history: [], neededFromMs, nowMs });
+  return updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs, nowMs });
 }
 
 /** The target is away while the token and the versions 2 and 3 are made. */
@@ -64,9 +64,9 @@ async function recordedLife(): Promise<Map<string, Bytes>> {
 async function restoredAt(objects: Map<string, Bytes>, atMs: number, flags: string[] = []): Promise<
   ReturnType<typeof restoredClusterOf>
 > {
-  const past = await readClusterPast(memoryStore(objects), [], atMs);
+  const past = await readClusterPast(memoryStore(objects), atMs);
   const own = { parameters: { work_mem: "1MB" }, hba: [OPEN], cluster: SETTINGS };
-  return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, own, encrypts: false, flags });
+  return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, own, encrypts: false, backupTexts: {}, flags });
 }
 
 Deno.test("a restored cluster has the rules, the mode and the tokens of its time, not those of its file", async () => {

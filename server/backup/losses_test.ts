@@ -3,13 +3,11 @@ import { join } from "node:path";
 import { messageOf, pathExists, present } from "../../base/mod.ts";
 import {
   auditArchive,
-  claimTimeline,
-  createJsonObject,
+  createArchiveMetadata,
   currentBackups,
   defectsOfDamage,
   headOfHistory,
   historyUpTo,
-  IDENTITY_KEY,
   type ObjectStore,
   openArchivedWal,
   planRandomSecond,
@@ -17,17 +15,18 @@ import {
   readArchiveContent,
   removeBackupObjects,
   type RestoreTarget,
-  storedIdentityOf,
   takeInventory,
-  type WalObject,
-  walObjectKey,
+  walFolderName,
 } from "../../pg/archive/mod.ts";
 import {
   addSampleBackup,
+  addSampleWal,
   backupDay,
   sampleArchive,
   sampleBackup,
   sampleBackupJob,
+  type SampleWal,
+  sampleWalKey,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -45,17 +44,17 @@ const HISTORY = [
   { timeline: 2, beginLsn: 8, beganAtMs: backupDay(0) },
   { timeline: 3, beginLsn: 2 * SEGMENT + 100, beganAtMs: backupDay(8) },
 ];
-const WAL: readonly WalObject[] = [
-  { folder: "wal", timeline: 2, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(2.5) },
-  { folder: "wal", timeline: 2, startLsn: SEGMENT, endLsn: 2 * SEGMENT, atMs: backupDay(3) },
-  { folder: "tail", timeline: 2, startLsn: 2 * SEGMENT, endLsn: 2 * SEGMENT + 900, atMs: backupDay(7) },
-  { folder: "wal", timeline: 3, startLsn: 2 * SEGMENT, endLsn: 3 * SEGMENT, atMs: backupDay(9) },
-  { folder: "tail", timeline: 3, startLsn: 3 * SEGMENT, endLsn: 3 * SEGMENT + 50, atMs: backupDay(10) },
-  { folder: "tail", timeline: 3, startLsn: 3 * SEGMENT + 50, endLsn: 3 * SEGMENT + 90, atMs: backupDay(11) },
+const WAL: readonly SampleWal[] = [
+  { timeline: 2, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(2.5) },
+  { timeline: 2, startLsn: SEGMENT, endLsn: 2 * SEGMENT, atMs: backupDay(3) },
+  { timeline: 2, startLsn: 2 * SEGMENT, endLsn: 2 * SEGMENT + 900, atMs: backupDay(7) },
+  { timeline: 3, startLsn: 2 * SEGMENT, endLsn: 3 * SEGMENT, atMs: backupDay(9) },
+  { timeline: 3, startLsn: 3 * SEGMENT, endLsn: 3 * SEGMENT + 50, atMs: backupDay(10) },
+  { timeline: 3, startLsn: 3 * SEGMENT + 50, endLsn: 3 * SEGMENT + 90, atMs: backupDay(11) },
 ];
 const ARCHIVE = sampleArchive({
   history: HISTORY,
-  position: { timeline: 3, lsn: 3 * SEGMENT + 90, atMs: backupDay(11) },
+  position: { timeline: 3, folder: walFolderName(2, 3, 0), lsn: 3 * SEGMENT + 90, atMs: backupDay(11) },
   backups: [sampleBackup(1), sampleBackup(2, { parent: "1", extras: ["base/2/kv"] })],
 });
 
@@ -74,10 +73,11 @@ async function withArchive(run: (scene: Scene) => Promise<void>): Promise<void> 
     await createTargetMarker(access, "shop");
     const target = await openAsWriter(root, KEYS);
     const store = target.archive("a");
-    await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(ARCHIVE));
-    for (const timeline of [2, 3]) await claimTimeline(store, { ...ARCHIVE, history: historyUpTo(HISTORY, timeline) });
+    for (const timeline of [2, 3]) {
+      await createArchiveMetadata(store, { ...ARCHIVE, history: historyUpTo(HISTORY, timeline) });
+    }
     for (const one of ARCHIVE.backups) await addSampleBackup(store, ARCHIVE, one);
-    for (const one of WAL) await store.create(walObjectKey(one), new Uint8Array(one.endLsn - one.startLsn));
+    for (const one of WAL) await addSampleWal(store, one);
     const find: Scene["find"] = (to, more) =>
       findRestorePlan(access, KEYS, { to, archive: null, from: null, oldKeys: false, unverified: false, ...more }).then(
         ({ plan }) => `${plan.backup.id} on ${headOfHistory(plan.wal.history).timeline} to ${plan.stretch.endLsn}`,
@@ -90,7 +90,7 @@ async function withArchive(run: (scene: Scene) => Promise<void>): Promise<void> 
 }
 
 const WHOLE = /^2 on 3 to 12378$/;
-const walFile = (at: number): string => `a/${walObjectKey(present(WAL[at], "an object"))}`;
+const walFile = (at: number): string => `a/${sampleWalKey(present(WAL[at], "an object"))}`;
 /** A file, what a restore of the latest state then says, and whether the cluster can write it again without a disk. */
 const LOSSES: readonly (readonly [string, RegExp, boolean])[] = [
   ["archives/a", WHOLE, true],
@@ -116,7 +116,7 @@ Deno.test("with any one object removed, no restore is silently short, and an aud
     await withArchive(async ({ root, store, find }) => {
       await Deno.remove(join(root, file));
       assertMatch(await find(LATEST), restored, file);
-      const { missing } = await auditArchive(store, ARCHIVE, () => Promise.resolve(null));
+      const { missing } = await auditArchive(store, ARCHIVE, () => Promise.resolve(null), "full");
       assertEquals(
         [await pathExists(join(root, file)), missing.length],
         [isWrittenAgain, isWrittenAgain ? 0 : 1],
@@ -128,6 +128,7 @@ Deno.test("with any one object removed, no restore is silently short, and an aud
         store,
         ARCHIVE,
         (one) => Promise.resolve(new Uint8Array(one.endLsn - one.startLsn)),
+        "full",
       );
       assertEquals(again.missing, [], file);
       assertMatch(await find(LATEST), WHOLE, file);
@@ -140,7 +141,7 @@ Deno.test("an audit removes the entry of a deleted or failed backup, but no back
     for (const day of [3, 4, 5]) await addSampleBackup(store, ARCHIVE, sampleBackup(day));
     await store.remove("base/3/00000000");
     const jobs = [{ ...sampleBackupJob("full"), id: "4", state: "failed" as const }];
-    await auditArchive(store, { ...ARCHIVE, jobs }, () => Promise.resolve(null));
+    await auditArchive(store, { ...ARCHIVE, jobs }, () => Promise.resolve(null), "full");
     const content = await readArchiveContent(store);
     assertEquals([content?.backups.map(({ id }) => id), content?.refused], [["1", "2", "5"], []]);
   }));
@@ -149,8 +150,13 @@ Deno.test("a former primary's audit destroys no newer backup, even if a listing 
   withArchive(async ({ store, find }) => {
     const hiddenOnce = new Set(["base/2"]);
     const list: ObjectStore["list"] = (folder) => hiddenOnce.delete(folder) ? Promise.resolve([]) : store.list(folder);
-    await auditArchive({ ...store, list }, { ...ARCHIVE, backups: [sampleBackup(1)] }, () => Promise.resolve(null));
-    const { missing } = await auditArchive(store, ARCHIVE, () => Promise.resolve(null));
+    await auditArchive(
+      { ...store, list },
+      { ...ARCHIVE, backups: [sampleBackup(1)] },
+      () => Promise.resolve(null),
+      "full",
+    );
+    const { missing } = await auditArchive(store, ARCHIVE, () => Promise.resolve(null), "full");
     assertEquals(missing, []);
     assertMatch(await find(LATEST), WHOLE);
   }));
@@ -159,9 +165,9 @@ Deno.test("the shared WAL of an abandoned timeline counts, even if only its succ
   withArchive(async ({ store }) => {
     const forkLsn = 3 * SEGMENT + 200;
     const abandoned = [...HISTORY, { timeline: 4, beginLsn: forkLsn }, { timeline: 5, beginLsn: 4 * SEGMENT + 8 }];
-    await claimTimeline(store, { ...ARCHIVE, history: abandoned });
-    const object = { folder: "wal", timeline: 4, startLsn: 3 * SEGMENT, endLsn: 4 * SEGMENT, atMs: 0 } as const;
-    await store.create(walObjectKey(object), new Uint8Array(SEGMENT));
+    await createArchiveMetadata(store, { ...ARCHIVE, history: abandoned });
+    const object = { timeline: 4, startLsn: 3 * SEGMENT, endLsn: 4 * SEGMENT, atMs: 0 } as const;
+    await addSampleWal(store, object);
     const wal = await openArchivedWal(store, [...HISTORY, { timeline: 6, beginLsn: 4 * SEGMENT + 50 }], SEGMENT);
     assertEquals(wal.stretches.map(({ endLsn }) => endLsn), [forkLsn]);
   }));
@@ -170,10 +176,10 @@ Deno.test("reading every object finds any damaged one, and says what it costs", 
   for (const [file, , hasCopy] of LOSSES) {
     await withArchive(async ({ root, target, store }) => {
       await Deno.writeTextFile(join(root, file), "rot");
-      const found = await takeInventory(store, ARCHIVE);
+      const found = await takeInventory(store, ARCHIVE, "full");
       const damage = await target.verify(
         "a",
-        [...found.keys, ...found.wal.map(walObjectKey)],
+        [...found.keys, ...found.ranges.map(({ key }) => key)],
         new AbortController().signal,
       );
       const [defect, ...more] = defectsOfDamage(
@@ -201,10 +207,6 @@ Deno.test("the latest state is refused if anything in the target shows that ther
   const remove = async (root: string, ...objects: number[]): Promise<void> => {
     for (const at of objects) await Deno.remove(join(root, walFile(at)));
   };
-  await withArchive(async ({ root, find }) => {
-    await remove(root, 2, 3, 4, 5);
-    assertMatch(await find(LATEST), /although timeline 3 begins at 0.2064.*--allow-short/);
-  });
   await withArchive(async ({ root, store, find }) => {
     const lsn = 3 * SEGMENT;
     await addSampleBackup(store, ARCHIVE, sampleBackup(10, { timeline: 3, startLsn: lsn, endLsn: lsn + 60 }));
@@ -223,8 +225,8 @@ Deno.test("a plan needs the key of the newest WAL, and passes over a backup that
   withArchive(async ({ root, find }) => {
     assertMatch(await find(LATEST, { known: { archive: "a", lsn: 0, atMs: 0, damaged: ["2"] } }), /^1 on 3/);
     const rotated = (await openAsWriter(root, [...KEYS, generateBackupKey()])).archive("a");
-    const tail = { folder: "tail", timeline: 3, startLsn: 12378, endLsn: 12379, atMs: backupDay(12) } as const;
-    await rotated.create(walObjectKey(tail), new Uint8Array(1));
+    const newest = { timeline: 3, startLsn: 12378, endLsn: 12379, atMs: backupDay(12) } as const;
+    await addSampleWal(rotated, newest);
     assertMatch(await find(LATEST), /unknown key/);
   }));
 
@@ -240,7 +242,7 @@ Deno.test("a time means the timeline that was the primary's then", () =>
     assertMatch(await find(at(12), { known }), WHOLE);
   }));
 
-Deno.test("a damaged tail ends the WAL there, and what is before it can be read", () =>
+Deno.test("a damaged object ends the WAL there, and what is before it can be read", () =>
   withArchive(async ({ root, store }) => {
     await Deno.writeTextFile(join(root, walFile(5)), "rot");
     const { endLsn, atMs, damage } = await (await openArchivedWal(store, HISTORY, SEGMENT)).readUpToDamage(
@@ -265,19 +267,24 @@ Deno.test("a scheduled test restores a second after an incremental backup of the
     assertEquals(planRandomSecond(content, { ...archive, missing }, 0.5)?.backup.id, "3");
   }));
 
-Deno.test("the archive of a cluster that was bootstrapped later, as in a rehearsal, is never chosen without a word", () =>
+Deno.test("several archives require --archive, even if one has no backup", () =>
   withArchive(async ({ root, target, find }) => {
     const backup = sampleBackup(12, { timeline: 3 });
     const history = [{ timeline: 3, beginLsn: 0 }];
     const rehearsal = sampleArchive({ id: "b", bootstrappedAtMs: backupDay(11), history, backups: [backup] });
     const store = target.archive("b");
+    await createArchiveMetadata(store, rehearsal);
+    assertMatch(
+      await find(LATEST),
+      /--archive:\n {2}archive a: 2027-01-04\S+ to 2027-01-14[^]*archive b: no finished backup/,
+    );
+    assertMatch(await find(LATEST, { archive: "a" }), WHOLE);
     await addSampleBackup(store, rehearsal, backup);
-    const wal = { folder: "wal", timeline: 3, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(14) } as const;
-    await store.create(walObjectKey(wal), new Uint8Array(SEGMENT));
-    const asks = /Choose one with --archive:[^]*archive b: .*bootstrapped at 2027-01-14/;
+    const wal = { timeline: 3, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(14) } as const;
+    await addSampleWal(store, wal);
+    const asks = /Choose one with --archive:[^]*archive b: 2027-01-15/;
     assertMatch(await find(LATEST), asks);
-    assertMatch(await find({ kind: "time", atMs: backupDay(10) }), WHOLE);
-    // The first cluster may have been idle.
+    assertMatch(await find({ kind: "time", atMs: backupDay(10) }), asks);
     assertMatch(await find({ kind: "time", atMs: backupDay(13) }), asks);
     await Deno.remove(join(root, walFile(0)));
     assertMatch(await find(LATEST), asks);
@@ -312,12 +319,11 @@ Deno.test("the latest state is in no archive that an upgrade or a rollback has l
         history: [{ timeline: 1, beginLsn: 0 }],
       });
       const store = target.archive(id);
-      await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
-      assert(await claimTimeline(store, archive) && await claimTimeline(store, archive));
+      await createArchiveMetadata(store, archive);
       return async () => {
         await addSampleBackup(store, archive, sampleBackup(day, { timeline: 1 }));
-        const wal = { folder: "wal", timeline: 1, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(day + 0.5) } as const;
-        await store.create(walObjectKey(wal), new Uint8Array(SEGMENT));
+        const wal = { timeline: 1, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(day + 0.5) } as const;
+        await addSampleWal(store, wal);
       };
     };
     const before = await find(LATEST);
@@ -331,6 +337,6 @@ Deno.test("the latest state is in no archive that an upgrade or a rollback has l
     assertMatch(await find(LATEST), /needs --archive/);
     await backUpOld();
     assertMatch(await find(LATEST), /^13 /);
-    await begin("d", ["c"], 13.2);
-    assertMatch(await find(LATEST), /Several archives/);
+    await begin("d", ["a", "b", "c"], 13.2);
+    assertMatch(await find(LATEST), /several archives/);
   }));

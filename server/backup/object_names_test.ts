@@ -45,8 +45,8 @@ Deno.test("an object that has grown is damaged, and is not read", () =>
   }));
 
 Deno.test("WAL may be as large as its key says", () => {
-  assertEquals(maxBytesOf("a/wal/00000001-0000000001000000-0000000002000000-5"), 17 * MB);
-  assertEquals(maxBytesOf("a/wal/00000001-0000000000000000-7000000000000000-5"), 80 * MB);
+  assertEquals(maxBytesOf("a/wal/1/0000000001000000-0000000002000000-0000000000000000-5"), 17 * MB);
+  assertEquals(maxBytesOf("a/wal/1/0000000000000000-7000000000000000-0000000000000000-5"), 80 * MB);
 });
 
 Deno.test("no read waits for a pipe that takes an object's place", () =>

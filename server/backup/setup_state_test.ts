@@ -1,10 +1,14 @@
 import { assertEquals } from "@std/assert";
-import { applySetup, setupOf, type SetupState, wayOf } from "./setup_state.ts";
+import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
+import { idleNode } from "../../tests/kits/server/node_kit.ts";
+import { initialSharedSettings } from "../platform/config/shared_settings.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { applySetup, localSetup, setupOf, type SetupState, wayOf } from "./setup_state.ts";
 
-const EMPTY: SetupState = { next: null, offer: {}, ways: {} };
+const EMPTY: SetupState = { credentials: null, next: null };
 
 function wayTo(target: string): string {
-  return wayOf(EMPTY, { "backup.target": target });
+  return wayOf({ "backup.target": target });
 }
 
 function credentialsAt(state: SetupState, ...targets: string[]): (string | null)[] {
@@ -16,18 +20,52 @@ Deno.test("new credentials count only with their target, also after an interrupt
   assertEquals(credentialsAt(first, "s3://a", "s3://b"), ["A", "B"]);
   const second = applySetup(first, { type: "prepare", way: wayTo("s3://c"), credentials: "C", former: "B" });
   assertEquals(credentialsAt(second, "s3://b", "s3://c"), ["B", "C"]);
-  assertEquals(applySetup(second, { type: "commit", credentials: "C" }), { ...EMPTY, credentials: "C" });
+  assertEquals(applySetup(second, { type: "commit", credentials: "C" }), {
+    ...EMPTY,
+    credentials: "C",
+    fallback: null,
+  });
 });
 
 Deno.test("new credentials do not go to the former endpoint of a bucket with the same name", () => {
   const at = (host: string) => ({ "backup.target": "s3://a", "backup.s3_endpoint": `https://${host}` });
-  const state = applySetup(EMPTY, { type: "prepare", way: wayOf(EMPTY, at("new")), credentials: "B", former: "A" });
+  const state = applySetup(EMPTY, { type: "prepare", way: wayOf(at("new")), credentials: "B", former: "A" });
   assertEquals(["old", "new"].map((host) => setupOf(state, at(host)).credentials), ["A", "B"]);
 });
 
-Deno.test("the credentials of a restore count until an operator gives or removes some", () => {
-  const offer = { type: "offer", member: 1, texts: {}, credentials: "restored" } as const;
-  assertEquals(credentialsAt(applySetup(EMPTY, offer), "s3://a"), ["restored"]);
-  const removed = applySetup(EMPTY, { type: "commit", credentials: null });
-  assertEquals(credentialsAt(applySetup(removed, offer), "s3://a"), [null]);
+Deno.test("the first shared credentials are a fallback until an operator sets or removes credentials", {
+  // Credentials in the environment count as the node's own.
+  ignore: Deno.env.has("AWS_ACCESS_KEY_ID"),
+}, async () => {
+  const share = (state: SetupState, credentials: string): SetupState =>
+    applySetup(state, { type: "share", credentials });
+  const shared = share(EMPTY, "A");
+  const cases: [SetupState, ownFile: string | null, string | null][] = [
+    [shared, null, "A"],
+    [shared, "/own", null],
+    [share(shared, "B"), null, "A"],
+    [applySetup(shared, { type: "commit", credentials: "C" }), "/own", "C"],
+    [share(applySetup(shared, { type: "commit", credentials: null }), "B"), null, null],
+  ];
+  for (const [state, s3CredentialsFile, want] of cases) {
+    const { local } = await idleNode();
+    Object.assign(local.config.backup, { s3CredentialsFile });
+    const node = { config: local.config, state: (_part: unknown) => state } as LocalNode;
+    assertEquals(localSetup(node, setupOf(state, {})).credentials, want);
+  }
+});
+
+Deno.test("a bootstrapping node shares its backup settings, and its repository replaces a restored one", async () => {
+  const restored = { "backup.target": "s3://old", "backup.s3_endpoint": "https://old", "backup.keep_full": "9" };
+  const own = ["--backup-target=/new", "--backup-keep-full=5", "--backup-key-file=/key"];
+  const cases: [string[], Record<string, string>, Record<string, string>][] = [
+    [["--backup-keep-full=5"], {}, {}],
+    [own, {}, { "backup.target": "/new", "backup.keep_full": "5" }],
+    [[], restored, restored],
+    [own, restored, { "backup.target": "/new", "backup.keep_full": "9" }],
+  ];
+  for (const [args, shared, want] of cases) {
+    const config = await configFrom({ args: [...MINIMAL_ARGS, ...args] });
+    assertEquals(initialSharedSettings({ ...config, cluster: { ...config.cluster, shared } }), want);
+  }
 });

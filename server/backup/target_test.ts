@@ -1,21 +1,27 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { readdir } from "node:fs/promises";
 import { listNames, messageOf } from "../../base/mod.ts";
 import {
   applyArchiveCommand,
   type ArchiveCommand,
   ARCHIVES_FOLDER,
   type ArchiveState,
-  claimTimeline,
+  createArchiveMetadata,
   createJsonObject,
-  IDENTITY_KEY,
   NO_ARCHIVE,
   type ObjectStore,
   type RestoreTarget,
   storedIdentityOf,
   targetProblems,
-  walObjectKey,
+  type WalArchive,
 } from "../../pg/archive/mod.ts";
-import { addSampleBackup, backupDay, sampleArchive, sampleBackup } from "../../tests/kits/pg/archive/archive_kit.ts";
+import {
+  addSampleBackup,
+  addSampleWal,
+  backupDay,
+  sampleArchive,
+  sampleBackup,
+} from "../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
@@ -23,8 +29,8 @@ import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeMachine, StatePart } from "../platform/state/machine.ts";
 import { findRestorePlan } from "./find_plan.ts";
-import { BackupMember, generateBackupKey } from "./member.ts";
-import { surveyArchiveForRecovery } from "./reach.ts";
+import { ARCHIVE, BackupMember, generateBackupKey } from "./member.ts";
+import { readArchiveReach } from "./reach.ts";
 import {
   accessTarget,
   type BackupTarget,
@@ -119,20 +125,22 @@ testTarget("a target that has lost its marker is refused, and gets no new one", 
 });
 
 testTarget("a recovery does not judge a target of a newer format", async ({ name, raw }) => {
-  await createJsonObject(raw, "pgraft-target.json", { format: 2, since: "0.7.0" });
+  await createJsonObject(raw, "pgraft-target.json", { format: 3, since: "0.7.0" });
   await raw.create(`${ARCHIVES_FOLDER}/0`, Uint8Array.of(1));
   const { local: { config, machine } } = await idleNode();
   const state = { ...machine.get(CLUSTER), systemId: "1" };
   const survivor = { get: (part: StatePart) => part === CLUSTER ? state : machine.get(part) } as NodeMachine;
-  const { reach } = await surveyArchiveForRecovery({ ...config, backup: { ...config.backup, target: name } }, survivor);
+  const reach = await readArchiveReach({ ...config, backup: { ...config.backup, target: name } }, survivor);
   assertMatch(JSON.stringify(reach), /need pgraft 0\.7\.0 or later/);
 });
 
-testTarget("a store that overwrites or forgets is refused", async (access) => {
+testTarget("storage without create-if-absent is recognized, and storage that forgets is refused", async (access) => {
   const { raw } = access;
   const create: ObjectStore["create"] = (key, bytes) => raw.remove(key).then(() => raw.create(key, bytes));
+  assertEquals(await requireWritableTarget(access), true);
+  assertEquals(await requireWritableTarget({ ...access, raw: { ...raw, create } }), false);
+  assertEquals(await requireWritableTarget({ ...access, name: "rclone:remote:path" }), false);
   const cases: [Partial<ObjectStore>, string][] = [
-    [{ create }, "overwrites"],
     [{ read: () => Promise.resolve(null) }, "does not return and list"],
     [{ list: () => Promise.resolve([]) }, "does not return and list"],
   ];
@@ -145,12 +153,10 @@ testTarget("a store that overwrites or forgets is refused", async (access) => {
 /** Adds an archive with WAL up to day 5, and more after a gap. */
 async function addArchive(target: BackupTarget, id: string, days: number[]): Promise<void> {
   const [archive, store] = [sampleArchive({ id }), target.archive(id)];
-  await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
-  await claimTimeline(store, archive);
+  await createArchiveMetadata(store, archive);
   for (const day of days) await addSampleBackup(store, archive, sampleBackup(day));
   for (const [startLsn, day] of [[0, 5], [8192, 9]] as const) {
-    const key = walObjectKey({ folder: "wal", timeline: 2, startLsn, endLsn: startLsn + 4096, atMs: backupDay(day) });
-    await store.create(key, new Uint8Array(4096));
+    await addSampleWal(store, { timeline: 2, startLsn, endLsn: startLsn + 4096, atMs: backupDay(day) });
   }
 }
 
@@ -189,7 +195,7 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
   await addSampleBackup(target.archive("a"), sampleArchive({ id: "a" }), sampleBackup(2, { timeline: 7 }));
   assertMatch(await find(latest), /--from 1 begins with an older one/, "backup 2 is not on this history");
   await addArchive(target, "b", [4]);
-  assertMatch(await find(latest), /^Several.*\n {2}archive a[^]*\n {2}archive b/);
+  assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive b/);
   assertMatch(await find(latest, "a"), /newer archive b is not used/);
   assertMatch(await find(latest, "c"), /no archive c, but: a, b/);
   const forger = await openAsWriter(access.name, [generateBackupKey()]);
@@ -197,6 +203,53 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
   assertMatch(await find(latest, "b"), /^Backup 4 .*catalog.5 has the unknown key/);
   for (const name of ["b", "b.4"]) await access.raw.remove(`${ARCHIVES_FOLDER}/${name}`);
   await addArchive(forger, "c", [4]);
-  assertMatch(await find(latest), /^Not all .*\n {2}archive a[^]*\n {2}archive c: .*unknown key/);
+  assertMatch(await find(latest), /several archives.*\n {2}archive a[^]*\n {2}archive c: .*unknown key/);
   assertMatch(await find(latest, "a"), /^Backup 3 /);
+});
+
+testTarget("a repository of format 1 is rejected and left untouched, with or without its marker", async (access) => {
+  const { name, raw } = access;
+  await createTargetMarker(access, "shop");
+  const store = (await openAsWriter(name, KEYS)).archive("a");
+  const identity = storedIdentityOf(sampleArchive());
+  await createArchiveMetadata(store, sampleArchive());
+  await createJsonObject(store, "catalog/1", { ...sampleBackup(1), walFolder: undefined, identity, history: [] });
+  await store.create("wal/00000002-0000000000000000-0000000000001000-1", new Uint8Array(4096));
+  const choice = { to: { kind: "latest" }, archive: null, from: null, oldKeys: false, unverified: false } as const;
+  const listFiles = async (): Promise<string[]> => (await readdir(name, { recursive: true })).sort();
+  for (const hasMarker of [true, false]) {
+    await raw.remove("pgraft-target.json");
+    if (hasMarker) await createJsonObject(raw, "pgraft-target.json", { format: 1, id: "m", cluster: "shop" });
+    const before = await listFiles();
+    await assertRejects(() => findRestorePlan(access, KEYS, choice), Error, "has backup format 1");
+    assertMatch(await problemsOf([{ target: name }]), /has backup format 1/);
+    assertEquals(await listFiles(), before);
+  }
+});
+
+testTarget("readArchiveReach() reports a later archive of the same cluster as the successor", async (access) => {
+  await createTargetMarker(access, "shop");
+  const target = await openAsWriter(access.name, KEYS);
+  const foreign = await openAsWriter(access.name, [generateBackupKey()]);
+  await addArchive(target, "b", []);
+  const { local: { config, machine } } = await idleNode([`--backup-target=${access.name}`]);
+  const states = new Map<unknown, unknown>([
+    [CLUSTER, { ...machine.get(CLUSTER), systemId: "1", bootstrappedAtMs: backupDay(0) }],
+    [ARCHIVE, { ...NO_ARCHIVE, keys: KEYS, archive: sampleArchive({ id: "b" }) }],
+  ]);
+  const survivor = { get: (part: StatePart) => states.get(part) } as NodeMachine;
+  const cases: [string, BackupTarget, Partial<WalArchive>, string | null][] = [
+    ["earlier", target, { id: "a" }, null],
+    ["later", target, { id: "c" }, "c"],
+    ["started with a slow clock", target, { id: "a", origin: { id: "b", closedBy: "recovery" } }, "a"],
+    ["of a restored cluster", target, { id: "c", bootstrappedAtMs: backupDay(3) }, null],
+    ["with an unknown key", foreign, { id: "c" }, "c"],
+  ];
+  for (const [title, writer, identity, want] of cases) {
+    const other = sampleArchive(identity);
+    await createArchiveMetadata(writer.archive(other.id), other);
+    const reach = await readArchiveReach(config, survivor);
+    assertEquals(reach?.ok ? reach.value.successor : reach?.reason, want, title);
+    await access.raw.remove(`${ARCHIVES_FOLDER}/${other.id}`);
+  }
 });

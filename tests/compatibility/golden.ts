@@ -165,7 +165,7 @@ export async function hashOfTarget(directory: string): Promise<string> {
     if (bytes === null) throw new Error(`The archive lacks ${name}`);
     wal.push(toText(bytes));
   }
-  const past = await readClusterPast(plan.store, plan.wal.history, plan.stretch.atMs);
+  const past = await readClusterPast(plan.store, plan.stretch.atMs);
   const restored = [files, wal, plan.stretch.endLsn, [...keys.commands].map(toText), past.record];
   return createHash("sha256").update(JSON.stringify(restored)).digest("hex");
 }

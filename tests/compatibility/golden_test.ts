@@ -42,7 +42,7 @@ Deno.test("the newest golden logs have commands for every part of the state", as
 
 Deno.test("a restore from a target of a newer format names the version that it needs", async () => {
   const { files } = await readGolden(1);
-  const text = JSON.stringify({ format: 2, since: "0.7.0" });
+  const text = JSON.stringify({ format: 3, since: "0.7.0" });
   const newer = { ...files.target, "pgraft-target.json": { text, size: text.length } };
   await assertRejects(() => withFiles(newer, hashOfTarget), Error, "need pgraft 0.7.0 or later");
 });

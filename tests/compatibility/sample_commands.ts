@@ -3,8 +3,6 @@
  *
  * @module
  */
-import { present } from "../../base/mod.ts";
-import { storedIdentityOf } from "../../pg/archive/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { textToByteString } from "../../raft/node/mod.ts";
 import { ARCHIVE } from "../../server/backup/member.ts";
@@ -101,8 +99,7 @@ export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
       { type: "update", id: jobId + miss, revision: jobRevision, progress: { state: "done", text: "Done" } },
     ]),
     ...commandsOf(BACKUP_SETUP, [
-      { type: "offer", member: id, texts: { "backup.target": `/${name}` }, credentials: miss ? null : name },
-      { type: "taken" },
+      { type: "share", credentials: name },
       { type: "prepare", way: name, credentials: name, former: null },
       { type: "commit", credentials: miss ? null : name },
     ]),
@@ -130,7 +127,7 @@ export function backupCommands(machine: NodeMachine, draw: Draw): PartCommand[] 
   const backup = sampleBackup(0, { id, parent, timeline, startLsn: lsn, endLsn: lsn + Number(draw(8) === 0) });
   return commandsOf(ARCHIVE, [
     { type: "request", task: { kind: "full", name: null }, atMs },
-    { type: "assign", epoch: openEpochOf(machine), id, member: 1 + draw(3), checkpointLsn: lsn },
+    { type: "assign", epoch: openEpochOf(machine), id, member: 1 + draw(3) },
     { type: "finish", id, text: "Done", atMs, result: { kind: "backup", backup } },
   ]);
 }
@@ -178,7 +175,7 @@ export function rareCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
       { type: "forget", epoch, archive: archive.id },
       { type: "command", epoch, progress: null },
       { type: "trouble", epoch, why: "No room" },
-      { type: "gap", epoch, toLsn: archive.position.lsn + 10_000 * draw(3), why: "Lost" },
+      { type: "gap", epoch, archive: archive.id, toLsn: archive.position.lsn + 10_000 * draw(3), why: "Lost" },
       { type: "request", task: isSet ? { kind: "test", backup } : { kind: "full", name: `name${id}` }, atMs },
       { type: "progress", id: job, text: "Half" },
       {
@@ -186,27 +183,21 @@ export function rareCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
         id: job,
         text: "Bad",
         atMs,
-        fault: isSet ? { kind: "bad_page" } : { kind: "damage", backups: [backup] },
+        fault: { damaged: isSet ? [] : [backup] },
       },
       { type: "finish", id: job, text: "Good", atMs, result: { kind: "test", passed: [backup], isRestored: isSet } },
       { type: "keep", id: backup, isKept: isSet },
       { type: "delete", ids: [backup] },
       { type: "trim", ids: [backup] },
-      { type: "choose", branch: `branch${id}` },
-      { type: "recover", found: null, branch: `branch${id}`, atMs },
       {
-        type: "recover",
-        branch: `branch${id}`,
-        atMs,
-        found: {
-          identity: { ...storedIdentityOf(archive), ...isSet && { id: "other" } },
-          history: archive.history,
-          stretches: [{ startLsn: archive.firstLsn, endLsn: present(archive.position, "a position").lsn + 500, atMs }],
-          branch: null,
-          listed: [backup, "7"],
-          backups: [sampleBackup(7)],
-        },
+        type: "claim",
+        epoch,
+        archive: archive.id,
+        claim: { number: archive.claim.number + draw(2), nonce: `nonce${id}` },
       },
+      { type: "claim_lost", epoch, archive: archive.id, number: archive.claim.number - draw(2) },
+      { type: "claims_expired", epoch, archive: archive.id, number: draw(archive.claim.number) },
+      { type: "recover" },
     ]),
   ];
 }

@@ -2,12 +2,9 @@ import { present } from "../../base/mod.ts";
 import {
   backupKeys,
   type BaseBackup,
-  claimTimeline,
+  createArchiveMetadata,
   createCatalogEntry,
-  createJsonObject,
-  IDENTITY_KEY,
-  storedIdentityOf,
-  walObjectKey,
+  WalWriter,
 } from "../../pg/archive/mod.ts";
 import { createManifest, encodePart } from "../../pg/backup/manifest.ts";
 import { updateClusterRecords } from "../../server/backup/cluster_records.ts";
@@ -33,8 +30,7 @@ export async function writeSampleTarget(directory: string): Promise<void> {
   const archive = sampleArchive({ segmentBytes: SEGMENT_BYTES });
   const store = (await openAsWriter(directory, GOLDEN_KEYS)).archive(archive.id);
   const encrypted = (await openAsWriter(directory, GOLDEN_KEYS, true)).archive(archive.id);
-  await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
-  await claimTimeline(store, archive);
+  await createArchiveMetadata(store, archive);
 
   const addBackup = async (backup: BaseBackup, offset: number, text: string): Promise<void> => {
     const into = backup.parent === null ? store : encrypted;
@@ -63,16 +59,17 @@ export async function writeSampleTarget(directory: string): Promise<void> {
   await addBackup(sampleBackup(1), 0, "full".repeat(1000));
   await addBackup(sampleBackup(2, { parent: "1" }), 2000, "changed".repeat(100));
 
-  const whole = { folder: "wal", timeline: 2, startLsn: 0, endLsn: SEGMENT_BYTES, atMs: backupDay(3) } as const;
-  const tail = {
-    ...whole,
-    folder: "tail",
-    startLsn: SEGMENT_BYTES,
-    endLsn: SEGMENT_BYTES + 800,
-    atMs: backupDay(4),
-  } as const;
-  await store.create(walObjectKey(whole), toBytes("some WAL".repeat(SEGMENT_BYTES / 8)));
-  await encrypted.create(walObjectKey(tail), toBytes("more WAL".repeat(100)));
+  // With one object in a folder, the first folder has a summary and the second has none.
+  const empty = { ...archive, position: { timeline: 0, folder: "", lsn: 0, atMs: 0 } };
+  const writer = new WalWriter(empty, 1);
+  const [whole, partial] = [toBytes("some WAL".repeat(SEGMENT_BYTES / 8)), toBytes("more WAL".repeat(100))];
+  await writer.upload(store, empty, { lsn: SEGMENT_BYTES, atMs: backupDay(3) }, () => Promise.resolve(whole));
+  await writer.upload(
+    encrypted,
+    empty,
+    { lsn: SEGMENT_BYTES + 800, atMs: backupDay(4) },
+    () => Promise.resolve(partial),
+  );
 
   const cluster = {
     synchronousMode: "strict",
@@ -84,6 +81,6 @@ export async function writeSampleTarget(directory: string): Promise<void> {
   await updateClusterRecords(
     store,
     () => Promise.resolve({ configs: [config], tokens: [sampleToken("app", backupDay(0))], encrypts: true }),
-    { history: archive.history, neededFromMs: 0, nowMs: present(archive.position, "a position").atMs },
+    { neededFromMs: 0, nowMs: present(archive.position, "a position").atMs },
   );
 }

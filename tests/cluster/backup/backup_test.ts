@@ -92,7 +92,6 @@ async function distrustsAReplacedKey(cluster: PgCluster, target: TestTarget): Pr
   }
   await untilBackups(cluster, "another backup replaces it", (now) => now.backups.length > backups.length + 1);
   await untilRestorable(cluster);
-  // A standby has made it, so it begins in a segment that has tails with the old key.
   await runBackupCtl(cluster, "verify");
 }
 
@@ -124,7 +123,7 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
   assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
   assertEquals((await untilRestorable(cluster)).key, key);
   const flags = flagsOfNode(cluster.node(1));
-  assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), /Several archives/);
+  assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), /several archives/);
   assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), /can be restored here/);
 }
 

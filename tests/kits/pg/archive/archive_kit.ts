@@ -4,11 +4,14 @@ import {
   type BackupPolicy,
   type BaseBackup,
   createCatalogEntry,
+  createFolderEntries,
   createJsonObject,
   type ObjectStore,
   type TargetReport,
   type WalArchive,
   walFolderName,
+  walObjectKey,
+  type WalRange,
 } from "../../../../pg/archive/mod.ts";
 
 /** A time, in days after 02:00 UTC on a Sunday. */
@@ -111,4 +114,19 @@ export async function addSampleBackup(store: ObjectStore, archive: WalArchive, b
   const { manifest, manifestCopy, part } = backupKeys(backup.id);
   for (const key of [manifest, manifestCopy, part(0), ...backup.extras ?? []]) await createJsonObject(store, key, {});
   await createCatalogEntry(store, archive, backup);
+}
+
+/** A WAL object that was uploaded after all earlier WAL. Each timeline has one folder. */
+export interface SampleWal extends WalRange {
+  readonly atMs: number;
+}
+
+export function sampleWalKey(wal: SampleWal): string {
+  return walObjectKey(walFolderName(2, wal.timeline, 0), { ...wal, durableLsn: wal.startLsn });
+}
+
+/** Stores a WAL object and the index entries of its folder. */
+export async function addSampleWal(store: ObjectStore, wal: SampleWal): Promise<void> {
+  await createFolderEntries(store, walFolderName(2, wal.timeline, 0));
+  await store.create(sampleWalKey(wal), new Uint8Array(wal.endLsn - wal.startLsn));
 }
