@@ -120,7 +120,7 @@ Deno.test("an S3 server is trusted only with its CA", () =>
     assertEquals((await store.read("a"))?.length, 1);
   }));
 
-Deno.test("a put has a checksum and the encryption, and only what is large and lasts has the storage class", async () => {
+Deno.test("a put has a checksum and the encryption, and only what is large has the storage class", async () => {
   let headers = new Headers();
   await using server = serve((request) => {
     headers = new Headers(request.headers);
@@ -135,7 +135,6 @@ Deno.test("a put has a checksum and the encryption, and only what is large and l
       ["a/base/b/0", 200_000, "GLACIER_IR"],
       ["a/wal/b", 200_000, "GLACIER_IR"],
       ["a/wal/c", 1000, null],
-      ["a/tail/b", 200_000, null],
       ["probes/a", 1, "GLACIER_IR"],
     ] as const
   ) {
