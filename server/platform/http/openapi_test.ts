@@ -137,7 +137,6 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["PUT /v1/backups/:backup/keep", { path: "/v1/backups/a/keep", body: { keep: true }, status: 409 }],
   ["POST /v1/backup-job", { body: { kind: "full" }, status: 409 }],
   ["DELETE /v1/backup-job", { status: 409 }],
-  ["PUT /v1/backup-branch", { body: { branch: "a" }, status: 409 }],
   ["POST /v1/backup-key", { status: 409 }],
   ["PUT /v1/backup-key/copy", { body: { key_ids: [] }, status: 409 }],
   ["GET /v1/users", { status: 409 }],
