@@ -107,7 +107,10 @@ export class ArchiveCommand {
   #isResumed = false;
   #owed = new Map<string, OwedFile>();
 
-  constructor(private readonly member: BackupMember, private readonly backlog: Pick<WalBacklog, "read" | "limitBytes">) {}
+  constructor(
+    private readonly member: BackupMember,
+    private readonly backlog: Pick<WalBacklog, "read" | "limitBytes">,
+  ) {}
 
   async run(copy: ServingCopy): Promise<void> {
     const { member } = this;
