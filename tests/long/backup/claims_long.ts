@@ -1,4 +1,4 @@
-import { assert, assertArrayIncludes, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch } from "@std/assert";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { commandWord, listNames, present } from "../../../base/mod.ts";
@@ -181,7 +181,8 @@ Deno.test(
     await copy.untilBackups("it warns", ({ warnings }) => warnings.join().includes(`claim on archive ${original}`));
     await assertSeparate(cluster, copy);
     assertEquals(await archiveId(cluster), original);
-    assertArrayIncludes(await readdir(join(target.path, original), { recursive: true }), files);
+    const left = await readdir(join(target.path, original), { recursive: true });
+    assertEquals(files.filter((file) => !left.includes(file)), []);
   }),
 );
 
