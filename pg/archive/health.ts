@@ -5,6 +5,7 @@ import {
   defectsOf,
   failedBackupJobs,
   REPEATED_FAILURES,
+  soundBackups,
   whyNotDelete,
 } from "./catalog.ts";
 import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
@@ -13,6 +14,8 @@ import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
 const MAX_LAG_MS = 60_000;
 /** A job is overdue after two intervals and this time. */
 const GRACE_MS = 3_600_000;
+/** No command clears this warning, so it must not outlast a weekend by much. */
+const LOST_CLAIM_WARNING_MS = 3 * 86_400_000;
 const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [60_000, "min"]] as const;
 
 export interface BackupProblem {
@@ -71,9 +74,9 @@ function isOverdue(elapsedMs: number, intervalMs: number): boolean {
   return intervalMs > 0 && elapsedMs > 2 * intervalMs + GRACE_MS;
 }
 
-function* ownershipProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<BackupProblem> {
   const { id, origin, beganAtMs } = archive;
-  if (origin?.closedBy !== "lost_claim" || nowMs - beganAtMs > Math.max(policy.keepForMs, GRACE_MS)) return;
+  if (origin?.closedBy !== "lost_claim" || nowMs - beganAtMs > LOST_CLAIM_WARNING_MS) return;
   yield warning(
     "backup_claim_lost",
     "another cluster has claimed the previous archive",
@@ -85,7 +88,8 @@ function* ownershipProblems(archive: WalArchive, policy: BackupPolicy, nowMs: nu
 /** Storage services report a lack of space in many ways, so this accompanies every failed write. */
 function hintIfFull(archive: WalArchive): string {
   const idle = { ...archive, jobs: [] };
-  const deletable = archive.backups.slice(0, -1).find(({ id }) => whyNotDelete(idle, [id]) === null);
+  const newest = soundBackups(archive).at(-1);
+  const deletable = archive.backups.find(({ id }) => id !== newest?.id && whyNotDelete(idle, [id]) === null);
   return deletable
     ? `If the repository is full, lower keep_for and keep_full, or run pgraft ctl backup delete ${deletable.id}`
     : "If the repository is full, enlarge it: only the newest restorable and tested backups are left";
@@ -276,7 +280,8 @@ export function backupHealthOf(
     text: restorability.kind === "restorable" ? `${claim}, ${tested}` : claim,
     claim,
     problems: [
-      ...[ownershipProblems, walProblems, baseBackupProblems, jobProblems].flatMap((
+      ...ownershipProblems(archive, nowMs),
+      ...[walProblems, baseBackupProblems, jobProblems].flatMap((
         find,
       ) => [...find(archive, policy, nowMs)]),
       ...badPageProblems(archive, nameOf),
