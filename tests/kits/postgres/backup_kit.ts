@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import { join } from "node:path";
-import { present, readCommandLine } from "../../../base/mod.ts";
+import { basename, join } from "node:path";
+import { listNames, present, readCommandLine } from "../../../base/mod.ts";
 import { generateBackupKey } from "../../../server/backup/member.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../cli/cli_kit.ts";
@@ -109,6 +109,15 @@ export async function finishSegments(cluster: PgCluster, count: number): Promise
   );
 }
 
+/** Lists the keys of the WAL objects in an archive's directory, by their start position. */
+export async function listWalKeys(archiveDir: string): Promise<string[]> {
+  const keys: string[] = [];
+  for (const folder of await listNames(join(archiveDir, "wal"))) {
+    for (const name of await listNames(join(archiveDir, "wal", folder))) keys.push(`wal/${folder}/${name}`);
+  }
+  return keys.sort((a, b) => basename(a).localeCompare(basename(b)));
+}
+
 /** The flags of a running node. */
 export function flagsOfNode({ agent }: PgNode): string[] {
   const words = readCommandLine(agent.process().pid);
@@ -178,4 +187,31 @@ export async function assertHasRows(cluster: PgCluster, rows: readonly LedgerRow
     rows.filter(({ outcome, writer, number }) => outcome === "acknowledged" && !there.has(`${writer}.${number}`)),
     [],
   );
+}
+
+/** A point in time, for a restore command and on the monotonic clock of a ledger. */
+export interface LedgerTime {
+  readonly iso: string;
+  readonly earliestMs: number;
+  readonly latestMs: number;
+}
+
+export function currentLedgerTime(): LedgerTime {
+  // A date is truncated to the millisecond.
+  return { earliestMs: performance.now() - 1, iso: new Date().toISOString(), latestMs: performance.now() + 1 };
+}
+
+/** Asserts that a restored database has every row that was acknowledged before a time, and none that was sent later. */
+export async function assertLedgerAt(
+  session: WireConnection,
+  rows: readonly LedgerRow[],
+  time: LedgerTime,
+): Promise<void> {
+  const found = new Set((await session.query("select writer || '.' || number from ledger")).rows.flat());
+  const isRestored = ({ writer, number }: LedgerRow): boolean => found.has(`${writer}.${number}`);
+  const earlier = rows.filter(({ outcome, endMs }) => outcome === "acknowledged" && endMs < time.earliestMs);
+  const later = rows.filter(({ sentMs }) => sentMs > time.latestMs);
+  assert(earlier.length > 0 && later.length > 0);
+  assertEquals(earlier.filter((row) => !isRestored(row)), [], `Missing at ${time.iso}`);
+  assertEquals(later.filter(isRestored), [], `Sent after ${time.iso}`);
 }

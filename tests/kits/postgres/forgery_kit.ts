@@ -4,10 +4,12 @@ import { BACKUP_KEYS_FILE, type BackupKey, readObject } from "../../../pg/archiv
 import { parseBackupKeys } from "../../../server/backup/member.ts";
 import { giveToNodes, until } from "../nodes/mod.ts";
 import { openAsWriter } from "../server/backup/writer_kit.ts";
-import { type TestTarget, untilRestorable } from "./backup_kit.ts";
+import { listWalKeys, type TestTarget, untilRestorable } from "./backup_kit.ts";
 import type { PgCluster } from "./cluster.ts";
 
-/** The newest backup's manifest or first part, or the newest segment. */
+const ENDS_SEGMENT = /\/\w{16}-\w{10}0{6}-/;
+
+/** The newest backup's manifest or first part, or the newest WAL object that ends a segment. */
 export type ForgedKind = "manifest" | "00000000" | "wal";
 
 /** Waits until the first node's file has at least so many keys. */
@@ -30,7 +32,12 @@ export async function forgeObject(
   const { id } = present(archive, "an archive");
   const own = (await openAsWriter(target.path, await untilKeys(cluster, 1))).archive(id);
   const forger = (await openAsWriter(target.path, [key])).archive(id);
-  const name = kind === "wal" ? `wal/${(await own.list("wal")).at(-1)}` : `base/${backups.at(-1)?.id}/${kind}`;
+  const name = kind === "wal"
+    ? present(
+      (await listWalKeys(join(target.path, id))).findLast((one) => ENDS_SEGMENT.test(one)),
+      "a complete segment",
+    )
+    : `base/${backups.at(-1)?.id}/${kind}`;
   const path = join(target.path, id, name);
   const stored = await Deno.readFile(path);
   const content = await readObject(own, name);

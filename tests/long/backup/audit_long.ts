@@ -8,6 +8,7 @@ import {
   BACKUP_WAIT_MS,
   finishSegments,
   flagsOfNode,
+  listWalKeys,
   makeTestTarget,
   onPrimary,
   runBackupCtl,
@@ -18,7 +19,7 @@ import {
   withPreview,
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 const FAST_AUDITS = { "backup-audit-interval": "2s", "backup-test-interval": "0" };
@@ -49,14 +50,16 @@ async function writesSmallObjectsAgain(cluster: PgCluster, target: TestTarget): 
   const newestIn = async (folder: string): Promise<string> =>
     join(folder, present((await listNames(folder)).sort().at(-1), "an object"));
   const files = await Promise.all(
-    [join(target.path, "archives"), join(root, "catalog"), join(root, "history")].map(newestIn),
+    [join(target.path, "archives"), join(root, "catalog"), join(root, "history"), join(root, "wal-index")].map(
+      newestIn,
+    ),
   );
-  const segments = (await listNames(join(root, "wal"))).length;
-  for (const file of [...files, await newestIn(join(root, "wal"))]) await Deno.remove(file);
+  const wal = present((await listWalKeys(root)).at(-2), "a WAL object");
+  for (const file of [...files, join(root, wal)]) await Deno.remove(file);
   await until(
     async () =>
       (await Promise.all(files.map(pathExists))).every(Boolean) &&
-        (await listNames(join(root, "wal"))).length >= segments || null,
+        (await listWalKeys(root)).some((key) => key.startsWith("wal/00000000-")) || null,
     { what: "all are written again", timeoutMs: BACKUP_WAIT_MS },
   );
   await runBackupCtl(cluster, "verify");
@@ -93,80 +96,98 @@ async function findsADamagedPart(cluster: PgCluster, target: TestTarget): Promis
   await runCtl(cluster, `backup delete ${id} --yes`);
 }
 
-async function handsOverAtAShortFile(cluster: PgCluster): Promise<void> {
-  await onPrimary(
+/** Returns the path of a new table's file, which no node will write again. */
+async function createColdTable(cluster: PgCluster, name: string): Promise<string> {
+  const path = await onPrimary(
     cluster,
-    "create table cold with (autovacuum_enabled = off) as select generate_series(1, 5000) as id",
-    "vacuum freeze cold",
+    `create table ${name} with (autovacuum_enabled = off) as select generate_series(1, 5000) as id`,
+    `vacuum freeze ${name}`,
+    "checkpoint",
+    `select pg_relation_filepath('${name}')`,
   );
-  const path = await onPrimary(cluster, "select pg_relation_filepath('cold')");
-  await runBackupCtl(cluster, "create");
-  const maker = present((await untilRestorable(cluster)).backups.at(-1), "a backup").member_id;
-  const file = join(cluster.node(maker).dataDir, path);
-  const whole = await Deno.readFile(file);
-  await Deno.truncate(file, 8192);
-  await runBackupCtl(cluster, "create");
-  const { backups, health } = await untilRestorable(cluster);
-  assert(backups.at(-1)?.member_id !== maker && backups.at(-1)?.bad_page === null);
-  assertMatch(health?.problems.join() ?? "", new RegExp(`${path} has 8192 bytes here, and ${whole.length} on the`));
-  await Deno.writeFile(file, whole);
+  await onPrimary(cluster, `create table after_${name} ()`);
+  for (const node of await cluster.standbys()) {
+    await until(() => node.query(`table after_${name}`), { what: "the standby has replayed the checkpoint" });
+    await node.queryLocally("checkpoint");
+  }
+  return path;
 }
 
-async function handsOverAtABadPage(cluster: PgCluster): Promise<void> {
-  await onPrimary(
-    cluster,
-    "create table rot with (autovacuum_enabled = off) as select generate_series(1, 1000) as id",
-    "vacuum freeze rot",
-  );
-  const path = await onPrimary(cluster, "select pg_relation_filepath('rot')");
-  await runBackupCtl(cluster, "create --full");
+async function ignoresCorruptStandbys(cluster: PgCluster): Promise<void> {
+  const path = await createColdTable(cluster, "cold");
+  const { primary } = await cluster.settled();
+  for (const { dataDir } of await cluster.standbys()) {
+    // Zeros are a valid page, so no checksum would reveal this.
+    await Deno.writeFile(join(dataDir, path), (await Deno.readFile(join(dataDir, path))).fill(0, 0, 8192));
+  }
+  await runBackupCtl(cluster, "create");
   await runBackupCtl(cluster, "verify");
-  const spoil = async (node: PgNode): Promise<void> => {
-    using session = await node.connect();
-    await session.query("checkpoint", BACKUP_WAIT_MS);
-    using file = await Deno.open(join(node.dataDir, path), { write: true });
-    await file.seek(8000, Deno.SeekMode.Start);
-    await file.write(Uint8Array.of(1, 2, 3, 4));
-  };
-  const maker = present((await untilRestorable(cluster)).backups.at(-1), "a backup").member_id;
-  await spoil(cluster.node(maker));
+  const { jobs, health } = await untilRestorable(cluster);
+  assertEquals(jobs.slice(-2).map(({ member_id }) => member_id === primary.id), [true, false]);
+  assertEquals(health?.problems, []);
+  await withPreview(primary, "pgraft ctl rescue --time latest", async (session) => {
+    assertEquals((await session.query("select count(*) from cold")).rows, [["5000"]]);
+  });
+  await onPrimary(cluster, "drop table cold");
+}
+
+async function takesAFullBackupAfterASwitchover(cluster: PgCluster): Promise<void> {
+  const { jobs } = await untilRestorable(cluster);
+  await runCtl(cluster, "switchover --yes");
+  const { primary } = await cluster.settled();
+  for (let round = 0; round < IDLE_ROUNDS; round++) assertEquals((await untilRestorable(cluster)).jobs, jobs);
+  await runBackupCtl(cluster, "create");
+  await runBackupCtl(cluster, "create");
+  const [first, second] = (await untilRestorable(cluster)).backups.slice(-2);
+  assertEquals([first?.member_id, first?.parent, second?.parent], [primary.id, null, first?.id]);
+}
+
+async function marksABackupWithACorruptPage(cluster: PgCluster): Promise<void> {
+  const path = await createColdTable(cluster, "rot");
+  const { primary } = await cluster.settled();
+  const file = join(primary.dataDir, path);
+  await Deno.writeFile(file, (await Deno.readFile(file)).fill(7, 8000, 8004));
+  assertMatch(await runBackupCtl(cluster, "create"), /is complete, but contains a corrupt page/);
+  assertMatch((await untilRestorable(cluster)).backups.at(-1)?.bad_page ?? "", new RegExp(path));
+  assertMatch((await tryCtl(cluster, "health")).out, new RegExp(`Not healthy.*node${primary.id}: .*${path}`, "s"));
+
+  await runCtl(cluster, "switchover --yes");
   await runBackupCtl(cluster, "create");
   const { backups, health } = await untilRestorable(cluster);
-  assert(backups.at(-1)?.member_id !== maker && backups.at(-1)?.bad_page === null);
-  assertMatch(health?.problems.join() ?? "", new RegExp(`node${maker}: .*${path}.*reinit`));
-
-  for (const node of cluster.nodes) if (node.id !== maker) await spoil(node);
-  assertMatch(await runBackupCtl(cluster, "create"), /is complete, but no member could make it without a bad page/);
-  assertMatch(await runCtl(cluster, "backup list"), /No member has a good copy[^]* tested[^]*BAD PAGE/);
+  assertEquals([backups.at(-1)?.parent, backups.at(-1)?.bad_page, health?.problems], [null, null, []]);
 }
 
 Deno.test("what is said of the backups is a fact about the target:", async (t) => {
   await using target = await makeTestTarget();
   await withPgCluster({ flags: { ...LONG_TIMEOUT_FLAGS, ...target.flags, ...FAST_AUDITS } }, async (cluster) => {
     await untilRestorable(cluster);
-    await t.step("no tail is uploaded while only probes are new", () => uploadsNothingWhileIdle(cluster));
+    await t.step("no WAL is uploaded while only probes are new", () => uploadsNothingWhileIdle(cluster));
     await t.step("small objects and recent WAL are written again", () => writesSmallObjectsAgain(cluster, target));
     await t.step("a lost part is reported, and the next backup is full", () => buildsOnNoLostPart(cluster, target));
     await t.step("a test finds a damaged part", () => findsADamagedPart(cluster, target));
     await t.step("a backup can be kept for good", () => keepsABackup(cluster));
-    await t.step("another member takes over at a short file", () => handsOverAtAShortFile(cluster));
-    await t.step("another member takes over at a bad page", () => handsOverAtABadPage(cluster));
+    await t.step("backups run on the primary, and restore tests on a standby", () => ignoresCorruptStandbys(cluster));
+    await t.step(
+      "a switchover triggers no backup, and the next one is full",
+      () => takesAFullBackupAfterASwitchover(cluster),
+    );
+    await t.step("a corrupt page marks the backup and fails health", () => marksABackupWithACorruptPage(cluster));
   });
 });
 
-Deno.test("a restore ends at a damaged tail only if it needs what is after it, and then only on request", async () => {
+Deno.test("a restore ends at a damaged WAL object only if it needs what is after it, and then only on request", async () => {
   await using target = await makeTestTarget();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-test-interval": "0" };
   await withPgCluster({ flags, size: 1 }, async (cluster) => {
     await untilRestorable(cluster);
     await onPrimary(cluster, "create table notes as select 1 as id");
     const { archive } = await untilRestorable(cluster);
-    const tails = join(await archiveOf(cluster, target), "tail");
-    const before = await listNames(tails);
+    const root = await archiveOf(cluster, target);
+    const before = await listWalKeys(root);
     await onPrimary(cluster, "insert into notes values (2)");
     await untilRestorable(cluster);
-    for (const name of await listNames(tails)) {
-      if (!before.includes(name)) await Deno.writeTextFile(join(tails, name), "rot");
+    for (const name of await listWalKeys(root)) {
+      if (!before.includes(name)) await Deno.writeTextFile(join(root, name), "rot");
     }
     const node = cluster.node(1);
     const count = (words: string): Promise<string | undefined> =>

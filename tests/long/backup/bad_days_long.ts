@@ -6,6 +6,7 @@ import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  finishSegments,
   flagsOfNode,
   makeTestTarget,
   onPrimary,
@@ -49,32 +50,52 @@ async function blamesNoBackup(cluster: PgCluster): Promise<void> {
   assertEquals(backups.map(({ parent, damage }) => [parent, damage]), [[null, null], [first?.id, null]]);
 }
 
-async function emptiesAFullTarget(cluster: PgCluster, target: string): Promise<void> {
+async function freesAFullRepository(
+  cluster: PgCluster,
+  target: string,
+  { hasGap, by }: { readonly hasGap: boolean; readonly by: "deletion" | "expiry" },
+): Promise<void> {
+  // This WAL expires with the old backups, which frees enough space for a new one.
+  await onPrimary(cluster, `create table if not exists noise as ${NOISE} limit 0`);
+  await onPrimary(cluster, `insert into noise ${NOISE} union all ${NOISE}`, "truncate noise");
   const { archive, backups: old } = await untilRestorable(cluster);
   await runBackupCtl(cluster, "create --full");
+  await runBackupCtl(cluster, "verify");
   const ballast = join(target, "ballast");
-  await onPrimary(cluster, `create table noise as ${NOISE} limit 0`);
-  // The removal of a repeated tail may make room for a moment.
   await until(async () => {
     await fillDisk(ballast);
-    await onPrimary(cluster, `insert into noise ${NOISE} limit 10000`);
-    assertMatch(await runCtl(cluster, "backup list"), /WAL is not archived.*No space left/);
-  }, { what: "the target is full", timeoutMs: BACKUP_WAIT_MS });
-  // A node that starts now can't even pass its check of the target.
+    await onPrimary(cluster, `insert into noise ${NOISE} limit 1000`);
+    assertMatch(await runCtl(cluster, "backup list"), /WAL is not archived.*No space left.*backup\s+delete/s);
+  }, { what: "the repository is full", timeoutMs: BACKUP_WAIT_MS });
+  if (hasGap) {
+    await finishSegments(cluster, 12);
+    await until(async () => {
+      await onPrimary(cluster, "checkpoint");
+      assertMatch((await tryCtl(cluster, "health")).out, /has a gap/);
+    }, { what: "a gap is declared", longestPauseMs: 1000 });
+  }
+  // A node that starts now can neither pass its check of the repository nor write a claim.
   for (const node of cluster.nodes.filter(({ id }) => id !== WITNESS)) {
     await node.kill();
     node.restart();
     await cluster.settled();
   }
-  for (const { id } of old.toReversed()) await runCtl(cluster, `backup delete ${id} --yes`);
+  if (by === "expiry") await runCtl(cluster, "backup setup --keep-for 1s --keep-full 1 --yes");
+  else for (const { id } of old.toReversed()) await runCtl(cluster, `backup delete ${id} --yes`);
+  const freedAtMs = Date.now();
+  const freed = await untilBackups(
+    cluster,
+    "archiving resumes",
+    (now) => (now.archive?.archived_at_ms ?? 0) > freedAtMs,
+  );
+  assertEquals([freed.archive?.id, freed.backups.map((one) => one.reaches_present)], [archive?.id, [!hasGap]]);
+  if (hasGap) await runBackupCtl(cluster, "create --full");
   await untilBackups(cluster, "the problems end", ({ health }) => health?.problems.length === 0);
-  const now = await untilRestorable(cluster);
-  assertEquals([now.archive?.id, now.archive?.gaps, now.backups.length], [archive?.id, [], 1]);
   for (const { id } of old) assertEquals(await listNames(join(target, `${archive?.id}/base/${id}`)), []);
   await Deno.remove(ballast);
 }
 
-async function restoresABranch(cluster: PgCluster, roomy: string): Promise<void> {
+async function restoresAnAbandonedTimeline(cluster: PgCluster, roomy: string): Promise<void> {
   const note = async (word: string): Promise<string> => {
     await onPrimary(cluster, "create table if not exists notes (word text)", `insert into notes values ('${word}')`);
     return new Date((await untilRestorable(cluster)).archive?.archived_at_ms ?? 0).toISOString();
@@ -129,10 +150,12 @@ Deno.test({ name: "backups on a bad day (needs root):", ignore: !CAN_MOUNT }, as
     ...LONG_TIMEOUT_FLAGS,
     "backup-target": target.path,
     "backup-scratch-dir": scratch.path,
+    "backup-upload-interval": "1s",
+    "backup-max-backlog": "160MB",
     "backup-interval": "0",
     "backup-test-interval": "0",
   };
-  await withPgCluster({ flags, size: 2, witness: true }, async (cluster) => {
+  await withPgCluster({ flags, size: 2, witness: true, parameters: { wal_keep_size: "64MB" } }, async (cluster) => {
     await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
     await runBackupCtl(cluster, "create");
     await runSteps(t, cluster, [
@@ -141,8 +164,19 @@ Deno.test({ name: "backups on a bad day (needs root):", ignore: !CAN_MOUNT }, as
         () => verifiesByReading(cluster, target.path),
       ],
       ["a backup that could not be tested does not count as damaged", blamesNoBackup],
-      ["a full target can be emptied", () => emptiesAFullTarget(cluster, target.path)],
-      ["a time means the timeline that was the primary's then", () => restoresABranch(cluster, roomy.root)],
+      [
+        "deletion frees a full repository",
+        () => freesAFullRepository(cluster, target.path, { hasGap: false, by: "deletion" }),
+      ],
+      [
+        "deletion frees a full repository with a gap",
+        () => freesAFullRepository(cluster, target.path, { hasGap: true, by: "deletion" }),
+      ],
+      [
+        "expiry frees a full repository with a gap",
+        () => freesAFullRepository(cluster, target.path, { hasGap: true, by: "expiry" }),
+      ],
+      ["a time means the timeline that was the primary's then", () => restoresAnAbandonedTimeline(cluster, roomy.root)],
     ]);
   });
 });

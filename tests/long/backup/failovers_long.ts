@@ -8,10 +8,14 @@ import { accessTarget } from "../../../server/backup/target.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import {
   assertHasRows,
+  assertLedgerAt,
+  currentLedgerTime,
   finishSegments,
+  type LedgerTime,
   makeTestTarget,
   type TestTarget,
   untilRestorable,
+  withPreview,
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
 import { type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
@@ -74,23 +78,33 @@ Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 8 in 20 c
   }, async (cluster) => {
     await untilRestorable(cluster);
     await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });
+    const times: LedgerTime[] = [];
     for (const round of numbersBetween(0, FAILOVERS)) {
       await target.setBlocked(round % 20 >= 12);
       await cluster.settled();
       if (round % 3 === 0) await finishSegments(cluster, 1).catch(() => {});
       await ledger.untilAcknowledged(5);
+      if (round % 7 === 6) times.push(currentLedgerTime());
       const { primary, epoch } = await cluster.settled();
       await present(FAULTS[round % FAULTS.length], "a fault")(primary);
+      if (round % 7 === 2) times.push(currentLedgerTime());
       await cluster.opened(epoch);
       primary.thaw();
       if (primary.agent.process().status() !== null) primary.restart();
     }
+    await ledger.untilAcknowledged(5);
     await ledger.stop();
     await target.setBlocked(false);
     await cluster.settled();
     await finishSegments(cluster, 1);
     const { archive, backups } = await untilRestorable(cluster);
     assertEquals([archive?.gaps, backups.length], [[], 1]);
+    await t.step("restores to times during and between failovers match the ledger", async () => {
+      for (const time of times) {
+        const line = `pgraft restore --preview --to ${time.iso}`;
+        await withPreview(cluster.node(1), line, (session) => assertLedgerAt(session, ledger.rows(), time));
+      }
+    });
     return ledger.rows();
   });
   await t.step(

@@ -1,10 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { join } from "node:path";
-import { listNames, present } from "../../../base/mod.ts";
+import { basename, join } from "node:path";
+import { listNames, parseLsn, present } from "../../../base/mod.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   finishSegments,
+  listWalKeys,
   makeTestTarget,
   onPrimary,
   runBackupCtl,
@@ -17,6 +18,8 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
+
+const SEGMENT_BYTES = 16 << 20;
 
 type Step = (cluster: PgCluster, target: TestTarget) => Promise<void>;
 
@@ -88,11 +91,15 @@ const STEPS: Readonly<Record<string, Step>> = {
   "expire with their WAL": async (cluster, target) => {
     const { backups } = await untilBackups(cluster, "one backup is left", ({ backups }) => backups.length === 1);
     const folder = await folderOf(cluster, target);
-    await until(async () => (await listNames(join(folder, "wal"))).length <= 1 || null, { what: "old WAL is removed" });
+    const startLsn = present(parseLsn(backups[0]?.start_lsn ?? ""), "the backup's start");
+    await until(async () => {
+      const [oldest = ""] = await listWalKeys(folder);
+      assertEquals(parseInt(basename(oldest), 16), startLsn - startLsn % SEGMENT_BYTES);
+    }, { what: "old WAL is removed" });
     assertEquals(await listNames(join(folder, "catalog")), backups.map(({ id }) => id));
     assertMatch(
       (await tryCtl(cluster, `backup delete ${backups[0]?.id} --yes`)).err,
-      /No backup of the present would be left/,
+      /It is the newest restorable backup/,
     );
   },
   "are cleared when their node dies": async (cluster, target) => {
@@ -103,7 +110,7 @@ const STEPS: Readonly<Record<string, Step>> = {
       (await untilBackups(cluster, "the job runs", ({ jobs }) => jobs.at(-1)?.state === "running")).jobs.at(-1),
       "a job",
     );
-    assert(member_id !== primary.id);
+    assertEquals(member_id, primary.id);
     await until(async () => (await listNames(join(base, id)))[0] ?? null, { what: "a part is stored" });
     await cluster.node(member_id).kill();
     await untilBackups(cluster, "the job has failed", ({ jobs }) => jobs.at(-1)?.state === "failed");
@@ -212,5 +219,29 @@ Deno.test("a restore replays a prepared transaction and replication origins for 
       "commit prepared 'one'",
     );
     assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select count(*) from ledger"), "1");
+  });
+});
+
+Deno.test("a missing preloaded library fails the restore test and health, but marks no backup", async () => {
+  await using target = await makeTestTarget();
+  await withPgCluster({ size: 1, flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
+    await untilRestorable(cluster);
+    const directory = await onPrimary(cluster, "select setting from pg_config where name = 'PKGLIBDIR'");
+    const library = join(target.root, "preloaded.so");
+    const install = (): Promise<void> => Deno.copyFile(join(directory, "auto_explain.so"), library);
+    await install();
+    await runCtl(cluster, `config set shared_preload_libraries=${library} --yes`);
+    await runCtl(cluster, "restart 1 --in-place --yes");
+    await untilRestorable(cluster);
+    await runBackupCtl(cluster, "create");
+    await Deno.remove(library);
+
+    assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, /preloaded/);
+    assertMatch((await tryCtl(cluster, "health")).out, /Not healthy[^]*A test restore has failed/);
+    assertEquals((await untilRestorable(cluster)).backups.map(({ damage }) => damage), [null, null]);
+
+    await install();
+    await runBackupCtl(cluster, "verify");
+    assertEquals((await untilRestorable(cluster)).health?.problems, []);
   });
 });

@@ -1,17 +1,18 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/archive/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { BACKLOG_DIRECTORY } from "../../../server/platform/os/data_directory.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import {
   finishSegments,
   makeTestTarget,
   onPrimary,
   runBackupCtl,
+  type TestTarget,
   untilBackups,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
@@ -34,17 +35,16 @@ async function backupCtl(cluster: PgCluster, words: string): Promise<void> {
   assertEquals(code, 0, err);
 }
 
-async function assertGoesOn(cluster: PgCluster, before: BackupsJson): Promise<void> {
+async function assertNewArchive(cluster: PgCluster, { path }: TestTarget, before: BackupsJson): Promise<void> {
   const { archive, backups, warnings } = await untilRestorable(cluster);
-  assertEquals([archive?.id, archive?.gaps, warnings], [before.archive?.id, [], []]);
-  // Those backups contain commits that the survivor lacks, so only a new one leads to the present.
-  const missed = before.backups.map(({ id }) => backups.find((one) => one.id === id)?.reaches_present);
-  assertEquals(missed, [false]);
+  assertNotEquals(archive?.id, before.archive?.id);
+  assertEquals([archive?.gaps, warnings, backups.map(({ parent }) => parent)], [[], [], [null]]);
+  assertEquals(await listNames(join(path, `${before.archive?.id}/catalog`)), before.backups.map(({ id }) => id));
   assertEquals(await onPrimary(cluster, "select to_regclass('late') is null"), "t");
   await backupCtl(cluster, "verify");
 }
 
-Deno.test("after recover, the backups that the survivor has missed are listed", async () => {
+Deno.test("after recover, the backups that the survivor has missed stay in the old archive", async () => {
   await using target = await makeTestTarget();
   await withPgCluster({ flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
     const [first] = (await untilRestorable(cluster)).backups;
@@ -60,11 +60,11 @@ Deno.test("after recover, the backups that the survivor has missed are listed", 
     const done = await command(`${await loseOthers(cluster, survivor)} --skip-archive`);
     assertEquals(done.code, 0, done.text);
     survivor.restart();
-    await assertGoesOn(cluster, before);
+    await assertNewArchive(cluster, target, before);
   });
 });
 
-Deno.test("a survivor that never knew the archive finds it", async () => {
+Deno.test("recover refuses an archive that the survivor never knew, even without its key", async () => {
   await using target = await makeTestTarget();
   await target.setBlocked(true);
   await withPgCluster({ flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
@@ -88,13 +88,11 @@ Deno.test("a survivor that never knew the archive finds it", async () => {
     const before = await untilRestorable(cluster);
     const line = await loseOthers(cluster, survivor);
     const refused = await command(line);
-    assertMatch(refused.text, /can't be read .*unknown key.*--skip-archive/);
-    await Deno.copyFile(keysOf(primary), keysOf(survivor));
-    await giveToNodes(keysOf(survivor));
+    assertMatch(refused.text, new RegExp(`has continued in archive ${before.archive?.id}.*--skip-archive`));
     const done = await command(`${line} --skip-archive`);
     assertEquals(done.code, 0, done.text);
     survivor.restart();
-    await assertGoesOn(cluster, before);
+    await assertNewArchive(cluster, target, before);
   });
 });
 

@@ -1,12 +1,13 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { listNames, parseLsn, present } from "../../../base/mod.ts";
+import { present } from "../../../base/mod.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { FormatReader } from "../../kits/pg/archive/format_reader.ts";
 import {
   BACKUP_WAIT_MS,
+  listWalKeys,
   makeTestTarget,
   onPrimary,
   runBackupCtl,
@@ -132,19 +133,15 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
     "/srv/copy": "copy",
   });
   await t.step("wal-get is a restore_command", async () => assertEquals(await rowsAfter(target, recovery), "12345"));
-  const tails = await listNames(join(target.path, archive.id, "tail"));
-  const last = present(
-    tails.find((name) => parseInt(name.split("-")[2] ?? "", 16) === parseLsn(archive.wal.at(-1).end_lsn)),
-    "the last tail",
-  );
+  const last = present((await listWalKeys(join(target.path, archive.id))).at(-1), "the last WAL object");
   await t.step("wal-get feeds pg_waldump", async () => {
-    const [timeline = 0, startLsn = 0] = last.split("-").map((part) => parseInt(part, 16));
+    const [_wal, _claim, timeline = 0, _folderLsn, startLsn = 0] = last.split(/[-/]/).map((part) => parseInt(part, 16));
     const name = walSegmentName(timeline, segmentOf(startLsn, 2 ** 24), 2 ** 24);
     const script = docBlock("docs/guides/backup-targets.md#archive-waldump", { "000000020000000000000003": name });
     assertMatch(await runWithoutNode(target, script), /COMMIT .* rels: /);
   });
   await t.step("damage stops a recovery instead of ending it", async () => {
-    await Deno.writeTextFile(join(target.path, archive.id, "tail", last), "rot");
+    await Deno.writeTextFile(join(target.path, archive.id, last), "rot");
     assertMatch(
       await runWithoutNode(target, `pgraft archive export copy ${mapping} --to latest`, 1),
       /Nothing was exported.* is damaged/,

@@ -5,6 +5,7 @@ import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   finishSegments,
+  listWalKeys,
   makeTestTarget,
   onPrimary,
   runBackupCtl,
@@ -84,7 +85,7 @@ Deno.test("a restore that has failed goes on where it stopped, in the backup and
   const space = join(target.root, "space");
   await Deno.mkdir(space, { mode: 0o700 });
   await giveToNodes(space);
-  const { folder, wal } = await withPgCluster(options, async (cluster) => {
+  const { folder, archiveDir } = await withPgCluster(options, async (cluster) => {
     await onPrimary(cluster, FILL);
     await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
     await runBackupCtl(cluster, "create");
@@ -99,7 +100,7 @@ Deno.test("a restore that has failed goes on where it stopped, in the backup and
     const { archive, backups } = await untilRestorable(cluster);
     return {
       folder: join(target.path, `${archive?.id}/base/${backups.at(-1)?.id}`),
-      wal: join(target.path, `${archive?.id}/wal`),
+      archiveDir: join(target.path, `${archive?.id}`),
     };
   });
   await Deno.remove(space, { recursive: true });
@@ -111,7 +112,8 @@ Deno.test("a restore that has failed goes on where it stopped, in the backup and
     await Deno.writeFile(third, intact);
     // A restore that began anew would fail at it.
     await Deno.truncate(first, 100);
-    const segment = join(wal, (await listNames(wal)).sort().at(-1) ?? "");
+    // The last object is already read when the restore is planned.
+    const segment = join(archiveDir, (await listWalKeys(archiveDir)).at(-2) ?? "");
     await Deno.chmod(segment, 0);
     const output = await runWithNodeFlags(nodeFlags, RESTORE, 1);
     assertMatch(output, /Going on with the files[^]*Replaying WAL[^]*files stay in[^]*Permission denied/);

@@ -1,12 +1,15 @@
-import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { numbersBetween, present } from "../../../base/mod.ts";
+import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { type LocalCommand, localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import {
   BACKUP_WAIT_MS,
+  flagsOfNode,
   makeTestTarget,
   onPrimary,
+  runWithNodeFlags,
   type TestTarget,
   untilRestorable,
   withPreview,
@@ -24,7 +27,6 @@ interface Disaster {
   readonly archive: string | undefined;
   /** A time after the commits that the survivor has missed. */
   readonly committedAt: string;
-  readonly command: LocalCommand;
 }
 
 /** One standby is down while the others commit, change their primary so many times, and are lost. */
@@ -32,7 +34,6 @@ async function strike(cluster: PgCluster, failovers: number): Promise<Disaster> 
   await onPrimary(cluster, "create table kept (n int)");
   const { archive } = await untilRestorable(cluster);
   const survivor = present((await cluster.standbys())[0], "a standby");
-  const command = await localCommandOf(survivor.agent);
   await survivor.kill();
   await onPrimary(cluster, `insert into kept select generate_series(1, ${ROWS / 2})`);
   for (const _ of numbersBetween(0, failovers)) {
@@ -47,25 +48,29 @@ async function strike(cluster: PgCluster, failovers: number): Promise<Disaster> 
   const lost = cluster.nodes.filter((node) => node !== survivor);
   for (const { agent } of lost) agent.freeze();
   await Promise.all(lost.map((node) => node.kill()));
-  return { survivor, lost, archive: archive?.id, committedAt, command };
+  return { survivor, lost, archive: archive?.id, committedAt };
 }
 
 /** The cluster lacks the skipped commits and says so, but a point-in-time recovery still finds them. */
-async function assertSkipped(cluster: PgCluster, { survivor, committedAt, ...disaster }: Disaster): Promise<void> {
+async function assertSkipped(
+  cluster: PgCluster,
+  { survivor, committedAt, ...disaster }: Disaster,
+): Promise<BackupsJson> {
   assertEquals(await onPrimary(cluster, COUNT), "0");
   const [record] = await cluster.history();
   assertMatch(record?.why ?? "", /continues without those commits/);
   assert(record?.possible_loss);
-  const { archive } = await untilRestorable(cluster);
-  assertEquals([archive?.id, archive?.gaps], [disaster.archive, []]);
-  for (const [time, rows] of [[committedAt, ROWS], ["latest", 0]]) {
+  const listed = await untilRestorable(cluster);
+  assertEquals(listed.archive?.gaps, []);
+  for (const [time, archive, rows] of [[committedAt, disaster.archive, ROWS], ["latest", listed.archive?.id, 0]]) {
     const restored = await withPreview(
       survivor,
-      `pgraft restore --preview --to ${time}`,
+      `pgraft restore --preview --to ${time} --archive ${archive}`,
       (session) => session.query(COUNT),
     );
     assertEquals(restored.rows, [[`${rows}`]]);
   }
+  return listed;
 }
 
 async function ctlOn(cluster: PgCluster, id: number, line: string): Promise<string> {
@@ -87,8 +92,10 @@ for (const failovers of [0, 2]) {
   Deno.test(`recover refuses while the archive is ahead, with ${failovers} failovers between`, async () => {
     await using target = await makeTestTarget();
     await withPgCluster({ flags: flagsOf(target) }, async (cluster) => {
+      const commands = await Promise.all(cluster.nodes.map(({ agent }) => localCommandOf(agent)));
       const disaster = await strike(cluster, failovers);
-      const { survivor, lost, command } = disaster;
+      const { survivor, lost } = disaster;
+      const command = present(commands[survivor.id - 1], "the survivor");
       const line = `recover --lost ${lost.map(({ id }) => id)}`;
       await target.setBlocked(true);
       const refused = await command(line);
@@ -101,8 +108,22 @@ for (const failovers of [0, 2]) {
       const done = await command(`${line} --skip-archive`);
       assertEquals(done.code, 0, done.text);
       survivor.restart();
-      await assertSkipped(cluster, disaster);
+      const { archive, backups } = await assertSkipped(cluster, disaster);
+      assertNotEquals(archive?.id, disaster.archive);
+      assertEquals(backups.map(({ parent }) => parent), [null]);
       await ctlOn(cluster, survivor.id, "backup verify -t 240");
+      assertMatch(
+        await runWithNodeFlags(flagsOfNode(survivor), "pgraft restore --preview --to latest", 1),
+        new RegExp(`several archives.*--archive.*${disaster.archive}.*${archive?.id}`, "s"),
+      );
+
+      // A lost node knows nothing of the recovery, but finds the new archive.
+      await survivor.kill();
+      const { id } = present(lost[0], "a lost node");
+      const others = cluster.nodes.map(({ id }) => id).filter((other) => other !== id);
+      const second = await present(commands[id - 1], "a node")(`recover --lost ${others}`);
+      assertEquals(second.code, 1, second.text);
+      assertMatch(second.text, new RegExp(`has continued in archive ${archive?.id}.*--skip-archive`, "s"));
     });
   });
 
@@ -122,7 +143,7 @@ for (const failovers of [0, 2]) {
       assertMatch(await ctlOn(cluster, WITNESS, `${line} --skip-archive --dry-run`), /continues without/);
       await target.setBlocked(false);
       await ctlOn(cluster, WITNESS, `${line} --skip-archive`);
-      await assertSkipped(cluster, disaster);
+      assertEquals((await assertSkipped(cluster, disaster)).archive?.id, disaster.archive);
       for (const node of lost) node.restart();
       await cluster.settled();
       for (const node of lost) {

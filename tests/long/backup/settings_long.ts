@@ -1,9 +1,12 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  flagsOfNode,
   makeTestTarget,
+  onPrimary,
+  runWithNodeFlags,
   untilBackups,
   untilRestorable,
   withRestoredCluster,
@@ -11,42 +14,32 @@ import {
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
+import { needing } from "../../kits/programs.ts";
 import { type S3Server, startS3Server } from "../../kits/s3/mod.ts";
 
 async function settingsOf(cluster: PgCluster): Promise<Record<string, string>> {
   return JSON.parse(await runCtl(cluster, "config show --json")).cluster;
 }
 
-Deno.test("one member's file neither moves the cluster's archive nor shortens its retention", async () => {
+Deno.test("the file of a joining node neither moves the archive nor shortens its retention", async () => {
   await using target = await makeTestTarget();
   const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-interval": "0", "backup-test-interval": "0" };
-  const flagsOf = (id: number) => ({ "backup-keep-for": id === 1 ? "90d" : "1d" });
-  await withPgCluster({ size: 1, flags, flagsOf }, async (cluster) => {
-    const untilProblem = (pattern: RegExp) =>
-      untilBackups(cluster, `health says ${pattern}`, ({ health }) => pattern.test(JSON.stringify(health)));
-    await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
-    const node = await cluster.add(2);
-    await cluster.settled();
-    const { configFile } = node.agent;
-    const text = await Deno.readTextFile(configFile);
-    const restartWith = async (line: string): Promise<void> => {
-      await node.killAgent();
-      await Deno.writeTextFile(configFile, text.replace(`target = ${target.path}`, line));
-      node.restart();
-    };
-    await untilBackups(cluster, "both use the target", ({ health }) => health && !/node2/.test(JSON.stringify(health)));
-    await restartWith(`target = ${target.root}/mistyped`);
-    await untilProblem(/mistyped/);
-    await restartWith("");
-    const settings = await until(async () => {
-      const found = await settingsOf(cluster);
-      return "backup.target" in found ? found : null;
-    }, { what: "the cluster has taken a target over", timeoutMs: BACKUP_WAIT_MS });
-    assertEquals([settings["backup.target"], settings["backup.keep_for"]], [target.path, undefined]);
+  const flagsOf = (id: number): Record<string, string> =>
+    id === 1 ? { "backup-keep-for": "90d" } : { "backup-keep-for": "1d", "backup-target": `${target.root}/mistyped` };
+  await withPgCluster({ size: 2, flags, flagsOf }, async (cluster) => {
+    await untilBackups(
+      cluster,
+      "both use the repository",
+      ({ archive, health }) => archive && !/node\d/.test(JSON.stringify(health)),
+    );
+    assertMatch(
+      await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
+      new RegExp(`^target +${target.path} [^]*^keep_for +90d `, "m"),
+    );
   });
 });
 
-Deno.test("a restored cluster has the former one's settings, but not its target or its timing", async () => {
+Deno.test("a restored cluster has the former one's settings and the repository of the command, but not the former timing", async () => {
   await using target = await makeTestTarget();
   await withPgCluster(
     { size: 1, flags: { ...LONG_TIMEOUT_FLAGS, "backup-key-file": target.keyFile } },
@@ -60,37 +53,46 @@ Deno.test("a restored cluster has the former one's settings, but not its target 
   const flags = { ...LONG_TIMEOUT_FLAGS, "backup-key-file": target.keyFile };
   await withRestoredCluster({ size: 1, flags }, line, async (cluster) => {
     await cluster.settled();
-    const shared = Object.entries(await settingsOf(cluster)).filter(([name]) => name.includes("."));
-    assertEquals(shared, [["router.max_lag", "7MB"]]);
+    const settings = await settingsOf(cluster);
+    const shared = Object.entries(settings).filter(([name]) => /^(router|raft)\./.test(name));
+    assertEquals([shared, settings["backup.target"]], [[["router.max_lag", "7MB"]], target.path]);
+    assertEquals((await untilRestorable(cluster)).backups.map(({ parent }) => parent), [null]);
   });
 });
 
-Deno.test("one member's way to the archive is not forced on a member that has another", async () => {
-  await using target = await makeTestTarget();
-  const mount = `${target.root}/mount`;
-  await Deno.symlink(target.root, mount);
-  const flags = { ...LONG_TIMEOUT_FLAGS, ...target.flags, "backup-interval": "0", "backup-test-interval": "0" };
-  const flagsOf = (id: number) => ({ "backup-target": id === 1 ? `${mount}/target` : target.path });
-  await withPgCluster({ size: 3, flags, flagsOf }, async (cluster) => {
-    await untilBackups(
-      cluster,
-      "all use the target",
-      ({ archive, health }) => archive && !/node\d/.test(JSON.stringify(health)),
+Deno.test(
+  needing("credentials from the bootstrapping node's environment reach a node without any", "minio"),
+  async () => {
+    await using target = await makeTestTarget();
+    await using s3 = await startS3Server();
+    const environment = `${target.root}/environment`;
+    await Deno.writeTextFile(
+      environment,
+      `export AWS_ACCESS_KEY_ID=${s3.accessKeyId} AWS_SECRET_ACCESS_KEY=${s3.secretAccessKey}`,
     );
-    const node = cluster.node(3);
-    const { configFile } = node.agent;
-    await node.killAgent();
-    await Deno.writeTextFile(configFile, (await Deno.readTextFile(configFile)).replace(`target = ${target.path}`, ""));
-    node.restart();
-    await until(
-      async () =>
-        "backup.target" in await settingsOf(cluster) ||
-        (await tryCtl(cluster, "backup list")).out.includes("node3 has reported no backup target") || null,
-      { what: "node3 has decided", timeoutMs: BACKUP_WAIT_MS },
-    );
-    assertEquals((await settingsOf(cluster))["backup.target"], undefined);
-  });
-});
+    const command = ["sh", "-c", '. "$0" && exec "$@"', environment, Deno.execPath(), ...RUN_PGRAFT];
+    const flags = {
+      ...target.flags,
+      "backup-target": `s3://${s3.bucket}/shop`,
+      "backup-s3-endpoint": s3.directEndpoint,
+      "backup-s3-region": s3.region,
+      "backup-test-interval": "0",
+    };
+    const flagsOf = (id: number) => id === 1 ? flags : {};
+    await withPgCluster({ size: 1, flags: LONG_TIMEOUT_FLAGS, flagsOf, command }, async (cluster) => {
+      await untilRestorable(cluster);
+      await Deno.writeTextFile(environment, "unset AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY");
+      const node = await cluster.add(2);
+      await cluster.settled();
+      await runCtl(cluster, "switchover --yes");
+      await onPrimary(cluster, "create table later ()");
+      assertEquals((await untilRestorable(cluster)).health?.problems, []);
+      await runWithNodeFlags(flagsOfNode(node), "pgraft ctl rescue --time latest --dry-run");
+      const shown = cluster.output() + await runCtl(cluster, "config history --json");
+      assertEquals(shown.includes(s3.secretAccessKey), false);
+    });
+  },
+);
 
 Deno.test("a restored cluster encrypts if only the command knew that it must", async () => {
   await using target = await makeTestTarget();

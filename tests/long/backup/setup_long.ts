@@ -172,7 +172,7 @@ Deno.test("a directory that the members do not share is refused", async () => {
   );
 });
 
-Deno.test("a target in the first node's file reaches a node that has none", async () => {
+Deno.test("the repository of the bootstrapping node reaches a node that has none", async () => {
   await using target = await makeTestTarget();
   const flags = { ...target.flags, "backup-test-interval": "0" };
   await withPgCluster(
@@ -183,7 +183,6 @@ Deno.test("a target in the first node's file reaches a node that has none", asyn
         await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"),
         /^target .* the cluster's/m,
       );
-      assertMatch(await runCtl(cluster, "config history"), /Taken over from the file[^]*\+ backup.target = /);
     },
   );
 });

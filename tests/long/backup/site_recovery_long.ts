@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
@@ -151,19 +151,16 @@ Deno.test("a site that was cut off recovers once, and the old site stays out (R4
       const text = outputs.map((one) => one.text).join("\n");
       assertEquals(outputs.map(({ code }) => code).sort(), [0, 1], text);
       assertMatch(text, /continues without those commits/);
+      assertMatch(text, /keeps accepting writes unless it is powered off/);
       await assertRecovered(100);
       for (const { id } of b) assertOutput(await run(id, RECOVER), 1, /has a majority/);
       assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
     });
 
-    await t.step("the old site returns closed, also while it reaches only the backup target", async () => {
+    await t.step("the old site cannot be recovered as well, and closes at its first contact", async () => {
       await lose(b);
-      assertOutput(await run(1, "recover --lost 2,3,4 --skip-archive"), 1, /has gone on without node1/);
+      assertOutput(await run(1, "recover --lost 2,3,4"), 1, /has continued in archive/);
       await start(a);
-      for (const { agent } of a) {
-        await until(async () => (await getStatus(agent)).state === "removed" || null, { what: "it is removed" });
-        assertNotMatch(agent.process().output(), /Accepting clients/);
-      }
       await start(b);
       for (const node of a) await untilLeftWith(node, "4");
       await untilRows(b, 200);

@@ -5,7 +5,9 @@ import { ARCHIVES_FOLDER } from "../../../pg/archive/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
+  assertLedgerAt,
   BACKUP_WAIT_MS,
+  currentLedgerTime,
   makeTestTarget,
   onPrimary,
   runBackupCtl,
@@ -14,7 +16,8 @@ import {
   withPreview,
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
-import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
 
 const NOTES = "select string_agg(note, ' ' order by note) from notes";
@@ -107,5 +110,52 @@ Deno.test(`an upgrade does not give up the WAL that waits for the target${LACKS_
       assertEquals((await session.query(NOTES)).rows, [["first waiting"]]);
     });
     assertMatch(said, /WAL is not archived.*An upgrade would give up/s);
+  });
+});
+
+Deno.test(`restores on both sides of an upgrade match a ledger, despite a long upload_interval${LACKS_NEW}`, {
+  ignore: LACKS_NEW !== "",
+}, async (t) => {
+  await using target = await makeTestTarget();
+  const flags = { ...target.encryptedFlags, "backup-test-interval": "0", "postgresql-bin-dir": OLD.dir };
+  await withPgCluster({ size: 1, flags, readyTimeoutMs: UPGRADE_WAIT_MS }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const { id } = present((await untilRestorable(cluster)).archive, "an archive");
+    await runCtl(cluster, "config set backup.upload_interval=10min");
+    await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });
+    await ledger.untilAcknowledged(50);
+    const before = currentLedgerTime();
+    await onPrimary(cluster, "create table notes as select 'last' as note");
+    await runBesideNode(primary.agent, upgradeBlock("major"));
+    await untilBackups(
+      cluster,
+      "the new archive has a backup",
+      (now) => now.archive?.id !== id && now.backups.length > 0,
+    );
+    await ledger.untilAcknowledged(5);
+    const after = currentLedgerTime();
+    await ledger.untilAcknowledged(5);
+    await ledger.stop();
+    await runCtl(cluster, "config set backup.upload_interval=1s");
+    await untilRestorable(cluster);
+
+    await t.step(
+      "the old archive has the last commits",
+      () =>
+        withPreview(primary, `pgraft restore --preview --to latest --archive ${id}`, async (session) => {
+          assertEquals((await session.query(NOTES)).rows, [["last"]]);
+        }),
+    );
+    for (const command of ["restore --preview --to", "ctl rescue --time"]) {
+      await t.step(`${command} chooses the archive by the time`, async () => {
+        for (const time of [before, after]) {
+          await withPreview(
+            primary,
+            `pgraft ${command} ${time.iso}`,
+            (session) => assertLedgerAt(session, ledger.rows(), time),
+          );
+        }
+      });
+    }
   });
 });
