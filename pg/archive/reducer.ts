@@ -159,7 +159,7 @@ function applyPrimaryChange(
       return { ...archive, expiredClaims: change.number };
     case "resume":
       if (archive.epoch === epoch) return archive;
-      return { ...withoutBackupJob(onHistory(archive, change.history)), epoch };
+      return { ...withoutBackupJob(onHistory(archive, change.history), epoch), epoch };
     case "advance":
       return change.to.lsn >= archive.position.lsn
         ? { ...archive, position: change.to, trouble: null }
@@ -181,9 +181,9 @@ function applyPrimaryChange(
 }
 
 /** A new epoch fails even a waiting backup: if this cluster is a copy, its original has used that backup's ID (R50). */
-function withoutBackupJob(archive: WalArchive): WalArchive {
+function withoutBackupJob(archive: WalArchive, keptEpoch?: number): WalArchive {
   const job = activeBackupJob(archive);
-  if (job === null || job.task.kind === "test") return archive;
+  if (job === null || job.task.kind === "test" || job.epoch === keptEpoch) return archive;
   return failJob(archive, { ...job, state: "failed", text: "The primary has changed", endedAtMs: job.createdAtMs });
 }
 
@@ -310,7 +310,7 @@ function withNewJob(archive: WalArchive, task: BackupTask, createdAtMs: number, 
     task,
     state: "waiting",
     member: 0,
-    epoch: 0,
+    epoch: entry.openEpoch,
     text: "",
     createdAtMs,
     endedAtMs: null,

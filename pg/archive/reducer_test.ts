@@ -82,9 +82,14 @@ Deno.test("a recovery or a lost claim closes the archive, and like a new epoch f
     [{ type: "resume", epoch: 2, history }, 2, null],
   ];
   for (const [command, ...want] of cases) {
-    const after = applied({ epoch: 1, jobs: [{ ...sampleBackupJob("full"), state: "waiting" }] }, command);
+    const after = applied({ epoch: 1, jobs: [{ ...sampleBackupJob("full"), state: "waiting", epoch: 1 }] }, command);
     assertEquals([after.epoch, after.closedBy, after.jobs[0]?.state, after.backups], [...want, "failed", backups]);
   }
+});
+
+Deno.test("a new primary keeps a backup that was requested in its own epoch", () => {
+  const requested = applied({ epoch: 1 }, { type: "request", atMs: 1, task: { kind: "full", name: null } });
+  assertEquals(applied(requested, { type: "resume", epoch: 2, history: requested.history }).jobs[0]?.state, "waiting");
 });
 
 Deno.test("only an archive that an upgrade has left can expire, and not with a kept backup", () => {

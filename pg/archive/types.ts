@@ -99,6 +99,7 @@ export interface BackupJob {
   readonly state: "waiting" | "assigned" | "running" | "done" | "failed";
   /** The member that does the work; 0 while the job waits. */
   readonly member: number;
+  /** The epoch in which it was requested, and later assigned. */
   readonly epoch: number;
   /** What it does now, or how it ended. */
   readonly text: string;

@@ -218,7 +218,7 @@ function worker(ports: ArchivePorts): Step {
   const { sim, process, store, propose } = ports;
   return async () => {
     const job = activeBackupJob(process.view);
-    if (job?.epoch !== process.branch.epoch || process.status === "cut_off") {
+    if (job?.epoch !== process.branch.epoch || job.state === "waiting" || process.status === "cut_off") {
       return;
     }
     const { id } = job;

@@ -172,7 +172,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "R50",
     edits: [{
       file: "pg/archive/reducer.ts",
-      old: "withoutBackupJob(onHistory(archive, change.history))",
+      old: "withoutBackupJob(onHistory(archive, change.history), epoch)",
       new: "onHistory(archive, change.history)",
     }],
   },
