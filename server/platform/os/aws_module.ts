@@ -21,6 +21,8 @@ export async function importAwsModule<Exports>(): Promise<Exports> {
  */
 export async function keepAwsModuleLoadable(): Promise<void> {
   if (!IS_SOURCE) return;
+  // The request signer is in that cache too, and an S3 repository can be set up at any time.
+  await import("aws4fetch");
   const hasVariable = Object.keys(Deno.env.toObject()).some((name) =>
     /^AWS_(WEB|CONTAINER|EC2_METADATA_SERVICE)_/.test(name)
   );
