@@ -21,6 +21,7 @@ import {
 import { tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { connectPostgres } from "../../kits/postgres/wire.ts";
 import { needing } from "../../kits/programs.ts";
 
 const ROWS = "3000";
@@ -66,7 +67,15 @@ class Copy implements AsyncDisposable {
 
   async serve(): Promise<void> {
     this.#serving = this.start("serve");
-    await this.until("it commits", () => this.ctl("query", "create table if not exists rehearsed as select 1"));
+    await this.until("it commits", () => this.query("create table if not exists rehearsed as select 1"));
+  }
+
+  /** Uses the copy's own sockets. The paths that its nodes report lead to the original from here. */
+  query(sql: string): Promise<string> {
+    return Promise.any(this.nodes.map(async ({ agent, port }) => {
+      using session = await connectPostgres({ place: { socket: `${agent.directory}c/run/.s.PGSQL.${port}` } });
+      return `rows: ${(await session.query(sql)).rows}`;
+    }));
   }
 
   async ctl(...words: string[]): Promise<string> {
@@ -213,7 +222,7 @@ Deno.test(
     await writeRows(cluster);
     await using copy = await recoverOnCopy(cluster, setup);
     await copy.serve();
-    assertMatch(await copy.ctl("query", COUNT), new RegExp(ROWS));
+    assertMatch(await copy.query(COUNT), new RegExp(ROWS));
     await copy.untilBackups("it says that it can't write", ({ health }) => /Read-only/.test(`${health?.problems}`));
     await runBackupCtl(cluster, "verify");
     assertEquals((await untilRestorable(cluster)).health?.problems, []);
