@@ -99,7 +99,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
       fallback: "asked for",
     }),
     site: valueOption(textType("SITE"), "Keep all members of this node's site"),
-    skipArchive: flagOption("Continue without the commits that only the archive has, even if it is still growing"),
+    skipArchive: flagOption("Continue without the commits that only the archive has"),
     dryRun: flagOption("Say what would happen, and change nothing"),
   },
   ...NODE_ARGUMENTS,

@@ -56,6 +56,8 @@ import {
 export const APPLY_TIMEOUT_MS = 60_000;
 /** For how many upload intervals the archive is watched. A primary that is cut off from a site uploads in each (R48). */
 const WATCHED_INTERVALS = 3;
+/** A failover in the other site interrupts its uploads. */
+const MIN_SITE_WATCH_MS = 15_000;
 
 /** The recovery of a surviving node after quorum loss. Nothing changes before {@linkcode QuorumRecovery.commit}. */
 interface QuorumRecovery extends AsyncDisposable {
@@ -125,15 +127,18 @@ export async function openQuorumRecovery(
   const idsOf = (named: readonly string[]): NodeId[] => findMemberIds(named, group.former.members, namesIn(machine));
   const surveySite = site && await openSiteSurvey(config, group, machine, site.name, idsOf(site.lost), held);
   await refuseRemoved(config);
+  // A site's recovery usually needs --skip-archive, and a cut link looks just like a lost site (R48).
+  const hasSites = machine.get(CLUSTER).members.values().some(({ isRemote }) => isRemote);
+  const isWatched = hasSites || !archiveUse.skipArchive;
   const check = async (before?: Recoverable): Promise<Recoverable> => {
     const found = await checkRecoverable(config, group, machine, archiveUse, await surveySite?.());
     const hasGrown = before?.archivedLsn && found.archivedLsn && before.archivedLsn !== found.archivedLsn;
-    if (hasGrown && !archiveUse.skipArchive) throw new Error(STILL_ARCHIVING);
+    if (hasGrown && isWatched) throw new Error(STILL_ARCHIVING);
     return found;
   };
   let surveyed = await check();
-  if (surveyed.archivedLsn !== null && !archiveUse.skipArchive) {
-    const waitMs = WATCHED_INTERVALS * config.backup.uploadIntervalMs;
+  if (surveyed.archivedLsn !== null && isWatched) {
+    const waitMs = Math.max(WATCHED_INTERVALS * config.backup.uploadIntervalMs, hasSites ? MIN_SITE_WATCH_MS : 0);
     await archiveUse.onProgress(`Watching the archive for ${waitMs / 1000} s, in case a primary is still running`);
     await pause(systemClock(), waitMs);
     surveyed = await check(surveyed);
@@ -176,7 +181,7 @@ export async function openQuorumRecovery(
 const NEW_ARCHIVE =
   "The cluster will start a new archive with a full backup. The old archive stays until you delete it";
 const STILL_ARCHIVING = "The archive grows, so a primary is still running. Restore the connection to it, and nothing " +
-  "is lost. Otherwise power it off, and try again. For a rehearsal on an isolated copy, add --skip-archive";
+  "is lost. Otherwise power it off, and try again. For a rehearsal, see docs/guides/backup.md";
 
 interface Recoverable {
   readonly survey: RecoverySurvey;
