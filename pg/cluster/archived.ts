@@ -39,10 +39,9 @@ function hasOtherTimeline(state: ClusterState, history: ArchivedTimelines): bool
 
 function compare(
   state: ClusterState,
-  { history: whole, stretches, timeline, successor }: ArchiveReach,
+  { history: whole, stretches, timeline }: ArchiveReach,
   survivors: readonly MemberPosition[],
 ): ArchiveComparison {
-  if (successor !== null) return { kind: "successor", archive: successor };
   if (timeline > (whole.at(-1)?.timeline ?? 0)) return { kind: "history_lost", timeline };
   const limitLsn = forkOfLaterPrimary(state, whole);
   const last = stretches.findLast(({ startLsn }) => startLsn < limitLsn);
@@ -80,8 +79,8 @@ export function findInArchive(
       isAhead: false,
     };
   }
-  const { timeline } = read.value;
+  const { timeline, successor } = read.value;
   const comparison = compare(state, read.value, survivors);
-  const isAhead = comparison.kind !== "empty" && comparison.kind !== "held";
-  return { comparison, outcome: isAhead ? outcomeOfLoss : "passed", timeline, isAhead };
+  const isAhead = successor !== null || comparison.kind !== "empty" && comparison.kind !== "held";
+  return { comparison, successor, outcome: isAhead ? outcomeOfLoss : "passed", timeline, isAhead };
 }

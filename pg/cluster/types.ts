@@ -331,7 +331,6 @@ export interface Damage extends MemberPosition {
 export type ArchiveComparison =
   | { readonly kind: "empty" }
   | { readonly kind: "unreadable"; readonly text: string }
-  | { readonly kind: "successor"; readonly archive: string }
   | { readonly kind: "history_lost"; readonly timeline: Timeline }
   | { readonly endLsn: Lsn; readonly atMs: number }
     & (
@@ -379,6 +378,8 @@ export type AttemptKind =
 /** What the archive had when an operator forced an attempt (R43). */
 export interface ArchiveFinding {
   readonly comparison: ArchiveComparison;
+  /** The ID of a later archive that the cluster, or a copy of it, has started. */
+  readonly successor?: string | null;
   readonly outcome: "passed" | "skipped" | "refused";
   /** Its highest timeline; 0 if it could not be read. */
   readonly timeline: Timeline;

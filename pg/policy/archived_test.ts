@@ -41,6 +41,7 @@ for (
     ["has an unknown timeline", {}, 950, openState(), /do not know.*pgraft restore/],
     ["has a later timeline than a survivor with a higher LSN", SECOND, 950, FORKED, /is ahead of 2/],
     ["has a successor", { ...OWN, successor: "next-id" }, 900, openState(), /next-id/],
+    ["is ahead and has a successor", { ...OWN, successor: "next-id" }, 450, openState(), /ahead of 2.*next-id/],
     ["has lost a timeline's history", { timeline: 14 }, 300, openState(), /lost that timeline's history/],
   ] as const
 ) {

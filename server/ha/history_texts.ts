@@ -159,7 +159,7 @@ export function describeDamage(damage: readonly Damage[], nameOf: NameOf): strin
   ).join(". ");
 }
 
-export function describeArchive({ comparison, outcome }: ArchiveFinding, nameOf: NameOf): string {
+export function describeArchive({ comparison, successor, outcome }: ArchiveFinding, nameOf: NameOf): string {
   const way = comparison.kind === "unreadable"
     ? "Make the target reachable and try again"
     : "To keep those commits, create a new cluster from the archive with pgraft restore. Check first with its --dry-run that a backup reaches them";
@@ -168,7 +168,9 @@ export function describeArchive({ comparison, outcome }: ArchiveFinding, nameOf:
     skipped: "With --skip-archive, the cluster continues without those commits",
     refused: `${way}. To continue without them, add --skip-archive`,
   }[outcome];
-  return [describeComparison(comparison, nameOf), consequence].filter(Boolean).join(". ");
+  const later = successor &&
+    `The cluster, or a copy of it, has continued in archive ${successor}, whose commits are missing here`;
+  return [describeComparison(comparison, nameOf), later, consequence].filter(Boolean).join(". ");
 }
 
 function describeComparison(found: ArchiveComparison, nameOf: NameOf): string {
@@ -180,8 +182,6 @@ function describeComparison(found: ArchiveComparison, nameOf: NameOf): string {
       return "The archive has no WAL";
     case "unreadable":
       return `The archive may have commits that are missing here, but it can't be read (${found.text})`;
-    case "successor":
-      return `The cluster, or a copy of it, has continued in archive ${found.archive}, whose commits are missing here`;
     case "history_lost":
       return `The archive has WAL of timeline ${found.timeline}, but has lost that timeline's history`;
     case "unknown_timeline":
