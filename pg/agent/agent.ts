@@ -316,6 +316,8 @@ export class Agent {
       case "announce_bootstrap":
         return await jobs.announceBootstrap(step.attempt);
       case "move_aside":
+        // After a rollback, only the archive has the commits of the new version.
+        await ports.archiveFinalWal();
         return await jobs.moveAside(step.why);
       case "fetch_wal":
         return await jobs.fetchWal(step);

@@ -83,7 +83,7 @@ export interface AgentPorts {
   openUpgrade(from: MemberId, signal: AbortSignal): AsyncIterable<Uint8Array>;
   /** Saves the WAL that is not archived yet, before a clone replaces the data directory. Logs a failure. */
   saveUnarchivedWal(): Promise<void>;
-  /** Archives the last WAL of a primary that has shut down, within a time limit. Logs a failure. */
+  /** Archives the last WAL of a primary that has stopped, within a time limit. Logs a failure. */
   archiveFinalWal(): Promise<void>;
   /** Whether this node can read an archive of the cluster's WAL. */
   hasArchive(): boolean;

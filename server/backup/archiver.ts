@@ -20,8 +20,9 @@ import {
   type WalHistory,
   WalWriter,
 } from "../../pg/archive/mod.ts";
-import { grantOf } from "../../pg/cluster/mod.ts";
+import { grantOf, newestEpoch } from "../../pg/cluster/mod.ts";
 import { segmentOf } from "../../pg/instance/mod.ts";
+import { readWalEnd } from "../members/site_recovery.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { moveSlot, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 import { archivingMembers, type BackupMember, generateBackupKey, randomId, type ServingCopy } from "./member.ts";
@@ -133,6 +134,13 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy, max
   }
 }
 
+/** Returns null if the data directory is no longer that of the epoch's primary. */
+async function readFinalLsn(member: BackupMember, copy: ServingCopy): Promise<Lsn | null> {
+  if (member.local.instance.processes.isOccupied()) return member.roleIn(copy.epoch) && await member.walEnd(copy);
+  const end = await readWalEnd(member.node.config);
+  return end?.epoch === copy.epoch ? end.lsn : null;
+}
+
 /** What the primary remembers while it writes to one archive in one epoch. */
 interface Tenure {
   readonly id: string;
@@ -181,18 +189,20 @@ export class Archiver {
     }
   }
 
-  /** Uploads all WAL of a primary that is running or has shut down cleanly. It needs no quorum. */
+  /** Uploads all WAL of a primary that is running or has just stopped. It needs no quorum. */
   async flush(): Promise<void> {
+    const { member } = this;
     const tenure = this.#tenure;
     const archive = tenure && this.#archiveOf(tenure);
-    if (!archive) return;
+    if (!archive) {
+      const isPrimary = member.roleIn(newestEpoch(member.ha.state())) === "primary";
+      if (isPrimary && member.state().archive) throw new Error("This primary has not claimed the archive yet");
+      return;
+    }
     const { copy } = tenure;
     const atMs = Date.now();
-    const data = await this.member.local.instance.data.inspect();
-    const isShutDown = data.kind === "present" && data.controlState === "shut down" &&
-      data.systemId === copy.systemId && data.timeline === headOfHistory(copy.history).timeline;
-    if (!isShutDown && this.member.roleIn(copy.epoch) === null) return;
-    const lsn = isShutDown ? data.checkpointLsn : await this.member.walEnd(copy);
+    const lsn = await readFinalLsn(member, copy);
+    if (lsn === null) return;
     const readWal: ReadWalRange = (range) => this.backlog.readLocal(copy, range);
     await this.#uploading.run(() => this.#upload(tenure, archive, { lsn, atMs }, readWal));
   }

@@ -143,7 +143,7 @@ export class BackupService {
       if (state === former && epoch === formerEpoch && !hasNewSettings) return;
       const wakesAll = hasNewSettings || !this.#isOn(former) || !this.#isOn(state);
       const hasNewJobs = state.archive?.jobs !== former.archive?.jobs ||
-        state.archive?.missing !== former.archive?.missing;
+        state.archive?.missing !== former.archive?.missing || state.archive?.epoch !== former.archive?.epoch;
       for (const [task, waker] of this.#wakers) {
         if (wakesAll || hasNewJobs && JOB_STEPS.includes(task)) waker.wake();
       }

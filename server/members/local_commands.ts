@@ -92,6 +92,9 @@ export async function stopLocalNode(
   if (await readEjectionStage(config) === "done") return [...lines, "PostgreSQL was ejected: stop it with pg_ctl"];
   if (!postgres && onStop === "keep") return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
   await stopLocalPostgres(config, lines);
+  if (!wasRunning && config.backup.target !== null) {
+    lines.push("WAL since pgraft stopped is archived at the next start");
+  }
   return [...lines, "PostgreSQL is stopped"];
 }
 

@@ -159,3 +159,27 @@ Deno.test(`restores on both sides of an upgrade match a ledger, despite a long u
     }
   });
 });
+
+Deno.test(`the commits that a rollback discards are archived, despite a long upload_interval${LACKS_NEW}`, {
+  ignore: LACKS_NEW !== "",
+}, async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...target.flags, "backup-test-interval": "0", "postgresql-bin-dir": OLD.dir };
+  await withPgCluster({ flags, readyTimeoutMs: UPGRADE_WAIT_MS }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const { archive: old } = await untilRestorable(cluster);
+    await runCtl(cluster, "config set backup.upload_interval=10min");
+    await runBesideNode(primary.agent, upgradeBlock("keep-old"));
+    const { archive } = await untilBackups(
+      cluster,
+      "the new archive has a backup",
+      (now) => now.archive?.id !== old?.id && now.backups.length > 0,
+    );
+    await onPrimary(cluster, "create table notes as select 'last' as note");
+
+    await runBesideNode(primary.agent, upgradeBlock("rollback"));
+
+    const line = `pgraft restore --preview --to latest --archive ${archive?.id} --postgresql-bin-dir ${NEW.dir}`;
+    assertEquals((await withPreview(primary, line, (session) => session.query(NOTES))).rows, [["last"]]);
+  });
+});
