@@ -8,6 +8,7 @@ import {
   pathExists,
 } from "../../base/mod.ts";
 import {
+  activeBackupJob,
   backlogStartLsn,
   compactTime,
   type FlushedWal,
@@ -217,9 +218,12 @@ export class Archiver {
     const { copy, writer } = tenure;
     const readWal: ReadWalRange = (range) => this.backlog.read(copy, range);
     const nowMs = node.clock.nowMs();
-    if (nowMs - tenure.flushedAtMs < settings.uploadIntervalMs - TICK_SLACK_MS) {
-      const lsn = flushed.lsn - flushed.lsn % copy.segmentBytes;
-      return await this.#upload(tenure, archive, { lsn, atMs: writer.positionIn(archive).atMs }, readWal);
+    const position = writer.positionIn(archive);
+    const segmentLsn = flushed.lsn - flushed.lsn % copy.segmentBytes;
+    // A backup ends with a segment switch, and only an upload of all WAL advances the archive's time.
+    const isAwaited = activeBackupJob(archive)?.member === node.id && segmentLsn > position.lsn;
+    if (!isAwaited && nowMs - tenure.flushedAtMs < settings.uploadIntervalMs - TICK_SLACK_MS) {
+      return await this.#upload(tenure, archive, { lsn: segmentLsn, atMs: position.atMs }, readWal);
     }
     if (await this.#isIdle(tenure, archive, flushed.lsn)) await this.ownership.requireForUpload(archive);
     else await this.#upload(tenure, archive, flushed, readWal);
