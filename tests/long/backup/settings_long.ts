@@ -163,3 +163,18 @@ Deno.test("a node that joins gets the rest of a file's settings, after a command
     assertMatch(await join(3), /^keep_for +14d /m);
   });
 });
+
+Deno.test("the first setup shares the encryption and retention of another node's file", async () => {
+  await using target = await makeTestTarget();
+  const own = { ...target.flags, "backup-encrypt": "true", "backup-keep-for": "90d" };
+  await withPgCluster({ size: 1, flagsOf: (id) => id === 2 ? own : {} }, async (cluster) => {
+    await cluster.add(2);
+    await cluster.settled();
+    await untilBackups(cluster, "node1 lacks the repository", ({ health }) => /node1 has/.test(`${health?.problems}`));
+
+    await runBesideNode(cluster.node(1).agent, `pgraft ctl backup setup ${target.path} --yes`);
+
+    const shared = await settingsOf(cluster);
+    assertEquals([shared["backup.encrypt"], shared["backup.keep_for"]], ["true", "90d"]);
+  });
+});
