@@ -56,24 +56,36 @@ interface RescueRequest extends Values<typeof COPY_OPTIONS> {
   readonly beforeDrop: TableName | null;
 }
 
-/** Covers the default `upload_interval`. */
-const UPLOAD_WAIT = { timeoutMs: 15_000, everyMs: 250 };
+const UPLOAD_SLACK_MS = 5000;
+const UPLOAD_POLL_MS = 250;
 
-/** Returns the node's view of the backups, after waiting for recent commits to be archived; null if it is down. */
-async function waitForUpload(client: CtlClient, to: RestoreTarget): Promise<BackupsJson | null> {
+function fetchBackups(client: CtlClient): Promise<BackupsJson | null> {
+  return client.call("GET /v1/backups").catch(() => null);
+}
+
+/** Waits for the next upload if the target may depend on it, as the drop of a table a moment ago does. */
+async function waitForUpload(
+  client: CtlClient,
+  to: RestoreTarget,
+  intervalMs: number,
+  signal: AbortSignal,
+  print: (text: string) => void,
+): Promise<void> {
   const wantedMs = Math.min(Date.now(), to.kind === "time" ? to.atMs : Infinity);
-  let answer: BackupsJson | null = null;
-  await pollUntil(async () => {
-    answer = await client.call("GET /v1/backups").catch(() => null);
+  const isArchived = await pollUntil(async () => {
+    const answer = await fetchBackups(client);
     const isBackup = to.kind === "name" && answer?.backups.some(({ id, name }) => [id, name].includes(to.name));
-    return isBackup || (answer?.archive?.archived_at_ms ?? Infinity) >= wantedMs || null;
-  }, { clock: systemClock(), ...UPLOAD_WAIT });
-  return answer;
+    if (isBackup || (answer?.archive?.archived_at_ms ?? Infinity) >= wantedMs) return true;
+    print("Waiting for the latest commits to be archived");
+    return null;
+  }, { clock: systemClock(), timeoutMs: intervalMs + UPLOAD_SLACK_MS, everyMs: UPLOAD_POLL_MS, signal });
+  signal.throwIfAborted();
+  if (!isArchived) print("Warning: the archive is behind, so the latest commits are not searched or restored");
 }
 
 /** A copy of the cluster may write to the same target. Without an answer from the node, all archives are searched. */
 async function askForOwnArchive(client: CtlClient, { to }: RescueRequest): Promise<Partial<RestoreChoice>> {
-  const { archive, backups: current = [], former_archives: former = [] } = await waitForUpload(client, to) ?? {};
+  const { archive, backups: current = [], former_archives: former = [] } = await fetchBackups(client) ?? {};
   const old = former.findLast((one) =>
     to.kind === "time" && to.atMs <= one.archived_at_ms && one.backups.some(({ ended_at_ms }) => ended_at_ms <= to.atMs)
   );
@@ -117,6 +129,7 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
       signal,
       onRetry: (why) => Promise.resolve(progress.print(`${why}; retrying`)),
     });
+    await waitForUpload(client, request.to, config.backup.uploadIntervalMs, signal, progress.print);
     const options = {
       ...request,
       ...await askForOwnArchive(client, request),

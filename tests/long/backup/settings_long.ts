@@ -9,6 +9,7 @@ import {
   runWithNodeFlags,
   untilBackups,
   untilRestorable,
+  withPreview,
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -176,5 +177,23 @@ Deno.test("the first setup shares the encryption and retention of another node's
 
     const shared = await settingsOf(cluster);
     assertEquals([shared["backup.encrypt"], shared["backup.keep_for"]], ["true", "90d"]);
+  });
+});
+
+Deno.test("a rescue finds the last drop of a table, despite a long upload_interval", async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...target.flags, "backup-upload-interval": "40s", "backup-test-interval": "0" };
+  await withPgCluster({ size: 1, flags }, async (cluster) => {
+    await untilBackups(cluster, "the first backup has ended", ({ backups }) => backups.length > 0);
+    await onPrimary(cluster, "create table t as select 'old'", "drop table t", "select pg_switch_wal()");
+    await onPrimary(cluster, "create table t as select 'new'", "drop table t");
+
+    const { rows } = await withPreview(
+      cluster.node(1),
+      "pgraft ctl rescue --before-drop t",
+      (one) => one.query("table t"),
+    );
+
+    assertEquals(rows, [["new"]]);
   });
 });
