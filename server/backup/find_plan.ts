@@ -12,6 +12,8 @@ import {
   findBackup,
   headOfHistory,
   IDENTITY_KEY,
+  listRanges,
+  listWalFolders,
   newestBackupBefore,
   nullIfDamaged,
   type ObjectStore,
@@ -182,12 +184,17 @@ export async function findRestorePlan(
   if (searched.length > 1 && last === null) throw await ambiguous();
   let chosen: Candidate | null = null;
   for (const id of searched) {
-    const candidate = await readCandidate(target.archive(id), choice);
-    if (last && id !== last.id) {
+    const store = target.archive(id);
+    const isFormer = last !== null && id !== last.id;
+    if (isFormer) {
       // If it has grown since the upgrade, only a copy of its cluster was upgraded.
-      if ((candidate?.content.wal.stretches.at(-1)?.atMs ?? 0) > last.beganAtMs) throw await ambiguous();
+      const newest = await listRanges(store, (await listWalFolders(store)).slice(-2));
+      if (newest.some(({ atMs }) => atMs > last.beganAtMs)) throw await ambiguous();
       if (to.kind === "latest" && from === null) continue;
     }
+    // A former archive may have a replaced key, which must not prevent restores from the current one.
+    const reading = readCandidate(store, choice);
+    const candidate = await (isFormer ? reading.catch(nullIfDamaged) : reading);
     if (candidate?.plan && chosen) throw await ambiguous();
     if (candidate?.plan) chosen = candidate;
   }

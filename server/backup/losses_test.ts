@@ -310,7 +310,7 @@ Deno.test("a restore that replays no commit still says up to which time it has r
   }));
 
 Deno.test("the latest state is in no archive that an upgrade or a rollback has left", () =>
-  withArchive(async ({ target, find }) => {
+  withArchive(async ({ root, target, find }) => {
     const begin = async (id: string, follows: string[], day: number): Promise<() => Promise<void>> => {
       const archive = sampleArchive({
         id,
@@ -333,6 +333,10 @@ Deno.test("the latest state is in no archive that an upgrade or a rollback has l
     await backUpNew();
     assertMatch(await find(LATEST), /^12 /);
     assertMatch(await find({ kind: "time", atMs: backupDay(10) }), /^2 /);
+    for (const file of ["a/catalog/1", "a/catalog/2", "archives/a.1", "archives/a.2"]) {
+      await Deno.writeTextFile(join(root, file), "unreadable");
+    }
+    for (const to of [LATEST, { kind: "time", atMs: backupDay(12.2) } as const]) assertMatch(await find(to), /^12 /);
     const backUpOld = await begin("c", ["a", "b"], 13);
     assertMatch(await find(LATEST), /needs --archive/);
     await backUpOld();
