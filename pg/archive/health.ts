@@ -92,7 +92,7 @@ function hintIfFull(archive: WalArchive): string {
   const deletable = archive.backups.find(({ id }) => id !== newest?.id && whyNotDelete(idle, [id]) === null);
   return deletable
     ? `If the repository is full, lower keep_for and keep_full, or run pgraft ctl backup delete ${deletable.id}`
-    : "If the repository is full, enlarge it: only the newest restorable and tested backups are left";
+    : "If the repository is full, enlarge it or delete old archives: this one has only its newest and tested backups";
 }
 
 function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
