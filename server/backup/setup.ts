@@ -1,7 +1,7 @@
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { messageOf, pathExists, pollUntil } from "../../base/mod.ts";
-import { BACKUP_KEYS_FILE, commonBackupPolicy, isEncrypting } from "../../pg/archive/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
 import { checkConfigChange, type CheckedConfigChange, commitConfigChange, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -63,18 +63,11 @@ function settingsToJson(node: LocalNode, { texts, credentials }: BackupSetup): B
   };
 }
 
-/**
- * What the first setup shares besides its arguments: this node's settings, such as the endpoint, and the encryption and
- * retention that any node's file asks for. Those would otherwise end when that node is removed.
- */
-function settingsOfFiles(ha: Ha): Record<string, string> {
-  const { config } = ha.node;
-  const [state, members] = [ha.node.state(ARCHIVE), archivingMembers(ha.state())];
-  const encrypt = config.backup.encrypt || isEncrypting(state, members);
-  return changedBackupTexts({
-    ...config,
-    backup: { ...config.backup, ...commonBackupPolicy(state, members), encrypt },
-  });
+/** Encryption or retention that only some nodes' files ask for would end when those nodes are removed. */
+function requireSameProtection(checks: readonly { member: string; answer: { found: TrialResult | null } }[]): void {
+  if (new Set(checks.map(({ answer }) => answer.found?.protection)).size <= 1) return;
+  const values = checks.map(({ member, answer }) => `${member} has ${answer.found?.protection || "the defaults"}`);
+  throw refusal([`The nodes' files differ: ${values.join("; ")}`, "Set these values for the whole cluster too"]);
 }
 
 /** A change of the backup settings that the members have checked. */
@@ -124,8 +117,9 @@ export class BackupSettings {
       "PATCH /v1/backup-settings": async ({ body, dry_run: isDryRun }, call) => {
         const ha = this.#ha.forCall(call);
         const given = Object.fromEntries(Object.entries(body.settings).map(([key, text]) => [`backup.${key}`, text]));
+        // The first shared repository takes this node's other settings with it, such as the endpoint.
         const isFirst = BACKUP_TARGET in given && !(BACKUP_TARGET in node.settings.shared);
-        const cluster = isFirst ? { ...settingsOfFiles(ha), ...given } : given;
+        const cluster = isFirst ? { ...changedBackupTexts(node.config), ...given } : given;
         const change = await checkConfigChange(ha, { ...NO_CHANGE, cluster, author: call.identity.caller });
         const checked = await this.#check(change, body.s3_credentials);
         if (!isDryRun) await this.#commit(call, change, checked);
@@ -224,6 +218,7 @@ export class BackupSettings {
     const all = archivingMembers(this.#ha.state());
     if (all.length === 0) throw refusal(["No member has a database yet; pgraft ctl status shows what they wait for"]);
     const checks = await ask(all, "check", (marker) => marker === node.state(ARCHIVE).archive?.marker);
+    requireSameProtection(checks);
     const up = checks.map(({ member_id }) => member_id);
     const first = up.slice(0, 1);
     try {

@@ -13,7 +13,13 @@ import {
 } from "../../pg/archive/mod.ts";
 import { type BackupSetup, keepBackupSetup, withBackupSetup } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { BACKUP_TARGET, withSharedSettings } from "../platform/config/shared_settings.ts";
+import {
+  BACKUP_TARGET,
+  changedBackupTexts,
+  leadsToArchive,
+  protectsBackups,
+  withSharedSettings,
+} from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import {
@@ -242,6 +248,8 @@ export interface Trial {
 /** What the step `check` has found. */
 export interface TrialResult {
   readonly marker: string | null;
+  /** The node's encryption and retention settings that differ from the defaults. */
+  readonly protection: string;
   readonly hasAtomicCreate: boolean;
 }
 
@@ -251,7 +259,8 @@ export async function tryTarget(
   { setup, probe, step }: Trial,
   signal: AbortSignal,
 ): Promise<TrialResult | null> {
-  const settings = withSharedSettings(node.settings.own, setup.texts).backup;
+  const config = withSharedSettings(node.settings.own, setup.texts);
+  const settings = config.backup;
   const target = present(settings.target, "the target that is tried");
   const { credentials } = localSetup(node, setup);
   await using stack = new AsyncDisposableStack();
@@ -273,5 +282,8 @@ export async function tryTarget(
   }
   if (step !== "check") return null;
   const marker = await expectedMarker(access, node.clusterName, node.state(ARCHIVE));
-  return { marker, hasAtomicCreate: await requireWritableTarget(access) };
+  const protection = Object.entries(changedBackupTexts(config)).filter(([name]) =>
+    protectsBackups(name) && !leadsToArchive(name)
+  ).map(([name, text]) => `${name}=${text}`).join(" ");
+  return { marker, protection, hasAtomicCreate: await requireWritableTarget(access) };
 }

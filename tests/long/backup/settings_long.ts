@@ -1,4 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
+import { runMain } from "../../kits/cli/cli_kit.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import {
@@ -12,7 +13,7 @@ import {
   withPreview,
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
-import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
@@ -165,15 +166,16 @@ Deno.test("a node that joins gets the rest of a file's settings, after a command
   });
 });
 
-Deno.test("the first setup shares the encryption and retention of another node's file", async () => {
+Deno.test("setup refuses while only another node's file asks for encryption or a longer retention", async () => {
   await using target = await makeTestTarget();
-  const own = { ...target.flags, "backup-encrypt": "true", "backup-keep-for": "90d" };
+  const own = { "backup-encrypt": "true", "backup-keep-for": "90d" };
   await withPgCluster({ size: 1, flagsOf: (id) => id === 2 ? own : {} }, async (cluster) => {
     await cluster.add(2);
     await cluster.settled();
-    await untilBackups(cluster, "node1 lacks the repository", ({ health }) => /node1 has/.test(`${health?.problems}`));
+    const setup = ["ctl", "--api", ctlSocketOf(cluster, 1), "backup", "setup", target.path];
 
-    await runBesideNode(cluster.node(1).agent, `pgraft ctl backup setup ${target.path} --yes`);
+    assertMatch((await runMain(setup)).err, /node2 has backup.encrypt=true backup.keep_for=90d/);
+    await runMain([...setup, "--encrypt", "--keep-for=90d"]);
 
     const shared = await settingsOf(cluster);
     assertEquals([shared["backup.encrypt"], shared["backup.keep_for"]], ["true", "90d"]);
