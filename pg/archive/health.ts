@@ -89,10 +89,12 @@ function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<Backu
 function hintIfFull(archive: WalArchive): string {
   const idle = { ...archive, jobs: [] };
   const newest = soundBackups(archive).at(-1);
-  const deletable = archive.backups.find(({ id }) => id !== newest?.id && whyNotDelete(idle, [id]) === null);
+  const deletable = archive.backups.find(({ id, isKept }) =>
+    !isKept && id !== newest?.id && whyNotDelete(idle, [id]) === null
+  );
   return deletable
     ? `If the repository is full, lower keep_for and keep_full, or run pgraft ctl backup delete ${deletable.id}`
-    : "If the repository is full, enlarge it or delete old archives: this one has only its newest and tested backups";
+    : "If the repository is full, enlarge it or delete old archives: this one has only its newest, tested and kept backups";
 }
 
 function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {

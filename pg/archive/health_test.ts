@@ -38,6 +38,7 @@ Deno.test("backupHealthOf() names each problem of the archive", () => {
   const gaps = [{ fromLsn: 48, toLsn: 64, afterMs: 0, why: "lost" }];
   const lostPart = { kind: "backup", id: "0", why: "Gone" } as const;
   const cases: [Partial<WalArchive>, RegExp][] = [
+    [{ trouble: "Away", backups: [sampleBackup(0, { isKept: true }), sampleBackup(1)] }, /enlarge it/],
     [{ trouble: "Away" }, /^WAL is not archived. Away. If the repository is full, enlarge it/],
     [{
       trouble: "Full",
