@@ -112,6 +112,8 @@ export class WalBacklog {
   /** False once it is known that nothing is kept. */
   #mayKeep = true;
   #availableBytes = Infinity;
+  /** The size of the saved segments, if they are on another disk than `pg_wal`; else 0. */
+  #otherDiskBytes = 0;
 
   constructor(member: BackupMember) {
     this.#member = member;
@@ -127,8 +129,10 @@ export class WalBacklog {
   async #measureSpace({ segmentBytes }: ServingCopy): Promise<void> {
     const member = this.#member;
     const [saved, wal] = [await nullIfMissing(Deno.stat(this.#directory)), await Deno.stat(member.walPath())];
-    const savedBytes = saved?.dev === wal.dev ? (await listNames(this.#directory)).length * segmentBytes : 0;
-    this.#availableBytes = (await measureRoom(member.local.instance.data) ?? Infinity) + savedBytes;
+    const savedBytes = (await listNames(this.#directory)).length * segmentBytes;
+    this.#otherDiskBytes = saved?.dev === wal.dev ? 0 : savedBytes;
+    this.#availableBytes = (await measureRoom(member.local.instance.data) ?? Infinity) + savedBytes -
+      this.#otherDiskBytes;
   }
 
   /** Saves and releases segments, as the cluster's state says. */
@@ -155,7 +159,9 @@ export class WalBacklog {
     this.#waiting = new Map(
       wanted.filter((one) => !saved.has(one)).map((one) => [one, this.#waiting.get(one) ?? fresh]),
     );
-    const [held = head] = [...this.#waiting].find(([, { isMissing }]) => !isMissing) ?? [];
+    const [unsaved = head] = [...this.#waiting].find(([, { isMissing }]) => !isMissing) ?? [];
+    // Another disk may be much smaller, and segments are deleted from it when it fills.
+    const held = this.#otherDiskBytes > 0 ? wanted[0] ?? head : unsaved;
     const hasRoom = held === head || await freeBytesAt(member.walPath()) >= FREE_BYTES.toStay;
     try {
       await moveSlot(member, (hasRoom ? held : head) * copy.segmentBytes);
@@ -248,7 +254,9 @@ export class WalBacklog {
     const { clock, signal } = this.#member.node;
     const due = [...this.#waiting].filter(([, { dueMs }]) => dueMs <= clock.nowMs());
     for (const [segment] of due.slice(0, MAX_SAVES_PER_ROUND)) {
-      if (signal.aborted || await freeBytesAt(this.#directory) < FREE_BYTES.toGrow) return;
+      if (signal.aborted || await freeBytesAt(this.#directory) < Math.max(FREE_BYTES.toGrow, this.#otherDiskBytes)) {
+        return;
+      }
       const range = wholeSegmentOf(copy, segment);
       const bytes = await this.read(copy, range);
       if (bytes === null) {
