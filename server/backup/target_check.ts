@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { messageOf, present, removeIfThere, writePrivateFile } from "../../base/mod.ts";
+import { messageOf, pathExists, present, removeIfThere, writePrivateFile } from "../../base/mod.ts";
 import {
   ARCHIVES_FOLDER,
   type ArchiveState,
@@ -11,7 +11,7 @@ import {
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
-import { type BackupSetup, keepBackupSetup, withBackupSetup } from "../platform/config/backup_setup.ts";
+import { BACKUP_CREDENTIALS_FILE, type BackupSetup, keepBackupSetup } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import {
   BACKUP_TARGET,
@@ -92,11 +92,10 @@ async function expectedMarker(
 }
 
 /** Shares permanent S3 credentials from a restore, a file or the environment, so that nodes that join need none. */
-async function shareCredentials({ node, settings }: BackupMember): Promise<void> {
+async function shareCredentials({ node, settings }: BackupMember, file: string | null): Promise<void> {
   if (node.state(BACKUP_SETUP).fallback !== undefined || !settings.target?.startsWith("s3:")) return;
   const { readS3Credentials } = await import("./s3_target.ts");
-  const { backup } = await withBackupSetup(node.config);
-  const own = await readS3Credentials(backup.s3CredentialsFile).catch(logAtDebug("No S3 credentials were shared"));
+  const own = await readS3Credentials(file).catch(logAtDebug("No S3 credentials were shared"));
   if (!own || own.sessionToken !== null) return;
   const credentials = formatCredentials(own.accessKeyId, own.secretAccessKey);
   await node.internal.propose(BACKUP_SETUP, { type: "share", credentials });
@@ -167,7 +166,9 @@ export class TargetCheck {
   }
 
   async #look(): Promise<void> {
-    await shareCredentials(this.#member);
+    // A restore has already used the credentials that it left. Any others are shared only once they have worked.
+    const restored = join(this.#member.node.config.node.dataDir, BACKUP_CREDENTIALS_FILE);
+    if (await pathExists(restored)) await shareCredentials(this.#member, restored);
     const { settings, node } = this.#member;
     const setup = localSetup(node);
     // A restored cluster may have no target yet. The former one is then needed to restore again.
@@ -177,6 +178,7 @@ export class TargetCheck {
     else this.#report = await this.#reportOn(settings.target, settings);
     this.#setup = setup;
     this.#lookedMs = node.clock.nowMs();
+    if (this.#report?.kind === "usable") await shareCredentials(this.#member, settings.s3CredentialsFile);
   }
 
   async #reportOn(target: string, settings: NodeConfig["backup"]): Promise<TargetReport> {
