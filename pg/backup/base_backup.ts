@@ -124,7 +124,7 @@ async function readDatabaseVersions(session: DedicatedConnection): Promise<strin
 export async function copyBaseBackup(
   options: BaseBackupOptions,
 ): Promise<
-  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest" | "badPage"> & {
+  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "endedAtMs" | "databaseBytes" | "manifestDigest" | "badPage"> & {
     readonly parts: number;
     /** If so, its WAL must pass `findDamagedDatabase`. */
     readonly hasChangedDatabases: boolean;
@@ -154,6 +154,7 @@ export async function copyBaseBackup(
     throw new Error("The target lacks parts that it had taken: check its storage");
   }
   const { lsn: endLsn, label } = await backup.stop();
+  const endedAtMs = Date.now();
   await refuseNewTablespace(options);
   const hasChangedDatabases = versions !== await readDatabaseVersions(session);
   const manifest: BackupManifest = {
@@ -173,6 +174,7 @@ export async function copyBaseBackup(
     parent: parent && known.size > 0 ? parent.id : null,
     startLsn: backup.startLsn,
     endLsn,
+    endedAtMs,
     parts,
     badPage,
     hasChangedDatabases,

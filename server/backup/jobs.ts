@@ -132,7 +132,6 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     parent: job.task.kind === "full" ? null : parentForIncremental(archive, incarnation),
   }).finally(() => session.end());
   const extras = await saveKeySnapshot(store, id, work.exportKeys());
-  const copiedAtMs = Date.now();
   // Stopping the backup has switched segments. This command wakes the uploader.
   await member.propose({ type: "progress", id, text: "Copied" });
   const { atMs } = await waitUntilArchived(work, copied.endLsn);
@@ -148,7 +147,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     timeline: headOfHistory(archive.history).timeline,
     walFolder: archive.position.folder,
     startedAtMs: job.createdAtMs,
-    endedAtMs: Math.max(copiedAtMs, atMs),
+    endedAtMs: Math.max(copied.endedAtMs, atMs),
     ...isKept && { isKept },
   };
   await createCatalogEntry(store, archive, backup);
