@@ -93,7 +93,7 @@ export async function stopLocalNode(
   if (!postgres && onStop === "keep") return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
   await stopLocalPostgres(config, lines);
   if (!wasRunning && config.backup.target !== null) {
-    lines.push("WAL since pgraft stopped is archived at the next start");
+    lines.push("If a primary was still running here, its last WAL is archived at the next start");
   }
   return [...lines, "PostgreSQL is stopped"];
 }
