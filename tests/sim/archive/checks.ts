@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { type Lsn, messageOf } from "../../../base/mod.ts";
+import { type Lsn } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
   type ArchivedWal,
@@ -26,7 +26,8 @@ const MAX_HEALED_LAG_MS = 3000;
 export async function checkBytes(sim: ArchiveSim, wal: ArchivedWal, startLsn: Lsn, endLsn: Lsn): Promise<void> {
   for (let lsn = startLsn - startLsn % SIM_SEGMENT_BYTES; lsn < endLsn; lsn += SIM_SEGMENT_BYTES) {
     const wanted = trueWal(sim, wal.history, lsn, endLsn);
-    const found = await wal.readSegment(lsn / SIM_SEGMENT_BYTES, endLsn);
+    const { bytes: found, damage } = await wal.readUpToDamage(lsn / SIM_SEGMENT_BYTES, endLsn);
+    if (damage) throw new Violation(`Promised WAL is unreadable: ${damage.message}`);
     if (Buffer.compare(found.subarray(0, wanted.length), wanted) !== 0) {
       throw new Violation(`A restore gets wrong WAL in the segment at ${lsn}`);
     }
@@ -156,7 +157,5 @@ export async function checkPromisedBackups(sim: ArchiveSim): Promise<void> {
   if (!plan || plan.stretch.endLsn < archive.position.lsn) {
     throw new Violation("The state says that the present can be restored, but the target has lost it");
   }
-  await checkBytes(sim, plan.wal, plan.backup.startLsn, archive.position.lsn).catch((error) => {
-    throw new Violation(`The state promises WAL that is unreadable: ${messageOf(error)}`);
-  });
+  await checkBytes(sim, plan.wal, plan.backup.startLsn, archive.position.lsn);
 }
