@@ -1,0 +1,34 @@
+import { assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { listNames, present } from "../../../base/mod.ts";
+import { BACKLOG_DIRECTORY } from "../../../server/platform/os/data_directory.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { finishSegments, makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+
+const SEGMENTS = 8;
+
+Deno.test("unarchived WAL survives the loss of its copies on another disk", async () => {
+  await using target = await makeTestTarget();
+  await using stack = new AsyncDisposableStack();
+  const otherDisk = await Deno.makeTempDir({ dir: target.root.startsWith("/dev/shm") ? "/var/tmp" : "/dev/shm" });
+  stack.defer(() => Deno.remove(otherDisk, { recursive: true }));
+  await giveToNodes(otherDisk);
+  const flags = { ...target.flags, "backup-test-interval": "0" };
+  await withPgCluster({ size: 1, flags, parameters: { wal_keep_size: "0" } }, async (cluster) => {
+    await untilRestorable(cluster);
+    await Deno.symlink(otherDisk, join(cluster.node(1).agent.directory, BACKLOG_DIRECTORY));
+    await target.setBlocked(true);
+    // The slot moves one round after a segment is saved.
+    for (const count of [SEGMENTS / 2, SEGMENTS]) {
+      await finishSegments(cluster, SEGMENTS / 2);
+      await until(async () => (await listNames(otherDisk)).length >= count || null, { what: "the backlog is saved" });
+    }
+    await onPrimary(cluster, "checkpoint");
+
+    await Deno.remove(join(otherDisk, present((await listNames(otherDisk)).sort()[0], "a segment")));
+    await target.setBlocked(false);
+
+    assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
+  });
+});
