@@ -259,7 +259,8 @@ export class Archiver {
         this.#missing = null;
         this.#commitPosition(tenure);
       } else {
-        await this.#skipMissing(archive, (segmentOf(writer.positionIn(archive).lsn, segmentBytes) + 1) * segmentBytes);
+        const segmentEndLsn = (segmentOf(writer.positionIn(archive).lsn, segmentBytes) + 1) * segmentBytes;
+        await this.#skipMissing(archive, Math.min(segmentEndLsn, flushed.lsn));
       }
     }
   }

@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { type Lsn } from "../../../base/mod.ts";
+import type { Lsn } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
   type ArchivedWal,

@@ -86,7 +86,7 @@ function uploader({ sim, process, store, propose, ownership }: ArchivePorts): St
         continue;
       }
       if (chance(world, 0.7)) throw new InjectedFault("No node has the WAL");
-      const toLsn = to.lsn - to.lsn % SIM_SEGMENT_BYTES + SIM_SEGMENT_BYTES;
+      const toLsn = Math.min(to.lsn - to.lsn % SIM_SEGMENT_BYTES + SIM_SEGMENT_BYTES, flushed.lsn);
       await propose({ type: "gap", epoch, archive: view.id, toLsn, why: "missing" });
     }
   }
