@@ -18,6 +18,8 @@ Deno.test("unarchived WAL survives the loss of its copies on another disk", asyn
   await withPgCluster({ size: 1, flags, parameters: { wal_keep_size: "0" } }, async (cluster) => {
     await untilRestorable(cluster);
     await Deno.symlink(otherDisk, join(cluster.node(1).agent.directory, BACKLOG_DIRECTORY));
+    // The backup has just switched segments, and switching an empty one does nothing.
+    await onPrimary(cluster, "create table written ()");
     await target.setBlocked(true);
     // The slot moves one round after a segment is saved.
     for (const count of [SEGMENTS / 2, SEGMENTS]) {
