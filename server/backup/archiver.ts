@@ -260,7 +260,11 @@ export class Archiver {
         this.#commitPosition(tenure);
       } else {
         const segmentEndLsn = (segmentOf(writer.positionIn(archive).lsn, segmentBytes) + 1) * segmentBytes;
-        await this.#skipMissing(archive, Math.min(segmentEndLsn, flushed.lsn));
+        // A gap within a segment would give the next folder the name of an earlier one.
+        if (segmentEndLsn > flushed.lsn) {
+          throw new Error("The current WAL segment can't be read: check the primary's disk");
+        }
+        await this.#skipMissing(archive, segmentEndLsn);
       }
     }
   }

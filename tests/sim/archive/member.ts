@@ -85,8 +85,8 @@ function uploader({ sim, process, store, propose, ownership }: ArchivePorts): St
         propose({ type: "advance", epoch, archive: view.id, to }).catch(ignoreInjectedFault);
         continue;
       }
-      if (chance(world, 0.7)) throw new InjectedFault("No node has the WAL");
-      const toLsn = Math.min(to.lsn - to.lsn % SIM_SEGMENT_BYTES + SIM_SEGMENT_BYTES, flushed.lsn);
+      const toLsn = to.lsn - to.lsn % SIM_SEGMENT_BYTES + SIM_SEGMENT_BYTES;
+      if (toLsn > flushed.lsn || chance(world, 0.7)) throw new InjectedFault("No node has the WAL");
       await propose({ type: "gap", epoch, archive: view.id, toLsn, why: "missing" });
     }
   }
