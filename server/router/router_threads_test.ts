@@ -156,12 +156,16 @@ async function holdCancels(scene: RouterFixture, count: number): Promise<Promise
   const answers: Promise<string>[] = [];
   let closed = 0;
   for (let at = 0; at < count; at++) {
+    // A request for another thread's session counts in both threads, so only an increase shows that it has arrived.
+    const before = (await scene.router.stats()).cancels + closed;
     const wire = await scene.dial();
     await wire.send(cancelPacket(at + 1, 1001 + at));
     answers.push(wire.rest().finally(() => closed++));
+    // The router closes the connection of a request that another thread has held for some seconds.
+    await scene.until(({ cancels }) => cancels + closed > before);
+    // Threads answer in order, so the session's thread has the request after this.
+    await scene.router.stats();
   }
-  // The router closes the connection of a request that another thread has held for some seconds.
-  await scene.until(({ cancels }) => cancels + closed >= count);
   await untilCancelsLookedUp(scene);
   return answers;
 }
