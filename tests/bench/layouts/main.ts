@@ -96,7 +96,7 @@ async function loseSite(stand: Stand, how: string): Promise<void> {
   await using _writing = { [Symbol.asyncDispose]: () => (writer.disconnect(), writer.stop()) };
   await run(stand, "wait 10s");
   if (how !== "sudden") await run(stand, "brainsplit near", "wait 5s");
-  if (how === "cut") await assertRejects(() => recover(), Error, "The archive grows");
+  if (how === "cut") await assertRejects(() => recover("--skip-archive"), Error, "The archive grows");
   await run(stand, "brainsplit near", "freeze near", "poweroff near", "wait 2s");
   const startMs = performance.now();
   await recover("--skip-archive");
