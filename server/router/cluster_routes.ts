@@ -1,14 +1,7 @@
 import { type Clock, type Lsn, pollUntil } from "../../base/mod.ts";
-import {
-  type ClusterState,
-  currentPrimary,
-  type Epoch,
-  failoverTimeoutMs,
-  type MemberId,
-} from "../../pg/cluster/mod.ts";
+import { type ClusterState, type Epoch, failoverTimeoutMs, type MemberId } from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { shareFreshCalls } from "./fresh_calls.ts";
 import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 import type { LoopQuestion } from "./schemas.ts";
@@ -19,8 +12,6 @@ import { defaultWaitTimeoutMs } from "./timeouts.ts";
 export interface AgentQueries {
   /** A role's stored password; null if it has none. */
   verifier(member: MemberId, user: string): Promise<string | null>;
-  /** How far a primary has flushed its WAL; null if the member is not the primary of that epoch. */
-  flushPosition(member: MemberId, epoch: Epoch): Promise<Lsn | null>;
   /** Waits briefly for a member to replay an epoch's WAL up to a position. Returns its replay position. */
   awaitReplay(member: MemberId, epoch: Epoch, lsn: Lsn): Promise<Lsn>;
   /** The questions that need no knowledge of the routes. */
@@ -58,10 +49,8 @@ export class ClusterRoutes implements RouteSource {
   readonly #verifiers = new Map<string, Promise<string | null>>();
   /** The readers of one member that wait for the same position share a call. */
   readonly #waits = new Map<string, Promise<Lsn>>();
-  readonly #latest;
 
   constructor(private readonly node: ClusterRoutesOptions) {
-    this.#latest = shareFreshCalls(() => this.#latestPosition(), node.clock);
   }
 
   routes(): Routes {
@@ -129,25 +118,10 @@ export class ClusterRoutes implements RouteSource {
     return found;
   }
 
-  /** An upper bound on the position of every commit acknowledged before the call; null while there is no primary. */
-  async #latestPosition(): Promise<{ epoch: Epoch; lsn: Lsn } | null> {
-    const { state, agents } = this.node;
-    const { phase } = state();
-    const primary = currentPrimary(state());
-    if (phase.kind !== "open" || !primary) return null;
-    const { epoch } = phase;
-    // Confirm the state too, because a deposed primary would also answer.
-    const [lsn] = await Promise.all([agents.flushPosition(primary.id, epoch), this.confirm()]);
-    const now = state().phase;
-    return lsn !== null && now.kind === "open" && now.epoch === epoch ? { epoch, lsn } : null;
-  }
-
-  async #hasReplayed({ member, lsn: wanted }: Question<"replay">): Promise<boolean> {
+  async #hasReplayed({ member, lsn }: Question<"replay">): Promise<boolean> {
     const { phase } = this.node.state();
     if (phase.kind !== "open") return false;
-    const position = wanted === "latest" ? await this.#latest() : { epoch: phase.epoch, lsn: wanted };
-    if (position === null) return false;
-    const { epoch, lsn } = position;
+    const { epoch } = phase;
     const key = `${member} ${epoch} ${lsn}`;
     const wait = this.#waits.get(key) ??
       this.node.agents.awaitReplay(member, epoch, lsn).finally(() => this.#waits.delete(key));

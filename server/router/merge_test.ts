@@ -33,7 +33,6 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
       stalled: 0,
       cancelled_wait: 0,
       not_moved: unit,
-      read_after: 0,
       lost_state: 0,
       shutdown: 0,
     },

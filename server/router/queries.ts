@@ -13,7 +13,7 @@ const MAX_LISTED = 200;
 
 const POSITION = `
 select case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
-  else pg_catalog.pg_current_wal_flush_lsn() end::pg_catalog.text as lsn, pg_catalog.pg_is_in_recovery() as "isStandby"`;
+  else pg_catalog.pg_current_wal_flush_lsn() end::pg_catalog.text as lsn`;
 
 function ask<T>(instance: Instance, text: string, ...params: string[]): Promise<T[]> {
   return instance.query<T>(text, params, { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" });
@@ -36,17 +36,15 @@ export async function querySyncWaiters(instance: Instance): Promise<number[]> {
 }
 
 /** Returns how far a standby has replayed, or a primary has flushed. */
-export async function queryWalPosition(
-  instance: Instance,
-): Promise<{ readonly lsn: Lsn; readonly isStandby: boolean }> {
-  const [row] = await ask<{ lsn: string; isStandby: boolean }>(instance, POSITION);
-  return { lsn: parseLsn(row?.lsn ?? "") ?? 0, isStandby: row?.isStandby ?? true };
+async function queryWalPosition(instance: Instance): Promise<Lsn> {
+  const [row] = await ask<{ lsn: string }>(instance, POSITION);
+  return parseLsn(row?.lsn ?? "") ?? 0;
 }
 
 /** Waits briefly for a WAL position, and returns the one that the server has reached. */
 export async function awaitWalPosition(instance: Instance, lsn: Lsn, clock: Clock): Promise<Lsn> {
   let reached = 0;
-  await pollUntil(async () => (reached = (await queryWalPosition(instance)).lsn) >= lsn || null, {
+  await pollUntil(async () => (reached = await queryWalPosition(instance)) >= lsn || null, {
     clock,
     ...REPLAY_WAIT,
   });

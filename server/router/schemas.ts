@@ -61,8 +61,8 @@ export const QUESTION_BODY = v.variant("kind", [
       v.object({ kind: v.literal("md5"), salt: NAME, message: TEXT }),
     ]),
   }),
-  // Answers with an empty string once the member has replayed that far. `latest` is the primary's current position.
-  v.object({ kind: v.literal("replay"), member: MEMBER_ID_FIELD, lsn: v.union([COUNT, v.literal("latest")]) }),
+  // Answers with an empty string once the member has replayed that far.
+  v.object({ kind: v.literal("replay"), member: MEMBER_ID_FIELD, lsn: COUNT }),
   // Tells all routers that this role cancels by process ID.
   v.object({ kind: v.literal("cancelling_role"), user: NAME }),
   // What a member finds in a database, or why it can't search it, as JSON.

@@ -27,7 +27,6 @@ import {
   queryMoveRisks,
   queryPasswordVerifier,
   querySyncWaiters,
-  queryWalPosition,
 } from "./queries.ts";
 import type { Router } from "./router.ts";
 import type { SessionAnswer } from "./schemas.ts";
@@ -176,10 +175,6 @@ export class Routing {
       timeoutMs = QUESTION_TIMEOUT_MS,
     ): Question<I, O> => new Question(node, name, answer, { timeoutMs });
     const verifier = question("verifier", (user: string) => queryPasswordVerifier(ha.requireInstance(), user));
-    const flushed = question("flush_position", async (epoch: number) => {
-      const { lsn, isStandby } = await queryWalPosition(ha.requireInstance());
-      return !isStandby && reports.report(node.id)?.primary?.epoch === epoch ? lsn : null;
-    });
     const replayed = question("await_replay", async ([epoch, lsn]: [number, number]) => {
       const report = reports.report(node.id);
       // An LSN is meaningless in the history of another epoch.
@@ -191,7 +186,6 @@ export class Routing {
     const searched = question("search", (database: string) => search.run(database), SEARCH_TIMEOUT_MS);
     return {
       verifier: (id, user) => verifier.ask(id, user),
-      flushPosition: (id, epoch) => flushed.ask(id, epoch),
       awaitReplay: (id, epoch, lsn) => replayed.ask(id, [epoch, lsn]),
       answer: async (asked) => {
         switch (asked.kind) {

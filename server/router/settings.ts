@@ -155,11 +155,4 @@ export const ROUTER_SETTINGS = {
     default: "",
     help: "Custom settings that move with a session although nothing names them, besides pgraft.session_settings",
   }),
-  readAfter: defineSetting({
-    key: "read_after",
-    isShared: true,
-    type: enumSettingType(["off", "latest"]),
-    default: "off",
-    help: "With latest, a read through read_only sees every commit that was acknowledged before it",
-  }),
 };

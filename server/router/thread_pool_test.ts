@@ -24,7 +24,6 @@ const SETTINGS: LoopSettings = {
   tls: "terminate",
   passthroughName: null,
   sessionSettings: [],
-  readAfter: "off",
 };
 
 function countFiles(): number {

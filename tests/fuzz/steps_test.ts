@@ -16,19 +16,19 @@ import { countSteps } from "./steps.ts";
 /** What the router looks for, and what comes between. */
 const FRAGMENTS = [
   ...`set reset local session all discard do load language execute prepare create function begin then exception when
-  set_config current_setting setseed currval pg_cancel_backend( seed pgraft.read_after datestyle to null is now fetch a a.b e
+  set_config current_setting setseed currval pg_cancel_backend( seed datestyle to null is now fetch a a.b e
   u& 1 . , ; = ( ) ' '' " $ $$ \\ -- /* */ :: é`.split(/\s+/),
   ...[" ", " ", " ", "\n", "\t", "\xa0", "\0"],
 ];
 /** Inputs that have stalled a router, or nearly: a beginning, what is repeated, and an end. */
 const FOUND: readonly Input[] = [
-  ["set pgraft.read_after =", " ", "x y"],
+  ["set app.tenant =", " ", "x y"],
   ["select ", "null ", ""],
   ["", "set$", ""],
   ["", "set\xa0", ""],
   ["select pg_cancel_backend(1) '", "1", ""],
   ["select ", "set_config(", ""],
-  ["select ", "'a' ", "set pgraft.read_after"],
+  ["select ", "'a' ", "set app.tenant"],
 ];
 const INPUTS = IS_LONG_RUN ? 10_000 : 150;
 /** The work for a text four times as long may be this many times as much. */
@@ -112,7 +112,7 @@ longTest("the work for a statement that is searched piece by piece grows no fast
 
 Deno.test("no SQL is read before the login has succeeded", () => {
   for (const type of ["Q", "P"]) {
-    assertEquals(countSteps(() => send(type, "set pgraft.read_after = off\0", { isLoggedIn: false })), 0);
+    assertEquals(countSteps(() => send(type, "set app.tenant = off\0", { isLoggedIn: false })), 0);
   }
 });
 

@@ -181,6 +181,8 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
 /** Settings that no longer exist, with their replacements. */
 const REMOVED_SETTINGS: Readonly<Record<string, string>> = {
   "cluster.stall_timeout": "failover_timeout",
+  "router.read_after": "the read-write port",
+  "pgraft.read_after": "the read-write port",
 };
 
 /** Every setting, in the order of the file. */

@@ -22,7 +22,6 @@ export const BACKUP_TARGET = "backup.target";
 /** What the routers read from PostgreSQL's parameters. */
 const ROUTER_PARAMETERS = [
   "move_sessions",
-  "read_after",
   "session_settings",
   "session_settings_complete",
   "stateless",

@@ -5,7 +5,7 @@ import { parseFirstPacket, readClientHello, readLogin, readProxyHeader } from ".
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup, refuseClient } from "./connecting.ts";
 import { WOULD_BLOCK } from "./libc.ts";
-import { onRelayEvents, setReadAfter } from "./relay.ts";
+import { onRelayEvents } from "./relay.ts";
 import type { HandedClient } from "./shared_state.ts";
 import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "./sockets.ts";
 import { type Loop, NOTHING_HELD, ReadableSession, Session } from "./state.ts";
@@ -134,9 +134,8 @@ function handleFirstPacket(session: Session): void {
   if (kind === "session") {
     const login = readLogin(held);
     if (login === null) return refuseClient(session, "bad_startup", "invalid startup packet");
+    if (login.setsReadAfter) return refuseClient(session, "removed_option");
     session.readable = new ReadableSession(held, login);
-    if (login.readAfter) setReadAfter(session, login.readAfter);
-    if (session.stage === "closed") return;
   }
   // If a server declined encryption, the session is already connected to it.
   if (session.server) forwardStartup(session, session.server);

@@ -379,6 +379,12 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
       };
     case "bad_startup":
       return { code: "08P01", message: `pgraft: not a PostgreSQL client: ${detail}` };
+    case "removed_option":
+      return {
+        code: "22023",
+        message: "pgraft: the parameter pgraft.read_after was removed",
+        hint: "Remove it from the connection options. To read your own writes, connect to the read-write port.",
+      };
     case "startup_timeout":
       return { code: "08P01", message: "pgraft: no startup packet came in time" };
   }

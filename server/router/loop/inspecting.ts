@@ -8,7 +8,7 @@ import { encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
 import { MOVE_SETTING } from "../scripts/database_facts.ts";
 import { inspectSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
 import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
-import { HiddenState, READ_AFTER_SETTING } from "../wire/hidden_state.ts";
+import { HiddenState } from "../wire/hidden_state.ts";
 import { codeOf } from "../wire/parsers.ts";
 import { lowerAscii } from "../wire/words.ts";
 import type { Socket } from "./sockets.ts";
@@ -84,7 +84,6 @@ export function* inspectIdleSession(
   if (isGarbled || notes.words.has("computed") && !facts.isListComplete) return refused("computed_setting");
   const names = [
     MOVE_SETTING,
-    READ_AFTER_SETTING,
     ...facts.settings,
     ...notes.settings,
     ...loop.settings.sessionSettings,

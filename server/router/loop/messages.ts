@@ -172,6 +172,8 @@ export const CLIENT_REFUSAL_REASONS = [
   "unreachable",
   /** Not a PostgreSQL client. */
   "bad_startup",
+  /** The startup packet sets a parameter that pgraft no longer supports. */
+  "removed_option",
   /** No startup packet arrived in time. */
   "startup_timeout",
 ] as const;
@@ -190,8 +192,6 @@ export const SESSION_END_REASONS = [
   "cancelled_wait",
   /** A planned stop came, and the session could not move to another server. */
   "not_moved",
-  /** A read's server did not replay the commits that it had asked to see. */
-  "read_after",
   /** The session had moved, and then relied on something that a move does not keep. */
   "lost_state",
   /** The router was about to stop, and the session was between transactions. */

@@ -3,11 +3,10 @@
  *
  * @module
  */
-import { parseLsn } from "../../../base/mod.ts";
 import { bytesOfRawText, encodeRawMessage, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { credentialOf } from "../scripts/log_in.ts";
 import { STALE_STATEMENT } from "../scripts/statements.ts";
-import { type HiddenState, READ_AFTER_SETTING } from "../wire/hidden_state.ts";
+import type { HiddenState } from "../wire/hidden_state.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
 import { SOCKET_ERROR } from "./libc.ts";
 import { POLL_EVENT, type Socket } from "./sockets.ts";
@@ -123,8 +122,7 @@ function relayBytes(session: Session, bytes: Uint8Array, got: number, isServer: 
   const size = readable ? parseTraffic(session, readable, bytes, got, isServer) : got;
   if (session.hasLogin) trackLogin(session, isServer, got);
   if (!isServer) {
-    const isGated = session.stage === "open" && gateStatement(session);
-    if (session.stage === "open") send(session, client, server, bytes, size, isGated);
+    if (session.stage === "open") send(session, client, server, bytes, size);
     return;
   }
   if (readable?.pendingParameterStatus || readable?.backend.suspects?.length) {
@@ -157,15 +155,15 @@ function parseTraffic(
   return got;
 }
 
-/** Sends as many bytes as the other side accepts, and none while they are gated. */
-function send(session: Session, from: Socket, to: Socket, bytes: Uint8Array, size: number, isGated = false): void {
-  const sent = size === 0 || isGated ? 0 : to.send(bytes, size);
+/** Sends as many bytes as the other side accepts. */
+function send(session: Session, from: Socket, to: Socket, bytes: Uint8Array, size: number): void {
+  const sent = size === 0 ? 0 : to.send(bytes, size);
   if (sent === size) return;
   if (sent === SOCKET_ERROR) return session.close();
   // Backpressure: stop reading until the other side has accepted the rest.
   to.pending = new Uint8Array(bytes.subarray(sent, size));
   to.lastWriteMs = session.loop.nowMs;
-  if (!isGated) to.toggle(POLL_EVENT.writable, true);
+  to.toggle(POLL_EVENT.writable, true);
   from.toggle(POLL_EVENT.readable, false);
 }
 
@@ -253,50 +251,4 @@ function reportCancellingRole({ loop, user }: Session): void {
   if (loop.isCancellingRole(user, REPORT_INTERVAL_MS)) return;
   loop.noteCancellingRole(user);
   loop.ask({ kind: "cancelling_role", user }, () => {});
-}
-
-/** Applies a client's value of `pgraft.read_after`. An invalid one ends the session, because PostgreSQL accepts any. */
-export function setReadAfter(session: Session, given: string): void {
-  if (session.portKind !== "read_only") return;
-  const word = given.toLowerCase();
-  const value = word === "default" && session.readable?.login.readAfter?.toLowerCase() || word;
-  const wanted = value === "latest" || value === "default" ? value : parseLsn(value);
-  if (wanted === null && value !== "off") {
-    return session.terminate("read_after", {
-      code: "22023",
-      message: `pgraft: invalid value for parameter "${READ_AFTER_SETTING}"`,
-      hint: "Give latest, off, or a position such as 0/3000060.",
-    });
-  }
-  session.ownReadAfter = wanted;
-}
-
-/**
- * Whether what the client has just sent must wait until its server has replayed enough. The caller then leaves it
- * pending for the server. The wait takes place outside the session, so it works within a transaction too.
- */
-function gateStatement(session: Session): boolean {
-  const { server, target, readable } = session;
-  // A pipeline may change the value between its statements, and all of it waits as one.
-  let lsn = session.readAfter;
-  for (const value of readable?.frontend.notes?.readAfter.splice(0) ?? []) {
-    setReadAfter(session, value);
-    if (session.stage === "closed") return false;
-    lsn = lsn === null ? session.readAfter : "latest";
-  }
-  if (lsn === null || !server || !target || readable?.backend.readyCount === 0) return false;
-  const { member } = target;
-  session.loop.ask({ kind: "replay", member, lsn }, (answer) => {
-    if (session.server !== server) return;
-    if (answer === null) {
-      return session.terminate("read_after", {
-        code: "57P03",
-        message: `pgraft: node ${member} has not replayed in time what ${READ_AFTER_SETTING} asks for`,
-        hint: "The statement has not run. Connect again.",
-      });
-    }
-    if (lsn !== "latest") session.ownReadAfter = null;
-    server.toggle(POLL_EVENT.writable, true);
-  });
-  return true;
 }

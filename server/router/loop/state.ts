@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { formatHostPort, type HostPort, type Lsn, messageOf } from "../../../base/mod.ts";
+import { formatHostPort, type HostPort, messageOf } from "../../../base/mod.ts";
 import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../pg/policy/mod.ts";
 import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
@@ -233,7 +233,7 @@ export class Loop {
   /**
    * Null if there is none. The primary is chosen only under a valid lease, and a server that is about to stop never.
    */
-  chooseTarget({ portKind, failed, readAfter }: Session): RoutingTarget | null {
+  chooseTarget({ portKind, failed }: Session): RoutingTarget | null {
     const { primary, standbys, fallback, lastResort } = this.table;
     const usable = (target?: RoutingTarget | null): RoutingTarget | null =>
       target && !failed.includes(target.member) && !this.isHeldBack(target) ? target : null;
@@ -242,7 +242,7 @@ export class Loop {
       const standby = usable(standbys[this.shared.nextRoundRobin(standbys.length)]);
       if (standby) return standby;
     }
-    return usable(this.#underLease(fallback)) ?? (readAfter === null ? usable(lastResort) : null);
+    return usable(this.#underLease(fallback)) ?? usable(lastResort);
   }
 
   /** Whether a server is about to stop as planned, so that no login may begin there. */
@@ -383,8 +383,6 @@ export class Session {
   /** Whether the session's cancel key is in the shared filter. */
   hasKey = false;
 
-  /** What the client has asked its next statement to see; null for whatever its server has. */
-  ownReadAfter: Lsn | "latest" | "default" | null = "default";
   // Each packet sets these two. A field that begins as undefined would make V8 allocate each number.
   /** When the client's open transaction or request began. */
   busySinceMs = 0;
@@ -411,12 +409,6 @@ export class Session {
   /** Empty if the startup packet is not readable. */
   get user(): string {
     return this.readable?.login.user ?? "";
-  }
-
-  /** What the next statement must see. The port's setting may change while the session is open. */
-  get readAfter(): Lsn | "latest" | null {
-    if (this.ownReadAfter !== "default") return this.ownReadAfter;
-    return this.portKind === "read_only" && this.loop.settings.readAfter === "latest" ? "latest" : null;
   }
 
   /** Whether the router may use the connection to the server: nothing is in flight in either direction. */

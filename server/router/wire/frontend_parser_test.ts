@@ -187,39 +187,6 @@ Deno.test("a word or a form is noted wherever a long statement is cut", () => {
   }
 });
 
-Deno.test("pgraft.read_after is read from a plain statement, and any other change of it means latest", () => {
-  for (
-    const [statement, value] of [
-      ["set pgraft.read_after = 'latest'", "latest"],
-      ["SET SESSION pgraft.read_after TO off;", "off"],
-      ["set pgraft.read_after='0/3000060'", "0/3000060"],
-      ["reset pgraft.read_after", "default"],
-      ["discard all", "default"],
-      ["SELECT pg_advisory_unlock_all();\nCLOSE ALL;\nUNLISTEN *;\nRESET ALL;", "default"],
-      ["show pgraft.read_after", null],
-      ["select current_setting('pgraft.read_after')", null],
-      ["/* app */ set pgraft.read_after = '0/3000060'", "latest"],
-      ["select set_config('pgraft.read_after', $1, false)", "latest"],
-      ["select 'a; set pgraft.read_after = off '", "latest"],
-      ["select 1 --; set pgraft.read_after = off", "latest"],
-    ] as const
-  ) {
-    for (const size of PIECE_SIZES) {
-      for (const message of [["Q", `${statement}\0`], ["P", `\0${statement}\0\0\0`]] as const) {
-        assertEquals(parsed(size, message).notes?.readAfter.at(-1) ?? null, value, statement);
-      }
-    }
-  }
-});
-
-Deno.test("pgraft.read_after stays latest once a prepared statement can change it", () => {
-  const { notes } = parsed(1000, ["Q", "set pgraft.read_after = off\0"], ["P", "s\0reset all\0\0\0"], [
-    "Q",
-    "reset all\0",
-  ]);
-  assertEquals(notes?.readAfter, ["off", "latest", "latest"]);
-});
-
 Deno.test("a flood of tiny statements is not searched to its end, and that is noted", () => {
   const flood = Array.from({ length: 8000 }, () => ["Q", "do\0"] as const);
   assertEquals(summaryOf(parsed(100_000, ...flood, ["Q", "set a.b = 1\0"])), "too many statements at once");

@@ -1,15 +1,9 @@
 import type { RawText } from "../../../pg/protocol/mod.ts";
 import { findNames, findWords, type WordKind } from "./words.ts";
 
-/** The setting by which a session asks to see earlier commits on a standby. */
-export const READ_AFTER_SETTING = "pgraft.read_after";
 /** With more names or a longer one, a session does not move. */
 export const MAX_SETTINGS = 1024;
 const MAX_NAME_CHARS = 200;
-
-/** A whole query that ends in a change of that setting, after nothing that is quoted. It captures the value. */
-const READ_AFTER =
-  /^(?:[\w\s()*,;]*;)?\s?(?:set\s(?:session\s)?pgraft\.read_after\s?(?:=|to\b)\s?'?([\w/]*)'?|reset\spgraft\.read_after|(?:reset|discard)\sall)[\s;]*$/;
 
 /** What SQL may have left in a backend without PostgreSQL listing it. */
 export class HiddenState {
@@ -17,10 +11,6 @@ export class HiddenState {
   readonly settings = new Set<RawText>();
   /** The words that were seen, with their causes. The router removes those that it has acted on. */
   readonly words = new Map<WordKind, string>();
-  /** The values that the client has given to {@linkcode READ_AFTER_SETTING}, until the router takes them. */
-  readonly readAfter: string[] = [];
-  /** Whether a statement that changes it may run again unseen. */
-  #mayRepeat = false;
 
   /** Notes the name of a setting, in lower case. */
   noteName(spelled: RawText): void {
@@ -41,13 +31,6 @@ export class HiddenState {
     if (words.has("cancel") && !(isWhole && cancelsByPid(text))) words.delete("cancel");
     words.forEach((cause, kind) => this.words.set(kind, cause));
     for (const name of new Set(findNames(text))) this.noteName(name);
-    if (!/(?:reset|discard)\sall\b/.test(text) && !(text.includes("read_after") && /set(?:\b|_config)/.test(text))) {
-      return;
-    }
-    // What is not understood gets the strictest value.
-    const [isUnderstood, value = "default"] = isWhole && READ_AFTER.exec(text) || [];
-    this.#mayRepeat ||= !isUnderstood || message === "named";
-    this.readAfter.push(this.#mayRepeat ? "latest" : value);
   }
 }
 

@@ -254,7 +254,6 @@ export class FrontendParser {
     }
     if (this.#searches <= MAX_SEARCHES) return;
     this.notes?.words.set("command", "too many statements at once");
-    this.notes?.readAfter.push("latest");
   }
 
   /** Call it after the server's messages. Only a COPY that has succeeded shows that its Syncs were ignored. */

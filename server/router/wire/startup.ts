@@ -14,14 +14,13 @@ import {
   rawTextOf,
   SSL_REQUEST,
 } from "../../../pg/protocol/mod.ts";
-import { READ_AFTER_SETTING } from "./hidden_state.ts";
 
 const TLS_HANDSHAKE = 0x16;
 const MIN_CANCEL_BYTES = 16;
 const MAX_CANCEL_BYTES = 12 + 256;
 /** PostgreSQL truncates longer names. */
 const MAX_NAME_BYTES = 63;
-const READ_AFTER_OPTION = /pgraft\.read[_-]after=(\S*)/i;
+const READ_AFTER_OPTION = /\bpgraft\.read[_-]after=/i;
 /** PostgreSQL's name in ALPN. */
 export const ALPN_PROTOCOL = "postgresql";
 
@@ -97,8 +96,8 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
 export interface StartupParameters extends HbaLogin {
   /** Whether this is a replication connection of any kind. */
   readonly isReplication: boolean;
-  /** The value of `pgraft.read_after`, also from `options`; null for none. */
-  readonly readAfter: string | null;
+  /** Whether the client sets the removed `pgraft.read_after`, which PostgreSQL would accept and ignore. */
+  readonly setsReadAfter: boolean;
 }
 
 /**
@@ -127,8 +126,9 @@ export function readLogin(packet: Uint8Array): StartupParameters | null {
     database: parameters.get("database") || user,
     isPhysical,
     isReplication: isPhysical || replication === "database",
-    readAfter: parameters.get(READ_AFTER_SETTING) ?? READ_AFTER_OPTION.exec(parameters.get("options") ?? "")?.[1] ??
-      null,
+    setsReadAfter: parameters.entries().some(([name, value]) =>
+      READ_AFTER_OPTION.test(name === "options" ? value : `${name}=`)
+    ),
   };
 }
 

@@ -65,7 +65,7 @@ for (const [text, expected] of LOGINS) {
     const bytes = [...new TextEncoder().encode(text)];
     assertEquals(
       readLogin(packet(8 + bytes.length, 196_608, bytes)),
-      expected && { ...expected, isReplication: /replication\0(?:true|database)/.test(text), readAfter: null },
+      expected && { ...expected, isReplication: /replication\0(?:true|database)/.test(text), setsReadAfter: false },
     );
   });
 }
@@ -76,7 +76,7 @@ Deno.test("readLogin() finds pgraft.read_after, also among long options", () => 
   ) {
     const bytes = [...new TextEncoder().encode(`user\0u\0${words}\0\0`)];
     const login = readLogin(packet(8 + bytes.length, 196_608, bytes));
-    assertEquals(login?.readAfter, "latest");
+    assertEquals(login?.setsReadAfter, true);
   }
 });
 

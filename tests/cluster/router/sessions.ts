@@ -214,40 +214,16 @@ async function outlivesRollingRestart(cluster: PgCluster): Promise<void> {
   assertEquals(await reader.value(TWICE), "42");
 }
 
-async function readsItsWrites(cluster: PgCluster): Promise<void> {
-  const { primary } = await cluster.settled();
-  const { readOnly } = primary.router;
-  await primary.query("create table seen (n int); grant all on seen to app");
+async function rejectsReadAfter(cluster: PgCluster): Promise<void> {
   const options = "-c pgraft.read_after=latest";
-  await using reader = await openTestSession(readOnly, { options, ...OVER_TLS });
-  const port = Number(await reader.value(SERVER));
-  const standby = present(cluster.nodes.find((one) => one.port === port), "its server");
-  assert(standby !== primary);
-  const count = "select count(*) from seen";
-  const readWhilePaused = async (wish: (lsn: string) => Promise<unknown>): Promise<string> => {
-    await standby.queryLocally("select pg_wal_replay_pause()");
-    await until(
-      async () =>
-        (await standby.queryLocally("select pg_get_wal_replay_pause_state()")).rows[0]?.[0] === "paused" || null,
-      { what: "replay pauses" },
-    );
-    await primary.query("insert into seen values (1)");
-    const { rows } = await primary.query("select pg_current_wal_flush_lsn()");
-    const reading = wish(rows[0]?.[0] ?? "").then(() => reader.value(count));
-    // A read that does not wait has its answer within these round trips.
-    for (let left = 20; left > 0; left--) await standby.queryLocally("select");
-    await standby.queryLocally("select pg_wal_replay_resume()");
-    return await reading;
-  };
-  assertEquals(await readWhilePaused(() => Promise.resolve()), "1");
-  await reader.value("set pgraft.read_after = off");
-  assertEquals(await readWhilePaused((lsn) => reader.value(`set pgraft.read_after = '${lsn}'`)), "2");
-  await using invalid = await openTestSession(readOnly);
-  await assertRejects(() => invalid.value("set pgraft.read_after = soon"), Error, "invalid value");
-  const prepared = { name: "latest", text: "set pgraft.read_after = latest" };
-  await reader.value(prepared);
-  await reader.value("set pgraft.read_after = off");
-  assertEquals(await readWhilePaused(() => reader.value(prepared)), "3");
+  await assertRejects(
+    () => openTestSession(cluster.node(1).router.readOnly, { options, ...OVER_TLS }),
+    Error,
+    "was removed",
+  );
+  for (const name of ["router.read_after", "pgraft.read_after"]) {
+    await assertRejects(() => runCtl(cluster, `config set ${name}=latest`), Error, "use the read-write port");
+  }
 }
 
 async function refusesWrongPassword(cluster: PgCluster): Promise<void> {
@@ -288,6 +264,6 @@ export const SESSION_STEPS: readonly ClusterStep[] = [
     "pgbench",
   ],
   ["writers and readers outlive a rolling restart", outlivesRollingRestart, "pgbench", ONLY_LONG],
-  ["a read waits for earlier commits, or for a position", readsItsWrites],
+  ["read_after is rejected as a startup option and as a setting", rejectsReadAfter],
   ["a failover ends sessions with an error", endsInFailover],
 ];

@@ -74,9 +74,8 @@ export async function servesWithoutMajority(cluster: PgCluster): Promise<void> {
     await Promise.all([
       refusal(readWrite, OVER_TLS),
       refusal(readWrite, PASSED_THROUGH),
-      refusal(readOnly, { ...OVER_TLS, options: "-c pgraft.read_after=latest" }),
     ]),
-    ["57P03", "57P03", "57P03"],
+    ["57P03", "57P03"],
   );
   await using reader = await until(() => openTestSession(readOnly, OVER_TLS).catch(() => null), {
     what: "it takes readers",

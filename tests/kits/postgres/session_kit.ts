@@ -1,4 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
+import type { Socket } from "node:net";
 import untypedPg from "pg";
 import { okValue, until } from "../nodes/mod.ts";
 import { findProgram, runTool } from "../programs.ts";
@@ -17,7 +18,7 @@ export type PgQuery = string | {
 /** What the tests use of node-postgres, which comes without types. */
 export interface NodePostgresClient {
   readonly connection: {
-    readonly stream: { write(bytes: Uint8Array): void };
+    readonly stream: Socket;
     bind(message: { readonly values: readonly string[] }): void;
     execute(): void;
     sync(): void;

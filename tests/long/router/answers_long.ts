@@ -1,5 +1,4 @@
 import { assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
-import { present } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
@@ -13,21 +12,6 @@ const WAITING = "from pg_stat_activity where wait_event = 'SyncRep' and query li
 
 async function untilTrue(node: PgNode, sql: string): Promise<void> {
   await until(async () => (await node.queryLocally(sql)).rows[0]?.[0] === "t" || null, { what: sql });
-}
-
-async function appliesToOpenReaders(cluster: PgCluster): Promise<void> {
-  const { primary } = await cluster.settled();
-  await using reader = await openTestSession(primary.router.readOnly);
-  const port = Number(await reader.value("select inet_server_port()"));
-  const standby = present(cluster.nodes.find((one) => one.port === port), "its server");
-  await runCtl(cluster, "config set router.read_after=latest");
-  await standby.queryLocally("select pg_wal_replay_pause()");
-  await untilTrue(standby, "select pg_get_wal_replay_pause_state() = 'paused'");
-  await primary.query("create table unseen ()");
-  await until(() => reader.value("select").then(() => null, ({ code }) => code === "57P03" || null), {
-    what: "the reader waits for its standby",
-  });
-  await standby.queryLocally("select pg_wal_replay_resume()");
 }
 
 async function survivesNewToken(cluster: PgCluster): Promise<void> {
@@ -124,7 +108,6 @@ Deno.test("through a router:", (t) =>
     runSteps(t, cluster, [
       ["a router that runs alone keeps its sessions when its token is replaced", survivesNewToken],
       ["and ends them when that is revoked, although --api names nodes that are gone", obeysRevocationBesideGoneNodes],
-      ["router.read_after applies to open sessions", appliesToOpenReaders],
       ["logins that wait for a locked database keep no others out", servesBesideLockedDatabase],
       ["a dry run does not take an ended session for a busy one", ignoresEndedSessions],
       ["a statement whose wait is cancelled does not complete", (one) => hidesUnconfirmedCommit(one, "SIGINT")],

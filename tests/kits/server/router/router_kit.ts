@@ -148,7 +148,6 @@ export const TEST_ROUTER_SETTINGS: NodeConfig["router"] = {
   quietTimeoutMs: 3000,
   holdTimeoutMs: 2000,
   sessionSettings: [],
-  readAfter: "off",
 };
 
 /** A database without definitions or unlogged relations. */
@@ -188,7 +187,6 @@ export function startTestRouter(
         return kind === "sync_waiters" ? (await syncWaiters()).join() : noAgent();
       },
       verifier: noAgent,
-      flushPosition: noAgent,
       awaitReplay: noAgent,
     },
   });
