@@ -68,18 +68,6 @@ export function routerRoutes(routing: Routing): Route[] {
       if (body.kind === "verifier" && answer === "") {
         AUDIT.warning("A router has shown a wrong proof of a password", { caller, from, role: body.user });
       }
-      if (body.kind === "cancelling_role") {
-        const call = "POST /v1/routers/ask";
-        routing.ha.node.audit.record({
-          kind: "control",
-          caller,
-          from,
-          call,
-          request: body,
-          outcome: "done",
-          tookMs: 0,
-        });
-      }
       return jsonResponse({ answer });
     }),
   ];

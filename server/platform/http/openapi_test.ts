@@ -197,7 +197,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
     },
     status: 409,
   }],
-  ["POST /v1/routers/ask", { body: { kind: "cancelling_role", user: "app" }, status: 409 }],
+  ["POST /v1/routers/ask", { body: { kind: "sync_waiters", member: 1 }, status: 409 }],
   ["POST /v1/router/survey", { body: {}, status: 200 }],
   ["POST /v1/router/drain", { body: {}, status: 404 }],
   ["POST /v1/router/resume", { body: {}, status: 404 }],

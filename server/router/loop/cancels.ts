@@ -192,19 +192,3 @@ function disconnect(loop: Loop, cancel: PendingCancel, socket: Socket): void {
 function endIfDone(loop: Loop, cancel: PendingCancel): void {
   if (cancel.held === null && cancel.connections.size === 0 && loop.cancels.delete(cancel)) cancel.onDone();
 }
-
-/** Ends a moved session whose role cancels by process ID, and cancels its statement, as the role may have meant to. */
-export function endIfPidIsStale(session: Session): void {
-  const { loop, readable, stage, target } = session;
-  if (!readable?.movedKey || !loop.isCancellingRole(session.user)) return;
-  // Cancel explicitly: the backend would not notice the closed connection in time.
-  if (stage === "open" && target && session.hasUnansweredRequest) {
-    dispatch(loop, register(loop, readable.movedKey, null, () => {}), [target]);
-  }
-  session.terminate("lost_state", {
-    code: "57P01",
-    message:
-      "pgraft: this session has moved to another server and has another process ID, but its role cancels statements by process ID",
-    hint: session.outcomeHint,
-  });
-}

@@ -36,14 +36,13 @@ export function searchFor({ loop, readable, target }: Session): Search | null {
 }
 
 /** Why a session can't move, as far as that is known without querying it; null if nothing is known. */
-export function knownObstacle({ loop, readable }: Session): MoveObstacle | null {
+export function knownObstacle({ readable }: Session): MoveObstacle | null {
   if (readable === null) return new MoveObstacle("encrypted");
   const { login, credential, frontend, backend, inspected } = readable;
   if (frontend.framing.isLost) return new MoveObstacle("unreadable");
   if (frontend.hasUnread) return new MoveObstacle("unreadable", "it has sent a statement during its login");
   if (login.isReplication) return new MoveObstacle("replication");
   if (credential?.kind === "other") return new MoveObstacle("login");
-  if (loop.isCancellingRole(login.user)) return new MoveObstacle("cancels_by_pid");
   // More may follow than an inspection could keep for the client.
   if (backend.framing.type === NOTIFICATION) return new MoveObstacle("listener");
   const command = frontend.notes?.words.get("command");

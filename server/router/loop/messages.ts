@@ -45,8 +45,6 @@ export type SessionQuery =
   | { readonly kind: "survey" }
   /** The clients of some backends, which are given by {@linkcode backendKeysOf}. */
   | { readonly kind: "clients"; readonly backends: readonly string[] }
-  /** This role cancels statements by process ID. */
-  | { readonly kind: "cancelling_role"; readonly user: string }
   /** Cancel the statement of the session that has this key. */
   | ({ readonly kind: "cancel" } & CancelRequest);
 

@@ -6,7 +6,6 @@
 import { bytesOfRawText, encodeRawMessage, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { credentialOf } from "../scripts/log_in.ts";
 import { STALE_STATEMENT } from "../scripts/statements.ts";
-import type { HiddenState } from "../wire/hidden_state.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
 import { SOCKET_ERROR } from "./libc.ts";
 import { POLL_EVENT, type Socket } from "./sockets.ts";
@@ -41,8 +40,6 @@ const LOST_STATEMENT: ClientRefusal = {
   hint: LOST_SEQUENCE_VALUE.hint,
 };
 const MAX_STALE_ERRORS = 1000;
-/** A cancelling role is reported again and again, for the routers that have started since. */
-const REPORT_INTERVAL_MS = 1000;
 
 /** Drivers know this error by its code and routine, and prepare the statement again. */
 const STALE_PLAN = encodeRawMessage(
@@ -121,10 +118,7 @@ function relayBytes(session: Session, bytes: Uint8Array, got: number, isServer: 
   loop.bytes[side] = (loop.bytes[side] ?? 0) + got;
   const size = readable ? parseTraffic(session, readable, bytes, got, isServer) : got;
   if (session.hasLogin) trackLogin(session, isServer, got);
-  if (!isServer) {
-    if (session.stage === "open") send(session, client, server, bytes, size);
-    return;
-  }
+  if (!isServer) return send(session, client, server, bytes, size);
   if (readable?.pendingParameterStatus || readable?.backend.suspects?.length) {
     sendAmended(session, readable, server, rawTextOf(bytes, 0, size));
   } else send(session, server, client, bytes, size);
@@ -151,7 +145,6 @@ function parseTraffic(
   if (frontend.isIdle(backend) && !round?.cursors.has(session)) session.busySinceMs = nowMs;
   readable.inspected = null;
   frontend.parse(bytes, got);
-  if (frontend.notes) checkStatementNotes(session, readable, frontend.notes);
   return got;
 }
 
@@ -231,24 +224,4 @@ function sendAmended(session: Session, readable: ReadableSession, server: Socket
   text += loss ? rawTextOf(encodeClientRefusal(loss)) : answer.slice(copied);
   send(session, server, session.client, bytesOfRawText(text), text.length);
   if (loss && session.stage === "open") session.terminate("lost_state");
-}
-
-/** Acts on the notes taken from a client's statement, before the server gets it. */
-function checkStatementNotes(
-  session: Session,
-  { movedKey, mayMissSequence }: ReadableSession,
-  { words }: HiddenState,
-): void {
-  const readsSequence = words.delete("sequence") && movedKey;
-  // The block may catch the error, so nothing would show that the value is gone.
-  if (words.delete("handler") && (readsSequence || mayMissSequence)) {
-    return session.terminate("lost_state", LOST_SEQUENCE_VALUE);
-  }
-  if (words.delete("cancel")) reportCancellingRole(session);
-}
-
-function reportCancellingRole({ loop, user }: Session): void {
-  if (loop.isCancellingRole(user, REPORT_INTERVAL_MS)) return;
-  loop.noteCancellingRole(user);
-  loop.ask({ kind: "cancelling_role", user }, () => {});
 }

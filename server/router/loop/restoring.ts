@@ -167,7 +167,6 @@ function* moveSession(
     readable.pendingParameterStatus += encodeRawMessage("S", `${name}\0${value}\0`);
   }
   readable.movedKey = cancelKeyOf(keyData);
-  readable.mayMissSequence = snapshot.facts.sequenceReader !== null;
   readable.carried = snapshot.settings.own.map(([name]) => lowerAscii(name)).filter((name) => name.includes("."));
   readable.move = readable.inspected = null;
   backend.suspects = [];

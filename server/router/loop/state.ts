@@ -38,9 +38,6 @@ import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
 import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "./sockets.ts";
 
 const LOG_LINES_PER_S = 20;
-/** A role that is forgotten is noticed again at its next cancel. */
-const CANCELLING_ROLE_MS = 86_400_000;
-const MAX_CANCELLING_ROLES = 1000;
 /** The most that one script reads from a server. The queries of an inspection give less. */
 const MAX_SERVER_BYTES = 16 * 1024 * 1024;
 /** A script reads a client only before that has logged in. */
@@ -153,8 +150,6 @@ export class Loop {
   /** Until then, the time that a session waits for a major upgrade does not count. */
   upgradeUntilMs = 0;
   standbysSinceMs = 0;
-  /** The roles that cancel statements by process ID, each with the last time that a router has seen it do so. */
-  readonly #cancellingRoles = new Map<string, number>();
 
   readonly sessions = new Set<Session>();
   /** The waiting room, in order of arrival. */
@@ -250,15 +245,6 @@ export class Loop {
     return this.isHolding && !!this.stop?.members.includes(member);
   }
 
-  isCancellingRole(user: string, withinMs = CANCELLING_ROLE_MS): boolean {
-    return this.nowMs - (this.#cancellingRoles.get(user) ?? -Infinity) < withinMs;
-  }
-
-  noteCancellingRole(user: string): void {
-    if (this.#cancellingRoles.size >= MAX_CANCELLING_ROLES) this.#cancellingRoles.clear();
-    this.#cancellingRoles.set(user, this.nowMs);
-  }
-
   /** Asks the main thread, which always answers. */
   ask(question: LoopQuestion | HeldCancel, onAnswer: (answer: string | null) => void): void {
     const id = this.#nextId++;
@@ -308,8 +294,6 @@ export class ReadableSession {
   carried: readonly RawText[] = [];
   /** Whether the style of dates or strings has changed since the client has prepared a statement. */
   hasNewStyle = false;
-  /** Whether it has moved, and a definition in its database reads `currval`. */
-  mayMissSequence = false;
   /**
    * The parameters that a move has changed. They are sent with the next response, because an idle client expects no
    * message.

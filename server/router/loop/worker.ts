@@ -9,7 +9,7 @@ import { messageOf, normalNice, openFileLimit, setNice, shareFiles } from "../..
 import type { Routes, RoutingTable } from "../route_table.ts";
 import { tcpTimeoutMs } from "../timeouts.ts";
 import type { RouterJson, SessionAnswer } from "../schemas.ts";
-import { adoptCancel, closeCancelConnections, dropOldCancels, endIfPidIsStale } from "./cancels.ts";
+import { adoptCancel, closeCancelConnections, dropOldCancels } from "./cancels.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
 import { endOldSessions, failConnect, refuseClient, retryWaitingSessions } from "./connecting.ts";
 import { beginRound, endUnmovedSession, followPlannedStop, watchIntervalMs, watchSessions } from "./holding.ts";
@@ -261,12 +261,7 @@ function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand)
       if (request.kind === "stats") loop.emit({ kind: "reply", id, reply: statsOf(loop, listeners) });
       else if (request.kind === "survey") beginRound(loop).surveys.push((survey) => answer({ survey }));
       else if (request.kind === "cancel") adoptCancel(loop, request, answer);
-      else if (request.kind === "clients") answer({ clients: findClients(loop, request.backends) });
-      else {
-        loop.noteCancellingRole(request.user);
-        loop.sessions.forEach(endIfPidIsStale);
-        answer({});
-      }
+      else answer({ clients: findClients(loop, request.backends) });
     }
   }
 }

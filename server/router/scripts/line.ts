@@ -124,7 +124,6 @@ const MOVE_OBSTACLES = {
   sequence_value: "has used a sequence whose currval() a function may read",
   prepared_statement: "has a prepared statement that can't be prepared again",
   defaults: "would get other defaults than at its login",
-  cancels_by_pid: "has a role that cancels statements by process ID",
   login: "has logged in by a method that the router can't repeat",
   encrypted: "is encrypted from the client to PostgreSQL",
   replication: "is a replication connection",

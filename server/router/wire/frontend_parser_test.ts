@@ -85,10 +85,7 @@ for (
     ["insert into t values (1) on conflict do nothing", ""],
     ["insert into posts values (7, 'call pg_cancel_backend(17) if an exception when it hangs')", ""],
     ["set work_mem = '4.5MB'", ""],
-    ["select pg_terminate_backend(pid) from pg_stat_activity where state = 'idle'", ""],
-    ["select pg_terminate_backend(pid) from pg_stat_activity where state_change < now() - interval '5 minutes'", ""],
-    ["select pg_terminate_backend(pid) from pg_stat_activity where datname = $1 limit 5", ""],
-    ["select 7, 'try pg_cancel_backend(pid)' /*controller=posts*/", ""],
+    ["select pg_terminate_backend(17)", ""],
     ["do $$ begin execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n); end $$", ""],
     // The two forms.
     ["set local app.tenant = 1", "app.tenant"],
@@ -146,12 +143,7 @@ for (
       "set_user",
       "isn_weak",
     ].map((name) => [`select ${name}(x)`, `${name}()`]),
-    // What matters after a move, or to prepared statements.
-    ["do $$ begin perform CurrVal('s'); exception when others then end $$", "sequence, handler"],
-    ["select pg_cancel_backend(17)", "cancel"],
-    ["select pg_cancel_backend(pid) from pg_stat_activity where pid = any ($1)", "cancel"],
-    ["select 'x', pg_terminate_backend('17')", "cancel"],
-    ["/* it's late */ select pg_cancel_backend($1), 'x'", "cancel"],
+    // What matters to prepared statements.
     ["set time zone 'UTC'", "style"],
     ["set datestyle = dmy; prepare p as select", "style, prepare, hidden_style"],
     ...["timezone_abbreviations", "array_nulls", "transform_null_equals", "lc_monetary"]

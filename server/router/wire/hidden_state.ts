@@ -9,7 +9,7 @@ const MAX_NAME_CHARS = 200;
 export class HiddenState {
   /** The names of custom settings, in lower case. */
   readonly settings = new Set<RawText>();
-  /** The words that were seen, with their causes. The router removes those that it has acted on. */
+  /** The words that were seen, with their causes. */
   readonly words = new Map<WordKind, string>();
 
   /** Notes the name of a setting, in lower case. */
@@ -28,20 +28,7 @@ export class HiddenState {
     const words = findWords(text, isWhole);
     // The server reports only the net change of a style at the end of a request, which may have prepared a statement.
     if (words.has("style") && (message !== "query" || words.has("prepare"))) words.set("hidden_style", "");
-    if (words.has("cancel") && !(isWhole && cancelsByPid(text))) words.delete("cancel");
     words.forEach((cause, kind) => this.words.set(kind, cause));
     for (const name of new Set(findNames(text))) this.noteName(name);
   }
-}
-
-/** A string, whose digits are captured if it has nothing else, or a comment. */
-const DATA = /'(?:(\d+)'|[^']*'?)|\/\*[^]*?(?:\*\/|$)|--.*/g;
-
-/**
- * Whether a signal goes to a process ID that the client has given. That concerns the role's other sessions too, so
- * a mention in plain data must not count.
- */
-function cancelsByPid(text: RawText): boolean {
-  const code = text.replaceAll(DATA, " $1 ");
-  return /_backend\s?\(/.test(code) && /(?:_backend|unnest|\bpid\s?(?:=|in))(?:[\s([]|any|array|cast)*\$?\d/.test(code);
 }

@@ -40,14 +40,12 @@ export type WordKind =
   | "command"
   /** A setting whose name is not known. */
   | "computed"
-  /** A read of `currval` or `lastval`, and a block that could catch its error after a move. */
+  /** A read of `currval` or `lastval`, which matters in a stored definition. */
   | "sequence"
-  | "handler"
   /** A change of how constants are read: one that PostgreSQL does not report, and one that it does. */
   | "hidden_style"
   | "style"
-  | "prepare"
-  | "cancel";
+  | "prepare";
 
 /** A text has a word if all its patterns match. The first is the word itself, and the others are its context. */
 export type Word = readonly [kind: WordKind, cause: string, ...patterns: string[]];
@@ -76,16 +74,14 @@ export const WORDS: readonly Word[] = [
     String.raw`(?:replace|overlay|translate) \(`,
   ],
   ["sequence", "", String.raw`\b(?:curr|last)val (?:\(|${COMMENT})`],
-  ["handler", "", String.raw`\bexception (?:when\b|${COMMENT})`, CODE],
   ["hidden_style", "", "timezone_abbreviations|array_nulls|transform_null_equals|lc_monetary"],
   ["style", "", String.raw`(?:${SET}|set_config \( ')(?:datestyle|intervalstyle|time zone|standard_conforming)`],
   ["prepare", "", String.raw`\bprepare\b`],
-  ["cancel", "", String.raw`\bpg_(?:cancel|terminate)_backend \(`],
 ];
 
 /** A part of each word and form. Every statement is tested for these, and most have none. */
 export const CLUES: RegExp =
-  /\b(?:(?:re)?set|load|do\b|u&|execute|prepare|discard|create|exception)|set_config|_setting|dblink_|_setup|pg_backup|isn_weak|(?:curr|last)val|_backend|zone_abb|_null|lc_mon/i;
+  /\b(?:(?:re)?set|load|do\b|u&|execute|prepare|create)|set_config|_setting|dblink_|_setup|pg_backup|isn_weak|zone_abb|_null|lc_mon/i;
 
 /**
  * PostgreSQL crashes when it describes a FETCH whose cursor is closed. After a comment, the word may be the first.

@@ -5,7 +5,7 @@ import type { SessionJson } from "../../../server/health/schemas.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { connectPostgres, type PgCluster, type PgNode, requestCancel, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgCluster, type PgNode, requestCancel } from "../../kits/postgres/mod.ts";
 import { readersOf, routedTo, writersOf } from "../../kits/postgres/router_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import {
@@ -50,6 +50,8 @@ async function movesIdleSessions(cluster: PgCluster): Promise<void> {
   await switchOverAndSettle(cluster);
   const { primary } = await cluster.settled();
   for (const session of [...sessions, ...others]) {
+    // Signalling an unrelated backend does not affect a moved session.
+    await session.value("select pg_terminate_backend(1)");
     assertEquals(await session.value(SERVER), `${primary.port}`);
   }
   for (const [at, session] of sessions.entries()) {
@@ -98,28 +100,6 @@ async function untilValue(node: PgNode, sql: string, expected: string): Promise<
 }
 
 const SLEEPERS = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
-
-async function endsMovedSessionsOfCancellingRole(cluster: PgCluster): Promise<void> {
-  await (await cluster.settled()).primary.query(
-    `create role knex login password '${TEST_PASSWORD}'; create table slow (n int); grant all on slow to knex`,
-  );
-  const open = (id: number): Promise<TestSession> =>
-    openTestSession(cluster.node(id).router.readWrite, { user: "knex" });
-  await using moved = await open(1);
-  await switchOverAndSettle(cluster);
-  const { primary } = await cluster.settled();
-  const inserting = assertRejects(
-    () => moved.value("insert into slow select 1 from pg_sleep(600)"),
-    Error,
-    "another process ID",
-  );
-  await untilValue(primary, SLEEPERS, "1");
-  await using canceller = await open(2);
-  await canceller.value({ text: "select pg_cancel_backend($1)", values: [moved.client.processID] });
-  await inserting;
-  await untilValue(primary, SLEEPERS, "0");
-  assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), "cancels statements by process ID");
-}
 
 async function returnsReaders(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
@@ -253,7 +233,6 @@ export const SESSION_STEPS: readonly ClusterStep[] = [
   ["each kind of state moves or ends as the guide says", movesOrEndsAsDocumented],
   ["R42: a restart in place keeps unlogged rows, and their session", keepsUnloggedInRestart],
   ["unlogged rows that come after the inspection end a session too", noticesLateUnloggedRows, ONLY_LONG],
-  ["a role that cancels by process ID loses its moved sessions", endsMovedSessionsOfCancellingRole],
   ["readers can't write on the primary, and return to the standbys", returnsReaders],
   ["sessions and failed logins show the client's own address", showsClientAddresses],
   ["a dry run ends none, and sees what has changed since the last", survivesDryRuns, ONLY_LONG],

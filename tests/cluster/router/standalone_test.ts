@@ -44,9 +44,6 @@ async function learnsNoSecret(cluster: PgCluster): Promise<void> {
     200,
     '{"answer":""}',
   ]);
-  const history = await runCtl(cluster, "config history --json");
-  assertEquals((await call("/v1/routers/ask", { kind: "cancelling_role", user: "somebody" }))[0], 200);
-  assertEquals(await runCtl(cluster, "config history --json"), history);
   for (const path of ["/v1/config", "/v1/cluster", "/v1/kv/key"]) {
     assertEquals((await call(path))[0], 403);
   }
@@ -61,7 +58,7 @@ testOnCluster("a router that runs alone", {
 }, [
   ["keeps its sessions while each node is stopped in turn", outlivesEveryNode],
   [
-    "gets no verifier without a proof, changes no configuration, and gets nothing once its token is revoked",
+    "gets no verifier without a proof, and gets nothing once its token is revoked",
     learnsNoSecret,
   ],
   [

@@ -271,7 +271,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     {
       database: "create sequence s; create view last as select currval('s'); grant all on s, last to app",
       session: ["select nextval('s')"],
-      fails: ["do $$ begin perform * from last; exception when others then end $$", "has moved to another server"],
+      fails: ["table last", "has moved to another server"],
     },
     {
       session: ["select nextval('numbers'), lastval()", "discard all"],
