@@ -35,9 +35,9 @@ export const OPERATION_TABLE = "pgraft._operation";
 
 /**
  * Extensions whose functions keep no state in a backend, except settings. For dblink and isn, the stateful calls are
- * searched for.
+ * searched for. pg_partman passes a name to set_config() through format(), but that name is always search_path.
  */
-const STATELESS_EXTENSIONS = `pgraft vector postgis postgis_raster postgis_sfcgal postgis_topology
+const STATELESS_EXTENSIONS = `pgraft vector pg_partman pgtap postgis postgis_raster postgis_sfcgal postgis_topology
   postgis_tiger_geocoder address_standardizer adminpack amcheck autoinc bloom btree_gin btree_gist citext cube dblink
   dict_int dict_xsyn earthdistance file_fdw fuzzystrmatch hstore insert_username intagg intarray isn lo ltree
   moddatetime old_snapshot pageinspect pg_buffercache pg_freespacemap pg_logicalinspect pg_prewarm pg_stat_statements

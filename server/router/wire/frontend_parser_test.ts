@@ -72,7 +72,6 @@ function summaryOf({ notes }: FrontendParser): string {
   return [...notes?.settings ?? [], ...[...notes?.words ?? []].map(([kind, cause]) => cause || kind)].join(", ");
 }
 
-const HIDDEN = "a comment or dollar quotes at a setting's name";
 const HEADER = `/* ${"a long comment ".repeat(20)} */${" ".repeat(200)}`;
 
 for (
@@ -87,7 +86,20 @@ for (
     ["set work_mem = '4.5MB'", ""],
     ["select pg_terminate_backend(17)", ""],
     ["do $$ begin execute format('update %I set %I = 1', t, c); execute format('set local %I = 1', n); end $$", ""],
+    ["select 'and then do -- wait', U&'d\\0061ta'", ""],
+    [`select 'execute', '${"x".repeat(70_000)}'`, ""],
+    ...[
+      "execute 'UPDATE ' || t || ' SET a = 1'",
+      "execute 'UPDATE ' || quote_ident(t) || ' SET ' || quote_ident(c) || ' = 1'",
+      "execute 'ALTER TABLE ' || t || ' SET (fillfactor = 70)'",
+      "execute 'ALTER TABLE ' || t || ' SET SCHEMA ' || s",
+      "execute format('set search_path to %I', s)",
+      "-- why\nexecute format('update %I\nset %I = 1', t, c)",
+      "update t\nset -- why\na = 1",
+      "execute q; raise notice E'done\\n'",
+    ].map((body) => [`do $$ begin ${body}; end $$`, ""]),
     // The two forms.
+    ["do $$ begin execute format('set app.tenant = %L', v); end $$", "app.tenant"],
     ["set local app.tenant = 1", "app.tenant"],
     ["SET App.Tenant TO 1", "app.tenant"],
     [`set${" ".repeat(200)}app.tenant = 1`, "app.tenant"],
@@ -102,37 +114,30 @@ for (
     ["select current_setting('a.b', true)", "a.b"],
     [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
     // Other setters.
+    ["do $$ begin execute 'set session ' || n || ' = 1'; end $$", "computed"],
+    ["do $$ begin execute 'update ' || t || ' set a = 1; set ' || n || ' = 1'; end $$", "computed"],
+    [`do $$ begin q := 'set ' || n; perform '${"x".repeat(70_000)}'; execute q; end $$`, "computed"],
     ["select set_config($1, $2, true)", "computed"],
-    ["select set_config /**/ ('a.b', v, false)", `${HIDDEN}, computed`],
-    ["select set_config($$a.b$$, v, false)", `${HIDDEN}, computed`],
-    ["select set_config(/* name */ 'a.b', v, false)", `${HIDDEN}, computed`],
+    ["select set_config /**/ ('a.b', v, false)", "computed"],
+    ["select set_config($$a.b$$, v, false)", "computed"],
+    ["select set_config(/* name */ 'a.b', v, false)", "computed"],
     ["do $$ begin execute format($f$ -- why\n SET ctx.%I = 1 $f$, k); end $$", "computed"],
     ["do $$ begin execute format('set local.%s = 1', k); end $$", "computed"],
     ["do $$ begin execute format('set \"local\".%s = 1', k); end $$", "computed"],
     ["select set_config('ctx.' || k, f(v, true), false)", "ctx., computed"],
     ["select 'a\\'', set_config(n, v, false) --'", "computed"],
-    ["set -- why\napp.tenant = 1", HIDDEN],
-    ["/* x */ set app /* so */ .tenant = 1", HIDDEN],
-    ["set app.tenant /* so */ = 1", HIDDEN],
     [`set a.${"b".repeat(300)} = 1`, "too many settings"],
     ["do $$ begin execute format('set ctx.%I = 1', n); end $$", "computed"],
     ["do $$ begin execute concat_ws(' ', 'SET', 'ctx.' || k, 'TO', v); end $$", "computed"],
     ["do $$ begin execute format('%s ctx.%I = 1', 'SET', k); end $$", "computed"],
     ["do $$ begin execute replace('set a.K = 1', 'K', k); end $$", "a.k, computed"],
     ["do $$ begin execute replace('select set_config(''a.K'', 1, false)', 'K', k); end $$", "a.k, computed"],
-    // Spellings that could hide a word.
-    ["do $$ begin execute E'S\\105T ctx.' || k; end $$", "an escape in code"],
-    ["do $$ begin execute 's'\n'et ctx.' || k; end $$", "a string of several lines in code"],
-    ["create function f() returns int as E'select s\\145tseed(1)' language sql", "an escape in code"],
-    ["do 'begin set '\n'a.b = 1; end'", "DO without dollar quotes"],
-    ["select U&\"set\\005fconfig\"('a.b', '1', false)", "a Unicode escape"],
     // Commands.
     ["select 1; /* x */ load 'auto_explain'", "LOAD"],
     [`${HEADER} load 'auto_explain'`, "LOAD"],
     ["do $$ begin load 'auto_explain'; end $$", "LOAD"],
     ["do $$ begin execute 'load ''auto_explain'' '; end $$", "LOAD"],
     ["set seed = 0.5", "SET seed"],
-    ["set /**/ seed = 0.5", HIDDEN],
     ["select set_config('seed', '0.5', false)", "SET seed"],
     ...[
       "setseed",
@@ -180,7 +185,7 @@ Deno.test("a word or a form is noted wherever a long statement is cut", () => {
 });
 
 Deno.test("a flood of tiny statements is not searched to its end, and that is noted", () => {
-  const flood = Array.from({ length: 8000 }, () => ["Q", "do\0"] as const);
+  const flood = Array.from({ length: 8000 }, () => ["Q", "set\0"] as const);
   assertEquals(summaryOf(parsed(100_000, ...flood, ["Q", "set a.b = 1\0"])), "too many statements at once");
 });
 

@@ -23,9 +23,9 @@ export class HiddenState {
     else this.settings.add(name).add(name.split(".").map((part) => part.slice(0, 63)).join("."));
   }
 
-  /** Notes a folded statement, or a piece of a long one. */
-  noteSql(text: RawText, isWhole: boolean, message: "query" | "unnamed" | "named"): void {
-    const words = findWords(text, isWhole);
+  /** Notes a folded statement, or a piece of a long one. See {@linkcode findWords} for `matched`. */
+  noteSql(text: RawText, matched: Set<RegExp>, message: "query" | "parse"): void {
+    const words = findWords(text, matched);
     // The server reports only the net change of a style at the end of a request, which may have prepared a statement.
     if (words.has("style") && (message !== "query" || words.has("prepare"))) words.set("hidden_style", "");
     words.forEach((cause, kind) => this.words.set(kind, cause));

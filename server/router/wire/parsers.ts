@@ -236,6 +236,8 @@ export class FrontendParser {
   #isInUnnamed = false;
   /** What has come of the current statement and is not searched yet, after the end of what is. */
   #text: RawText = "";
+  /** The patterns that the current statement has matched so far; null until it is searched. */
+  #matched: Set<RegExp> | null = null;
   #searches = 0;
 
   parse(bytes: Uint8Array, size: number): void {
@@ -326,7 +328,7 @@ export class FrontendParser {
   }
 
   #readStatement(piece: RawText, isLast: boolean): void {
-    const { type, length } = this.framing;
+    if (this.#text === "") this.#matched = null;
     const text = this.#text + piece;
     const isSearched = isLast || text.length > MAX_WHOLE_BYTES;
     this.#text = isSearched ? "" : text;
@@ -338,11 +340,8 @@ export class FrontendParser {
     const folded = foldSql(text);
     if (!isLast) this.#text = folded.slice(-OVERLAP_CHARS);
     const notes = this.notes ??= new HiddenState();
-    notes.noteSql(
-      folded,
-      length <= MAX_WHOLE_BYTES,
-      type === QUERY ? "query" : this.#isInUnnamed ? "unnamed" : "named",
-    );
+    this.#matched ??= new Set();
+    notes.noteSql(folded, this.#matched, this.framing.type === QUERY ? "query" : "parse");
     this.hasPrepared ||= notes.words.has("prepare");
   }
 

@@ -3,8 +3,10 @@
  * clients' statements, and PostgreSQL in the definitions of a database.
  *
  * Nothing is parsed, so strings and comments count as code. Two forms are understood, `SET a.b =` and
- * `set_config('a.b',`. Any other setter, and any spelling that could hide one, is a doubt that keeps a session from
- * moving.
+ * `set_config('a.b',`. A setter with a computed name prevents a move. Disguised spellings are not detected.
+ *
+ * A match may name a setting to carry over, or prevent a move. It never affects a running session. The list is frozen:
+ * each pattern also matches harmless SQL, so document a new gap in docs/guides/sessions.md instead of adding one.
  *
  * A pattern is for text in lower case, and must mean the same to JavaScript and to PostgreSQL. A space in it stands for
  * any white space and double quotes, or none.
@@ -19,11 +21,11 @@ const COMMENT = String.raw`/\*|--`;
 const NAME = String.raw`[\w$.\x80-\uffff]`;
 const PART = String.raw`[\w$\x80-\uffff]+`;
 const SET = String.raw`set[\s"] (?:(?:session|local)[\s"] )?`;
-const CODE = String.raw`${START}do\b|\bcreate (?:or replace )?(?:function|procedure)\b`;
 const EXECUTE = String.raw`\bexecute\b`;
-/** A comment in the place of a setting's name or within it, or a name in dollar quotes. */
-const HIDDEN_NAME = String
-  .raw`${START}(?:set|${SET}(?:${PART} \. )*(?:${PART} )?)(?:${COMMENT})|\bset_config (?:\( )?(?:${COMMENT}|\$\w*\$)`;
+/** `SET` at the start of a string or statement, or after a comment, unless it continues a dynamic `UPDATE`. */
+const DYNAMIC_SET = String.raw`(?:['$;]|\*/|--[^\n]{0,80}[\n]) set\b(?<!update[\s] ['%][^;]{1,80})`;
+/** What follows a `SET` that computes no session setting's name: a parenthesis, a complete name, or a keyword. */
+const LITERAL_TARGET = String.raw` \(|[\s] (?:session[\s] )?(?!session[\s])${PART}(?: \. ${PART})*(?: =|[\s] [^\s".])`;
 
 /** The two forms. Each captures a name. A setting that is read may have been set by a computed name. */
 export const NAME_PATTERNS: readonly string[] = [
@@ -47,7 +49,7 @@ export type WordKind =
   | "style"
   | "prepare";
 
-/** A text has a word if all its patterns match. The first is the word itself, and the others are its context. */
+/** A statement has a word if all its patterns match. */
 export type Word = readonly [kind: WordKind, cause: string, ...patterns: string[]];
 
 export const WORDS: readonly Word[] = [
@@ -58,19 +60,14 @@ export const WORDS: readonly Word[] = [
   ]),
   ["command", "LOAD", String.raw`${START}load (?:e?'|\$|${COMMENT})`],
   ["command", "SET seed", String.raw`${START}${SET}seed\b|\bset_config \( e?'+seed'`],
-  ["command", "a comment or dollar quotes at a setting's name", HIDDEN_NAME],
-  ["command", "a Unicode escape", String.raw`\bu&[\s"']`],
-  ["command", "DO without dollar quotes", String.raw`${START}do\b (?:language \w+ )?(?:e?'|${COMMENT})`],
-  ["command", "an escape in code", `${CODE}|${EXECUTE}`, String.raw`\be'`, String.raw`\\`],
-  ["command", "a string of several lines in code", `${CODE}|${EXECUTE}`, String.raw`\w'[\s] '\w`],
   ["computed", "", String.raw`\bset_config(?:_by_name)?\b(?! \( e?(?:'${NAME}+'|''${NAME}+'') (?::: ${NAME}+ )?,)`],
-  ["computed", "", EXECUTE, String.raw`['$;] set\b(?! local[\s] [^\s.])|\bexecute (?:${COMMENT})`],
-  ["computed", "", EXECUTE, String.raw`[\n\r/] set[\s] (?:session )?(?:${PART} \. )*[%']`, COMMENT],
+  ["computed", "", EXECUTE, `${DYNAMIC_SET}(?!${LITERAL_TARGET})`],
+  // A literal name may be a template.
   [
     "computed",
     "",
     EXECUTE,
-    String.raw`set_config(?! \([^,()]*,(?:[^,()]|\([^()]*\))*, true \))`,
+    String.raw`set_config(?! \([^,()]*,(?:[^,()]|\([^()]*\))*, true \))|['$] set[\s] ${PART} \.`,
     String.raw`(?:replace|overlay|translate) \(`,
   ],
   ["sequence", "", String.raw`\b(?:curr|last)val (?:\(|${COMMENT})`],
@@ -81,7 +78,7 @@ export const WORDS: readonly Word[] = [
 
 /** A part of each word and form. Every statement is tested for these, and most have none. */
 export const CLUES: RegExp =
-  /\b(?:(?:re)?set|load|do\b|u&|execute|prepare|create)|set_config|_setting|dblink_|_setup|pg_backup|isn_weak|zone_abb|_null|lc_mon/i;
+  /\b(?:(?:re)?set|load|execute|prepare)|set_config|_setting|dblink_|_setup|pg_backup|isn_weak|zone_abb|_null|lc_mon/i;
 
 /**
  * PostgreSQL crashes when it describes a FETCH whose cursor is closed. After a comment, the word may be the first.
@@ -116,11 +113,15 @@ export function foldSql(text: RawText): RawText {
   return lowerAscii(text).replaceAll(/[ \t\f\v"]+/g, " ").replaceAll(/ ?[\n\r][ \n\r]*/g, "\n").replaceAll("\0", ";");
 }
 
-/** The words in a folded text, with their causes. In a piece of a statement, the context may be in another piece. */
-export function findWords(text: RawText, isWhole: boolean): Map<WordKind, string> {
-  const found = COMPILED_WORDS.filter(({ patterns }) =>
-    patterns.every((one, at) => at > 0 && !isWhole || one.test(text))
-  );
+/**
+ * The words in a folded text, with their causes. A long statement arrives in pieces, so `matched` collects the patterns
+ * that any of its pieces has matched.
+ */
+export function findWords(text: RawText, matched: Set<RegExp>): Map<WordKind, string> {
+  for (const { patterns } of COMPILED_WORDS) {
+    for (const pattern of patterns) if (pattern.test(text)) matched.add(pattern);
+  }
+  const found = COMPILED_WORDS.filter(({ patterns }) => patterns.every((one) => matched.has(one)));
   return new Map(found.map(({ kind, cause }) => [kind, cause]));
 }
 

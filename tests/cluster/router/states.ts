@@ -47,7 +47,13 @@ create function for_transaction(v text) returns text language sql as $$ select s
 create function stored(v text) returns text language sql begin atomic select set_config('app.local', v, true); end;
 create table rows_of_tenants (tenant text); alter table rows_of_tenants enable row level security;
 create policy own on rows_of_tenants using (tenant = current_setting('app.local'));
-create function touch(t text, c text) returns void language plpgsql as $$ begin execute format('update %I set %I = 1', t, c); end $$`;
+create function touch(t text, c text) returns void language plpgsql as $$ begin execute format('update %I set %I = 1', t, c); end $$;
+create function migrate(t text, c text) returns void language plpgsql as $$ begin
+  execute 'UPDATE ' || t || ' SET a = 1'; execute 'UPDATE ' || t || ' SET ' || c || ' = 1'; raise notice E'done\\n';
+  update marks
+  set -- all rows
+    n = 1;
+end $$`;
 const HELPER = `create function set_context(k text, v text) returns text language sql
   as $$ select set_config('ctx.' || k, v, false) $$`;
 const STAGING = "create unlogged table staging as select 1 as n";
@@ -219,11 +225,6 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       ends: /LOAD in function public.plans/,
     },
   ],
-  "Spellings that could hide a word": [{ session: ["do E'begin s\\145t a.b = 1; end'"], ends: /escape in code/ }, {
-    database: declare("session_settings_complete", "on"),
-    session: ["set /* why */ app.unit = 1"],
-    ends: /comment or dollar quotes/,
-  }],
   "Too much state": [
     {
       session: ["select length(set_config('app.large', repeat('x', 20000000), false))"],
