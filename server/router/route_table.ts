@@ -75,8 +75,8 @@ export interface RoutingTable {
   readonly upgradeWaitMs: number;
   /** All servers, to which a cancel request may have to go. */
   readonly servers: readonly RoutingTarget[];
-  /** The members whose readers should move elsewhere. */
-  readonly drained: readonly MemberId[];
+  /** The standbys that are not fit to serve readers. Empty while no other server is fit either. */
+  readonly unfit: readonly MemberId[];
   /** This node's own standby, if it is offered while there is no leader. */
   readonly lastResort: RoutingTarget | null;
 }
@@ -111,13 +111,13 @@ export const EMPTY_ROUTING_TABLE: RoutingTable = {
   stop: null,
   upgradeWaitMs: 0,
   servers: [],
-  drained: [],
+  unfit: [],
   lastResort: null,
 };
 
 /** The settings that affect routing. */
 export interface RoutingSettings {
-  /** A standby that is further behind takes no new sessions. */
+  /** A standby that is further behind is not fit to serve readers. */
   readonly maxLagBytes: number;
   /** Whether readers go to the primary while no standby qualifies. */
   readonly readOnlyFallback: boolean;
@@ -133,7 +133,8 @@ export interface RoutingSettings {
 
 /**
  * Computes the routing table. Only the replicated state decides which sessions continue: an attempt on the next epoch
- * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions.
+ * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions, or declare a
+ * standby unfit.
  */
 export function computeRoutingTable(state: ClusterState, seen: Observations, rules: RoutingSettings): RoutingTable {
   const { phase, members, upgrade } = state;
@@ -175,6 +176,9 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
     return about?.agent === "alive" && about.report !== null &&
       mayRead(about.report, epoch, flushLsn - rules.maxLagBytes);
   });
+  const unfit = readers.filter((id) => !standbys.some((one) => one.id === id));
+  const fallback = rules.readOnlyFallback ? primary : null;
+  const isFallbackFit = fallback !== null && seen.get(winner)?.agent === "alive" && !report?.loginsRefused;
   const forks = branchesOf(state, epoch, MAX_FORKS);
   const keptUnlogged = [...forks.keys()].filter((one) => grantOf(state, one)?.timeline === grant?.timeline);
   // The upgraded database's first epoch continues the old one's last, with all of its commits.
@@ -188,7 +192,7 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
     forks: Object.fromEntries([...forks].map(([one, lsn]) => [one, Math.min(lsn, Number.MAX_SAFE_INTEGER)])),
     keptUnlogged,
     unlogged: [...seen.values()].flatMap(({ report }) => report?.unlogged ?? []),
-    drained: [...members.values()].filter(isExcludedFromReads).map(({ id }) => id),
+    unfit: standbys.length > 0 || isFallbackFit ? unfit : [],
     epoch,
     primary,
     why: primary
@@ -197,7 +201,7 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
       ? `The pg_hba rules of node ${winner} are not known here`
       : `Node ${winner} has not opened yet`,
     standbys: nearestTo(members.get(rules.near ?? winner), standbys).map((one) => targetOf(one, 0)),
-    fallback: rules.readOnlyFallback ? primary : null,
+    fallback,
   };
 }
 

@@ -140,3 +140,21 @@ Deno.test("R36: a standalone router gets the same table, although JSON has no in
   const table = computeRoutingTable(routedState(openPhase(4), GRANT), ALL_WELL, RULES);
   assertEquals(JSON.parse(JSON.stringify(table)), table);
 });
+
+const LAGGING = routedStandbyReport(2, 4, { replayLsn: 0 });
+const PRIMARY = routedPrimaryReport(1, 4);
+
+for (
+  const [when, seen, readOnlyFallback, expected] of [
+    ["all standbys stream", ALL_WELL, true, []],
+    ["one lags", new Map(ALL_WELL).set(2, LAGGING), false, [2]],
+    ["only the primary is fit", reportsByMember([1, PRIMARY], [2, LAGGING]), true, [2, 3]],
+    ["readers may not use the primary", reportsByMember([1, PRIMARY], [2, LAGGING]), false, []],
+    ["the primary is unreachable too", reportsByMember([1, { ...PRIMARY, agent: "silent" }], [2, LAGGING]), true, []],
+  ] as const
+) {
+  Deno.test(`computeRoutingTable() evicts the readers of ${expected.length} standbys when ${when}`, () => {
+    const { unfit } = computeRoutingTable(routedState(openPhase(4), GRANT), seen, { ...RULES, readOnlyFallback });
+    assertEquals(unfit, expected);
+  });
+}

@@ -98,7 +98,7 @@ export const ROUTER_SETTINGS = {
     isShared: true,
     type: byteSizeType({ min: 0, max: 1024 * 1024 * MB }),
     default: "16MB",
-    help: "A standby that is further behind takes no new sessions",
+    help: "A standby that is further behind takes no new sessions, and loses existing ones after failover_timeout",
   }),
   readOnlyFallback: defineSetting({
     key: "read_only_fallback",

@@ -66,7 +66,7 @@ function* inspect(
 }
 
 /** Stops reading an idle session, in both directions. */
-function hold(session: Session, readable: ReadableSession): void {
+export function hold(session: Session, readable: ReadableSession): void {
   const { client, server, target } = session;
   if (!server || !target) return;
   session.enter("held", Infinity);
@@ -95,14 +95,15 @@ export function parkSession(session: Session): void {
   loop.areAllEstablished = false;
 }
 
-/** Ends a session that can't outlive a planned stop, with the reason. */
+/** Terminates a session that must leave its server and cannot move, with the reason. */
 export function endUnmovedSession(session: Session, why: MoveObstacle | Error): void {
   const message = why instanceof Error
     ? `this session could not go on with another: ${why.message}`
     : `a session that ${why.text} can't move to another`;
+  const cause = session.portKind === "read_only" ? "no longer accepts read-only sessions" : "was stopped as planned";
   session.terminate("not_moved", {
     code: "57P01",
-    message: `pgraft: the server was stopped as planned, and ${message}`,
+    message: `pgraft: the server ${cause}, and ${message}`,
     hint: session.outcomeHint,
   });
 }

@@ -1,24 +1,24 @@
 /**
- * Moves sessions to another server: the parked ones after a planned stop, and readers that belong on another standby.
+ * Restores sessions on another server.
  *
  * @module
  */
 import { messageOf, present } from "../../../base/mod.ts";
-import { AUTHENTICATION_CODE, bytesOfRawText, encodeRawMessage } from "../../../pg/protocol/mod.ts";
+import { AUTHENTICATION_CODE, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
 import { rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
-import { MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import { type MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { logInAgain } from "../scripts/log_in.ts";
 import { lowerAscii } from "../wire/words.ts";
 import { splitParameter } from "../wire/parsers.ts";
 import { cancelKeyOf } from "../wire/startup.ts";
 import { judgeClient, openServer, READ_ONLY_SETTING, startupPacketFor } from "./connecting.ts";
 import { endUnmovedSession, parkSession } from "./holding.ts";
-import { inspectIdleSession, knownObstacle, searchFor, snapshotOfSession } from "./inspecting.ts";
+import { knownObstacle, snapshotOfSession } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
 import type { Socket } from "./sockets.ts";
-import type { Loop, Search, Session } from "./state.ts";
+import type { Loop, Session } from "./state.ts";
 
 /** How many sessions a loop restores at a time. */
 const MAX_RESTORING = 32;
@@ -34,15 +34,6 @@ const NO_RULE_CODE = "28000";
 
 /** How long a session waits to learn what its former primary had in its unlogged relations. */
 const UNLOGGED_WAIT_MS = 2000;
-/** A standby that has just come back may leave again. */
-const SETTLED_MS = 1000;
-/** For this long after the standbys change, readers are rebalanced over them. Later imbalances are left alone. */
-const SPREAD_MS = 60_000;
-/** The client waits meanwhile, so a standby that is slow to answer or to replay gets no more time. */
-const MOVE_TIMEOUT_MS = 1000;
-/** The pause before a session that could not move is tried again. */
-const RETURN_RETRY_MS = 10_000;
-const MAX_RETURNING = 4;
 
 /** The files that had content when a session's primary stopped: none if they are kept, null if that is unknown. */
 function lostUnloggedFiles({ loop: { table }, readable }: Session): readonly string[] | null {
@@ -129,7 +120,7 @@ function* connectAgain(session: Session, target: RoutingTarget): RouterScript<So
  * Logs in at a target and rebuilds the session there. The session continues if it is equivalent; otherwise this says
  * why not.
  */
-function* moveSession(
+export function* moveSession(
   session: Session,
   target: RoutingTarget,
   snapshot: SessionSnapshot,
@@ -175,67 +166,4 @@ function* moveSession(
   loop.counters.moved += 1;
   resumeRelay(session, socket, server.unread);
   return null;
-}
-
-/**
- * Begins to move some readers that are on the primary, on a drained member, or on a standby with more than its share.
- */
-export function returnReaders(loop: Loop): void {
-  const { table: { standbys, drained, stop }, nowMs } = loop;
-  const sinceMs = nowMs - loop.standbysSinceMs;
-  if (standbys.length === 0 || stop !== null || loop.round !== null) return;
-  loop.searches.forEach(({ askedMs }, key) => nowMs - askedMs > RETURN_RETRY_MS && loop.searches.delete(key));
-  const readers = [...loop.sessions].filter(({ portKind, target }) => portKind === "read_only" && target !== null);
-  const load = ({ member }: RoutingTarget): number => readers.filter(({ target }) => target?.member === member).length;
-  const loads = new Map(standbys.map((one) => [one.member, load(one)]));
-  let left = MAX_RETURNING - readers.filter(({ stage }) => stage === "inspecting").length;
-  for (const session of readers) {
-    const { member, epoch } = present(session.target, "a reader's server");
-    const least = Math.min(...loads.values());
-    const isMisplaced = epoch > 0 || drained.includes(member) ||
-      sinceMs < SPREAD_MS && (loads.get(member) ?? 0) > least + 1;
-    if (!isMisplaced || session.retryMs > nowMs || knownObstacle(session)) continue;
-    loop.areAllEstablished = false;
-    const target = standbys.find((one) => loads.get(one.member) === least);
-    if (!target || left <= 0 || sinceMs < SETTLED_MS || !session.isIdle) continue;
-    const search = searchFor(session);
-    if (!search) continue;
-    left -= 1;
-    loads.set(target.member, least + 1);
-    if (loads.has(member)) loads.set(member, (loads.get(member) ?? 0) - 1);
-    session.retryMs = nowMs + RETURN_RETRY_MS;
-    session.run("inspecting", returnReader(session, target, search));
-  }
-}
-
-/** A session keeps its connection until it has the new one, so one that can't move stays where it is. */
-function* returnReader(session: Session, target: RoutingTarget, search: Search): RouterScript<void> {
-  const { loop, target: formerTarget } = session;
-  const former = present(session.server, "an idle session's server");
-  const { found, forClient } = yield* inspectIdleSession(session, former, search, false);
-  if (
-    !found || found instanceof MoveObstacle || forClient !== "" || unloggedObstacle(found.facts, null, session.user)
-  ) {
-    return resumeRelay(session, former, forClient);
-  }
-  session.formerServer = former;
-  session.server = null;
-  session.deadlineMs = loop.nowMs + MOVE_TIMEOUT_MS;
-  let hasMoved = false;
-  try {
-    hasMoved = (yield* moveSession(session, target, found)) === null;
-  } catch (error) {
-    session.log("debug", "A reader stays on its server", { detail: messageOf(error) });
-  }
-  if (session.formerServer === null) return;
-  session.formerServer = null;
-  if (hasMoved) {
-    session.retryMs = 0;
-    former.send(bytesOfRawText(encodeRawMessage("X")));
-    return loop.poller.remove(former);
-  }
-  session.disconnectServer();
-  session.server = former;
-  session.target = formerTarget;
-  resumeRelay(session, former);
 }

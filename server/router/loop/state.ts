@@ -150,6 +150,8 @@ export class Loop {
   /** Until then, the time that a session waits for a major upgrade does not count. */
   upgradeUntilMs = 0;
   standbysSinceMs = 0;
+  /** Since when the table has listed each unfit standby. */
+  unfitSinceMs: ReadonlyMap<MemberId, number> = new Map();
 
   readonly sessions = new Set<Session>();
   /** The waiting room, in order of arrival. */
@@ -172,7 +174,7 @@ export class Loop {
   readonly searches = new Map<string, Search>();
   searching = 0;
   /**
-   * While sessions are inspected or held, this is called before a client is read and after its server was. If it
+   * While sessions are inspected, held or evicted, this is called before a client is read and after its server was. If it
    * returns true, the client is not read.
    */
   onTraffic: ((session: Session) => boolean) | null = null;
@@ -238,6 +240,16 @@ export class Loop {
       if (standby) return standby;
     }
     return usable(this.#underLease(fallback)) ?? usable(lastResort);
+  }
+
+  /** Whether a standby has been unfit for `failover_timeout`, so that its readers must leave. */
+  isOverdue({ member }: RoutingTarget): boolean {
+    return this.nowMs - (this.unfitSinceMs.get(member) ?? Infinity) >= this.table.failoverTimeoutMs;
+  }
+
+  /** Whether some server is fit to serve readers, according to routes that are known to be current. */
+  hasFitServer(): boolean {
+    return this.#underLease(this.table.standbys[0] ?? this.table.fallback) !== null;
   }
 
   /** Whether a server is about to stop as planned, so that no login may begin there. */

@@ -23,7 +23,8 @@ import {
   type ThreadEvent,
 } from "./messages.ts";
 import { endIfIdle } from "./relay.ts";
-import { restoreParkedSessions, returnReaders } from "./restoring.ts";
+import { placeReaders } from "./readers.ts";
+import { restoreParkedSessions } from "./restoring.ts";
 import { type HandedClient, PORT_KINDS, type PortKind, SharedState } from "./shared_state.ts";
 import { POLL_EVENT, type Socket } from "./sockets.ts";
 import { Loop, type Session } from "./state.ts";
@@ -291,6 +292,7 @@ function useRoutes(loop: Loop, { table, hba }: Routes): void {
   if (differs("primary")) loop.primarySinceMs = loop.nowMs;
   if (differs("standbys")) loop.standbysSinceMs = loop.nowMs;
   if (differs("upgradeWaitMs")) loop.upgradeUntilMs = loop.nowMs + table.upgradeWaitMs;
+  loop.unfitSinceMs = new Map(table.unfit.map((id) => [id, loop.unfitSinceMs.get(id) ?? loop.nowMs]));
   loop.table = table;
   loop.access.setRules(hba);
   if (differs("failoverTimeoutMs")) configureKeepAlive(loop);
@@ -334,7 +336,7 @@ function sweep(loop: Loop, passedMs: number): void {
   }
   closeCancelConnections(loop, loop.nowMs);
   retryWaitingSessions(loop);
-  returnReaders(loop);
+  placeReaders(loop);
 }
 
 /**
