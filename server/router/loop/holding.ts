@@ -14,8 +14,6 @@ import type { InspectionRound, Loop, LoopStop, ReadableSession, Search, Session 
 
 /** A moment is quiet if no transaction has been open for longer than this. */
 const SHORT_TRANSACTION_MS = 100;
-/** Anybody can begin a login, so a login may delay a planned stop only this long. */
-const LOGIN_WAIT_MS = 500;
 /** Active sessions are all inspected during the hold. On a busy server that may outlast `hold_timeout` by this much. */
 const MAX_LATE_INSPECTION_MS = 3000;
 /** If the stop has not ended this long after `hold_timeout`, the sessions are released. */
@@ -266,7 +264,7 @@ export function isAwaited(session: Session, holdMs: number): boolean {
     return stage === "inspecting" && !round?.cursors.has(session) && heldMs < holdTimeoutMs + extraMs;
   }
   if (stage === "held" || stage === "connecting") return false;
-  if (hasLogin) return heldMs < LOGIN_WAIT_MS;
+  if (hasLogin) return true;
   // A transaction that has outlasted the whole wait is not waited for again.
   if (isWorking(session)) return holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
   return stage !== "open" || isIdle && !readable?.login.isReplication;

@@ -56,3 +56,9 @@ Deno.test("the reader of a held cursor, which is inspected after each FETCH, doe
   cursors.add(session);
   assertEquals(isAwaited(session, START_MS), false);
 });
+
+Deno.test("the hold waits for a login until hold_timeout", () => {
+  const isAwaitedAfter = (heldMs: number): boolean =>
+    isAwaited({ stage: "open", hasLogin: true, loop: loopAfter(heldMs, 1) } as Session, START_MS);
+  assertEquals([1999, 2000].map(isAwaitedAfter), [true, false]);
+});
