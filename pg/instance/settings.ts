@@ -183,6 +183,8 @@ export const TRUE_SETTING = /^(?:on|t|tr|tru|true|y|ye|yes|1)$/i;
 export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [
   // An unfinished login holds a connection slot.
   ["authentication_timeout", "10s"],
+  // Otherwise a statement keeps running, and may keep committing, after the router has closed its connection.
+  ["client_connection_check_interval", "1s"],
   // pg_rewind needs WAL from the checkpoint before the fork, which a later checkpoint would recycle.
   ["wal_keep_size", "256MB"],
   // After a crash, one call syncs what would take one for each file. Linux reports its errors from 5.8 on.

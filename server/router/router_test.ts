@@ -341,3 +341,11 @@ Deno.test("a router leaks nothing over many short sessions", async () => {
   await round(500);
   assert(countFiles() <= before + 2, `${before} files, then ${countFiles()}`);
 });
+
+Deno.test("a server with a running statement learns that its client has disconnected", async () => {
+  await using scene = await openRouterFixture();
+  const { client, server } = await establishSession(scene);
+  await client.send(protocolMessage("Q", "vacuum\0"));
+  client[Symbol.dispose]();
+  assertStringIncludes(await server.rest(), "vacuum");
+});

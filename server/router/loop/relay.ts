@@ -175,8 +175,12 @@ function flush(session: Session, to: Socket, from: Socket): void {
 }
 
 function endWriting(session: Session, from: Socket, to: Socket): void {
-  if (to.hasEnded && from.pending === null) session.close();
-  else to.endWriting();
+  if (to.hasEnded && from.pending === null) return session.close();
+  // The server gets no TLS alert. It might exit without reading it, which resets the connection and discards results.
+  if (to === session.client) to.tls?.shutdown();
+  // With client_connection_check_interval, a half-close aborts the statement. The sweep forwards it when results stop.
+  else if (session.readable && session.hasUnansweredRequest && !session.hasLogin) return;
+  to.endWriting();
 }
 
 /** Detects from the relayed traffic when the server has authenticated a session. */

@@ -169,7 +169,6 @@ export class Socket {
   }
 
   endWriting(): void {
-    this.tls?.shutdown();
     this.poller.libc.call.shutdown(this.fd, SHUT_WR);
   }
 

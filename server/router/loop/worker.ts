@@ -32,6 +32,8 @@ import { Loop, type Session } from "./state.ts";
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */
 const SWEEP_MS = 100;
 const SLOW_SWEEP_MS = 1000;
+/** While its server sends nothing, a client that has half-closed cannot be told from one that has disconnected. */
+const HALF_CLOSE_DELAY_MS = 1000;
 /** The maximum number of accepts in a row, so that other sockets are served too. */
 const MAX_ACCEPTS = 64;
 /** How long accepting pauses when file descriptors run out. */
@@ -357,6 +359,8 @@ function sweepOpen(session: Session): void {
   const { loop: { nowMs, settings: { stallTimeoutMs, idleTimeoutMs } }, client, server } = session;
   const isOver = (sinceMs: number, timeoutMs: number): boolean => timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
   if (!session.readable && session.deadlineMs <= nowMs) session.releaseLoginSlot();
+  const isFlushed = client.pending === null && server?.pending === null;
+  if (client.hasEnded && isFlushed && isOver(session.lastTrafficMs, HALF_CLOSE_DELAY_MS)) server.endWriting();
   if (
     [client, server].some((one) => one?.pending && isOver(one.lastWriteMs, stallTimeoutMs) || one?.hasVanished(nowMs))
   ) {
