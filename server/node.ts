@@ -67,7 +67,9 @@ import { SqlServices } from "./sql/services.ts";
 
 /** How long a stop waits for the leadership transfer. */
 const HAND_OVER_TIMEOUT_MS = 1000;
-/** How long a whole stop may take. Stopping PostgreSQL includes a switchover and a fast shutdown. */
+/** How long a stop waits for the open transactions of the router's sessions. */
+const DRAIN_TIMEOUT_MS = 5000;
+/** How long the rest of a stop may take. Stopping PostgreSQL includes a switchover and a fast shutdown. */
 const STOP_TIMEOUTS_MS = { keep: 30_000, leave_to_guard: 30_000, stop: 150_000 } as const;
 const MARK_RETRY_MS = 10_000;
 const LEVEL_WAIT_MS = 600_000;
@@ -125,7 +127,7 @@ export class Node {
     const routing = this.#routing = new Routing(ha);
     const health = this.#health = new Health(members, routing, () => keyUsageOf(node));
     const hub = new WatchHub(node);
-    this.sql = new SqlServices(health, hub, () => this.#end(null));
+    this.sql = new SqlServices(health, hub, () => node.background.spawn(() => this.#drainAndEnd()));
     this.membership = new OwnMembership(members);
     this.#forkNotice = new ForkNotice(ha);
     this.#onStop = node.config.postgresql.onStop;
@@ -198,11 +200,18 @@ export class Node {
     return serviceStatus(this.#ha);
   }
 
-  /** Transfers leadership, closes all streams and releases all resources. */
+  /** Drains the router, transfers leadership, closes all streams and releases all resources. */
   async stop(onStop = this.#onStop): Promise<void> {
     this.#onStop = onStop;
-    this.#end(null);
+    await this.#drainAndEnd();
     await this.ended;
+  }
+
+  /** The router drains while the rest of the node still runs, because its sessions depend on current routes. */
+  async #drainAndEnd(): Promise<void> {
+    this.#ha.agent.announceStop();
+    await this.#routing.router?.drain(DRAIN_TIMEOUT_MS, this.local.signal);
+    this.#end(null);
   }
 
   /**

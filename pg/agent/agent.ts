@@ -160,6 +160,11 @@ export class Agent {
     this.#ctx.waker.wake();
   }
 
+  /** Tells the other nodes that this one is about to stop, so that no primary switches over to it. */
+  announceStop(): void {
+    this.#reports.agentStops();
+  }
+
   /**
    * Stops the agent gracefully. `onStop` says whether PostgreSQL keeps running. The guard is no resource: if the stop
    * fails, it must stay to stop PostgreSQL (R8).

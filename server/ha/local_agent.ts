@@ -178,6 +178,10 @@ export class LocalAgent {
     this.#running?.agent.wake();
   }
 
+  announceStop(): void {
+    this.#running?.agent.announceStop();
+  }
+
   settingsChanged(): void {
     this.#running?.agent.settingsChanged();
   }

@@ -50,8 +50,6 @@ const MAX_DEFAULT_THREADS = 8;
 const RESTART_MS = 1000;
 /** The maximum number of concurrent requests to the loops. */
 const MAX_REQUESTS = 1000;
-/** The last part of a drain, in which sessions are ended between transactions. */
-const MAX_ENDING_MS = 30_000;
 const DRAIN_POLL_MS = 100;
 
 const HUNG = "A thread of the router hangs, and its sessions with it; restart pgraft here";
@@ -207,11 +205,14 @@ export class Router {
     return this.#collectStats();
   }
 
-  /** Takes no new sessions, and resolves when the last has ended, the time is over, or the signal aborts. */
-  async drain(timeoutMs: number, signal: AbortSignal): Promise<void> {
+  /**
+   * Stops accepting sessions, and after `graceMs` terminates each between two transactions. Resolves when none is left,
+   * at the timeout, or when the signal aborts.
+   */
+  async drain(timeoutMs: number, signal: AbortSignal, graceMs = 0): Promise<void> {
     const { clock } = this.options;
     const deadlineMs = clock.nowMs() + timeoutMs;
-    const endingMs = deadlineMs - Math.min(MAX_ENDING_MS, timeoutMs / 2);
+    const endingMs = clock.nowMs() + graceMs;
     await this.setDrained(true).catch(logAtDebug("The drained router gave no statistics"));
     while (this.#pool && !signal.aborted && clock.nowMs() < deadlineMs) {
       if (clock.nowMs() >= endingMs) this.#pool.send({ kind: "end_idle" });

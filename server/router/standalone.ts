@@ -38,6 +38,8 @@ export interface StandaloneRouterOptions {
 
 /** How often the files of the token and of the authorities are read again. */
 const REREAD_MS = 5000;
+/** The last part of a drain, in which sessions are terminated between transactions. */
+const MAX_ENDING_MS = 30_000;
 /** Nobody shows a credential there, so half of these can be open. */
 const MAX_HEALTH_CONNECTIONS = 256;
 const LOG = logger("router");
@@ -90,7 +92,8 @@ export async function runStandaloneRouter(
   let isOver = signal.aborted;
   // The files are still followed during the drain.
   signal.addEventListener("abort", async () => {
-    await router?.drain(drainTimeoutMs, force);
+    const graceMs = drainTimeoutMs - Math.min(MAX_ENDING_MS, drainTimeoutMs / 2);
+    await router?.drain(drainTimeoutMs, force, graceMs);
     isOver = true;
     waker.wake();
   });

@@ -192,7 +192,7 @@ export const SESSION_END_REASONS = [
   "not_moved",
   /** The session had moved, and then relied on something that a move does not keep. */
   "lost_state",
-  /** The router was about to stop, and the session was between transactions. */
+  /** The router was about to stop. */
   "shutdown",
 ] as const;
 

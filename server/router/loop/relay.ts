@@ -101,12 +101,16 @@ export function onRelayEvents(session: Session, events: number, isServer: boolea
 /** Ends a session that is between transactions, because the router stops. Returns whether it did. */
 export function endIfIdle(session: Session): boolean {
   if (!session.isIdle) return false;
+  terminateForShutdown(session);
+  return true;
+}
+
+export function terminateForShutdown(session: Session): void {
   session.terminate("shutdown", {
     code: "57P01",
     message: "pgraft: this router is stopping",
     hint: session.outcomeHint,
   });
-  return true;
 }
 
 /** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */

@@ -22,7 +22,7 @@ import {
   type ThreadCommand,
   type ThreadEvent,
 } from "./messages.ts";
-import { endIfIdle } from "./relay.ts";
+import { endIfIdle, terminateForShutdown } from "./relay.ts";
 import { placeReaders } from "./readers.ts";
 import { restoreParkedSessions } from "./restoring.ts";
 import { type HandedClient, PORT_KINDS, type PortKind, SharedState } from "./shared_state.ts";
@@ -220,7 +220,10 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
   } catch (error) {
     why = messageOf(error);
   } finally {
-    for (const session of loop.sessions) session.close();
+    for (const session of loop.sessions) {
+      if (loop.isEnding) terminateForShutdown(session);
+      else session.close();
+    }
     closeCancelConnections(loop, Infinity);
     listeners.close();
     poller.close();
