@@ -2,8 +2,8 @@ import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/
 import { writeAll } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { authorityFileOf, type PgCluster, startup, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
-import { routerOf } from "../../kits/postgres/router_kit.ts";
+import { type PgCluster, startup, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import { connectByDirectTls, routerOf } from "../../kits/postgres/router_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import { openTestSession, OVER_TLS, switchOverAndSettle } from "../../kits/postgres/session_kit.ts";
 
@@ -39,12 +39,7 @@ async function hardensWithoutSurprises(cluster: PgCluster): Promise<void> {
 }
 
 async function endsDirectTls(cluster: PgCluster): Promise<void> {
-  using connection = await Deno.connectTls({
-    hostname: "127.0.0.1",
-    port: cluster.node(1).router.readWrite,
-    caCerts: [await Deno.readTextFile(authorityFileOf(cluster.node(1).agent))],
-    alpnProtocols: ["postgresql"],
-  });
+  using connection = await connectByDirectTls(cluster.node(1));
   assertEquals((await connection.handshake()).alpnProtocol, "postgresql");
   await writeAll(connection, startup("app", "postgres"));
   const answer = new Uint8Array(100);

@@ -1,6 +1,7 @@
 import type { RouterJson } from "../../../server/router/schemas.ts";
 import { until } from "../nodes/mod.ts";
 import { findProgram, runTool } from "../programs.ts";
+import { authorityFileOf } from "./cluster.ts";
 import type { PgNode } from "./node.ts";
 import { connectPostgres, TEST_PASSWORD, type WireAddress, WireError } from "./wire.ts";
 
@@ -102,4 +103,14 @@ export function runClient(
   env: Record<string, string> = {},
 ): Promise<string> {
   return runTool([findProgram(program), ...words], { env: { PGPASSWORD: TEST_PASSWORD, ...env } });
+}
+
+/** Connects to a node's read-write port as `sslnegotiation=direct` does. */
+export async function connectByDirectTls({ router, agent }: PgNode): Promise<Deno.TlsConn> {
+  return await Deno.connectTls({
+    hostname: "127.0.0.1",
+    port: router.readWrite,
+    caCerts: [await Deno.readTextFile(authorityFileOf(agent))],
+    alpnProtocols: ["postgresql"],
+  });
 }

@@ -1,0 +1,161 @@
+import { assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
+import { messageOf, pause, present, systemClock, writeAll } from "../../../base/mod.ts";
+import { rawTextOf } from "../../../pg/protocol/mod.ts";
+import { printToTerminal } from "../../bench/measure/terminal.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { type PgCluster, type PgNode, startup } from "../../kits/postgres/mod.ts";
+import { connectByDirectTls, routerOf } from "../../kits/postgres/router_kit.ts";
+import { runSteps } from "../../kits/postgres/scenario_kit.ts";
+import {
+  openTestSession,
+  OVER_TLS,
+  switchOverAndSettle,
+  type TestSession,
+  underPgbench,
+  withSessionCluster,
+} from "../../kits/postgres/session_kit.ts";
+import { protocolMessage } from "../../kits/server/router/router_kit.ts";
+
+const SERVER = "select inet_server_port()";
+const INSTALL_TIMEOUT_MS = 120_000;
+const SWITCHOVERS = 50;
+
+async function untilRows(node: PgNode, sql: string, count: number): Promise<void> {
+  await until(async () => (await node.queryLocally(sql)).rows.length === count || null, { what: `${sql}: ${count}` });
+}
+
+/** The read-only port uses the standbys in turn. */
+function openReader(through: PgNode, standby: PgNode): Promise<TestSession> {
+  return until(async () => {
+    const session = await openTestSession(through.router.readOnly, OVER_TLS);
+    if (await session.value(SERVER) === `${standby.port}`) return session;
+    await session.client.end();
+    return null;
+  }, { what: "a reader reaches the standby" });
+}
+
+async function leavesLaggingStandby(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const lagging = present((await cluster.standbys())[0], "a standby");
+  await using movable = await openReader(primary, lagging);
+  await using unmovable = await openReader(primary, lagging);
+  await using busy = await openReader(primary, lagging);
+  await unmovable.value("select pg_advisory_lock(1)");
+  await busy.value("begin");
+  await lagging.queryLocally("select pg_wal_replay_pause()");
+  await using _resume = {
+    [Symbol.asyncDispose]: async () => void await lagging.queryLocally("select pg_wal_replay_resume()"),
+  };
+  await movable.client.query("RESET ALL;CLOSE ALL; set work_mem = '9MB'");
+  await primary.query("select pg_logical_emit_message(true, 'lag', repeat('x', 30000000))");
+
+  assertMatch(await unmovable.ended(), /no longer accepts read-only sessions.*advisory lock/);
+  await until(async () => await movable.value(SERVER) !== `${lagging.port}` || null, { what: "the reader moves" });
+  assertEquals(await movable.value("show work_mem"), "9MB");
+  assertEquals(await busy.value(SERVER), `${lagging.port}`);
+  await busy.value("commit");
+  assertNotEquals(await busy.value(SERVER), `${lagging.port}`);
+}
+
+async function stopsLoopOfCancelledCommit(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const backend = "from pg_stat_activity where application_name = 'batch'";
+  await using session = await openTestSession(primary.router.readWrite, { application_name: "batch" });
+  await session.value("create table batches ()");
+  {
+    using frozen = new DisposableStack();
+    for (const standby of await cluster.standbys()) frozen.adopt(standby, () => standby.thaw()).freezePostgres();
+    const loop = "do $$ begin loop insert into batches default values; commit; perform pg_sleep(0.1); end loop; end $$";
+    const failing = assertRejects(() => session.value(loop));
+    await untilRows(primary, `select pg_cancel_backend(pid) ${backend} and wait_event = 'SyncRep'`, 1);
+    await failing;
+  }
+  await untilRows(primary, `select pid ${backend}`, 0);
+}
+
+async function deliversResultAfterHalfClose(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  using connection = await connectByDirectTls(primary);
+  await writeAll(connection, startup("postgres", "postgres"));
+  const chunk = new Uint8Array(16_384);
+  await connection.read(chunk);
+  await writeAll(connection, protocolMessage("Q", "select repeat('x', 2000) from generate_series(1, 8000)\0"));
+  await writeAll(connection, protocolMessage("X", ""));
+  await connection.closeWrite();
+  let tail = "";
+  for (let size; (size = await connection.read(chunk).catch(() => null));) {
+    tail = (tail + rawTextOf(chunk, 0, size)).slice(-100);
+    // Read more slowly than the server writes.
+    await pause(systemClock(), 5);
+  }
+  assertMatch(tail, /SELECT 8000/);
+}
+
+async function drainsOnStop(cluster: PgCluster): Promise<void> {
+  const node = present((await cluster.standbys())[0], "a standby");
+  await using idle = await openTestSession(node.router.readWrite, OVER_TLS);
+  await using working = await openTestSession(node.router.readWrite, OVER_TLS);
+  await using abandoned = await openTestSession(node.router.readWrite, OVER_TLS);
+  await working.client.query("begin; create table drained ()");
+  await abandoned.value("begin");
+
+  const stopping = node.agent.terminate();
+
+  assertMatch(await idle.ended(), /this router is stopping/);
+  assertEquals((await routerOf(node)).drained, true);
+  await working.value("commit");
+  for (const session of [working, abandoned]) assertMatch(await session.ended(), /this router is stopping/);
+  await stopping;
+  node.restart();
+  await (await cluster.settled()).primary.query("table drained");
+}
+
+async function movesWithExtensions(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  await primary.query("create database extended");
+  using admin = await primary.connect("extended");
+  for (const name of ["pg_partman", "pgtap", "postgis"]) {
+    await admin.query(`create extension ${name}`, INSTALL_TIMEOUT_MS);
+  }
+  await using stack = new AsyncDisposableStack();
+  const sessions = [];
+  for (const { router } of cluster.nodes) {
+    sessions.push(stack.use(await openTestSession(router.readWrite, { database: "extended", ...OVER_TLS })));
+  }
+  await switchOverAndSettle(cluster);
+  for (const session of sessions) assertEquals(await session.value("select st_x(st_point(1, 2))"), "1");
+}
+
+Deno.test("a transparent router:", (t) =>
+  withSessionCluster({}, (cluster) =>
+    runSteps(t, cluster, [
+      ["a slow TLS client receives its whole result after a half-close", deliversResultAfterHalfClose],
+      ["readers leave a lagging standby between transactions", leavesLaggingStandby],
+      ["a loop stops when a cancelled commit has closed its connection", stopsLoopOfCancelledCommit],
+      ["a node drains its router before it stops", drainsOnStop],
+      ["idle sessions move with pg_partman, pgTAP and PostGIS installed", movesWithExtensions],
+    ])));
+
+Deno.test(`no login fails in ${SWITCHOVERS} switchovers under load`, () =>
+  withSessionCluster({}, async (cluster) => {
+    const failures: string[] = [];
+    let logins = 0;
+    let isDone = false;
+    const logInRepeatedly = async (port: number): Promise<void> => {
+      for (; !isDone; logins++) {
+        try {
+          await using session = await openTestSession(port, OVER_TLS);
+          await session.value("select");
+        } catch (error) {
+          failures.push(`${port}: ${messageOf(error)}`);
+        }
+      }
+    };
+    const ports = [...cluster.nodes.map(({ router }) => router.readWrite), cluster.node(1).router.readOnly];
+    const switching = underPgbench(cluster, async () => {
+      for (let left = SWITCHOVERS; left > 0; left--) await switchOverAndSettle(cluster);
+    }).finally(() => isDone = true);
+    await Promise.all([switching, ...ports.map(logInRepeatedly)]);
+    printToTerminal(`${failures.length} of ${logins} logins failed`);
+    assertEquals(failures, []);
+  }));
