@@ -61,7 +61,6 @@ import { LEVEL, type StatePart } from "./platform/state/machine.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "./platform/state/parts.ts";
 import { routerRoutes } from "./router/routes.ts";
 import { Routing } from "./router/service.ts";
-import { SQL_QUEUE } from "./sql/queue.ts";
 import { sqlRoutes } from "./sql/routes.ts";
 import { SqlServices } from "./sql/services.ts";
 
@@ -89,7 +88,6 @@ export const STATE_PARTS: readonly StatePart[] = [
   WEBHOOK,
   KV,
   REPLICATED_LOG,
-  SQL_QUEUE,
 ];
 
 /**

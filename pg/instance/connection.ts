@@ -97,11 +97,6 @@ export interface ConnectionOptions extends Timeout {
   readonly user?: string;
   /** By default the login is over the local socket, without a password. */
   readonly tcp?: HostPort & { readonly password: string };
-  /**
-   * Whether the connection runs users' statements. It then has the role's `search_path`, so the agent must set one
-   * before its own statements, and it is terminated with the clients.
-   */
-  readonly isForUsers?: boolean;
   /** Whether the session loads the configured libraries, as a client's does. A missing one then fails the login. */
   readonly loadsLibraries?: boolean;
 }
@@ -229,7 +224,7 @@ export class Connections {
   }
 
   #connect(
-    { settings, database = "postgres", user = this.#target.superuser, tcp, isForUsers, loadsLibraries }: Omit<
+    { settings, database = "postgres", user = this.#target.superuser, tcp, loadsLibraries }: Omit<
       ConnectionOptions,
       "timeoutMs"
     >,
@@ -239,10 +234,7 @@ export class Connections {
       throw new InstanceError("query_failed", "No name has a NUL character", "3D000");
     }
     const major = this.#target.major();
-    const overrides = sessionSettings(
-      major,
-      isForUsers ? "users" : user === this.#target.superuser ? "superuser" : "member",
-    );
+    const overrides = sessionSettings(major, user === this.#target.superuser ? "superuser" : "member");
     const sql = postgres({
       // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
       ...tcp
@@ -271,7 +263,7 @@ export class Connections {
       },
     });
     const link: Link = { sql, user, database, pid: 0 };
-    if (!isForUsers) this.#links.add(link);
+    this.#links.add(link);
     return link;
   }
 

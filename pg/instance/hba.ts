@@ -13,9 +13,6 @@ export const SUPERUSER_MAP = "pgraft";
 export const EVERYBODY_MAP = `map ${SUPERUSER_MAP} /^ `;
 const MAP_WORD = /^map(?:\s+|$)/;
 
-/** The temporary role that runs one operation of replicated SQL. It may log in only over the local socket. */
-export const OPERATION_ROLE = "pgraft_operation";
-
 /** The role with which the agent checks that clients can log in. It has no privilege. */
 export const LOGIN_CHECK_ROLE = "pgraft_login_check";
 
@@ -76,8 +73,6 @@ export function formatHba(options: HbaOptions, hba: Admission): string {
   if (hba === "repair") lines.push(`local all all peer map=${SUPERUSER_MAP}`);
   if (hba === "open") {
     lines.push(
-      `local all ${OPERATION_ROLE} peer map=${SUPERUSER_MAP}`,
-      `host all ${OPERATION_ROLE} all reject`,
       `host postgres ${LOGIN_CHECK_ROLE} all scram-sha-256`,
       `host all ${LOGIN_CHECK_ROLE} all reject`,
       ...options.hbaRules.filter((one) => !isMap(one)).flatMap(formatRule),
@@ -113,9 +108,7 @@ export function formatIdent(
   const users = new Set([ownUser, "root"]);
   const superuser = quoteName(options.superuser);
   const lines = [...users].map((user) => `${SUPERUSER_MAP} ${quoteName(user)} ${superuser}\n`);
-  if (hba === "open") {
-    lines.push(`${SUPERUSER_MAP} ${quoteName(ownUser)} ${OPERATION_ROLE}\n`, formatMaps(options.hbaRules));
-  }
+  if (hba === "open") lines.push(formatMaps(options.hbaRules));
   if (hba === "repair") {
     // A name that the file's syntax can't express is left out.
     const named = roles.filter((role) => !/["\\\r\n]/.test(role)).map(quoteName);

@@ -4,7 +4,7 @@ import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
 import { showSetting } from "./checks.ts";
 import type { DataDir } from "./data_dir.ts";
 import { makePrivate, writeDurably } from "./disk.ts";
-import { formatMaps, isMap, LOGIN_CHECK_ROLE, OPERATION_ROLE, SUPERUSER_MAP } from "./hba.ts";
+import { formatMaps, isMap, LOGIN_CHECK_ROLE, SUPERUSER_MAP } from "./hba.ts";
 import {
   AUTO_CONF_MARK,
   DEFAULT_SETTINGS,
@@ -138,7 +138,7 @@ export async function hasWrittenParameters(data: DataDir): Promise<boolean> {
 /** Writes pg_hba.conf and pg_ident.conf. The former members know their passwords, so their roles are rejected. */
 export async function writePlainRules(data: DataDir, rules: readonly NamedHbaRule[]): Promise<void> {
   const { superuser, replicationUser } = data.options;
-  const roles = `+"${replicationUser}",${OPERATION_ROLE},${LOGIN_CHECK_ROLE}`;
+  const roles = `+"${replicationUser}",${LOGIN_CHECK_ROLE}`;
   const maps = [currentUserAndGroup().user, "root"].map((user) => `${SUPERUSER_MAP} "${user}" "${superuser}"\n`);
   await writeDurably(data.file("pg_ident.conf"), maps.join("") + formatMaps(rules));
   const lines = [

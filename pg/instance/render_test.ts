@@ -79,14 +79,11 @@ Deno.test("the user's parameters apply, except those that pgraft owns", () =>
     assertEquals(await show("max_wal_senders"), "17");
     assertEquals(await show("max_replication_slots"), "10");
     assertEquals(await show("fsync"), "on");
-    // The agent's own sessions have a path of theirs.
-    const session = await instance.open({ ...LIMIT, isForUsers: true });
-    try {
-      const [row] = await session.run<{ search_path: string }>("show search_path", [], LIMIT.timeoutMs);
-      assertEquals(row?.search_path, `"a'b", public`);
-    } finally {
-      await session.end();
-    }
+    // The agent's sessions override search_path, so read it from the file.
+    const [row] = await instance.query<{ setting: string }>(
+      "select setting from pg_file_settings where name = 'search_path' order by seqno desc",
+    );
+    assertEquals(row?.setting, `"a'b", public`);
   }));
 
 Deno.test("a start by somebody else is a closed standby without upstream, even of a primary (R25)", () =>

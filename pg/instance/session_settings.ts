@@ -20,10 +20,6 @@ const START_SETTINGS: Settings = {
   idle_in_transaction_session_timeout: "0",
   // An abandoned statement would otherwise keep waiting for a lock and hold its connection slot.
   client_connection_check_interval: "1000",
-};
-
-/** Additional settings for the agent's own statements. */
-const OWN_SETTINGS: Settings = {
   // With any other path, a superuser's session could run functions and operators planted by the database's owner or by
   // anyone who may create in `public`.
   search_path: "pg_catalog, pg_temp",
@@ -56,20 +52,19 @@ function superuserSettings(major: number): Settings {
   };
 }
 
-/** Whom a session serves: pgraft as the superuser, pgraft as a member's role, or a user's statements. */
-type SessionUse = "superuser" | "member" | "users";
+/** The role of a session: the superuser, or a member's role. */
+type SessionUse = "superuser" | "member";
 
 export function sessionSettings(major: number, use: SessionUse): Settings {
   return {
     ...START_SETTINGS,
     ...major >= LOGIN_TRIGGER_MAJOR && { transaction_timeout: "0" },
     ...use === "superuser" && superuserSettings(major),
-    ...use !== "users" && OWN_SETTINGS,
   };
 }
 
 /** Gives them to a program that uses libpq. `major` is that of the oldest server that it logs in to. */
-export function clientEnvironment(major: number, use: Exclude<SessionUse, "users">): Settings {
+export function clientEnvironment(major: number, use: SessionUse): Settings {
   const flags = Object.entries(sessionSettings(major, use)).map(([name, value]) =>
     `-c ${name}=${value.trim().replaceAll(" ", "\\ ")}`
   );

@@ -13,16 +13,6 @@ const CLUSTER_STATUS = "node_id integer, current_term bigint, leader_id bigint, 
 const LOG_STATS = "log_size bigint, last_index bigint, commit_index bigint, last_applied bigint, " +
   "replicated bigint, committed bigint, applied bigint, errors bigint";
 
-/** The caller's FETCH submits the operation. See `executeSql` for the reason. */
-const EXECUTE_BODY = `DECLARE
-    submission CONSTANT refcursor := pgraft._open_submission("sql", "kind", statement_timestamp() = transaction_timestamp());
-    number bigint;
-  BEGIN
-    FETCH submission INTO number;
-    CLOSE submission;
-    RETURN number;
-  END;`;
-
 /**
  * Every function of the extension: the script, the wrappers in `public`, the bridge's checks and the reference in
  * `docs/reference/sql.md` are made from these rows.
@@ -400,32 +390,17 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       doc: "The last 100 changes of primary, newest first; times by the clock of whoever proposed the step.",
     },
   ]),
-  {
-    ...declareSqlFunction("Replicated SQL", {
-      name: "pgraft_execute",
-      takes: "sql text, kind text = 'custom'",
-      returns: "bigint",
-      access: "admin",
-      doc:
-        "Puts statements into the Raft log; the primary runs them once, in order, in this database and with the caller's rights. Returns the operation's index once they have run, or raises how they failed; within a transaction block at once.",
-    }),
-    implementation: { kind: "body", body: EXECUTE_BODY },
-  },
-  ...defineSqlFunctions("Replicated SQL", [
-    {
-      name: "pgraft_execute_result",
-      audit: "none",
-      takes: "operation bigint",
-      returns: {
-        rows:
-          "raft_index bigint, kind text, state text, sqlstate text, error text, database text, role text, sql text, " +
-          "submitted_at timestamptz, finished_at timestamptz, epoch bigint",
-      },
-      access: "admin",
-      doc: "What became of an operation: `state` is `waiting`, `done` or `failed`. The last 1000 are kept.",
-    },
-  ]),
+  removedFunction("pgraft_execute", "sql text, kind text = 'custom'"),
+  removedFunction("pgraft_execute_result", "operation bigint"),
 ];
+
+function removedFunction(name: string, takes: string): SqlFunction {
+  const instead = "Run the statements on the primary; PostgreSQL replicates them.";
+  return {
+    ...declareSqlFunction("Removed", { name, takes, returns: "bigint", access: "admin", doc: instead }),
+    implementation: { kind: "refuse", why: `${name} was removed`, instead },
+  };
+}
 
 function unsupportedFunction(
   name: string,

@@ -123,7 +123,7 @@ export type SqlTopic =
   | "Key-value store"
   | "Health and measurements"
   | "PostgreSQL's failover"
-  | "Replicated SQL";
+  | "Removed";
 
 /** One row of the table of functions. */
 export interface SqlFunction {
@@ -157,9 +157,7 @@ type SqlImplementation =
     readonly why: string;
     /** The error's hint. */
     readonly instead: string;
-  }
-  /** A custom PL/pgSQL body that runs with the caller's privileges. */
-  | { readonly kind: "body"; readonly body: string };
+  };
 
 /** One row of the table of views. */
 export interface SqlView {

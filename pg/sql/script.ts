@@ -57,7 +57,6 @@ function rowsFrom(call: string, columns: readonly SqlField[]): string {
 
 function bodyOf(row: SqlFunction): string {
   const { implementation, returns } = row;
-  if (implementation.kind === "body") return implementation.body;
   if (implementation.kind === "refuse") {
     return `RAISE EXCEPTION ${quoteLiteral(implementation.why)} USING ERRCODE = 'feature_not_supported', ` +
       `HINT = ${quoteLiteral(implementation.instead)};`;
@@ -73,11 +72,6 @@ function bodyOf(row: SqlFunction): string {
   }
 }
 
-/** A function with a custom body runs with the caller's privileges. */
-function securityOf({ implementation }: SqlFunction): string {
-  return `SECURITY ${implementation.kind === "body" ? "INVOKER" : "DEFINER"} ${PINNED}`;
-}
-
 function grantsOf(name: string, access: SqlFunction["access"]): string {
   return [`REVOKE ALL ON FUNCTION ${name} FROM PUBLIC;`, `GRANT EXECUTE ON FUNCTION ${name} TO pgraft_${access};`].join(
     "\n",
@@ -91,7 +85,7 @@ function functionSql(create: Create, row: SqlFunction): string {
     : `SELECT pgraft.${row.name}(${numbers})`;
   return [
     `${create} FUNCTION pgraft.${row.name}(${argumentsOf(row)})`,
-    `RETURNS ${returnsOf(row)} LANGUAGE plpgsql VOLATILE ${securityOf(row)} AS $pgraft$`,
+    `RETURNS ${returnsOf(row)} LANGUAGE plpgsql VOLATILE SECURITY DEFINER ${PINNED} AS $pgraft$`,
     "BEGIN",
     `  ${bodyOf(row)}`,
     "END",
@@ -126,7 +120,6 @@ function partsOf(create: Create): string[] {
     ROLES_SQL,
     dblinkSql(create),
     callSql(create),
-    executeSql(create),
     versionSql(create, EXTENSION_VERSION),
     ...SQL_FUNCTIONS.map((row) => functionSql(create, row)),
     ...SQL_VIEWS.map((view) => viewSql(create, view)),
@@ -137,10 +130,7 @@ function partsOf(create: Create): string[] {
 
 function grantsSql(): string {
   return [
-    "GRANT USAGE ON SCHEMA pgraft TO pgraft_monitor, pgraft_executor;",
-    "GRANT SELECT ON pgraft.applied_entries TO pgraft_monitor;",
-    grantsOf("pgraft._open_submission(text, text, boolean)", "admin"),
-    "GRANT EXECUTE ON FUNCTION pgraft._mark_applied(bigint, bigint, integer, text) TO pgraft_executor;",
+    "GRANT USAGE ON SCHEMA pgraft TO pgraft_monitor;",
     ...SQL_FUNCTIONS.flatMap((row) =>
       ["pgraft", "public"].map((schema) => grantsOf(`${schema}.${signatureOf(row)}`, row.access))
     ),
@@ -191,9 +181,6 @@ BEGIN
   IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'pgraft_admin') THEN
     CREATE ROLE pgraft_admin NOLOGIN;
   END IF;
-  IF NOT EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = 'pgraft_executor') THEN
-    CREATE ROLE pgraft_executor NOLOGIN;
-  END IF;
   GRANT pgraft_monitor TO pgraft_admin;
 END
 $pgraft$;`;
@@ -232,8 +219,8 @@ END
 $pgraft$;`;
 
 /**
- * Takes back what PUBLIC and `ALTER DEFAULT PRIVILEGES` get of new objects. Whoever may call a private function, or put
- * a trigger on a table, can act as a superuser. What is in `public` needs the functions in `pgraft`.
+ * Takes back what PUBLIC and `ALTER DEFAULT PRIVILEGES` get of new objects. Whoever may call a private function
+ * can act as a superuser. What is in `public` needs the functions in `pgraft`.
  */
 const REVOKE_DEFAULTS_SQL = `DO $pgraft$
 DECLARE
@@ -357,95 +344,6 @@ EXCEPTION WHEN query_canceled OR OTHERS THEN
   RAISE EXCEPTION 'The pgraft agent of this node does not answer'
     USING ERRCODE = '08001', DETAIL = why,
       HINT = 'Is pgraft serve running on this machine? Look at its log.';
-END
-$pgraft$;`;
-}
-
-/**
- * Creates the objects of replicated SQL. A table records each operation, in the same transaction as its statements.
- * None of them holds a secret: `pg_read_all_data` and logical replication can read every table.
- *
- * A SECURITY DEFINER function cannot see its caller, and an argument could be forged. But PostgreSQL checks a cursor's
- * privileges for the user who opens it, and evaluates `current_user` when a row is fetched. So the owner opens a cursor
- * over a private function, and the caller fetches from it.
- *
- * To mark an operation, the executor presents a token. The table stores only the token's digest. It is unlogged,
- * because its row is useless on another server, and a publication of all tables would forbid deleting the row.
- */
-function executeSql(create: string): string {
-  return `CREATE TABLE IF NOT EXISTS pgraft.applied_entries (
-  raft_index bigint NOT NULL,
-  raft_term bigint NOT NULL,
-  entry_type integer NOT NULL,
-  applied_at timestamptz NOT NULL DEFAULT clock_timestamp(),
-  cluster_id text NOT NULL,
-  PRIMARY KEY (raft_index, cluster_id)
-);
-COMMENT ON TABLE pgraft.applied_entries IS 'Operations of replicated SQL that were run here, each in its own transaction';
-
-${create} FUNCTION pgraft._submit(caller text, sql text, kind text, waits boolean)
-RETURNS bigint LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
-DECLARE
-  number bigint;
-  outcome json;
-BEGIN
-  number := (pgraft._call('pgraft_execute', json_build_array(sql, kind, current_database(), caller), 15000, true) ->> 'value')::bigint;
-  IF NOT waits THEN
-    RETURN number;
-  END IF;
-  BEGIN
-    outcome := pgraft._call('pgraft_execute_wait', json_build_array(number), 60000, true) -> 'rows' -> 0;
-  EXCEPTION WHEN OTHERS THEN
-    RAISE EXCEPTION 'Operation % is committed, and its outcome is not known', number USING ERRCODE = '40003',
-      DETAIL = sqlerrm, HINT = format('Look at pgraft_execute_result(%s); do not repeat it.', number);
-  END;
-  IF outcome ->> 'state' = 'failed' THEN
-    RAISE EXCEPTION 'Operation % failed: %', number, outcome ->> 'error' USING ERRCODE = outcome ->> 'sqlstate';
-  ELSIF outcome ->> 'state' = 'waiting' THEN
-    RAISE EXCEPTION 'Operation % waits for the primary to run it', number
-      USING ERRCODE = '40003', HINT = format('Look at pgraft_execute_result(%s); do not repeat it.', number);
-  END IF;
-  RETURN number;
-END
-$pgraft$;
-
-${create} FUNCTION pgraft._open_submission(sql text, kind text, waits boolean)
-RETURNS refcursor LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
-DECLARE
-  submission refcursor;
-BEGIN
-  OPEN submission NO SCROLL FOR SELECT pgraft._submit(current_user::text, _open_submission.sql,
-    _open_submission.kind, _open_submission.waits);
-  RETURN submission;
-END
-$pgraft$;
-
-CREATE UNLOGGED TABLE IF NOT EXISTS pgraft._operation (
-  raft_index bigint NOT NULL,
-  cluster_id text NOT NULL,
-  token_digest bytea NOT NULL
-);
-
-${create} FUNCTION pgraft._operation_token(raft_index bigint, cluster_id text) RETURNS text
-LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $pgraft$
-DECLARE
-  token CONSTANT text := concat(gen_random_uuid(), gen_random_uuid());
-BEGIN
-  DELETE FROM pgraft._operation;
-  INSERT INTO pgraft._operation VALUES (raft_index, cluster_id, sha256(convert_to(token, 'UTF8')));
-  RETURN token;
-END
-$pgraft$;
-
-${create} FUNCTION pgraft._mark_applied(raft_index bigint, raft_term bigint, entry_type integer, token text)
-RETURNS void LANGUAGE plpgsql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $pgraft$
-BEGIN
-  IF NOT EXISTS (SELECT FROM pgraft._operation AS o WHERE o.raft_index = _mark_applied.raft_index
-    AND o.token_digest = sha256(convert_to(_mark_applied.token, 'UTF8'))) THEN
-    RAISE EXCEPTION 'Only the agent marks operations' USING ERRCODE = 'insufficient_privilege';
-  END IF;
-  INSERT INTO pgraft.applied_entries VALUES (raft_index, raft_term, entry_type, clock_timestamp(),
-    (SELECT o.cluster_id FROM pgraft._operation AS o));
 END
 $pgraft$;`;
 }

@@ -52,3 +52,9 @@ Deno.test("every row says what it is for", () => {
     assertMatch(doc, /^\S[^]*\.$/, name);
   }
 });
+
+Deno.test("a removed function raises an error with its replacement", () => {
+  for (const name of ["pgraft_execute", "pgraft_execute_result"]) {
+    assertMatch(plainSql(), new RegExp(`RAISE EXCEPTION .*${name} was removed.*HINT = .*on the primary`));
+  }
+});

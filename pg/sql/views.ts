@@ -81,8 +81,12 @@ const ROWS: readonly ViewRow[] = [
     name: "log_index_mapping",
     access: "admin",
     columns: "raft_index bigint, operation_type text, target_table text, operation_data jsonb, applied_at timestamptz",
-    doc:
-      "The last 1000 operations of replicated SQL that have run, for `pgraft_admin`: `operation_data` has statements, database and role. `target_table` is NULL where they name none or several, or have more than 4096 characters.",
+    doc: "Always empty, as in the earlier extension: SQL is replicated through WAL.",
+  },
+  {
+    name: "applied_entries",
+    columns: "raft_index bigint, raft_term bigint, entry_type integer, applied_at timestamptz",
+    doc: "Always empty, like `log_index_mapping`.",
   },
   {
     name: "member_list",

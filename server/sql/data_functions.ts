@@ -5,15 +5,6 @@ import { appendToLog, KV, REPLICATED_LOG } from "../kv/state.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
-import { targetTableOf } from "./executor.ts";
-import {
-  findSqlOperation,
-  operationToJson,
-  SQL_QUEUE,
-  submissionIndex,
-  submissionOf,
-  waitForSqlOperation,
-} from "./queue.ts";
 import {
   type BridgeArgument,
   decodeSqlText,
@@ -24,7 +15,6 @@ import {
   requireTextArgument,
   SqlProblem,
 } from "./statement.ts";
-import { redactSqlLiterals } from "./statements.ts";
 
 /** How many keys a list has at most. */
 const MAX_KEYS = 10_000;
@@ -273,58 +263,12 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       errors: counts.failedAppends,
     }];
   },
+  // These views list SQL statements that were applied from the Raft log, which never contains any.
+  applied_entries: () => [],
+  log_index_mapping: () => [],
   pgraft_log_sync_with_leader: async ({ node }) => {
     node.requireMember();
     await node.raft.read(() => {});
     return true;
-  },
-};
-
-function indexOf(args: readonly BridgeArgument[]): number {
-  return requireNumberArgument(args, 0, "operation", { min: 1 });
-}
-
-function unknown(index: number): SqlProblem {
-  return new SqlProblem("P0002", `There is no operation ${index}, or it is no longer retained`);
-}
-
-/** The operations for replicated SQL. */
-export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
-  pgraft_execute: async ({ node }, args, end) => {
-    node.requireMember();
-    const command = submissionOf({
-      sql: requireTextArgument(args, 0, "sql"),
-      kind: requireTextArgument(args, 1, "kind"),
-      database: requireTextArgument(args, 2, "database"),
-      role: requireTextArgument(args, 3, "role"),
-    });
-
-    return submissionIndex(await node.proposer.propose(SQL_QUEUE, command, proposeLimitsFor(end)));
-  },
-  log_index_mapping: ({ node }) => {
-    node.requireJoined();
-    return node.state(SQL_QUEUE).operations.flatMap((operation) => {
-      const { index, kind, sql, database, role, outcome } = operation;
-      if (outcome?.state !== "done") return [];
-      return [{
-        raft_index: index,
-        operation_type: kind,
-        target_table: targetTableOf(sql),
-        operation_data: { sql: redactSqlLiterals(sql), database, role, epoch: outcome.epoch },
-        applied_at: isoTime(outcome.atMs),
-      }];
-    });
-  },
-  pgraft_execute_wait: async ({ node }, args) => {
-    const index = indexOf(args);
-    const operation = await waitForSqlOperation(node, index);
-    if (!operation) throw unknown(index);
-    return [operationToJson(operation)];
-  },
-  pgraft_execute_result: async ({ node }, args) => {
-    const index = indexOf(args);
-    const operation = await node.read(() => findSqlOperation(node, index));
-    if (!operation) throw unknown(index);
-    return [operationToJson(operation)];
   },
 };

@@ -2,7 +2,7 @@ import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster_functions.ts";
 import type { BridgeContext, BridgeOperation, PendingSqlCall } from "./context.ts";
-import { EXECUTE_OPERATIONS, KV_OPERATIONS, LOG_OPERATIONS } from "./data_functions.ts";
+import { KV_OPERATIONS, LOG_OPERATIONS } from "./data_functions.ts";
 import { MEMBER_OPERATIONS, MEMBER_VIEWS } from "./member_functions.ts";
 import { type BridgeArgument, type BridgeCall, SqlProblem } from "./statement.ts";
 
@@ -16,16 +16,13 @@ export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(O
   ...KV_OPERATIONS,
   ...HEALTH_OPERATIONS,
   ...FAILOVER_OPERATIONS,
-  ...EXECUTE_OPERATIONS,
 }));
 
-const CHANGING: ReadonlySet<string> = new Set([
-  // Called from a function that has its own SQL body.
-  "pgraft_execute",
-  ...SQL_FUNCTIONS.flatMap(({ implementation }) =>
+const CHANGING: ReadonlySet<string> = new Set(
+  SQL_FUNCTIONS.flatMap(({ implementation }) =>
     implementation.kind === "call" && implementation.changes ? [implementation.operation] : []
   ),
-]);
+);
 
 /** Whether a call changes state, so that its outcome may be unknown after a failure. */
 export function isMutatingCall({ operation }: BridgeCall): boolean {

@@ -126,7 +126,6 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
         node_id: id ?? null,
         address: isMember ? values.find((one) => typeof one === "string") ?? null : null,
         port: isMember && values.length === 3 ? values[2] : null,
-        // The statements of `pgraft_execute` may hold another caller's password.
         log_data: isMember || type === OTHER_COMMAND ? null : values.map(String).join(", "),
       };
     }),

@@ -4,18 +4,10 @@ import { LOCAL_OPERATOR } from "../platform/http/access.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import { installExtension } from "./extension.ts";
-import {
-  findSqlOperation,
-  operationToJson,
-  SQL_QUEUE,
-  submissionIndex,
-  submissionOf,
-  waitForSqlOperation,
-} from "./queue.ts";
 import { SQL_API } from "./schemas.ts";
 import { SqlTunnels } from "./tunnel.ts";
 
-/** The routes of replicated SQL and of the extension. */
+/** The routes of local logins and of the extension. */
 export function sqlRoutes(ha: Ha): Route[] {
   const { node } = ha;
   const tunnels = ha.local && new SqlTunnels(node, ha.local.instance.data.socketDir);
@@ -26,22 +18,6 @@ export function sqlRoutes(ha: Ha): Route[] {
       const id = wanted ?? await requirePrimaryId(ha, call);
       if (!ha.state().members.has(id)) throw new Problem("not_found", `Node ${id} is no member with PostgreSQL`);
       return { socket: await tunnels.socketOf(id), superuser };
-    },
-    "POST /v1/sql": async ({ body }, call) => {
-      node.requireMember();
-      const role = body.role ?? node.config.postgresql.superuser;
-      const command = submissionOf({ ...body, role });
-      const index = submissionIndex(await node.proposer.proposeOnce(SQL_QUEUE, command, call));
-      const operation = body.wait
-        ? await waitForSqlOperation(node, index, call.request.signal)
-        : findSqlOperation(node, index);
-      if (operation) return operationToJson(operation);
-      return { raft_index: index, state: "waiting" };
-    },
-    "GET /v1/sql/:index": async ({ index }) => {
-      const operation = await node.read(() => findSqlOperation(node, index));
-      if (operation) return operationToJson(operation);
-      throw new Problem("not_found", `There is no operation ${index}, or its result is no longer kept`);
     },
     "POST /v1/functions": async ({ body: { database } }) => {
       const instance = ha.local?.instance ?? null;

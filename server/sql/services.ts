@@ -1,3 +1,4 @@
+import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { changeConfig, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
@@ -6,11 +7,9 @@ import type { WatchHub } from "../kv/watch.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
-import { SqlExecutor } from "./executor.ts";
 import { ExtensionInstaller } from "./extension.ts";
 import { GucService } from "./guc_service.ts";
 import { HealthMonitor } from "./health.ts";
-import { SQL_QUEUE } from "./queue.ts";
 
 /** The delay before a stop requested by SQL, so that the response is sent first. */
 const STOP_DELAY_MS = 50;
@@ -24,9 +23,8 @@ export class SqlServices {
   readonly #ha: Ha;
   /** Null if there is no PostgreSQL, or no extension is wanted. */
   readonly #installer: ExtensionInstaller | null;
-  readonly #executor: SqlExecutor | null;
   /** The replicated state at the last notification. */
-  #seen: readonly unknown[] = [];
+  #seen: ClusterState | null = null;
 
   constructor(health: Health, hub: WatchHub, stopNode: () => void) {
     const ha = this.#ha = health.ha;
@@ -36,7 +34,6 @@ export class SqlServices {
       (cluster) => changeConfig(ha, { ...NO_CHANGE, cluster, author: "ALTER SYSTEM" }),
     );
     this.#installer = local && node.config.bridge.createExtension ? new ExtensionInstaller(node, local.instance) : null;
-    this.#executor = local && new SqlExecutor(ha, local.instance);
     this.context = {
       node,
       ha,
@@ -71,15 +68,11 @@ export class SqlServices {
     );
   }
 
-  /** Call it after every Raft change. That is each batch of puts, so only services whose state changed are told. */
+  /** Call it after every Raft change. That is each batch of puts, so an unchanged cluster state is ignored. */
   groupChanged(): void {
-    const { node } = this.#ha;
-    const [cluster, queue] = this.#seen;
-    const isNews = cluster !== node.state(CLUSTER);
-    if (!isNews && queue === node.state(SQL_QUEUE)) return;
-    this.#seen = [node.state(CLUSTER), node.state(SQL_QUEUE)];
-    this.#executor?.groupChanged();
-    if (!isNews) return;
+    const state = this.#ha.node.state(CLUSTER);
+    if (state === this.#seen) return;
+    this.#seen = state;
     this.settings.groupChanged();
     this.#installer?.groupChanged();
   }

@@ -32,8 +32,6 @@ const CALL_RATIO = 12;
 const CALL_OVERHEAD_BYTES = 65_536;
 
 const LOG = logger("bridge");
-/** The arguments that the SQL body of pgraft_execute passes to the agent. */
-const EXECUTE_ARGUMENTS = ["sql", "kind", "database", "role"] as const;
 
 export interface SessionOptions {
   readonly context: BridgeContext;
@@ -177,7 +175,6 @@ function inAscii(fields: ErrorFields): ErrorFields {
 }
 
 function argumentsOf(operation: string, count: number): readonly string[] {
-  if (operation === "pgraft_execute") return EXECUTE_ARGUMENTS;
   const row = SQL_FUNCTIONS.find((one) =>
     one.implementation.kind === "call" && one.implementation.operation === operation && one.arguments.length === count
   );

@@ -39,6 +39,8 @@ const ANSWERS: Readonly<Record<string, unknown>> = {
   endpoint_health: null,
   auth_status: null,
   alarm_list: [],
+  applied_entries: [],
+  log_index_mapping: [],
   watch_status: [],
   pgraft_cluster_state: null,
   pgraft_cluster_overview: null,

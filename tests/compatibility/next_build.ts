@@ -43,8 +43,8 @@ const EDITS: readonly Edit[] = [
   },
   {
     file: "server/node.ts",
-    old: "SQL_QUEUE, ];",
-    new: `SQL_QUEUE, { ...LOST_SITE, id: 100, name: "later", level: ${NEXT.level} }];`,
+    old: "REPLICATED_LOG, ];",
+    new: `REPLICATED_LOG, { ...LOST_SITE, id: 100, name: "later", level: ${NEXT.level} }];`,
   },
 ];
 

@@ -18,7 +18,6 @@ import { type NamedToken, TOKENS } from "../../server/platform/http/tokens.ts";
 import { NEWEST_LEVEL } from "../../server/platform/state/level.ts";
 import { LEVEL, type NodeMachine, type StatePart } from "../../server/platform/state/machine.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "../../server/platform/state/parts.ts";
-import { nextSqlOperation, SQL_QUEUE } from "../../server/sql/queue.ts";
 import { sampleBackup, usableTarget } from "../kits/pg/archive/archive_kit.ts";
 
 export interface PartCommand {
@@ -65,7 +64,6 @@ export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
     text: "",
     command: "",
   } as const;
-  const outcome = { state: "done", sqlState: "", message: "", epoch: openEpochOf(machine) + miss, atMs } as const;
   const restart = { kind: "restart", nodes: null, role: null, pending: false, inPlace: false } as const;
   const operations: KvOperation[] = [
     { type: "put", key, value, returnPrevious: miss === 1, atMs },
@@ -109,10 +107,6 @@ export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
       { type: "add", count, message: { ...message, event: "finding.ended", finding } },
       { type: "add", count, message: { ...message, event: "primary.changed", change: { epoch: id } } },
       { type: "tried", id: pick(waiting)?.id ?? "", failure: miss ? "Refused" : null },
-    ]),
-    ...commandsOf(SQL_QUEUE, [
-      { type: "submit", kind: "custom", sql: `select '${name}'`, database: "postgres", role: "app", atMs },
-      { type: "finish", index: nextSqlOperation(machine.get(SQL_QUEUE))?.index ?? 0, outcome, sql: "select $1" },
     ]),
   ];
 }

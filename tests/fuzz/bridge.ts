@@ -14,7 +14,7 @@ import { type Bytes, type FuzzTarget, fuzzVector, inTime, maxResponseBytesFor, m
 
 const MAX_ANSWER_BYTES = 1_000_000;
 /** Excluded operations: they keep waiting even after their caller has disconnected. */
-const LASTING = new Set(["pgraft_commit_log", "pgraft_execute_wait"]);
+const LASTING = new Set(["pgraft_commit_log"]);
 const FUNCTIONS = SQL_FUNCTIONS.filter(({ implementation }) =>
   implementation.kind !== "call" || !LASTING.has(implementation.operation)
 );
@@ -32,7 +32,7 @@ function valueOf(random: Random, type: string): unknown {
 function call(random: Random): string {
   const one = draw(random, FUNCTIONS);
   const does = one?.implementation;
-  const operation = does?.kind === "call" ? does.operation : "pgraft_execute";
+  const operation = does?.kind === "call" ? does.operation : one?.name;
   const values = (one?.arguments ?? []).map(({ type }) => valueOf(random, type));
   const asked = mutateValue(random, { operation, arguments: values });
   return jsonOf(random, oneIn(random, 3) ? asked : { operation, arguments: values }).toHex();

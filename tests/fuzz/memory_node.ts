@@ -4,7 +4,6 @@ import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
 import type { Route } from "../../server/platform/http/route.ts";
 import type { BridgeContext } from "../../server/sql/context.ts";
-import { SQL_QUEUE } from "../../server/sql/queue.ts";
 import { idleNode } from "../kits/server/node_kit.ts";
 
 /** An in-memory single-node cluster without PostgreSQL. Requests complete immediately. */
@@ -43,7 +42,6 @@ export async function openMemoryNode(): Promise<MemoryNode> {
         configuration: raft.status().configuration,
 
         cluster: machine.get(CLUSTER).phase,
-        sql: machine.get(SQL_QUEUE),
         level: node.logLevel.current(),
       }),
     [Symbol.asyncDispose]: async () => {

@@ -20,8 +20,6 @@ async function askBare(
 const TAKEN = [
   "GET /v1/config",
   "POST /v1/config",
-  "POST /v1/sql",
-  "GET /v1/sql/1",
   "PUT /v1/kv/stolen",
   "GET /v1/cluster",
   "POST /v1/pause",
@@ -47,8 +45,6 @@ Deno.test("trusted loopback gets only the right to operate, and not through a pr
       ["GET /v1/cluster", {}, 200],
       ["POST /v1/metrics/reset", {}, 200],
       ["POST /v1/metrics/reset", { "content-type": "text/plain" }, 415],
-      ["GET /v1/sql/1", {}, 403],
-      ["POST /v1/sql", {}, 403],
       ["POST /v1/config", {}, 403],
       ["GET /v1/cluster", { "x-forwarded-for": "127.0.0.1" }, 401],
       ["GET /v1/cluster", { via: "1.1 proxy" }, 401],

@@ -12,6 +12,7 @@ import {
 import { ASSUMED_BYTES, CallerLoad, COPIES, type OpenRequest } from "./caller_load.ts";
 import { NAMES_HEADER } from "./contract.ts";
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
+import { whyRouteRemoved } from "./removed_routes.ts";
 import { type CallerIdentity, hasRight, revokedProblem } from "./rights.ts";
 import {
   isMutatingRoute,
@@ -113,7 +114,7 @@ export class RequestHandler {
     this.#active += 1;
     begin();
     try {
-      if (match.kind !== "route") throw problemOfMiss(match, method);
+      if (match.kind !== "route") throw problemOfMiss(match, method, path);
       const { route, params } = match;
       if (route.access !== "open" && this.#drained) {
         throw new Problem("stopping", "The node is stopping; ask another one");
@@ -255,7 +256,9 @@ function splitUrl(url: string): { path: string; search: string } {
     : { path: url.slice(start, mark), search: url.slice(mark + 1) };
 }
 
-function problemOfMiss(match: RouteMatch, method: string): Problem {
+function problemOfMiss(match: RouteMatch, method: string, path: string): Problem {
+  const removed = whyRouteRemoved(method, path);
+  if (removed) return new Problem("not_found", removed);
   if (match.kind !== "other_methods") return new Problem("not_found", "Endpoint not found; see docs/reference/api.md");
   const allow = match.allow.join(", ");
   return new Problem("method_not_allowed", `The route does not support ${method}; allowed: ${allow}`, {

@@ -9,7 +9,6 @@ import { CLUSTER } from "../../ha/state.ts";
 import { encodeKvOperation } from "../../kv/operation.ts";
 import { KV, REPLICATED_LOG } from "../../kv/state.ts";
 import { STATE_PARTS } from "../../node.ts";
-import { SQL_QUEUE } from "../../sql/queue.ts";
 import { TOKENS } from "../http/tokens.ts";
 import { encodePartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
@@ -65,10 +64,6 @@ function termOf(machine: NodeMachine): number {
   return 1 + Math.floor(machine.getLastAppliedIndex() / 100);
 }
 
-function submission(sql: string): Uint8Array {
-  return encodeJson({ type: "submit", kind: "custom", sql, database: "postgres", role: "app", atMs: 1 });
-}
-
 function tokenOf(name: string): Uint8Array {
   return encodeJson({
     type: "create",
@@ -92,7 +87,6 @@ function contentOf(machine: NodeMachine): unknown {
     members: [...machine.get(MEMBER_TABLE)],
     cluster: machine.get(CLUSTER),
     secret: machine.get(CLUSTER_SECRET),
-    sql: machine.get(SQL_QUEUE),
     tokens: [...machine.get(TOKENS)],
   };
 }
@@ -132,7 +126,6 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   apply("members", encodeJson(INFO));
   apply("cluster", CLUSTER.commands.encode(REGISTER));
   apply("secret", encodeJson("another"));
-  apply("sql", submission("select 1"));
   apply("tokens", tokenOf("a"));
   apply("tokens", tokenOf("b"));
   const before = contentOf(machine);
@@ -147,7 +140,6 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
     apply("log", append("after"));
     apply("members", encodeJson({ ...INFO, name: `after ${n}` }));
     apply("cluster", CLUSTER.commands.encode({ ...REGISTER, port: n }));
-    apply("sql", submission(`select ${n}`));
     apply("tokens", tokenOf(`after ${n}`));
   }
   assert(n > 3, "nothing was applied in between");

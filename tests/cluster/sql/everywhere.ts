@@ -31,8 +31,6 @@ const NOT_CALLED: ReadonlySet<string> = new Set([
   "pgraft_switchover",
   "pgraft_force_election",
   "pgraft_kv_reset",
-  "pgraft_execute",
-  "pgraft_execute_result",
 ]);
 
 /** The functions to call with {@linkcode VALUES}. */

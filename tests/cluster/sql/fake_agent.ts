@@ -16,8 +16,6 @@ type Manner =
   | "leaves"
   /** Completes the login, and ends when the call comes. */
   | "dies"
-  /** Answers the submission of an operation, and refuses the call that waits for it. */
-  | "submits"
   /** Completes the login, and responds after a delay. */
   | "slow";
 
@@ -55,11 +53,6 @@ async function serve(conn: Deno.Conn, manner: Manner): Promise<void> {
   if (manner === "leaves") return;
   while (await conn.read(bytes) !== null) {
     if (bytes[0] === "X".charCodeAt(0) || manner === "dies") return;
-    if (manner === "submits") {
-      const waits = new TextDecoder().decode(bytes).includes(ENCODER.encode("pgraft_execute_wait").toHex());
-      await write(waits ? [REFUSAL] : answerOf('{"value":7}'));
-      if (waits) return;
-    }
     if (manner !== "slow") continue;
     await new Promise((resolve) => setTimeout(resolve, SLOW_MS));
     await write(answerOf('{"value":"late"}'));
@@ -126,9 +119,6 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
     assertMatch(text ?? "", /has not answered pgraft_get_leader/);
     const cancelled = await trySql(node, "select pgraft_get_leader()", { before: "set statement_timeout = '300ms'" });
     assertEquals("code" in cancelled ? cancelled.code : "", "57014");
-  });
-  await asAgent(node, "submits", async () => {
-    assertMatch(await assertFails(node, "select pgraft_execute('select 1')", "40003"), /Operation 7/);
   });
   for (const manner of ["leaves", "dies"] as const) {
     await asAgent(node, manner, async () => {

@@ -20,7 +20,7 @@ import { PROMISED_FUNCTIONS, PROMISED_SETTINGS, PROMISED_VIEWS } from "./signatu
 import { answersWithoutLeader, callWithSome, refusesUnprivilegedRoles, takesAnyValue } from "./values.ts";
 
 /** What may happen later, or would end the node. */
-const UNTRIED: ReadonlySet<string> = new Set(["pgraft_stop", "pgraft_force_election", "pgraft_execute"]);
+const UNTRIED: ReadonlySet<string> = new Set(["pgraft_stop", "pgraft_force_election"]);
 
 /** A call that means something, where the table above has values for it. */
 function callOf(row: SqlFunction): string {
@@ -116,14 +116,8 @@ async function checksPrivileges(cluster: PgCluster): Promise<void> {
     const inner of [
       "select pgraft._call('pgraft_version', '[]', 1000, false)",
       "select pgraft._dblink_connect('x', 'dbname=postgres')",
-      "select * from pgraft._operation",
-      "select pgraft._operation_token(1, '')",
-      "select pgraft._mark_applied(1, 1, 1, 'x')",
     ]
   ) await assertFails(primary, inner, "42501", { role: "chief" });
-  await assertFails(primary, "select pgraft._submit('postgres', 'drop table ledger', 'custom', true)", "42501", {
-    role: "chief",
-  });
 }
 
 /** A database that exists often gives its application all that the superuser creates. */
@@ -143,14 +137,14 @@ async function ignoresDefaultPrivileges({ settled }: PgCluster): Promise<void> {
     for (const role of ["shop", "watcher"]) {
       for (
         const statement of [
-          `select pgraft._submit('postgres', 'alter role ${role} superuser', 'custom', true)`,
+          "select pgraft._call('pgraft_kv_reset', '[]', 1000, true)",
           "select pgraft_kv_put('by', 'anybody')",
-          "delete from pgraft.applied_entries",
+          "select from pgraft.log_index_mapping",
         ]
       ) await assertFails(primary, statement, "42501", { database, role });
     }
     assertEquals(await sqlValue(primary, "select pgraft_test()", { database, role: "watcher" }), "t");
-    await rowsOf(primary, "select pgraft_execute('select 1')", { database, role: "chief" });
+    await rowsOf(primary, "select pgraft_kv_put('by', 'chief')", { database, role: "chief" });
   }
 }
 
@@ -240,7 +234,7 @@ async function takesOddValues(cluster: PgCluster): Promise<void> {
     ["select pgraft_record_applied_index(1)", "0A000"],
     ["select pgraft_log_append(99, 'x')", "55000"],
     ["select pgraft_kv_put(E'\\xff', 'x')", "22021"],
-    ["select pgraft_execute_result(1)", "P0002"],
+    ["select pgraft_execute_result(1)", "0A000"],
   ];
   for (const [sql, code] of fails) await assertFails(leader, sql, code);
 }
@@ -285,14 +279,13 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
   assertEquals(JSON.parse(entry.data), { op: "set", key: "color", value: "blue" });
 }
 
-/** Keys and replicated SQL go through Raft's own log between the entries, and must not show. */
+/** Keys go through Raft's own log between the entries, and must not show. */
 async function listsNewestEntries(cluster: PgCluster): Promise<void> {
   const { other } = await leaderAndOther(cluster);
   const list = async (): Promise<{ index: number; data: string | null }[]> =>
     JSON.parse(await sqlValue(other, "select pgraft_get_log()", { role: "watcher" }) ?? "").entries;
   await rowsOf(other, "select pgraft_append_log(n::text) from generate_series(1, 100) as n");
   await rowsOf(other, "select pgraft_kv_put('secret', 'secret')");
-  await rowsOf(other, "select pgraft_execute($$select 'secret'$$)");
   okValue(await other.agent.client.request("POST", "/v1/log", { data_base64: btoa("secret\xff") }));
   const entries = await list();
   assertEquals(entries.map(({ data }) => data), [...Array.from({ length: 99 }, (_, at) => `${at + 2}`), null]);

@@ -64,15 +64,6 @@ export async function viewsMatchState(cluster: PgCluster): Promise<void> {
     ),
     [["twice", "2", "t", "t"]],
   );
-  const index = await sqlValue(leader, "select pgraft_execute('create table mapped (n int)', 'table_create')", LONG);
-  await until(
-    async () =>
-      await sqlValue(
-          other,
-          `select concat_ws(' ', operation_type, target_table, operation_data ->> 'sql') from pgraft.log_index_mapping where raft_index = ${index}`,
-        ) === "table_create mapped create table mapped (n int)" || null,
-    { what: "the operation has run here" },
-  );
 }
 
 /** Checks that `pgraft.watch_status` lists a watcher on the node that serves it. */

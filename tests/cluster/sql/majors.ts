@@ -35,7 +35,7 @@ export async function speaksSql(t: Deno.TestContext, cluster: PgCluster): Promis
     ["takes settings over, and only its own", knowsItsOwnNames],
     ["answers by every function and view", answersEverywhere],
     ["takes or refuses any value", takesAnyValue],
-    ["shows what is, and runs replicated SQL", viewsMatchState],
+    ["has views that match the state", viewsMatchState],
     ["shows who watches", showsWatchers],
     ["changes by ALTER SYSTEM what may change", takesSettingsOver],
   ];

@@ -77,12 +77,12 @@ export const PROMISED_FUNCTIONS: readonly (readonly [string, string, string])[] 
   ["pgraft_record_applied_index", "index bigint", "void"],
   ["pgraft_is_healthy", "", "boolean"],
   ["pgraft_force_election", "", "boolean"],
-  ["pgraft_execute", "sql text, kind text DEFAULT 'custom'::text", "bigint"],
 ];
 
 /** The documented views of those programs, each with its columns in order. */
 export const PROMISED_VIEWS: readonly (readonly [string, string])[] = [
   ["pgraft.kv", "key,value,version,created_at,updated_at"],
+  ["pgraft.applied_entries", "raft_index,raft_term,entry_type,applied_at"],
   ["pgraft.log_index_mapping", "raft_index,operation_type,target_table,operation_data,applied_at"],
   ["pgraft.cluster_events", "id,event_type,node_id,details,timestamp"],
   ["pgraft.member_list", "memberID,peerURLs,clientURLs,status"],

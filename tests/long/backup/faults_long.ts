@@ -182,18 +182,17 @@ Deno.test("a restore keeps out of a running member's tablespace, enters no datab
     assertMatch(`${await previewValue(cluster, "ctl rescue --time latest", place)}`, /^pg_tblspc\//);
     assertMatch(await runBackupCtl(cluster, "verify"), /pages have the right checksum/);
     await runBackupCtl(cluster, "create");
-    await post(cluster.node(1), "/v1/sql", { sql: "insert into far values (2)" });
+    await onPrimary(cluster, "insert into far values (2)");
     assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select sum(id) from far"), "3");
     await onPrimary(
       cluster,
-      "insert into pgraft.applied_entries select index, raft_term, entry_type, applied_at, cluster_id from pgraft.applied_entries, generate_series(1, 5000) as index on conflict do nothing",
       // No client with UTF-8 can log in to it.
       "create database closed encoding 'MULE_INTERNAL' locale 'C' template template0",
     );
     await untilRestorable(cluster);
     await withRestoredCluster(options, "pgraft restore --to latest", async (copy) => {
       await onPrimary(copy, "checkpoint");
-      await post(copy.node(1), "/v1/sql", { sql: "insert into far values (4)" });
+      await onPrimary(copy, "insert into far values (4)");
       assertEquals(await onPrimary(copy, "select sum(id) from far"), "7");
     });
     await runCtl(cluster, "restart 1 --in-place --yes");

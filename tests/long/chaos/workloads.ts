@@ -14,7 +14,7 @@ const LISTS = { atOnce: 3, appendsEach: 40 };
 /** A session ends after this many steps, so that all routers are used. */
 const SESSION_STEPS = 50;
 const TABLES = `create table accounts as select generate_series(0, ${ACCOUNTS - 1}) as id, 0 as balance;
-  create table lists (key int primary key, items int[]); create table operations (id int)`;
+  create table lists (key int primary key, items int[])`;
 
 /** Clients whose work has invariants. */
 export interface Workloads extends AsyncDisposable {
@@ -33,8 +33,6 @@ interface Work {
   readonly counted: Set<number>;
   highest: number;
   lastId: number;
-  operations: number;
-  failedOperations: number;
   totalsRead: number;
   chores: number;
 }
@@ -99,12 +97,11 @@ async function call(
   method: string,
   path: string,
   body?: object,
-  key: string = crypto.randomUUID(),
 ): Promise<Record<string, unknown>> {
   const response = await anyMachine(stand).node.ask(path, {
     method,
     body: body ? JSON.stringify(body) : null,
-    headers: { "content-type": "application/json", "idempotency-key": key },
+    headers: { "content-type": "application/json", "idempotency-key": crypto.randomUUID() },
     signal: AbortSignal.timeout(TIMEOUT_MS),
   });
   const answer = await response.json();
@@ -124,21 +121,6 @@ async function countUp(work: Work): Promise<void> {
   }
   counted.add(seen + 1);
   work.highest = Math.max(work.highest, seen + 1);
-}
-
-/** After an error, the same operation is sent again. */
-async function runOnce(work: Work): Promise<void> {
-  const id = work.operations + 1;
-  const { state } = await call(
-    work.stand,
-    "POST",
-    "/v1/sql",
-    { sql: `insert into operations values (${id})` },
-    `operation-${id}-${work.failedOperations}`,
-  );
-  if (state === "done") work.operations = id;
-  if (state === "failed") work.failedOperations += 1;
-  await pause(systemClock(), 5 * PAUSE_MS, work.signal);
 }
 
 function inSession(
@@ -171,20 +153,12 @@ async function check(work: Work): Promise<string[]> {
   await readTotal(work, session);
   await countUp(work);
   const lists = await session.query("select key, to_json(items) from lists");
-  const { rows } = await session.query(
-    `select count(*), count(distinct id) from operations where id <= ${work.operations}`,
-  );
   return [
     ...findListAnomalies(
       work.transactions,
       new Map(lists.rows.map(([key, items]) => [Number(key), JSON.parse(items ?? "")])),
     ),
-    ...rows.flat().every((count) => Number(count) === work.operations)
-      ? []
-      : [`${work.operations} operations left rows and distinct rows ${rows}`],
-    ...work.operations > 0 && lists.rows.length > 0 && work.totalsRead > 1 && work.counted.size > 1
-      ? []
-      : ["A workload did no work"],
+    ...lists.rows.length > 0 && work.totalsRead > 1 && work.counted.size > 1 ? [] : ["A workload did no work"],
   ];
 }
 
@@ -203,8 +177,6 @@ export async function startWorkloads(stand: Stand, megabytes: number): Promise<W
     counted: new Set(),
     highest: 0,
     lastId: 0,
-    operations: 0,
-    failedOperations: 0,
     totalsRead: 0,
     chores: 0,
   };
@@ -215,7 +187,6 @@ export async function startWorkloads(stand: Stand, megabytes: number): Promise<W
     inSession(append),
     countUp,
     countUp,
-    runOnce,
     ...dailyChores(megabytes).map((chore) => (work: Work) => runChore(work, chore)),
   ];
   const running = Promise.all(clients.map(async (client) => {
@@ -235,7 +206,7 @@ export async function startWorkloads(stand: Stand, megabytes: number): Promise<W
     async finish(): Promise<string> {
       await stop();
       work.violations.push(...await stand.expect("the workloads can be checked", () => check(work)));
-      return `${work.transactions.length} list transactions, ${work.totalsRead} totals read, ${work.counted.size} compare-and-sets, ${work.operations} exactly-once operations, ${work.chores} reports, bursts and catalog rewrites`;
+      return `${work.transactions.length} list transactions, ${work.totalsRead} totals read, ${work.counted.size} compare-and-sets, ${work.chores} reports, bursts and catalog rewrites`;
     },
   };
 }

@@ -8,11 +8,11 @@ import { connectPostgres, TEST_PASSWORD } from "../../kits/postgres/wire.ts";
 
 const PASSWORD_REQUIRED = "2F003";
 
-/** A call that makes a role a superuser. */
+/** A call that stores a key, which the role has no permission to do. */
 function callFor(role: string): string {
   return new TextEncoder().encode(JSON.stringify({
-    operation: "pgraft_execute",
-    arguments: [`alter role ${role} superuser`, "custom", "postgres", "postgres"],
+    operation: "pgraft_kv_put",
+    arguments: [role, "forged"],
   })).toHex();
 }
 
@@ -33,9 +33,7 @@ Deno.test("a role that has PostgreSQL connect to the bridge makes no call", () =
         import foreign schema public from server bridge into wrapper`,
     };
     for (const [role, sql] of Object.entries(attacks)) await assertFails(primary, sql, PASSWORD_REQUIRED, { role });
-    // Operations run in order.
-    await rowsOf(primary, "select pgraft_execute('select 1')");
-    assertEquals(await sqlValue(primary, "select string_agg(rolname, ',') from pg_roles where rolsuper"), "postgres");
+    assertEquals(await sqlValue(primary, "select pgraft_kv_list_keys()"), "[]");
   }));
 
 Deno.test("a connection to the bridge that two cancels have left open carries no other call", () =>
@@ -62,7 +60,5 @@ Deno.test("a connection to the bridge that two cancels have left open carries no
     for (const sql of [drain, drain]) await caller.query(sql, 15_000);
     const attack = `select * from dblink('pgraft bridge', 'CALL ${callFor("watcher")}') as t(answer text)`;
     await caller.query(attack, 15_000).catch(() => null);
-    // Operations run in order.
-    await rowsOf(primary, "select pgraft_execute('select 1')");
-    assertEquals(await sqlValue(primary, "select string_agg(rolname, ',') from pg_roles where rolsuper"), "postgres");
+    assertEquals(await sqlValue(primary, "select pgraft_kv_list_keys()"), "[]");
   }));

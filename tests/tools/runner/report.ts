@@ -51,7 +51,7 @@ export function readReport(xml: string, ownFile: string | null, isLong: boolean)
   });
 }
 
-/** The name of a file for `deno task test:long`, such as `backup/faults` or `cluster/sql/execute`. */
+/** The name of a file for `deno task test:long`, such as `backup/faults` or `cluster/sql/functions`. */
 export function longNameOf(file: string): string {
   return file.replace(/^tests\/(long\/)?/, "").replace(/_(test|long)\.ts$/, "");
 }

@@ -78,8 +78,6 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/routers"],
   ["GET", "/v1/local-login"],
   ["POST", "/v1/functions", {}],
-  ["POST", "/v1/sql", { sql: "create table orders (id int)" }],
-  ["GET", "/v1/sql/INDEX"],
   ["POST", "/v1/tokens", { name: "grafana", right: "read" }],
   ["GET", "/v1/tokens"],
   ["DELETE", "/v1/tokens/grafana"],
@@ -172,7 +170,7 @@ export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> 
     }, { what: `${method} ${path} succeeds` });
     if (method === "POST" && /\/(sql|schedule|stop)$/.test(path)) {
       const made = JSON.parse(text);
-      index = String(made.raft_index ?? made.id);
+      index = String(made.id);
     }
     examples.push({ method, path, body, response: redact(text, cluster.root) });
   }

@@ -1,0 +1,16 @@
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
+
+const CASES = [
+  ["POST", "/v1/sql", "plain SQL"],
+  ["GET", "/v1/sql/7", "plain SQL"],
+] as const;
+
+Deno.test("a removed route fails with its replacement", () =>
+  withNode(async ({ ask }) => {
+    for (const [method, path, replacement] of CASES) {
+      const { status, body } = await ask(method, path);
+      assertEquals(status, 404, path);
+      assertStringIncludes(String(body.detail), `was removed; use ${replacement}`);
+    }
+  }));
