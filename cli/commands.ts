@@ -27,7 +27,7 @@ import {
   SECRET_COMMANDS,
 } from "./ctl/nodes.ts";
 import { PAGE_COMMAND } from "./ctl/page.ts";
-import { CTL_VERSION_COMMAND, DRILL_COMMAND, RESTART_COMMAND } from "./ctl/restart.ts";
+import { CTL_VERSION_COMMAND, RESTART_COMMAND } from "./ctl/restart.ts";
 import { ROUTER_COMMANDS } from "./ctl/router.ts";
 import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
@@ -116,7 +116,6 @@ const COMMANDS: readonly CliCommand[] = [
   SWITCHOVER_COMMAND,
   DEMOTE_COMMAND,
   FAILOVER_COMMAND,
-  DRILL_COMMAND,
   ...BACKUP_COMMANDS,
   ...BACKUP_SETUP_COMMANDS,
   ...PREVIEW_COMMANDS,

@@ -51,7 +51,7 @@ const cases: Array<[string, string[], string[]]> = [
   ["a command below", ["pgraft", "ctl", "raft", "tr"], ["transfer"]],
   ["past an option's value", ["pgraft", "ctl", "--api", "kv", "sw"], ["switchover"]],
   ["below another name", ["pgraft", "ctl", "node", "pro"], ["promote"]],
-  ["native names only", ["pgraft", "ctl", "d"], ["dsn", "doctor", "drill", "database"]],
+  ["native names only", ["pgraft", "ctl", "d"], ["dsn", "doctor", "database"]],
   ["no internal command", ["pgraft", "ad"], ["adopt"]],
   ["an option", ["pgraft", "ctl", "kv", "put", "k", "--if"], ["--if-revision"]],
   ["the words of an option", ["pgraft", "ctl", "nodes", "add", "--role", "w"], ["witness"]],

@@ -74,6 +74,11 @@ export const OTHER_COMMANDS: ReadonlyMap<string, string> = new Map(
   }).flatMap(([ours, words]) => words.map((word) => [word, ours] as const)),
 );
 
+/** Commands that no longer exist, with their replacements. */
+const REMOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
+  ["ctl drill", "ctl switchover, or kill the primary's postmaster and read pgraft ctl history"],
+]);
+
 /** Commands that end or remove something without asking first. */
 const DESTRUCTIVE_VERBS =
   /\b(cancel|compact|delete|drain|drop|election|password|pause|recover|rejoin|reset|restore|revoke|rollback|rotate|stop|transfer)\b/;
@@ -207,6 +212,9 @@ export class CommandScan {
   #descend(word: string): void {
     const next = this.node.find(word);
     if (!next) {
+      const path = `${this.node.row.path} ${word}`;
+      const replacement = REMOVED_COMMANDS.get(path);
+      if (replacement) throw usageFailure(`${path} was removed; use pgraft ${replacement} instead`);
       throw usageFailure(`There is no command ${quoteInput(word)} here${didYouMean(suggestCommand(this.node, word))}`);
     }
     this.node = next;

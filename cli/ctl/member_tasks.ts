@@ -40,7 +40,7 @@ export function isMemberServing(member: MemberJson): boolean {
 const PROGRESS_STEP_PERCENT = 10;
 
 /** Prints a member's states until it meets a condition. */
-export function followMember(
+function followMember(
   session: CtlSession,
   node: number,
   isDone: (member: MemberJson) => boolean,

@@ -1,29 +1,18 @@
-import { messageOf, parseLsn, pollUntil, systemClock, writeAll } from "../../base/mod.ts";
+import { messageOf } from "../../base/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
-import type { DRILL_RESPONSE, HistoryRecordJson } from "../../server/ha/schemas.ts";
-import type { JsonOf } from "../../server/platform/http/contract.ts";
-import { type CliCommand, FILE_TYPE, flagOption, type Outcome, valueOption, type Values } from "../command.ts";
+import { type CliCommand, flagOption, type Outcome, valueOption, type Values } from "../command.ts";
 import { versionText } from "../help.ts";
-import { commandFailure, compact, escapeLine, escapeLines, EXIT, usageFailure } from "../io.ts";
+import { commandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
 import { moveRiskLines } from "./change_primary.ts";
 import { ApiFailure } from "./client.ts";
 import { ROLE_TYPE } from "./lookups.ts";
-import {
-  ALLOW_DOWNTIME_OPTION,
-  fetchDataMember,
-  followMember,
-  isMemberServing,
-  runTaskOnNodes,
-} from "./member_tasks.ts";
-import { formatCell, formatUtc, tableLines } from "./output.ts";
-import { formatPhases } from "./postgres.ts";
+import { ALLOW_DOWNTIME_OPTION, fetchDataMember, runTaskOnNodes } from "./member_tasks.ts";
+import { formatCell, tableLines } from "./output.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
-import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, OPTIONAL_NODE_ARGUMENT } from "./session.ts";
-import { formatElapsed, waitTimeoutOption } from "./status.ts";
+import { ctlCommand, type CtlSession, OPTIONAL_NODE_ARGUMENT } from "./session.ts";
+import { waitTimeoutOption } from "./status.ts";
 
 const COLUMNS = ["ID", "NAME", "ROLE", "PGRAFT", "MAX LEVEL", "POSTGRESQL"];
-/** The new primary records the gap shortly after it has opened. */
-const GAP_WAIT = { timeoutMs: 5000, everyMs: 100 };
 
 const OPTIONS = {
   all: flagOption("Every node with PostgreSQL; the default without NODE"),
@@ -221,98 +210,5 @@ export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
     });
     const program = versionText().trim();
     await session.print({ program, nodes }, [program, ...nodes ? ["", ...versionLines(nodes, session)] : []]);
-  },
-});
-
-interface DrillReport extends JsonOf<typeof DRILL_RESPONSE> {
-  readonly passed: boolean;
-  readonly problems: readonly string[];
-  /** From the failover until the old primary served again. */
-  readonly rejoin_ms: number | null;
-}
-
-function fetchMeasuredRecord({ client, signal }: CtlSession, epoch: number): Promise<HistoryRecordJson | null> {
-  return pollUntil(async () => {
-    const { history } = await client.call("GET /v1/failover/history");
-    return history.find((one) => one.epoch === epoch && one.gap_ms !== null) ?? null;
-  }, { ...GAP_WAIT, clock: systemClock(), signal });
-}
-
-async function runDrill(session: CtlSession): Promise<DrillReport> {
-  const result = await session.client.call("POST /v1/drill", {}, "pgraft ctl history");
-  const { crashed, primary, epoch } = result;
-  const openedMs = performance.now();
-  await session.note(`${session.nameOf(crashed)} has crashed; ${session.nameOf(primary)} is the primary`);
-  const notBack = await followMember(session, crashed, isMemberServing).then(() => null, messageOf);
-  const rejoinMs = notBack === null ? Math.round(performance.now() - openedMs) : null;
-  const record = await fetchMeasuredRecord(session, epoch).catch(() => null) ?? result.record;
-  const isKept = (parseLsn(record?.start_lsn ?? "") ?? 0) > (parseLsn(result.acknowledged_lsn) ?? Infinity);
-  const problems = compact([
-    !isKept && "The new primary is not known to have the last acknowledged commit",
-    primary === crashed && "No standby took over: the old primary came back",
-    notBack,
-  ]);
-  return { passed: problems.length === 0, problems, ...result, record, rejoin_ms: rejoinMs };
-}
-
-function reportText(session: CtlSession, { record, ...report }: DrillReport): string {
-  return escapeLines([
-    `Result:          ${report.passed ? "passed" : "FAILED"}`,
-    ...report.problems.map((one) => `Problem:         ${one}`),
-    `Crashed:         PostgreSQL on ${session.nameOf(report.crashed)}`,
-    `New primary:     ${session.nameOf(report.primary)}, in epoch ${report.epoch}`,
-    `Without writes:  ${formatElapsed(record?.gap_ms ?? null)}`,
-    `  ${formatPhases(record)}`,
-    `Last commit:     at ${report.acknowledged_lsn}; the new primary had WAL up to ${record?.start_lsn ?? "-"}`,
-    `Rejoined after:  ${formatElapsed(report.rejoin_ms)}`,
-  ].join("\n"));
-}
-
-export const DRILL_COMMAND: CliCommand = ctlCommand({
-  path: "ctl drill",
-  heading: "Failover",
-  summary: "Rehearse a failover: crash the primary, measure the gap, and write a report",
-  about: [
-    "It is refused unless all members serve, commits wait for a standby, and one can take over at once. " +
-    "The new primary stays. The gap is measured by the nodes; your clients also need time to reconnect.",
-  ],
-  examples: {
-    "pgraft ctl drill --dry-run": "See whether a drill is safe now",
-    "pgraft ctl drill --file drill.txt": "Do it",
-  },
-  options: {
-    file: valueOption(FILE_TYPE, "A new file for the report; by default pgraft-drill-TIME.txt"),
-    ...CONFIRM_OPTIONS,
-    timeout: waitTimeoutOption(30),
-  },
-  run: async ({ options }, session) => {
-    const [primary] = await session.checkAction({ kind: "drill" });
-    const { name } = await session.client.cluster();
-    const warning = [
-      `PostgreSQL crashes on ${session.nameOf(primary ?? 0)}, the primary of ${name}. All its sessions end.`,
-      "As in any crash, unlogged tables are emptied, and the last commits of sessions",
-      "that have lowered synchronous_commit may be lost.",
-    ];
-    if (!await session.mayProceed(options, warning)) return EXIT.ok;
-    const time = formatUtc(session.io.now().getTime());
-    const path = options.file ?? `pgraft-drill-${time.replaceAll(":", "")}.txt`;
-    using file = await Deno.open(path, { write: true, createNew: true }).catch((error) => {
-      throw commandFailure(
-        `The report can't be written, so nothing was done: ${messageOf(error)}`,
-        "Name another file with --file",
-      );
-    });
-    await writeAll(file, `Failover drill of ${name} at ${time}\n\n`);
-    const report = await runDrill(session).catch(async (error) => {
-      await writeAll(file, `Not finished: ${messageOf(error)}\n`);
-      throw error;
-    });
-    await writeAll(file, `${reportText(session, report)}\n`);
-    await session.print(report, reportText(session, report));
-    await session.note(
-      `The report is in ${path}; pgraft ctl switchover ${session.argumentFor(report.crashed)} moves the primary back`,
-    );
-    if (session.signal.aborted) return EXIT.interrupted;
-    return report.passed ? EXIT.ok : EXIT.failure;
   },
 });

@@ -1,4 +1,4 @@
-import { invariant, pause, present, type Result, sendSignal, waitForChange } from "../../base/mod.ts";
+import { invariant, pause, type Result, waitForChange } from "../../base/mod.ts";
 import {
   applyCommand,
   type ArchiveFinding,
@@ -18,7 +18,6 @@ import {
   type MemberPosition,
   nameOf,
   newestEpoch,
-  newestRule,
   NO_TAGS,
   patchMember,
   primaryId,
@@ -28,7 +27,6 @@ import {
   type TaskKind,
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
-import type { Instance } from "../../pg/instance/mod.ts";
 import { downtimeMs, isOpenPrimary, MAY_HAVE_OWN_WAL, routerPatienceMs, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
 import { whyLagIsTooHigh } from "./asynchronous_mode.ts";
@@ -43,9 +41,6 @@ import { onClusterChange } from "./state.ts";
 const MAX_TARGET_LAG_BYTES = 16 << 20;
 /** How long to wait for the new primary to open. */
 const CHANGE_TIMEOUT_MS = 60_000;
-const COMMIT_TIMEOUT_MS = 3000;
-/** A standby must replay this before it can take over. */
-const MAX_REPLAY_LAG_BYTES = 64 << 20;
 
 /** The result of a switchover or failover. */
 export interface PrimaryChangeResult {
@@ -302,15 +297,6 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
   );
 }
 
-/** Waits for the end of a failover that the policy has yet to begin. */
-export async function waitForEpochAfter(ha: Ha, since: Epoch): Promise<PrimaryChangeResult> {
-  const hasBegun = (state: ClusterState): boolean => newestEpoch(state) > since;
-  if (hasBegun(await waitForClusterState(ha, CHANGE_TIMEOUT_MS, hasBegun))) {
-    return await waitForNewPrimary(ha, since, null);
-  }
-  throw new Problem("outcome_unknown", "No failover has begun; see /v1/explain");
-}
-
 /** Waits until an epoch after `since` is open, or the switchover is cancelled. */
 export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId | null): Promise<PrimaryChangeResult> {
   const isOver = ({ phase }: ClusterState): boolean =>
@@ -555,48 +541,4 @@ export function memberOf(ha: Ha, id: MemberId): DataMember {
 function requireLiveAgent(ha: Ha, id: MemberId): void {
   if (!ha.reports.isLost(id)) return;
   throw new Problem("conflict", `The agent of ${ha.node.nameOf(id)} does not answer; start it first`);
-}
-
-/** Throws unless a crash of the primary would lose no commit, and a standby would take over soon. */
-export function checkDrill(ha: Ha): { readonly id: MemberId; readonly epoch: Epoch } {
-  const why = whyUnsafe(ha);
-  if (why !== null) throw new Problem("conflict", `A drill is not safe now. ${why}`);
-  const epoch = checkSwitchover(ha, null);
-  return { id: present(currentPrimary(ha.state()), "the primary").id, epoch };
-}
-
-function whyUnsafe(ha: Ha): string | null {
-  const state = ha.state();
-  if (state.paused) return "Failover is paused";
-  if (state.mode === "off" || !newestRule(state)?.required) {
-    return "Commits wait for no standby, so a crash could lose some";
-  }
-  for (const id of state.members.keys()) {
-    const report = ha.reports.report(id);
-    if (report?.config.fault) return `${ha.node.nameOf(id)} has refused its settings`;
-    const isSlow = report?.role === "standby" && (report.position?.lsn ?? 0) - report.replayLsn > MAX_REPLAY_LAG_BYTES;
-    if (isSlow) return `${ha.node.nameOf(id)} has much WAL left to replay`;
-  }
-  const seen = ha.reports.observations();
-  const stopsWrites = wouldStopWrites(state, seen, primaryId(state), { stopped: true });
-  return whyNotSettled(state, seen, null) ?? (stopsWrites ? "Commits would wait until the crashed node is back" : null);
-}
-
-/**
- * Crashes the local primary without telling the agent, so that the detection is rehearsed too.
- *
- * @returns The position of a commit that the standbys confirmed just before.
- */
-export async function crashForDrill(ha: Ha, instance: Instance, epoch: Epoch): Promise<string> {
-  await ha.confirm();
-  const [row] = await instance.query<{ lsn: string }>(
-    "select pg_catalog.pg_current_wal_insert_lsn()::pg_catalog.text as lsn",
-  );
-  await instance.barrier({ timeoutMs: COMMIT_TIMEOUT_MS });
-  const postmaster = await instance.processes.postmaster();
-  if (checkDrill(ha).epoch !== epoch || !postmaster || !row) {
-    throw new Problem("conflict", "The primary has changed meanwhile; nothing was done");
-  }
-  sendSignal(postmaster.pid, "SIGQUIT");
-  return row.lsn;
 }

@@ -5,7 +5,6 @@ import { Problem, refuseIf } from "../platform/http/problem.ts";
 import { requireRight } from "../platform/http/rights.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { Question } from "../platform/peers/question.ts";
 import { setSynchronousMode } from "./cluster_config.ts";
 import { formatConfigAuthor } from "./config_routes.ts";
 import type { Ha } from "./ha.ts";
@@ -21,13 +20,11 @@ import {
 } from "./jobs.ts";
 import {
   type AskArchiveReach,
-  checkDrill,
   checkFailover,
   checkMemberStop,
   checkMemberTask,
   checkRemoval,
   checkSwitchover,
-  crashForDrill,
   failOver,
   type MemberTaskRequest,
   type PrimaryChangeResult,
@@ -38,7 +35,6 @@ import {
   stopMember,
   surveyArchive,
   switchOver,
-  waitForEpochAfter,
 } from "./operator_requests.ts";
 import { chooseSiteTarget, whyNotSettled } from "./request_checks.ts";
 import { explainToJson, historyRecordToJson, historyToJson, tagsToJson } from "./responses.ts";
@@ -53,17 +49,10 @@ import {
 import { serviceStatusOf } from "./status.ts";
 
 const MAX_AHEAD_MS = 366 * 86_400_000;
-const CRASH = { timeoutMs: 20_000, isChange: true };
 
 /** The routes of PostgreSQL's high availability. */
 export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => ServiceJson | null): Route[] {
   const { node } = shared;
-  const crash = new Question(
-    node,
-    "crash",
-    (epoch: number) => crashForDrill(shared, shared.requireQueryable(), epoch),
-    CRASH,
-  );
   async function pause(call: RouteCall, paused: boolean): Promise<{ paused: boolean }> {
     await setPaused(shared.forCall(call), paused);
     return { paused };
@@ -154,13 +143,6 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       await stopMember(ha, id);
       return { id, maintenance: true };
     },
-    "POST /v1/drill": async (_input, call) => {
-      const ha = await shared.confirmedFor(call);
-      const { id, epoch } = drillTarget(ha);
-      await node.internal.beginCall(call.deadline);
-      const lsn = await crash.ask(id, epoch);
-      return { ...newPrimaryToJson(ha, await waitForEpochAfter(ha, epoch)), crashed: id, acknowledged_lsn: lsn };
-    },
   });
 }
 
@@ -180,8 +162,6 @@ export function requireMajority(ha: Ha): void {
 
 function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
   switch (body.kind) {
-    case "drill":
-      return [drillTarget(ha).id];
     case "stop":
       checkMemberStop(ha, body.node);
       return [body.node];
@@ -298,10 +278,4 @@ export function jobToJson({ id, action, atMs, author, state, text, restarted }: 
     text,
     nodes: [...new Set(restarted)],
   };
-}
-
-/** Returns the primary that a drill would crash, or throws why there can be none now. */
-function drillTarget(ha: Ha): ReturnType<typeof checkDrill> {
-  refuseIf(whyNoNewJob(ha.node.state(SCHEDULE), null));
-  return checkDrill(ha);
 }

@@ -383,12 +383,6 @@ export const JOB_RESPONSE = responseSchema("A switchover or rolling restart that
 /** A job of the schedule. */
 export type JobJson = JsonOf<typeof JOB_RESPONSE>;
 
-export const DRILL_RESPONSE = responseSchema("The failover that followed the crash", {
-  ...NEW_PRIMARY_RESPONSE.entries,
-  crashed: UINT,
-  acknowledged_lsn: described(v.string(), "A commit that was acknowledged just before the crash"),
-});
-
 const MAX_AUTHOR_CHARS = 100;
 const MAX_COMMENT_CHARS = 500;
 const FLAG = v.optional(v.boolean(), false);
@@ -435,7 +429,6 @@ export const JOB_BODY = v.variant("kind", JOB_BODIES);
 const ALLOW_DOWNTIME = v.optional(described(v.boolean(), "Go on although commits would wait for a standby"));
 export const DRY_RUN_BODY = v.variant("kind", [
   ...JOB_BODIES,
-  v.strictObject({ kind: v.literal("drill") }),
   v.strictObject({
     kind: v.literal("failover"),
     target: NODE,
@@ -581,7 +574,7 @@ export const HA_API = {
   "POST /v1/dry-run": {
     isDryRun: () => true,
     access: "operate",
-    summary: "Check a switchover, restart, failover, drill, stop, removal or task, and change nothing",
+    summary: "Check a switchover, restart, failover, stop, removal or task, and change nothing",
     body: DRY_RUN_BODY,
     response: responseSchema("The action would be accepted now", {
       nodes: described(v.array(UINT), "The members whose sessions would end, in order"),
@@ -594,12 +587,6 @@ export const HA_API = {
     params: MEMBER_ID,
     body: EMPTY_BODY,
     response: MAINTENANCE_RESPONSE,
-  },
-  "POST /v1/drill": {
-    access: "administer",
-    summary: "Crash the primary's PostgreSQL if that is safe, and wait for the failover",
-    body: EMPTY_BODY,
-    response: DRILL_RESPONSE,
   },
   "GET /v1/config": {
     access: "read",

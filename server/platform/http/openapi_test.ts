@@ -121,7 +121,6 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/failover", { body: {}, status: 409 }],
   ["POST /v1/dry-run", { body: { kind: "restart" }, status: 200 }],
   ["POST /v1/schedule", { body: { kind: "restart", at_ms: Date.now() + 86_400_000 }, status: 201 }],
-  ["POST /v1/drill", { body: {}, status: 409 }],
   ["GET /v1/upgrade", { status: 200 }],
   ["POST /v1/upgrade/level", { body: {}, status: 200 }],
   ["POST /v1/upgrade", { body: { to: "18" }, status: 409 }],

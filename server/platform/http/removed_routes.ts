@@ -2,6 +2,7 @@
 const REMOVED_ROUTES: ReadonlyMap<string, string> = new Map([
   ["POST /v1/sql", "plain SQL on the primary"],
   ["GET /v1/sql/:index", "plain SQL on the primary"],
+  ["POST /v1/drill", "POST /v1/switchover"],
 ]);
 
 /** Returns the error message for a removed route; null for any other request. */

@@ -4,6 +4,7 @@ import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
 const CASES = [
   ["POST", "/v1/sql", "plain SQL"],
   ["GET", "/v1/sql/7", "plain SQL"],
+  ["POST", "/v1/drill", "POST /v1/switchover"],
 ] as const;
 
 Deno.test("a removed route fails with its replacement", () =>

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
@@ -53,7 +53,6 @@ async function changesNothing(cluster: PgCluster): Promise<void> {
       `stop ${id}`,
       `remove ${id}`,
       "maintenance primary on",
-      "drill",
     ]
   ) {
     assertMatch(await runCtl(cluster, `--dry-run ${line} --yes`), /nothing was changed/);
@@ -117,7 +116,6 @@ async function replicates(cluster: PgCluster): Promise<void> {
     await until(async () => assertMatch(await runCtl(cluster, "query 'show synchronous_standby_names'"), names), {
       what: `PostgreSQL has mode ${mode}`,
     });
-    if (mode === "async") await refuses(cluster, "drill --yes", /could lose/);
   }
   assertMatch(await runCtl(cluster, "set lag-threshold 16MB"), /maximum_lag_on_failover = 16MB/);
   await runCtl(cluster, "set lag-threshold 1MB");
@@ -187,20 +185,11 @@ async function stopsAndStarts(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await runCtl(cluster, "cluster stop --node=primary --force");
   await assertRejects(() => primary.query("select"));
-  for (const line of ["stop primary", "drill"]) {
-    await refuses(cluster, `${line} --yes`, new RegExp(`PostgreSQL on node${primary.id} `));
-  }
+  await refuses(cluster, "stop primary --yes", new RegExp(`PostgreSQL on node${primary.id} `));
   await refuses(cluster, `restart ${primary.id} --yes`, /ctl nodes start/);
   await runCtl(cluster, "query 'create table meanwhile ()'");
   assertEquals(primary.postmaster(), null);
   await runCtl(cluster, `start ${primary.id}`);
-}
-
-async function drills(cluster: PgCluster): Promise<void> {
-  const file = join(cluster.root, "drill.txt");
-  const report = JSON.parse(await runCtl(cluster, `drill --yes --json --file ${file}`));
-  assertNotEquals(report.primary, report.crashed);
-  assertMatch(await Deno.readTextFile(file), /Result: +passed[^]*Without writes: +\d/);
 }
 
 async function pauses(cluster: PgCluster): Promise<void> {
@@ -228,7 +217,6 @@ const STEPS: readonly ClusterStep[] = [
   ["schedules and flushes", schedules, ONLY_LONG],
   ["leaves a rolling restart, which another leader finishes", restartsWithoutOperator, ONLY_LONG],
   ["stops and starts a node", stopsAndStarts, ONLY_LONG],
-  ["rehearses a failover", drills, ONLY_LONG],
   ["M1, F1, F2: gets no failover during a pause, and one after it", pauses, ONLY_LONG],
 ];
 

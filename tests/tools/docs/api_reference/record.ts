@@ -117,7 +117,6 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["DELETE", "/v1/schedule/INDEX"],
   ["POST", "/v1/switchover", {}],
   ["POST", "/v1/failover", {}],
-  ["POST", "/v1/drill", {}],
   ["GET", "/v1/overview"],
   ["GET", "/v1/charts"],
   ["PUT", "/v1/nodes/STANDBY/tags", { failover_priority: 200 }],
