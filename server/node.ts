@@ -9,7 +9,7 @@ import { BACKUP_METRICS, backupRoutes, backupsToJson, defineReachQuestion, whyWa
 import { BackupSettings } from "./backup/setup.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
 import { catalogRoutes } from "./catalog/routes.ts";
-import { patroniChangeRoutes } from "./compat/patroni_changes.ts";
+import { patroniConfigRoute } from "./compat/patroni_config.ts";
 import { patroniStatusRoutes } from "./compat/patroni_status.ts";
 import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
 import { createMetricAliases, ramdStatusRoutes } from "./compat/ramd_status.ts";
@@ -162,7 +162,7 @@ export class Node {
       ...etcdRoutes(node),
       ...sqlRoutes(ha),
       ...patroniStatusRoutes(health),
-      ...patroniChangeRoutes(ha),
+      patroniConfigRoute(ha),
       ...ramdStatusRoutes(health),
       ...ramdChangeRoutes(members),
     ];

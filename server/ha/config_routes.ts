@@ -31,7 +31,7 @@ export function formatConfigAuthor({ caller }: CallerIdentity, said: string): st
 }
 
 /** Writes the values of a body as PostgreSQL reads them. */
-export function parameterChangesOf(values: v.InferOutput<typeof PARAMETER_VALUES>): ParameterChanges {
+function parameterChangesOf(values: v.InferOutput<typeof PARAMETER_VALUES>): ParameterChanges {
   return Object.fromEntries(
     Object.entries(values).map(([name, value]) => {
       if (typeof value === "boolean") return [name, value ? "on" : "off"];

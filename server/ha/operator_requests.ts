@@ -417,7 +417,7 @@ export async function proposeRequest(ha: Ha, command: ClusterCommand): Promise<v
 }
 
 /** Waits until the locally applied state meets a condition. Returns the state at that moment, or at the deadline. */
-export async function waitForClusterState(
+async function waitForClusterState(
   ha: Ha,
   timeoutMs: number,
   holds: (state: ClusterState) => boolean,

@@ -201,12 +201,12 @@ function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
 }
 
 /** Checks a job and adds it to the schedule. With `atMs` null it starts at once. */
-export async function scheduleJob(
+async function scheduleJob(
   ha: Ha,
   call: RouteCall,
   action: JobAction,
   atMs: number | null,
-  author = "",
+  author: string,
 ): Promise<ScheduledJob> {
   checkJob(await ha.confirmedFor(call), action, atMs);
   const request = { action, atMs, createdAtMs: Date.now(), author: formatConfigAuthor(call.identity, author) };
@@ -214,7 +214,7 @@ export async function scheduleJob(
 }
 
 /** Cancels a job that has not ended. */
-export async function cancelScheduledJob(ha: Ha, call: RouteCall, id: number): Promise<ScheduledJob> {
+async function cancelScheduledJob(ha: Ha, call: RouteCall, id: number): Promise<ScheduledJob> {
   await ha.confirmedFor(call);
   return await changeSchedule(ha.node, call, { type: "cancel", id, atMs: Date.now() });
 }

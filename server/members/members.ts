@@ -65,7 +65,6 @@ const REFUSALS: ReadonlySet<ProblemCode | RaftErrorCode> = new Set([
   "not_leader",
   "no_quorum",
   "busy",
-  "not_done",
 ]);
 const LOG = logger("node");
 

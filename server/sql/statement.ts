@@ -104,8 +104,6 @@ const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
   too_large: "54000",
   unsupported_media_type: "22023",
   key_reused: "22023",
-  bad_time: "22007",
-  not_done: "55000",
   busy: "53000",
   internal: "XX000",
   not_leader: "RF002",

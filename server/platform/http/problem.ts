@@ -14,13 +14,11 @@ export const PROBLEM_STATUS = {
   too_large: [413, "Content Too Large"],
   unsupported_media_type: [415, "Unsupported Media Type"],
   key_reused: [422, "Unprocessable Content"],
-  bad_time: [422, "Unprocessable Content"],
   busy: [429, "Too Many Requests"],
   internal: [500, "Internal Server Error"],
   not_leader: [503, "Service Unavailable"],
   no_quorum: [503, "Service Unavailable"],
   stopping: [503, "Service Unavailable"],
-  not_done: [503, "Service Unavailable"],
   outcome_unknown: [504, "Gateway Timeout"],
 } as const;
 

@@ -177,7 +177,7 @@ async function replacesLostPrimary(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
   // An older rule without standbys would forbid the failover.
   await untilResponse(standby, "/v1/explain", EXPLAIN_RESPONSE, ({ rules }) => assertEquals(rules.length, 1));
-  await curlNode(standby, "PATCH /config", 200, { pause: true });
+  await curlNode(standby, "POST /v1/pause", 200, {});
   await primary.kill();
   await untilResponse(
     standby,
@@ -191,7 +191,7 @@ async function replacesLostPrimary(cluster: PgCluster): Promise<void> {
     assert(id !== -1 && id !== primary.id);
   }, { what: "another node is the primary", timeoutMs: 90_000 });
 
-  await curlNode(standby, "PATCH /config", 200, { pause: null });
+  await curlNode(standby, "POST /v1/resume", 200, {});
   const node = { node_id: primary.id };
   await ask(standby, "POST cluster/remove-node", 200, node);
   await ask(standby, "POST cluster/add-node", 409, { ...node, address: "127.0.0.1", port: 2 });

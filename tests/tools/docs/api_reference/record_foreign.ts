@@ -6,8 +6,6 @@ import type { ApiExample } from "./markdown.ts";
 
 type Request = readonly [line: string, status: number, body?: object];
 
-const TOMORROW = new Date(Date.now() + 86_400_000).toISOString();
-
 /** All go to a standby. PRIMARY and STANDBY are filled in. */
 const REQUESTS: readonly Request[] = [
   ["GET /liveness", 200],
@@ -17,15 +15,6 @@ const REQUESTS: readonly Request[] = [
   ["GET /cluster", 200],
   ["GET /history", 200],
   ["GET /config", 200],
-  ["PATCH /config", 200, { postgresql: { parameters: { work_mem: "8MB" } } }],
-  ["PUT /config", 200, { postgresql: { parameters: { work_mem: "4MB" } } }],
-  ["POST /switchover", 202, { leader: "nodePRIMARY", scheduled_at: TOMORROW }],
-  ["DELETE /switchover", 200],
-  ["POST /failover", 200, { candidate: "nodeSTANDBY" }],
-  ["POST /restart", 202, { schedule: TOMORROW, restart_pending: true }],
-  ["DELETE /restart", 200],
-  ["POST /reload", 202, {}],
-  ["POST /reinitialize", 200, {}],
   ["GET /prometheus", 200],
   ["GET /api/v1/health", 200],
   ["GET /api/v1/cluster/status", 200],

@@ -1,0 +1,31 @@
+import type { ClusterState } from "../../pg/cluster/mod.ts";
+import { isMap } from "../../pg/instance/mod.ts";
+import { currentClusterConfig } from "../ha/cluster_config.ts";
+import type { Ha } from "../ha/ha.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
+import { hasRight } from "../platform/http/rights.ts";
+import { defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
+import { PATRONI_CONFIG_RESPONSE } from "./schemas.ts";
+
+/** The route that shows the configuration in Patroni's format. */
+export function patroniConfigRoute(ha: Ha): Route {
+  return defineRoute(
+    "GET /config",
+    { access: "read", summary: "Patroni: the configuration", response: PATRONI_CONFIG_RESPONSE },
+    (_input, call) => patroniConfigOf(ha.joined().state(), call),
+  );
+}
+
+function patroniConfigOf(state: ClusterState, { identity }: RouteCall): JsonOf<typeof PATRONI_CONFIG_RESPONSE> {
+  const { parameters, hba, cluster } = currentClusterConfig(state);
+  const { synchronousMode: mode, maximumLagBytes } = cluster;
+  return {
+    synchronous_mode: mode !== "off" && "quorum",
+    synchronous_mode_strict: mode === "strict",
+    maximum_lag_on_failover: maximumLagBytes,
+    ...state.paused && { pause: true },
+    postgresql: hasRight(identity, "administer")
+      ? { parameters, pg_hba: hba.filter((one) => !isMap(one)).map(({ rule }) => rule) }
+      : { parameters: Object.fromEntries(Object.keys(parameters).map((name) => [name, null])) },
+  };
+}
