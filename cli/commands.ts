@@ -33,7 +33,7 @@ import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
 import { SITE_COMMANDS } from "./ctl/site.ts";
 import { FUNCTIONS_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
-import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
+import { STATUS_COMMAND } from "./ctl/status.ts";
 import { TUNE_COMMAND } from "./ctl/tune.ts";
 import { UPGRADE_COMMANDS } from "./ctl/upgrade.ts";
 import { WEBHOOK_COMMANDS } from "./ctl/webhook.ts";
@@ -98,7 +98,6 @@ const COMMANDS: readonly CliCommand[] = [
   },
   STATUS_COMMAND,
   PAGE_COMMAND,
-  LIST_COMMAND,
   ...REPLICATION_COMMANDS,
   SLOTS_COMMAND,
   aliasGroup("bootstrap"),

@@ -27,17 +27,9 @@ const TERM_WIDTH = 30;
 const SCREEN_WIDTH = 80;
 const WORD_WIDTH = 15;
 
-/** The commands of other tools. All of them work after `pgraft ctl`. */
-export const OTHER_TOOLS: ReadonlyMap<string, string> = new Map([
-  [
-    "ramctrl",
-    "status,health,leader,watch,logs,metrics,version,start,stop,restart,promote,demote,switchover,failover,failover status,failover history,add-node,remove-node,list-nodes,enable-maintenance,disable-maintenance,replication-status,show cluster,show status,show nodes,show replication,show config,show logs,node add,node remove,node list,node status,node maintenance-on,node maintenance-off,replication status,replication set-mode,replication set-lag,replication slots,replica add,replica remove,replica list,replica status,replica rebuild,backup create,backup restore,backup list,backup delete,bootstrap init,bootstrap run,bootstrap validate,cluster create,cluster status,cluster failover,set replication-mode,set lag-threshold",
-  ],
-  [
-    "patronictl",
-    "list,topology,history,show-config,edit-config,switchover,failover,restart,reload,reinit,flush,pause,resume,remove,dsn,query,version",
-  ],
-]);
+/** The commands of ramctrl. All of them work after `pgraft ctl`. */
+const RAMCTRL_COMMANDS =
+  "status,health,leader,watch,logs,metrics,version,start,stop,restart,promote,demote,switchover,failover,failover status,failover history,add-node,remove-node,list-nodes,enable-maintenance,disable-maintenance,replication-status,show cluster,show status,show nodes,show replication,show config,show logs,node add,node remove,node list,node status,node maintenance-on,node maintenance-off,replication status,replication set-mode,replication set-lag,replication slots,replica add,replica remove,replica list,replica status,replica rebuild,backup create,backup restore,backup list,backup delete,bootstrap init,bootstrap run,bootstrap validate,cluster create,cluster status,cluster failover,set replication-mode,set lag-threshold";
 
 export const VERSION: string = manifest.version;
 
@@ -128,7 +120,7 @@ export function shortHelp(node: CommandNode, color: boolean): string {
     ...usageSection(node, paint),
     ...commandSections(node, paint, false),
     isCtl(node)
-      ? "More: pgraft ctl help COMMAND\n      pgraft ctl help all          All commands, options and exit codes\n      pgraft ctl help patronictl   Its words work here, and so do ramctrl's\n"
+      ? "More: pgraft ctl help COMMAND\n      pgraft ctl help all          All commands, options and exit codes\n      pgraft ctl help ramctrl      The equivalents of ramctrl's commands\n"
       : `More: ${fullName(node.row)} --help\n`,
   ].join("\n");
 }
@@ -151,13 +143,13 @@ export function versionText(): string {
   return `pgraft ${VERSION} (deno ${Deno.version.deno}, ${os} ${arch})\n`;
 }
 
-function otherToolHelp(ctl: CommandNode, tool: string, commands: string): string {
-  const lines = commands.split(",").flatMap((words) => {
+function ramctrlHelp(ctl: CommandNode): string {
+  const lines = RAMCTRL_COMMANDS.split(",").flatMap((words) => {
     const { row } = present(ctl.find(...words.split(" ")), words);
     return termLines(words, `pgraft ${row.instead ?? row.path}`);
   });
   return formatLines(
-    `The commands of ${tool} work after pgraft ctl. Leave the cluster's name out.`,
+    "The commands of ramctrl work after pgraft ctl.",
     "These are pgraft's own names for them:",
     "",
     ...lines,
@@ -167,8 +159,7 @@ function otherToolHelp(ctl: CommandNode, tool: string, commands: string): string
 async function printHelp(words: readonly string[], { io, root }: CliContext): Outcome {
   const ctl = present(root.find("ctl"), "ctl");
   const topic = words.join(" ").replace(/^ctl /, "");
-  const commands = OTHER_TOOLS.get(topic);
-  if (commands) return await io.out(otherToolHelp(ctl, topic, commands));
+  if (topic === "ramctrl") return await io.out(ramctrlHelp(ctl));
   if (topic === "all") return await io.out(fullHelp(ctl, io.color));
   const parsed = parseCommandLine(root.find(words[0] ?? "ctl") ? root : ctl, [...words, "--help"], {});
   if (parsed.kind !== "wrong") return await io.out(helpOf(parsed.node, io.color));
@@ -201,7 +192,7 @@ export const GENERAL_COMMANDS: readonly CliCommand[] = [
   defineCommand({
     path: "ctl help",
     heading: "Look closer",
-    summary: "Print the help of a command, or of a topic: all, patronictl, ramctrl",
+    summary: "Print the help of a command, or of a topic: all, ramctrl",
     examples: { "pgraft ctl help restart": "The same as pgraft ctl restart --help" },
     args: { words: restArguments("COMMAND", "The words after ctl") },
     run: ({ args }, context) => printHelp(["ctl", ...args.words], context),

@@ -95,12 +95,8 @@ Deno.test("pgraft --help leaves out internal commands", async () => {
   assertNotMatch((await runMain(["--help"])).out, /prepare-container|adopt-step/);
 });
 
-Deno.test("the words of ramctrl and patronictl have help topics that name ours", async () => {
+Deno.test("a help topic lists the equivalents of ramctrl's commands", async () => {
   assertMatch((await runMain(["ctl", "help", "ramctrl"])).out, /show nodes +pgraft ctl nodes list\n/);
-  assertMatch(
-    (await runMain(["help", "patronictl"])).out,
-    /list +pgraft ctl status\n[^]*flush +pgraft ctl job cancel\n/,
-  );
   for (const { row: { instead } } of ROOT.list()) if (instead) assertEquals(findUnknownUsage(instead.split(" ")), null);
 });
 

@@ -12,27 +12,22 @@ import {
 } from "./command.ts";
 import { CommandFailure, usageFailure } from "./io.ts";
 
-/** Maps options of patronictl and ramctrl to ours. They apply where a command has no option of that name. */
+/** Maps options of ramctrl to ours. They apply where a command has no option of that name. */
 const OTHER_OPTIONS: ReadonlyMap<string, string> = new Map([
   ["-f", "--force"],
   ["--force", "--yes"],
   ["-u", "--api"],
   ["--api-url", "--api"],
   ["--format", "--output"],
-  ["--scheduled", "--at"],
-  ["--primary", "--leader"],
-  ["--target-node", "--candidate"],
   ["-v", "--wide"],
   ["--verbose", "--wide"],
-  ["-e", "--wide"],
-  ["--extended", "--wide"],
-  ["-W", "--watch"],
 ]);
 
 /** Options of ramctrl that are positional arguments here, with the placeholders that they can fill. */
 const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
   ["--node-id", ["ID", "NODE", "TARGET"]],
   ["--node", ["NODE", "TARGET"]],
+  ["--target-node", ["TARGET"]],
   ["--address", ["HOST[:PORT]"]],
   ["--host", ["HOST[:PORT]"]],
   ["--port", ["PORT"]],
@@ -77,7 +72,25 @@ export const OTHER_COMMANDS: ReadonlyMap<string, string> = new Map(
 /** Commands that no longer exist, with their replacements. */
 const REMOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
   ["ctl drill", "ctl switchover, or kill the primary's postmaster and read pgraft ctl history"],
+  ["ctl list", "ctl status"],
+  ["ctl topology", "ctl replication status"],
+  ["ctl show-config", "ctl config show"],
+  ["ctl edit-config", "ctl config edit"],
+  ["ctl reload", "ctl config reload"],
+  ["ctl reinit", "ctl nodes reinit"],
+  ["ctl flush", "ctl job cancel"],
+  ["ctl remove", "ctl nodes remove"],
 ]);
+
+/** Options that no longer exist. Each applied to the commands that have the option or argument `key`. */
+const REMOVED_OPTIONS = [
+  { flags: ["--scheduled"], key: "at", replacement: "--at" },
+  { flags: ["--primary"], key: "leader", replacement: "--leader" },
+  { flags: ["--candidate"], key: "target", replacement: "the argument TARGET" },
+  { flags: ["-e", "--extended"], key: "wide", replacement: "--wide" },
+  { flags: ["-W"], key: "watch", replacement: "--watch" },
+  { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
+];
 
 /** Commands that end or remove something without asking first. */
 const DESTRUCTIVE_VERBS =
@@ -200,7 +213,10 @@ export class CommandScan {
   }
 
   #unknown(flag: string): CommandFailure {
-    const known = [...Object.keys(this.node.options).map(longOptionName), "--help", "--version"];
+    const { options, row } = this.node;
+    const removed = REMOVED_OPTIONS.find(({ flags, key }) => flags.includes(flag) && (options[key] ?? row.args?.[key]));
+    if (removed) return usageFailure(`${flag} was removed; use ${removed.replacement} instead`);
+    const known = [...Object.keys(options).map(longOptionName), "--help", "--version"];
     const meant = flag.startsWith("--")
       ? findNearestWord(flag, known)
       : flag === "-f" && known.includes("--output")

@@ -85,8 +85,8 @@ Deno.test("another tool's command suggests ours", async () => {
 
 Deno.test("the names from before commands were grouped by noun still work", () => {
   const root = buildCommandTree();
-  const names = "list,topology,leader,watch,demote,transfer,election,snapshot,log tail,change,schedule,flush,cancel," +
-    "terminate,mode,password,reinit,maintenance,stop,start,tags,reload,backup restore";
+  const names = "leader,watch,demote,transfer,election,snapshot,log tail,change,schedule,cancel," +
+    "terminate,mode,password,maintenance,stop,start,tags,backup restore";
   assertEquals(names.split(",").filter((name) => !root.find("ctl", ...name.split(" "))?.row.run), []);
 });
 

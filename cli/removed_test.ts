@@ -4,6 +4,22 @@ import { parseCommandLine } from "./parse.ts";
 
 const REPLACEMENTS = {
   "drill --yes": "pgraft ctl switchover",
+  "list": "pgraft ctl status",
+  "topology": "pgraft ctl replication status",
+  "show-config": "pgraft ctl config show",
+  "edit-config": "pgraft ctl config edit",
+  "reload": "pgraft ctl config reload",
+  "reinit": "pgraft ctl nodes reinit",
+  "flush": "pgraft ctl job cancel",
+  "remove": "pgraft ctl nodes remove",
+  "restart --scheduled 03:00": "--at",
+  "switchover --primary 1": "--leader",
+  "failover --candidate 2": "the argument TARGET",
+  "status -e": "--wide",
+  "status --extended": "--wide",
+  "status -W": "--watch",
+  "config edit -p work_mem=8MB": "pgraft ctl config set",
+  "config edit --pg work_mem=8MB": "pgraft ctl config set",
 };
 
 Deno.test("a removed command or option fails with its replacement", () => {

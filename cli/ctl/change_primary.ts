@@ -93,12 +93,6 @@ function warnings(explained: ExplainJson, allowDataLoss: boolean): string[] {
 const UNSEALABLE: ReadonlySet<string> = new Set(["agent_lost", "no_report", "no_data", "not_entered", "not_sealed"]);
 
 const TARGET = optionalArgument(TARGET_TYPE, "The new primary; by default the best standby");
-const CANDIDATE = valueOption(NODE_TYPE, "The same as TARGET");
-
-function onlyTarget(target: number | null, candidate: number | null): number | null {
-  if (target === null || candidate === null) return target ?? candidate;
-  throw usageFailure("Give either TARGET or --candidate");
-}
 
 /** `keepsUnlogged` is for a stop after which the same primary goes on. */
 export async function surveyLines({ client }: CtlSession, keepsUnlogged = false): Promise<string[]> {
@@ -188,16 +182,14 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl switchover node2 --at 03:00": "Do it tonight",
   },
   options: {
-    candidate: CANDIDATE,
     leader: valueOption(NODE_TYPE, "Refuse unless this node is the primary"),
     ...SCHEDULE_OPTIONS,
     timeout: timeoutOption("switchover"),
   },
   args: { target: TARGET },
   run: async ({ options, args }, session) => {
-    const { candidate, leader } = await resolveNodeNames(session.client, options);
-    const target = onlyTarget(args.target, candidate);
-    return await switchOver(session, options, target, leader);
+    const { leader } = await resolveNodeNames(session.client, options);
+    return await switchOver(session, options, args.target, leader);
   },
 });
 
@@ -233,7 +225,6 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     allowDataLoss: flagOption("Accept the loss of commits that no reachable node is known to hold"),
     ignoreLag: flagOption("With --allow-data-loss in mode off: fail over even beyond maximum_lag_on_failover"),
     skipArchive: flagOption("With --allow-data-loss: continue without the commits that only the archive has"),
-    candidate: CANDIDATE,
     ...CONFIRM_OPTIONS,
     timeout: timeoutOption("failover"),
   },
@@ -242,8 +233,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     const { allowDataLoss, ignoreLag, skipArchive, dryRun, yes } = options;
     if (ignoreLag && !allowDataLoss) throw usageFailure("--ignore-lag needs --allow-data-loss");
     if (skipArchive && !allowDataLoss) throw usageFailure("--skip-archive needs --allow-data-loss");
-    const { candidate } = await resolveNodeNames(session.client, options);
-    const target = onlyTarget(args.target, candidate);
+    const { target } = args;
     // Reading first moves a responsive node to the front, where it gets the whole timeout.
     const explained = await session.client.call("GET /v1/explain");
     const body = {

@@ -129,17 +129,6 @@ async function replaceConfig(
   return await submitConfigChange(session, "POST /v1/config", body, { comment, expect: config.version });
 }
 
-function withParameters(config: ConfigJson, assignments: readonly string[]): Map<string, string> {
-  const settings = new Map(parseConfigSections(formatConfigSections(config)));
-  for (const text of assignments) {
-    const [, name, value] = /^([\w.]+)=(.*)$/.exec(text) ?? [];
-    if (!name) throw usageFailure("--pg takes NAME=VALUE");
-    if (value) settings.set(name.toLowerCase(), value);
-    else settings.delete(name.toLowerCase());
-  }
-  return settings;
-}
-
 async function editConfig(session: CtlSession, config: ConfigJson, options: EditOptions): Outcome {
   const { io } = session;
   if (!io.inIsTerminal) {
@@ -217,7 +206,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   },
   ctlCommand({
     path: "ctl config show",
-    aliases: ["ctl show-config", "ctl show config"],
+    aliases: ["ctl show config"],
     summary: "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
     about: [
       "The values in the configuration files apply only at bootstrap.",
@@ -342,7 +331,6 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl config edit",
-    aliases: ["ctl edit-config"],
     summary: "Change the configuration in an editor, or replace it by a file",
     about: [
       "It shows what would change, and asks. A parameter or rule whose line is missing is removed. " +
@@ -354,24 +342,14 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     },
     options: {
       replace: valueOption(FILE_TYPE, "Take this file instead of an editor; - for standard input"),
-      pg: {
-        ...valueOption(
-          textType("NAME=VALUE"),
-          "Set this parameter instead of opening an editor; no value removes it; may be repeated",
-          { short: "p" },
-        ),
-        read: (texts: readonly (string | null)[]) => texts.map(String),
-      },
       dryRun: flagOption("Only show what differs", { short: "n" }),
       comment: valueOption(textType("TEXT"), "The reason, for the history"),
       yes: YES_OPTION,
     },
     run: async ({ options }, session) => {
       const { io } = session;
-      const { replace, pg } = options;
-      if (replace !== null && pg.length > 0) throw usageFailure("Give either --replace or --pg");
+      const { replace } = options;
       const config = await fetchConfig(session, null);
-      if (pg.length > 0) return await replaceConfig(session, config, withParameters(config, pg), options);
       if (replace === null) return await editConfig(session, config, options);
       const text = replace === "-" ? new TextDecoder().decode(await io.readInput()) : await readNamedText(io, replace);
       return await replaceConfig(session, config, parseConfigSections(text), options);

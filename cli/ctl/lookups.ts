@@ -1,6 +1,6 @@
-import type { HostPort, ValueType } from "../../base/mod.ts";
+import type { HostPort } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
-import { type CliCommand, flagOption, valueOption, type Values, valueType } from "../command.ts";
+import { choiceType, type CliCommand, flagOption, valueOption, type Values } from "../command.ts";
 import { CommandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
 import { findingLines } from "./postgres.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE, resolveNodeNames } from "./session.ts";
@@ -8,21 +8,8 @@ import { followWork, waitTimeoutOption } from "./status.ts";
 
 type MemberRole = "primary" | "standby" | "any";
 
-const ROLES: ReadonlyMap<string, MemberRole> = new Map([
-  ["primary", "primary"],
-  ["leader", "primary"],
-  ["standby", "standby"],
-  ["replica", "standby"],
-  ["any", "any"],
-]);
-
-/** A role, also by Patroni's name. */
-export const ROLE_TYPE: ValueType<MemberRole> = valueType(
-  "ROLE",
-  "primary (or leader), standby (or replica), or any",
-  (text) => ROLES.get(text),
-  [...ROLES.keys()],
-);
+/** The value of `--role`. */
+export const ROLE_TYPE = choiceType<MemberRole>("ROLE", ["primary", "standby", "any"]);
 
 /** The options that choose one member. */
 export const MEMBER_OPTIONS = {

@@ -15,16 +15,16 @@ function ask(line: string, cluster: object = {}): Promise<CtlTestResult> {
   );
 }
 
-Deno.test("topology puts a standby below its upstream, and loses no member in a cycle", async () => {
+Deno.test("replication status puts a standby below its upstream, and loses no member in a cycle", async () => {
   const cycle = [{ ...STANDBY, id: 4, name: "d", upstream_id: 5 }, { ...STANDBY, id: 5, name: "e", upstream_id: 4 }];
-  const { out } = await ask("topology", { members: [...cycle, ...MEMBERS] });
+  const { out } = await ask("replication status", { members: [...cycle, ...MEMBERS] });
   assertEquals(out.match(/^[ +]*[a-e](?= )/gm), ["b", "+ c", "  + a", "d", "+ e"]);
 });
 
 Deno.test("dsn names only a member that serves, and none without a majority", async () => {
   const cases = [
     ["dsn -r primary", {}, 0, "host=b port=5432\n"],
-    ["dsn -r replica", {}, 0, "host=c port=5432\n"],
+    ["dsn -r standby", {}, 0, "host=c port=5432\n"],
     ["dsn -m 1", {}, 0, "host=a port=5432\n"],
     ["dsn -m 9", {}, 1, ""],
     ["dsn -r primary", { members: [{ ...MEMBERS[1], open: false }] }, 1, ""],

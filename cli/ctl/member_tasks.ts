@@ -148,7 +148,6 @@ async function setMaintenance(
 export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl config reload",
-    aliases: ["ctl reload"],
     summary: "Reload PostgreSQL's configuration on a node, or on all",
     examples: { "pgraft ctl config reload --all": "Reload every node" },
     options: {
@@ -182,7 +181,7 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl nodes reinit",
-    aliases: ["ctl reinit", "ctl replica rebuild"],
+    aliases: ["ctl replica rebuild"],
     summary: "Replace a standby's data with a new clone",
     about: [
       "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +

@@ -69,9 +69,9 @@ Deno.test("restart fails if the node comes back with its former settings", async
 
 Deno.test("reload, reinit and maintenance ask the node that is named", async () => {
   const cases: [string[], string][] = [
-    [["reload", "2"], "POST /v1/nodes/2/reload"],
+    [["config", "reload", "2"], "POST /v1/nodes/2/reload"],
     [["password", "2"], "POST /v1/nodes/2/password"],
-    [["reinit", "3", "--yes"], "POST /v1/nodes/3/reinit"],
+    [["nodes", "reinit", "3", "--yes"], "POST /v1/nodes/3/reinit"],
     [["maintenance", "2", "on"], "PUT /v1/nodes/2/maintenance"],
   ];
   for (const [line, path] of cases) {
@@ -88,7 +88,7 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
     { state: "streaming", copy: null },
   ];
   let looks = 0;
-  const { code, err } = await ctl(["reinit", "2", "--yes"], ({ method }) => {
+  const { code, err } = await ctl(["nodes", "reinit", "2", "--yes"], ({ method }) => {
     if (method !== "GET") return Response.json({ id: 2, order: 1 });
     const now = states[Math.min(looks++, states.length - 1)];
     const state = looks < states.length ? "under way" : "done";
@@ -103,7 +103,7 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
 });
 
 Deno.test("what a node refuses is told with its reason", async () => {
-  const { code, err } = await ctl(["reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
+  const { code, err } = await ctl(["nodes", "reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
   assertEquals(code, 1);
   assertStringIncludes(err, "node 2 refuses: It is the primary");
 });
@@ -113,9 +113,9 @@ const wrong: string[][] = [
   ["maintenance", "1", "on"],
   ["restart", "2", "--all"],
   ["restart", "--all", "--pending"],
-  ["reload", "2", "--all"],
+  ["config", "reload", "2", "--all"],
   ["maintenance", "2", "maybe"],
-  ["reinit", "2"],
+  ["nodes", "reinit", "2"],
 ];
 
 for (const line of wrong) {

@@ -122,7 +122,6 @@ export const REPLICATION_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl replication status",
     aliases: [
-      "ctl topology",
       "ctl replication-status",
       "ctl show replication",
       "ctl replica list",
@@ -300,7 +299,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl nodes remove",
-    aliases: ["ctl nodes rm", "ctl remove-node", "ctl cluster remove-node", "ctl replica remove", "ctl remove"],
+    aliases: ["ctl nodes rm", "ctl remove-node", "ctl cluster remove-node", "ctl replica remove"],
     summary: "Remove a member",
     about: [
       "Its key is revoked, and the cluster's secret is rotated. The command lists what its machine still knows, and what to change.",

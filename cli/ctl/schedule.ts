@@ -183,7 +183,6 @@ export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl job cancel",
-    aliases: ["ctl flush"],
     summary: "Cancel scheduled switchovers or restarts, or the rest of a rolling restart",
     examples: {
       "pgraft ctl job cancel switchover": "Cancel all scheduled switchovers",

@@ -139,19 +139,6 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
   run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchClusterStatus(session, options.wide)),
 });
 
-export const LIST_COMMAND: CliCommand = ctlCommand({
-  path: "ctl list",
-  instead: "ctl status",
-  summary: "Show the status; as JSON, YAML or CSV only its members",
-  examples: { "pgraft ctl list -o csv": "Print a row for each member" },
-  options: OPTIONS,
-  run: ({ options }, session) =>
-    printOrWatch(session, options.watch, async () => {
-      const output = await fetchClusterStatus(session, options.wide);
-      return { ...output, body: { members: output.body.cluster.members } };
-    }),
-});
-
 /** `--timeout` of a command that waits for long work. */
 export function waitTimeoutOption(minutes: number): OptionSpec<number> {
   return optionWithDefault(secondsType("TIME", 1, DAY_MS), `${minutes}min`, "How long to wait for the end", {

@@ -12,7 +12,7 @@ import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow 
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 
 const ROUNDS = 21;
-const COMMANDS = ["--help", "status", "list --json", "health", "history", "kv put a 1", "config show", "user list"];
+const COMMANDS = ["--help", "status", "status --json", "health", "history", "kv put a 1", "config show", "user list"];
 const COLUMNS: readonly FigureColumn[] = [
   { title: "command", width: 24, isText: true },
   { title: "median ms", width: 10 },

@@ -49,9 +49,9 @@ async function changesNothing(cluster: PgCluster): Promise<void> {
       "demote primary",
       "restart",
       "restart primary",
-      `reinit ${id}`,
+      `nodes reinit ${id}`,
       `stop ${id}`,
-      `remove ${id}`,
+      `nodes remove ${id}`,
       "maintenance primary on",
     ]
   ) {
@@ -100,10 +100,10 @@ async function makesUsers(cluster: PgCluster): Promise<void> {
 
 async function replicates(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, "query 'create table seen as select 7 as n'");
-  await until(async () => assertEquals(await runCtl(cluster, "query -r replica 'table seen'"), "n\n7\n"), {
+  await until(async () => assertEquals(await runCtl(cluster, "query -r standby 'table seen'"), "n\n7\n"), {
     what: "a standby has the row",
   });
-  await refuses(cluster, "query -r replica 'delete from seen'", /read-only/);
+  await refuses(cluster, "query -r standby 'delete from seen'", /read-only/);
   assertEquals(
     await runCtl(
       cluster,
@@ -146,8 +146,8 @@ async function promptsInTerminal(cluster: PgCluster): Promise<void> {
 async function schedules(cluster: PgCluster): Promise<void> {
   const after = (seconds: number): string => new Date(Date.now() + seconds * 1000).toISOString();
   await refuses(cluster, "restart --at 2020-01-01T03:00Z --yes", /within the next year/);
-  await runCtl(cluster, `restart --scheduled ${after(3600)} --force`);
-  assertMatch(await runCtl(cluster, "flush restart"), /Cancelled before/);
+  await runCtl(cluster, `restart --at ${after(3600)} --force`);
+  assertMatch(await runCtl(cluster, "job cancel restart"), /Cancelled before/);
   const { id } = await aStandby(cluster);
   const job = JSON.parse(await runCtl(cluster, `switchover ${id} --at ${after(5)} --wait --yes --json`));
   const { history: [record] } = JSON.parse(await runCtl(cluster, "history --json"));
@@ -155,7 +155,7 @@ async function schedules(cluster: PgCluster): Promise<void> {
 }
 
 async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
-  await runCtl(cluster, "edit-config -p max_connections=61 --force");
+  await runCtl(cluster, "config set max_connections=61");
   let interrupt = (): void => {};
   const first = runMain(["ctl", "--api", ctlSocketOf(cluster), "restart", "--pending", "--yes"], {
     onListen: (run) => interrupt = run,
@@ -180,7 +180,7 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
 }
 
 async function stopsAndStarts(cluster: PgCluster): Promise<void> {
-  assertMatch(await runCtl(cluster, "restart --any --role replica --force"), /^Restarted node\d\n$/);
+  assertMatch(await runCtl(cluster, "restart --any --role standby --force"), /^Restarted node\d\n$/);
   await runCtl(cluster, "health --wait -t 60");
   const { primary } = await cluster.settled();
   await runCtl(cluster, "cluster stop --node=primary --force");
@@ -196,7 +196,7 @@ async function pauses(cluster: PgCluster): Promise<void> {
   const { epoch } = await cluster.settled();
   await runCtl(cluster, "pause --wait");
   const { primary } = await cluster.settled();
-  await refuses(cluster, `remove ${primary.id % 3 + 1} --yes`, /During a pause/);
+  await refuses(cluster, `nodes remove ${primary.id % 3 + 1} --yes`, /During a pause/);
   await primary.kill();
   const api = ctlSocketOf(cluster, primary.id % 3 + 1);
   await until(async () => assertMatch((await runMain(["ctl", "--api", api, "health"])).out, /does not answer/), {
@@ -214,7 +214,7 @@ const STEPS: readonly ClusterStep[] = [
   ["creates users and databases through a standby", makesUsers],
   ["R1, R2, R3, R4: sees rows replicated, and sets each mode", replicates],
   ["answers questions and types SQL in a terminal", promptsInTerminal, "tmux", ONLY_LONG],
-  ["schedules and flushes", schedules, ONLY_LONG],
+  ["schedules and cancels jobs", schedules, ONLY_LONG],
   ["leaves a rolling restart, which another leader finishes", restartsWithoutOperator, ONLY_LONG],
   ["stops and starts a node", stopsAndStarts, ONLY_LONG],
   ["M1, F1, F2: gets no failover during a pause, and one after it", pauses, ONLY_LONG],

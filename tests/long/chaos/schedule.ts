@@ -83,7 +83,7 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   "setting changed": (
     { pick },
   ) => [`ctl config set ${pick("work_mem=8MB", "work_mem=16MB", "max_connections=90", "max_connections=110")}`],
-  "restart or clone": ({ node, pick }) => [`ctl ${pick(`restart @${node}`, "reinit @standby1")} --yes -t 10`],
+  "restart or clone": ({ node, pick }) => [`ctl ${pick(`restart @${node}`, "nodes reinit @standby1")} --yes -t 10`],
 };
 
 const LINK_FAULTS: Readonly<Record<string, Fault>> = {

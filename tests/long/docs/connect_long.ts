@@ -48,7 +48,7 @@ async function startCluster(shell: InitShell): Promise<Cluster> {
   serve(two);
   await run(`pgraft init --join ${tokens[1]} ${three.flags} --postgresql-bin-dir ${binDir}`);
   serve(three);
-  await eventually("pgraft ctl list", /streaming[^]*streaming/);
+  await eventually("pgraft ctl status", /streaming[^]*streaming/);
 
   return { one, two, firstNode, run, ctl, eventually };
 }

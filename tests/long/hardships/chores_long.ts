@@ -34,7 +34,7 @@ Deno.test("a chore that keeps failing is logged once, and the operator's task is
     await stopAndBarGuard(primary);
     primary.agent.restart();
     await untilLogged(primary, /guard\.takeover/);
-    for (const _ of ["first", "second"]) await runCtl(cluster, `reload ${primary.id}`);
+    for (const _ of ["first", "second"]) await runCtl(cluster, `config reload ${primary.id}`);
     assertEquals(primary.agent.process().output().match(/WARN.*guard\.takeover/g)?.length, 1);
   }));
 

@@ -151,7 +151,7 @@ testUnderLoad(
     await cluster.lead(primary.agent);
     await dead.kill();
     await untilTrouble(cluster, dead, /does not answer/);
-    const lines = [`reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`]
+    const lines = [`nodes reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`]
       .flatMap((line) => [`${line} --dry-run`, `${line} --yes`]);
     for (const line of [...lines, `tags ${live.id} nosync=true`]) {
       assertMatch((await tryCtl(cluster, `nodes ${line}`)).err, /Writes would stop/, line);

@@ -13,7 +13,9 @@ Deno.test("a reload that has failed is not reported as done", () =>
     const { primary } = await cluster.settled();
     const pid = present(primary.postmaster(), "a postmaster");
     Deno.kill(pid, "SIGSTOP");
-    const { code, out, err } = await tryCtl(cluster, `reload ${primary.id}`).finally(() => Deno.kill(pid, "SIGCONT"));
+    const { code, out, err } = await tryCtl(cluster, `config reload ${primary.id}`).finally(() =>
+      Deno.kill(pid, "SIGCONT")
+    );
     assertEquals(code, 1, out + err);
   }));
 

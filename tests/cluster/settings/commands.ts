@@ -12,9 +12,9 @@ async function showsMembers(cluster: PgCluster): Promise<void> {
   await until(async () => {
     const { primary: { id, port } } = await cluster.settled();
     const expected = {
-      "list": `node${id} +127.0.0.1:${port} +primary +running`,
-      "topology": `\nnode${id} .*\n\\+ node.*\n\\+ node`,
-      "replication status": `streaming +node${id} +0/\\w+ +[\\d.]+ k?B +[\\d.]+ k?B`,
+      "status": `node${id} +127.0.0.1:${port} +primary +running`,
+      "replication status":
+        `\nnode${id} .*\n\\+ node.*\n\\+ node.*streaming +node${id} +0/\\w+ +[\\d.]+ k?B +[\\d.]+ k?B`,
       "dsn --role primary": `^host=127.0.0.1 port=${port}\n$`,
       "leader": `^Primary: node${id}\nRaft leader: node`,
       "health": "^Healthy\n$",
@@ -27,7 +27,7 @@ async function showsMembers(cluster: PgCluster): Promise<void> {
       JSON.parse(await runCtl(cluster, `${line} --output json`));
     }
   }, { what: "node 1 shows the settled cluster" });
-  assertMatch(await runCtl(cluster, "list -o csv"), /^id,name,.*\n1,node1,.*\n2,.*\n3,.*\n$/);
+  assertMatch(await runCtl(cluster, "replication status -o csv"), /^id,name,.*\n1,node1,.*\n2,.*\n3,.*\n$/);
 }
 
 async function changesRules(cluster: PgCluster): Promise<void> {
@@ -47,15 +47,15 @@ async function changesRules(cluster: PgCluster): Promise<void> {
 async function replacesConfig(cluster: PgCluster): Promise<void> {
   const exported = await runCtl(cluster, "config export");
   const longer = `${exported}more = host a b all md5\n[postgresql.parameters]\nDateStyle = ISO, DMY\n`;
-  assertEquals((await tryCtl(cluster, "edit-config --replace - --force", "")).code, 2);
-  assertMatch(await runCtl(cluster, "edit-config --replace - --dry-run", longer), /\+ datestyle = ISO, DMY/);
-  assertMatch(await runCtl(cluster, "edit-config --replace - --force", longer), /is in force/);
-  await runCtl(cluster, "edit-config --replace - --force", exported);
+  assertEquals((await tryCtl(cluster, "config edit --replace - --force", "")).code, 2);
+  assertMatch(await runCtl(cluster, "config edit --replace - --dry-run", longer), /\+ datestyle = ISO, DMY/);
+  assertMatch(await runCtl(cluster, "config edit --replace - --force", longer), /is in force/);
+  await runCtl(cluster, "config edit --replace - --force", exported);
   assertEquals(await runCtl(cluster, "config export"), exported);
 }
 
 async function editsInTerminal(cluster: PgCluster): Promise<void> {
-  await using terminal = await openTerminal("pgraft ctl edit-config; pgraft ctl edit-config", {
+  await using terminal = await openTerminal("pgraft ctl config edit; pgraft ctl config edit", {
     directory: cluster.root,
     env: { PGRAFT_API: ctlSocketOf(cluster), VISUAL: "echo editing; head -2 >>" },
   });
@@ -87,8 +87,8 @@ async function demotesOnlyThePrimary(cluster: PgCluster): Promise<void> {
   assertMatch(await runCtl(cluster, `demote node${primary.id} --force`), /is the primary in epoch/);
 }
 
-/** What an operator does who comes from Patroni. */
-export const PATRONICTL_STEPS: readonly ClusterStep[] = [
+/** Everyday commands and health checks. */
+export const COMMAND_STEPS: readonly ClusterStep[] = [
   ["ctl shows the members in 80 columns, and as data", showsMembers],
   ["ctl adds and removes a pg_hba rule", changesRules],
   ["ctl replaces the configuration by a file", replacesConfig],
