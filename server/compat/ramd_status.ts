@@ -100,9 +100,9 @@ export function ramdStatusRoutes(health: Health): Route[] {
       summary: "ramd: how this node's API is protected",
       response: RAMD_SECURITY_RESPONSE,
     }, () => {
-      const { api, log } = ha.node.config;
+      const { log } = ha.node.config;
       return {
-        auth_enabled: !api.trustLoopback,
+        auth_enabled: true,
         ssl_enabled: ha.node.schemes.api === "https",
         audit_enabled: log.audit !== "off",
         active_connections: ha.node.apiStats()?.connections ?? 0,

@@ -176,7 +176,7 @@ export const RAMD_MEMBERSHIP_RESPONSE = responseSchema("The members have changed
 });
 
 export const RAMD_SECURITY_RESPONSE = responseSchema("The protection of this node's API", {
-  auth_enabled: described(v.boolean(), "False with `trust_loopback`"),
+  auth_enabled: described(v.boolean(), "Always true"),
   ssl_enabled: v.boolean(),
   audit_enabled: v.boolean(),
   active_connections: UINT,

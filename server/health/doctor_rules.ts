@@ -293,17 +293,6 @@ export const DOCTOR_RULES: readonly Rule[] = [{
     );
   },
 }, {
-  check: "settings",
-  *member({ name, runs, settings }): Drafts {
-    if (settings?.["api.trust_loopback"] !== "true") return;
-    yield warning(
-      "trust_loopback",
-      `${name} trusts its machine`,
-      "Every program there may operate the cluster. Remove trust_loopback from [api], then:",
-      commandsFor({ name, runs }).restart,
-    );
-  },
-}, {
   check: "database",
   *member(member, { primary }): Drafts {
     if (member.id !== primary?.id) return;

@@ -112,7 +112,6 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [{ member: { maintenance: true } }, /^settings ok .*maintenance n2 off/],
   [config(["shared_buffers"], null), /^settings ok .*--pending/],
   [config([], "too large"), /^settings problem .*rollback/],
-  [{ measured: { settings: { "api.trust_loopback": "true" } } }, /^settings warning/],
   [{ server: { oldestXidAge: 1.1e9 } }, /^database problem .*on n1, as root.* vacuumdb -h \/run\/pg /],
   [{ server: { isArchiveFailing: true } }, /^database problem .*Archiving/],
   [

@@ -36,7 +36,7 @@ const PUT_BODY = v.object({
 }, NO_KEY);
 
 /** What the routes that describe members have in common. */
-const ETCD_INFO = { access: "read", anyContentType: true, body: v.object({}) } as const;
+const ETCD_INFO = { access: "read", body: v.object({}) } as const;
 
 /** A few routes of etcd's JSON gateway. As in etcd, responses omit zero, empty and false fields. */
 export function etcdRoutes(node: LocalNode): Route[] {
@@ -56,7 +56,6 @@ export function etcdRoutes(node: LocalNode): Route[] {
       access: "operate",
       isForKeys: true,
       isData: true,
-      anyContentType: true,
       summary: "Set a key, as etcd does",
       body: PUT_BODY,
       response: ETCD_PUT_RESPONSE,

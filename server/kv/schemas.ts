@@ -243,7 +243,6 @@ export const KV_API = {
     summary: "Compact the history up to a revision, as etcd does",
     body: v.object({ revision: v.optional(ETCD_NUMBER, 0) }),
     response: responseSchema("The change is committed", { header }),
-    anyContentType: true,
     isIdempotent: true,
   },
 } satisfies Contracts;

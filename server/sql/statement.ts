@@ -102,7 +102,6 @@ const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
   precondition_failed: "55000",
   compacted: "55000",
   too_large: "54000",
-  unsupported_media_type: "22023",
   key_reused: "22023",
   busy: "53000",
   internal: "XX000",

@@ -37,8 +37,6 @@ function rulesOf(): RequestHandlerOptions["rules"] {
         : token === TOKENS.reader
         ? { caller: "token reader", right: "read" }
         : null,
-    trustsLoopback: false,
-    hosts: new Set([`${HOST}:7401`]),
     wayIn: "ask for a token",
   };
 }

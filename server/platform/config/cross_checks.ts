@@ -3,7 +3,6 @@ import {
   formatHostPort,
   type HostPort,
   isBlockedPort,
-  isLoopback,
   isUnspecified,
   MIN_HEARTBEATS,
 } from "../../../base/mod.ts";
@@ -152,18 +151,7 @@ function checkPorts(values: SettingValues): void {
 }
 
 function checkApi(values: SettingValues): void {
-  const { listen, trustLoopback, tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, readTokenFile, routeTokenFile } =
-    API_SETTINGS;
-  const address = values.get(listen);
-  // Loopback trust needs a loopback listener: forwarded remote clients could otherwise appear to be local.
-  if (values.get(trustLoopback) && address && !isLoopback(address.host)) {
-    refusePair(
-      values,
-      trustLoopback,
-      listen,
-      ", which other machines reach; allowed: for trials on 127.0.0.1 only, so leave it out and use tokens",
-    );
-  }
+  const { tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, readTokenFile, routeTokenFile } = API_SETTINGS;
   const isHalf = refuseAlone(values, tlsCert, tlsKey, "; set both or none") ||
     refuseAlone(values, tlsKey, tlsCert, "; set both or none");
   if (!isHalf) [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));

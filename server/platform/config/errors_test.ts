@@ -140,10 +140,6 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   [["--api-tls-key=-----BEGIN"], [
     "--api-tls-key: api.tls_key is a text that is not shown; allowed: an absolute path, or empty for plain HTTP",
   ]],
-  [["--api-trust-loopback=true", "--api-listen=0.0.0.0:8008"], [
-    "--api-trust-loopback: api.trust_loopback is true (--api-trust-loopback) and api.listen is 0.0.0.0:8008 (--api-listen), which other machines reach; allowed: for trials on 127.0.0.1 only, so leave it out and use tokens",
-  ]],
-  [["--api-trust-loopback=true", "--api-listen=127.0.0.1:8008"], []],
   [["--api-token-file=/t", "--api-read-token-file=/t"], [
     "--api-read-token-file: api.read_token_file is /t (--api-read-token-file), the same as api.token_file; allowed: a file of its own, or its token would allow changes too",
   ]],

@@ -46,7 +46,7 @@ Deno.test("loadConfiguration() is synchronous and trusts no other host unless to
   const { cluster, raft, api } = await configFrom({ args: MINIMAL_ARGS });
   assertEquals(cluster.synchronousMode, "quorum");
   assertEquals(api.listen.host, "127.0.0.1");
-  assertEquals([api.trustLoopback, raft.tlsOptional], [false, false]);
+  assertEquals(raft.tlsOptional, false);
 });
 
 Deno.test("loadConfiguration() puts flags over environment over file over defaults", async () => {

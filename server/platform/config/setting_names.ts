@@ -183,6 +183,7 @@ const REMOVED_SETTINGS: Readonly<Record<string, string>> = {
   "cluster.stall_timeout": "failover_timeout",
   "router.read_after": "the read-write port",
   "pgraft.read_after": "the read-write port",
+  "api.trust_loopback": "the local socket or a named token (pgraft ctl token create)",
 };
 
 /** Every setting, in the order of the file. */
@@ -321,7 +322,8 @@ export function lookUpSettingName(name: string, key: string): NameTarget | null 
 
 /** Returns the error for a removed setting, named as in `ctl config set`; null for any other name. */
 export function whyRemoved(name: string): string | null {
-  const target = TARGETS.get(name) ?? TARGETS.get(`cluster.${name}`);
+  const fullName = Object.keys(REMOVED_SETTINGS).find((removed) => keyOfSetting(removed) === name);
+  const target = TARGETS.get(fullName ?? name);
   return target?.kind === "removed" ? target.message : null;
 }
 

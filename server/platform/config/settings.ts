@@ -329,12 +329,6 @@ export const API_SETTINGS = {
     default: "",
     help: "The OS group whose members may use the socket as well",
   }),
-  trustLoopback: defineSetting({
-    key: "trust_loopback",
-    type: BOOLEAN_TYPE,
-    default: "false",
-    help: "Whether every program on this machine may operate the cluster without a token: for trials only",
-  }),
   tokenFile: defineSetting({
     key: "token_file",
     type: optionalType(PATH_TYPE, "none"),

@@ -1,12 +1,10 @@
-import { isLoopback } from "../../../base/mod.ts";
 import { Problem } from "./problem.ts";
 import { type CallerIdentity, requireRight } from "./rights.ts";
-import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
+import type { Route, RouteRequest } from "./route.ts";
 
 /** The identity of a client on the Unix socket. */
 export const LOCAL_OPERATOR: CallerIdentity = { caller: "local operator", right: "administer" };
 const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
-const TRUSTED: CallerIdentity = { caller: "loopback", right: "operate" };
 /** What a content security policy can name. It has no syntax for IPv6 addresses, or for other characters in names. */
 const NAMEABLE_ADDRESS = /^[a-z0-9-]+(\.[a-z0-9-]+)*:\d{1,5}$/i;
 
@@ -24,34 +22,15 @@ export type RequestSource =
     readonly onSent?: (run: () => void) => void;
   };
 
-type AccessedRoute = Pick<Route, "method" | "access" | "anyContentType">;
-
 /** The authentication rules for TCP. */
 export interface AccessRules {
   /** Returns a token's identity, or null if it is unknown. Runs in constant time. */
   readonly identify: (token: string) => CallerIdentity | null;
   /** Whether an unknown token may be valid, because this node has not caught up yet. */
   readonly mayBeUnapplied?: (token: string) => boolean;
-  /** Whether loopback clients get the operate right without a token. Meant for trying pgraft out. */
-  readonly trustsLoopback: boolean;
-  /** The `Host` values allowed for a trusted loopback request: `host:port` of this node and of loopback. */
-  readonly hosts: ReadonlySet<string>;
   /** A hint on how to authenticate, for clients without a valid token. */
   readonly wayIn: string;
 }
-
-/** Headers that proxies add, besides `x-forwarded-…`. */
-const PROXY_HEADERS: ReadonlySet<string> = new Set([
-  "forwarded",
-  "via",
-  "x-real-ip",
-  "x-client-ip",
-  "x-original-forwarded-for",
-  "x-envoy-external-address",
-  "client-ip",
-  "true-client-ip",
-  "cf-connecting-ip",
-]);
 
 /**
  * Identifies the caller. An unauthenticated route refuses nobody.
@@ -60,15 +39,14 @@ const PROXY_HEADERS: ReadonlySet<string> = new Set([
  */
 export function authenticate(
   rules: AccessRules,
-  route: AccessedRoute,
+  route: Pick<Route, "access">,
   request: RouteRequest,
   from: RequestSource,
 ): CallerIdentity {
   if (from.kind === "socket") return LOCAL_OPERATOR;
   const [, bearer] = /^Bearer (\S+)$/.exec(request.headers.get("authorization") ?? "") ?? [];
-  const identity = route.access === "open" ? bearer && rules.identify(bearer) : identityOf(rules, request, from.host);
+  const identity = route.access === "open" ? bearer && rules.identify(bearer) : identityOf(rules, request);
   if (!identity) return ANONYMOUS;
-  if (identity === TRUSTED) checkBrowser(rules, route, request);
   from.trust?.(identity.caller);
   // Nothing checks a named token on an open route, so it gives no right there.
   return route.access === "open" && identity.named ? { caller: identity.caller, right: null } : identity;
@@ -84,10 +62,8 @@ export function isStatusRoute({ method, access, isForKeys, isData }: Route): boo
   return access === "route" || access === "read" && method !== "DELETE" && !isForKeys && !isData;
 }
 
-function identityOf(rules: AccessRules, { headers }: RouteRequest, host: string): CallerIdentity {
+function identityOf(rules: AccessRules, { headers }: RouteRequest): CallerIdentity {
   const authorization = headers.get("authorization");
-  const isTrusted = authorization === null && rules.trustsLoopback && isLoopback(host) && !isProxied(headers);
-  if (isTrusted) return TRUSTED;
   const token = tokenOf(authorization ?? "", headers);
   const identity = rules.identify(token);
   if (identity !== null) return identity;
@@ -120,29 +96,6 @@ function tokenOf(authorization: string, headers: Headers): string {
   } catch {
     return "";
   }
-}
-
-/** A local proxy may forward requests of remote clients. */
-function isProxied(headers: Headers): boolean {
-  return [...headers.keys()].some((name) => PROXY_HEADERS.has(name) || name.startsWith("x-forwarded-"));
-}
-
-/** Without a token, reject requests from pages in a browser on this machine (DNS rebinding, CSRF). */
-function checkBrowser({ hosts }: AccessRules, route: AccessedRoute, request: RouteRequest): void {
-  const host = request.headers.get("host") ?? new URL(request.url).host;
-  if (!hosts.has(host)) {
-    throw new Problem("forbidden", `The host "${host}" is not this node's; use its address, or a token`);
-  }
-  const origin = request.headers.get("origin");
-  if (origin !== null && !hosts.has(origin.replace(/^https?:\/\//, ""))) {
-    throw new Problem("forbidden", `The origin "${origin}" may not call`);
-  }
-  if (!isMutatingRoute(route) || request.method === "DELETE") return;
-  const type = request.headers.get("content-type") ?? "";
-  if (/^application\/json\b/i.test(type)) return;
-  // Browsers send Sec-Fetch-Site, so a request without it is from another kind of client.
-  if (route.anyContentType && !request.headers.has("sec-fetch-site")) return;
-  throw new Problem("unsupported_media_type", "Changes without a token need the content type application/json");
 }
 
 /** Converts the members' API addresses (`host:port`) to origins, as a browser writes them. */

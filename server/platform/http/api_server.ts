@@ -2,7 +2,6 @@ import { timingSafeEqual } from "node:crypto";
 import { dirname } from "node:path";
 import {
   findGroup,
-  formatHostPort,
   type HostPort,
   messageOf,
   nullIfMissing,
@@ -66,7 +65,7 @@ function hashFileTokens(tokens: FileWatcher<FileTokens>): [hash: Uint8Array, Cal
 }
 
 function accessRules(node: LocalNode): AccessRules {
-  const { listen, advertise, socket, trustLoopback } = node.config.api;
+  const { socket } = node.config.api;
   const { tokens } = node.credentials;
   let known = hashFileTokens(tokens);
   tokens.onChange(() => known = hashFileTokens(tokens));
@@ -78,12 +77,6 @@ function accessRules(node: LocalNode): AccessRules {
         identifyNamedToken(node, asked.toString("hex"));
     },
     mayBeUnapplied: (token) => mayBeUnappliedToken(node, token),
-    trustsLoopback: trustLoopback,
-    hosts: new Set([
-      ...["localhost", "127.0.0.1", "[::1]"].map((name) => `${name}:${listen.port}`),
-      formatHostPort(listen),
-      formatHostPort(advertise),
-    ]),
     wayIn:
       `send Authorization: Bearer and a token. On a node "pgraft ctl token create NAME --right read" makes one: its socket needs none, also with curl --unix-socket ${socket}`,
   };
@@ -115,12 +108,7 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
 /** Serves a node's API on its TCP port and its Unix socket. A stop gives the requests in flight a short wait. */
 export async function serveApi(node: LocalNode, routes: readonly Route[]): Promise<HostPort> {
   const { config, credentials, clock } = node;
-  const { listen: { host, port }, trustLoopback } = config.api;
-  if (trustLoopback) {
-    LOG.warning(
-      "Every program on this machine may operate the cluster without a token: api.trust_loopback is true, which is for trials only",
-    );
-  }
+  const { host, port } = config.api.listen;
   const handler = createHandler(node, routes);
   // CORS: the page of another member may call this node with a token, so that it keeps working when its own node is
   // gone.

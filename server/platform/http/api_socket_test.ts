@@ -20,7 +20,6 @@ function configOf(socket: string, socketGroup: string | null): { api: Parameters
       advertise: address,
       socket,
       socketGroup,
-      trustLoopback: false,
       metricsEnabled: true,
       metricsNeedToken: false,
       metricsAliases: "none",

@@ -39,31 +39,6 @@ Deno.test("a local address alone admits nobody, with or without a proxy", () =>
     }
   }));
 
-Deno.test("trusted loopback gets only the right to operate, and not through a proxy or a page", () =>
-  withNode(async (node) => {
-    const cases: [string, Record<string, string>, number][] = [
-      ["GET /v1/cluster", {}, 200],
-      ["POST /v1/metrics/reset", {}, 200],
-      ["POST /v1/metrics/reset", { "content-type": "text/plain" }, 415],
-      ["POST /v1/config", {}, 403],
-      ["GET /v1/cluster", { "x-forwarded-for": "127.0.0.1" }, 401],
-      ["GET /v1/cluster", { via: "1.1 proxy" }, 401],
-      ["GET /v1/cluster", { origin: "http://evil.example" }, 403],
-    ];
-    for (const [line, headers, want] of cases) {
-      const [status] = await askBare(node, line, headers);
-      assertEquals(status, want, `${line} ${JSON.stringify(headers)}`);
-    }
-  }, ["--api-trust-loopback=true"]));
-
-Deno.test("a page under a rebound name is refused", () =>
-  withNode(async ({ api }) => {
-    using client = Deno.createHttpClient({});
-    // A name that leads to this machine and is none of the node's own.
-    const response = await fetch(`http://[::ffff:127.0.0.1]:${api.split(":")[1]}/v1/cluster`, { client });
-    assertEquals(response.status, 403, await response.text());
-  }, ["--api-trust-loopback=true"]));
-
 Deno.test("the socket lets in its owner alone, who may do everything", () =>
   withNode(async ({ socket }) => {
     const { mode } = await Deno.lstat(socket);

@@ -70,8 +70,6 @@ export interface Contract {
   readonly isForKeys?: boolean;
   /** Whether a call only checks a change. The audit log says so, and `ctl` may repeat it. */
   readonly isDryRun?: (body: string, query: URLSearchParams) => boolean;
-  /** Accepts any content type, as etcd's gateway does, unless the client is a browser. */
-  readonly anyContentType?: boolean;
   /**
    * Whether `ctl` may repeat a call of unknown outcome: by default only a GET. A change may say so if doing it twice is
    * harmless, or if its idempotency key deduplicates it.

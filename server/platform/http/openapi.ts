@@ -94,8 +94,7 @@ function operationOf(
   return {
     operationId: [method.toLowerCase(), ...path.match(/\w+/g) ?? []].join("_"),
     summary,
-    // A trusted loopback client needs no token. OpenAPI can only express that as an alternative.
-    security: access === "open" ? [] : [{ token: [] }, {}],
+    security: access === "open" ? [] : [{ token: [] }],
     ...parameters.length > 0 && { parameters },
     requestBody: body && { required: !v.is(body, {}), content: contentOf(body) },
     responses: { ...Object.fromEntries(responses), default: { $ref: "#/components/responses/problem" } },

@@ -12,7 +12,6 @@ export const PROBLEM_STATUS = {
   compacted: [410, "Gone"],
   precondition_failed: [412, "Precondition Failed"],
   too_large: [413, "Content Too Large"],
-  unsupported_media_type: [415, "Unsupported Media Type"],
   key_reused: [422, "Unprocessable Content"],
   busy: [429, "Too Many Requests"],
   internal: [500, "Internal Server Error"],

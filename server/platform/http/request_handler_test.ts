@@ -19,8 +19,6 @@ const RULES: AccessRules = {
       : token === READER
       ? { caller: "token reader", right: "read" }
       : null,
-  trustsLoopback: false,
-  hosts: new Set(),
   wayIn: "",
 };
 

@@ -8,8 +8,6 @@ export type AuditCaller =
   | `token ${string}`
   /** A client of the node's Unix socket. */
   | "local operator"
-  /** A loopback client, with `trust_loopback` on. */
-  | "loopback"
   /** A function of the extension, which has checked its caller's rights in PostgreSQL. */
   | "sql function"
   /** Access was denied. */

@@ -69,7 +69,7 @@ export interface AuditEntry extends Pick<AuditedCall, "caller" | "from" | "call"
 }
 
 /** The outcomes that mean access was denied. */
-const DENIED_OUTCOMES: ReadonlySet<string> = new Set(["unauthorized", "forbidden", "unsupported_media_type", "42501"]);
+const DENIED_OUTCOMES: ReadonlySet<string> = new Set(["unauthorized", "forbidden", "42501"]);
 
 /**
  * Recent calls. When full, it evicts from the most frequent kind of call, so that a flood can't push other calls out.
