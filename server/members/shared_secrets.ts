@@ -16,11 +16,6 @@ const SHARED_SECRETS: Readonly<Record<string, SharedSecret>> = {
     change:
       "Write a new token into that file, and then run pgraft ctl secret rotate: the old token can read the new secret",
   },
-  read_token_file: {
-    path: ({ api }) => api.readTokenFile,
-    what: "the token of read_token_file",
-    change: "Write a new token into that file",
-  },
   route_token_file: {
     path: ({ api }) => api.routeTokenFile,
     what: "the token of route_token_file",

@@ -151,15 +151,13 @@ function checkPorts(values: SettingValues): void {
 }
 
 function checkApi(values: SettingValues): void {
-  const { tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, readTokenFile, routeTokenFile } = API_SETTINGS;
+  const { tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, routeTokenFile } = API_SETTINGS;
   const isHalf = refuseAlone(values, tlsCert, tlsKey, "; set both or none") ||
     refuseAlone(values, tlsKey, tlsCert, "; set both or none");
   if (!isHalf) [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));
-  refuseAlone(values, readTokenFile, tokenFile, "; set it too");
-  for (const weaker of [readTokenFile, routeTokenFile]) {
-    if (!values.get(tokenFile) || values.get(tokenFile) !== values.get(weaker)) continue;
+  if (values.get(tokenFile) && values.get(tokenFile) === values.get(routeTokenFile)) {
     values.refuseValue(
-      weaker,
+      routeTokenFile,
       ", the same as api.token_file; allowed: a file of its own, or its token would allow changes too",
     );
   }

@@ -52,7 +52,7 @@ FILE:15: raft.snapshot_distance is "5"; allowed: a whole number from 100 to 1000
 FILE:16: raft.max_entry_size is "1EB"; allowed: a size from 1kB to 64MB (B, kB, MB, GB, TB; a plain number counts bytes)
 FILE:17: raft.raft_port (raft.listen) is already set at FILE:11; keep one of them
 FILE:19: api.tls_cert is /c (FILE:19), but api.tls_key is not set; set both or none
-FILE:20: api.read_token_file is /r (FILE:20), but api.token_file is not set; set it too
+FILE:20: api.read_token_file was removed; use a named token (pgraft ctl token create NAME --right read) instead
 FILE:22: postgresql.managed is "maybe"; allowed: true or false (also on, off, yes, no, 1, 0)
 FILE:23: The quote " is never closed
 FILE:26: router.read_write is 127.0.0.1:7433 (FILE:25) and router.read_only is 0.0.0.0:7433 (FILE:26); allowed: a port of its own for each
@@ -140,10 +140,10 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   [["--api-tls-key=-----BEGIN"], [
     "--api-tls-key: api.tls_key is a text that is not shown; allowed: an absolute path, or empty for plain HTTP",
   ]],
-  [["--api-token-file=/t", "--api-read-token-file=/t"], [
-    "--api-read-token-file: api.read_token_file is /t (--api-read-token-file), the same as api.token_file; allowed: a file of its own, or its token would allow changes too",
+  [["--api-token-file=/t", "--api-route-token-file=/t"], [
+    "--api-route-token-file: api.route_token_file is /t (--api-route-token-file), the same as api.token_file; allowed: a file of its own, or its token would allow changes too",
   ]],
-  [["--api-token-file=/t", "--api-read-token-file=/r"], []],
+  [["--api-token-file=/t", "--api-route-token-file=/r"], []],
   [["--postgresql-data-dir=/var/lib"], [
     "--postgresql-data-dir: postgresql.data_dir is /var/lib (--postgresql-data-dir) and node.data_dir is /var/lib/pgraft (default); allowed: a directory of PostgreSQL's own that does not hold node.data_dir",
   ]],

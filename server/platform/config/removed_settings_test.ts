@@ -4,6 +4,7 @@ import { whyRemoved } from "./setting_names.ts";
 
 const CASES = [
   ["api", "trust_loopback", "the local socket"],
+  ["api", "read_token_file", "a named token"],
 ] as const;
 
 for (const [section, key, replacement] of CASES) {

@@ -184,6 +184,7 @@ const REMOVED_SETTINGS: Readonly<Record<string, string>> = {
   "router.read_after": "the read-write port",
   "pgraft.read_after": "the read-write port",
   "api.trust_loopback": "the local socket or a named token (pgraft ctl token create)",
+  "api.read_token_file": "a named token (pgraft ctl token create NAME --right read)",
 };
 
 /** Every setting, in the order of the file. */

@@ -336,13 +336,6 @@ export const API_SETTINGS = {
     leadsToSecret: true,
     help: "The file of a token that allows everything, over TCP",
   }),
-  readTokenFile: defineSetting({
-    key: "read_token_file",
-    type: optionalType(PATH_TYPE, "none"),
-    default: "",
-    leadsToSecret: true,
-    help: "The file of a token that allows reading",
-  }),
   routeTokenFile: defineSetting({
     key: "route_token_file",
     type: optionalType(PATH_TYPE, "none"),

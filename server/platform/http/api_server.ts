@@ -54,7 +54,6 @@ const PREFLIGHT_HEADERS = {
 function hashFileTokens(tokens: FileWatcher<FileTokens>): [hash: Uint8Array, CallerIdentity][] {
   const rows = [
     ["token_file", "admin", "administer"],
-    ["read_token_file", "read", "read"],
     ["route_token_file", "route", "route"],
   ] as const;
   return rows.flatMap(([name, field, right]) => {

@@ -4,7 +4,6 @@ import { serveSocket } from "./api_server.ts";
 function configOf(socket: string, socketGroup: string | null): { api: Parameters<typeof serveSocket>[0]["api"] } {
   const none = {
     tokenFile: null,
-    readTokenFile: null,
     routeTokenFile: null,
     pageUrl: null,
     autoTls: false,

@@ -88,14 +88,12 @@ export function logTlsFailures(whose: string, clock: Clock): (why: string) => vo
 /** The API tokens from the node's files; null if not configured. */
 export interface FileTokens {
   readonly admin: string | null;
-  readonly read: string | null;
   readonly route: string | null;
 }
 
-async function readTokens({ tokenFile, readTokenFile, routeTokenFile }: NodeConfig["api"]): Promise<FileTokens> {
+async function readTokens({ tokenFile, routeTokenFile }: NodeConfig["api"]): Promise<FileTokens> {
   return {
     admin: tokenFile === null ? null : await readSecretFile(tokenFile),
-    read: readTokenFile === null ? null : await readSecretFile(readTokenFile),
     route: routeTokenFile === null ? null : await readSecretFile(routeTokenFile),
   };
 }

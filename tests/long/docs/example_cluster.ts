@@ -17,9 +17,7 @@ export async function startExampleCluster({ add }: DocNetwork): Promise<ExampleM
   await first.run(docBlock("docs/reference/node.md#secret"));
   for (const [at, machine] of machines.entries()) {
     if (at > 0) await copyBetween(first, machine, "/etc/pgraft/secret");
-    await machine.run(`for name in token read_token; do
-  echo $name-${"0123456789".repeat(4)} | install -g postgres -m 640 /dev/stdin /etc/pgraft/$name
-done
+    await machine.run(`echo token-${"0123456789".repeat(4)} | install -g postgres -m 640 /dev/stdin /etc/pgraft/token
 cat > /etc/pgraft/pgraft.conf <<EOF
 [node]
 id = ${at + 1}
@@ -31,7 +29,6 @@ loopback = host all postgres 127.0.0.1/32 trust
 [api]
 listen = 0.0.0.0:8008
 token_file = /etc/pgraft/token
-read_token_file = /etc/pgraft/read_token
 EOF
 systemctl enable --now pgraft`);
   }

@@ -129,7 +129,6 @@ async function putKey({ api }: ApiNode, key: string, token: string, client: Deno
 }
 
 const OLD_TOKEN = "an-old-token-of-some-length";
-const READ_TOKEN = "a-token-that-stays-the-same";
 const NEW_TOKEN = "a-new-token-of-some-length";
 
 Deno.test("the API speaks TLS, and takes new certificates and tokens while a stream runs, and ends those of a replaced token", () =>
@@ -140,20 +139,24 @@ Deno.test("the API speaks TLS, and takes new certificates and tokens while a str
     const tokenFile = join(directory, "token");
     await Deno.writeTextFile(tokenFile, OLD_TOKEN, { mode: 0o600 });
     await giveToNodes(tokenFile);
-    const readTokenFile = join(directory, "read_token");
-    await Deno.writeTextFile(readTokenFile, READ_TOKEN, { mode: 0o600 });
-    await giveToNodes(readTokenFile);
     const ca = await Deno.readTextFile(authority.ca);
     await withApiNode(directory, [
       `--api-tls-cert=${own.cert}`,
       `--api-tls-key=${own.key}`,
       `--api-tls-ca=${authority.ca}`,
       `--api-token-file=${tokenFile}`,
-      `--api-read-token-file=${readTokenFile}`,
     ], async (node) => {
       using client = Deno.createHttpClient({ caCerts: [ca] });
       await untilReady(node, client);
-      const watch = await watchKeys(node, READ_TOKEN, client);
+      const created = await fetch(`https://${node.api}/v1/tokens`, {
+        client,
+        method: "POST",
+        headers: { authorization: `Bearer ${OLD_TOKEN}` },
+        body: JSON.stringify({ name: "reader", right: "read" }),
+      });
+      assertEquals(created.status, 201);
+      const { token: readToken } = await created.json();
+      const watch = await watchKeys(node, readToken, client);
       const leaked = await watchKeys(node, OLD_TOKEN, client);
       assertEquals(await putKey(node, "before", OLD_TOKEN, client), 200);
       assertEquals(await shownTo(node, ca), "old");
