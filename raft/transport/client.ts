@@ -32,8 +32,8 @@ const PROXY_VARIABLES = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"];
 /** How a node listens and connects, for example with TLS. */
 export interface PeerDialer {
   listen(where: HostPort, serve: ServePeer): Promise<PeerListener>;
-  /** Returns the certificates with which to call an address; null for plaintext. */
-  tlsFor(address: HostPort, signal: AbortSignal): Promise<Deno.CreateHttpClientOptions | null>;
+  /** Returns the certificates for outgoing connections; null for plaintext. */
+  tlsOptions(): Deno.CreateHttpClientOptions | null;
   /** Explains an error that means that one end rejected the other's certificate; null for other errors. */
   describeTlsError(error: unknown): string | null;
 }
@@ -61,7 +61,7 @@ export const PLAINTEXT_DIALER: PeerDialer = {
       },
     });
   },
-  tlsFor: () => Promise.resolve(null),
+  tlsOptions: () => null,
   describeTlsError: () => null,
 };
 
@@ -153,7 +153,7 @@ export class PeerClient {
   ): Promise<[SignedRequest, Response]> {
     const { self, versions, authenticator, keys } = this.#context;
     const address = parseAddress(peer.address);
-    const tls = await this.#dialer.tlsFor(address, signal);
+    const tls = this.#dialer.tlsOptions();
     const proxy = await fallbackProxyFor(address.host);
     const options = { ...tls, ...proxy && { proxy } };
     const scheme = tls ? "https" : "http";

@@ -193,7 +193,6 @@ async function startPeer(nodeId: number, { peers }: LocalNode): Promise<Peer> {
     wire: createPeerDialer({
       clock: systemClock(),
       tls: null,
-      isOptional: false,
       onTlsFailure: () => {},
       onListening: (stats) => front.stats = stats,
     }),

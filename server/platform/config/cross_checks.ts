@@ -175,12 +175,8 @@ function checkTlsFiles(
 
 function checkTls(values: SettingValues): void {
   const raft = RAFT_SETTINGS;
-  const errorsBefore = values.errors.length;
   checkTlsFiles(values, raft);
   refuseAlone(values, raft.tlsCaKey, raft.tlsCa, "; set both or none");
-  if (values.errors.length === errorsBefore) {
-    refuseAlone(values, raft.tlsOptional, raft.tlsCert, "; set tls_cert, tls_key and tls_ca too, or leave it out");
-  }
   checkTlsFiles(values, POSTGRESQL_SETTINGS);
   // Without this, a port that should have TLS would silently have none.
   for (const { autoTls, tlsCert } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {

@@ -128,9 +128,6 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   [["--raft-tls-cert=/c"], [
     "--raft-tls-cert: raft.tls_cert is /c (--raft-tls-cert), but raft.tls_key and raft.tls_ca is not set; set all three or none",
   ]],
-  [["--raft-tls-optional=true"], [
-    "--raft-tls-optional: raft.tls_optional is true (--raft-tls-optional), but raft.tls_cert is not set; set tls_cert, tls_key and tls_ca too, or leave it out",
-  ]],
   [["--postgresql-tls-ca=/ca", "--postgresql-tls-key=/k"], [
     "--postgresql-tls-key: postgresql.tls_key is /k (--postgresql-tls-key), but postgresql.tls_cert is not set; set all three or none",
   ]],

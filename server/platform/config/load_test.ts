@@ -43,10 +43,9 @@ Deno.test("loadConfiguration() reads each kind of value, and knows its line", as
 });
 
 Deno.test("loadConfiguration() is synchronous and trusts no other host unless told otherwise", async () => {
-  const { cluster, raft, api } = await configFrom({ args: MINIMAL_ARGS });
+  const { cluster, api } = await configFrom({ args: MINIMAL_ARGS });
   assertEquals(cluster.synchronousMode, "quorum");
   assertEquals(api.listen.host, "127.0.0.1");
-  assertEquals(raft.tlsOptional, false);
 });
 
 Deno.test("loadConfiguration() puts flags over environment over file over defaults", async () => {

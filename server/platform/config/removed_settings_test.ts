@@ -5,6 +5,7 @@ import { whyRemoved } from "./setting_names.ts";
 const CASES = [
   ["api", "trust_loopback", "the local socket"],
   ["api", "read_token_file", "a named token"],
+  ["raft", "tls_optional", "tls_cert"],
 ] as const;
 
 for (const [section, key, replacement] of CASES) {

@@ -185,6 +185,7 @@ const REMOVED_SETTINGS: Readonly<Record<string, string>> = {
   "pgraft.read_after": "the read-write port",
   "api.trust_loopback": "the local socket or a named token (pgraft ctl token create)",
   "api.read_token_file": "a named token (pgraft ctl token create NAME --right read)",
+  "raft.tls_optional": "tls_cert, tls_key and tls_ca on all nodes, and restart them together",
 };
 
 /** Every setting, in the order of the file. */

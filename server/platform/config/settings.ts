@@ -285,12 +285,6 @@ export const RAFT_SETTINGS = {
     help:
       "Further names and addresses for the certificate that the node issues, such as one that clients use for all nodes",
   }),
-  tlsOptional: defineSetting({
-    key: "tls_optional",
-    type: BOOLEAN_TYPE,
-    default: "false",
-    help: "Whether plaintext peer connections are allowed too, while a running cluster migrates to TLS",
-  }),
 };
 
 /** `[api]`: the HTTP interface of this node. */

@@ -128,7 +128,7 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
     handler: (request, client) => forBrowsers(request, { kind: "tcp", ...client }),
     limits: { ...HTTP_LISTENER_LIMITS, maxConnections: shareFiles(openFileLimit()).api },
     clock,
-    tls: source && { source, isOptional: false, redirects: true, onFailure: logTlsFailures("the API", clock) },
+    tls: source && { source, redirects: true, onFailure: logTlsFailures("the API", clock) },
   });
   node.apiStats = () => server.stats();
   const socket = await serveSocket(config, (request) => handler.handle(request, { kind: "socket" })).catch((error) => {

@@ -54,8 +54,6 @@ interface HttpListenerOptions {
   /** Without it, the listener speaks plaintext. */
   readonly tls?: {
     readonly source: TlsSource;
-    /** Whether clients without TLS are accepted too. */
-    readonly isOptional: boolean;
     readonly onFailure: (why: string) => void;
     /** Whether a browser that comes without TLS is redirected. */
     readonly redirects?: boolean;
@@ -180,14 +178,9 @@ export class HttpListener {
       const redirect = tls.redirects && first[0] !== TLS_HANDSHAKE && redirectToHttps(first);
       if (redirect) return void raw.end(redirect);
       raw.pause().unshift(first);
-      if (first[0] === TLS_HANDSHAKE || !tls.isOptional) {
-        if (!this.table.admitCostly(connection)) return;
-        this.#handshakes.set(ends, serve);
-        this.#secure?.emit("connection", raw);
-      } else {
-        serve(raw);
-        raw.resume();
-      }
+      if (!this.table.admitCostly(connection)) return;
+      this.#handshakes.set(ends, serve);
+      this.#secure?.emit("connection", raw);
     });
   }
 

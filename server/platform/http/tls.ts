@@ -286,7 +286,7 @@ const EXPLANATIONS: Readonly<Record<TlsErrorCode, string>> = {
   client_certificate_required: REFUSED,
   client_certificate_refused: REFUSED,
   closed: "it ended the TLS handshake; if it does so again, compare tls_ca of the two",
-  not_tls: "it does not speak TLS; set tls_cert, tls_key and tls_ca there, or tls_optional here until it does",
+  not_tls: "it does not speak TLS; set tls_cert, tls_key and tls_ca there, and restart it",
   unexpected_tls:
     "that port expects TLS, and this node has none; set it up with pgraft init --join, or set auto_tls in [raft]",
 };

@@ -3,7 +3,6 @@ import net from "node:net";
 import { dirname, join } from "node:path";
 import {
   type Clock,
-  formatHostPort,
   type HostPort,
   nullIfMissing,
   openFileLimit,
@@ -11,14 +10,7 @@ import {
   shareFiles,
   withTimeout,
 } from "../../../base/mod.ts";
-import {
-  CHALLENGE_PATH,
-  createDirectClient,
-  fallbackProxyFor,
-  type PeerDialer,
-  type PeerListener,
-  type ServePeer,
-} from "../../../raft/transport/mod.ts";
+import type { PeerDialer, PeerListener, ServePeer } from "../../../raft/transport/mod.ts";
 import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "../http/connection_table.ts";
 import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
 import { describeTlsError, type TlsStore } from "../http/tls.ts";
@@ -37,15 +29,11 @@ const MIN_CONNECTIONS = 32;
 const SOCKET_PARENT = "/dev/shm";
 /** How long a stop waits for peers to read the last frames of their streams and hang up. */
 const DRAIN_TIMEOUT_MS = 100;
-/** How long a peer may take to show whether it speaks TLS. */
-const TLS_PROBE_TIMEOUT_MS = 500;
 
 interface PeerDialerOptions {
   readonly clock: Clock;
   /** The certificates; null without TLS. */
   readonly tls: TlsStore | null;
-  /** Whether connections without TLS are also accepted and made. */
-  readonly isOptional: boolean;
   /** Called with the reason of a failed incoming handshake. */
   readonly onTlsFailure: (why: string) => void;
   /** Called with a getter for connection statistics once the server listens. */
@@ -54,53 +42,21 @@ interface PeerDialerOptions {
 
 /** Creates the dialer of a node: mutual TLS if there are certificates, and limits on the peer port. */
 export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
-  const { clock, tls, isOptional } = options;
+  const { tls } = options;
   return {
     listen: (where, serve) => listen(options, where, serve),
-    async tlsFor(address, signal): Promise<Deno.CreateHttpClientOptions | null> {
+    tlsOptions(): (Deno.CreateHttpClientOptions & Deno.TlsCertifiedKeyPem) | null {
       if (tls === null) return null;
       const { cert, key, ca } = tls.current();
-      const own = { cert, key, caCerts: ca === null ? [] : [ca] };
-      if (!isOptional) return own;
-      // The probe can't be aborted: with a silent address it stays pending until TCP times out.
-      const probe = await withTimeout(speaksTls(address, own), {
-        clock,
-        timeoutMs: TLS_PROBE_TIMEOUT_MS,
-        signal,
-      });
-      return probe?.value ? own : null;
+      return { cert, key, caCerts: ca === null ? [] : [ca] };
     },
     describeTlsError,
   };
 }
 
-/** A plaintext server fails the handshake at once. */
-async function speaksTls(address: HostPort, own: Deno.TlsCertifiedKeyPem & { caCerts: string[] }): Promise<boolean> {
-  try {
-    const proxy = await fallbackProxyFor(address.host);
-    if (proxy) {
-      // connectTls() would resolve the name itself.
-      using client = createDirectClient({ ...own, proxy, http2: false });
-      const signal = AbortSignal.timeout(TLS_PROBE_TIMEOUT_MS);
-      const response = await fetch(`https://${formatHostPort(address)}${CHALLENGE_PATH}`, {
-        client,
-        signal,
-        redirect: "error",
-      });
-      await response.body?.cancel();
-      return true;
-    }
-    using conn = await Deno.connectTls({ hostname: address.host, port: address.port, ...own });
-    await conn.handshake();
-    return true;
-  } catch {
-    return false;
-  }
-}
-
 /** Opens the peer port: a front with TLS, `TCP_NODELAY` and the limits, which pipes each connection to `Deno.serve`. */
 async function listen(
-  { clock, tls, isOptional, onTlsFailure, onListening }: PeerDialerOptions,
+  { clock, tls, onTlsFailure, onListening }: PeerDialerOptions,
   where: HostPort,
   serve: ServePeer,
 ): Promise<PeerListener> {
@@ -112,7 +68,7 @@ async function listen(
     {
       where,
       clock,
-      tls: tls && { source: tls, isOptional, onFailure: onTlsFailure },
+      tls: tls && { source: tls, onFailure: onTlsFailure },
       limits: {
         ...HTTP_LISTENER_LIMITS,
         ...UNAUTHENTICATED_LIMITS,

@@ -152,7 +152,6 @@ export class Peers {
       wire: createPeerDialer({
         clock,
         tls,
-        isOptional: raft.tlsOptional,
         onTlsFailure: logTlsFailures("peers", clock),
         onListening: (stats) => this.listenerStats = stats,
       }),

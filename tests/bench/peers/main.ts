@@ -61,7 +61,7 @@ async function openStore(directory: string): Promise<TlsStore> {
 
 async function createWire(way: Way, directory: string): Promise<PeerDialer> {
   const tls = way === "tls" ? await openStore(directory) : null;
-  return createPeerDialer({ clock, tls, isOptional: false, onTlsFailure: () => {}, onListening: () => {} });
+  return createPeerDialer({ clock, tls, onTlsFailure: () => {}, onListening: () => {} });
 }
 
 async function createNode(nodeId: number, way: Way, directory: string): Promise<HttpTransport> {

@@ -57,7 +57,6 @@ async function start(
     wire: wire ?? createPeerDialer({
       clock: systemClock(),
       tls: tls ?? null,
-      isOptional: false,
       onTlsFailure: () => {},
       onListening: (read) => stats = read,
     }),

@@ -70,7 +70,6 @@ async function withImpostor(
     wire: createPeerDialer({
       clock: systemClock(),
       tls: null,
-      isOptional: false,
       onTlsFailure: () => {},
       onListening: () => {},
     }),

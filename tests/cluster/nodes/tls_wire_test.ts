@@ -22,7 +22,6 @@ interface Peer {
 interface PeerOptions {
   /** Null for one in clear. */
   readonly authority: Authority | null;
-  readonly isOptional?: boolean;
 }
 
 function feedOf(name: string): ReadableStream<Uint8Array<ArrayBuffer>> | null {
@@ -55,7 +54,7 @@ async function withPeers(
   const stores: TlsStore[] = [];
   const ports = allocatePorts(2);
   try {
-    for (const [at, { authority, isOptional = false }] of options.entries()) {
+    for (const [at, { authority }] of options.entries()) {
       const id = at + 1;
       const tls = authority === null ? null : await openStore(authority, id);
       if (tls) stores.push(tls);
@@ -70,7 +69,6 @@ async function withPeers(
         wire: createPeerDialer({
           clock: systemClock(),
           tls,
-          isOptional,
           onTlsFailure: () => {},
           onListening: () => {},
         }),
@@ -113,34 +111,22 @@ async function assertTalk(one: Peer, two: Peer): Promise<void> {
   }
 }
 
-const WAYS: [what: string, one: (ours: Authority) => PeerOptions, two: (ours: Authority) => PeerOptions][] = [
-  ["both with TLS", (ours) => ({ authority: ours }), (ours) => ({ authority: ours })],
-  [
-    "one with TLS, one turning it on",
-    (ours) => ({ authority: ours }),
-    (ours) => ({ authority: ours, isOptional: true }),
-  ],
-  ["one turning TLS on, one in clear", (ours) => ({ authority: ours, isOptional: true }), () => ({ authority: null })],
-];
-
-for (const [what, one, two] of WAYS) {
-  Deno.test(`peers talk both ways, and send each other a whole download: ${what}`, () =>
-    withCertificates(async (directory) => {
-      const ours = await makeAuthority(directory);
-      await withPeers([one(ours), two(ours)], async (first, second) => {
-        await assertTalk(first, second);
-        let bytes = 0;
-        const feed = first.transport.download({ id: second.id, address: addressOf(second) }, "large", {
-          idleTimeoutMs: CALL_TIMEOUT_MS,
-        });
-        for await (const piece of feed) {
-          assertEquals(piece[0], bytes >> 16);
-          bytes += piece.length;
-        }
-        assertEquals(bytes, FEED_BYTES);
+Deno.test("peers exchange messages and a whole download over TLS", () =>
+  withCertificates(async (directory) => {
+    const ours = await makeAuthority(directory);
+    await withPeers([{ authority: ours }, { authority: ours }], async (first, second) => {
+      await assertTalk(first, second);
+      let bytes = 0;
+      const feed = first.transport.download({ id: second.id, address: addressOf(second) }, "large", {
+        idleTimeoutMs: CALL_TIMEOUT_MS,
       });
-    }));
-}
+      for await (const piece of feed) {
+        assertEquals(piece[0], bytes >> 16);
+        bytes += piece.length;
+      }
+      assertEquals(bytes, FEED_BYTES);
+    });
+  }));
 
 const UNTRUSTED_PEERS: [what: string, two: (theirs: Authority) => PeerOptions][] = [[
   "another authority",
@@ -191,7 +177,7 @@ function failDns(): Disposable {
   return { [Symbol.dispose]: () => void (PEER_ADDRESSES.fallbackFor = fallbackFor) };
 }
 
-for (const tls of ["off", "optional", "required"]) {
+for (const tls of ["off", "required"]) {
   Deno.test({
     name: `while DNS fails, a peer is reached at its last address with the same certificate checks: TLS ${tls}`,
     // The relay listens until the process exits.
@@ -201,7 +187,7 @@ for (const tls of ["off", "optional", "required"]) {
     withCertificates(async (directory) => {
       using _outage = failDns();
       const authority = tls === "off" ? null : await makeAuthority(directory);
-      await withPeers([{ authority, isOptional: tls === "optional" }, { authority }], async (first, second) => {
+      await withPeers([{ authority }, { authority }], async (first, second) => {
         const download = async (name: string): Promise<number> => {
           const peer = { id: second.id, address: addressOf(second).replace(HOST, name) };
           const feed = first.transport.download(peer, "large", { idleTimeoutMs: CALL_TIMEOUT_MS });
