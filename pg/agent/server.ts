@@ -4,6 +4,7 @@ import {
   PLACEHOLDER_LIST,
   SLOT_SYNC_MAJOR,
   slotName,
+  SWITCHOVER,
   synchronousStandbyNames,
   type SyncRule,
   UNCOUNTED,
@@ -198,6 +199,8 @@ export class ServerControl {
     log("info", `Stopping PostgreSQL (${mode}): ${why}`);
     this.blockers = [];
     const { slotReaderPids, consumerPids } = this.#observer.logical;
+    const onBlocked = (titles: readonly string[]): void => void (this.blockers = titles);
+    const isSwitchover = ports.state().phase.kind === "sealing";
     await pg.stop(
       mode,
       upgrade?.stage === "paused"
@@ -205,17 +208,21 @@ export class ServerControl {
         ? {
           timeoutMs: upgrade.maxPauseMs,
           outsidersMs: PAUSE_WAIT_MS,
-          onBlocked: (titles) => this.blockers = titles,
+          onBlocked,
           ends: upgrade.formerMajor < SLOT_SYNC_MAJOR ? consumerPids : [],
         }
         : {
-          skipsArchiver: ports.state().phase.kind === "sealing" && ports.keepsUnarchivedWal(),
+          // After this time the standbys seal without the shutdown checkpoint, so a longer wait gains nothing (R32).
+          outsidersMs: isSwitchover && mode === "fast" ? SWITCHOVER.shutdownMs : 0,
+          onBlocked,
+          skipsArchiver: isSwitchover && ports.keepsUnarchivedWal(),
           ends: slotReaderPids,
           consumers: consumerPids,
         },
     );
     this.forget();
-    if (server?.kind === "primary" && mode === "fast") this.#listingUnlogged = this.#listUnlogged();
+    const wasClean = mode === "fast" && this.blockers.length === 0;
+    if (server?.kind === "primary" && wasClean) this.#listingUnlogged = this.#listUnlogged();
   }
 
   async #listUnlogged(): Promise<void> {

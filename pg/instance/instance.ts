@@ -112,7 +112,7 @@ interface ServerStopOptions {
   readonly ends?: readonly number[];
   /** Logical walsenders whose consumers first get a moment to confirm the last WAL. */
   readonly consumers?: readonly number[];
-  /** How long the shutdown may wait for `archive_command`, and for whoever streams and is no member. */
+  /** How long the shutdown may wait for `archive_command`, backends and replication clients; 0 for no limit. */
   readonly outsidersMs?: number;
   /** Gets the titles of the processes that have not ended by then. The shutdown then becomes an immediate one. */
   readonly onBlocked?: (titles: readonly string[]) => void;
@@ -396,10 +396,18 @@ export class Instance {
     if (isAsked && !await holdsWithin(CONSUMER_GRACE_MS, () => !consumers.some((pid) => processes.has(pid)))) {
       for (const pid of consumers) processes.signal(pid, "SIGTERM");
     }
-    if (isAsked && outsidersMs && !await holdsWithin(outsidersMs, () => !processes.has(postmaster.pid))) {
+    const listBlockers = (): string[] =>
+      listTitles(data.path).map(({ title }) => title).filter((title) => isBlocker(data, title));
+    // The postmaster does not exit while its archiver is suspended.
+    const isUnblocked = (pid: number): boolean => archiver === null ? !processes.has(pid) : listBlockers().length === 0;
+    if (isAsked && outsidersMs && !await holdsWithin(outsidersMs, () => isUnblocked(postmaster.pid))) {
       await endOutsideSenders(data);
-      const titles = listTitles(data.path).map(({ title }) => title).filter((title) => isBlocker(data, title));
+      const titles = listBlockers();
       if (titles.length > 0) {
+        data.options.log("warning", "Processes block the fast shutdown; stopping PostgreSQL immediately", {
+          processes: titles.length,
+          first: titles[0],
+        });
         onBlocked?.(titles);
         return await this.stop("immediate");
       }
