@@ -174,6 +174,8 @@ export type HbaBypass =
   | { readonly kind: "differs"; readonly asked: string; readonly seen: string }
   /** The login is encrypted, so it may be the superuser's, and the proxy's address needs no proof for some. */
   | { readonly kind: "trusted" }
+  /** The server may ask an ident server, which would report the proxy's OS user instead of the client's. */
+  | { readonly kind: "ident" }
   /** A guarded role matches a rule that does not name it or that allows every address. */
   | { readonly kind: "guarded" };
 
@@ -246,7 +248,14 @@ function findRefusal(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): Hb
   if (guarded.includes(login.user) && own.some((one) => one && admitsLogin(one) && !namesRoleAndAddress(one, login))) {
     return { kind: "guarded" };
   }
-  return possibleMatches(rules, proxied, proxied.seen).some(admitsLogin) ? null : { kind: "no_proxy_entry" };
+  const seen = possibleMatches(rules, proxied, proxied.seen);
+  if (seen.some(isIdentRule)) return { kind: "ident" };
+  return seen.some(admitsLogin) ? null : { kind: "no_proxy_entry" };
+}
+
+/** Whether a rule authenticates the OS user that owns the connection. PostgreSQL rejects `peer` in a TCP rule. */
+export function isIdentRule(rule: FirstMatch): boolean {
+  return rule?.method === "ident";
 }
 
 function isLocalhost(rule: HbaAddress): boolean {
@@ -291,6 +300,10 @@ export function findEncryptedHbaBypass(
   rules: readonly ParsedHbaRule[],
   proxied: Omit<ProxiedLogin, "login" | "guarded">,
 ): HbaBypass | null {
+  // Behind NAT any rule for other machines may apply, and the proxy cannot see which method the server chose.
+  const mayApply = ({ address }: ParsedHbaRule): boolean =>
+    !isLocalhost(address) || matchHbaAddress(address, proxied.seen) !== "no";
+  if (rules.filter(isIdentRule).some(mayApply)) return { kind: "ident" };
   const namesIn = (of: (rule: ParsedHbaRule) => readonly HbaToken[]): string[] =>
     rules.flatMap((rule) => of(rule).map(({ text }) => text));
   const users = namesIn((rule) => rule.users);
@@ -334,7 +347,7 @@ function compareMatches({ client, seen }: MatchPair): HbaBypass | null {
   if (client.method === "trust") return null;
   const isSame = client.method === seen.method && client.options === seen.options;
   // These methods verify at most the proxy's machine, not the client.
-  const isProof = !["trust", "ident", "peer", "unknown"].includes(seen.method);
+  const isProof = !["trust", "unknown"].includes(seen.method);
   return isSame && isProof ? null : { kind: "differs", asked: client.method, seen: seen.method };
 }
 

@@ -68,7 +68,7 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
   ["host all all 10.9.0.0/16 trust\nhost all all all scram-sha-256", {}, "fine"],
   ["host all all 10.9.0.0/16 scram-sha-256\nhost all all 10.0.0.0/24 scram-sha-256", {}, "fine"],
   ["host all all 10.9.0.0/16 cert clientcert=verify-full\nhost all all all cert", {}, "cert but cert"],
-  ["host all all all ident", {}, "ident but ident"],
+  ["host all all all ident", {}, "ident"],
   ["host all all 10.0.0.0 255.255.255.0 trust", {}, "no_entry"],
   ["host all all 10.9.0.0 255.255.0.0 trust", { seen: "10.9.0.1" }, "fine"],
   ["host all all 2001:db8::/32 md5", { from: "2001:db8::7", seen: "2001:db8:1::1" }, "fine"],

@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { ipBytes } from "../../../base/mod.ts";
+import { ipBytes, isLoopback } from "../../../base/mod.ts";
 import {
   findEncryptedHbaBypass,
   findHbaBypass,
@@ -8,6 +8,7 @@ import {
   type HbaLogin,
   type HbaMatch,
   type HbaOrigin,
+  isIdentRule,
   isInNetwork,
   matchHbaAddress,
   parseHba,
@@ -96,11 +97,11 @@ export class HbaCheck {
         `the router can't check the addresses "${connection.client}" and "${connection.seen}" against pg_hba.conf`,
       );
     }
-    // A local client could also connect to the server directly from this machine's address.
-    if (isOwn(client.address, interfaces)) return { kind: "admitted", fits: () => true };
     if (hbaVersions === null) return refused("the pg_hba rules of the server are changing: try again");
+    // A local client could also connect to the server directly from the router's address.
+    const isLocal = isOwn(client.address, interfaces);
     const results = hbaVersions.map((version) =>
-      (this.#checks.get(version) ?? this.#ofFile)({ client, seen, encryption }, login)
+      (this.#checks.get(version) ?? this.#ofFile)({ client: isLocal ? seen : client, seen, encryption }, login, isLocal)
     );
     const objection = results.find((one) => one.objection)?.objection;
     if (objection) return refused(describeObjection(objection, connection));
@@ -121,14 +122,18 @@ export class HbaCheck {
 type RuleCheck = (
   proxied: Omit<ProxiedLogin, "login" | "guarded">,
   login: HbaLogin | null,
+  isLocal: boolean,
 ) => { readonly objection: HbaBypass | null; fits(request: number): boolean };
 
 function createRuleCheck({ guarded }: HbaCheckSettings, text: string): RuleCheck {
   const rules = parseHba(text);
   const answers = new Map<string, HbaBypass | null>();
-  return (proxied, login) => {
+  const hasIdent = rules.some(isIdentRule);
+  return (proxied, login, isLocal) => {
+    // Only ident can tell a local client from the router.
+    if (isLocal && !hasIdent) return { objection: null, fits: () => true };
     if (login !== null) {
-      const whole = { ...proxied, login, guarded };
+      const whole = { ...proxied, login, guarded: isLocal ? [] : guarded };
       return { objection: findHbaBypass(rules, whole), fits: (request) => fitsClientRule(rules, whole, request) };
     }
     const key =
@@ -157,7 +162,7 @@ function originOf(host: string, server: string, interfaces: readonly NetworkInte
   const fit = (holds: boolean, otherwise: HbaMatch = "no"): HbaMatch => holds ? "yes" : otherwise;
   const isIn = (networks: readonly NetworkInterface[]): boolean =>
     networks.some((one) => isInNetwork(address, one.address, one.mask));
-  if (isOwn(at, interfaces)) {
+  if (isOwn(at, interfaces) || isLoopback(server)) {
     return { address, isSameHost: fit(isOwn(address, interfaces)), isSameNet: fit(isIn(interfaces)) };
   }
   const shared = interfaces.filter((one) => isInNetwork(at, one.address, one.mask));
@@ -187,6 +192,8 @@ function describeObjection(objection: HbaBypass, { client, seen, encryption, log
       return `pg_hba.conf admits ${who}, but not the router's host "${seen}"`;
     case "trusted":
       return `pg_hba.conf trusts the router's host "${seen}", so the router passes no encryption through for ${who}`;
+    case "ident":
+      return `an ident rule in pg_hba.conf would authenticate the router instead of ${who}: use another method`;
     case "guarded":
       return `no pg_hba.conf entry names both role and address for ${who}`;
     case "differs":
