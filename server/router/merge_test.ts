@@ -21,6 +21,7 @@ function statsOf(unit: number, change: Partial<RouterJson> = {}): RouterJson {
       wait_timeout: unit,
       waiting_full: 0,
       not_allowed: 0,
+      no_certificate: 0,
       logins_full: 0,
       too_many: unit,
       unreachable: 0,

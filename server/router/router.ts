@@ -131,7 +131,7 @@ export class Router {
       threads: settings.threads || Math.min(navigator.hardwareConcurrency, MAX_DEFAULT_THREADS),
       listen: { read_write: await addressFor(settings.readWrite), read_only: await addressFor(settings.readOnly) },
     });
-    // The certificates must be loaded before the first clients arrive, or their TLS would be passed through.
+    // The certificates must be loaded before the first clients arrive, or those would be rejected.
     router.#hasCertificates = certificates !== null && await readTls(certificates).then(() => true, () => false);
     await router.#startThreads();
     const scope = router.#scope;

@@ -1,5 +1,6 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { connect } from "node:net";
+import { bytesOfRawText, GSS_REQUEST, rawInteger } from "../../pg/protocol/mod.ts";
 import {
   fakeServerOf,
   GREETING_BYTES,
@@ -12,6 +13,7 @@ import {
 } from "../../tests/kits/server/router/router_kit.ts";
 import { reportsByMember, routedPrimaryReport } from "../../tests/kits/server/router/routes_kit.ts";
 
+const DECLINED = Uint8Array.of(78);
 const FOREIGN = [10, 9, 9, 9];
 
 /** A client that a balancer brings from another machine. */
@@ -82,7 +84,7 @@ Deno.test("with TLS passthrough every login must get the same rule from both add
   const server = await fakeServerOf(scene, 1).next();
   await server.take(TLS_REQUEST_PACKET.length);
   await server.send("S");
-  assertEquals(await outsider.take(1), Uint8Array.of(78));
+  assertEquals(await outsider.take(1), DECLINED);
   await outsider.send(startupPacket());
   const said = await outsider.rest();
   assertStringIncludes(
@@ -193,3 +195,28 @@ for (const [rule, request] of [["gss", 10], ["ldap", 5], ["cert", 10], ["md5 cli
     assertStringIncludes(await client.rest(), "but not the address from which the server sees the router");
   });
 }
+
+Deno.test("a router without a certificate rejects TLS instead of passing it through", async () => {
+  await using scene = await openRouterFixture({ tls: "terminate" });
+  const client = await scene.dial();
+  await client.send(TLS_REQUEST_PACKET);
+  const server = await fakeServerOf(scene, 1).next();
+  await server.take(TLS_REQUEST_PACKET.length);
+  await server.send("S");
+  assertEquals(await client.take(1), DECLINED);
+  await client.send(startupPacket());
+  assertStringIncludes(await client.rest(), "the router cannot terminate TLS");
+  const direct = await scene.dial();
+  await direct.send(Uint8Array.of(0x16, 3, 1, 0, 0));
+  assertStringIncludes(await direct.rest(), "the router cannot terminate TLS");
+});
+
+Deno.test("a router that terminates TLS declines GSS encryption", async () => {
+  await using scene = await openRouterFixture({ tls: "terminate" });
+  const client = await scene.dial();
+  await client.send(bytesOfRawText(rawInteger(8) + rawInteger(GSS_REQUEST)));
+  assertEquals(await client.take(1), DECLINED);
+  await client.send(startupPacket());
+  await fakeServerOf(scene, 1).session();
+  await client.take(GREETING_BYTES);
+});

@@ -124,10 +124,13 @@ function handleFirstPacket(session: Session): void {
     return refuseClient(session, "bad_startup", "data follows its request for encryption");
   }
   if (kind !== "tls" && session.hasAgreedToTls && !hasTls) return session.close();
+  const mustTerminate = loop.settings.tls === "terminate";
+  // The router cannot terminate GSS encryption. Clients that only prefer it ask for TLS next.
+  if (kind === "encryption" && !packet.isTls && mustTerminate) return answerEncryptionRequest(session, "none");
   if (loop.poller.openssl.hasCertificates) {
-    if (kind === "encryption" && packet.isTls) return agreeToTls(session);
+    if (kind === "encryption" && packet.isTls) return answerEncryptionRequest(session, "tls");
     if (kind === "tls" && !passesThrough(session)) return;
-  }
+  } else if (kind === "tls" && mustTerminate) return refuseClient(session, "no_certificate");
   session.releaseOpeningSlot();
   if (kind === "cancel") return beginCancel(session, packet);
   session.asksEncryption = kind === "encryption";
@@ -143,13 +146,13 @@ function handleFirstPacket(session: Session): void {
 }
 
 /** The router answers for the server, so that it can refuse the client inside TLS while there is none. */
-function agreeToTls(session: Session): void {
-  // A server may have declined GSS encryption before.
+function answerEncryptionRequest(session: Session, answer: "tls" | "none"): void {
+  // A server may have declined the other kind of encryption before.
   session.disconnectServer();
   session.releaseSessionSlot();
   session.held = NOTHING_HELD;
-  session.hasAgreedToTls = true;
-  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER.tls))) session.close();
+  session.hasAgreedToTls = answer === "tls";
+  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER[answer]))) session.close();
 }
 
 /**

@@ -209,6 +209,10 @@ function onEncryptionAnswer(session: Session, server: Socket): void {
   if (got === WOULD_BLOCK) return;
   if (got !== 1) return session.close();
   const isEncrypted = answer[0] !== ENCRYPTION_ANSWER.none;
+  if (isEncrypted && session.loop.settings.tls === "terminate") {
+    session.disconnectServer();
+    return refuseClient(session, "no_certificate");
+  }
   if (isEncrypted) {
     const isGss = answer[0] === ENCRYPTION_ANSWER.gss;
     const verdict = judgeClient(session, isGss ? "gss" : "tls");
@@ -375,7 +379,13 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
       return {
         code: "28000",
         message: detail,
-        hint: "The router checks the client's own address against the rules in [postgresql.hba] of its node.",
+        hint: "The router checks the client's address and its own against the rules in pgraft ctl hba list.",
+      };
+    case "no_certificate":
+      return {
+        code: "57P03",
+        message: "pgraft: the router cannot terminate TLS: it has no usable certificate",
+        hint: "Check tls_cert in [postgresql] and that OpenSSL 3 is installed, then restart the router.",
       };
     case "bad_startup":
       return { code: "08P01", message: `pgraft: not a PostgreSQL client: ${detail}` };

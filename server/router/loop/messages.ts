@@ -162,6 +162,8 @@ export const CLIENT_REFUSAL_REASONS = [
   "waiting_full",
   /** pg_hba.conf rejects the client's real address. */
   "not_allowed",
+  /** PostgreSQL uses TLS, the router cannot, and passthrough is not configured. */
+  "no_certificate",
   /** Too many concurrent logins. */
   "logins_full",
   /** Too many sessions. */
