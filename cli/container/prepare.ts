@@ -177,10 +177,10 @@ async function findAdoptedHba(env: Environment, layout: VolumeLayout): Promise<s
   }
   for (const name of ["postgresql.conf", "postgresql.auto.conf"]) {
     const text = await readDatabaseFile(layout, name) ?? "";
-    if (SSL_IS_ON.test(text) && !env["PGRAFT_POSTGRESQL_AUTO_TLS"]) {
+    if (SSL_IS_ON.test(text) && env["PGRAFT_POSTGRESQL_AUTO_TLS"] !== "true" && !env["PGRAFT_POSTGRESQL_TLS_CERT"]) {
       refuseContainer(
-        `${name} turns ssl on, and pgraft's certificate would replace the one that your clients trust; keep it, or allow that with "true"`,
-        'PGRAFT_POSTGRESQL_AUTO_TLS: "false"',
+        `${name} turns ssl on, and pgraft's certificate would replace the one that your clients trust; set PGRAFT_POSTGRESQL_TLS_CERT, _KEY and _CA, or allow that`,
+        'PGRAFT_POSTGRESQL_AUTO_TLS: "true"',
       );
     }
     if (!/^\s*hba_file\b/im.test(text)) continue;

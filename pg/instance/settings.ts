@@ -20,6 +20,9 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
     "external_pid_file",
     "cluster_name",
   ],
+  "TLS is configured with auto_tls, or tls_cert, tls_key and tls_ca, in [postgresql]": Object.keys(
+    tlsSettings({ runDir: "" }),
+  ),
   "pgraft decides who follows whom": ["primary_conninfo", "primary_slot_name", "promote_trigger_file"],
   "it decides whether an acknowledged commit survives a failover; use synchronous_mode": [
     "synchronous_standby_names",

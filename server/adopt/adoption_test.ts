@@ -10,6 +10,7 @@ const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
 const END = { systemId: "7", timeline: 3, checkpointLsn: 4096 };
 const DEBIAN_HBA =
   "local all postgres peer\nlocal all all peer\nhost all all 127.0.0.1/32 md5\nhost all all ::1/128 md5\n";
+const SNAKEOIL = { ssl: "on", ssl_cert_file: "/etc/ssl/certs/ssl-cert-snakeoil.pem" };
 const DEFAULTS = {
   listen_addresses: "localhost",
   port: "5432",
@@ -203,6 +204,9 @@ Deno.test("a difference that changes answers or logins is an obstacle until it i
     ["local", { hba: "local all +admins trust\nlocal all all peer" }, ["hba.superuser"]],
     ["local", { hba: "local all all trust", parameters: { unix_socket_directories: "" } }, ["unix_socket_directories"]],
     ["remote", { parameters: { ssl: "on" } }, []],
+    ["local", { parameters: SNAKEOIL }, []],
+    ["local", { parameters: { ssl: "on", ssl_cert_file: "/etc/shop.crt" } }, ["certificate"]],
+    ["remote", { parameters: { ssl: "on", ssl_cert_file: "/etc/shop.crt" } }, ["certificate"]],
     ["remote", { parameters: { ssl: "on", ssl_ca_file: "clients.crt" } }, ["ssl_ca_file"]],
     ["remote", { parameters: { archive_mode: "on" } }, ["archive_mode"]],
     ["remote", { parameters: { max_slot_wal_keep_size: "-1" } }, ["max_slot_wal_keep_size"]],

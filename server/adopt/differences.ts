@@ -9,7 +9,6 @@ import {
   PUBLIC_SOCKET_DIR,
   STEADY_SETTINGS,
   tlsSettings,
-  TRUE_SETTING,
   userSettings,
 } from "../../pg/instance/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
@@ -19,7 +18,10 @@ import type { SettingTexts } from "../platform/config/report.ts";
 import type { ServerFacts, Source, StepOutput } from "./messages.ts";
 
 const ARCHIVING = /^archive_(?:mode|command|library)$/;
-const CERTIFICATES = /^ssl(?:_(?:cert|key|ca|crl|dh_params)_file|_crl_dir|_passphrase_command)?$/;
+/** Files of the source's machine that pgraft does not distribute. */
+const TLS_FILES = ["ssl_dh_params_file", "ssl_crl_dir"];
+/** Debian generates this self-signed certificate at installation. */
+const SNAKEOIL = "/ssl-cert-snakeoil.pem";
 const ENGLISH = /^(?:|C|POSIX|C\..*|en_.*)$/;
 
 /** A setting or a rule that will not be as it is. */
@@ -45,12 +47,6 @@ export function hasOwnHba(given: SettingTexts): boolean {
   return Object.keys(given).some((name) => name.startsWith("postgresql.hba."));
 }
 
-/** The server's certificate is in files of its machine, and names that machine. */
-function keepsCertificate(source: Source["kind"], { parameters }: ServerFacts, given: SettingTexts): boolean {
-  const hasOther = "postgresql.tls_cert" in given || TRUE_SETTING.test(given["postgresql.auto_tls"] ?? "");
-  return source !== "remote" && !hasOther && TRUE_SETTING.test(parameters["ssl"] ?? "");
-}
-
 /**
  * The server's first rule that can match the superuser on the socket, as its words. pgraft's own rule will hide it.
  * `method` is null unless that rule is certain to decide for all databases: a group or a pattern may not match.
@@ -67,11 +63,11 @@ function superuserRule({ hba, superuser }: ServerFacts): { readonly words: strin
 }
 
 /** Translates the server's parameters. */
-export function carryParameters(source: Source["kind"], server: ServerFacts, given: SettingTexts): SettingTexts {
+export function carryParameters(source: Source["kind"], server: ServerFacts): SettingTexts {
   const isLeft = (name: string): boolean =>
     // A primary never runs it, and the members would delete from its archive.
     source !== "patroni" && name === "archive_cleanup_command" ||
-    source === "remote" && ARCHIVING.test(name) || CERTIFICATES.test(name) && !keepsCertificate(source, server, given);
+    source === "remote" && ARCHIVING.test(name) || TLS_FILES.includes(name);
   // PostgreSQL takes any spelling of the level, and pgraft only the usual one.
   const level = server.parameters["wal_level"]?.toLowerCase();
   const parameters = Object.entries({ ...server.parameters, ...level && { wal_level: level } });
@@ -247,10 +243,24 @@ function listContentDifferences({ source, server: { unlogged, slots } }: Success
   ].filter((one) => one !== false);
 }
 
+function listCertificateDifferences({ server: { running }, config: { postgresql, raft } }: Succession): Difference[] {
+  const before = running["ssl"]?.value === "on" ? running["ssl_cert_file"]?.value ?? "" : "";
+  const after = postgresql.tlsCert ?? "";
+  if (before === after) return [];
+  const isHarmless = before === "" || before.endsWith(SNAKEOIL) && after !== "";
+  return [{
+    name: "certificate",
+    before,
+    after: after === raft.tlsCert ? `pgraft's, which clients verify with ${raft.tlsCa}` : after,
+    risk: isHarmless ? null : "clients that rely on it may fail; --postgresql-tls-cert, -key and -ca keep it",
+  }];
+}
+
 /** Lists every parameter, rule and content that the adoption changes. */
 export function listDifferences(succession: Succession): Difference[] {
   return [
     ...listParameterDifferences(succession),
+    ...listCertificateDifferences(succession),
     ...listRuleDifferences(succession),
     ...listContentDifferences(succession),
   ];

@@ -70,7 +70,7 @@ function listenProblems({ node, host }: Found, given: SettingTexts): string[] {
 }
 
 function patroniProblems(one: Found, primary: Found, given: SettingTexts): string[] {
-  const [own = {}, wanted = {}] = [one, primary].map(({ server }) => carryParameters("patroni", server, given));
+  const [own = {}, wanted = {}] = [one, primary].map(({ server }) => carryParameters("patroni", server));
   const differing = Object.keys({ ...own, ...wanted }).filter((name) => own[name] !== wanted[name] && !(name in given));
   const isSameCluster = one.server.systemId === primary.server.systemId &&
     one.members.length === primary.members.length;
@@ -121,7 +121,7 @@ function configOf(one: Found, primary: Found, all: readonly Found[], { given, di
   return mergeImported(one.node, {
     settings: {
       ...addressesOf(one),
-      ...carryParameters(kind, one.server, given),
+      ...carryParameters(kind, one.server),
       ...carryRules(primary.server, given).settings,
       "node.id": String(one.id),
       "cluster.members": all.map(({ id, host }) => `${id}@${formatHostPort({ host, port })}`).join(", "),

@@ -2,13 +2,14 @@
 import { dirname, join } from "node:path";
 import { canChange, formatHostPort, listNames, messageOf, pathExists, systemClock } from "../../base/mod.ts";
 import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../pg/instance/mod.ts";
-import { refuseSyncRace, validatePostgresSettings } from "../ha/local_postgres.ts";
+import { postgresCertificatesOf, refuseSyncRace, validatePostgresSettings } from "../ha/local_postgres.ts";
 import { checkPortsAvailable } from "../members/host_checks.ts";
 import { configOfSettings } from "../members/init.ts";
 import { withoutUnmadeTls } from "../members/secret.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
 import { listenHttp1 } from "../platform/http/listener.ts";
+import { readTlsFiles, verifyTls } from "../platform/http/tls.ts";
 import { programProblems, roomProblems } from "./compatibility.ts";
 import { continueAs, ForeignServer, waitOnMember } from "./machine.ts";
 import type { StepInput, StepOutput } from "./messages.ts";
@@ -26,6 +27,15 @@ async function nodeDirProblems({ node, postgresql }: NodeConfig): Promise<string
     name !== "lost+found" && join(node.dataDir, name) !== postgresql.dataDir
   );
   return others.length > 0 ? [`${node.dataDir} is not empty: move its content away, or give --node-data-dir`] : [];
+}
+
+/** Routers and standbys verify the operator's certificate, which the source's clients may never have done. */
+async function verifyCertificate({ postgresql, raft }: NodeConfig): Promise<void> {
+  const paths = postgresCertificatesOf(postgresql);
+  if (paths === null || paths.cert === raft.tlsCert) return;
+  const files = { ...paths, section: "postgresql" } as const;
+  const name = { host: postgresql.advertise.host, setting: "postgresql.advertise" };
+  await verifyTls(files, await readTlsFiles(files), { name, isCaller: false }, new Date());
 }
 
 /** The checks of a machine that is yet to get its copy. */
@@ -77,6 +87,7 @@ export async function checkMember(files: AdoptionFiles, input: StepInput<"check"
     async () =>
       refuseSyncRace((await findBinaries(postgresql.binDir, server.needs.major)).version, cluster.synchronousMode),
     async () => (await validatePostgresSettings(await withoutUnmadeTls(config))).map(({ message }) => message),
+    () => verifyCertificate(config),
     ...copyChecks(config, input),
   ];
   for (const check of checks) await run(check);

@@ -9,7 +9,7 @@ import {
   type SyncMode,
   zonesOf,
 } from "../../pg/cluster/mod.ts";
-import { librariesOf, ownedReason, TRUE_SETTING } from "../../pg/instance/mod.ts";
+import { librariesOf, ownedReason } from "../../pg/instance/mod.ts";
 import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule, whyRemoved } from "../platform/config/setting_names.ts";
 import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
 import {
@@ -145,7 +145,7 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
   };
   const changes = diffParameters(flattenConfigVersion(current), flattenConfigVersion(next));
   if (changes.length > 0) {
-    refuseTraps(ha, changes);
+    refuseTraps(changes);
     refuseZoneSettings(ha, current, next);
     if (wouldModeStopWrites(state, ha.reports.observations(), cluster.synchronousMode)) {
       throw new Problem(
@@ -239,16 +239,15 @@ async function checkRules({ node, settings }: Ha, current: ConfigValues, next: C
   if (fault !== null) return withNearestMethod(fault);
   const trap = findRulesTrap(current.hba, next.hba, {
     catalog,
-    hasTls: hasCertificates(node) || TRUE_SETTING.test(next.parameters["ssl"] ?? ""),
+    hasTls: hasCertificates(node),
     routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router?.host ?? []),
   });
   if (trap !== null) throw new Problem("bad_request", trap);
   return null;
 }
 
-function refuseTraps({ node }: Ha, changes: readonly ParameterDifference[]): void {
-  const hasTls = hasCertificates(node);
-  const faults = changes.flatMap(({ name, to }) => (to === null ? null : findValueTrap(name, to, hasTls)) ?? []);
+function refuseTraps(changes: readonly ParameterDifference[]): void {
+  const faults = changes.flatMap(({ name, to }) => (to === null ? null : findValueTrap(name, to)) ?? []);
   if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
 }
 

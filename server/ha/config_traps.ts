@@ -24,7 +24,7 @@ const HBA_KEYWORDS = ["all", "replication", "sameuser", "samerole", "samegroup"]
 const HBA_METHODS = "trust reject scram-sha-256 md5 password gss ident peer ldap radius cert pam oauth".split(" ");
 
 /** Says why a new value of a parameter or setting is refused; null if it is not. */
-export function findValueTrap(name: string, value: string, hasTls: boolean): string | null {
+export function findValueTrap(name: string, value: string): string | null {
   const [, number = "0", unit] = /^\s*([\d.]+)\s*(ms|us)?\s*$/.exec(value) ?? [];
   const ms = Number(number) / (unit === "us" ? 1000 : 1);
   if (TIMEOUT.test(name) && ms > 0 && ms < MIN_TIMEOUT_MS) {
@@ -47,9 +47,6 @@ export function findValueTrap(name: string, value: string, hasTls: boolean): str
   }
   if (/^transaction_(?:read_only|isolation|deferrable)$/.test(name)) {
     return `${name} would do nothing${didYouMean(`default_${name}`)}`;
-  }
-  if (hasTls && /^ssl(?:_(?:cert|key|ca|crl)_file|_passphrase_command)?$/.test(name)) {
-    return `${name} follows from tls_cert, tls_key and tls_ca in [postgresql] of each node's file`;
   }
   const fixed = fixedSettings({ parameters: new Map([[name, value]]), least: new Map(), major: 0 }).get(name) ?? value;
   return fixed === value ? null : `${name} would stay ${fixed}, which pgraft needs at least`;

@@ -41,13 +41,12 @@ Deno.test("a value that would lock clients out, or would not count, is refused",
     ["ssl_groups", "ffdhe8192", /none could connect/],
     ["ssl_groups", "X25519:ffdhe8192", /^null$/],
     ["default_transaction_isolation", "serializable", /on a standby/],
-    ["ssl", "off", /follows from tls_cert/],
     ["wal_level", "minimal", /would stay replica/],
     ["wal_level", "logical", /^null$/],
     ["max_wal_senders", "2", /would stay 10/],
     ["max_wal_senders", "20", /^null$/],
   ];
-  for (const [name, value, want] of cases) assertMatch(String(findValueTrap(name, value, true)), want, name);
+  for (const [name, value, want] of cases) assertMatch(String(findValueTrap(name, value)), want, name);
 });
 
 Deno.test("pg_hba rules that admit nobody are recognized", () => {

@@ -147,7 +147,7 @@ export const POSTGRESQL_SETTINGS = {
   autoTls: defineSetting({
     key: "auto_tls",
     type: BOOLEAN_TYPE,
-    derived: "raft.auto_tls; false if the parameter ssl is set",
+    derived: "raft.auto_tls",
     help: "Whether PostgreSQL, without tls_cert, uses the certificate of [raft]",
   }),
   tlsCert: defineSetting({

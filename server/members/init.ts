@@ -234,9 +234,9 @@ export async function initJoiningNode(
     ...replaces !== undefined && { replacesAs: config.postgresql.managed ? "data" : "witness" },
   }, onNote);
   if (admission.warning) await onNote(`Warning: ${admission.warning}`);
-  for (const path of config.postgresql.managed ? admission.certificateFiles ?? [] : []) {
+  for (const path of config.postgresql.managed ? Object.values(admission.postgresTls ?? {}) : []) {
     if (await pathExists(path).catch(() => true)) continue;
-    await onNote(`Warning: PostgreSQL needs ${path}, as on the other members: copy it before you start this node`);
+    await onNote(`Warning: PostgreSQL needs ${path}, as on the other nodes: install it before you start this node`);
   }
   // The first user's password stays: this may be its only copy.
   const aside = await moveConfigFilesAside(
@@ -368,7 +368,7 @@ function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts):
   for (const [section, port] of Object.entries(PORTS)) {
     if (section === "postgresql" && !hasPostgres(choices)) continue;
     listeners[`${section}.listen`] = formatHostPort({ host: listenHostFor(host), port });
-    if (section === "api" && "api.tls_cert" in settings) continue;
+    if (section !== "raft" && `${section}.tls_cert` in settings) continue;
     if (section === "postgresql" && settings["postgresql.auto_tls"] === "false") continue;
     fixed[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
     fixed[`${section}.tls_key`] = join(directory, INIT_FILES.nodeKey);
@@ -416,8 +416,9 @@ function joiningNodeSettings(
   choices: NodeChoices,
   cluster: Omit<Admission, keyof ClusterSecrets | "attempt">,
 ): SettingTexts {
-  const { superuser, place, tlsNames, certificateFiles } = cluster;
-  const tls = certificateFiles && { "postgresql.auto_tls": "false" };
+  const { superuser, place, tlsNames, postgresTls } = cluster;
+  const tls: Record<string, string> = postgresTls === null ? { "postgresql.auto_tls": "false" } : {};
+  for (const [kind, path] of Object.entries(postgresTls ?? {})) tls[`postgresql.tls_${kind}`] = path;
   return merge({ ...choices, settings: { ...tls, ...choices.settings, ...placeSettings(place) } }, {
     ...hasPostgres(choices) && { "postgresql.superuser": superuser },
     ...tlsNames.length > 0 && { "raft.tls_names": tlsNames.join(", ") },

@@ -245,8 +245,8 @@ export const ADMISSION = v.object({
   caCertificates: v.string(),
   caKey: v.string(),
   tlsNames: v.array(LINE),
-  /** Set if PostgreSQL has kept a certificate of its own through an adoption: the files that its parameters name. */
-  certificateFiles: v.optional(v.array(LINE)),
+  /** The paths of the operator's certificate for PostgreSQL. Null without TLS, and absent with pgraft's certificate. */
+  postgresTls: v.nullish(v.object({ cert: LINE, key: LINE, ca: LINE })),
   warning: v.optional(v.string()),
 });
 

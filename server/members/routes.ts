@@ -1,8 +1,8 @@
 import * as v from "valibot";
 import { didYouMean, findNearestWord, parseHostPort, present } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
-import { TRUE_SETTING } from "../../pg/instance/mod.ts";
 import { placeNewcomer } from "../ha/layout.ts";
+import { postgresCertificatesOf } from "../ha/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { findMisfit } from "../ha/tuning.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
@@ -172,34 +172,22 @@ async function admit(
   const nodeId = await useToken(node, { tokenId, attempt, replaces }, deadline);
   if (members.secret() !== secret) throw invalidToken();
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
+  const { postgresql, raft } = node.config;
   const admission: Admission = {
     attempt,
     nodeId,
     clusterName: node.clusterName,
     peers: node.raft.status().members.filter(({ id }) => id !== nodeId).map(({ address }) => address),
-    superuser: node.config.postgresql.superuser,
+    superuser: postgresql.superuser,
     place,
     secret,
     caCertificates: authority.trusted,
     caKey: authority.key,
     warning,
-    tlsNames: [...node.config.raft.tlsNames],
-    certificateFiles: ownCertificateFiles(node),
+    tlsNames: [...raft.tlsNames],
+    postgresTls: postgresql.managed && postgresql.tlsCa !== raft.tlsCa ? postgresCertificatesOf(postgresql) : undefined,
   };
   return encryptJoinMessage(key, admission);
-}
-
-/**
- * Undefined if PostgreSQL has pgraft's certificate. A member that insisted on one could not stream from a cluster that
- * has its own, or none. A witness can tell only by the parameters.
- */
-function ownCertificateFiles(node: LocalNode): string[] | undefined {
-  const parameters = newestConfig(node.state(CLUSTER))?.parameters ?? {};
-  const { tlsCert, managed } = node.config.postgresql;
-  if (tlsCert !== null || !managed && !TRUE_SETTING.test(parameters["ssl"] ?? "")) return undefined;
-  return Object.entries(parameters).flatMap(([name, path]) =>
-    /^ssl_\w+_file$/.test(name) && path.startsWith("/") ? path : []
-  );
 }
 
 /** Finds the present or former member that a new node asks to replace. It keeps its place until that node starts. */

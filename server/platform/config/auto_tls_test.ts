@@ -11,7 +11,7 @@ Deno.test("peers and PostgreSQL have TLS unless the node is on loopback, or the 
     [{ "api.auto_tls": "true" }, [OWN, OWN, OWN]],
     [{ "cluster.members": "1@127.0.0.1:7400" }, [null, null, null]],
     [{ "raft.auto_tls": "false" }, [null, null, null]],
-    [{ "postgresql.parameters.ssl": "on" }, [OWN, null, null]],
+    [{ "postgresql.auto_tls": "false" }, [OWN, null, null]],
     [OPERATORS, ["/c", "/c", null]],
   ];
   for (const [settings, expected] of cases) {

@@ -161,7 +161,7 @@ function deriveTls(values: SettingValues): void {
       }
     }
   }
-  const isOn = !values.free["postgresql.parameters"].has("ssl") && values.get(raft.autoTls) === true &&
+  const isOn = values.get(raft.autoTls) === true &&
     values.get(raft.tlsCert) !== null;
   values.resolve(POSTGRESQL_SETTINGS.autoTls, String(isOn), "raft.auto_tls");
   for (const section of [API_SETTINGS, POSTGRESQL_SETTINGS].filter(isAutomatic)) {

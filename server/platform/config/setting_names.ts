@@ -113,7 +113,7 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "peer_cert_allowed_cn",
     "peer_cert_allowed_hostname",
   ],
-  "PostgreSQL's ssl_* parameters belong in [postgresql.parameters]": [
+  "use postgresql.tls_cert, postgresql.tls_key and postgresql.tls_ca": [
     "ssl_cert_file",
     "ssl_key_file",
     "ssl_ca_file",

@@ -18,11 +18,14 @@ track_commit_timestamp = on
 archive_mode = on
 archive_command = 'cp %p $ROOT/pg/archive/%f'
 ssl = on
+ssl_cert_file = '$ROOT/pg/server.crt'
+ssl_key_file = '$ROOT/pg/server.key'
 END
 printf '%s\\n' "timezone = 'Europe/Berlin'" "datestyle = 'iso, dmy'" >../conf.d/dates.conf
 echo "work_mem = '7MB'" >>postgresql.auto.conf
-openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout server.key -out server.crt
-chmod 600 server.key
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout ../server.key -out ../server.crt \
+  -addext subjectAltName=IP:127.59.1.1,IP:127.59.1.2,IP:127.59.1.3
+chmod 600 ../server.key
 sed -i '1i local all app peer map=staff' pg_hba.conf
 echo 'staff nobody app' >>pg_ident.conf`;
 
@@ -31,8 +34,11 @@ const ANSWERS = `select '01/02/2026'::date, timestamptz '2026-03-01 23:30Z'::dat
 const FILES =
   "cd pg/data; cat postgresql.conf postgresql.auto.conf pg_hba.conf pg_ident.conf; ls | grep -e pgraft -e signal || true";
 
-function flagsOf({ dataDir, host }: PlainServer): string {
-  return `--postgresql-data-dir ${dataDir} --address ${host} --yes`;
+const OWN_CERTIFICATE =
+  "--postgresql-tls-cert $ROOT/pg/server.crt --postgresql-tls-key $ROOT/pg/server.key --postgresql-tls-ca $ROOT/pg/server.crt";
+
+function flagsOf({ dataDir, host }: PlainServer, certificate = "--accept certificate"): string {
+  return `--postgresql-data-dir ${dataDir} --address ${host} --yes ${certificate}`;
 }
 
 Deno.test("a running server becomes a cluster of one that answers as before, and grows while it serves", async (t) => {
@@ -58,7 +64,7 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
   });
   await t.step("settings, answers, logins and the certificate stay, but for what was listed", async () => {
     const since = ledger.rows().length;
-    printed = await server.adopt(`${flagsOf(server)} --accept unlogged_tables`);
+    printed = await server.adopt(`${flagsOf(server, OWN_CERTIFICATE)} --accept unlogged_tables`);
     await server.assertNothingLost(ledger);
     await reportPause(ledger, since);
     assertOnlyListedDiffer(before, await server.query(SETTINGS_SQL), printed);
@@ -88,6 +94,9 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
         ...ADOPTION_LIMITS,
       },
     );
+    await server.run(
+      `psql "host=${server.network}.2 port=7432 user=postgres sslmode=verify-full sslrootcert=pg/server.crt" -c ''`,
+    );
     assertMatch(await server.adopt("--undo", 1), /no way back/);
   });
   await t.step("a member that joined takes over with every row and setting", async () => {
@@ -110,6 +119,12 @@ Deno.test("an adoption that is killed at any step is undone or finished", async 
     await server.assertNothingLost(ledger);
     assertEquals([await server.run(FILES), await server.run("find node1 -type f ! -name pgraft.log")], [files, ""]);
   };
+  await t.step("a certificate that does not name the node is a blocker", async () => {
+    assertMatch(
+      await server.adopt(`${flagsOf(server, OWN_CERTIFICATE)} --dry-run`, 1),
+      /node1: .*postgresql.advertise/,
+    );
+  });
   for (const step of ["stopServer", "keepData", "start", "awaitOpen"]) {
     await t.step(`before ${step}: undone`, async () => {
       await server.adopt(flagsOf(server), KILLED, { KILL_AT: step });

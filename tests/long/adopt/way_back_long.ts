@@ -45,8 +45,8 @@ Deno.test("a server that was once restored is adopted, and after an ejection aga
     await server.run(`pgraft stop --postgres ${config}; pgraft eject --yes ${config}; rm -r node1`);
     await server.control("start");
     // The tests' nodes have no public socket, so the ejection has left it in the data directory.
-    const accepted = "ssl_ca_file,hba.superuser,unix_socket_directories";
-    await server.adopt(`${flags} --postgresql-auto-tls true --accept ${accepted}`);
+    const accepted = "certificate,ssl_ca_file,hba.superuser,unix_socket_directories";
+    await server.adopt(`${flags} --accept ${accepted}`);
     await server.adopt("--undo");
     assertEquals(await server.query("show ssl"), "on");
   });

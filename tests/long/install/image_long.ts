@@ -137,7 +137,7 @@ async function refusesBadInput(): Promise<void> {
   await refused([mount, ...LOGIN], /still runs or has crashed/);
   assertEquals(await inVolume([mount], `ls ${HOME}/data`), "PG_VERSION\npostmaster.pid");
   await inVolume([mount], `cd ${HOME}/data; rm postmaster.pid; echo 'ssl = on' > postgresql.conf`);
-  await refused([mount, ...LOGIN], /turns ssl on.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "false"/);
+  await refused([mount, ...LOGIN], /turns ssl on.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "true"/);
 }
 
 async function adoptsFromElsewhere(): Promise<void> {
