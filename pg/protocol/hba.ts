@@ -18,7 +18,7 @@ export type HbaAddress =
   | { readonly kind: "unknown" };
 
 /** A rule for connections over TCP. */
-interface ParsedHbaRule {
+export interface ParsedHbaRule {
   readonly type: string;
   readonly databases: readonly HbaToken[];
   readonly users: readonly HbaToken[];
@@ -188,7 +188,11 @@ interface MatchPair {
 }
 
 /** Each rule that may be the first to match an address. */
-function possibleMatches(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin, origin: HbaOrigin): FirstMatch[] {
+export function possibleMatches(
+  rules: readonly ParsedHbaRule[],
+  proxied: ProxiedLogin,
+  origin: HbaOrigin,
+): FirstMatch[] {
   const matches: FirstMatch[] = [];
   for (const rule of rules) {
     const fit = allOf(matchConnection(rule, proxied), matchHbaAddress(rule.address, origin));
@@ -258,7 +262,8 @@ export function isIdentRule(rule: FirstMatch): boolean {
   return rule?.method === "ident";
 }
 
-function isLocalhost(rule: HbaAddress): boolean {
+/** Whether a rule is only for 127.0.0.1 or ::1. */
+export function isLocalhost(rule: HbaAddress): boolean {
   return rule.kind === "network" && rule.mask.at(-1) === 255 &&
     ["127.0.0.1", "0:0:0:0:0:0:0:1"].includes(ipText(rule.address));
 }

@@ -1,8 +1,8 @@
-import { assert, assertEquals, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import * as v from "valibot";
 import type { SettingTexts } from "../platform/config/report.ts";
 import { Adoption } from "./adoption.ts";
-import { type AdoptionDraft, draftAdoption } from "./draft.ts";
+import { type AdoptionDraft, draftAdoption, formatDraft } from "./draft.ts";
 import { type MemberSurvey, type ServerFacts, STEP_MESSAGES } from "./messages.ts";
 import type { RunMemberStep } from "./transport.ts";
 
@@ -81,7 +81,12 @@ function fakeMembers({ source = "patroni", onCall, surveys }: World, calls: stri
     };
     const outputs: Record<string, unknown> = {
       survey,
-      check: { addresses: ["127.0.0.1", "10.0.0.1", "2001:db8::1"], hasPublicSocket: true, problems: [] },
+      check: {
+        addresses: ["127.0.0.1", "10.0.0.1", "2001:db8::1"],
+        routerAddress: "10.0.0.1",
+        hasPublicSocket: true,
+        problems: [],
+      },
       stopPrimary: END,
       stopServer: END,
       decide: Reflect.get(input ?? {}, "wanted"),
@@ -278,3 +283,16 @@ Deno.test("an attempt that cannot write its files only removes them, since anoth
   assertEquals(calls.join(), "prepare b,clear b,clear a,clear c,forget a,forget c,forget b");
   assert(error.endsWith("has not touched the source"), error);
 });
+
+for (const source of ["local", "patroni", "remote"] as const) {
+  Deno.test(`a ${source} dry run lists the certificate, the ports and the routers' rules, and adds no rule`, async () => {
+    const server = { parameters: SNAKEOIL, hba: "host shop app 10.1.0.5/32 md5" };
+    const drafted = await draft({ source, surveys: { a: { server }, b: { server }, c: { server } } });
+    const printed = formatDraft(drafted).join("\n");
+    assertMatch(printed, /certificate: \S+snakeoil.pem -> pgraft's, .* \/var\/lib\/pgraft\/tls\/ca.crt/);
+    assertMatch(printed, /Ports .*:7400 .*:8008 .*:7432 .*:7433 /);
+    assertMatch(printed, /hba add \S+ 'host shop app 10.0.0.1\/32 md5'/);
+    const names = Object.keys(drafted.nodes[0]?.config.settings ?? {});
+    assertEquals(names.filter((name) => /\.(hba|ssl)/.test(name)), ["postgresql.hba.rule1"]);
+  });
+}

@@ -38,7 +38,7 @@ export interface Succession {
   readonly source: Source["kind"];
   readonly server: ServerFacts;
   readonly config: NodeConfig;
-  readonly machine: Omit<StepOutput<"check">, "problems">;
+  readonly machine: Pick<StepOutput<"check">, "addresses" | "hasPublicSocket">;
   readonly given: SettingTexts;
 }
 

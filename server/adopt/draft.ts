@@ -2,6 +2,8 @@
 import { join } from "node:path";
 import { formatHostPort, isLoopback, isUnspecified, messageOf, parseHostPort } from "../../base/mod.ts";
 import { type Imported, isPatroniTrue, mergeImported } from "../compat/import.ts";
+import { findUnroutableRules, type UnroutableRule } from "../ha/router_rules.ts";
+import { listenersOf } from "../members/host_checks.ts";
 import { configOfSettings, INIT_FILES, listenHostFor, PORTS } from "../members/init.ts";
 import type { SettingTexts } from "../platform/config/report.ts";
 import { NODE_SETTINGS } from "../platform/config/settings.ts";
@@ -52,6 +54,9 @@ export interface AdoptionDraft {
     readonly config: Imported;
   }[];
   readonly differences: readonly Difference[];
+  /** The primary's. */
+  readonly ports: readonly string[];
+  readonly unroutable: readonly UnroutableRule[];
   readonly obstacles: readonly string[];
 }
 
@@ -274,11 +279,17 @@ export async function draftAdoption(ask: RunMemberStep, request: AdoptionRequest
     given,
     accepted,
   };
-  return { plan, nodes, differences, obstacles };
+  const ports = listenersOf(config).map(([section, key, address]) => `${formatHostPort(address)} (${section}.${key})`);
+  const unroutable = findUnroutableRules(
+    config.postgresql.hba,
+    machines.map((one) => one.routerAddress),
+    config.router,
+  );
+  return { plan, nodes, differences, ports, unroutable, obstacles };
 }
 
 /** Describes a draft, without its obstacles. */
-export function formatDraft({ plan, nodes, differences }: AdoptionDraft): string[] {
+export function formatDraft({ plan, nodes, differences, ports, unroutable }: AdoptionDraft): string[] {
   const notes = new Set(nodes.flatMap(({ config }) => config.notes));
   const shown = (value: string): string => value || "(none)";
   return [
@@ -289,6 +300,11 @@ export function formatDraft({ plan, nodes, differences }: AdoptionDraft): string
     ),
     "Different afterwards:",
     ...differences.map(({ name, before, after }) => `  ${name}: ${shown(before)} -> ${shown(after)}`),
+    `Ports that will be open: ${ports.join(", ")}`,
+    ...unroutable.flatMap(({ name, commands }) => [
+      `The routers will reject the clients of pg_hba ${name}. To admit them after the adoption:`,
+      `  ${commands.join(" && ") || "see docs/guides/router.md"}`,
+    ]),
     ...notes.size > 0 ? ["Not carried over:", ...notes.values().map((note) => `  ${note}`)] : [],
   ];
 }

@@ -1,4 +1,5 @@
 /** Checks a future member's machine. Nothing here changes it. */
+import { lookup } from "node:dns/promises";
 import { dirname, join } from "node:path";
 import { canChange, formatHostPort, listNames, messageOf, pathExists, systemClock } from "../../base/mod.ts";
 import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../pg/instance/mod.ts";
@@ -93,6 +94,7 @@ export async function checkMember(files: AdoptionFiles, input: StepInput<"check"
   for (const check of checks) await run(check);
   return {
     addresses: Deno.networkInterfaces().map(({ address }) => address).filter((address) => !address.startsWith("fe80:")),
+    routerAddress: (await lookup(postgresql.advertise.host)).address,
     hasPublicSocket: canChange(PUBLIC_SOCKET_DIR),
     problems: [...new Set(problems)],
   };

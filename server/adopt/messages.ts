@@ -128,7 +128,12 @@ const CHECK_REQUEST = v.object({
 });
 
 /** What a member has found about its own machine. */
-const MACHINE_FACTS = v.object({ addresses: LINES, hasPublicSocket: v.boolean(), problems: LINES });
+const MACHINE_FACTS = v.object({
+  addresses: LINES,
+  routerAddress: v.string(),
+  hasPublicSocket: v.boolean(),
+  problems: LINES,
+});
 
 const PROGRESS = v.variant("kind", [
   v.object({ kind: v.literal("copying"), bytes: v.number(), totalBytes: v.number() }),

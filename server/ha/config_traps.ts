@@ -6,7 +6,7 @@
 import { didYouMean, editDistance, findNearestWord, ipBytes } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { fixedSettings } from "../../pg/instance/mod.ts";
-import { isInNetwork, parseHba } from "../../pg/protocol/mod.ts";
+import { isInNetwork, type ParsedHbaRule, parseHba } from "../../pg/protocol/mod.ts";
 
 /** A shorter limit is nearly always a number of seconds without its unit, and ends what a driver sends first. */
 const MIN_TIMEOUT_MS = 100;
@@ -61,14 +61,16 @@ export interface HbaSurroundings {
   readonly routers: readonly string[];
 }
 
-type HbaRule = ReturnType<typeof parseHba>[number];
-
-function parseRules(rules: readonly NamedHbaRule[]): HbaRule[] {
+function parseRules(rules: readonly NamedHbaRule[]): ParsedHbaRule[] {
   return parseHba(rules.map(({ rule }) => rule).join("\n"));
 }
 
 /** The names in a rule that no database or role has. Groups, files and patterns are not judged. */
-function unknownNames(rule: HbaRule, field: "databases" | "users", { catalog }: HbaSurroundings): HbaRule["users"] {
+function unknownNames(
+  rule: ParsedHbaRule,
+  field: "databases" | "users",
+  { catalog }: HbaSurroundings,
+): ParsedHbaRule["users"] {
   return rule[field].filter(({ text }) =>
     catalog && !/^[+@/]/.test(text) && !HBA_KEYWORDS.includes(text) && !catalog[field].includes(text)
   );
@@ -76,7 +78,8 @@ function unknownNames(rule: HbaRule, field: "databases" | "users", { catalog }: 
 
 /** Whether the rules let any client in over TCP, and through a router if there is one. */
 export function admitsSomebody(rules: readonly NamedHbaRule[], around: HbaSurroundings): boolean {
-  const isAll = (names: HbaRule["users"]): boolean => names.some(({ text, isQuoted }) => text === "all" && !isQuoted);
+  const isAll = (names: ParsedHbaRule["users"]): boolean =>
+    names.some(({ text, isQuoted }) => text === "all" && !isQuoted);
   const origins = around.routers.flatMap((host) => host.startsWith("127.") ? [host, "127.0.0.1"] : host).map(ipBytes);
   const parsed = parseRules(rules).filter((rule) =>
     (["databases", "users"] as const).every((field) => unknownNames(rule, field, around).length < rule[field].length)

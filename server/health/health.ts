@@ -1,4 +1,12 @@
-import { delayToNextTick, messageOf, pause, shareResult, withTimeout } from "../../base/mod.ts";
+import {
+  delayToNextTick,
+  ipBytes,
+  messageOf,
+  pause,
+  PEER_ADDRESSES,
+  shareResult,
+  withTimeout,
+} from "../../base/mod.ts";
 import { activeBackupJob } from "../../pg/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../pg/cluster/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
@@ -6,6 +14,7 @@ import { backupJobToJson, currentBackupHealth } from "../backup/routes.ts";
 import { evidenceOf, secondSiteOf } from "../ha/evidence.ts";
 import type { Ha } from "../ha/ha.ts";
 import { SCHEDULE } from "../ha/jobs.ts";
+import { findUnroutableRules, type UnroutableRule } from "../ha/router_rules.ts";
 import { jobToJson } from "../ha/routes.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
 import { countFailoverCandidates } from "../ha/service.ts";
@@ -16,6 +25,7 @@ import type { MetricRegistry } from "../platform/observe/metrics.ts";
 import { type GatheredAnswers, PeriodicQuestion, Question } from "../platform/peers/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { MoveRisks } from "../router/queries.ts";
+import { routersToJson } from "../router/routes.ts";
 import type { Routing } from "../router/service.ts";
 import { availabilityHint } from "./availability.ts";
 import { EventRecorder } from "./events.ts";
@@ -46,6 +56,7 @@ export class Health {
   readonly #questions;
   readonly #findings = new Findings();
   readonly #measureMissing = shareResult(() => this.#askForMissing(), { nowMs: () => 0, forMs: 0 });
+  #unroutable: { key: string; rules: UnroutableRule[] } | null = null;
 
   constructor(readonly members: Members, readonly routing: Routing, private readonly keys: () => Facts["keys"]) {
     const ha = this.ha = members.ha;
@@ -147,6 +158,19 @@ export class Health {
     );
   }
 
+  /** Cached, because the check is quadratic in the number of rules. */
+  #unroutableRules(): UnroutableRule[] {
+    const { node, ha } = this;
+    const { version, hba = [] } = newestConfig(ha.state()) ?? {};
+    const hosts = routersToJson(node).routers.map(({ host }) => host);
+    const addresses = hosts.flatMap((host) => ipBytes(host) ? host : PEER_ADDRESSES.lastKnown(host).slice(0, 1));
+    const key = JSON.stringify([version, addresses, node.config.router]);
+    if (this.#unroutable?.key !== key) {
+      this.#unroutable = { key, rules: findUnroutableRules(hba, addresses, node.config.router) };
+    }
+    return this.#unroutable.rules;
+  }
+
   #facts(view: ClusterView, measured: ReadonlyMap<number, Partial<Examination>>): Facts {
     const { ha, node } = this;
     const { archive } = node.state(ARCHIVE);
@@ -178,6 +202,7 @@ export class Health {
       jobs: node.state(SCHEDULE).map(jobToJson),
       backupJob: backupJob ? backupJobToJson(backupJob) : null,
       backupProblems: currentBackupHealth(node)?.problems ?? [],
+      unroutable: this.#unroutableRules(),
       keys: this.keys(),
       webhookFailure: this.webhook.failure,
       hasUnsavedCommits: Boolean(node.leftBehind),

@@ -12,6 +12,7 @@ import { commandWord, type NameOf, nodeArgument, quoteIdentifier } from "../../b
 import type { BackupProblem } from "../../pg/archive/mod.ts";
 import type { HistoryRecord, NamedHbaRule, Upgrade } from "../../pg/cluster/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
+import type { UnroutableRule } from "../ha/router_rules.ts";
 import type { FindingJson, JobJson, MemberJson } from "../ha/schemas.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
 import type { MoveRisks } from "../router/queries.ts";
@@ -98,6 +99,7 @@ export interface Facts extends ClusterView {
   readonly isRemoved?: boolean;
   /** This node's site, if another one has votes. */
   readonly secondSite?: string | undefined;
+  readonly unroutable?: readonly UnroutableRule[];
   /** Whether the doctor asks. Only it gathers the rest. */
   readonly isDoctor?: boolean;
   /** Absent while the cluster's configuration has no rules of its own. */

@@ -347,6 +347,17 @@ export const STATUS_RULES: readonly Rule[] = [{
     }
   },
 }, {
+  check: "hba",
+  *cluster({ unroutable: [rule] = [] }): Drafts {
+    if (!rule) return;
+    yield warning(
+      "hba_routers",
+      `routers reject the clients of pg_hba rule ${rule.name}`,
+      "The rules must also admit each router, with the same method: see docs/guides/router.md",
+      rule.commands.join(" && ") || "pgraft ctl hba list",
+    );
+  },
+}, {
   check: "certificates",
   *member({ name, nowMs = 0, certificates = [] }): Drafts {
     for (const { path, expiresAtMs } of certificates) {

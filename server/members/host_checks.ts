@@ -175,22 +175,26 @@ async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
  * @throws {Error} When a port is taken, or an address is not this machine's.
  */
 export function checkPortsAvailable(
-  { raft, api, router, postgresql }: NodeConfig,
+  config: NodeConfig,
   command: "serve" | "init" = "serve",
 ): void {
   const isInit = command === "init";
-  const addresses: [section: string, key: string, address: HostPort | null][] = [
+  for (const [section, key, address] of listenersOf(config)) {
+    const setting = isInit ? `--${section}-${key.replace("_", "-")}` : `${key} in [${section}]`;
+    tryToListen(setting, address, !isInit && section === "postgresql");
+  }
+}
+
+/** The addresses that a node listens on, with their settings. */
+export function listenersOf({ raft, api, router, postgresql }: NodeConfig): [section: string, key: string, HostPort][] {
+  const addresses = [
     ["raft", "listen", raft.listen],
     ["api", "listen", api.listen],
     ["router", "read_write", router.readWrite],
     ["router", "read_only", router.readOnly],
     ["postgresql", "listen", postgresql.managed ? postgresql.listen : null],
-  ];
-  for (const [section, key, address] of addresses) {
-    if (address === null) continue;
-    const setting = isInit ? `--${section}-${key.replace("_", "-")}` : `${key} in [${section}]`;
-    tryToListen(setting, address, !isInit && section === "postgresql");
-  }
+  ] as const;
+  return addresses.flatMap(([section, key, address]) => address ? [[section, key, address]] : []);
 }
 
 function tryToListen(setting: string, address: HostPort, mayBeTaken: boolean): void {

@@ -1,9 +1,10 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { dirname } from "node:path";
 import { containerTest, type DebianRelease, podman, type TestContainer } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type Ledger, LEDGER_TABLE, startLedger } from "../../kits/postgres/mod.ts";
+import { openTestSession, type TestSession } from "../../kits/postgres/session_kit.ts";
 import { createPackageFolder, runInSourceTree } from "../install/package_steps.ts";
 import { installSshUser } from "../install/patroni_machines.ts";
 import { bootThreeMachines, runOnMachine as sh } from "../install/systemd_machines.ts";
@@ -100,6 +101,66 @@ rm -rf /etc/pgraft/* /var/lib/pgraft/* /etc/postgresql/${major} /var/lib/postgre
   );
 }
 
+async function joinNodes(printed: string, first: TestContainer, others: readonly TestContainer[]): Promise<void> {
+  const tokens = [...printed.matchAll(/--join (\S+)/g)];
+  for (const [at, machine] of others.entries()) {
+    await sh(machine, guide("docs/start/adopt.md#join", { TOKEN: tokens[at]?.[1] ?? "" }));
+  }
+  await until(
+    async () =>
+      await query(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'") === "2" ||
+      null,
+    {
+      what: "commits wait for the standbys",
+      ...ADOPTION_LIMITS,
+    },
+  );
+}
+
+/** The application runs on the containers' host. */
+async function adoptStockServer(first: TestContainer, others: readonly TestContainer[], major: number): Promise<void> {
+  const host = await first.address();
+  const network = host.replace(/\.\d+$/, "");
+  await sh(
+    first,
+    `pg_createcluster ${major} main -o listen_addresses='*'
+echo 'host shop shop ${network}.1/32 scram-sha-256' >>/etc/postgresql/${major}/main/pg_hba.conf
+systemctl daemon-reload; systemctl start postgresql@${major}-main`,
+  );
+  await query(first, `create role shop login password '${PASSWORD}'`);
+  await query(first, "create database shop owner shop");
+  const dryRun = await sh(first, guide("docs/start/adopt.md#local-check", { "10.0.0.1": host }));
+  assertMatch(dryRun, /certificate: \S+snakeoil.pem -> pgraft's[^]*Ports .*0.0.0.0:7432/);
+  const printed = await sh(first, `${guide("docs/start/adopt.md#local", { "10.0.0.1": host })} --yes`);
+  // node-postgres verifies the chain and the host name, as sslmode=verify-full does.
+  const ca = await sh(first, "cat /var/lib/pgraft/tls/ca.crt");
+  const connect = (host: string): Promise<TestSession> =>
+    openTestSession(7432, { host, user: "shop", database: "shop", password: PASSWORD, ssl: { ca, host } });
+  const untilStatus = (warns: boolean): Promise<boolean> =>
+    until(async () => (await sh(first, "pgraft ctl status")).includes("outers reject") === warns || null, {
+      what: `status ${warns ? "warns" : "no longer warns"} of the routers`,
+    });
+  await untilStatus(true);
+  await assertRejects(() => connect(host), Error, "but not the router's host");
+  await sh(first, /pgraft ctl hba add .*/.exec(dryRun)?.[0] ?? "false");
+  await untilStatus(false);
+  await joinNodes(printed, first, others);
+  await untilStatus(true);
+  await sh(first, guide("docs/start/adopt.md#routers", { "10.0.0.0": `${network}.0` }));
+  await untilStatus(false);
+
+  const dsn = await sh(first, "pgraft ctl dsn --user shop --database shop");
+  assertMatch(dsn, /sslmode=verify-full/);
+  assertEquals(await sh(first, `PGPASSWORD=${PASSWORD} psql "${dsn}" -Atc 'select user'`), "shop");
+  await using stack = new AsyncDisposableStack();
+  const sessions: TestSession[] = [];
+  for (const machine of [first, ...others]) sessions.push(stack.use(await connect(await machine.address())));
+  for (const session of sessions) await session.value("set work_mem = '9MB'");
+  await sh(first, "pgraft ctl switchover --yes");
+  const state = `select (current_setting('work_mem'), inet_server_addr() = '${host}', pg_is_in_recovery())::text`;
+  for (const session of sessions) assertEquals(await session.value(state), "(9MB,f,f)");
+}
+
 for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number][]) {
   containerTest(
     `the guide adopts Debian's PostgreSQL ${major}`,
@@ -109,6 +170,12 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
         const [first, second, third] = machines as [TestContainer, TestContainer, TestContainer];
         const [one = "", two = "", three = ""] = await Promise.all(machines.map((machine) => machine.address()));
         const unit = `postgresql@${major}-main`;
+
+        await t.step("a stock server's application verifies the routers, and its sessions survive a switchover", () =>
+          adoptStockServer(first, [second, third], major));
+        await Promise.all(machines.map((machine) =>
+          reset(machine, major)
+        ));
 
         await t.step("where it is, with a way back; it then grows and fails over", async () => {
           await createServer(first, major);
@@ -132,19 +199,7 @@ for (const [release, major] of Object.entries(MAJORS) as [DebianRelease, number]
             "active\ndisabled",
           );
 
-          const tokens = [...(await adopt()).matchAll(/--join (\S+)/g)];
-          for (const [at, machine] of [second, third].entries()) {
-            await sh(machine, guide("docs/start/adopt.md#join", { TOKEN: tokens[at]?.[1] ?? "" }));
-          }
-          await until(
-            async () =>
-              await query(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'") === "2" ||
-              null,
-            {
-              what: "commits wait for the standbys",
-              ...ADOPTION_LIMITS,
-            },
-          );
+          await joinNodes(await adopt(), first, [second, third]);
           await sh(first, "mv /etc/pgraft/pgraft.conf /etc/pgraft/away; systemctl kill --signal=KILL pgraft");
           await assertNothingLost(ledger, second);
           assertEquals(await query(second, ANSWERS), SAME_ANSWERS);
