@@ -78,7 +78,7 @@ export async function checkHost(
   loaded: ValidConfig,
   { withSecrets }: { readonly withSecrets: boolean },
 ): Promise<LoadConfigResult> {
-  const errors = [...userProblems(loaded), ...portProblems(loaded)];
+  const errors = [...userProblems(loaded), ...portProblems(loaded), ...opensslProblems(loaded)];
   if (withSecrets) {
     const config = await withoutUnmadeTls(loaded.config);
     errors.push(...await secretProblems({ ...loaded, config }));
@@ -87,6 +87,19 @@ export async function checkHost(
   const open = await findUntrustedFile(loaded, { uids: [0, Deno.uid() ?? 0], gids: [Deno.gid() ?? 0] });
   const warnings = [...loaded.warnings, ...open === null ? [] : [{ origin: null, message: open }]];
   return errors.length === 0 ? { ...loaded, warnings } : { ok: false, errors, warnings };
+}
+
+/** Without OpenSSL the router would reject every client that requests TLS. */
+function opensslProblems(loaded: ValidConfig): ConfigProblem[] {
+  const { postgresql, router } = loaded.config;
+  const hasRouter = postgresql.managed && (router.readWrite ?? router.readOnly) !== null;
+  if (!hasRouter || postgresql.tlsCert === null || router.tls === "passthrough") return [];
+  try {
+    Deno.dlopen("libssl.so.3", {}).close();
+    return [];
+  } catch (error) {
+    return [problemOf(loaded, "router.tls", `${messageOf(error)}; install OpenSSL 3, or set router.tls = passthrough`)];
+  }
 }
 
 async function contentProblems(config: NodeConfig): Promise<SettingFault[]> {
