@@ -172,7 +172,10 @@ export async function verifyTls(
   }
   checkCertificateName(files, own, name);
   checkPurpose(files, own, isCaller);
-  if (material.ca !== null) await testHandshake(files, material, material.ca, isCaller);
+  // PostgreSQL's clients use OpenSSL, which unlike Deno accepts a self-signed certificate as its own CA.
+  if (material.ca !== null && files.section !== "postgresql") {
+    await testHandshake(files, material, material.ca, isCaller);
+  }
 }
 
 /** Formats a certificate's subject on one line. */
