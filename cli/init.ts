@@ -23,6 +23,7 @@ import {
 } from "./command.ts";
 import { escapeLine, type Io, usageFailure } from "./io.ts";
 import { readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
+import { CA_NOT_REPLACED } from "./secret_notes.ts";
 
 const MAX_ANSWERS = 5;
 
@@ -140,6 +141,12 @@ export const INIT_COMMAND: CliCommand = defineCommand({
       `Wrote ${configFile}, secrets and certificates for ${name} (ID ${id}) of ${cluster.name}` +
         `${formatPlace(node.config)}.\n${await formatTuning(node.config)}${formatNextSteps(node, io)}`,
     );
+    // A link would be signed with the secret that the replacement invalidates.
+    if (options.replace !== null) {
+      return await io.out(
+        `\nReplacing a member invalidates the cluster secret, unless you supplied it: start this node before you create another join token.\n${CA_NOT_REPLACED}.\n`,
+      );
+    }
     const { firstLinkLines } = await import("../server/page/links.ts");
     await io.out(`\n${await firstLinkLines(node.config)}`);
   },

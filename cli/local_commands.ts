@@ -15,6 +15,7 @@ import {
 import { YES_OPTION } from "./ctl/session.ts";
 import { confirmAction, EXIT, formatLines, type Io, usageFailure } from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, REWIND_OPTION, WRITTEN_FLAGS } from "./node_flags.ts";
+import { CA_NOT_REPLACED } from "./secret_notes.ts";
 
 /** Prompts for the lost nodes. Returns null without a terminal, or for an empty answer. */
 async function askForLost(io: Io, lost: readonly string[]): Promise<string[] | null> {
@@ -71,7 +72,8 @@ async function recover(
     const outcome = site === null ? "becomes the primary" : `opens site ${site}, whose other members need no command`;
     done =
       `Done: ${next} ${outcome}. Bring back each lost node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n` +
-      "A node that pgraft init did not set up runs pgraft rejoin, with the new secret that pgraft ctl secret show prints here.\n";
+      "A node that pgraft init did not set up runs pgraft rejoin, with the secret that pgraft ctl secret show prints here.\n" +
+      `${CA_NOT_REPLACED}.\n`;
   } catch (error) {
     await io.err(`Nothing was done. ${messageOf(error)}\n`);
     return EXIT.failure;

@@ -13,11 +13,15 @@ import type { CliContext } from "./command.ts";
 import { askerOf, askForAddress, formatNextSteps } from "./init.ts";
 import { usageFailure } from "./io.ts";
 import { loadLocalConfig, readWrittenFlags } from "./node_flags.ts";
+import { CA_NOT_REPLACED, describePreviousSecret } from "./secret_notes.ts";
 
 const KEPT_CONFIGURATION = [
-  "This node keeps its secret and its certificate authority. If the former cluster had removed a member, run pgraft ctl secret rotate once the others have joined",
+  CA_NOT_REPLACED,
   "Backups go to the repository in this node's configuration, or else to this one if the cluster has kept its name: check that with pgraft ctl backup list",
 ];
+
+const COPY_SECRET = "Before you start another node with its previous configuration, " +
+  "run pgraft ctl secret show on the restored node, and write the output to the other node's secret_file";
 
 /** What the operator says about the node that `pgraft restore` bootstraps a cluster on. */
 export interface NodeRequest {
@@ -49,12 +53,15 @@ export async function restoreNode(
     resetPriority();
     const { lines, isRestored } = await server.restoreLocalNode(config, { ...options, isIfEmpty: ifEmpty, flags });
     if (!isRestored) return lines.join("\n");
+    const isInvalidated = !server.isOperatorSupplied(await server.readOwnSecret(config));
+    const secretNotes = [describePreviousSecret(isInvalidated)];
+    if (isInvalidated && hasFile) secretNotes.push(COPY_SECRET);
     // A container's output is a log, in which no token belongs.
     const tokens = ifEmpty || config.cluster.members.length > 1 ? [] : await server.firstJoinTokens(config);
     const next = tokens.length > 0
       ? formatNextSteps({ config, configFile, tokens }, io).trimEnd()
       : `Start ${config.node.name}, and it bootstraps the cluster. Start the others with empty directories, and they join`;
-    return [...lines, ...notes, next].join("\n");
+    return [...lines, ...secretNotes, ...notes, next].join("\n");
   };
   if (hasFile || hasId && dir === null) {
     const args = hasFile ? ["--config", configFile, ...settings] : settings;

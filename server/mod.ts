@@ -16,3 +16,4 @@ export { openQuorumRecovery } from "./members/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
 export { refuseOtherFormat } from "./platform/os/data_directory.ts";
 export { readNamedSecrets, withNamedSecrets } from "./backup/named_secrets.ts";
+export { isOperatorSupplied, readOwnSecret } from "./members/secret.ts";

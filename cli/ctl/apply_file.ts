@@ -231,12 +231,11 @@ class Applying {
       lines: [`${successor.name} becomes the primary`],
       run: () => this.#movePrimary(successor.id, names),
     };
-    // Whatever starts the members holds the secret, and would give the old one to the next.
     return compact([
       switchover,
       ...leaving.toReversed().map(({ id, name }) => ({
         lines: [`- member ${name}`],
-        run: () => client.call("DELETE /v1/nodes/:id", { id, force: false, keep_secret: true }),
+        run: () => client.call("DELETE /v1/nodes/:id", { id, force: false }),
       })),
     ]);
   }

@@ -16,6 +16,7 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { CommandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
+import { CA_NOT_REPLACED, describePreviousSecret } from "../secret_notes.ts";
 import { formatCell, type TableCell, tableLines, tableLinesWithout, WIDE_OPTION } from "./output.ts";
 import { stateCell } from "./postgres.ts";
 import {
@@ -141,7 +142,7 @@ export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
   summary: "Create a token with which one new node joins",
   about: [
     "The token alone goes to standard output. Its bearer gets a copy of all data. " +
-    "Removing a member and pgraft ctl secret rotate revoke all unused tokens.",
+    "Unused tokens become invalid with the cluster secret.",
   ],
   examples: { "pgraft ctl join-token": "Make a token for pgraft init --join" },
   options: {
@@ -184,7 +185,10 @@ export const SECRET_COMMANDS: readonly CliCommand[] = [
       "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
     ],
     examples: { "pgraft ctl secret rotate": "Change it" },
-    run: async (_call, session) => printSecret(session, await session.client.call("POST /v1/secret")),
+    run: async (_call, session) => {
+      await printSecret(session, await session.client.call("POST /v1/secret"));
+      await session.note(CA_NOT_REPLACED);
+    },
   }),
 ];
 
@@ -302,7 +306,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     aliases: ["ctl nodes rm", "ctl remove-node", "ctl cluster remove-node", "ctl replica remove"],
     summary: "Remove a member",
     about: [
-      "Its key is revoked, and the cluster's secret is rotated. The command lists what its machine still knows, and what to change.",
+      "Its key is revoked, and the cluster secret becomes invalid unless you supplied it.",
     ],
     examples: {
       "pgraft ctl nodes remove 4": "Remove node 4",
@@ -310,25 +314,25 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     },
     options: {
       force: flagOption("Remove it although too few members would be left alive, or writes would stop", { short: "f" }),
-      keepSecret: flagOption("Keep the cluster's secret, although the removed node knows it"),
       ...CONFIRM_OPTIONS,
     },
     args: { id: NODE_ARGUMENT },
     run: async ({ options, args }, session) => {
-      const { force, keepSecret, dryRun } = options;
+      const { force, dryRun } = options;
       if (dryRun) await session.checkAction({ kind: "remove", node: args.id, force });
       const lines = [
         `${session.nameOf(args.id)} leaves for good: ` +
         "its PostgreSQL stops, and it can come back with an empty directory only.",
       ];
       if (!await session.mayProceed(options, lines)) return;
-      const body = await session.client.call("DELETE /v1/nodes/:id", { id: args.id, force, keep_secret: keepSecret });
-      const rest = keepSecret ? "" : ". The cluster has a new secret, which revokes unused join tokens";
+      const body = await session.client.call("DELETE /v1/nodes/:id", { id: args.id, force });
+      const address = escapeLine(body.api ?? "its address");
       await session.printSuccess(body, [
-        `${session.nameOf(args.id)} is no longer a member${rest}`,
-        "",
-        "If you do not trust its machine, there is more to do:",
-        ...body.still_known.map(({ what, change }) => `- ${what}.\n  ${change}.`),
+        `${session.nameOf(args.id)} is no longer a member`,
+        `${describePreviousSecret(body.secret_invalidated)}.`,
+        `Drop ${address} from --api of every standalone router and script.`,
+        "Its machine may still have the data, passwords, API tokens, backup credentials and the webhook's secret.",
+        `${CA_NOT_REPLACED}.`,
       ]);
     },
   }),
@@ -340,26 +344,6 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     run: async ({ args }, session) => {
       const body = await session.client.call("POST /v1/nodes/:id/promote", { id: args.id });
       await session.printSuccess(body, `${session.nameOf(args.id)} is a voter`);
-    },
-  }),
-  ctlCommand({
-    path: "ctl nodes rotate-key",
-    summary: "Rotate the keys with which members authenticate",
-    about: [
-      "Use this if a key may have leaked. Each member has its own key; no connection ends and no write waits.",
-    ],
-    examples: {
-      "pgraft ctl nodes rotate-key 2": "Give node 2 a new key",
-      "pgraft ctl nodes rotate-key": "Give all members new ones, one after the other",
-    },
-    args: { id: optionalArgument(NODE_TYPE, "The node's ID or name; by default all nodes") },
-    run: async ({ args }, session) => {
-      const { client } = session;
-      const ids = args.id === null ? (await client.call("GET /v1/nodes")).nodes.map(({ id }) => id) : [args.id];
-      for (const id of ids) {
-        const body = await client.call("POST /v1/nodes/:id/key", { id });
-        await session.printSuccess(body, `${session.nameOf(id)} has a new key`);
-      }
     },
   }),
 ];

@@ -277,7 +277,7 @@ export async function restoreLocalNode(config: NodeConfig, given: BootstrapOptio
   if (!isFirst) {
     const firstNode = first ? `node ${first.id}` : "the node that has members in [cluster]";
     return skipped(
-      `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${firstNode}; this node clones it when both are started. If that node is a witness or gone, add --here on one node`,
+      `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${firstNode}, and follow its output; this node then clones it. If that node is a witness or gone, add --here on one node`,
     );
   }
   using stack = new DisposableStack();

@@ -104,7 +104,7 @@ Deno.test("members are added, promoted and removed as far as the quorum allows",
 
     const removed = await ask("DELETE", "/v1/nodes/2");
     assertEquals([removed.status, removed.body.removed], [200, true]);
-    assertMatch(JSON.stringify(removed.body.still_known), /pgraft wipe/);
+    assertEquals(removed.body.api, null, "it has never registered");
     assertEquals((await ask("GET", "/v1/nodes/2")).status, 404);
     for (const [method, path] of [["DELETE", "/v1/nodes/2"], ["POST", "/v1/nodes/2/promote"]] as const) {
       const gone = await ask(method, path, method === "POST" ? {} : undefined);

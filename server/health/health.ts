@@ -204,6 +204,7 @@ export class Health {
       backupProblems: currentBackupHealth(node)?.problems ?? [],
       unroutable: this.#unroutableRules(),
       keys: this.keys(),
+      isSecretExposed: this.members.isSecretExposed(),
       webhookFailure: this.webhook.failure,
       hasUnsavedCommits: Boolean(node.leftBehind),
       isRemoved: node.stage === "removed",

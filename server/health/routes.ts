@@ -164,7 +164,7 @@ function doctorRoutes(health: Health): Route[] {
         agent_logs: byMember(agents, ({ lines }) => lines),
         postgresql_logs: byMember(servers, ({ lines }) => redactServerLog(lines)),
       },
-    }, [health.members.secret(), ...configs.flatMap(({ secrets }) => secrets)]);
+    }, [health.members.storedSecret(), ...configs.flatMap(({ secrets }) => secrets)]);
   }
 
   return bindRoutes(HEALTH_API, {

@@ -92,6 +92,8 @@ export interface Facts extends ClusterView {
   readonly backupJob: BackupJobJson | null;
   readonly backupProblems: readonly BackupProblem[];
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };
+  /** Whether a former member may know the cluster secret, which is still valid. */
+  readonly isSecretExposed?: boolean;
   readonly webhookFailure?: string | null;
   /** Whether this node was removed with a lost site, and may have commits that the cluster lacks. */
   readonly hasUnsavedCommits?: boolean;

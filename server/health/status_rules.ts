@@ -358,6 +358,18 @@ export const STATUS_RULES: readonly Rule[] = [{
     );
   },
 }, {
+  check: "members",
+  *cluster({ isSecretExposed }): Drafts {
+    if (!isSecretExposed) return;
+    yield warning(
+      "secret_exposed",
+      "a former member may know the cluster secret",
+      "The secret is still valid after a removal, replacement or restore. " +
+        "Rotate it, and store the new one in secret_file, PGRAFT_SECRET or the chart's Secret",
+      "pgraft ctl secret rotate",
+    );
+  },
+}, {
   check: "certificates",
   *member({ name, nowMs = 0, certificates = [] }): Drafts {
     for (const { path, expiresAtMs } of certificates) {

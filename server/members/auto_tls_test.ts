@@ -32,5 +32,5 @@ Deno.test("the authority follows the secret until a member has one in its secret
   await keepAuthority(await start(shared));
   const config = await start(generateClusterSecret());
   assertEquals(await ownKey(), key);
-  assertEquals(authorityKeyOf(await generateNextSecret(config)), key);
+  assertEquals(authorityKeyOf(await generateNextSecret(config, shared)), key);
 });

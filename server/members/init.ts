@@ -49,7 +49,7 @@ import {
   pinOf,
 } from "./join_token.ts";
 import { JOIN_RESPONSE, JOIN_TOKEN_LIFETIME_MS } from "./schemas.ts";
-import { generateClusterSecret, makeOwnCertificate, readApiPin, readOwnSecret } from "./secret.ts";
+import { generateClusterSecret, generatePassword, makeOwnCertificate, readApiPin, readOwnSecret } from "./secret.ts";
 
 /** Together with the first node, these tokens make a cluster of three. */
 const FIRST_TOKENS = 2;
@@ -120,7 +120,7 @@ async function writeNode(
     secretFile(INIT_FILES.secret, secrets.secret),
     secretFile(INIT_FILES.caKey, secrets.caKey),
     secretFile(INIT_FILES.nodeKey, generateTlsKey()),
-    ...needsPassword ? [secretFile(INIT_FILES.password, generateClusterSecret())] : [],
+    ...needsPassword ? [secretFile(INIT_FILES.password, generatePassword())] : [],
     { name: INIT_FILES.caCertificates, text: secrets.caCertificates, readers: "everybody" },
     // Last, because a service may start once it exists. Its pg_hba rules and parameters may hold passwords.
     { name: INIT_FILES.config, text: formatConfigFile(settings), readers: "node" },

@@ -29,15 +29,8 @@ export interface JoinRequest extends InitialMember {
   readonly role?: "voter" | "learner";
 }
 
-/** A member's request to replace its public key. */
-interface RekeyRequest {
-  readonly kind: "rekey";
-  readonly id: number;
-  readonly key: string;
-}
-
 /** A request that only the leader executes. */
-export type MembershipRequest = LeaderOperation | JoinRequest | RekeyRequest;
+export type MembershipRequest = LeaderOperation | JoinRequest;
 
 /**
  * Executes a request on the leader.
@@ -76,8 +69,6 @@ export async function executeMembershipRequest(
     }
     case "join":
       return await addJoiningNode(raft, request);
-    case "rekey":
-      return await raft.rekeyMember(request.id, request.key, { timeoutMs });
   }
 }
 
@@ -96,8 +87,6 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
       // A follower may not know the member yet.
       if (role !== "leader" || members.some(({ id }) => id === request.id)) return;
       throw new Problem("not_found", `Node ${request.id} is no member of the cluster`);
-    case "rekey":
-      return requirePublicKey(request);
     case "transfer":
       return;
   }
@@ -136,13 +125,10 @@ async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<v
   await raft.addMember(member, { timeoutMs });
 }
 
-/** A node that authenticated with the secret may request only its own join. A member may rotate only its own key. */
+/** A node that authenticated with the secret may request only its own join. */
 export function authorizeRequest(request: MembershipRequest, caller: CallingNode): void {
-  const isOwn = request.kind === "join"
-    ? request.id === caller.id && request.incarnation === caller.incarnation
-    : request.kind === "rekey" && request.id === caller.id;
-  const isAllowed = caller.isMember ? request.kind !== "rekey" || isOwn : request.kind === "join" && isOwn;
-  if (isAllowed) return;
+  const isOwnJoin = request.kind === "join" && request.id === caller.id && request.incarnation === caller.incarnation;
+  if (caller.isMember || isOwnJoin) return;
   const detail = `Node ${caller.id} may not ask for that: ${request.kind}`;
   throw new Problem("forbidden", detail);
 }

@@ -6,11 +6,11 @@ import type { Ha } from "../ha/ha.ts";
 import { joiningRole, whyMisplaced } from "../ha/layout.ts";
 import { checkRemoval, removeFromSyncRules } from "../ha/operator_requests.ts";
 import { whyIrreplaceable } from "../ha/request_checks.ts";
-import { withBackupSetup } from "../platform/config/backup_setup.ts";
 import {
   type CallDeadline,
   createCallDeadline,
   NO_CALL_DEADLINE,
+  proposeLimitsFor,
   requireTimeLeft,
 } from "../platform/http/call_deadline.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
@@ -18,8 +18,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { MemberList } from "../platform/peers/member_keys.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
-import { Question } from "../platform/peers/question.ts";
-import { CLUSTER_SECRET, isBlocked, MEMBER_TABLE } from "../platform/state/parts.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
 import {
   addressObjection,
@@ -37,9 +36,14 @@ import {
   type LeaderOperation,
   type MembershipRequest,
 } from "./leader_requests.ts";
-import type { StillKnownJson } from "./schemas.ts";
-import { generateClusterSecret, generateNextSecret, readOwnSecret } from "./secret.ts";
-import { digestSecrets, listStillKnown, type SecretDigests } from "./shared_secrets.ts";
+import { generateClusterSecret, generateNextSecret, isOperatorSupplied, readOwnSecret } from "./secret.ts";
+import {
+  CLUSTER_SECRET,
+  formerHolders,
+  hasCompletedDeparture,
+  recordDeparture,
+  UNLISTED_MEMBER,
+} from "./secret_state.ts";
 import { serveStanding } from "./site_recovery.ts";
 
 /** How long one call to a peer may take. */
@@ -50,9 +54,6 @@ const QUERY_TIMEOUT_MS = 1000;
 
 /** How long a request waits for a leader before it fails. */
 const LEADER_WAIT_MS = 5000;
-
-/** A removal waits for this answer, often from a machine that is gone. */
-const DIGESTS_TIMEOUT_MS = 1000;
 
 /** How long a replacement waits for the primary's next report. One is due twice a second. */
 const NEXT_REPORT = { timeoutMs: 3000, everyMs: 20 };
@@ -74,15 +75,13 @@ interface MembershipCall extends WithDeadline, NodeIntroduction {
   readonly mayForward: boolean;
 }
 
-/** Changes the membership, and the keys and the secret with which nodes authenticate. */
+/** Changes the membership, and the secret with which new nodes authenticate. */
 export class Members {
   readonly node: LocalNode;
   /** This node's answer to bootstrap queries. */
   bootstrapState: BootstrapResponse = { incarnation: 0, key: "", bootstrapId: "", bootstrapped: null };
   readonly #queryBootstrap: RemoteCall<null, BootstrapResponse>;
   readonly #request: RemoteCall<MembershipCall, MemberList | null>;
-  readonly #rotateKey: RemoteCall<WithDeadline, void>;
-  readonly #digests: Question<string, SecretDigests>;
   /** No node knows this secret, so no node can join with it. */
   readonly #noSecret = generateClusterSecret();
   #ownSecret = "";
@@ -101,13 +100,6 @@ export class Members {
       isForNewcomers: true,
     });
     serveStanding(ha);
-    this.#rotateKey = peers.define("renew_key", (limit: WithDeadline) => this.rotateKey(node.id, endOf(limit)));
-    this.#digests = new Question(
-      node,
-      "secret_digests",
-      async (salt: string) => digestSecrets(await withBackupSetup(node.config), salt),
-      { timeoutMs: DIGESTS_TIMEOUT_MS },
-    );
   }
 
   /** Reads the node's secret, and opens the peer port. */
@@ -117,10 +109,34 @@ export class Members {
     await peers.listen(incarnation, () => new TextEncoder().encode(this.secret()), credentials.certificates.peers);
   }
 
-  /** The secret that new nodes need to join. */
+  /** The secret against which credentials are verified. Nothing matches it while the stored one is invalid. */
   secret(): string {
-    const state = this.node.state(CLUSTER_SECRET);
-    return !isBlocked(state) && (state ?? this.#ownSecret) || this.#noSecret;
+    return this.#isSecretInvalid() ? this.#noSecret : this.storedSecret();
+  }
+
+  /** The last secret, valid or not. */
+  storedSecret(): string {
+    return (this.node.state(CLUSTER_SECRET).secret ?? this.#ownSecret) || this.#noSecret;
+  }
+
+  /** The secret to show or to sign with. An invalid one is rotated first. */
+  async issueSecret(): Promise<string> {
+    // This node may not have applied another node's rotation yet.
+    const isInvalid = this.#isSecretInvalid() && await this.node.read(() => this.#isSecretInvalid());
+    if (isInvalid) await this.#commitNextSecret(NO_CALL_DEADLINE);
+    return this.storedSecret();
+  }
+
+  /** Whether a former member knows a secret that is still valid. */
+  isSecretExposed(): boolean {
+    const { machine, peers } = this.node;
+    return !this.#isSecretInvalid() && formerHolders(machine, peers.membership.roster().members).length > 0;
+  }
+
+  #isSecretInvalid(): boolean {
+    const { machine, peers } = this.node;
+    return !isOperatorSupplied(this.storedSecret()) &&
+      hasCompletedDeparture(machine, peers.membership.roster().members);
   }
 
   /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that there was no answer. */
@@ -172,59 +188,24 @@ export class Members {
   }
 
   /** Removes a member permanently. A removal that is refused leaves the member and the secret as they were. */
-  async remove(id: number, deadline: CallDeadline, { force = false, keepsSecret = false } = {}): Promise<void> {
+  async remove(id: number, deadline: CallDeadline, { force = false } = {}): Promise<void> {
     const ha = this.ha.forCall({ deadline });
     await ha.confirm().catch((cause) => {
       throw new Problem("no_quorum", "No leader has confirmed the members in time; nothing happened", { cause });
     });
     checkRemoval(ha, id, force);
-    const leaveGroup = async (): Promise<void> => {
-      // A replacement that was interrupted has taken the member out already.
-      if (!this.node.status().members.some((one) => one.id === id)) return;
-      await this.change({ kind: "remove", id, force }, deadline);
-    };
     try {
       // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
       if (!force) await removeFromSyncRules(ha, id);
-      await (keepsSecret ? leaveGroup() : this.#withNewSecret(leaveGroup, deadline));
+      // An interrupted replacement has already removed the member from Raft.
+      const member = this.node.status().members.find((one) => one.id === id);
+      await recordDeparture(this.node.internal, member ?? UNLISTED_MEMBER, "removal", deadline);
+      if (member) await this.change({ kind: "remove", id, force }, deadline);
     } catch (error) {
       if (isRefusal(error) && ha.state().members.get(id)?.leaving) await this.ha.propose({ type: "stay", id });
       throw error;
     }
     await this.#markReplaced(id, false);
-  }
-
-  /** Blocks joins during a removal: the member must not rejoin with the old secret, nor learn the new one before. */
-  async #withNewSecret(removal: () => Promise<void>, deadline: CallDeadline): Promise<void> {
-    const block = crypto.randomUUID();
-    try {
-      await this.node.internal.proposeStep(CLUSTER_SECRET, { block }, deadline);
-    } catch (error) {
-      // The block may still be committed. Lift it in the background.
-      if (error instanceof RaftError && error.code === "outcome_unknown") {
-        this.node.background.spawn(() => this.#unblockJoins(block));
-      }
-      throw error;
-    }
-    try {
-      await removal();
-    } catch (error) {
-      await this.#unblockJoins(isRefusal(error) ? block : null);
-      throw error;
-    }
-    await this.#unblockJoins();
-  }
-
-  /** Asks the members which secrets they share with one that is about to be removed. */
-  async findStillKnown(id: number, keepsSecret: boolean): Promise<StillKnownJson[]> {
-    const { answers, missing } = await this.#digests.askEach(this.node.members(), crypto.randomUUID());
-    return listStillKnown({
-      removed: answers.find(({ member_id }) => member_id === id)?.answer ?? null,
-      staying: answers.filter(({ member_id }) => member_id !== id),
-      silent: missing.filter(({ member_id }) => member_id !== id).map(({ member }) => member),
-      hasDatabase: this.ha.state().systemId !== null,
-      keepsSecret,
-    });
   }
 
   /** Says why no new node may take a member's place now; null if one may. */
@@ -241,22 +222,17 @@ export class Members {
     return whyIrreplaceable(ha.state(), id, next);
   }
 
-  /** Makes a member rotate its key. Established streams stay open. */
-  async rotateKey(id: number, deadline: CallDeadline): Promise<void> {
-    const { node } = this;
-    await node.internal.beginCall(deadline);
-    const member = node.raft.status().configuration.members.find((one) => one.id === id);
-    if (!member) throw new Problem("not_found", `Node ${id} is no member of the cluster`);
-    if (id !== node.id) {
-      return await this.#rotateKey(member, limitOf(deadline), { timeoutMs: callTimeoutMs(limitOf(deadline)) });
-    }
-    await this.onLeader({ kind: "rekey", id, key: await node.peers.keys.next(member.key) }, deadline);
-    LOG.info("This node's member key was rotated");
-  }
-
   /** Afterwards no node can join with the old secret. Members do not need it. */
   async rotateSecret(deadline: CallDeadline): Promise<void> {
-    await this.node.internal.proposeStep(CLUSTER_SECRET, await generateNextSecret(this.node.config), deadline);
+    await this.node.raft.read(() => {}, proposeLimitsFor(deadline));
+    await this.#commitNextSecret(deadline);
+  }
+
+  async #commitNextSecret(deadline: CallDeadline): Promise<void> {
+    const { machine, peers, config, internal } = this.node;
+    const unknownTo = formerHolders(machine, peers.membership.roster().members).map((one) => one.incarnation);
+    const secret = await generateNextSecret(config, this.storedSecret());
+    await internal.proposeStep(CLUSTER_SECRET, { type: "rotate", secret, unknownTo }, deadline);
     LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
   }
 
@@ -334,6 +310,11 @@ export class Members {
           `If the disk of ${this.node.nameOf(id)} still exists, mount it and restart pgraft. ${objection}`,
       );
     }
+    // A rejected node repeats its request indefinitely, which must not fill the log.
+    const recorded = this.node.state(CLUSTER_SECRET).departures.find((one) => one.incarnation === incarnation);
+    if (recorded?.cause !== "replacement") {
+      await recordDeparture(this.node.internal, { id, incarnation }, "replacement");
+    }
     await this.#markReplaced(id, true);
   }
 
@@ -352,19 +333,6 @@ export class Members {
     requireTimeLeft(deadline);
     if (isKnown()) return node.raft.leadership().leaderId;
     throw new Problem("no_quorum", "No leader is known; try again when there is");
-  }
-
-  /** Lifts a block, or sets a new secret. There is no deadline: joins must not stay blocked because the client is gone. */
-  async #unblockJoins(block: string | null = null): Promise<void> {
-    const change = block === null
-      ? this.rotateSecret(NO_CALL_DEADLINE)
-      : this.node.internal.propose(CLUSTER_SECRET, { unblock: block });
-    // This node may be the removed member.
-    await change.catch((error) =>
-      LOG.warning("Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member", {
-        reason: messageOf(error),
-      })
-    );
   }
 }
 

@@ -35,13 +35,13 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/data_directory.ts";
 import { openKeyRing } from "../platform/peers/member_keys.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
-import { CLUSTER_SECRET, namesIn } from "../platform/state/parts.ts";
+import { namesIn } from "../platform/state/parts.ts";
 import { type Proposer, proposerOf } from "../platform/state/propose.ts";
 import { refuseEjectedNode } from "./ejected.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 import { LOST_SITE } from "./lost_site.ts";
 import { REMOVAL_FILE } from "./membership.ts";
-import { generateNextSecret } from "./secret.ts";
+import { recordDeparture } from "./secret_state.ts";
 import {
   answeringOf,
   openSiteSurvey,
@@ -68,7 +68,7 @@ interface QuorumRecovery extends AsyncDisposable {
   /** Whether `named` lists exactly the lost nodes, by name or ID. Throws for one that is no member. */
   isLost(named: readonly string[]): boolean;
   /**
-   * Makes the survivor the only voter, with a new key and a new secret. It takes over at its next start.
+   * Makes the survivor the only voter, with a new key. It takes over at its next start.
    *
    * @throws {Error} When a member has come back meanwhile.
    */
@@ -104,7 +104,7 @@ interface SiteRequest {
  * 2. Survey its copy, its site and the archive. Survey again after a wait: an archive that grows shows that a primary is
  *    still running.
  * 3. The operator reads the result. `commit` then surveys once more.
- * 4. It closes the archive, and proposes the forced failover with a new secret. Only then is the new membership kept.
+ * 4. It closes the archive, and proposes the forced failover. Only then is the new membership kept.
  *
  * @throws {Error} When the node must not continue without the others.
  */
@@ -160,10 +160,9 @@ export async function openQuorumRecovery(
       // A member may have come back while the operator was answering, or have archived more.
       const latest = await check(surveyed);
       refuseArchivedLoss(latest.survey);
-      const secret = await generateNextSecret(config);
       const proposer = proposerOf(group.raft, machine);
       await archiveUse.close(proposer);
-      await proposeRecovery(config, group, proposer, latest.survey, secret);
+      await proposeRecovery(config, group, proposer, latest.survey);
       if (site) {
         await proposer.propose(LOST_SITE, {
           epoch: newestEpoch(machine.get(CLUSTER)),
@@ -292,13 +291,13 @@ async function proposeRecovery(
   { raft, former }: SingleMemberCluster,
   proposer: Proposer,
   survey: RecoverySurvey,
-  secret: string,
 ): Promise<void> {
   // The old key is kept: former members need it to verify the notice of their removal.
   const keys = await openKeyRing(dataDir);
   const listed = former.members.find((member) => member.id === id)?.key;
   await raft.rekeyMember(id, await keys.next(listed));
-  await proposer.propose(CLUSTER_SECRET, secret);
+  const lost = former.members.filter((member) => lostMemberIds(survey).includes(member.id));
+  for (const member of lost) await recordDeparture(proposer, member, "removal");
   for (const command of recoveryCommands(survey, Date.now())) {
     const result = await proposer.propose(CLUSTER, command);
     if (result.kind === "refused") throw new Error(result.why);

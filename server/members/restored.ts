@@ -12,6 +12,8 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type NamedToken, TOKENS } from "../platform/http/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { StatePart } from "../platform/state/machine.ts";
+import { isOperatorSupplied, readOwnSecret, rotateOwnSecret } from "./secret.ts";
+import { recordDeparture, UNLISTED_MEMBER } from "./secret_state.ts";
 
 /** Marks a node whose database was restored, until it has bootstrapped its cluster. */
 export const RESTORED_FILE = "restored.json";
@@ -41,10 +43,14 @@ export function* splitCommands(bytes: Uint8Array): Generator<Uint8Array> {
 
 /** Makes a node bootstrap a cluster alone at its next start. */
 export async function markRestored(
-  { node: { dataDir } }: NodeConfig,
+  config: NodeConfig,
   cluster: RestoredCluster,
   keyCommands: Iterable<Uint8Array>,
 ): Promise<void> {
+  const { dataDir } = config.node;
+  // The secret in the node's file may have been rotated since. This cannot wait for the start, because the restore
+  // prints join tokens.
+  await rotateOwnSecret(config);
   await writePrivateFile(join(dataDir, RESTORED_FILE), JSON.stringify(cluster));
   await writePrivateFile(join(dataDir, RESTORED_KEYS_FILE), joinCommands(keyCommands));
 }
@@ -84,6 +90,8 @@ export async function commitRestored(node: LocalNode, kv: StatePart<unknown, Uin
   node.waitingFor = "The node is loading the restored tokens and keys";
   await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
   const options = { timeoutMs: BOOTSTRAP_WAIT_MS };
+  const keptSecret = isOperatorSupplied(await readOwnSecret(node.config));
+  if (keptSecret) await recordDeparture(node.internal, UNLISTED_MEMBER, "restore");
   for (const token of restored.tokens) await node.internal.propose(TOKENS, { type: "create", token }, options);
   for (const command of splitCommands(await Deno.readFile(path))) await node.internal.propose(kv, command, options);
   await Deno.remove(path);

@@ -11,7 +11,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { CLUSTER_SECRET, isBlocked, MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
+import { MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
 import { limitObjection } from "./authority.ts";
 import {
   type Admission,
@@ -28,7 +28,7 @@ import {
 } from "./join_token.ts";
 import type { Members } from "./members.ts";
 import { MEMBERS_API, type NEW_LEADER_RESPONSE } from "./schemas.ts";
-import { type LocalAuthority, readApiPin, readAuthority } from "./secret.ts";
+import { isOperatorSupplied, type LocalAuthority, readApiPin, readAuthority } from "./secret.ts";
 
 /** How long a requested election may take. */
 const ELECTION_WAIT_MS = 5000;
@@ -48,30 +48,24 @@ export function membershipRoutes(members: Members): Route[] {
       }, deadline);
       return { id: body.id, added: true };
     },
-    "DELETE /v1/nodes/:id": async ({ id, force, keep_secret: keepsSecret }, { deadline }) => {
+    "DELETE /v1/nodes/:id": async ({ id, force }, { deadline }) => {
       node.requireMember();
-      // Afterwards the member would not answer.
-      const known = await members.findStillKnown(id, keepsSecret);
-      await members.remove(id, deadline, { force, keepsSecret });
-      return { id, removed: true, still_known: known };
+      await members.remove(id, deadline, { force });
+      const api = node.state(MEMBER_TABLE).get(id)?.api ?? null;
+      return { id, removed: true, api, secret_invalidated: !isOperatorSupplied(members.storedSecret()) };
     },
-    "GET /v1/secret": () => {
+    "GET /v1/secret": async () => {
       node.requireMember();
-      return { secret: members.secret() };
+      return { secret: await members.issueSecret() };
     },
     "POST /v1/secret": async (_input, { deadline }) => {
       node.requireMember();
       await members.rotateSecret(deadline);
-      return { secret: members.secret() };
+      return { secret: await members.issueSecret() };
     },
     "POST /v1/nodes/:id/promote": async ({ id }, { deadline }) => {
       await members.change({ kind: "promote", id }, deadline);
       return { id, promoted: true };
-    },
-    "POST /v1/nodes/:id/key": async ({ id }, { deadline }) => {
-      node.requireMember();
-      await members.rotateKey(id, deadline);
-      return { id, renewed: true };
     },
     "POST /v1/transfer": async ({ body: { target = 0 } }, { deadline }) => {
       node.requireJoined();
@@ -93,13 +87,8 @@ export function membershipRoutes(members: Members): Route[] {
     "POST /v1/join-tokens": async ({ body: { expires_in_ms: lifetimeMs } }) => {
       await requireAuthority(node);
       const pin = present(await readApiPin(node.config), "the API's certificate");
-      const secret = await node.read(() => members.secret());
-      if (isBlocked(node.state(CLUSTER_SECRET))) {
-        throw new Problem(
-          "conflict",
-          "Joins are blocked while a member is removed: try again, or run pgraft ctl secret rotate",
-        );
-      }
+      await node.read(() => {});
+      const secret = await members.issueSecret();
       const address = present(parseHostPort(node.apiAddress), "the API's address");
       const expiresAtMs = Date.now() + lifetimeMs;
       const token = createJoinToken({ secret, pin, address, expiresAtMs });

@@ -3,7 +3,6 @@ import {
   booleanParameter,
   type Contracts,
   EMPTY_BODY,
-  type JsonOf,
   MEMBER_ID,
   MEMBER_ID_FIELD,
   requiredStringParameter,
@@ -13,10 +12,6 @@ import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 /** How long a token is valid by default. */
 export const JOIN_TOKEN_LIFETIME_MS = 3_600_000;
 const MAX_LIFETIME_MS = 7 * 86_400_000;
-
-const STILL_KNOWN = v.object({ what: v.string(), change: v.string() });
-/** Something that a removed member's machine knows, and the remedy. */
-export type StillKnownJson = JsonOf<typeof STILL_KNOWN>;
 
 export const NEW_LEADER_RESPONSE = responseSchema("The new leader", { leader_id: UINT, term: UINT });
 export const SECRET_RESPONSE = responseSchema("The secret", { secret: v.string() });
@@ -43,14 +38,14 @@ export const MEMBERS_API = {
     params: {
       ...MEMBER_ID,
       force: booleanParameter("Remove the member even if too few live members would remain"),
-      keep_secret: booleanParameter("Keep the cluster secret valid, although the removed member knows it"),
     },
     response: responseSchema("The member was removed", {
       id: UINT,
       removed: v.boolean(),
-      still_known: described(
-        v.array(STILL_KNOWN),
-        "What the machine still knows, and what to change if you do not trust it",
+      api: described(v.nullable(v.string()), "Its API address, which standalone routers must no longer use"),
+      secret_invalidated: described(
+        v.boolean(),
+        "False if the operator supplies the cluster secret, and must rotate it",
       ),
     }),
   },
@@ -71,12 +66,6 @@ export const MEMBERS_API = {
     summary: "Make a learner a voter",
     params: MEMBER_ID,
     response: responseSchema("The learner is now a voter", { id: UINT, promoted: v.boolean() }),
-  },
-  "POST /v1/nodes/:id/key": {
-    access: "administer",
-    summary: "Rotate a member's key",
-    params: MEMBER_ID,
-    response: responseSchema("The member has a new key", { id: UINT, renewed: v.boolean() }),
   },
   "POST /v1/transfer": {
     access: "operate",

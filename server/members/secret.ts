@@ -21,9 +21,11 @@ import { pinOf } from "./join_token.ts";
 
 /** The file for the generated secret of a cluster that a single node bootstrapped. */
 const FILE = "secret";
-/** The secret that `pgraft rejoin` was given. It overrides `secret_file`, which the node may not write. */
+/** The secret from `pgraft rejoin` or `pgraft restore`. It overrides `secret_file`, which the node may not write. */
 export const JOIN_SECRET_FILE = "join_secret";
 const SECRET_BYTES = 32;
+/** Marks a secret that pgraft distributes to the nodes, and can therefore invalidate. */
+const MANAGED_PREFIX = "pgraft_secret_";
 const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;
 
 const LOG = logger("node");
@@ -89,14 +91,22 @@ export async function readApiPin({ api }: NodeConfig): Promise<Uint8Array | null
   return own ? pinOf(own.raw) : null;
 }
 
-/** Generates a random secret. */
-export function generateClusterSecret(): string {
+export function generatePassword(): string {
   return crypto.getRandomValues(new Uint8Array(SECRET_BYTES)).toHex();
 }
 
-/** Generates a secret to replace the cluster's. A node that joins with it derives the members' CA. */
-export async function generateNextSecret(config: NodeConfig): Promise<string> {
-  const secret = generateClusterSecret();
+export function generateClusterSecret(): string {
+  return MANAGED_PREFIX + generatePassword();
+}
+
+/** Such a secret stays valid until it is rotated, because the operator's deployment gives it to every new node. */
+export function isOperatorSupplied(secret: string): boolean {
+  return !secret.startsWith(MANAGED_PREFIX);
+}
+
+/** Generates the successor of a secret, of the same kind. A node that joins with it derives the members' CA. */
+export async function generateNextSecret(config: NodeConfig, current: string): Promise<string> {
+  const secret = isOperatorSupplied(current) ? generatePassword() : generateClusterSecret();
   // A file that cannot be read must not keep the old secret valid. The node's upkeep reports it.
   const authority = await readAuthority(config).catch(() => null);
   return authority ? secretWithAuthority(secret, authority) : secret;
@@ -119,6 +129,18 @@ export async function readOwnSecret({ cluster, node }: NodeConfig): Promise<stri
     LOG.info("Made the cluster's secret; nodes that join need a copy of it", { path });
   }
   return await readSecretFile(path);
+}
+
+/** Rotates the secret of a node that has no Raft log yet, unless the operator supplies it. */
+export async function rotateOwnSecret(config: NodeConfig): Promise<void> {
+  const current = await readOwnSecret(config);
+  if (isOperatorSupplied(current)) return;
+  // Derive the CA from the previous secret first, because clients trust it.
+  await makeOwnCertificate(config);
+  const joinFile = join(config.node.dataDir, JOIN_SECRET_FILE);
+  const usesOwnFile = config.cluster.secretFile === null && !await pathExists(joinFile);
+  const path = usesOwnFile ? join(config.node.dataDir, FILE) : joinFile;
+  await writePrivateFile(path, `${await generateNextSecret(config, current)}\n`);
 }
 
 function pathOf({ node }: NodeConfig, name: string): string {

@@ -1,10 +1,10 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { applyTo, idleNode } from "../../tests/kits/server/node_kit.ts";
 import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { CLUSTER_SECRET } from "../platform/state/parts.ts";
-import { readOwnSecret } from "./secret.ts";
+import { generateClusterSecret, readOwnSecret } from "./secret.ts";
+import { CLUSTER_SECRET } from "./secret_state.ts";
 
 async function configFor(directory: string): Promise<NodeConfig> {
   const loaded = await loadConfiguration({
@@ -26,7 +26,7 @@ Deno.test("readOwnSecret() generates a secret for a node that bootstraps alone, 
   try {
     const config = await configFor(directory);
     const secret = await readOwnSecret(config);
-    assertMatch(secret, /^[0-9a-f]{64}$/);
+    assertMatch(secret, /^pgraft_secret_[0-9a-f]{64}$/);
     const { mode } = await Deno.stat(join(directory, "secret"));
     assertEquals((mode ?? 0) & 0o777, 0o600);
     assertEquals(await readOwnSecret(config), secret);
@@ -35,25 +35,26 @@ Deno.test("readOwnSecret() generates a secret for a node that bootstraps alone, 
   }
 });
 
-Deno.test("the secret is the cluster's once it has one, and nobody's during a removal", async () => {
-  const { members, node: { machine } } = (await idleNode()).sql.context;
-  applyTo(machine, CLUSTER_SECRET, "agreed");
-  assertEquals(members.secret(), "agreed");
-  applyTo(machine, CLUSTER_SECRET, { block: "a" });
-  assert(members.secret().length >= 64);
-});
-
-Deno.test("a refused removal brings back the secret only if no other removal runs or has replaced it", async () => {
-  const { members, node: { machine } } = (await idleNode()).sql.context;
+Deno.test("the validity of the secret follows from the membership, without a further commit", async () => {
+  const [first, second, third] = [generateClusterSecret(), generateClusterSecret(), generateClusterSecret()];
+  const depart = (incarnation: number, cause: "removal" | "replacement" = "removal") =>
+    ({ type: "depart", departure: { id: 2, incarnation, cause } }) as const;
+  const rotate = (secret: string, ...unknownTo: number[]) => ({ type: "rotate", secret, unknownTo }) as const;
+  const stays = { id: 2, incarnation: 20, address: "b:1", key: "" };
   const cases = [
-    [[{ block: "a" }, { unblock: "a" }], "old"],
-    [[{ block: "a" }, { block: "b" }, { unblock: "b" }], null],
-    [[{ block: "a" }, { block: "b" }, { unblock: "a" }, { unblock: "b" }], "old"],
-    [[{ block: "a" }, { block: "b" }, "new", { unblock: "a" }], "new"],
-    [[{ block: "a" }, "new", { block: "b" }, { unblock: "b" }], "new"],
+    ["a rejected removal", [depart(stays.incarnation)], first, false],
+    ["a removal", [depart(7)], null, false],
+    ["a rotation before the member has left", [depart(7), rotate(second)], null, false],
+    ["two rotations for one removal", [depart(7), rotate(second, 7), rotate(third, 7)], second, false],
+    ["a rotation between two removals", [depart(7), depart(8), rotate(second, 7)], null, false],
+    ["an unfinished replacement", [depart(7), depart(7, "replacement")], first, true],
+    ["an operator's secret", [rotate("supplied"), depart(7)], "supplied", true],
   ] as const;
-  for (const [commands, expected] of cases) {
-    for (const command of ["old", ...commands]) applyTo(machine, CLUSTER_SECRET, command);
-    assertEquals(["old", "new"].find((one) => one === members.secret()) ?? null, expected, JSON.stringify(commands));
+  for (const [name, commands, valid, isExposed] of cases) {
+    const { members, node: { machine, peers } } = (await idleNode()).sql.context;
+    peers.membership.learn({ index: 1, members: [stays] });
+    for (const command of [rotate(first), ...commands]) applyTo(machine, CLUSTER_SECRET, command);
+    const accepted = members.secret() === members.storedSecret() ? members.secret() : null;
+    assertEquals([accepted, members.isSecretExposed()], [valid, isExposed], name);
   }
 });

@@ -30,14 +30,15 @@ export function pageRoutes(members: Members, roleChecks: readonly Route[]): Rout
 function signInRoutes(members: Members): Route[] {
   const { node } = members;
   return bindRoutes(PAGE_API, {
-    "POST /v1/page/links": ({ body }, { identity }) => {
+    "POST /v1/page/links": async ({ body }, { identity }) => {
       node.requireMember();
       if (!isTokenName(body.name)) {
         throw new Problem("bad_request", "name: it must be letters, digits, dots and hyphens");
       }
       const [, maker = ""] = /^token (.*)/.exec(identity.caller) ?? [];
       const by = node.state(TOKENS).values().find(({ name }) => name === maker)?.hash.slice(0, MAKER_DIGITS) ?? "";
-      return createPageLink(node.config, members.secret(), { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
+      const secret = await members.issueSecret();
+      return createPageLink(node.config, secret, { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
     },
     "POST /v1/page/session": async (_input, { request, from }) => {
       const text = request.headers.get("authorization")?.replace("Bearer ", "") ?? "";

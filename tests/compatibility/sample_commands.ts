@@ -14,10 +14,11 @@ import { encodeKvOperation, type KvOperation, type KvRecord } from "../../server
 import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
 import { USED_JOIN_TOKENS } from "../../server/members/join_token.ts";
 import { LOST_SITE } from "../../server/members/lost_site.ts";
+import { CLUSTER_SECRET } from "../../server/members/secret_state.ts";
 import { type NamedToken, TOKENS } from "../../server/platform/http/tokens.ts";
 import { NEWEST_LEVEL } from "../../server/platform/state/level.ts";
 import { LEVEL, type NodeMachine, type StatePart } from "../../server/platform/state/machine.ts";
-import { CLUSTER_SECRET, MEMBER_TABLE } from "../../server/platform/state/parts.ts";
+import { MEMBER_TABLE } from "../../server/platform/state/parts.ts";
 import { sampleBackup, usableTarget } from "../kits/pg/archive/archive_kit.ts";
 
 export interface PartCommand {
@@ -79,7 +80,10 @@ export function smallCommands(machine: NodeMachine, draw: Draw): PartCommand[] {
     ...commandsOf(KV, operations.map(encodeKvOperation)),
     ...commandsOf(REPLICATED_LOG, [value]),
     ...commandsOf(MEMBER_TABLE, [{ id, name, api: `${name}:8008`, kind: "data", version: "0.1.0", maxLevel: 1 }]),
-    ...commandsOf(CLUSTER_SECRET, [name, { block: `${miss}` }, { unblock: `${miss}` }]),
+    ...commandsOf(CLUSTER_SECRET, [{ type: "rotate", secret: name, unknownTo: [] }, {
+      type: "depart",
+      departure: { id: 1, incarnation: miss, cause: "removal" },
+    }, { type: "rotate", secret: name, unknownTo: [miss] }]),
     ...commandsOf(LOST_SITE, [{ epoch: id, atMs, members: [{ id, address: `${name}:7400`, incarnation: 7 }] }]),
     ...commandsOf(TOKENS, [
       { type: "create", token: sampleToken(name, atMs) },

@@ -30,7 +30,6 @@ export async function openMemoryNode(): Promise<MemoryNode> {
   const context = { ...sql.context, stopNode: () => {} };
   // Adding a member that does not exist would cost the cluster its quorum.
   context.members.change = () => Promise.reject(new Problem("conflict", "It stays alone"));
-  context.members.rotateKey = () => Promise.resolve();
   context.ha.reports.start();
   return {
     context,

@@ -198,7 +198,6 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/nodes", { body: LEARNER, status: 201 }],
   ["POST /v1/nodes/:id/promote", { path: "/v1/nodes/2/promote", body: {}, status: 409 }],
   ["GET /v1/secret", { status: 200 }],
-  ["POST /v1/nodes/:id/key", { path: "/v1/nodes/1/key", body: {}, status: 200 }],
   ["POST /v1/secret", { body: {}, status: 200 }],
   ["DELETE /v1/nodes/:id", { path: "/v1/nodes/2?force=true", status: 200 }],
 ];

@@ -38,12 +38,3 @@ Deno.test("next() makes a new key only when the members know the newest, and kee
     assertEquals(ring.pairs().length, MAX_KEY_PAIRS);
     assertEquals((await openKeyRing(directory)).pairs(), ring.pairs());
   }));
-
-Deno.test("rotations that overlap get the same key, which is on disk", () =>
-  inDirectory(async (directory) => {
-    const ring = await openKeyRing(directory);
-    const listed = await ring.next(undefined);
-    const keys = await Promise.all([ring.next(listed), ring.next(listed)]);
-    const stored = (await openKeyRing(directory)).pairs()[0]?.publicKey;
-    assertEquals(keys, [stored, stored]);
-  }));

@@ -15,7 +15,7 @@ const FILE = "member_keys.json";
 const NO_MEMBERS: MemberList = { index: 0, members: [] };
 
 export interface KeyRing {
-  /** Newest first. Older pairs serve members that were down during a key rotation. */
+  /** Newest first. Older pairs serve members that were down when `pgraft recover` replaced the key. */
   pairs(): readonly KeyPair[];
   /** Returns the public key to register next: the newest if it is not registered yet, else a new one. */
   next(listed: string | undefined): Promise<string>;
@@ -29,7 +29,6 @@ interface KeyFile {
 export async function openKeyRing(directory: string): Promise<KeyRing> {
   const path = join(directory, FILE);
   let pairs = await readPairs(path);
-  let adding: Promise<string> | null = null;
   const add = async (): Promise<string> => {
     const pair = createKeyPair();
     const file: KeyFile = { pairs: [pair, ...pairs].slice(0, MAX_KEY_PAIRS) };
@@ -43,8 +42,7 @@ export async function openKeyRing(directory: string): Promise<KeyRing> {
     next: async (listed) => {
       const [newest] = pairs;
       if (newest !== undefined && newest.publicKey !== listed) return newest.publicKey;
-      // Overlapping rotations share one key, or each would drop the other's from the file.
-      return await (adding ??= add().finally(() => adding = null));
+      return await add();
     },
   };
 }

@@ -120,13 +120,9 @@ export class Peers {
     return present(this.#http, "an open peer port");
   }
 
-  get keys(): KeyRing {
-    return present(this.#keys, "the node's keys");
-  }
-
   /** The key that the node presents when it bootstraps or joins. */
   get publicKey(): string {
-    return present(this.keys.pairs()[0], "a key pair").publicKey;
+    return present(this.#keys?.pairs()[0], "a key pair").publicKey;
   }
 
   /** Loads the node's member keys, or generates them at its first start. */

@@ -38,33 +38,3 @@ export const MEMBER_TABLE = valuePart<MemberTable, MemberInfo, typeof DONE>({
 export function namesIn(machine: NodeMachine): NameOf {
   return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
 }
-
-/** Removals under way, which keep nodes from joining, and the secret that applies again if all of them are refused. */
-interface BlockedSecret {
-  readonly removals: readonly string[];
-  readonly former: string | null;
-}
-
-type SecretState = string | null | BlockedSecret;
-type SecretCommand = string | { readonly block: string } | { readonly unblock: string };
-
-/** Whether no node may join now. */
-export function isBlocked(state: SecretState): state is BlockedSecret {
-  return state !== null && typeof state === "object";
-}
-
-/** A new secret ends all blocks, so a removal that is refused can never bring back an older one. */
-function changeSecret(state: SecretState, command: SecretCommand): SecretState {
-  if (typeof command === "string") return command;
-  const { removals, former } = isBlocked(state) ? state : { removals: [], former: state };
-  const next = "block" in command ? [...removals, command.block] : removals.filter((one) => one !== command.unblock);
-  return next.length > 0 ? { removals: next, former } : former;
-}
-
-/** The secret that new nodes need to join: null while the members' secret files apply. */
-export const CLUSTER_SECRET = valuePart<SecretState, SecretCommand, typeof DONE>({
-  id: 11,
-  name: "secret",
-  empty: null,
-  apply: (state, command) => ({ state: changeSecret(state, command), result: DONE }),
-});

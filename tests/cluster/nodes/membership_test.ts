@@ -69,7 +69,7 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     assertEquals(okValue(await fourth.client.get("a"))?.value, "1");
     okValue(await fourth.client.put("a", "2"));
 
-    okValue(await fourth.client.request("DELETE", "/v1/nodes/4?keep_secret=true"));
+    okValue(await fourth.client.request("DELETE", "/v1/nodes/4"));
 
     await until(async () => (await getStatus(fourth)).state === "removed" || null, {
       what: "the node knows that it was removed",

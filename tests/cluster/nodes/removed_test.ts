@@ -9,6 +9,7 @@ import {
   type ListedMember,
   signWith,
 } from "../../../raft/transport/mod.ts";
+import { generateClusterSecret } from "../../../server/members/secret.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { longTest } from "../../kits/long.ts";
@@ -127,43 +128,46 @@ async function configurationIndexOf({ client }: ClusterNode): Promise<number> {
 }
 
 Deno.test("a removed machine gains no access with the files on its disk, under any name", () =>
-  withCluster({}, async (cluster) => {
-    const leader = await cluster.leader();
-    const [other, removed] = cluster.nodes.filter((node) => node !== leader);
-    assert(other && removed);
-    const loot = await lootOf(cluster, removed);
-    const members = await getMembers(leader);
-    const incarnationOf = (id: number): number =>
-      present(members.find((one) => one.id === id), `node ${id}`).incarnation;
-    const index = await configurationIndexOf(leader);
+  withCluster(
+    { prepare: (root) => Deno.writeTextFile(join(root, "secret"), generateClusterSecret()) },
+    async (cluster) => {
+      const leader = await cluster.leader();
+      const [other, removed] = cluster.nodes.filter((node) => node !== leader);
+      assert(other && removed);
+      const loot = await lootOf(cluster, removed);
+      const members = await getMembers(leader);
+      const incarnationOf = (id: number): number =>
+        present(members.find((one) => one.id === id), `node ${id}`).incarnation;
+      const index = await configurationIndexOf(leader);
 
-    okValue(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
+      okValue(await leader.client.request("DELETE", `/v1/nodes/${removed.id}`));
 
-    await untilWritten(removed, /The node was removed/);
-    assertEquals((await getStatus(removed)).state, "removed");
-    await removed.kill();
-    const poses: [string, Pose, string[]][] = [
-      ["as itself", { id: removed.id, incarnation: incarnationOf(removed.id), index }, Array(5).fill("removed")],
-      [
-        "as another member",
-        { id: other.id, incarnation: incarnationOf(other.id), index },
-        Array(5).fill("wrong_key"),
-      ],
-      [
-        "as a new node",
-        { id: 777, incarnation: 1, index: 0 },
-        // The secret that it knows is not the cluster's any more.
-        Array(5).fill("wrong_secret"),
-      ],
-    ];
-    for (const [what, pose, want] of poses) {
-      await withImpostor(loot, pose, async (impostor, refusals) => {
-        const answers = await answersTo(impostor, refusals, leader, pose);
-        assertEquals(answers, want, what);
-      });
-    }
-    assertEquals((await getMembers(leader)).length, 2);
-  }));
+      await untilWritten(removed, /The node was removed/);
+      assertEquals((await getStatus(removed)).state, "removed");
+      await removed.kill();
+      const poses: [string, Pose, string[]][] = [
+        ["as itself", { id: removed.id, incarnation: incarnationOf(removed.id), index }, Array(5).fill("removed")],
+        [
+          "as another member",
+          { id: other.id, incarnation: incarnationOf(other.id), index },
+          Array(5).fill("wrong_key"),
+        ],
+        [
+          "as a new node",
+          { id: 777, incarnation: 1, index: 0 },
+          // The secret that it knows is not the cluster's any more.
+          Array(5).fill("wrong_secret"),
+        ],
+      ];
+      for (const [what, pose, want] of poses) {
+        await withImpostor(loot, pose, async (impostor, refusals) => {
+          const answers = await answersTo(impostor, refusals, leader, pose);
+          assertEquals(answers, want, what);
+        });
+      }
+      assertEquals((await getMembers(leader)).length, 2);
+    },
+  ));
 
 /** Changes all that a member can know of the others while it is away. */
 async function changeEverything(cluster: NodeCluster, away: ClusterNode): Promise<ClusterNode> {
@@ -175,16 +179,13 @@ async function changeEverything(cluster: NodeCluster, away: ClusterNode): Promis
   await until(async () => (await getMembers(one)).some(({ id, role }) => id === 4 && role === "voter") || null, {
     what: "the new member votes",
   });
-  for (const { id } of cluster.up()) {
-    okValue(await one.client.request("POST", `/v1/nodes/${id}/key`, {}));
-  }
   okValue(await one.client.request("POST", "/v1/transfer", { target: 4 }));
   okValue(await late.client.put("while", `${away.id} was away`));
   return late;
 }
 
 longTest(
-  "a member that was away while others came, led and changed their keys comes back",
+  "a member that was away while another joined and became the leader comes back",
   () =>
     withCluster({}, async (cluster) => {
       const away = present(cluster.nodes[2], "node 3");

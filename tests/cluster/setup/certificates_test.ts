@@ -1,4 +1,4 @@
-import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { longTest } from "../../kits/long.ts";
@@ -130,9 +130,6 @@ END`);
 
   await t.step("a removal names what the machine still knows", async () => {
     const printed = await ctl(one, "nodes remove 2 --yes");
-    assertMatch(printed, /It has the token of token_file, which node1 uses/);
-    assertMatch(printed, /It has the key of the certificate authority/);
-    assertMatch(printed, /pgraft ctl user password/);
-    assertNotMatch(printed, /backup/);
+    assertMatch(printed, /secret that you supplied stays valid.*from --api.*passwords.*The CA was not replaced/s);
   });
 });

@@ -331,7 +331,7 @@ function createPgCluster(
     },
     remove: async (node) => {
       const from = await leader();
-      const path = `/v1/nodes/${node.id}?keep_secret=true`;
+      const path = `/v1/nodes/${node.id}`;
       okValue(await from.client.request("DELETE", path, undefined, { timeoutMs: SETTLE_TIMEOUT_MS }));
       nodes.splice(nodes.indexOf(node), 1);
       await node.kill();

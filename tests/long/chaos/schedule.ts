@@ -32,7 +32,7 @@ const LASTING_MS = { min: 500, max: 20_000 };
 const ALONE: Readonly<Record<string, Fault>> = {
   "data lost": ({ node }) => [`wipe postgres ${node}`],
   "machine replaced": ({ node }) => [`wipe ${node}`],
-  "member removed": () => ["ctl nodes remove @standby1 --keep-secret --yes", "wipe standby1"],
+  "member removed": () => ["ctl nodes remove @standby1 --yes", "wipe standby1"],
   "WAL damaged": ({ node }) => [`damage ${node}`],
   "old snapshot": ({ nodes, pick }) => {
     // Roles change on the way, so the node is named by its number.

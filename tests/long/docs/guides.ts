@@ -31,14 +31,13 @@ export async function followGuides(t: Deno.TestContext, site: GuideSetup): Promi
       "docs/guides/sessions.md#dry-run",
       "docs/guides/upgrade.md#check",
     ));
-  await t.step("changing settings and keys", () =>
+  await t.step("changing settings", () =>
     follow(
       "docs/guides/router.md#drain",
       "docs/guides/router.md#setting",
       "docs/guides/sessions.md#declare",
       "docs/guides/failover.md#pause",
       "docs/guides/failover.md#tags",
-      "docs/disasters/leaked-secret.md#rotate-key",
     ));
   await t.step("switchovers and restarts", async () => {
     for (const alternative of docBlock("docs/guides/failover.md#switchover").trim().split("\n")) {

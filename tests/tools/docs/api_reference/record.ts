@@ -132,7 +132,6 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v1/nodes", NEW_MEMBER],
   ["POST", "/v1/nodes/4/promote", {}],
   ["DELETE", "/v1/nodes/4"],
-  ["POST", "/v1/nodes/2/key", {}],
   ["GET", "/v1/secret"],
   ["POST", "/v1/secret", {}],
   ["POST", "/v3/kv/put", { key: "YQ==", value: "MQ==" }],
