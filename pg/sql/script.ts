@@ -278,6 +278,8 @@ LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
  * Defines the function that calls the bridge of the local agent. Only its owner may execute it. A session cannot change
  * the target: the address comes from settings that are fixed on the server's command line.
  *
+ * dblink first looks up the start of a connection string as the name of a foreign server, so it must be unpredictable.
+ *
  * Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function polls for the result.
  *
  * A second cancel interrupts the handler and leaves the connection open, where the session can use it with the extension
@@ -304,7 +306,8 @@ BEGIN
     RAISE EXCEPTION 'This server was not started by pgraft: there is no agent that answers for it'
       USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Let pgraft serve start it.';
   END IF;
-  place := format('host=%s port=%s user=pgraft dbname=%s connect_timeout=2',
+  place := format('application_name=%s host=%s port=%s user=pgraft dbname=%s connect_timeout=2',
+    gen_random_uuid(),
     '''' || regexp_replace(btrim(split_part(current_setting('unix_socket_directories'), ',', 1), ' "'),
       '([\\\\''])', '\\\\\\1', 'g') || '''',
     CASE current_setting('port') WHEN '${port}' THEN '${other}' ELSE '${port}' END,
