@@ -15,10 +15,19 @@ import type { RoutingTable } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 import type { RouterPoll, SessionAnswer } from "./schemas.ts";
 
+export interface RouterMembership {
+  /** The log index of the member list; 0 unless the node knows that it is committed. */
+  readonly index: number;
+  readonly incarnations: readonly number[];
+  /** The API of each database node, as `HOST:PORT`. */
+  readonly apis: readonly string[];
+}
+
 /** What a standalone router must know besides its table. None of it is secret. */
 export interface ClusterDescription {
-  /** The API of each member with PostgreSQL, as `HOST:PORT`. */
-  readonly apis: readonly string[];
+  /** The incarnation of the node that responds. */
+  readonly sender: number;
+  readonly membership: RouterMembership;
   readonly access: HbaCheckSettings;
   /** The CA of PostgreSQL's certificates, as PEM; null without TLS. */
   readonly authority: string | null;

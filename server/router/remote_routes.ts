@@ -3,7 +3,7 @@ import type { RouterReport } from "../../pg/policy/mod.ts";
 import { createDirectClient, fallbackProxyFor } from "../../raft/transport/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { LEVELS } from "../platform/state/level.ts";
-import { POLL_MS, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
+import { POLL_MS, type RouterMembership, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
 import type { SessionQuery } from "./loop/messages.ts";
 import { EMPTY_ROUTING_TABLE, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
@@ -49,6 +49,10 @@ interface NodeLink {
   lastError: string;
   /** Whether the client was created while DNS failed. */
   isRelayed?: boolean;
+  /** The CAs that the client trusts. */
+  trusted?: string;
+  /** The incarnation of the first node that responded here. A removed node must not be able to claim another. */
+  sender?: number;
 }
 
 function dropClient(link: NodeLink): void {
@@ -67,8 +71,13 @@ export class RemoteRoutes implements RouteSource {
   #behindSinceMs: number | null = null;
   #nextWaitLineMs = -Infinity;
   #sequence = 0;
+  /** The newest member list that any node has sent. */
+  #membership: RouterMembership = { index: 0, incarnations: [], apis: [] };
+  /** The URLs of `--api` that are still in use. */
+  #seeds: readonly string[];
 
   constructor(private readonly options: RemoteRoutesOptions) {
+    this.#seeds = options.apis;
     for (const url of options.apis) this.#link(url);
   }
 
@@ -177,8 +186,13 @@ export class RemoteRoutes implements RouteSource {
       ...part,
     };
     const update = await this.#post<RouterUpdate>(link, "poll", poll, POLL_TIMEOUT_MS);
+    link.scope.signal.throwIfAborted();
+    link.sender ??= update.routes.sender;
     const isOld = link.update?.boot === update.boot && link.update.sequence > update.sequence;
-    if (!isOld) link.update = update;
+    if (!isOld) {
+      link.update = update;
+      this.#learnMembers(link, update.routes.membership);
+    }
     for (const { id, query } of update.queries) {
       this.#scope.spawn(() =>
         this.options.query(query).then((answer) => this.#send(link, { answers: [{ id, answer }] })).catch(
@@ -194,7 +208,9 @@ export class RemoteRoutes implements RouteSource {
     const token = this.options.token();
     const proxy = await fallbackProxyFor(new URL(link.url).hostname);
     link.scope.signal.throwIfAborted();
-    if (link.isRelayed !== (proxy !== null)) dropClient(link);
+    const trusted = authorities().join();
+    if (link.isRelayed !== (proxy !== null) || link.trusted !== trusted) dropClient(link);
+    link.trusted = trusted;
     link.isRelayed = proxy !== null;
     const client = link.client ??= proxy
       ? createDirectClient({ caCerts: authorities(), proxy })
@@ -233,27 +249,44 @@ export class RemoteRoutes implements RouteSource {
     this.#behindSinceMs = isOlder && routes.progress > 0 ? this.#behindSinceMs ?? nowMs : null;
     const isBehind = isOlder && nowMs - (this.#behindSinceMs ?? nowMs) < BEHIND_MS;
     this.#followed = routes && !isBehind ? best : null;
-    if (routes && !isBehind) {
-      this.#routes = routes;
-      this.#linkMembers(new URL(best.url).protocol, routes.apis);
-    } else if (!routes && this.#isRefused()) this.#routes = null;
+    if (routes && !isBehind) this.#routes = routes;
+    else if (!routes && this.#isRefused()) this.#routes = null;
     if (this.#followed !== former) this.sendReport();
     this.options.onChange();
   }
 
   /** Whether most members refuse the router. Other links do not count: they may be to nodes that were replaced. */
   #isRefused(): boolean {
-    const apis = this.#routes?.apis ?? [];
+    const { apis } = this.#membership;
     const refusing = [...this.#links.values()].filter(({ isRefusing }) => isRefusing);
     return apis.filter((api) => refusing.some(({ url }) => url.endsWith(`//${api}`))).length > apis.length / 2;
   }
 
-  #linkMembers(protocol: string, apis: readonly string[]): void {
-    const urls = [...this.options.apis, ...apis.map((one) => `${protocol}//${one}`)];
+  /**
+   * Links to the members, and to nothing else that may be a removed one. Any node can report a removal, because the
+   * followed node may be the removed one. An older list never undoes it.
+   */
+  #learnMembers(from: NodeLink, next: RouterMembership): void {
+    if (next.apis.length === 0) return;
+    const known = this.#membership;
+    const isMember = (incarnation = 0): boolean => next.incarnations.includes(incarnation);
+    // A restored cluster has other members, and its log starts again.
+    const isSameCluster = known.incarnations.some(isMember);
+    const isComparable = isSameCluster && next.index !== known.index;
+    const isNewer = isComparable ? next.index > known.index : from === this.#followed;
+    if (!isNewer) return;
+    this.#membership = next;
+    if (isSameCluster && !known.incarnations.every(isMember)) {
+      // `--api` may have another name for the removed node than the one that it advertised.
+      this.#seeds = this.#seeds.filter((url) => isMember(this.#links.get(url)?.sender));
+    }
+    const { protocol } = new URL(from.url);
+    const urls = [...this.#seeds, ...next.apis.map((api) => `${protocol}//${api}`)];
     for (const url of urls) this.#link(url);
     for (const link of this.#links.values()) {
-      if (urls.includes(link.url) || link === this.#followed) continue;
+      if (urls.includes(link.url)) continue;
       link.scope.abort();
+      link.update = null;
       this.#links.delete(link.url);
     }
   }

@@ -156,8 +156,19 @@ export class Routing {
     // This method is synchronous, so it refreshes the cached CA for the next call.
     node.background.spawn(() => this.#readAuthority());
     const state = this.ha.state();
+    const { membership } = node.peers;
+    const { index, members } = membership.roster();
+    const incarnations = members.map(({ incarnation }) => incarnation);
+    // Until a replacement registers, the table has the address of the machine that it replaces.
+    const databaseNodes = [...node.state(MEMBER_TABLE).values()]
+      .filter(({ kind, incarnation = 0 }) => kind === "data" && incarnations.includes(incarnation));
     return {
-      apis: [...node.state(MEMBER_TABLE).values()].filter(({ id }) => state.members.has(id)).map(({ api }) => api),
+      sender: node.incarnation,
+      membership: {
+        index: node.hasConfirmed && membership.isCommitted() ? index : 0,
+        incarnations,
+        apis: databaseNodes.map(({ api }) => api),
+      },
       access: routerAccessOf(node.config),
       authority: this.#authority && parseCertificates(this.#authority).join(""),
       electionTimeoutMs: node.config.raft.electionTimeoutMs,
