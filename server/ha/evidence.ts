@@ -15,6 +15,7 @@ export function evidenceOf(ha: Ha, { leaderId, members }: RaftStatus = ha.node.s
     observations,
     group,
     nameOf: node.nameOf,
+    expiredMember: voters.find(({ id }) => node.hasExpiredCertificate(id))?.id,
     secondSite: secondSiteOf(ha, members),
   };
 }

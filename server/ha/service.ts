@@ -57,6 +57,8 @@ export interface Evidence {
   readonly observations: Observations;
   readonly group: GroupView;
   readonly nameOf: NameOf;
+  /** A voter whose certificate for peers or for PostgreSQL has expired. */
+  readonly expiredMember?: MemberId | undefined;
   /** This node's site, if another one has votes. */
   readonly secondSite?: string | undefined;
 }
@@ -74,9 +76,9 @@ export function describeService(evidence: Evidence): ServiceJson {
     const [code, text] = describeOutage(claim, evidence);
     return { code, writable: false, spare_nodes: 0, text };
   }
-  const databaseFailure = describeDatabaseFailure(evidence);
-  if (databaseFailure) {
-    const text = `Writable on ${nameOf(claim.primary)}, but ${databaseFailure}`;
+  const risk = describeFailoverRisk(evidence);
+  if (risk) {
+    const text = `Writable on ${nameOf(claim.primary)}, but ${risk}`;
     return { code: "unprotected", writable: true, spare_nodes: 0, text };
   }
   const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
@@ -91,8 +93,12 @@ export function describeService(evidence: Evidence): ServiceJson {
   return { code, writable: true, spare_nodes: spareNodes, text: `Writable on ${nameOf(claim.primary)}. ${rest}` };
 }
 
-/** A failover may promote a node that cannot open a database, so no fault tolerance is claimed while there is one. */
-function describeDatabaseFailure({ state, observations, nameOf }: Evidence): string | null {
+/**
+ * Describes a fault that the agents' probes miss, and with which no fault tolerance is claimed. A failover needs new TLS
+ * connections, and may promote a node that cannot open a database.
+ */
+function describeFailoverRisk({ state, observations, nameOf, expiredMember }: Evidence): string | null {
+  if (expiredMember !== undefined) return `a certificate of ${nameOf(expiredMember)} has expired`;
   const member = state.members.values().find(({ id, isRemote }) =>
     !isRemote && currentReport(observations, id)?.hasFailedDatabase
   );
@@ -269,7 +275,7 @@ export function describeZones(
   voters: readonly PlacedNode[],
 ): { readonly survives: boolean; readonly text: string } {
   const { state, observations } = evidence;
-  const unfit = whyUnfitForZones(state, voters) ?? describeDatabaseFailure(evidence);
+  const unfit = whyUnfitForZones(state, voters) ?? describeFailoverRisk(evidence);
   if (unfit) return { survives: false, text: `Does not survive the loss of every zone: ${unfit}` };
   const stop = whyZoneLossStops(state, observations, voters);
   if (!stop) return { survives: true, text: "Survives the loss of any one zone" };
@@ -286,6 +292,10 @@ export function describeZones(
 export function whyNotRestart(evidence: Evidence, node: MemberId | null): string | null {
   const { state, observations, group: { hasLeader, voters }, nameOf } = evidence;
   if (!hasLeader || state.members.size > 0 && state.phase.kind !== "open") return describeService(evidence).text;
+  // Only established connections outlive a certificate.
+  if (evidence.expiredMember !== undefined) {
+    return `Renew the expired certificate of ${nameOf(evidence.expiredMember)} first`;
+  }
   const reached = voters.filter(({ isReached, isDiskFull }) => isReached && !isDiskFull);
   const left = node === null ? reached.length - 1 : reached.filter(({ id }) => id !== node).length;
   if (left >= majorityOf(voters)) return whyNotSettled(state, observations, node);

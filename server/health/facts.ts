@@ -29,7 +29,7 @@ export interface Measured {
   readonly isRouterHung: boolean;
   /** The CPU quota in cores, if the node has just used it up. */
   readonly throttledAtCores?: number;
-  readonly certificates: readonly { readonly path: string; readonly expiresAtMs: number }[];
+  readonly certificates: readonly CertificateFacts[];
   /** Null unless PostgreSQL serves and answers in time. */
   readonly server: ServerFacts | null;
   readonly lackingExtensions?: readonly LackingExtension[];
@@ -61,6 +61,21 @@ export interface Examination extends Measured {
   readonly links: readonly LinkFacts[];
   /** The defaults with which commits do not wait for a standby's flush. */
   readonly weakCommits: readonly RoleDefault[];
+}
+
+export interface CertificateFacts {
+  /** `router` stands for the standalone routers that follow the node. */
+  readonly server: "api" | "peers" | "postgresql" | "router";
+  /** The file to renew, or a placeholder if the node's configuration does not name it. */
+  readonly path: string;
+  readonly expiresAtMs: number;
+}
+
+/** Whether an expired certificate prevents the new connections that a failover needs. */
+export function hasExpiredCertificate({ certificates = [], nowMs = 0 }: Partial<Measured>): boolean {
+  return certificates.some(({ server, expiresAtMs }) =>
+    ["peers", "postgresql"].includes(server) && expiresAtMs <= nowMs
+  );
 }
 
 export interface Disk {

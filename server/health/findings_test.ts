@@ -179,7 +179,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   ],
   [
     "a certificate that ends",
-    { measured: { certificates: [{ path: "/c.pem", expiresAtMs: FACTS_MS + HOUR_MS }] } },
+    { measured: { certificates: [{ server: "api", path: "/c.pem", expiresAtMs: FACTS_MS + HOUR_MS }] } },
     "Writable, but a certificate of n1 expires in 1 h.",
     /c.pem expires at/,
   ],

@@ -19,9 +19,10 @@ import { jobToJson } from "../ha/routes.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
 import { countFailoverCandidates } from "../ha/service.ts";
 import type { Members } from "../members/members.ts";
+import { type ExpiringToken, listExpiringTokens, TOKENS } from "../platform/http/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
-import type { MetricRegistry } from "../platform/observe/metrics.ts";
+import { gaugeOf, type MetricRegistry } from "../platform/observe/metrics.ts";
 import { type GatheredAnswers, PeriodicQuestion, Question } from "../platform/peers/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { MoveRisks } from "../router/queries.ts";
@@ -29,7 +30,7 @@ import { routersToJson } from "../router/routes.ts";
 import type { Routing } from "../router/service.ts";
 import { availabilityHint } from "./availability.ts";
 import { EventRecorder } from "./events.ts";
-import type { Examination } from "./facts.ts";
+import { type Examination, hasExpiredCertificate } from "./facts.ts";
 import { Findings, FINDINGS_GAUGE, withFindings, withMeasurements } from "./findings.ts";
 import { MEASURE_TIMEOUT_MS, Meter } from "./meter.ts";
 import { CHART_INTERVAL_MS, Monitor } from "./monitor.ts";
@@ -44,6 +45,11 @@ const STARTING_POLL_MS = 500;
 /** How long an answer waits for a measurement that is missing. It then says that it is. */
 const MISSING_WAIT_MS = 2000;
 const LOG = logger("api");
+const TOKEN_GAUGE = gaugeOf<ExpiringToken>(
+  "pgraft_token_expiry_timestamp_seconds",
+  "When the next named token expires, as a Unix time; absent if none does",
+  ({ expiresAtMs }) => expiresAtMs / 1000,
+);
 
 /** What a node knows of its own and its cluster's health. */
 export class Health {
@@ -68,6 +74,8 @@ export class Health {
       if (isNews) this.recorder.observeAll();
     });
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
+    node.metrics.collectors.read(() => listExpiringTokens(node.state(TOKENS), Date.now())[0] ?? null, [TOKEN_GAUGE]);
+    node.hasExpiredCertificate = (id) => hasExpiredCertificate(this.monitor.vitals.get(id) ?? {});
     this.#questions = {
       vitals: new PeriodicQuestion(node, "vitals", meter.vitals, CHART_INTERVAL_MS),
       measure: new Question(node, "measure", (_input: null) => meter.measure()),
@@ -205,6 +213,7 @@ export class Health {
       unroutable: this.#unroutableRules(),
       keys: this.keys(),
       isSecretExposed: this.members.isSecretExposed(),
+      expiringTokens: listExpiringTokens(node.state(TOKENS), Date.now()),
       webhookFailure: this.webhook.failure,
       hasUnsavedCommits: Boolean(node.leftBehind),
       isRemoved: node.stage === "removed",

@@ -1,6 +1,5 @@
-import { X509Certificate } from "node:crypto";
 import { statfs } from "node:fs/promises";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import {
   type Clock,
   formatHostPort,
@@ -14,7 +13,8 @@ import {
   withDeadline,
   withTimeout,
 } from "../../base/mod.ts";
-import { tlsPaths } from "../../pg/instance/mod.ts";
+import { newestConfig } from "../../pg/cluster/mod.ts";
+import { tlsPaths, TRUE_SETTING } from "../../pg/instance/mod.ts";
 import { ExtensionWatch } from "../catalog/extensions.ts";
 import type { Ha } from "../ha/ha.ts";
 import { jsonQueryOf } from "../ha/inspect.ts";
@@ -23,11 +23,12 @@ import type { BootstrapPeer } from "../members/bootstrap.ts";
 import type { Members } from "../members/members.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
-import { parseCertificates } from "../platform/http/tls.ts";
+import { type CertificateExpiry, firstExpiry } from "../platform/http/tls.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
 import type { Routing } from "../router/service.ts";
 import {
+  type CertificateFacts,
   type CommitCounters,
   commitRateBetween,
   type Disk,
@@ -95,7 +96,7 @@ export class Meter {
   readonly #ha: Ha;
   readonly #disks: readonly (Omit<Disk, "usage"> & { usage: Measurement<Disk["usage"]> })[];
   readonly #server: Measurement<ServerFacts>;
-  readonly #serverExpiry: Measurement<Date>;
+  readonly #serverExpiry: Measurement<CertificateExpiry>;
   readonly #extensions: ExtensionWatch;
   readonly #subscriptions = new SubscriptionWatch();
   /** Of the last query, and of the last vitals. */
@@ -113,20 +114,17 @@ export class Meter {
     }).map(([directory, path]) => ({ directory, path, usage: new Measurement(clock, () => measureDisk(path)) }));
     this.#server = new Measurement(clock, () => this.#queryServer());
     this.#extensions = new ExtensionWatch(this.#ha);
-    this.#serverExpiry = new Measurement(clock, () => readServerExpiry(config));
+    this.#serverExpiry = new Measurement(clock, () => this.#readServerExpiry());
     this.vitals = shareResult(() => this.#measureVitals(), { nowMs: () => clock.nowMs(), forMs: SHARED_MS });
     collectors.read(
       () => ({ disks: this.#diskUsage(), isRaftDiskFull: node.isDiskFull, server: this.#server.value }),
       GAUGES,
     );
-    defineListenerMetrics(collectors, () => {
-      const { api, raft, postgresql } = this.#expiry();
-      return [
-        { name: "api", stats: node.apiStats(), expiresAt: api },
-        { name: "peers", stats: node.peers.listenerStats(), expiresAt: raft },
-        { name: "postgresql", stats: null, expiresAt: postgresql },
-      ];
-    });
+    defineListenerMetrics(collectors, () => [
+      { name: "api", stats: node.apiStats() },
+      { name: "peers", stats: node.peers.listenerStats() },
+    ]);
+    collectors.read(() => this.#certificates(), [CERTIFICATE_GAUGE]);
   }
 
   /** Measures what the metrics show. Never rejects. */
@@ -241,16 +239,6 @@ export class Meter {
   async #measureMachine(): Promise<Measured> {
     await this.#refreshFiles();
     const { config } = this.#ha.node;
-    const ends = new Map<string, number>();
-    const note = (path: string | null, end: Date | null): void => {
-      if (path === null || end === null) return;
-      ends.set(path, Math.min(end.getTime(), ends.get(path) ?? Infinity));
-    };
-    for (const section of tlsSections(config)) {
-      const { tlsCert, tlsCa } = config[section];
-      note(tlsCert, this.#expiry()[section]);
-      note(tlsCa, await readAuthorityExpiry(tlsCa));
-    }
     const cpu = readCpuGroup();
     const nowMs = Date.now();
     if (cpu && cpu.throttled > this.#throttled.periods) this.#throttled = { periods: cpu.throttled, atMs: nowMs };
@@ -263,7 +251,7 @@ export class Meter {
       disks: this.#diskUsage(),
       isRaftDiskFull: this.#ha.node.isDiskFull,
       isRouterHung: this.routing.router?.isHung ?? false,
-      certificates: [...ends].map(([path, expiresAtMs]) => ({ path, expiresAtMs })),
+      certificates: this.#certificates(),
       server: null,
       locks: null,
       failure: null,
@@ -279,9 +267,34 @@ export class Meter {
   }
 
   /** When the certificates in use expire. Their files may hold a renewal that was refused. */
-  #expiry(): Record<TlsSection, Date | null> {
-    const { api, peers } = this.#ha.node.credentials.certificates;
-    return { raft: peers?.expiresAt() ?? null, api: api?.expiresAt() ?? null, postgresql: this.#serverExpiry.value };
+  #certificates(): CertificateFacts[] {
+    const { config, credentials: { certificates } } = this.#ha.node;
+    const sources = [
+      ["api", config.api, certificates.api?.expiry()],
+      ["peers", config.raft, certificates.peers?.expiry()],
+      ["postgresql", config.postgresql, this.#serverExpiry.value],
+    ] as const;
+    const found = sources.flatMap(([server, { tlsCert, tlsCa }, expiry]): CertificateFacts[] => {
+      if (!expiry) return [];
+      const path = expiry.file === "ca" ? tlsCa : tlsCert;
+      return [{ server, path: path ?? "SSL_CERT_FILE", expiresAtMs: expiry.expiresAtMs }];
+    });
+    const expiresAtMs = this.routing.attached?.certificateExpiryMs() ?? Infinity;
+    if (expiresAtMs < Infinity) found.push({ server: "router", path: "ROUTER_TLS_CERT", expiresAtMs });
+    return found;
+  }
+
+  /** Reads PostgreSQL's copies, because the configured files may be a renewal that was rejected. */
+  async #readServerExpiry(): Promise<CertificateExpiry | null> {
+    const { node, postgresql } = this.#ha.node.config;
+    if (!postgresql.managed) return null;
+    if (postgresql.tlsCert !== null) {
+      const { cert, ca } = tlsPaths({ runDir: join(node.dataDir, "run") });
+      return firstExpiry({ cert: await Deno.readTextFile(cert), ca: await Deno.readTextFile(ca) });
+    }
+    const { ssl = "", ssl_cert_file: path = "server.crt" } = newestConfig(this.#ha.state())?.parameters ?? {};
+    if (!TRUE_SETTING.test(ssl)) return null;
+    return firstExpiry({ cert: await Deno.readTextFile(resolve(postgresql.dataDir, path)), ca: null });
   }
 
   /** A member answers this call only after both sides have authenticated. */
@@ -323,20 +336,11 @@ async function measureDisk(path: string): Promise<Disk["usage"]> {
   return { freeBytes: bavail * bsize, sizeBytes: blocks * bsize };
 }
 
-/** Reads PostgreSQL's copy, because the configured file may be a renewal that was refused. */
-async function readServerExpiry({ node, postgresql }: NodeConfig): Promise<Date | null> {
-  if (!postgresql.managed || postgresql.tlsCert === null) return null;
-  const { cert } = tlsPaths({ runDir: join(node.dataDir, "run") });
-  return new Date(new X509Certificate(await Deno.readTextFile(cert)).validTo);
-}
-
-/** While one authority replaces another, the file holds both. The later one counts. */
-async function readAuthorityExpiry(path: string | null): Promise<Date | null> {
-  if (path === null) return null;
-  const text = await Deno.readTextFile(path).catch(() => "");
-  const ends = parseCertificates(text).map(({ validTo }) => Date.parse(validTo));
-  return ends.length === 0 ? null : new Date(Math.max(...ends));
-}
+const CERTIFICATE_GAUGE = gaugeOf<readonly CertificateFacts[]>(
+  "pgraft_certificate_expiry_timestamp_seconds",
+  "When the certificate in use or one of its issuers expires, as a Unix time, by server: api, peers, postgresql or router (standalone)",
+  (all) => all.map(({ server, expiresAtMs }) => ({ labels: { server }, value: expiresAtMs / 1000 })),
+);
 
 type Gauge = CollectedMetric<Pick<Measured, "disks" | "server" | "isRaftDiskFull">>;
 

@@ -15,6 +15,7 @@ import type { BackupJobJson } from "../backup/schemas.ts";
 import type { UnroutableRule } from "../ha/router_rules.ts";
 import type { FindingJson, JobJson, MemberJson } from "../ha/schemas.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
+import type { ExpiringToken } from "../platform/http/tokens.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import type { Examination, RoleDefault } from "./facts.ts";
 import type { ClusterView } from "./status.ts";
@@ -94,6 +95,7 @@ export interface Facts extends ClusterView {
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };
   /** Whether a former member may know the cluster secret, which is still valid. */
   readonly isSecretExposed?: boolean;
+  readonly expiringTokens?: readonly ExpiringToken[];
   readonly webhookFailure?: string | null;
   /** Whether this node was removed with a lost site, and may have commits that the cluster lacks. */
   readonly hasUnsavedCommits?: boolean;

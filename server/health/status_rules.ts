@@ -371,16 +371,31 @@ export const STATUS_RULES: readonly Rule[] = [{
   },
 }, {
   check: "certificates",
+  *cluster({ nowMs, expiringTokens = [] }): Drafts {
+    const [first] = expiringTokens;
+    if (!first) return;
+    const days = (first.expiresAtMs - nowMs) / DAY_MS;
+    if (days > EXPIRY_WARNING_DAYS) return;
+    yield warning(
+      "token_expiry",
+      `the token ${first.name} ${describeExpiry(days)}`,
+      "A standalone router terminates its sessions when its token expires, and other clients are rejected. " +
+        `Replace and then revoke each token that expires within ${EXPIRY_WARNING_DAYS} days`,
+      "pgraft ctl token list",
+    );
+  },
   *member({ name, nowMs = 0, certificates = [] }): Drafts {
-    for (const { path, expiresAtMs } of certificates) {
+    // Several servers may share a file.
+    const distinct = new Map(certificates.map((one) => [`${one.path} ${one.expiresAtMs}`, one]));
+    for (const { server, path, expiresAtMs } of distinct.values()) {
+      const owner = server === "router" ? "a standalone router" : name;
       const days = (expiresAtMs - nowMs) / DAY_MS;
       if (days > EXPIRY_WARNING_DAYS) continue;
-      const left = days < 2 ? `${Math.ceil(24 * days)} h` : `${Math.floor(days)} days`;
       const expires = days > 0 ? "expires" : "expired";
       yield (days > 0 ? warning : problem)(
         days < 1 ? "certificate_ends" : "certificate",
-        `a certificate of ${name} ${days > 0 ? `expires in ${left}` : "has expired"}`,
-        "Connections fail after its end. Replace it and its key; that needs no restart. " +
+        `a certificate of ${owner} ${describeExpiry(days)}`,
+        "New connections fail once it has expired, which can stop routers and failover. Replace it and its key; that needs no restart. " +
           `${path} ${expires} at ${new Date(expiresAtMs).toISOString()}`,
         `cp NEW_CERTIFICATE ${commandWord(path)}`,
       );
@@ -797,4 +812,9 @@ function lacksMajority({ service, has_quorum }: Facts): boolean {
 
 function megabytes(bytes: number): string {
   return `${Math.round(bytes / MB)} MB`;
+}
+
+function describeExpiry(days: number): string {
+  if (days <= 0) return "has expired";
+  return days < 2 ? `expires in ${Math.ceil(24 * days)} h` : `expires in ${Math.floor(days)} days`;
 }

@@ -114,6 +114,8 @@ export class LocalNode {
   /** Whether a majority has confirmed the applied state at any time since this process started. */
   #hasConfirmed = false;
   isDiskFull = false;
+  /** Whether a member was last measured with an expired certificate that a failover needs. */
+  hasExpiredCertificate: (id: NodeId) => boolean = () => false;
   apiStats: () => HttpListenerStats | null = () => null;
 
   constructor({ config, version, credentials, host, store }: LocalNodeOptions, parts: readonly StatePart[]) {

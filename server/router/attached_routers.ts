@@ -136,6 +136,12 @@ export class AttachedRouters {
     return this.#present(FORGOTTEN_MS).map(({ caller, poll }) => ({ caller, maxLevel: poll.levels.max }));
   }
 
+  /** The first expiry among the certificates of the routers that follow this node; infinite without any. */
+  certificateExpiryMs(): number {
+    const followers = this.#present().filter(({ poll }) => poll.follows);
+    return Math.min(...followers.flatMap(({ poll }) => poll.certificateExpiresAtMs ?? []));
+  }
+
   /** Queries the sessions of the routers that follow this node. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
     const asked = this.#present().filter(({ poll }) => poll.follows && poll.report);

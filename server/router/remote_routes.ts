@@ -62,6 +62,8 @@ function dropClient(link: NodeLink): void {
 
 /** The routes of a standalone router. It reports to all nodes, and follows the routes of one. */
 export class RemoteRoutes implements RouteSource {
+  /** Reported to the nodes, whose health checks warn of it. */
+  certificateExpiresAtMs: number | undefined;
   readonly #id = crypto.randomUUID();
   readonly #links = new Map<string, NodeLink>();
   readonly #scope = new Scope();
@@ -182,6 +184,7 @@ export class RemoteRoutes implements RouteSource {
       confirm: false,
       follows: link === this.#followed,
       report: this.options.report(),
+      certificateExpiresAtMs: this.certificateExpiresAtMs,
       answers: [],
       ...part,
     };

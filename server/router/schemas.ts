@@ -8,6 +8,8 @@ import {
 } from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
 
+/** The end of the range of `Date`. */
+const MAX_DATE_MS = 8.64e15;
 const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
 const NAME = v.pipe(v.string(), v.maxLength(200));
 const TEXT = v.pipe(v.string(), v.maxLength(8192));
@@ -39,6 +41,8 @@ export const POLL_BODY = v.object({
   confirm: v.boolean(),
   /** Whether it follows this node's routes. Only that node asks about its sessions, so none is counted twice. */
   follows: v.boolean(),
+  /** When the certificate that it presents to clients expires. */
+  certificateExpiresAtMs: v.optional(v.pipe(COUNT, v.maxValue(MAX_DATE_MS))),
   /** Null before it listens. */
   report: v.nullable(v.object({
     stop: v.nullable(TEXT),

@@ -10,7 +10,8 @@ import {
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
 import { listenHttp1 } from "../platform/http/listener.ts";
-import { logger } from "../platform/observe/logger.ts";
+import { firstExpiry } from "../platform/http/tls.ts";
+import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
 import type { RouterSettings } from "./loop/messages.ts";
 import { defineRouterMetrics } from "./metrics.ts";
@@ -132,6 +133,9 @@ export async function runStandaloneRouter(
       return token;
     });
     authorities = await readAuthorities().catch(() => authorities);
+    await Deno.readTextFile(files.cert).then((cert) => {
+      source.certificateExpiresAtMs = firstExpiry({ cert, ca: null })?.expiresAtMs;
+    }).catch(logAtDebug("Could not read the expiry of the router's certificate"));
     if (source.sent === null) continue;
     const { authority, access, electionTimeoutMs } = source.sent;
     if (authority !== null && authority !== written) await Deno.writeTextFile(files.ca, written = authority);

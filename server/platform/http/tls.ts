@@ -64,6 +64,9 @@ export class TlsError extends Error {
   }
 }
 
+/** A certificate is outside its validity period. */
+class ValidityError extends TlsError {}
+
 /**
  * Reads the configured TLS files.
  *
@@ -166,12 +169,12 @@ export async function verifyTls(
       `the key in ${key} is not that of the first certificate in ${cert}; name the two that were made together`,
     );
   }
-  checkDates(files, own, now);
-  if (material.ca !== null) {
-    checkChain(files, own, parseCertificates(material.cert), parseCertificates(material.ca), now);
-  }
+  const path = certificationPath(material);
+  if (material.ca !== null) checkChain(files, path, parseCertificates(material.ca));
   checkCertificateName(files, own, name);
   checkPurpose(files, own, isCaller);
+  // After the other static checks, because a start tolerates only this failure.
+  for (const one of path) checkDates(files, one, now);
   // PostgreSQL's clients use OpenSSL, which unlike Deno accepts a self-signed certificate as its own CA.
   if (material.ca !== null && files.section !== "postgresql") {
     await testHandshake(files, material, material.ca, isCaller);
@@ -187,14 +190,16 @@ function formatUtc(date: Date): string {
   return `${date.toISOString().slice(0, 16).replace("T", " ")} UTC`;
 }
 
-function checkDates({ section, cert }: TlsFiles, own: X509Certificate, now: Date): void {
-  const setting = `${section}.tls_cert`;
-  const what = `the certificate of ${subjectOf(own)} in ${cert}`;
+function checkDates(files: TlsFiles, { file, certificate: own }: PathEntry, now: Date): void {
+  const setting = `${files.section}.tls_${file}`;
+  const what = `the certificate of ${subjectOf(own)} in ${files[file]}`;
   const ends = new Date(own.validTo);
-  if (ends <= now) throw new TlsError(setting, `${what} expired on ${formatUtc(ends)}; put a renewed one in its place`);
+  if (ends <= now) {
+    throw new ValidityError(setting, `${what} expired on ${formatUtc(ends)}; put a renewed one in its place`);
+  }
   const begins = new Date(own.validFrom);
   if (begins <= now) return;
-  throw new TlsError(
+  throw new ValidityError(
     setting,
     `${what} is not valid before ${formatUtc(begins)}; correct the clock of this machine, or issue one anew`,
   );
@@ -204,35 +209,59 @@ function isIssuedBy(one: X509Certificate, issuer: X509Certificate): boolean {
   return one.checkIssued(issuer) && one.verify(issuer.publicKey);
 }
 
-/** Follows the chain from the node's certificate through the intermediates to a CA. */
+interface PathEntry {
+  readonly file: "cert" | "ca";
+  readonly certificate: X509Certificate;
+}
+
+type Certificates = Pick<TlsMaterial, "cert" | "ca">;
+
+/** Follows the issuers from the first certificate, as far as the files have them. Unused CAs are left out. */
+function certificationPath(material: Certificates): PathEntry[] {
+  const entriesOf = (file: PathEntry["file"]): PathEntry[] =>
+    parseCertificates(material[file] ?? "").map((certificate) => ({ file, certificate }));
+  const [own, ...intermediates] = entriesOf("cert");
+  // While a CA is renewed with the same key, the file has both certificates. The later one counts.
+  const authorities = entriesOf("ca").sort((a, b) => expiryOf(b) - expiryOf(a));
+  const path: PathEntry[] = [];
+  for (let last = own; last && path.length < MAX_CHAIN;) {
+    path.push(last);
+    const { certificate, file } = last;
+    const issuers = file === "ca" ? authorities : [...authorities, ...intermediates];
+    last = issuers.find((one) => isIssuedBy(certificate, one.certificate));
+    if (last && path.includes(last)) break;
+  }
+  return path;
+}
+
+function expiryOf({ certificate }: PathEntry): number {
+  return Date.parse(certificate.validTo);
+}
+
+/** When a certificate stops being accepted, and the file that must be renewed by then. */
+export interface CertificateExpiry {
+  readonly file: PathEntry["file"];
+  readonly expiresAtMs: number;
+}
+
+/** Finds the first expiry among a certificate and its issuers; null if the text has no certificate. */
+export function firstExpiry(material: Certificates): CertificateExpiry | null {
+  const [first] = certificationPath(material).sort((a, b) => expiryOf(a) - expiryOf(b));
+  return first ? { file: first.file, expiresAtMs: expiryOf(first) } : null;
+}
+
 function checkChain(
   { section, cert, ca }: TlsFiles,
-  own: X509Certificate,
-  chain: readonly X509Certificate[],
+  path: readonly PathEntry[],
   authorities: readonly X509Certificate[],
-  now: Date,
 ): void {
-  let last = own;
-  for (let length = 0; length < MAX_CHAIN; length++) {
-    const authority = authorities.find((one) => isIssuedBy(last, one));
-    if (authority) {
-      const ends = new Date(authority.validTo);
-      if (ends > now) return;
-      throw new TlsError(
-        `${section}.tls_ca`,
-        `the authority ${subjectOf(authority)} in ${ca} expired on ${formatUtc(ends)}; ` +
-          "add its successor, and issue the certificates anew",
-      );
-    }
-    const next = chain.find((one) => one !== last && isIssuedBy(last, one));
-    if (!next) break;
-    last = next;
-  }
+  const { file, certificate: last } = present(path.at(-1), "a certificate");
+  if (file === "ca") return;
   const issuer = last.issuer.replaceAll("\n", ", ");
   const trusted = authorities.map(subjectOf).join(" and ");
   throw new TlsError(
     `${section}.tls_cert`,
-    `the certificate of ${subjectOf(own)} in ${cert} is not trusted: its issuer ${issuer} is not in ${ca}, ` +
+    `the certificate of ${subjectOf(last)} in ${cert} is not trusted: its issuer ${issuer} is not in ${ca}, ` +
       `which holds ${trusted}; use one that an authority there has signed, or add what is missing to one of the files`,
   );
 }
@@ -368,7 +397,7 @@ export interface TlsRequirement {
 export type TlsSource = Pick<TlsStore, "current" | "onChange" | "asksCallers">;
 
 /** Certificates that are reloaded when their files change. */
-export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolean; expiresAt(): Date };
+export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolean; expiry(): CertificateExpiry | null };
 
 /**
  * Reads and verifies certificates, then watches their files.
@@ -381,11 +410,18 @@ export async function openTlsStore(
 ): Promise<TlsStore> {
   const whose = files.section === "api" ? "the API" : "peers";
   const initial = await readTlsFiles(files);
-  await verifyTls(files, initial, use, now());
+  await verifyTls(files, initial, use, now()).catch((error) => {
+    // Peers and clients reject the certificate, but the node must serve what it can, and load the renewal.
+    if (!(error instanceof ValidityError)) throw error;
+    LOG.error(error.message);
+  });
+  let expiry = firstExpiry(initial);
   let own = ownCertificate(initial.cert);
   let warnedAtMs = -Infinity;
-  const expiresAt = (): Date => new Date(own.validTo);
-  const logFields = (): Record<string, string> => ({ subject: subjectOf(own), until: expiresAt().toISOString() });
+  const logFields = (): Record<string, string> => ({
+    subject: subjectOf(own),
+    until: new Date(own.validTo).toISOString(),
+  });
 
   function warnIfExpiring(): void {
     const [nowMs, endMs] = [now().getTime(), Date.parse(own.validTo)];
@@ -413,11 +449,12 @@ export async function openTlsStore(
   }, (why) => LOG.error(`${why}; until then the certificates read before stay in use`));
   watcher.onChange(() => {
     own = ownCertificate(watcher.current().cert);
+    expiry = firstExpiry(watcher.current());
     warnedAtMs = -Infinity;
     LOG.info(`New certificates for ${whose} are in use`, logFields());
   });
   watcher.start();
-  return Object.assign(watcher, { asksCallers, expiresAt });
+  return Object.assign(watcher, { asksCallers, expiry: () => expiry });
 }
 
 /**

@@ -105,6 +105,19 @@ function hasExpired({ expiresAtMs }: NamedToken, nowMs: number): boolean {
   return expiresAtMs !== null && expiresAtMs <= nowMs;
 }
 
+export interface ExpiringToken {
+  readonly name: string;
+  readonly expiresAtMs: number;
+}
+
+/** Lists the tokens that will expire, the earliest first. A router's stays listed afterwards, because that is an outage. */
+export function listExpiringTokens(table: TokenTable, nowMs: number): ExpiringToken[] {
+  return [...table.values()]
+    .filter((token) => !token.isSession && (token.right === "route" || !hasExpired(token, nowMs)))
+    .flatMap(({ name, expiresAtMs }) => expiresAtMs === null ? [] : { name, expiresAtMs })
+    .sort((a, b) => a.expiresAtMs - b.expiresAtMs);
+}
+
 export const TOKENS = valuePart<TokenTable, TokenCommand, TokenResult>({
   id: 7,
   name: "tokens",

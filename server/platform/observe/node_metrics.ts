@@ -194,12 +194,10 @@ const PROCESS_METRICS: readonly CollectedMetric<Deno.MemoryUsage>[] = [
 ];
 
 interface HttpListenerStatus {
-  /** `api` or `peers`; `postgresql` has only a certificate. */
+  /** `api` or `peers`. */
   readonly name: string;
   /** Null until the listener has started. */
   readonly stats: HttpListenerStats | null;
-  /** When the certificate expires; null without TLS. */
-  readonly expiresAt: Date | null;
 }
 
 export function defineListenerMetrics(collectors: MetricRegistry, servers: () => readonly HttpListenerStatus[]): void {
@@ -216,11 +214,6 @@ export function defineListenerMetrics(collectors: MetricRegistry, servers: () =>
         all.flatMap(({ name, stats }) =>
           Object.entries(stats?.cuts ?? {}).map(([reason, value]) => ({ labels: { server: name, reason }, value }))
         ),
-    ),
-    gaugeOf(
-      "pgraft_certificate_expiry_timestamp_seconds",
-      "When the certificate in use expires, as a Unix time, by server: api, peers or postgresql",
-      (all) => all.flatMap(({ name, expiresAt }) => sample("server", name, expiresAt && expiresAt.getTime() / 1000)),
     ),
   ]);
 }
