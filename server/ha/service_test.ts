@@ -225,3 +225,11 @@ Deno.test("a voter that can't write its Raft log is not counted on for a majorit
     whyNotRestart({ state: openState(), observations, group: view, nameOf: String }, id) === null;
   assertEquals([2, 3].map(mayRestart), [false, true]);
 });
+
+Deno.test("an expired certificate withdraws the claim of fault tolerance, and blocks a restart", () => {
+  const { observations } = policyInput(HEALTHY);
+  const evidence = { state: openState(), observations, group: group(3), nameOf: String, expiredMember: 2 };
+  const { spare_nodes: spareNodes, text } = describeService(evidence);
+  assertEquals([spareNodes, text], [0, "Writable on 1, but a certificate of 2 has expired"]);
+  assertStringIncludes(whyNotRestart(evidence, 3) ?? "", "expired certificate");
+});

@@ -36,7 +36,7 @@ function link(change: Partial<LinkFacts>): FactsChange {
 }
 
 function expiry(days: number): FactsChange {
-  return { measured: { certificates: [{ path: "/a b", expiresAtMs: FACTS_MS + days * DAY_MS }] } };
+  return { measured: { certificates: [{ server: "api", path: "/a b", expiresAtMs: FACTS_MS + days * DAY_MS }] } };
 }
 
 function logical(change: Partial<SlotFacts>): FactsChange {

@@ -184,6 +184,18 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /c.pem expires at/,
   ],
   [
+    "a token that expires",
+    { expiringTokens: [{ name: "router", expiresAtMs: FACTS_MS + HOUR_MS }] },
+    "Writable, but the token router expires in 1 h.",
+    /Replace and then revoke/,
+  ],
+  [
+    "a secret that stays valid after a removal",
+    { isSecretExposed: true },
+    "Writable, but a former member may know the cluster secret.",
+    /Rotate it/,
+  ],
+  [
     "archiving that stands still",
     {
       backupProblems: [{

@@ -30,10 +30,6 @@ const MAX_CHAIN = 10;
 /** The time limit for the test handshake. A busy machine must not keep a node from starting. */
 const HANDSHAKE_TIMEOUT_MS = 60_000;
 const LOG = logger("tls");
-const DAY_MS = 86_400_000;
-/** Daily warnings start this long before expiry, but not before the last third of the certificate's lifetime. */
-const EXPIRY_WARNING_MS = 14 * DAY_MS;
-const EXPIRY_WARNING_SHARE = 1 / 3;
 /** The interval between two polls of the files. */
 const FILE_POLL_INTERVAL_MS = 5000;
 
@@ -406,52 +402,27 @@ export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolea
  */
 export async function openTlsStore(
   { files, use, asksCallers }: TlsRequirement,
-  now = (): Date => new Date(),
 ): Promise<TlsStore> {
   const whose = files.section === "api" ? "the API" : "peers";
   const initial = await readTlsFiles(files);
-  await verifyTls(files, initial, use, now()).catch((error) => {
+  await verifyTls(files, initial, use, new Date()).catch((error) => {
     // Peers and clients reject the certificate, but the node must serve what it can, and load the renewal.
     if (!(error instanceof ValidityError)) throw error;
     LOG.error(error.message);
   });
   let expiry = firstExpiry(initial);
-  let own = ownCertificate(initial.cert);
-  let warnedAtMs = -Infinity;
-  const logFields = (): Record<string, string> => ({
-    subject: subjectOf(own),
-    until: new Date(own.validTo).toISOString(),
-  });
-
-  function warnIfExpiring(): void {
-    const [nowMs, endMs] = [now().getTime(), Date.parse(own.validTo)];
-    const lifeMs = endMs - Date.parse(own.validFrom);
-    if (endMs - nowMs > Math.min(EXPIRY_WARNING_MS, lifeMs * EXPIRY_WARNING_SHARE)) return;
-    const isOver = endMs <= nowMs;
-    // Report the expiry itself at once, regardless of the last warning.
-    const isNews = isOver && warnedAtMs < endMs;
-    if (!isNews && nowMs - warnedAtMs < DAY_MS) return;
-    warnedAtMs = nowMs;
-    LOG[isOver ? "error" : "warning"](
-      isOver
-        ? `The certificate for ${whose} has expired: established connections continue, new ones fail; put a renewed one in its place`
-        : `The certificate for ${whose} expires soon; put a renewed one in its place`,
-      logFields(),
-    );
-  }
-
-  warnIfExpiring();
   const watcher: FileWatcher<TlsMaterial> = new FileWatcher(initial, async () => {
-    warnIfExpiring();
     const found = await readTlsFiles(files);
-    if (!isDeepStrictEqual(found, watcher.current())) await verifyTls(files, found, use, now());
+    if (!isDeepStrictEqual(found, watcher.current())) await verifyTls(files, found, use, new Date());
     return found;
   }, (why) => LOG.error(`${why}; until then the certificates read before stay in use`));
   watcher.onChange(() => {
-    own = ownCertificate(watcher.current().cert);
+    const own = ownCertificate(watcher.current().cert);
     expiry = firstExpiry(watcher.current());
-    warnedAtMs = -Infinity;
-    LOG.info(`New certificates for ${whose} are in use`, logFields());
+    LOG.info(`New certificates for ${whose} are in use`, {
+      subject: subjectOf(own),
+      until: new Date(own.validTo).toISOString(),
+    });
   });
   watcher.start();
   return Object.assign(watcher, { asksCallers, expiry: () => expiry });

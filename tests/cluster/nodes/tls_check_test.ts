@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import {
+  firstExpiry,
   openTlsStore,
   readTlsFiles,
   TlsError,
@@ -201,7 +202,6 @@ interface Told {
 async function withStore(
   ground: Ground,
   files: CertificateFiles,
-  now: () => Date,
   run: (told: Told) => Promise<void>,
 ): Promise<void> {
   const discard = (bytes: Uint8Array): number => bytes.length;
@@ -213,7 +213,7 @@ async function withStore(
   });
   const lines = (): string[] =>
     logging.recent().map(({ level, message }) => `${level} ${message.replace(/ until=.*/, "")}`);
-  const store = await openTlsStore({ files: filesOf(ground, files), use: USE, asksCallers: true }, now);
+  const store = await openTlsStore({ files: filesOf(ground, files), use: USE, asksCallers: true });
   try {
     await run({ lines, store });
   } finally {
@@ -225,7 +225,7 @@ async function withStore(
 Deno.test("a store loads usable certificates, and otherwise keeps its current ones", () =>
   withGround(async (ground) => {
     const { ours, theirs, good } = ground;
-    await withStore(ground, good, () => new Date(), async ({ lines, store }) => {
+    await withStore(ground, good, async ({ lines, store }) => {
       const first = store.current();
       let changes = 0;
       store.onChange(() => changes += 1);
@@ -246,17 +246,24 @@ Deno.test("a store loads usable certificates, and otherwise keeps its current on
     });
   }));
 
-Deno.test("a store warns once a day that its certificate will expire, and at once that it has", () =>
+Deno.test("a store opens with an expired certificate, and logs an error", () =>
   withGround(async (ground) => {
-    const files = await ground.ours.issue("day", { lifeMs: 24 * HOUR_MS });
-    const startMs = Date.now();
-    let hours = 0;
-    const now = (): Date => new Date(startMs + hours * HOUR_MS);
-    await withStore(ground, files, now, async ({ lines, store }) => {
-      for (hours = 0; hours <= 49; hours++) await store.poll();
-      const advice = 'put a renewed one in its place subject="CN=day"';
-      const over =
-        `error The certificate for peers has expired: established connections continue, new ones fail; ${advice}`;
-      assertEquals(lines(), [`warning The certificate for peers expires soon; ${advice}`, over, over]);
+    await withStore(ground, await ground.ours.issue("old", { lifeMs: -HOUR_MS }), async ({ lines, store }) => {
+      await store.poll();
+      assertMatch(lines().join("\n"), /^error raft.tls_cert: .* expired on .*$/);
     });
+  }));
+
+Deno.test("firstExpiry() counts a certificate's issuers, and no other CA", () =>
+  withGround(async ({ directory, ours }) => {
+    const lasting = await makeAuthority(directory, "lasting", 100);
+    const middle = await issueAuthority(directory, lasting);
+    const read = (...paths: string[]): string => paths.map((path) => Deno.readTextFileSync(path)).join("");
+    const dayMs = 24 * HOUR_MS;
+    for (const [issuer, file, days] of [[ours, "ca", 2], [lasting, "cert", 50], [middle, "cert", 2]] as const) {
+      const { cert } = await issuer.issue("leaf", { lifeMs: 50 * dayMs });
+      const expiry = firstExpiry({ cert: read(cert, middle.ca), ca: read(ours.ca, lasting.ca) });
+      assert(expiry);
+      assertEquals([expiry.file, Math.round((expiry.expiresAtMs - Date.now()) / dayMs)], [file, days], issuer.ca);
+    }
   }));

@@ -358,6 +358,19 @@ async function boundsAFrozenAgent(cluster: PgCluster): Promise<void> {
   }
 }
 
+async function ignoresForeignServers({ settled }: PgCluster): Promise<void> {
+  const { primary } = await settled();
+  // The stub raises the name under which dblink would look for a foreign server.
+  const sql = `create or replace function pgraft._dblink_connect(text, text) returns text language plpgsql
+    as $$begin raise 'server name: %', $2::name; end$$; select pgraft_get_leader()`;
+  const serverName = async (): Promise<string> => {
+    const [name] = /server name: [^"]+/.exec(JSON.stringify(await trySql(primary, sql))) ?? [];
+    assert(name);
+    return name;
+  };
+  assert(await serverName() !== await serverName());
+}
+
 const STEPS: readonly ClusterStep[] = [
   ["the extension is there, and plain SQL makes the same", installs],
   ["S2: functions, views and settings are as the seeds promise", isAsPromised],
@@ -368,6 +381,7 @@ const STEPS: readonly ClusterStep[] = [
   ["PUBLIC may nothing, a monitor read, an admin all", inKeptSessions(checksPrivileges)],
   ["default privileges give nobody the functions", ignoresDefaultPrivileges, ONLY_LONG],
   ["no search_path and no SET leads a function elsewhere", resistsAttacks],
+  ["no foreign server can be named after the bridge's connection string", ignoresForeignServers],
   [
     "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",
     inKeptSessions(takesOddValues),

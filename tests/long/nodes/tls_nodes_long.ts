@@ -92,6 +92,14 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
       await until(() => Date.now() > endsAtMs || null, { what: "the certificates have expired" });
       okValue(await cluster.node(2).client.put("a", "expired"));
 
+      const restarted = cluster.node(3);
+      await restarted.terminate();
+      restarted.restart();
+      await until(() => assertMatch(restarted.process().output(), /expired on[^]*Serving the API/), {
+        what: "a node starts with its expired certificate",
+      });
+      assert((await restarted.client.put("a", "rejected")).kind !== "ok");
+
       const renewed = await issueAll(authority, "new");
       for (const [at, files] of renewed.entries()) {
         await replaceFiles(files, present(short[at], "what it renews"));
@@ -100,7 +108,6 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
         await until(() => /New certificates for peers are in use/.test(node.output()) || null, {
           what: `node ${node.id} uses its renewed certificate`,
         });
-        assertMatch(node.output(), /certificate for peers has expired|expires soon/);
       }
       okValue(await cluster.node(2).client.put("a", "renewed"));
       // Its new streams are made with, and to, renewed certificates only.
