@@ -90,7 +90,7 @@ export class RemoteRoutes implements RouteSource {
 
   routes(): Routes {
     const table = this.#routes?.table ??
-      { ...EMPTY_ROUTING_TABLE, why: "The cluster refuses this router's token or version" };
+      { ...EMPTY_ROUTING_TABLE, isRejected: true as const, why: "The cluster refuses this router's token or version" };
     return { table, hba: new Map(this.#routes?.hba) };
   }
 

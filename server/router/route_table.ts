@@ -45,6 +45,8 @@ export interface RoutingTarget {
 
 /** Where new sessions may go, and which old ones may stay. */
 export interface RoutingTable {
+  /** The cluster rejects this standalone router, which therefore has no lease either. */
+  readonly isRejected?: true;
   /** The epoch whose sessions on the primary may continue. 0 ends all of them. */
   readonly epoch: Epoch;
   /** Where new read-write sessions go. */

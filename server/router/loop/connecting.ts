@@ -350,7 +350,9 @@ function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, det
   switch (reason) {
     case "wait_timeout": {
       const what = portKind === "read_write" ? "no primary takes sessions" : "no node can be read";
-      const why = loop.hasLease ? table.why : "this node has no contact with a majority of the cluster";
+      const why = loop.hasLease || table.isRejected
+        ? table.why
+        : "this node has no contact with a majority of the cluster";
       const because = why === "" ? "" : `: ${why}`;
       const message = `pgraft: ${what}${because}`;
       return { code: "57P03", message, hint: again };

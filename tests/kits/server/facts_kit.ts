@@ -58,7 +58,17 @@ export interface FactsChange extends
   Partial<
     Pick<
       Facts,
-      "nowMs" | "history" | "candidates" | "jobs" | "upgrade" | "backupProblems" | "keys" | "isDoctor" | "secondSite"
+      | "nowMs"
+      | "history"
+      | "candidates"
+      | "jobs"
+      | "upgrade"
+      | "backupProblems"
+      | "keys"
+      | "isDoctor"
+      | "secondSite"
+      | "expiringTokens"
+      | "isSecretExposed"
     >
   > {
   readonly cluster?: Partial<ClusterView>;

@@ -27,6 +27,7 @@ class Scene {
   readonly tokenFile: string;
   /** The member that leaves next. */
   leavingId = 3;
+  isRestored = false;
 
   constructor(readonly shell: InitShell) {
     this.first = shell.machine("first");
@@ -98,7 +99,7 @@ interface Kind {
   /** Whether the test can choose its lifetime. */
   readonly expires: boolean;
   /** What a removal, a replacement and a restore do to it. */
-  readonly afterDeparture: "valid" | "invalid" | "as the secret";
+  readonly afterDeparture: "valid" | "invalid" | "as the secret" | "not restored";
   issue(scene: Scene, lifeMs: number): Promise<Credential>;
 }
 
@@ -144,7 +145,7 @@ const KINDS: readonly Kind[] = [
   {
     name: "a web UI session",
     expires: false,
-    afterDeparture: "valid",
+    afterDeparture: "not restored",
     async issue(scene): Promise<Credential> {
       const { url, name } = await scene.call("/v1/page/links", { name: "browser", right: "read" });
       const token = await scene.openLink(url);
@@ -241,7 +242,8 @@ async function distributeSecret(scene: Scene, machines: readonly InitMachine[]):
 }
 
 async function checkDeparture(scene: Scene, isSupplied: boolean, depart: () => Promise<void>): Promise<void> {
-  const isWarned = async (): Promise<boolean> => (await scene.curl("/metrics")).includes('code="secret_exposed"');
+  const isWarned = async (): Promise<boolean> =>
+    (await scene.call<ClusterJson>("/v1/cluster")).findings.some(({ code }) => code === "secret_exposed");
   await scene.ctl("secret rotate");
   assertEquals(await isWarned(), false);
   await distributeSecret(scene, [scene.first]);
@@ -251,7 +253,7 @@ async function checkDeparture(scene: Scene, isSupplied: boolean, depart: () => P
   await depart();
   await scene.untilFaultTolerant();
 
-  const expected = { "valid": true, "invalid": false, "as the secret": isSupplied };
+  const expected = { "valid": true, "invalid": false, "as the secret": isSupplied, "not restored": !scene.isRestored };
   for (const [{ name, afterDeparture }, { isAccepted }] of issued) {
     assertEquals(await isAccepted(), expected[afterDeparture], name);
   }
@@ -328,6 +330,7 @@ for (const isSupplied of [false, true]) {
           assertMatch(await shell.run(`pgraft restore --config ${first.config} --to last`), aboutSecret);
           for (const { config } of [second, third]) await shell.run(`pgraft restore --config ${config} --to last`);
           await startFirst();
+          scene.isRestored = true;
           if (!isSupplied) await distributeSecret(scene, [second, third]);
           for (const machine of [second, third]) shell.serve(machine);
         }),
