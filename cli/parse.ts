@@ -80,6 +80,7 @@ const REMOVED_COMMANDS: ReadonlyMap<string, string> = new Map([
   ["ctl reinit", "ctl nodes reinit"],
   ["ctl flush", "ctl job cancel"],
   ["ctl remove", "ctl nodes remove"],
+  ["ctl nodes rotate-key", "init --replace"],
 ]);
 
 /** Options that no longer exist. Each applied to the commands that have the option or argument `key`. */
@@ -88,6 +89,7 @@ const REMOVED_OPTIONS = [
   { flags: ["--primary"], key: "leader", replacement: "--leader" },
   { flags: ["--candidate"], key: "target", replacement: "the argument TARGET" },
   { flags: ["-e", "--extended"], key: "wide", replacement: "--wide" },
+  { flags: ["--keep-secret"], key: "force", replacement: "pgraft ctl secret show after the removal" },
   { flags: ["-W"], key: "watch", replacement: "--watch" },
   { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
 ];

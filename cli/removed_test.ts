@@ -12,6 +12,8 @@ const REPLACEMENTS = {
   "reinit": "pgraft ctl nodes reinit",
   "flush": "pgraft ctl job cancel",
   "remove": "pgraft ctl nodes remove",
+  "nodes rotate-key 2": "pgraft init --replace",
+  "nodes remove 2 --keep-secret": "pgraft ctl secret show",
   "restart --scheduled 03:00": "--at",
   "switchover --primary 1": "--leader",
   "failover --candidate 2": "the argument TARGET",

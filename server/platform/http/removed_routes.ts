@@ -1,8 +1,9 @@
 /** Routes that no longer exist, with their replacements. */
 const REMOVED_ROUTES: ReadonlyMap<string, string> = new Map([
   ["POST /v1/sql", "plain SQL on the primary"],
-  ["GET /v1/sql/:index", "plain SQL on the primary"],
+  ["GET /v1/sql/:id", "plain SQL on the primary"],
   ["POST /v1/drill", "POST /v1/switchover"],
+  ["POST /v1/nodes/:id/key", "pgraft init --replace"],
   ["PATCH /config", "POST /v1/config, /v1/pause or /v1/resume"],
   ["PUT /config", "POST /v1/config"],
   ["POST /switchover", "POST /v1/switchover"],
@@ -16,7 +17,7 @@ const REMOVED_ROUTES: ReadonlyMap<string, string> = new Map([
 
 /** Returns the error message for a removed route; null for any other request. */
 export function whyRouteRemoved(method: string, path: string): string | null {
-  const route = `${method} ${path.replace(/\/\d+$/, "/:index")}`;
+  const route = `${method} ${path.replace(/\/\d+/, "/:id")}`;
   const replacement = REMOVED_ROUTES.get(route);
   return replacement ? `${route} was removed; use ${replacement} instead` : null;
 }

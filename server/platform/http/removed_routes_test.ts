@@ -4,6 +4,7 @@ import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
 const CASES = [
   ["POST", "/v1/sql", "plain SQL"],
   ["GET", "/v1/sql/7", "plain SQL"],
+  ["POST", "/v1/nodes/2/key", "pgraft init --replace"],
   ["POST", "/v1/drill", "POST /v1/switchover"],
   ["PATCH", "/config", "POST /v1/config, /v1/pause or /v1/resume"],
   ["PUT", "/config", "POST /v1/config"],

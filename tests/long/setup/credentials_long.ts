@@ -83,6 +83,22 @@ class Scene {
     return machine;
   }
 
+  /** Returns the path of a file with a certificate of the cluster's CA, and its key. */
+  async issueCertificate(lifeMs: number): Promise<string> {
+    const { directory } = this.first;
+    const authority = {
+      certificate: new X509Certificate(await Deno.readTextFile(`${directory}/ca.crt`)),
+      key: await Deno.readTextFile(`${directory}/ca.key`),
+    };
+    const node = { name: uniqueName(), hosts: ["127.0.0.1"], key: generateTlsKey() };
+    // Validity is checked to the second, inclusively.
+    const issuedAtMs = Date.now() + lifeMs - CERTIFICATE_LIFE_MS - 2000;
+    const path = `${this.shell.root}/${node.name}.pem`;
+    await Deno.writeTextFile(path, `${issueNodeCertificate(authority, node, issuedAtMs)}${node.key}`, { mode: 0o600 });
+    await giveToNodes(path);
+    return path;
+  }
+
   stop({ config }: InitMachine): Promise<string> {
     return this.shell.run(`pgraft stop --postgres --config ${config}`);
   }
@@ -182,16 +198,8 @@ const KINDS: readonly Kind[] = [
     expires: true,
     afterDeparture: "valid",
     async issue(scene, lifeMs): Promise<Credential> {
-      const { directory, settings } = scene.first;
-      const authority = {
-        certificate: new X509Certificate(await Deno.readTextFile(`${directory}/ca.crt`)),
-        key: await Deno.readTextFile(`${directory}/ca.key`),
-      };
-      const node = { name: uniqueName(), hosts: ["127.0.0.1"], key: generateTlsKey() };
-      // Validity is checked to the second, inclusively.
-      const issuedAtMs = Date.now() + lifeMs - CERTIFICATE_LIFE_MS - 2000;
-      const path = `${scene.shell.root}/${node.name}.pem`;
-      await Deno.writeTextFile(path, `${issueNodeCertificate(authority, node, issuedAtMs)}${node.key}`);
+      const { settings } = scene.first;
+      const path = await scene.issueCertificate(lifeMs);
       const peerPort = present(/--raft-listen (\S+)/.exec(settings)?.[1], "the peer port");
       return { isAccepted: async () => !(await scene.curl("/", `--cert ${path}`, peerPort)).endsWith("000") };
     },
