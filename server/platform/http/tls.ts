@@ -408,7 +408,7 @@ export async function openTlsStore(
   await verifyTls(files, initial, use, new Date()).catch((error) => {
     // Peers and clients reject the certificate, but the node must serve what it can, and load the renewal.
     if (!(error instanceof ValidityError)) throw error;
-    LOG.error(error.message);
+    LOG.error("Starting with a certificate that others will reject", { reason: error.message });
   });
   let expiry = firstExpiry(initial);
   const watcher: FileWatcher<TlsMaterial> = new FileWatcher(initial, async () => {

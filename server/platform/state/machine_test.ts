@@ -126,7 +126,7 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   }
   apply("members", encodeJson(INFO));
   apply("cluster", CLUSTER.commands.encode(REGISTER));
-  apply("secret", encodeJson("another"));
+  apply("secret", CLUSTER_SECRET.commands.encode({ type: "rotate", secret: "another", unknownTo: [] }));
   apply("tokens", tokenOf("a"));
   apply("tokens", tokenOf("b"));
   const before = contentOf(machine);

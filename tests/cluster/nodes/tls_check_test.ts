@@ -250,7 +250,7 @@ Deno.test("a store opens with an expired certificate, and logs an error", () =>
   withGround(async (ground) => {
     await withStore(ground, await ground.ours.issue("old", { lifeMs: -HOUR_MS }), async ({ lines, store }) => {
       await store.poll();
-      assertMatch(lines().join("\n"), /^error raft.tls_cert: .* expired on .*$/);
+      assertMatch(lines().join("\n"), /^error Starting with .* expired on .*$/);
     });
   }));
 

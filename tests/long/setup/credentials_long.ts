@@ -15,6 +15,7 @@ import type { NodeConfig } from "../../../server/platform/config/node_config.ts"
 import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { findProgram } from "../../kits/programs.ts";
 
 const HOUR_MS = 3_600_000;
@@ -83,7 +84,7 @@ class Scene {
     return machine;
   }
 
-  /** Returns the path of a file with a certificate of the cluster's CA, and its key. */
+  /** Returns the path of a certificate of the cluster's CA. Its key has the same path with `.key`. */
   async issueCertificate(lifeMs: number): Promise<string> {
     const { directory } = this.first;
     const authority = {
@@ -94,8 +95,9 @@ class Scene {
     // Validity is checked to the second, inclusively.
     const issuedAtMs = Date.now() + lifeMs - CERTIFICATE_LIFE_MS - 2000;
     const path = `${this.shell.root}/${node.name}.pem`;
-    await Deno.writeTextFile(path, `${issueNodeCertificate(authority, node, issuedAtMs)}${node.key}`, { mode: 0o600 });
-    await giveToNodes(path);
+    await Deno.writeTextFile(path, issueNodeCertificate(authority, node, issuedAtMs).toString());
+    await Deno.writeTextFile(`${path}.key`, node.key, { mode: 0o600 });
+    await giveToNodes(`${path}.key`);
     return path;
   }
 
@@ -201,7 +203,9 @@ const KINDS: readonly Kind[] = [
       const { settings } = scene.first;
       const path = await scene.issueCertificate(lifeMs);
       const peerPort = present(/--raft-listen (\S+)/.exec(settings)?.[1], "the peer port");
-      return { isAccepted: async () => !(await scene.curl("/", `--cert ${path}`, peerPort)).endsWith("000") };
+      return {
+        isAccepted: async () => !(await scene.curl("/", `--cert ${path} --key ${path}.key`, peerPort)).endsWith("000"),
+      };
     },
   },
   {
@@ -277,16 +281,18 @@ for (const isSupplied of [false, true]) {
     const { first, tokenFile } = scene;
     await Deno.writeTextFile(tokenFile, crypto.randomUUID(), { mode: 0o600 });
     await giveToNodes(tokenFile);
-    const backup = Object.entries(target.encryptedFlags).map(([name, value]) => `--${name} ${value}`).join(" ");
-    await shell.run(`pgraft init ${first.flags} --api-token-file ${tokenFile} ${backup}`);
+    const flags = Object.entries({ ...LONG_TIMEOUT_FLAGS, ...target.encryptedFlags }).map(([name, value]) =>
+      `--${name} ${value}`
+    ).join(" ");
+    await shell.run(`pgraft init ${first.flags} --api-token-file ${tokenFile} ${flags}`);
     if (isSupplied) await Deno.writeTextFile(`${first.directory}/secret`, crypto.randomUUID());
     const startFirst = (): Promise<void> => {
       shell.serve(first);
       return scene.eventually("it is the primary", async () => assertMatch(await scene.curl("/primary"), / 200$/));
     };
     await startFirst();
-    const second = await scene.join("second", backup);
-    let third = await scene.join("third", backup);
+    const second = await scene.join("second", flags);
+    let third = await scene.join("third", flags);
     await scene.untilFaultTolerant();
     const aboutSecret = isSupplied ? /stays valid.*CA was not replaced/s : /no longer valid.*CA was not replaced/s;
 
@@ -300,7 +306,7 @@ for (const isSupplied of [false, true]) {
         assertMatch(output, aboutSecret);
         assertMatch(output, new RegExp(`Drop ${third.api} from --api`));
         await scene.stop(third);
-        third = await scene.join("fourth", backup);
+        third = await scene.join("fourth", flags);
         scene.leavingId = 4;
       }));
 
@@ -322,7 +328,7 @@ for (const isSupplied of [false, true]) {
       checkDeparture(scene, isSupplied, async () => {
         await scene.stop(third);
         await scene.eventually("it is down", async () => assertMatch(await scene.curl("/metrics"), /code="silent"/));
-        third = await scene.join("replacement", `${backup} --replace node4`);
+        third = await scene.join("replacement", `${flags} --replace node4`);
       }));
 
     await t.step(
@@ -343,5 +349,24 @@ for (const isSupplied of [false, true]) {
           for (const machine of [second, third]) shell.serve(machine);
         }),
     );
+
+    await t.step("a node starts with expired certificates, and no fault tolerance is claimed", async () => {
+      const path = await scene.issueCertificate(1);
+      await scene.stop(second);
+      const edits = `s,^tls_cert .*,tls_cert = ${path},; s,^tls_key .*,tls_key = ${path}.key,`;
+      for (const section of ["api", "postgresql"]) {
+        await shell.run(`sed -Ei '/^.${section}.$/,/^$/ { ${edits} }' ${second.config}`);
+      }
+      shell.serve(second);
+      await scene.eventually("status names the expiry", async () => {
+        const { service } = await scene.call<ClusterJson>("/v1/cluster");
+        assertEquals([service?.spare_nodes, service?.text], [
+          0,
+          "Writable on node1, but a certificate of node2 has expired",
+        ]);
+      });
+      assertMatch(await scene.curl("/livez", "", second.api), /000$/);
+      assertMatch(await scene.curl("/metrics", "--insecure", second.api), /^pgraft_certificate_expiry.*"postgresql"/m);
+    });
   });
 }
