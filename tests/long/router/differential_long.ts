@@ -377,7 +377,8 @@ async function fuzz(subject: PgCluster, reference: PgCluster): Promise<Fuzzer> {
 
 Deno.test(`the router answers as PostgreSQL does, through ${ROUNDS} switchovers with seed ${SEED}`, async () => {
   await withSessionCluster(
-    { size: 1 },
+    // The reference has PostgreSQL's default. With pgraft's, it would abort the statement of a half-closed client.
+    { size: 1, parameters: { client_connection_check_interval: "0" } },
     (reference) =>
       withSessionCluster({ flags: { "router-quiet-timeout": "1s" } }, async (subject) => {
         const { counts, endings, differences } = await fuzz(subject, reference);
