@@ -1,5 +1,5 @@
 import { statfs } from "node:fs/promises";
-import { join, resolve } from "node:path";
+import { join, type resolve } from "node:path";
 import {
   type Clock,
   formatHostPort,
@@ -13,8 +13,7 @@ import {
   withDeadline,
   withTimeout,
 } from "../../base/mod.ts";
-import { newestConfig } from "../../pg/cluster/mod.ts";
-import { tlsPaths, TRUE_SETTING } from "../../pg/instance/mod.ts";
+import { tlsPaths } from "../../pg/instance/mod.ts";
 import { ExtensionWatch } from "../catalog/extensions.ts";
 import type { Ha } from "../ha/ha.ts";
 import { jsonQueryOf } from "../ha/inspect.ts";
@@ -277,7 +276,7 @@ export class Meter {
     const found = sources.flatMap(([server, { tlsCert, tlsCa }, expiry]): CertificateFacts[] => {
       if (!expiry) return [];
       const path = expiry.file === "ca" ? tlsCa : tlsCert;
-      return [{ server, path: path ?? "SSL_CERT_FILE", expiresAtMs: expiry.expiresAtMs }];
+      return [{ server, path: path ?? "", expiresAtMs: expiry.expiresAtMs }];
     });
     const expiresAtMs = this.routing.attached?.certificateExpiryMs() ?? Infinity;
     if (expiresAtMs < Infinity) found.push({ server: "router", path: "ROUTER_TLS_CERT", expiresAtMs });
@@ -287,14 +286,9 @@ export class Meter {
   /** Reads PostgreSQL's copies, because the configured files may be a renewal that was rejected. */
   async #readServerExpiry(): Promise<CertificateExpiry | null> {
     const { node, postgresql } = this.#ha.node.config;
-    if (!postgresql.managed) return null;
-    if (postgresql.tlsCert !== null) {
-      const { cert, ca } = tlsPaths({ runDir: join(node.dataDir, "run") });
-      return firstExpiry({ cert: await Deno.readTextFile(cert), ca: await Deno.readTextFile(ca) });
-    }
-    const { ssl = "", ssl_cert_file: path = "server.crt" } = newestConfig(this.#ha.state())?.parameters ?? {};
-    if (!TRUE_SETTING.test(ssl)) return null;
-    return firstExpiry({ cert: await Deno.readTextFile(resolve(postgresql.dataDir, path)), ca: null });
+    if (!postgresql.managed || postgresql.tlsCert === null) return null;
+    const { cert, ca } = tlsPaths({ runDir: join(node.dataDir, "run") });
+    return firstExpiry({ cert: await Deno.readTextFile(cert), ca: await Deno.readTextFile(ca) });
   }
 
   /** A member answers this call only after both sides have authenticated. */

@@ -30,9 +30,6 @@ const MAX_PARTS = 40;
 /** Further roles count as able to use every unlogged relation. */
 const MAX_ROLES = 100;
 
-/** pgraft's own unlogged table. Its row is useless on another server, so no session misses it. */
-export const OPERATION_TABLE = "pgraft._operation";
-
 /**
  * Extensions whose functions keep no state in a backend, except settings. For dblink and isn, the stateful calls are
  * searched for. pg_partman passes a name to set_config() through format(), but that name is always search_path.
@@ -222,7 +219,7 @@ async function searchDatabase(query: InspectQuery): Promise<DatabaseMoveFacts> {
     throw new Error("it has too many unlogged relations or defaults");
   }
   const unusedFiles = new Set(unused.map(({ file }) => file));
-  const caches = [OPERATION_TABLE, ...declared("unlogged_caches").flatMap((name) => [name, `public.${name}`])];
+  const caches = declared("unlogged_caches").flatMap((name) => [name, `public.${name}`]);
   return {
     oid,
     version,

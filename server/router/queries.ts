@@ -1,7 +1,7 @@
 import { type Clock, type Lsn, messageOf, parseLsn, pollUntil } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { type DatabaseSearch, OPERATION_TABLE } from "./database_search.ts";
+import type { DatabaseSearch } from "./database_search.ts";
 import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
 
 const QUERY_TIMEOUT_MS = 500;
@@ -81,7 +81,7 @@ export async function queryMoveRisks(
       obstacles.push(...facts.obstacles.map(({ reason, text }) => ({ database, reason, text })));
       for (const [relation, parts] of Map.groupBy(facts.unlogged, ({ name }) => name)) {
         const bytes = parts.reduce((sum, one) => sum + one.bytes, 0);
-        if (bytes === 0 || relation === OPERATION_TABLE) continue;
+        if (bytes === 0) continue;
         unlogged.push({ database, relation, bytes, cache: parts.some(({ isCache }) => isCache) });
       }
     } catch (error) {

@@ -199,7 +199,6 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     {
       database:
         `create schema pgraft; create function pgraft.own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages';
-      create unlogged table pgraft._operation as select 1 as n; grant all on pgraft._operation to app;
       create function own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'; ${
           declare("stateless", "own")
         }`,
