@@ -1,21 +1,18 @@
-import { type Clock, type Lsn, pollUntil } from "../../base/mod.ts";
-import { type ClusterState, type Epoch, failoverTimeoutMs, type MemberId } from "../../pg/cluster/mod.ts";
+import { type Clock, pollUntil } from "../../base/mod.ts";
+import type { ClusterState, MemberId } from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 import type { LoopQuestion } from "./schemas.ts";
 import { isProofOf } from "./scripts/log_in.ts";
-import { defaultWaitTimeoutMs } from "./timeouts.ts";
 
 /** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
 export interface AgentQueries {
   /** A role's stored password; null if it has none. */
   verifier(member: MemberId, user: string): Promise<string | null>;
-  /** Waits briefly for a member to replay an epoch's WAL up to a position. Returns its replay position. */
-  awaitReplay(member: MemberId, epoch: Epoch, lsn: Lsn): Promise<Lsn>;
   /** The questions that need no knowledge of the routes. */
-  answer(question: Exclude<LoopQuestion, Question<"verifier" | "replay">>): Promise<string>;
+  answer(question: Exclude<LoopQuestion, Question<"verifier">>): Promise<string>;
 }
 
 export interface ClusterRoutesOptions {
@@ -37,7 +34,6 @@ export interface ClusterRoutesOptions {
 const VERIFIER_TIMEOUT_MS = 2000;
 const VERIFIER_RETRY_MS = 100;
 const MAX_VERIFIERS = 1000;
-const RETRY_MS = 10;
 
 type Question<K> = Extract<LoopQuestion, { kind: K }>;
 
@@ -47,11 +43,8 @@ export class ClusterRoutes implements RouteSource {
   #prepared: { readonly id: string | null; readonly sinceMs: number } = { id: null, sinceMs: 0 };
   /** Kept until a proof does not match. A stale one admits nobody, because the server checks the password too. */
   readonly #verifiers = new Map<string, Promise<string | null>>();
-  /** The readers of one member that wait for the same position share a call. */
-  readonly #waits = new Map<string, Promise<Lsn>>();
 
-  constructor(private readonly node: ClusterRoutesOptions) {
-  }
+  constructor(private readonly node: ClusterRoutesOptions) {}
 
   routes(): Routes {
     const { id, clock } = this.node;
@@ -74,22 +67,8 @@ export class ClusterRoutes implements RouteSource {
   }
 
   answer(question: LoopQuestion): Promise<string | null> {
-    const answer = question.kind === "verifier"
-      ? this.#provenVerifier(question)
-      : question.kind === "replay"
-      ? this.#awaitReplay(question)
-      : this.node.agents.answer(question);
+    const answer = question.kind === "verifier" ? this.#provenVerifier(question) : this.node.agents.answer(question);
     return answer.catch(() => null);
-  }
-
-  #awaitReplay(question: Question<"replay">): Promise<string | null> {
-    const { clock, signal, settings } = this.node;
-    return pollUntil(() => this.#hasReplayed(question).then((has) => has ? "" : null, () => null), {
-      clock,
-      timeoutMs: settings().waitTimeoutMs ?? defaultWaitTimeoutMs(failoverTimeoutMs(this.node.state())),
-      everyMs: RETRY_MS,
-      signal,
-    });
   }
 
   /** This node's PostgreSQL is asked first. It may be down, or not have replayed a new password yet. */
@@ -116,16 +95,5 @@ export class ClusterRoutes implements RouteSource {
     const found = agents.verifier(id, user).catch(() => null);
     this.#verifiers.set(user, found);
     return found;
-  }
-
-  async #hasReplayed({ member, lsn }: Question<"replay">): Promise<boolean> {
-    const { phase } = this.node.state();
-    if (phase.kind !== "open") return false;
-    const { epoch } = phase;
-    const key = `${member} ${epoch} ${lsn}`;
-    const wait = this.#waits.get(key) ??
-      this.node.agents.awaitReplay(member, epoch, lsn).finally(() => this.#waits.delete(key));
-    this.#waits.set(key, wait);
-    return await wait >= lsn;
   }
 }

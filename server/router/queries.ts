@@ -1,19 +1,13 @@
-import { type Clock, type Lsn, messageOf, parseLsn, pollUntil } from "../../base/mod.ts";
+import { type Clock, messageOf } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import type { DatabaseSearch } from "./database_search.ts";
 import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
 
 const QUERY_TIMEOUT_MS = 500;
-/** How long one question waits for replay. The router asks again. */
-const REPLAY_WAIT = { timeoutMs: 200, everyMs: 1 };
 /** The caller waits four seconds. It can ask again for the databases that are left. */
 const TOTAL_MS = 1500;
 const MAX_LISTED = 200;
-
-const POSITION = `
-select case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
-  else pg_catalog.pg_current_wal_flush_lsn() end::pg_catalog.text as lsn`;
 
 function ask<T>(instance: Instance, text: string, ...params: string[]): Promise<T[]> {
   return instance.query<T>(text, params, { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" });
@@ -33,22 +27,6 @@ export async function queryPasswordVerifier(instance: Instance, user: string): P
 export async function querySyncWaiters(instance: Instance): Promise<number[]> {
   const text = "select pid from pg_catalog.pg_stat_activity where wait_event = 'SyncRep'";
   return (await ask<{ pid: number }>(instance, text)).map(({ pid }) => pid);
-}
-
-/** Returns how far a standby has replayed, or a primary has flushed. */
-async function queryWalPosition(instance: Instance): Promise<Lsn> {
-  const [row] = await ask<{ lsn: string }>(instance, POSITION);
-  return parseLsn(row?.lsn ?? "") ?? 0;
-}
-
-/** Waits briefly for a WAL position, and returns the one that the server has reached. */
-export async function awaitWalPosition(instance: Instance, lsn: Lsn, clock: Clock): Promise<Lsn> {
-  let reached = 0;
-  await pollUntil(async () => (reached = await queryWalPosition(instance)) >= lsn || null, {
-    clock,
-    ...REPLAY_WAIT,
-  });
-  return reached;
 }
 
 /**

@@ -65,8 +65,6 @@ export const QUESTION_BODY = v.variant("kind", [
       v.object({ kind: v.literal("md5"), salt: NAME, message: TEXT }),
     ]),
   }),
-  // Answers with an empty string once the member has replayed that far.
-  v.object({ kind: v.literal("replay"), member: MEMBER_ID_FIELD, lsn: COUNT }),
   // What a member finds in a database, or why it can't search it, as JSON.
   v.object({ kind: v.literal("search"), member: MEMBER_ID_FIELD, database: NAME }),
   // The process IDs that wait for standbys, with commas.

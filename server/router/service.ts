@@ -21,13 +21,7 @@ import {
   type SessionQuery,
 } from "./loop/messages.ts";
 import { defineRouterMetrics } from "./metrics.ts";
-import {
-  awaitWalPosition,
-  type MoveRisks,
-  queryMoveRisks,
-  queryPasswordVerifier,
-  querySyncWaiters,
-} from "./queries.ts";
+import { type MoveRisks, queryMoveRisks, queryPasswordVerifier, querySyncWaiters } from "./queries.ts";
 import type { Router } from "./router.ts";
 import type { SessionAnswer } from "./schemas.ts";
 
@@ -179,25 +173,18 @@ export class Routing {
 
   #agentQueries(search: DatabaseSearch): AgentQueries {
     const { ha } = this;
-    const { node, reports } = ha;
+    const { node } = ha;
     const question = <I, O>(
       name: string,
       answer: (input: I) => Promise<O>,
       timeoutMs = QUESTION_TIMEOUT_MS,
     ): Question<I, O> => new Question(node, name, answer, { timeoutMs });
     const verifier = question("verifier", (user: string) => queryPasswordVerifier(ha.requireInstance(), user));
-    const replayed = question("await_replay", async ([epoch, lsn]: [number, number]) => {
-      const report = reports.report(node.id);
-      // An LSN is meaningless in the history of another epoch.
-      if (!ha.local || (report?.primary ?? report?.following)?.epoch !== epoch) return 0;
-      return await awaitWalPosition(ha.local.instance, lsn, node.clock);
-    });
     const findWaiters = shareFreshCalls(() => querySyncWaiters(ha.requireInstance()), node.clock, WAITERS_INTERVAL_MS);
     const waiters = question<null, number[]>("sync_waiters", findWaiters, SYNC_WAITERS_TIMEOUT_MS);
     const searched = question("search", (database: string) => search.run(database), SEARCH_TIMEOUT_MS);
     return {
       verifier: (id, user) => verifier.ask(id, user),
-      awaitReplay: (id, epoch, lsn) => replayed.ask(id, [epoch, lsn]),
       answer: async (asked) => {
         switch (asked.kind) {
           case "search":

@@ -7,7 +7,7 @@ import { messageOf, present } from "../../../base/mod.ts";
 import { AUTHENTICATION_CODE, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
-import { rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
+import { awaitReplay, rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
 import { type MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { logInAgain } from "../scripts/log_in.ts";
 import { lowerAscii } from "../wire/words.ts";
@@ -128,16 +128,12 @@ export function* moveSession(
   const { loop, portKind } = session;
   const readable = present(session.readable, "a moving session's messages");
   const { credential, backend } = readable;
-  const { member, epoch } = target;
   const socket = yield* connectAgain(session, target);
   const verdict = judgeClient(session);
   if (verdict.kind === "refused") throw new MoveRefusal(verdict.why);
   if (credential?.kind === "none" && !verdict.fits(AUTHENTICATION_CODE.ok)) {
     throw new MoveRefusal("pg_hba.conf now asks for a password");
   }
-  // The session must not see an older state than it has seen.
-  const isBehind = epoch === 0 && (yield* session.ask({ kind: "replay", member, lsn: snapshot.lsn })) === null;
-  if (isBehind) throw new Error(`node ${member} is too far behind`);
   const server = session.lineTo(socket);
   const keyData = yield* logInAgain(
     server,
@@ -145,6 +141,8 @@ export function* moveSession(
     credential ?? { kind: "other" },
     (proof) => session.findVerifier(proof),
   );
+  // The session must not see an older state than it has seen.
+  if (target.epoch === 0) yield* awaitReplay(server, snapshot.lsn);
   const obstacle = yield* rebuildSession(
     server,
     snapshot,

@@ -1,4 +1,4 @@
-import { type Lsn, parseLsn } from "../../../base/mod.ts";
+import { formatLsn, type Lsn, parseLsn } from "../../../base/mod.ts";
 import { decodeRawText, type RawText } from "../../../pg/protocol/mod.ts";
 import type { FrontendParser } from "../wire/parsers.ts";
 import { type DatabaseMoveFacts, FUNCTIONS_VERSION, isOn, MOVE_SETTING } from "./database_facts.ts";
@@ -29,6 +29,10 @@ const SET_FIRST = "client_encoding";
 const SET_LAST = ["session_authorization", "role"];
 
 const SET = "select pg_catalog.set_config($1, $2, false)";
+
+/** Returns a row, after a short pause, while a standby has not replayed up to $1. */
+const IS_BEHIND =
+  "select pg_catalog.pg_sleep(0.01) where pg_catalog.pg_last_wal_replay_lsn() operator(pg_catalog.<) $1";
 
 /** Everything that an idle session has set up. */
 export interface SessionSnapshot {
@@ -231,4 +235,13 @@ export function* rebuildSession(
   const others = differingSettings(settings, sessionSettingsOf(rows)).filter((name) => name !== exempt);
   if (others.length > 0) return new MoveObstacle("defaults", decodeRawText(others.join(", ")));
   return yield* restoreStatements(server, statements);
+}
+
+/** Waits until a standby has replayed up to a position. The script's deadline bounds the wait. */
+export function* awaitReplay(server: ScriptLine, lsn: Lsn): RouterScript<void> {
+  for (;;) {
+    const { rows, error } = yield* sendRequest(server, encodeStatement(IS_BEHIND, [formatLsn(lsn)]));
+    if (error) throw error;
+    if (rows.length === 0) return;
+  }
 }

@@ -1,8 +1,9 @@
-import { assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { messageOf, pause, present, systemClock, writeAll } from "../../../base/mod.ts";
 import { rawTextOf } from "../../../pg/protocol/mod.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, type PgNode, startup } from "../../kits/postgres/mod.ts";
 import { connectByDirectTls, routerOf } from "../../kits/postgres/router_kit.ts";
 import { runSteps } from "../../kits/postgres/scenario_kit.ts";
@@ -55,6 +56,27 @@ async function leavesLaggingStandby(cluster: PgCluster): Promise<void> {
   assertEquals(await busy.value(SERVER), `${lagging.port}`);
   await busy.value("commit");
   assertNotEquals(await busy.value(SERVER), `${lagging.port}`);
+}
+
+async function neverReadsOlderData(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const [current, behind] = await cluster.standbys();
+  assert(current && behind);
+  await using reader = await openReader(primary, current);
+  await behind.queryLocally("select pg_wal_replay_pause()");
+  await untilRows(behind, "select 1 where pg_get_wal_replay_pause_state() = 'paused'", 1);
+  await primary.query("create table recent as select 7; grant all on recent to app");
+  await until(() => reader.value("table recent"), { what: "the reader sees the table" });
+
+  await runCtl(cluster, `maintenance ${current.id} on`);
+  await untilRows(behind, "select pid from pg_stat_activity where usename = 'app' and wait_event = 'PgSleep'", 1);
+  const [value] = await Promise.all([
+    reader.value("table recent"),
+    behind.queryLocally("select pg_wal_replay_resume()"),
+  ]);
+
+  assertEquals([value, await reader.value(SERVER)], ["7", `${behind.port}`]);
+  await runCtl(cluster, `maintenance ${current.id} off`);
 }
 
 async function stopsLoopOfCancelledCommit(cluster: PgCluster): Promise<void> {
@@ -131,6 +153,7 @@ Deno.test("a transparent router:", (t) =>
     runSteps(t, cluster, [
       ["a slow TLS client receives its whole result after a half-close", deliversResultAfterHalfClose],
       ["readers leave a lagging standby between transactions", leavesLaggingStandby],
+      ["a moved reader waits until its new standby has replayed what it has seen", neverReadsOlderData],
       ["a loop stops when a cancelled commit has closed its connection", stopsLoopOfCancelledCommit],
       ["a node drains its router before it stops", drainsOnStop],
       ["idle sessions move with pg_partman, pgTAP and PostGIS installed", movesWithExtensions],

@@ -187,7 +187,6 @@ export function startTestRouter(
         return kind === "sync_waiters" ? (await syncWaiters()).join() : noAgent();
       },
       verifier: noAgent,
-      awaitReplay: noAgent,
     },
   });
   return Router.start({ ...node, source, certificates, access: { hba, guarded: ["postgres"] }, onReport: () => {} });
