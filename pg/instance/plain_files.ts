@@ -66,7 +66,6 @@ async function copyCertificates(data: DataDir): Promise<Record<string, string>> 
     ssl_cert_file: await copy(from.cert, "server.crt"),
     ssl_key_file: await copy(from.key, "server.key"),
     ssl_ca_file: await copy(from.ca, "ca.crt"),
-    ssl_crl_file: "",
     ssl_passphrase_command: "",
   };
 }

@@ -231,7 +231,6 @@ export function tlsSettings(options: Pick<InstanceOptions, "runDir">): Record<st
     ssl_cert_file: cert,
     ssl_key_file: key,
     ssl_ca_file: ca,
-    ssl_crl_file: "",
     ssl_passphrase_command: "",
   };
 }

@@ -19,7 +19,7 @@ import type { ServerFacts, Source, StepOutput } from "./messages.ts";
 
 const ARCHIVING = /^archive_(?:mode|command|library)$/;
 /** Files of the source's machine that pgraft does not distribute. */
-const TLS_FILES = ["ssl_dh_params_file", "ssl_crl_dir"];
+const TLS_FILES = ["ssl_dh_params_file", "ssl_crl_file", "ssl_crl_dir"];
 /** Debian generates this self-signed certificate at installation. */
 const SNAKEOIL = "/ssl-cert-snakeoil.pem";
 const ENGLISH = /^(?:|C|POSIX|C\..*|en_.*)$/;
@@ -67,7 +67,7 @@ export function carryParameters(source: Source["kind"], server: ServerFacts): Se
   const isLeft = (name: string): boolean =>
     // A primary never runs it, and the members would delete from its archive.
     source !== "patroni" && name === "archive_cleanup_command" ||
-    source === "remote" && ARCHIVING.test(name) || TLS_FILES.includes(name);
+    source === "remote" && (ARCHIVING.test(name) || TLS_FILES.includes(name));
   // PostgreSQL takes any spelling of the level, and pgraft only the usual one.
   const level = server.parameters["wal_level"]?.toLowerCase();
   const parameters = Object.entries({ ...server.parameters, ...level && { wal_level: level } });
@@ -155,7 +155,8 @@ function riskOf(succession: Succession, name: string, before: string, after: str
     listen_addresses: name === "listen_addresses" && listenRisk(succession, before, after),
     lc_messages: !ENGLISH.test(before) && "error messages will be in English",
     ssl: parseHba(server.hba).some(({ type }) => /ssl$/.test(type)) && "other hostssl and hostnossl rules will match",
-    ssl_ca_file: before !== "" && "other client certificates will be trusted",
+    ssl_ca_file: before !== "" && before !== succession.config.postgresql.tlsCa &&
+      "other client certificates will be trusted",
     ssl_crl_file: "revoked client certificates are no longer known",
     ssl_crl_dir: "revoked client certificates are no longer known",
     synchronous_standby_names: source !== "patroni" && before !== "" && "commits will not wait for these standbys",

@@ -20,12 +20,19 @@ archive_command = 'cp %p $ROOT/pg/archive/%f'
 ssl = on
 ssl_cert_file = '$ROOT/pg/server.crt'
 ssl_key_file = '$ROOT/pg/server.key'
+ssl_ca_file = '$ROOT/pg/server.crt'
+ssl_crl_file = '$ROOT/pg/crl.pem'
 END
 printf '%s\\n' "timezone = 'Europe/Berlin'" "datestyle = 'iso, dmy'" >../conf.d/dates.conf
 echo "work_mem = '7MB'" >>postgresql.auto.conf
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout ../server.key -out ../server.crt \
   -addext subjectAltName=IP:127.59.1.1,IP:127.59.1.2,IP:127.59.1.3
 chmod 600 ../server.key
+(cd ..; touch index
+  openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=app -keyout app.key -out app.crt -CA server.crt -CAkey server.key
+  printf '%s\\n' '[ca]' database=index default_md=sha256 certificate=server.crt private_key=server.key >ca.cnf
+  openssl ca -config ca.cnf -name ca -revoke app.crt
+  openssl ca -config ca.cnf -name ca -gencrl -crldays 9 -out crl.pem)
 sed -i '1i local all app peer map=staff' pg_hba.conf
 echo 'staff nobody app' >>pg_ident.conf`;
 
@@ -37,7 +44,7 @@ const FILES =
 const OWN_CERTIFICATE =
   "--postgresql-tls-cert $ROOT/pg/server.crt --postgresql-tls-key $ROOT/pg/server.key --postgresql-tls-ca $ROOT/pg/server.crt";
 
-function flagsOf({ dataDir, host }: PlainServer, certificate = "--accept certificate"): string {
+function flagsOf({ dataDir, host }: PlainServer, certificate = "--accept certificate --accept ssl_ca_file"): string {
   return `--postgresql-data-dir ${dataDir} --address ${host} --yes ${certificate}`;
 }
 
@@ -71,6 +78,9 @@ Deno.test("a running server becomes a cluster of one that answers as before, and
     assertEquals(await server.query(ANSWERS), "2026-02-01|2026-03-02|7MB|t");
     assertMatch(formerLogins, /nobody as app/);
     assertEquals(await logins(), formerLogins);
+    const revoked =
+      `host=${server.host} port=${server.port} user=app sslmode=require sslcert=pg/app.crt sslkey=pg/app.key`;
+    assertMatch(await server.run(`psql "${revoked}" -c ''`, 2), /certificate revoked/);
     assertMatch(
       await server.run(`openssl s_client -starttls postgres -connect ${server.host}:${server.port} </dev/null`),
       /CN ?= ?shop/,
