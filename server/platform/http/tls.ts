@@ -252,7 +252,9 @@ function checkChain(
   authorities: readonly X509Certificate[],
 ): void {
   const { file, certificate: last } = present(path.at(-1), "a certificate");
-  if (file === "ca") return;
+  // PostgreSQL and the router use OpenSSL, which trusts an intermediate CA only through its root.
+  const lacksRoot = section === "postgresql" && last.issuer !== last.subject;
+  if (file === "ca" && !lacksRoot) return;
   const issuer = last.issuer.replaceAll("\n", ", ");
   const trusted = authorities.map(subjectOf).join(" and ");
   throw new TlsError(

@@ -170,6 +170,10 @@ Deno.test("a chain over an intermediate authority is followed, and its parts may
     const both = `${directory}/both.pem`;
     await Deno.writeTextFile(both, `${root}${between}`);
     await check(filesOf(ground, { ...leaf, ca: both }));
+
+    const forPostgres = (ca: string) => check({ ...filesOf(ground, { ...leaf, ca }), section: "postgresql" });
+    await forPostgres(both);
+    await assertRejects(() => forPostgres(middle.ca), TlsError, "not trusted");
   }));
 
 /** An authority whose certificate another one has signed. */
