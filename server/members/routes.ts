@@ -162,6 +162,9 @@ async function admit(
   if (members.secret() !== secret) throw invalidToken();
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
   const { postgresql, raft } = node.config;
+  // A witness has the paths that it was given when it joined.
+  const knowsPostgresTls = postgresql.managed || postgresql.tlsCert !== null;
+  const differsFromDefault = knowsPostgresTls && postgresql.tlsCa !== raft.tlsCa;
   const admission: Admission = {
     attempt,
     nodeId,
@@ -174,7 +177,7 @@ async function admit(
     caKey: authority.key,
     warning,
     tlsNames: [...raft.tlsNames],
-    postgresTls: postgresql.managed && postgresql.tlsCa !== raft.tlsCa ? postgresCertificatesOf(postgresql) : undefined,
+    postgresTls: differsFromDefault ? postgresCertificatesOf(postgresql) : undefined,
   };
   return encryptJoinMessage(key, admission);
 }
