@@ -22,7 +22,7 @@ const ANY_ADDRESS = new Uint8Array();
 
 export interface UnroutableRule {
   readonly name: string;
-  /** The commands that admit the routers. Empty if the cause is not a missing rule. */
+  /** The commands that admit the routers. Empty if no rule can safely be added. */
   readonly commands: readonly string[];
 }
 
@@ -39,7 +39,8 @@ function rejectionsOf(rule: ParsedHbaRule, rules: readonly ParsedHbaRule[], seen
   const encryption = type === "hostnossl" ? "none" : "tls";
   return databases.flatMap((database) =>
     users.flatMap((user) => {
-      const login = { user: user.text, database: database.text, isPhysical: false };
+      const name = database.text === "sameuser" ? user.text : database.text;
+      const login = { user: user.text, database: name, isPhysical: false };
       const proxied = { client, seen, encryption, login, guarded: [] } as const;
       if (!possibleMatches(relevant, proxied, client).includes(rule)) return [];
       return findHbaBypass(relevant, proxied)?.kind ?? [];
@@ -84,6 +85,8 @@ export function findUnroutableRules(
       rejectionsOf(rule, rules, { address: ipBytes(one) ?? ANY_ADDRESS, isSameHost, isSameNet: "yes" })
     );
     if (rejections.flat().length === 0) return [];
+    // A trust rule for a router would admit every OS user of its machine.
+    if (method === "trust") return { name, commands: [] };
     const missing = routers.filter((_, at) => rejections[at]?.includes("no_proxy_entry"));
     return { name, commands: missing.map((router) => commandFor(rule, router)) };
   });

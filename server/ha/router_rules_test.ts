@@ -30,6 +30,8 @@ Deno.test("a rule is reported if a router rejects its clients", () => {
     [["host all all app.example.com md5"], "r0:0"],
     [["host all all 10.1.0.5/32 ident"], "r0:0"],
     [["hostssl all all all cert"], "r0:0"],
+    [["host all all 10.1.0.5/32 trust"], "r0:0"],
+    [["host sameuser all 10.1.0.5/32 md5"], "r0:2"],
   ];
   for (const [lines, expected] of cases) {
     const found = find(lines, ["10.0.0.1", "10.0.0.2"]);
