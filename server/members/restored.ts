@@ -91,7 +91,7 @@ export async function commitRestored(node: LocalNode, kv: StatePart<unknown, Uin
   await node.waitFor(() => node.raft.leadership().leaderId !== 0, BOOTSTRAP_WAIT_MS);
   const options = { timeoutMs: BOOTSTRAP_WAIT_MS };
   const keptSecret = isOperatorSupplied(await readOwnSecret(node.config));
-  if (keptSecret) await recordDeparture(node.internal, UNLISTED_MEMBER, "restore");
+  if (keptSecret) await recordDeparture(node.internal, UNLISTED_MEMBER, "removal");
   for (const token of restored.tokens) await node.internal.propose(TOKENS, { type: "create", token }, options);
   for (const command of splitCommands(await Deno.readFile(path))) await node.internal.propose(kv, command, options);
   await Deno.remove(path);

@@ -18,7 +18,7 @@ type MemberIdentity = Pick<Member, "id" | "incarnation">;
 
 /** A member that knows the secret, and has left or is about to. */
 interface Departure extends MemberIdentity {
-  readonly cause: "removal" | "replacement" | "restore";
+  readonly cause: "removal" | "replacement";
 }
 
 interface SecretState {
