@@ -246,6 +246,15 @@ groups:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A certificate expires within a day, or has expired"
           description: "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one."
 
+      - alert: PgraftTokenExpiresSoon
+        expr: max by (job) (pgraft_findings{code=~"token_expiry",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A named token expires within 14 days"
+          description: "Replace and then revoke the tokens that `pgraft ctl health` names. A standalone router terminates its sessions when its token expires."
+
       - alert: PgraftKeysNearQuota
         expr: max by (job) (pgraft_findings{code=~"kv_quota",severity!="work"} and on (job, instance) pgraft_is_leader == 1)
         for: 5m
@@ -319,7 +328,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_ends|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
+        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|backup_damaged|backup_past_damaged|backup_copy_damaged|backup_bad_page|backup_unaudited|backup_claim_lost|backup_untested|disk|connections|certificate|certificate_ends|token_expiry|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

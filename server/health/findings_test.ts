@@ -185,8 +185,8 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   ],
   [
     "a token that expires",
-    { expiringTokens: [{ name: "router", expiresAtMs: FACTS_MS + HOUR_MS }] },
-    "Writable, but the token router expires in 1 h.",
+    { expiringTokens: [{ name: "old", expiresAtMs: 0 }, { name: "router", expiresAtMs: FACTS_MS + HOUR_MS }] },
+    "Writable, but the token old has expired, router expires in 1 h.",
     /Replace and then revoke/,
   ],
   [

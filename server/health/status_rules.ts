@@ -348,12 +348,13 @@ export const STATUS_RULES: readonly Rule[] = [{
   },
 }, {
   check: "hba",
-  *cluster({ unroutable: [rule] = [] }): Drafts {
+  *cluster({ unroutable = [] }): Drafts {
+    const rule = unroutable.find(({ commands }) => commands.length > 0) ?? unroutable[0];
     if (!rule) return;
     yield warning(
       "hba_routers",
       `routers reject the clients of pg_hba rule ${rule.name}`,
-      "The rules must also admit each router, with the same method: see docs/guides/router.md",
+      "The rules must also admit each router, with the same method. Replace trust and ident with passwords; client certificates need passthrough. See docs/guides/router.md",
       rule.commands.join(" && ") || "pgraft ctl hba list",
     );
   },
@@ -372,13 +373,14 @@ export const STATUS_RULES: readonly Rule[] = [{
 }, {
   check: "certificates",
   *cluster({ nowMs, expiringTokens = [] }): Drafts {
-    const [first] = expiringTokens;
-    if (!first) return;
-    const days = (first.expiresAtMs - nowMs) / DAY_MS;
-    if (days > EXPIRY_WARNING_DAYS) return;
+    const due = expiringTokens.flatMap(({ name, expiresAtMs }) => {
+      const days = (expiresAtMs - nowMs) / DAY_MS;
+      return days > EXPIRY_WARNING_DAYS ? [] : `${name} ${describeExpiry(days)}`;
+    });
+    if (due.length === 0) return;
     yield warning(
       "token_expiry",
-      `the token ${first.name} ${describeExpiry(days)}`,
+      `the token ${due.join(", ")}`,
       "A standalone router terminates its sessions when its token expires, and other clients are rejected. " +
         `Replace and then revoke each token that expires within ${EXPIRY_WARNING_DAYS} days`,
       "pgraft ctl token list",

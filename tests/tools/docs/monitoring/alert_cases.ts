@@ -94,6 +94,7 @@ export const ALERT_CASES: readonly AlertCase[] = [
     },
     quiet: [{ 'pgraft_event_loop_delay_seconds_bucket{le="0.1"}': "0+95x" }],
   },
+  clusterCase("PgraftTokenExpiresSoon", "token_expiry"),
   clusterCase("PgraftKeysNearQuota", "kv_quota"),
   {
     alert: "PgraftMemberSilent",

@@ -290,6 +290,15 @@ const NAMED_ALERTS: readonly AlertRule[] = [
       "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one.",
   },
   {
+    name: "PgraftTokenExpiresSoon",
+    severity: "warning",
+    expr: ofCluster("token_expiry"),
+    after: "10m",
+    summary: "A named token expires within 14 days",
+    advice:
+      "Replace and then revoke the tokens that `pgraft ctl health` names. A standalone router terminates its sessions when its token expires.",
+  },
+  {
     name: "PgraftKeysNearQuota",
     severity: "warning",
     expr: ofCluster("kv_quota"),
