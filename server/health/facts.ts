@@ -27,6 +27,8 @@ export interface Measured {
   /** Whether the Raft log's writes wait for space, as they may also at a quota. */
   readonly isRaftDiskFull: boolean;
   readonly isRouterHung: boolean;
+  /** Whether its router must terminate TLS, but has no certificate. */
+  readonly routerLacksCertificate?: boolean;
   /** The CPU quota in cores, if the node has just used it up. */
   readonly throttledAtCores?: number;
   readonly certificates: readonly CertificateFacts[];
@@ -160,6 +162,7 @@ export interface ServerFacts {
   readonly isArchiveFailing: boolean;
   /** The file that turns `default_transaction_read_only` on; null for none, and on a standby. */
   readonly readOnlyFile: string | null;
+  readonly hasSsl: boolean;
   /** Whether the server's own `client_min_messages` hides warnings, and the defaults that do. */
   readonly hidesWarnings: boolean;
   readonly hiddenWarnings: readonly RoleDefault[];
@@ -294,6 +297,7 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
   case when not pg_catalog.pg_is_in_recovery() then (
     select case when setting::boolean then sourcefile end from pg_catalog.pg_file_settings
     where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile",
+  pg_catalog.current_setting('ssl')::boolean as "hasSsl",
   exists (select from pg_catalog.pg_file_settings
     where applied and pg_catalog.lower(name) = 'client_min_messages' and setting ~* '${ABOVE_WARNING}') as "hidesWarnings",
   array(select pg_catalog.to_json(one)

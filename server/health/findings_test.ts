@@ -184,6 +184,12 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /c.pem expires at/,
   ],
   [
+    "a router without a certificate",
+    { measured: { routerLacksCertificate: true } },
+    "Writable, but the router on n1 rejects TLS clients.",
+    /auto_tls/,
+  ],
+  [
     "a token that expires",
     { expiringTokens: [{ name: "old", expiresAtMs: 0 }, { name: "router", expiresAtMs: FACTS_MS + HOUR_MS }] },
     "Writable, but the token old has expired, router expires in 1 h.",

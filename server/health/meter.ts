@@ -250,6 +250,7 @@ export class Meter {
       disks: this.#diskUsage(),
       isRaftDiskFull: this.#ha.node.isDiskFull,
       isRouterHung: this.routing.router?.isHung ?? false,
+      routerLacksCertificate: this.routing.router?.lacksCertificate ?? false,
       certificates: this.#certificates(),
       server: null,
       locks: null,

@@ -541,6 +541,14 @@ export const STATUS_RULES: readonly Rule[] = [{
 }, {
   check: "sessions",
   *member(member): Drafts {
+    if (member.routerLacksCertificate && member.server?.hasSsl) {
+      yield problem(
+        "router_tls",
+        `the router on ${member.name} rejects TLS clients`,
+        "PostgreSQL has ssl on, but the router has no certificate. Set auto_tls, or tls_cert, tls_key and tls_ca, in [postgresql], and restart pgraft",
+        commandsFor(member).restart,
+      );
+    }
     if (!member.isRouterHung) return;
     yield problem(
       "router_hung",

@@ -155,6 +155,10 @@ export class Router {
     return this.#pool?.isHung ?? false;
   }
 
+  get lacksCertificate(): boolean {
+    return !this.#hasCertificates && this.options.settings().tls === "terminate";
+  }
+
   /** Whether it takes sessions, and has contact with a majority. */
   isReady(): Promise<boolean> {
     return this.stats().then(({ in_contact, drained }) => in_contact && !drained, () => false);

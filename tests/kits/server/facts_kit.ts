@@ -46,6 +46,7 @@ const SERVER: ServerFacts = {
   oldestXidAge: 9,
   isArchiveFailing: false,
   readOnlyFile: null,
+  hasSsl: true,
   hidesWarnings: false,
   hiddenWarnings: [],
   otherCollations: [],
