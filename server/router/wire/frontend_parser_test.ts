@@ -91,6 +91,7 @@ for (
     ...[
       "execute 'UPDATE ' || t || ' SET a = 1'",
       "execute 'UPDATE ' || quote_ident(t) || ' SET ' || quote_ident(c) || ' = 1'",
+      "execute 'UPDATE ONLY public.' || t || ' SET ' || c || ' = 1'",
       "execute 'ALTER TABLE ' || t || ' SET (fillfactor = 70)'",
       "execute 'ALTER TABLE ' || t || ' SET SCHEMA ' || s",
       "execute format('set search_path to %I', s)",
@@ -114,6 +115,8 @@ for (
     ["select current_setting('a.b', true)", "a.b"],
     [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
     // Other setters.
+    ["do $$ begin execute $q$SET ctx.$q$ || k || ' = 1'; end $$", "computed"],
+    ["do $f$ begin execute $$SET $$ || k || ' = 1'; end $f$", "computed"],
     ["do $$ begin execute 'set session ' || n || ' = 1'; end $$", "computed"],
     ["do $$ begin execute 'update ' || t || ' set a = 1; set ' || n || ' = 1'; end $$", "computed"],
     [`do $$ begin q := 'set ' || n; perform '${"x".repeat(70_000)}'; execute q; end $$`, "computed"],

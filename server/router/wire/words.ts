@@ -23,9 +23,9 @@ const PART = String.raw`[\w$\x80-\uffff]+`;
 const SET = String.raw`set[\s"] (?:(?:session|local)[\s"] )?`;
 const EXECUTE = String.raw`\bexecute\b`;
 /** `SET` at the start of a string or statement, or after a comment, unless it continues a dynamic `UPDATE`. */
-const DYNAMIC_SET = String.raw`(?:['$;]|\*/|--[^\n]{0,80}[\n]) set\b(?<!update[\s] ['%][^;]{1,80})`;
+const DYNAMIC_SET = String.raw`(?:['$;]|\*/|--[^\n]{0,80}[\n]) set\b(?<!['$] update[\s][^;]{1,80})`;
 /** What follows a `SET` that computes no session setting's name: a parenthesis, a complete name, or a keyword. */
-const LITERAL_TARGET = String.raw` \(|[\s] (?:session[\s] )?(?!session[\s])${PART}(?: \. ${PART})*(?: =|[\s] [^\s".])`;
+const LITERAL_TARGET = String.raw` \(|[\s] (?:session[\s] )?(?!session[\s])\w+(?: \. \w+)*(?: =|[\s] [^\s".])`;
 
 /** The two forms. Each captures a name. A setting that is read may have been set by a computed name. */
 export const NAME_PATTERNS: readonly string[] = [
