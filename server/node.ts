@@ -208,7 +208,7 @@ export class Node {
 
   /** The router drains while the rest of the node still runs, because its sessions depend on current routes. */
   async #drainAndEnd(): Promise<void> {
-    this.#ha.agent.announceStop();
+    await this.#ha.agent.announceStop(this.#onStop);
     await this.#routing.router?.drain(DRAIN_TIMEOUT_MS, this.local.signal);
     this.#end(null);
   }

@@ -160,9 +160,10 @@ export class Agent {
     this.#ctx.waker.wake();
   }
 
-  /** Tells the other nodes that this one is about to stop, so that no primary switches over to it. */
-  announceStop(): void {
+  /** Tells the other nodes that this one is about to stop. If they stop too, there may be no quorum for that later. */
+  async announceStop(onStop: OnStop): Promise<void> {
     this.#reports.agentStops();
+    if (onStop === "keep") await this.#duties.leave(onStop);
   }
 
   /**

@@ -39,6 +39,7 @@ export class MemberDuties {
   readonly #restarted = new Stopwatch();
   /** Whether an operator has requested a new password. */
   #mustRotate = false;
+  #isLeaving = false;
 
   constructor({ ctx, parameters }: ServerParts, private readonly server: ServerControl, private readonly jobs: Jobs) {
     this.#ctx = ctx;
@@ -47,7 +48,7 @@ export class MemberDuties {
 
   /** Keeps the member, its address and its password registered, and reports that its agent is back (R8). */
   async register(): Promise<void> {
-    const { ports, state, store, waker, scope, options: { id, name, address: { host, port }, version, mode, place } } =
+    const { ports, state, store, waker, options: { id, name, address: { host, port }, version, mode, place } } =
       this.#ctx;
     const known = state.members.get(id);
     const { verifier } = store.password;
@@ -59,7 +60,7 @@ export class MemberDuties {
       this.#mustRotate = false;
       waker.wake();
     } else if (!isKnown) await ports.propose({ ...command, verifier });
-    else if (known.away && !scope.signal.aborted) {
+    else if (known.away && !this.#isLeaving) {
       await ports.propose({ type: "away", id, away: false });
     }
   }
@@ -137,7 +138,9 @@ export class MemberDuties {
   /** If the primary keeps running, announces that so that no failover starts (R8). Otherwise switches over first. */
   async leave(onStop: "keep" | "stop"): Promise<void> {
     const { server, ports, log, clock, options: { id } } = this.#ctx;
-    if (server?.kind !== "primary") return;
+    this.#isLeaving = true;
+    const isAnnounced = onStop === "keep" && ports.state().members.get(id)?.away;
+    if (server?.kind !== "primary" || isAnnounced) return;
     const leaving = onStop === "keep" ? ports.propose({ type: "away", id, away: true }) : switchOver(this.#ctx);
     const switchoverMs = onStop === "keep" ? 0 : SWITCHOVER.prepareAtStopMs + SWITCHOVER.sealAtStopMs;
     await withTimeout<unknown>(

@@ -178,8 +178,8 @@ export class LocalAgent {
     this.#running?.agent.wake();
   }
 
-  announceStop(): void {
-    this.#running?.agent.announceStop();
+  async announceStop(onStop: OnStop): Promise<void> {
+    await this.#running?.agent.announceStop(onStop);
   }
 
   settingsChanged(): void {

@@ -62,7 +62,7 @@ async function switchesOverDespite(cluster: PgCluster, stuck: StuckClient): Prom
   });
   const tookMs = Math.round(performance.now() - startMs);
 
-  printToTerminal(`The former primary was streaming after ${tookMs} ms`);
+  await printToTerminal(`The former primary was streaming after ${tookMs} ms\n`);
   assert(tookMs < MAX_SWITCHOVER_MS);
 }
 

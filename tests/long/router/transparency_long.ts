@@ -132,6 +132,23 @@ async function drainsOnStop(cluster: PgCluster): Promise<void> {
   await (await cluster.settled()).primary.query("table drained");
 }
 
+async function announcesStopBeforeDrain(cluster: PgCluster): Promise<void> {
+  const { primary, epoch } = await cluster.settled();
+  const standbys = await cluster.standbys();
+  await using open = await openTestSession(primary.router.readWrite);
+  await open.value("begin");
+  const stopping = primary.agent.terminate();
+  await until(async () => (await routerOf(primary)).drained || null, { what: "the router drains" });
+  await Promise.all([stopping, ...standbys.map(({ agent }) => agent.terminate())]);
+
+  for (const standby of standbys) standby.restart();
+  // Longer than failover_timeout.
+  await primary.query("select pg_sleep(15)");
+  primary.restart();
+
+  assertEquals((await cluster.settled()).epoch, epoch);
+}
+
 async function movesWithExtensions(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   await primary.query("create database extended");
@@ -156,6 +173,7 @@ Deno.test("a transparent router:", (t) =>
       ["a moved reader waits until its new standby has replayed what it has seen", neverReadsOlderData],
       ["a loop stops when a cancelled commit has closed its connection", stopsLoopOfCancelledCommit],
       ["a node drains its router before it stops", drainsOnStop],
+      ["stopping pgraft on all nodes during the primary's drain causes no failover", announcesStopBeforeDrain],
       ["idle sessions move with pg_partman, pgTAP and PostGIS installed", movesWithExtensions],
     ])));
 
@@ -179,6 +197,6 @@ Deno.test(`no login fails in ${SWITCHOVERS} switchovers under load`, () =>
       for (let left = SWITCHOVERS; left > 0; left--) await switchOverAndSettle(cluster);
     }).finally(() => isDone = true);
     await Promise.all([switching, ...ports.map(logInRepeatedly)]);
-    printToTerminal(`${failures.length} of ${logins} logins failed`);
+    await printToTerminal(`${failures.length} of ${logins} logins failed\n`);
     assertEquals(failures, []);
   }));
