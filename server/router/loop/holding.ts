@@ -64,7 +64,7 @@ function* inspect(
 }
 
 /** Stops reading an idle session, in both directions. */
-export function hold(session: Session, readable: ReadableSession): void {
+function hold(session: Session, readable: ReadableSession): void {
   const { client, server, target } = session;
   if (!server || !target) return;
   session.enter("held", Infinity);

@@ -19,9 +19,8 @@ const MAX_SEARCHING = 16;
 const NOTIFICATION = codeOf("A");
 
 /** The search for a session's database. Null until it has ended; the first call begins it. */
-export function searchFor({ loop, readable, target }: Session): Search | null {
+export function searchFor({ loop, readable, target }: Session, member = target?.member ?? 0): Search | null {
   const database = readable?.login.database ?? "";
-  const member = target?.member ?? 0;
   const key = `${member}\0${database}`;
   const known = loop.searches.get(key);
   if (known || loop.searching >= MAX_SEARCHING) return known?.facts ? known : null;

@@ -4,28 +4,28 @@
  *
  * @module
  */
-import { messageOf, present } from "../../../base/mod.ts";
+import { present } from "../../../base/mod.ts";
 import { bytesOfRawText, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
 import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
-import { hold, parkSession } from "./holding.ts";
-import { inspectIdleSession, knownObstacle, searchFor, snapshotOfSession } from "./inspecting.ts";
+import { endUnmovedSession } from "./holding.ts";
+import { inspectIdleSession, knownObstacle, searchFor } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
-import { moveSession } from "./restoring.ts";
-import type { Loop, ReadableSession, Search, Session } from "./state.ts";
+import { isFinalFailure, moveSession } from "./restoring.ts";
+import type { Loop, Search, Session } from "./state.ts";
 
 /** A standby that has just come back may leave again. */
 const SETTLED_MS = 1000;
 /** For this long after the standbys change, readers are rebalanced over them. Later imbalances are left alone. */
 const SPREAD_MS = 60_000;
-/** The client waits meanwhile, so a standby that is slow to answer or to replay gets no more time. */
+/** The client waits meanwhile, so an optional move gets no more time. */
 const MOVE_TIMEOUT_MS = 1000;
 /** The pause before a session that could not move is tried again. */
 const RETURN_RETRY_MS = 10_000;
 const MAX_RETURNING = 4;
-/** Longer than a search's timeout, so that its failure is seen before it expires. */
-const SEARCH_TTL_MS = 20_000;
+/** Longer than two searches can take, so that a failure is still known when the second has ended. */
+const SEARCH_TTL_MS = 30_000;
 
 /** Begins to evict and to rebalance a few readers. A planned stop or a survey has priority. */
 export function placeReaders(loop: Loop): void {
@@ -33,13 +33,16 @@ export function placeReaders(loop: Loop): void {
   loop.searches.forEach(({ askedMs }, key) => loop.nowMs - askedMs > SEARCH_TTL_MS && loop.searches.delete(key));
   const readers = [...loop.sessions].filter(({ portKind, target }) => portKind === "read_only" && target !== null);
   const leaving = readers.filter(mustLeave);
-  // A busy session is idle only for a moment, which a sweep would miss.
-  loop.onTraffic = leaving.length > 0 ? evictIfIdle : null;
   let left = MAX_RETURNING - readers.filter(({ stage }) => stage === "inspecting").length;
-  for (const session of leaving) {
-    loop.areAllEstablished = false;
-    if (left > 0 && evictIfIdle(session)) left -= 1;
-  }
+  const evict = (session: Session): boolean => {
+    if (left <= 0 || !evictIfIdle(session)) return false;
+    left -= 1;
+    return true;
+  };
+  // A busy session is idle only for a moment, which a sweep would miss.
+  loop.onTraffic = leaving.length > 0 ? evict : null;
+  loop.areAllEstablished &&= leaving.length === 0;
+  leaving.forEach(evict);
   if (loop.table.standbys.length > 0) rebalance(loop, readers, left);
 }
 
@@ -47,27 +50,17 @@ function mustLeave({ loop, target, readable }: Session): boolean {
   return target !== null && readable?.login.isReplication === false && loop.isOverdue(target);
 }
 
-/** Inspects or parks a reader that must leave, if it is between transactions. Returns whether it did. */
+/** Begins to move a reader that must leave, if it is between transactions. Returns whether it did. */
 function evictIfIdle(session: Session): boolean {
-  const { loop, readable } = session;
-  if (!readable || !mustLeave(session) || !loop.hasFitServer() || !session.isIdle) return false;
-  const isInspected = (knownObstacle(session) ?? snapshotOfSession(session)) !== null;
-  if (isInspected) {
-    hold(session, readable);
-    parkSession(session);
-    return true;
-  }
-  const search = searchFor(session);
-  if (search) session.run("inspecting", inspectAndEvict(session, readable, search));
+  const { loop } = session;
+  if (!mustLeave(session) || !session.isIdle || session.retryMs > loop.nowMs) return false;
+  const fit = loop.firstFitServer();
+  if (!fit) return false;
+  let search = searchFor(session);
+  // The standby may be unfit because its agent is down. Another server has the same definitions.
+  if (typeof search?.facts === "string") search = searchFor(session, fit.member);
+  if (search) session.run("inspecting", moveReader(session, loop.chooseTarget(session) ?? fit, search));
   return search !== null;
-}
-
-function* inspectAndEvict(session: Session, readable: ReadableSession, search: Search): RouterScript<void> {
-  const server = present(session.server, "an idle session's server");
-  const { found, forClient } = yield* inspectIdleSession(session, server, search, false);
-  readable.inspected = found;
-  resumeRelay(session, server, forClient);
-  if (found) evictIfIdle(session);
 }
 
 /** Begins to move up to `left` readers that are on the primary, or on a standby with more than its share. */
@@ -91,33 +84,41 @@ function rebalance(loop: Loop, readers: readonly Session[], left: number): void 
     left -= 1;
     loads.set(target.member, least + 1);
     if (loads.has(member)) loads.set(member, (loads.get(member) ?? 0) - 1);
-    session.retryMs = nowMs + RETURN_RETRY_MS;
-    session.run("inspecting", returnReader(session, target, search));
+    session.run("inspecting", moveReader(session, target, search));
   }
 }
 
-/** A session keeps its connection until it has the new one, so one that can't move stays where it is. */
-function* returnReader(session: Session, target: RoutingTarget, search: Search): RouterScript<void> {
-  const { loop, target: formerTarget } = session;
-  const former = present(session.server, "an idle session's server");
+/** A session keeps its connection until it has the new one. After a transient failure it stays, and is tried again. */
+function* moveReader(session: Session, target: RoutingTarget, search: Search): RouterScript<void> {
+  const { loop } = session;
+  const formerTarget = present(session.target, "an idle session's target");
+  const former = present(session.server, "its server");
+  const stayOrEnd = (why: MoveObstacle | Error | null, forClient = ""): void => {
+    if (why && mustLeave(session)) endUnmovedSession(session, why);
+    else resumeRelay(session, former, forClient);
+  };
+  session.retryMs = loop.nowMs + RETURN_RETRY_MS;
+  const known = knownObstacle(session);
+  if (known) return stayOrEnd(known);
   const { found, forClient } = yield* inspectIdleSession(session, former, search, false);
-  if (
-    !found || found instanceof MoveObstacle || forClient !== "" || unloggedObstacle(found.facts, null, session.user)
-  ) {
-    return resumeRelay(session, former, forClient);
-  }
+  if (!found || found instanceof MoveObstacle) return stayOrEnd(found ?? new MoveObstacle("unreadable"), forClient);
+  const needsUnlogged = formerTarget.epoch > 0 && unloggedObstacle(found.facts, null, session.user) !== null;
+  if (forClient !== "" || needsUnlogged) return resumeRelay(session, former, forClient);
+
+  if (!mustLeave(session)) session.deadlineMs = loop.nowMs + MOVE_TIMEOUT_MS;
   session.formerServer = former;
   session.server = null;
-  session.deadlineMs = loop.nowMs + MOVE_TIMEOUT_MS;
-  let hasMoved = false;
+  let failure: MoveObstacle | Error | null;
   try {
-    hasMoved = (yield* moveSession(session, target, found)) === null;
+    failure = yield* moveSession(session, target, found);
   } catch (error) {
-    session.log("debug", "A reader stays on its server", { detail: messageOf(error) });
+    if (!(error instanceof Error)) throw error;
+    session.log("debug", "A reader could not move", { detail: error.message });
+    failure = error;
   }
   if (session.formerServer === null) return;
   session.formerServer = null;
-  if (hasMoved) {
+  if (failure === null) {
     session.retryMs = 0;
     former.send(bytesOfRawText(encodeRawMessage("X")));
     return loop.poller.remove(former);
@@ -125,5 +126,5 @@ function* returnReader(session: Session, target: RoutingTarget, search: Search):
   session.disconnectServer();
   session.server = former;
   session.target = formerTarget;
-  resumeRelay(session, former);
+  stayOrEnd(failure instanceof MoveObstacle || isFinalFailure(failure) ? failure : null);
 }

@@ -91,7 +91,7 @@ export function onRelayEvents(session: Session, events: number, isServer: boolea
     relayBytes(session, loop.poller.buffer, got, isServer);
     if (isServer && session.stage === "open") loop.onTraffic?.(session);
   } else if (got === 0) {
-    // A half-close is forwarded. The other direction stays open.
+    // After a half-close, the other direction stays open.
     from.hasEnded = true;
     from.toggle(POLL_EVENT.readable, false);
     if (to.pending === null) endWriting(session, from, to);

@@ -7,7 +7,12 @@ import { messageOf, present } from "../../../base/mod.ts";
 import { AUTHENTICATION_CODE, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
-import { awaitReplay, rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
+import {
+  awaitReplay,
+  rebuildSession,
+  requireSpareConnections,
+  type SessionSnapshot,
+} from "../scripts/inspect_session.ts";
 import { type MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { logInAgain } from "../scripts/log_in.ts";
 import { lowerAscii } from "../wire/words.ts";
@@ -88,16 +93,19 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
     if (obstacle) endUnmovedSession(session, obstacle);
   } catch (error) {
     const failure = messageOf(error);
-    const isFinal = error instanceof MoveRefusal ||
-      error instanceof ServerRefusal && !PASSING_CODES.includes(error.code) &&
-        (error.code !== NO_RULE_CODE || move.failures > 0);
-    if (isFinal) return endUnmovedSession(session, new Error(failure));
+    if (isFinalFailure(error, move.failures === 0)) return endUnmovedSession(session, new Error(failure));
     move.failures += 1;
     move.failure = failure;
     session.failed = [...session.failed, target.member];
     session.retryMs = loop.nowMs + RETRY_MS;
     parkSession(session);
   }
+}
+
+/** Whether another attempt to move would fail in the same way. */
+export function isFinalFailure(error: unknown, isFirstAttempt = false): boolean {
+  if (!(error instanceof ServerRefusal)) return error instanceof MoveRefusal;
+  return error.code === NO_RULE_CODE ? !isFirstAttempt : !PASSING_CODES.includes(error.code);
 }
 
 function* connectAgain(session: Session, target: RoutingTarget): RouterScript<Socket> {
@@ -143,6 +151,7 @@ export function* moveSession(
   );
   // The session must not see an older state than it has seen.
   if (target.epoch === 0) yield* awaitReplay(server, snapshot.lsn);
+  else if (session.formerServer) yield* requireSpareConnections(server);
   const obstacle = yield* rebuildSession(
     server,
     snapshot,

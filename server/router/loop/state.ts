@@ -247,9 +247,9 @@ export class Loop {
     return this.nowMs - (this.unfitSinceMs.get(member) ?? Infinity) >= this.table.failoverTimeoutMs;
   }
 
-  /** Whether some server is fit to serve readers, according to routes that are known to be current. */
-  hasFitServer(): boolean {
-    return this.#underLease(this.table.standbys[0] ?? this.table.fallback) !== null;
+  /** A server that is fit to serve readers, according to routes that are known to be current. */
+  firstFitServer(): RoutingTarget | null {
+    return this.#underLease(this.table.standbys[0] ?? this.table.fallback);
   }
 
   /** Whether a server is about to stop as planned, so that no login may begin there. */

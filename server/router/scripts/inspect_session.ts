@@ -34,6 +34,10 @@ const SET = "select pg_catalog.set_config($1, $2, false)";
 const IS_BEHIND =
   "select pg_catalog.pg_sleep(0.01) where pg_catalog.pg_last_wal_replay_lsn() operator(pg_catalog.<) $1";
 
+/** Returns a row while more than half of the connection slots are in use. */
+const IS_CROWDED = `select from pg_catalog.pg_stat_database having pg_catalog.sum(numbackends) operator(pg_catalog.*) 2
+  operator(pg_catalog.>) pg_catalog.current_setting('max_connections')::pg_catalog.int4`;
+
 /** Everything that an idle session has set up. */
 export interface SessionSnapshot {
   readonly facts: DatabaseMoveFacts;
@@ -244,4 +248,10 @@ export function* awaitReplay(server: ScriptLine, lsn: Lsn): RouterScript<void> {
     if (error) throw error;
     if (rows.length === 0) return;
   }
+}
+
+/** Throws if a primary needs its remaining connection slots for writers. */
+export function* requireSpareConnections(server: ScriptLine): RouterScript<void> {
+  const { rows } = yield* sendRequest(server, encodeStatement(IS_CROWDED));
+  if (rows.length > 0) throw new Error("the primary has too few free connections");
 }

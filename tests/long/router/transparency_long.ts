@@ -19,10 +19,16 @@ import { protocolMessage } from "../../kits/server/router/router_kit.ts";
 
 const SERVER = "select inet_server_port()";
 const INSTALL_TIMEOUT_MS = 120_000;
+const WRITE_30_MB = "select pg_logical_emit_message(true, 'lag', repeat('x', 30000000))";
 const SWITCHOVERS = 50;
 
 async function untilRows(node: PgNode, sql: string, count: number): Promise<void> {
   await until(async () => (await node.queryLocally(sql)).rows.length === count || null, { what: `${sql}: ${count}` });
+}
+
+async function pauseReplay(stack: AsyncDisposableStack, standby: PgNode): Promise<void> {
+  await standby.queryLocally("select pg_wal_replay_pause()");
+  stack.defer(async () => void await standby.queryLocally("select pg_wal_replay_resume()"));
 }
 
 /** The read-only port uses the standbys in turn. */
@@ -43,12 +49,10 @@ async function leavesLaggingStandby(cluster: PgCluster): Promise<void> {
   await using busy = await openReader(primary, lagging);
   await unmovable.value("select pg_advisory_lock(1)");
   await busy.value("begin");
-  await lagging.queryLocally("select pg_wal_replay_pause()");
-  await using _resume = {
-    [Symbol.asyncDispose]: async () => void await lagging.queryLocally("select pg_wal_replay_resume()"),
-  };
+  await using stack = new AsyncDisposableStack();
+  await pauseReplay(stack, lagging);
   await movable.client.query("RESET ALL;CLOSE ALL; set work_mem = '9MB'");
-  await primary.query("select pg_logical_emit_message(true, 'lag', repeat('x', 30000000))");
+  await primary.query(WRITE_30_MB);
 
   assertMatch(await unmovable.ended(), /no longer accepts read-only sessions.*advisory lock/);
   await until(async () => await movable.value(SERVER) !== `${lagging.port}` || null, { what: "the reader moves" });
@@ -77,6 +81,32 @@ async function neverReadsOlderData(cluster: PgCluster): Promise<void> {
 
   assertEquals([value, await reader.value(SERVER)], ["7", `${behind.port}`]);
   await runCtl(cluster, `maintenance ${current.id} off`);
+}
+
+async function movesWithoutAgent(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const standby = present((await cluster.standbys())[0], "a standby");
+  await using reader = await openReader(primary, standby);
+  await standby.agent.terminate();
+  await until(async () => await reader.value(SERVER) !== `${standby.port}` || null, { what: "the reader moves" });
+  standby.restart();
+}
+
+async function leavesConnectionsToWriters(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const standbys = await cluster.standbys();
+  await using stack = new AsyncDisposableStack();
+  const readers = [];
+  for (let left = 120; left > 0; left--) readers.push(stack.use(await openTestSession(primary.router.readOnly)));
+  for (const standby of standbys) await pauseReplay(stack, standby);
+  await primary.query(WRITE_30_MB);
+
+  await untilRows(primary, "select 1 from pg_stat_activity where usename = 'app' having count(*) > 30", 1);
+  await primary.query("select pg_sleep(15)");
+
+  for (const reader of readers) assertEquals(await reader.value("select 1"), "1");
+  await using writer = await openTestSession(primary.router.readWrite);
+  assertEquals(await writer.value("select count(*) < 60 from pg_stat_activity where usename = 'app'"), "true");
 }
 
 async function stopsLoopOfCancelledCommit(cluster: PgCluster): Promise<void> {
@@ -171,6 +201,8 @@ Deno.test("a transparent router:", (t) =>
       ["a slow TLS client receives its whole result after a half-close", deliversResultAfterHalfClose],
       ["readers leave a lagging standby between transactions", leavesLaggingStandby],
       ["a moved reader waits until its new standby has replayed what it has seen", neverReadsOlderData],
+      ["readers move off a standby whose pgraft is stopped", movesWithoutAgent],
+      ["readers of lagging standbys do not exhaust the primary's connections", leavesConnectionsToWriters],
       ["a loop stops when a cancelled commit has closed its connection", stopsLoopOfCancelledCommit],
       ["a node drains its router before it stops", drainsOnStop],
       ["stopping pgraft on all nodes during the primary's drain causes no failover", announcesStopBeforeDrain],
