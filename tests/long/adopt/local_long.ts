@@ -44,7 +44,7 @@ const FILES =
 const OWN_CERTIFICATE =
   "--postgresql-tls-cert $ROOT/pg/server.crt --postgresql-tls-key $ROOT/pg/server.key --postgresql-tls-ca $ROOT/pg/server.crt";
 
-function flagsOf({ dataDir, host }: PlainServer, certificate = "--accept certificate --accept ssl_ca_file"): string {
+function flagsOf({ dataDir, host }: PlainServer, certificate = "--accept certificate,ssl_ca_file"): string {
   return `--postgresql-data-dir ${dataDir} --address ${host} --yes ${certificate}`;
 }
 
