@@ -1,5 +1,5 @@
 import { statfs } from "node:fs/promises";
-import { join, type resolve } from "node:path";
+import { join } from "node:path";
 import {
   type Clock,
   formatHostPort,

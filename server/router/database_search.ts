@@ -105,7 +105,7 @@ definition (type, name, extname, parameters, body) as (
     union all select 'policy', polname, concat(pg_get_expr(polqual, polrelid), ';', pg_get_expr(polwithcheck, polrelid))
       from pg_policy where polqual${CALLS} or polwithcheck${CALLS}) as other (type, name, body) where $5 = 0),
 suspect as materialized (
-  select * from (select type, name, extname, parameters, lower(replace(body, ' AS set_config', '') collate "C") as body from definition offset 0) as lowered
+  select * from (select type, name, extname, parameters, lower(regexp_replace(body, ' AS set_config|\\[nrt]', chr(10), 'g') collate "C") as body from definition offset 0) as lowered
   where body ~ $1),
 hit (kind, cause, type, name, extname) as (
   select kind, cause, type, name, extname

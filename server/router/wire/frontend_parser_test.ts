@@ -114,7 +114,12 @@ for (
     ["do $$ begin perform set_config('a.b', coalesce(v, w), true); execute replace(q, '-', '_'); end $$", "a.b"],
     ["select current_setting('a.b', true)", "a.b"],
     [`set a.${"b".repeat(64)} = 1`, `a.${"b".repeat(64)}, a.${"b".repeat(63)}`],
+    ["select run(E'select;\\nSET ctx.tenant TO 1')", "ctx.tenant"],
+    ["do $$ begin execute format('SET ctx.tenant %s', v); end $$", "ctx.tenant"],
     // Other setters.
+    ["do $$ begin execute format(E'SET ROLE app;\\nSET ctx.%I = 1', k); end $$", "computed"],
+    [`do $$ begin execute format('-- ${"why ".repeat(40)}\nSET ctx.%I = 1', k); end $$`, "computed"],
+    ["do $$ begin execute replace('SET SESSION a.K = 1', 'K', k); end $$", "a.k, computed"],
     ["do $$ begin execute $q$SET ctx.$q$ || k || ' = 1'; end $$", "computed"],
     ["do $f$ begin execute $$SET $$ || k || ' = 1'; end $f$", "computed"],
     ["do $$ begin execute 'set session ' || n || ' = 1'; end $$", "computed"],

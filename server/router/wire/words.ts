@@ -23,13 +23,13 @@ const PART = String.raw`[\w$\x80-\uffff]+`;
 const SET = String.raw`set[\s"] (?:(?:session|local)[\s"] )?`;
 const EXECUTE = String.raw`\bexecute\b`;
 /** `SET` at the start of a string or statement, or after a comment, unless it continues a dynamic `UPDATE`. */
-const DYNAMIC_SET = String.raw`(?:['$;]|\*/|--[^\n]{0,80}[\n]) set\b(?<!['$] update[\s][^;]{1,80})`;
+const DYNAMIC_SET = String.raw`(?:['$;]|\*/|--[^\n]{0,250}[\n]) set\b(?<!['$] update[\s][^;]{1,80})`;
 /** What follows a `SET` that computes no session setting's name: a parenthesis, a complete name, or a keyword. */
 const LITERAL_TARGET = String.raw` \(|[\s] (?:session[\s] )?(?!session[\s])\w+(?: \. \w+)*(?: =|[\s] [^\s".])`;
 
 /** The two forms. Each captures a name. A setting that is read may have been set by a computed name. */
 export const NAME_PATTERNS: readonly string[] = [
-  String.raw`\b(?:re)?${SET}(${PART}(?: \. ${PART})+) (?:[=;']|to\b|from\b|$)`,
+  String.raw`\b(?:re)?${SET}(${PART}(?: \. ${PART})+) (?:[=;'%]|to\b|from\b|$)`,
   String.raw`\b(?:set_config|current_setting) \( e?'+(${NAME}+)'`,
 ];
 
@@ -67,7 +67,7 @@ export const WORDS: readonly Word[] = [
     "computed",
     "",
     EXECUTE,
-    String.raw`set_config(?! \([^,()]*,(?:[^,()]|\([^()]*\))*, true \))|['$] set[\s] ${PART} \.`,
+    String.raw`set_config(?! \([^,()]*,(?:[^,()]|\([^()]*\))*, true \))|['$;] set[\s] (?:session[\s] )?${PART} \.`,
     String.raw`(?:replace|overlay|translate) \(`,
   ],
   ["sequence", "", String.raw`\b(?:curr|last)val (?:\(|${COMMENT})`],
@@ -78,7 +78,7 @@ export const WORDS: readonly Word[] = [
 
 /** A part of each word and form. Every statement is tested for these, and most have none. */
 export const CLUES: RegExp =
-  /\b(?:(?:re)?set|load|execute|prepare)|set_config|_setting|dblink_|_setup|pg_backup|isn_weak|zone_abb|_null|lc_mon/i;
+  /(?:\b|\\[nrt])(?:(?:re)?set|load|execute|prepare)|set_config|_setting|dblink_|_setup|pg_backup|isn_weak|zone_abb|_null|lc_mon/i;
 
 /**
  * PostgreSQL crashes when it describes a FETCH whose cursor is closed. After a comment, the word may be the first.
@@ -110,7 +110,9 @@ export function lowerAscii(text: RawText): RawText {
 
 /** Lowers a text, and makes one character of each gap: a line feed if it had one, and else a space. */
 export function foldSql(text: RawText): RawText {
-  return lowerAscii(text).replaceAll(/[ \t\f\v"]+/g, " ").replaceAll(/ ?[\n\r][ \n\r]*/g, "\n").replaceAll("\0", ";");
+  // In an escape string, these sequences separate words.
+  const unescaped = lowerAscii(text).replaceAll(/\\[nrt]/g, "\n");
+  return unescaped.replaceAll(/[ \t\f\v"]+/g, " ").replaceAll(/ ?[\n\r][ \n\r]*/g, "\n").replaceAll("\0", ";");
 }
 
 /**

@@ -118,7 +118,7 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     { session: [{ text: "select set_config($1, $2, true)", values: ["app.bound", "b"] }], ends: /computed name/ },
     {
       database:
-        "create function enter(k text) returns void language plpgsql as $$ begin EXECUTE 'SET ctx.' || k || ' = 1'; end $$",
+        "create function enter(k text) returns void language plpgsql as $$ begin EXECUTE E'\\nSET ctx.' || k || ' = 1'; end $$",
       session: [],
       ends: /computed name.*function public.enter/,
     },
