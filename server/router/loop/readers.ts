@@ -19,8 +19,9 @@ import type { Loop, Search, Session } from "./state.ts";
 const SETTLED_MS = 1000;
 /** For this long after the standbys change, readers are rebalanced over them. Later imbalances are left alone. */
 const SPREAD_MS = 60_000;
-/** The client waits meanwhile, so an optional move gets no more time. */
+/** The client waits meanwhile, so a server that is slow to answer or to replay gets no more time. */
 const MOVE_TIMEOUT_MS = 1000;
+const EVICTION_TIMEOUT_MS = 3000;
 /** The pause before a session that could not move is tried again. */
 const RETURN_RETRY_MS = 10_000;
 const MAX_RETURNING = 4;
@@ -94,18 +95,20 @@ function* moveReader(session: Session, target: RoutingTarget, search: Search): R
   const formerTarget = present(session.target, "an idle session's target");
   const former = present(session.server, "its server");
   const stayOrEnd = (why: MoveObstacle | Error | null, forClient = ""): void => {
+    session.retryMs = loop.nowMs + RETURN_RETRY_MS;
     if (why && mustLeave(session)) endUnmovedSession(session, why);
     else resumeRelay(session, former, forClient);
   };
-  session.retryMs = loop.nowMs + RETURN_RETRY_MS;
+  // An inspection finds nothing after new DDL or during a lock. But a standby that is stuck may never release that lock.
+  const inconclusive = session.retryMs > 0 ? new MoveObstacle("unreadable") : null;
   const known = knownObstacle(session);
   if (known) return stayOrEnd(known);
   const { found, forClient } = yield* inspectIdleSession(session, former, search, false);
-  if (!found || found instanceof MoveObstacle) return stayOrEnd(found ?? new MoveObstacle("unreadable"), forClient);
+  if (!found || found instanceof MoveObstacle) return stayOrEnd(found ?? inconclusive, forClient);
   const needsUnlogged = formerTarget.epoch > 0 && unloggedObstacle(found.facts, null, session.user) !== null;
-  if (forClient !== "" || needsUnlogged) return resumeRelay(session, former, forClient);
+  if (forClient !== "" || needsUnlogged) return stayOrEnd(null, forClient);
 
-  if (!mustLeave(session)) session.deadlineMs = loop.nowMs + MOVE_TIMEOUT_MS;
+  session.deadlineMs = loop.nowMs + (mustLeave(session) ? EVICTION_TIMEOUT_MS : MOVE_TIMEOUT_MS);
   session.formerServer = former;
   session.server = null;
   let failure: MoveObstacle | Error | null;

@@ -333,7 +333,7 @@ export class Session {
   slot: number;
   server: Socket | null = null;
   target: RoutingTarget | null = null;
-  /** A reader's current connection, kept while it tries to connect to a standby. */
+  /** A reader's current connection, kept while it tries to connect to another server. */
   formerServer: Socket | null = null;
   stage: SessionStage = "opening";
   /** The deadline of the current stage. */
