@@ -23,7 +23,7 @@ const PART = String.raw`[\w$\x80-\uffff]+`;
 const SET = String.raw`set[\s"] (?:(?:session|local)[\s"] )?`;
 const EXECUTE = String.raw`\bexecute\b`;
 /** `SET` at the start of a string or statement, or after a comment, unless it continues a dynamic `UPDATE`. */
-const DYNAMIC_SET = String.raw`(?:['$;]|\*/|--[^\n]{0,250}[\n]) set\b(?<!['$] update[\s][^;]{1,80})`;
+const DYNAMIC_SET = String.raw`(?:['$;]|\*/|--(?:-?[^\n-])*-?[\n]) set\b(?<!['$] update[\s][^;]{1,80})`;
 /** What follows a `SET` that computes no session setting's name: a parenthesis, a complete name, or a keyword. */
 const LITERAL_TARGET = String.raw` \(|[\s] (?:session[\s] )?(?!session[\s])\w+(?: \. \w+)*(?: =|[\s] [^\s".])`;
 
