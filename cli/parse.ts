@@ -90,6 +90,7 @@ const REMOVED_OPTIONS = [
   { flags: ["--candidate"], key: "target", replacement: "the argument TARGET" },
   { flags: ["-e", "--extended"], key: "wide", replacement: "--wide" },
   { flags: ["--keep-secret"], key: "force", replacement: "pgraft ctl secret show after the removal" },
+  { flags: ["--any"], key: "pending", replacement: "the argument NODE" },
   { flags: ["-W"], key: "watch", replacement: "--watch" },
   { flags: ["-p", "--pg"], key: "replace", replacement: "pgraft ctl config set" },
 ];

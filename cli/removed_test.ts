@@ -15,6 +15,7 @@ const REPLACEMENTS = {
   "nodes rotate-key 2": "pgraft init --replace",
   "nodes remove 2 --keep-secret": "pgraft ctl secret show",
   "restart --scheduled 03:00": "--at",
+  "restart --any": "the argument NODE",
   "switchover --primary 1": "--leader",
   "failover --candidate 2": "the argument TARGET",
   "status -e": "--wide",

@@ -18,7 +18,6 @@ const OPTIONS = {
   all: flagOption("Every node with PostgreSQL; the default without NODE"),
   pending: flagOption("Only nodes with a parameter that waits for a restart"),
   role: valueOption(ROLE_TYPE, `Only nodes with this role: ${ROLE_TYPE.allowed}`, { short: "r" }),
-  any: flagOption("Only one of the chosen nodes, a standby if possible"),
   check: flagOption("Only check whether NODE (by default any node) may be restarted now"),
   inPlace: flagOption("Restart a primary without a switchover; writes wait until a primary is open"),
   allowDowntime: ALLOW_DOWNTIME_OPTION,
@@ -56,7 +55,7 @@ async function restartOne(session: CtlSession, options: RestartOptions, node: nu
 }
 
 async function restartByJob(session: CtlSession, options: RestartOptions, node: number | null): Outcome {
-  const { role, pending, any } = options;
+  const { role, pending } = options;
   const atMs = options.at?.(session.io.now()) ?? null;
   const job: BodyFor<"POST /v1/schedule"> = {
     kind: "restart",
@@ -66,7 +65,7 @@ async function restartByJob(session: CtlSession, options: RestartOptions, node: 
     in_place: options.inPlace,
     at_ms: atMs,
   };
-  const nodes = (await session.checkAction(job)).slice(0, any ? 1 : undefined);
+  const nodes = await session.checkAction(job);
   const lines = [
     `PostgreSQL restarts on one node at a time, and sessions that can't move end.`,
     `As the cluster is now: ${session.nameNodes(nodes) || "no node"}.`,
@@ -76,7 +75,7 @@ async function restartByJob(session: CtlSession, options: RestartOptions, node: 
   ];
   if (!await session.mayProceed(options, lines)) return;
   if (options.yes && role !== "standby") await session.note(primaryLine(options));
-  return await submitJob(session, any ? { ...job, nodes } : job, options.wait);
+  return await submitJob(session, job, options.wait);
 }
 
 export const RESTART_COMMAND: CliCommand = ctlCommand({
@@ -100,15 +99,15 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
   options: OPTIONS,
   args: { node: OPTIONAL_NODE_ARGUMENT },
   run: ({ options, args: { node } }, session) => {
-    const { all, pending, role, any, at, inPlace, check } = options;
-    const needsJob = all || pending || any || role !== null || at !== null;
+    const { all, pending, role, at, inPlace, check } = options;
+    const needsJob = all || pending || role !== null || at !== null;
     if (check && (needsJob || inPlace)) throw usageFailure("--check goes with NODE alone");
     if (options.allowDowntime && (node === null || needsJob)) {
       throw usageFailure("--allow-downtime goes with NODE alone");
     }
     if (check) return checkRestart(session, node);
-    if (all && (node !== null || any || pending)) {
-      throw usageFailure("--all goes with none of NODE, --any and --pending");
+    if (all && (node !== null || pending)) {
+      throw usageFailure("--all cannot be combined with NODE or --pending");
     }
     return node === null || needsJob ? restartByJob(session, options, node) : restartOne(session, options, node);
   },
