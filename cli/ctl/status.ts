@@ -97,7 +97,7 @@ function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): str
 export async function fetchClusterStatus(
   session: CtlSession,
   isWide = false,
-): Promise<WatchOutput & { body: { cluster: ClusterJson; node: StatusJson } }> {
+): Promise<WatchOutput> {
   const { client, paint } = session;
   const cluster = await client.cluster();
   const node = await client.call("GET /v1/status");
@@ -117,8 +117,6 @@ export async function fetchClusterStatus(
   return { body: { cluster, node }, text, exitCode: cluster.has_quorum ? EXIT.ok : EXIT.noLeader };
 }
 
-const OPTIONS = { watch: WATCH_OPTION, wide: flagOption("Show timelines, epochs and Raft's roles and terms too") };
-
 export const STATUS_COMMAND: CliCommand = ctlCommand({
   path: "ctl status",
   heading: "See how it is",
@@ -135,7 +133,7 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status": "Ask the first of two nodes that answers",
     "pgraft ctl status --watch": "Refresh until Ctrl-C",
   },
-  options: OPTIONS,
+  options: { watch: WATCH_OPTION, wide: flagOption("Show timelines, epochs and Raft's roles and terms too") },
   run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchClusterStatus(session, options.wide)),
 });
 

@@ -121,9 +121,17 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => S
       const jobs = await node.read(() => node.state(SCHEDULE));
       return { jobs: jobs.map(jobToJson).sort((a, b) => a.id - b.id) };
     },
-    "POST /v1/schedule": async ({ body }, call) =>
-      jobToJson(await scheduleJob(shared, call, actionOf(body), body.at_ms, body.author)),
-    "DELETE /v1/schedule/:id": async ({ id }, call) => jobToJson(await cancelScheduledJob(shared, call, id)),
+    "POST /v1/schedule": async ({ body }, call) => {
+      const action = actionOf(body);
+      checkJob(await shared.confirmedFor(call), action, body.at_ms);
+      const author = formatConfigAuthor(call.identity, body.author);
+      const request = { action, atMs: body.at_ms, createdAtMs: Date.now(), author };
+      return await changeSchedule(node, call, { type: "add", request });
+    },
+    "DELETE /v1/schedule/:id": async ({ id }, call) => {
+      await shared.confirmedFor(call);
+      return await changeSchedule(node, call, { type: "cancel", id, atMs: Date.now() });
+    },
     "POST /v1/dry-run": async ({ body }, call) => {
       const ha = await shared.confirmedFor(call);
       const nodes = dryRun(ha, body);
@@ -200,28 +208,9 @@ function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
   return { kind, nodes: nodes && [...new Set(nodes)], role, pending, inPlace };
 }
 
-/** Checks a job and adds it to the schedule. With `atMs` null it starts at once. */
-async function scheduleJob(
-  ha: Ha,
-  call: RouteCall,
-  action: JobAction,
-  atMs: number | null,
-  author: string,
-): Promise<ScheduledJob> {
-  checkJob(await ha.confirmedFor(call), action, atMs);
-  const request = { action, atMs, createdAtMs: Date.now(), author: formatConfigAuthor(call.identity, author) };
-  return await changeSchedule(ha.node, call, { type: "add", request });
-}
-
-/** Cancels a job that has not ended. */
-async function cancelScheduledJob(ha: Ha, call: RouteCall, id: number): Promise<ScheduledJob> {
-  await ha.confirmedFor(call);
-  return await changeSchedule(ha.node, call, { type: "cancel", id, atMs: Date.now() });
-}
-
-async function changeSchedule(node: LocalNode, call: RouteCall, command: ScheduleCommand): Promise<ScheduledJob> {
+async function changeSchedule(node: LocalNode, call: RouteCall, command: ScheduleCommand): Promise<JobJson> {
   const result = await node.proposer.proposeOnce(SCHEDULE, command, call);
-  if (result.kind === "done") return result.job;
+  if (result.kind === "done") return jobToJson(result.job);
   throw new Problem(result.kind, result.why);
 }
 

@@ -80,7 +80,9 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
     case "join": {
       const objection = addressObjection(request.address);
       if (objection !== null) throw new Problem("bad_request", objection);
-      return requirePublicKey(request);
+      // A member without a key would count for the quorum, and could never authenticate.
+      if (isPublicKey(request.key)) return;
+      throw new Problem("bad_request", `Node ${request.id} gave no valid public key: check its member_keys.json`);
     }
     case "remove":
     case "promote":
@@ -90,12 +92,6 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
     case "transfer":
       return;
   }
-}
-
-/** A member without a key would count for the majority, and could never authenticate. */
-function requirePublicKey({ id, key }: Pick<JoinRequest, "id" | "key">): void {
-  if (isPublicKey(key)) return;
-  throw new Problem("bad_request", `Node ${id} gave no valid public key: check its member_keys.json`);
 }
 
 /** Adds a joining node. A node that lost its disk replaces its former incarnation, unless that is still alive. */

@@ -253,7 +253,9 @@ export class Members {
     const leader = raft.status().members.find(({ id }) => id === leaderId);
     if (!leader) throw new Problem("no_quorum", "The leader is no member yet");
     const call = { request, mayForward: false, ...limitOf(deadline) };
-    await this.#request(leader, call, { timeoutMs: callTimeoutMs(call) }).catch((error) => {
+    // The client must learn by its deadline that the outcome is unknown.
+    const timeoutMs = Math.min(CALL_TIMEOUT_MS, deadline.remainingMs());
+    await this.#request(leader, call, { timeoutMs }).catch((error) => {
       if (error instanceof Problem) throw error;
       throw new Problem(
         "outcome_unknown",
@@ -349,11 +351,6 @@ interface WithDeadline {
 function limitOf(deadline: CallDeadline): WithDeadline {
   const leftMs = deadline.remainingMs();
   return leftMs === Infinity ? {} : { leftMs };
-}
-
-/** Times out by the client's deadline, so that the client learns in time that the outcome is unknown. */
-function callTimeoutMs({ leftMs = Infinity }: WithDeadline): number {
-  return Math.min(CALL_TIMEOUT_MS, leftMs);
 }
 
 function endOf({ leftMs }: WithDeadline): CallDeadline {

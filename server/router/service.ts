@@ -174,15 +174,19 @@ export class Routing {
   #agentQueries(search: DatabaseSearch): AgentQueries {
     const { ha } = this;
     const { node } = ha;
-    const question = <I, O>(
-      name: string,
-      answer: (input: I) => Promise<O>,
-      timeoutMs = QUESTION_TIMEOUT_MS,
-    ): Question<I, O> => new Question(node, name, answer, { timeoutMs });
-    const verifier = question("verifier", (user: string) => queryPasswordVerifier(ha.requireInstance(), user));
+    const verifier = new Question(
+      node,
+      "verifier",
+      (user: string) => queryPasswordVerifier(ha.requireInstance(), user),
+      { timeoutMs: QUESTION_TIMEOUT_MS },
+    );
     const findWaiters = shareFreshCalls(() => querySyncWaiters(ha.requireInstance()), node.clock, WAITERS_INTERVAL_MS);
-    const waiters = question<null, number[]>("sync_waiters", findWaiters, SYNC_WAITERS_TIMEOUT_MS);
-    const searched = question("search", (database: string) => search.run(database), SEARCH_TIMEOUT_MS);
+    const waiters = new Question<null, number[]>(node, "sync_waiters", findWaiters, {
+      timeoutMs: SYNC_WAITERS_TIMEOUT_MS,
+    });
+    const searched = new Question(node, "search", (database: string) => search.run(database), {
+      timeoutMs: SEARCH_TIMEOUT_MS,
+    });
     return {
       verifier: (id, user) => verifier.ask(id, user),
       answer: async (asked) => {
