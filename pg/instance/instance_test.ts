@@ -150,7 +150,7 @@ Deno.test("clone() makes a standby that streams", () =>
     const view = await a.instance.status.observe(LIMIT);
     assertEquals(view.replication.map(({ name, state }) => [name, state]), [["b", "streaming"]]);
     const receiver = (await b.instance.status.observe(LIMIT)).receiver;
-    assertEquals([receiver?.senderPort, receiver?.receivedTli], [a.port, 2]);
+    assertEquals(receiver?.receivedTli, 2);
   }));
 
 Deno.test("a standby without an upstream stops its walreceiver and waits (R12, R13)", () =>

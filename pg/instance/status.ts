@@ -39,8 +39,7 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
   'replayPaused', case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_is_wal_replay_paused() else false end,
   'receiver', (select pg_catalog.json_build_object(
       'pid', pid, 'status', status, 'lastMessageAt', nullif(last_msg_receipt_time, last_msg_send_time)::pg_catalog.text,
-      'heardAgoMs', 1000 * extract(epoch from pg_catalog.clock_timestamp() - last_msg_receipt_time), 'receivedTli', received_tli,
-      'senderPort', sender_port)
+      'heardAgoMs', 1000 * extract(epoch from pg_catalog.clock_timestamp() - last_msg_receipt_time), 'receivedTli', received_tli)
     from pg_catalog.pg_stat_wal_receiver where pid is not null),
   'replication', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object(
       'name', application_name, 'state', state, 'flushLsn', flush_lsn::pg_catalog.text,
@@ -128,8 +127,6 @@ interface ReceiverView {
   readonly heardAgoMs: number | null;
   /** The timeline it receives. */
   readonly receivedTli: number;
-  /** The upstream's port. */
-  readonly senderPort: number | null;
 }
 
 /** A row of pg_stat_replication. */

@@ -28,9 +28,9 @@ export const BYTE_STRING: Format<ByteString> = {
  */
 export type ByteString = string;
 
-/** Copies a part of `data` into a byte string. `end` is exclusive. */
-export function bytesToByteString(data: Uint8Array, start = 0, end = data.length): ByteString {
-  return Buffer.from(data.buffer, data.byteOffset, data.byteLength).toString("latin1", start, end);
+/** Copies `data` into a byte string. */
+export function bytesToByteString(data: Uint8Array): ByteString {
+  return Buffer.from(data.buffer, data.byteOffset, data.byteLength).toString("latin1");
 }
 
 /** Writes a byte string into `target`, which must be large enough. */

@@ -576,7 +576,6 @@ function observe({ world }: PgSim, node: SimPgNode, proc: PgProcess): ServerObse
       lastMessageAt: String(proc.heardAtMs),
       heardAgoMs: (world.nowMs - proc.heardAtMs) * node.clockRate,
       receivedTli: timeline,
-      senderPort: proc.receiver.upstream.id,
     },
     startupWaits: false,
     startupPid: null,
