@@ -61,3 +61,13 @@ export function randomIdentity(random: Random): number {
   const low = randomBelow(random, 0x1000000);
   return high * 0x1000000 + low || 1;
 }
+
+/** Generates cryptographically secure random bytes, as hexadecimal digits. */
+export function randomHex(bytes: number): string {
+  return crypto.getRandomValues(new Uint8Array(bytes)).toHex();
+}
+
+/** Generates eight hexadecimal digits that make a name unique. */
+export function randomId(): string {
+  return randomHex(4);
+}

@@ -108,3 +108,13 @@ export type NameOf = (id: number) => string;
 export function nodeArgument(id: number, name = ""): string {
   return /\D/.test(name) ? name : String(id);
 }
+
+/** Formats a number as uppercase hexadecimal, padded with zeros. */
+export function hex(value: number, digits: number): string {
+  return value.toString(16).toUpperCase().padStart(digits, "0");
+}
+
+/** Escapes one UTF-16 code unit, as JSON does. */
+export function escapeCodeUnit(unit: string): string {
+  return `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
+}

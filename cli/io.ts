@@ -1,6 +1,6 @@
 import { isUtf8 } from "node:buffer";
 import { styleText } from "node:util";
-import { messageOf, nullIfSystemError, readBounded, writeAll } from "../base/mod.ts";
+import { escapeCodeUnit, messageOf, nullIfSystemError, readBounded, writeAll } from "../base/mod.ts";
 import type { Environment } from "../server/platform/config/sources.ts";
 
 /** The maximum input from a file or standard input. It equals the largest configurable entry size. */
@@ -86,19 +86,14 @@ export function createPaint(color: boolean): Paint {
     color ? styleText(style, text, { validateStream: false }) : text;
 }
 
-function escaped(character: string): string {
-  const code = (character.codePointAt(0) ?? 0).toString(16).padStart(4, "0");
-  return `\\u${code}`;
-}
-
 /** Makes untrusted text safe to print on a terminal. */
 export function escapeLine(text: string): string {
-  return text.replaceAll(CONTROLS, escaped);
+  return text.replaceAll(CONTROLS, escapeCodeUnit);
 }
 
 /** Like {@linkcode escapeLine}, for multi-line text. */
 export function escapeLines(text: string): string {
-  return text.replaceAll(CONTROLS, (character) => /[\n\t]/.test(character) ? character : escaped(character));
+  return text.replaceAll(CONTROLS, (character) => /[\n\t]/.test(character) ? character : escapeCodeUnit(character));
 }
 
 /** Breaks text into lines at spaces. */

@@ -1,3 +1,4 @@
+import { randomHex } from "../../base/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
 import { RIGHTS } from "../../server/platform/http/contract.ts";
 import type { TokenJson } from "../../server/platform/http/schemas.ts";
@@ -61,7 +62,7 @@ async function sendWithPassword(
   fields: Omit<BodyFor<"POST /v1/users">, "verifier">,
 ): Promise<void> {
   const given = await readPassword(session, options);
-  const password = given ?? crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES)).toHex();
+  const password = given ?? randomHex(PASSWORD_BYTES);
   requireUsablePassword(password, fields.name);
   // Imported lazily, so that other commands start faster.
   const { createScramVerifier } = await import("../../pg/protocol/scram.ts");

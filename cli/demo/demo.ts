@@ -6,6 +6,7 @@ import {
   pollUntil,
   present,
   type Random,
+  randomHex,
   systemClock,
   systemRandom,
 } from "../../base/mod.ts";
@@ -17,7 +18,6 @@ import {
   type LabPostgres,
   launchCluster,
   LocalNode,
-  randomHex,
   writeSecret,
 } from "../lab/cluster.ts";
 import { LabSession, LedgerWriter, type RowCheck, verifyRows, type WriterRecord } from "../lab/ledger.ts";

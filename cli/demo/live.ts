@@ -1,5 +1,5 @@
 import * as v from "valibot";
-import { messageOf, nullIf, nullIfSystemError, pause, systemClock, withTimeout } from "../../base/mod.ts";
+import { hex, messageOf, nullIf, nullIfSystemError, pause, systemClock, withTimeout } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { KV_GET_RESPONSE } from "../../server/kv/schemas.ts";
 import { readProblem } from "../ctl/client.ts";
@@ -284,7 +284,7 @@ function startOpener(opener: string, address: string): boolean {
 
 /** Whether this process's user owns the other end of a loopback connection. */
 async function isOwnUser(from: number, to: number): Promise<boolean> {
-  const ends = [from, to].map((port) => `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")}`).join(" ");
+  const ends = [from, to].map((port) => `0100007F:${hex(port, 4)}`).join(" ");
   const sockets = (await Deno.readTextFile("/proc/net/tcp")).split("\n");
   const fields = sockets.find((line) => line.includes(ends))?.trim().split(/ +/);
   return fields?.[7] === String(Deno.uid());

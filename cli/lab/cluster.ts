@@ -1,7 +1,15 @@
 /** Launches a cluster on this machine, for the demo, the stand and the tests. */
 import { join } from "node:path";
 import * as v from "valibot";
-import { findAccount, type OsAccount, ownCommand, sendSignal, systemClock, withTimeout } from "../../base/mod.ts";
+import {
+  findAccount,
+  type OsAccount,
+  ownCommand,
+  randomHex,
+  sendSignal,
+  systemClock,
+  withTimeout,
+} from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
 import { formatConfigFile, type SettingTexts } from "../../server/platform/config/report.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
@@ -64,10 +72,6 @@ export async function findLabPostgres(root: string, { major, say }: LabOptions):
     await say(`There is no user ${USER}: PostgreSQL runs as ${account.name}, in ${root}`);
   }
   return { binDir, account, words: `PostgreSQL ${version} ${isFromNpm ? "from npm" : `of ${binDir}`}` };
-}
-
-export function randomHex(bytes: number): string {
-  return crypto.getRandomValues(new Uint8Array(bytes)).toHex();
 }
 
 /** Writes a new secret that the nodes can read, and returns it. */

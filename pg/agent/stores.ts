@@ -1,5 +1,5 @@
 import { dirname } from "node:path";
-import { Mutex, syncPath } from "../../base/mod.ts";
+import { Mutex, randomHex, syncPath } from "../../base/mod.ts";
 import type { Epoch } from "../cluster/mod.ts";
 import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "../policy/mod.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
@@ -16,7 +16,7 @@ interface MemberPassword {
 }
 
 function generatePassword(): MemberPassword {
-  const password = crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES)).toHex();
+  const password = randomHex(PASSWORD_BYTES);
   return { password, verifier: createScramVerifier(password) };
 }
 

@@ -1,4 +1,4 @@
-import { decodeJson, encodeJson, forEachInParallel, numbersBetween, present } from "../../base/mod.ts";
+import { decodeJson, encodeJson, forEachInParallel, hex, numbersBetween, present } from "../../base/mod.ts";
 import {
   type BaseBackup,
   type Bytes,
@@ -22,10 +22,6 @@ export const CATALOG_FOLDERS = ["catalog", "index"];
 /** Formats a time for an ID: `20270131-020000`. */
 export function compactTime(atMs: number): string {
   return new Date(atMs).toISOString().slice(0, 19).replaceAll(/[-:]/g, "").replace("T", "-");
-}
-
-export function hex(value: number, digits: number): string {
-  return value.toString(16).toUpperCase().padStart(digits, "0");
 }
 
 export function historyKey(timeline: number): string {

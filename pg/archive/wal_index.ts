@@ -7,8 +7,7 @@
  *
  * @module
  */
-import { forEachInParallel, type Lsn } from "../../base/mod.ts";
-import { hex } from "./keys.ts";
+import { forEachInParallel, hex, type Lsn } from "../../base/mod.ts";
 import type { ObjectStore } from "./types.ts";
 
 export const WAL_INDEX = "wal-index";

@@ -5,6 +5,7 @@ import {
   listNames,
   nullIfMissing,
   pathExists,
+  randomId,
   removeIfThere,
   SCRIPT_RUNTIMES,
   syncPath,
@@ -169,7 +170,7 @@ export async function copyPackage(destination: string, fetch: () => Promise<stri
     const stat = await nullIfMissing(Deno.stat(path));
     if (stat && Date.now() - (stat.mtime?.getTime() ?? 0) >= OLD_DRAFT_MS) await removeIfThere(path);
   }
-  const draft = `${destination}.draft-${crypto.randomUUID().slice(0, 8)}`;
+  const draft = `${destination}.draft-${randomId()}`;
   try {
     await copyFiles(from, draft);
     await Deno.rename(draft, destination).catch(async (error) => {

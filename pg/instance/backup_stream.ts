@@ -8,6 +8,7 @@ import {
   forEachInParallel,
   formatLsn,
   messageOf,
+  randomId,
   removeIfThere,
   syncPath,
   type Timer,
@@ -246,7 +247,7 @@ async function beginBackup(
 
 async function* send(data: DataDir, session: DedicatedConnection, isHollow: (path: string) => boolean): Frames {
   const { major } = data.options.binaries;
-  const slot = `pgraft_backup_${crypto.randomUUID().slice(0, 8)}`;
+  const slot = `pgraft_backup_${randomId()}`;
   const { systemId, segmentBytes, timeline, startLsn, walEnd, stop } = yield* keepAlive(
     beginBackup(data, session, slot),
   );

@@ -8,6 +8,7 @@ import {
   listNames,
   messageOf,
   pathExists,
+  randomId,
   readTextFileIfExists,
   removeIfThere,
   syncPath,
@@ -103,7 +104,7 @@ export async function makeLocation(location: string, staging: string): Promise<s
     if (OWN_NAME.test(name)) await removeUnfinished(join(top, name), staging);
   }
   if ((await listNames(top)).length === 0) return top;
-  const own = join(top, `pgraft-${crypto.randomUUID().slice(0, 8)}`);
+  const own = join(top, `pgraft-${randomId()}`);
   await makePrivate(own);
   return own;
 }

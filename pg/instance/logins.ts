@@ -1,4 +1,4 @@
-import { messageOf, quoteIdentifier, quoteLiteral, sendSignal } from "../../base/mod.ts";
+import { messageOf, quoteIdentifier, quoteLiteral, randomId, sendSignal } from "../../base/mod.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
 import { type Connections, DEFAULT_QUERY_TIMEOUT_MS, type RunSql } from "./connection.ts";
 import { LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
@@ -248,7 +248,7 @@ async function changeRoles(options: InstanceOptions, members: ReplicationRoles, 
     // Anybody with CREATEROLE can take the name before the member joins, and would share the rights of the role.
     const isForeign = role && !role.isInGroup && role.verifier !== verifier;
     if (isForeign) {
-      const left = `pgraft_left_${crypto.randomUUID().slice(0, 8)}`;
+      const left = `pgraft_left_${randomId()}`;
       await run(`ALTER ROLE ${quoted} WITH ${CLOSED}; ALTER ROLE ${quoted} RENAME TO ${left}`);
       options.log("info", `The role ${name} was not made by pgraft, so it was disabled and renamed to ${left}`);
     }

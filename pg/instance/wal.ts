@@ -1,6 +1,7 @@
 import {
   destroy,
   destroyPath,
+  hex,
   type Lsn,
   nullIfMissing,
   numbersBetween,
@@ -41,7 +42,7 @@ const LOGICAL_MESSAGE_MANAGER = 21;
 
 /** PostgreSQL's name of a timeline's history file. */
 export function historyFileName(timeline: number): string {
-  return `${timeline.toString(16).toUpperCase().padStart(8, "0")}.history`;
+  return `${hex(timeline, 8)}.history`;
 }
 
 /** The history files of a directory. */

@@ -7,6 +7,7 @@ import {
   listNames,
   nullIfSystemError,
   pathExists,
+  randomId,
   syncPath,
 } from "../../base/mod.ts";
 import { makePrivate, parseMountPoints, renameDurably } from "./disk.ts";
@@ -54,7 +55,7 @@ export class WalDisk {
   /** Names a new directory for a copy's WAL; null without `wal_dir`. */
   async newDirectory(): Promise<string | null> {
     await this.requireUsable();
-    return this.#root && resolve(this.#root, `pgraft-wal-${crypto.randomUUID().slice(0, 8)}`);
+    return this.#root && resolve(this.#root, `pgraft-wal-${randomId()}`);
   }
 
   /** Whether a copy's WAL is where `wal_dir` says. Without the setting, the operator's own link counts too. */

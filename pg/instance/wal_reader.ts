@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { type Lsn, readFully } from "../../base/mod.ts";
+import { hex, type Lsn, readFully } from "../../base/mod.ts";
 import { extendCrc32c } from "./control_file.ts";
 
 const PAGE_BYTES = 8192;
@@ -220,15 +220,11 @@ export function segmentOf(lsn: Lsn, segmentBytes: number): number {
   return Math.floor(lsn / segmentBytes);
 }
 
-function hex(value: number): string {
-  return value.toString(16).toUpperCase().padStart(8, "0");
-}
-
 /** Returns PostgreSQL's file name of a WAL segment. */
 export function walSegmentName(timeline: number, segment: number, segmentBytes: number): string {
   const perHigh = 2 ** 32 / segmentBytes;
   const high = Math.floor(segment / perHigh);
-  return `${hex(timeline)}${hex(high)}${hex(segment % perHigh)}`;
+  return `${hex(timeline, 8)}${hex(high, 8)}${hex(segment % perHigh, 8)}`;
 }
 
 /** The number of a WAL segment, from the name of its file. */

@@ -1,4 +1,4 @@
-import { type Clock, type HostPort, invariant, type Random, splitHostPort } from "../../base/mod.ts";
+import { type Clock, type HostPort, invariant, type Random, randomHex, splitHostPort } from "../../base/mod.ts";
 import type { Authenticator, AuthProof, MemberKeys, Responder, SignedRequest } from "./auth.ts";
 import { isNodeId } from "./codec.ts";
 
@@ -179,7 +179,7 @@ function isToken(text: string): boolean {
 
 /** Draws 128 random bits as hexadecimal digits. */
 export function randomToken(): string {
-  return crypto.getRandomValues(new Uint8Array(16)).toHex();
+  return randomHex(16);
 }
 
 /** The transport's default limits. */

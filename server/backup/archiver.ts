@@ -6,6 +6,7 @@ import {
   messageOf,
   Mutex,
   pathExists,
+  randomId,
 } from "../../base/mod.ts";
 import {
   activeBackupJob,
@@ -26,7 +27,7 @@ import { segmentOf } from "../../pg/instance/mod.ts";
 import { readWalEnd } from "../members/site_recovery.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { moveSlot, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
-import { archivingMembers, type BackupMember, generateBackupKey, randomId, type ServingCopy } from "./member.ts";
+import { archivingMembers, type BackupMember, generateBackupKey, type ServingCopy } from "./member.ts";
 import type { TargetCheck } from "./target_check.ts";
 
 /** How long a segment that no member gives is waited for. All later WAL waits with it. */

@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { join } from "node:path";
-import { type Lsn, present, writePrivateFile } from "../../base/mod.ts";
+import { type Lsn, present, randomHex, writePrivateFile } from "../../base/mod.ts";
 import {
   applyArchiveCommand,
   type ArchiveCommand,
@@ -167,14 +167,9 @@ function keyOf(secret: string): BackupKey {
   return { id: digest.digest("hex").slice(0, 2 * KEY_ID_BYTES), secret };
 }
 
-/** Eight hexadecimal digits, for an archive. */
-export function randomId(): string {
-  return crypto.randomUUID().slice(0, 8);
-}
-
 /** Makes a random key. */
 export function generateBackupKey(): BackupKey {
-  return keyOf(crypto.getRandomValues(new Uint8Array(KEY_BYTES)).toHex());
+  return keyOf(randomHex(KEY_BYTES));
 }
 
 /** Parses the text of a file with one key in each line, oldest first. */

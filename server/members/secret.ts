@@ -1,6 +1,6 @@
 import { createPrivateKey } from "node:crypto";
 import { join } from "node:path";
-import { pathExists, present, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import { pathExists, present, randomHex, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
@@ -92,7 +92,7 @@ export async function readApiPin({ api }: NodeConfig): Promise<Uint8Array | null
 }
 
 export function generatePassword(): string {
-  return crypto.getRandomValues(new Uint8Array(SECRET_BYTES)).toHex();
+  return randomHex(SECRET_BYTES);
 }
 
 export function generateClusterSecret(): string {

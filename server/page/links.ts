@@ -4,8 +4,8 @@
  *
  * @module
  */
-import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
-import { formatHostPort } from "../../base/mod.ts";
+import { createHmac, timingSafeEqual } from "node:crypto";
+import { formatHostPort, randomId } from "../../base/mod.ts";
 import { readOwnSecret } from "../members/secret.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { hashToken } from "../platform/http/tokens.ts";
@@ -34,7 +34,7 @@ export function createPageLink(
   secret: string,
   wanted: PageLink,
 ): { url: string; name: string } {
-  const name = `${wanted.name}-${randomBytes(4).toString("hex")}`;
+  const name = `${wanted.name}-${randomId()}`;
   const page = api.pageUrl ?? `${api.tlsCert === null ? "http" : "https"}://${formatHostPort(api.advertise)}`;
   return { name, url: `${page.replace(/\/?$/, "/")}page#link=${signed(secret, { ...wanted, name })}` };
 }

@@ -1,3 +1,4 @@
+import { escapeCodeUnit } from "../../base/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster_functions.ts";
@@ -65,8 +66,5 @@ async function run(
 
 /** Escapes JSON to ASCII, which every database encoding can represent. */
 function asciiJson(value: unknown): string {
-  return JSON.stringify(value).replaceAll(
-    /[\u0080-\uffff]/g,
-    (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`,
-  );
+  return JSON.stringify(value).replaceAll(/[\u0080-\uffff]/g, escapeCodeUnit);
 }

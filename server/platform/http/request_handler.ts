@@ -1,4 +1,4 @@
-import { Deadlines, messageOf, systemClock } from "../../../base/mod.ts";
+import { Deadlines, messageOf, randomId, systemClock } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import type { AuditLog } from "../observe/audit.ts";
 import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
@@ -69,7 +69,7 @@ export class RequestHandler {
   readonly #options: RequestHandlerOptions;
   readonly #table: RouteTable;
   readonly #bodies = new Deadlines(systemClock(), BODY_TIMEOUT_MS);
-  readonly #idPrefix = crypto.getRandomValues(new Uint8Array(4)).toHex();
+  readonly #idPrefix = randomId();
   /** The callers that have open requests. The routes that need no token are bounded by the listener. */
   readonly #loads = new Map<string, CallerLoad>();
   #lastId = 0;

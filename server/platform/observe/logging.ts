@@ -1,5 +1,13 @@
 import { configureSync, getConfig, type LogRecord, resetSync } from "@logtape/logtape";
-import { type Clock, endOf, logDestructionTo, messageOf, systemClock, withTimeout } from "../../../base/mod.ts";
+import {
+  type Clock,
+  endOf,
+  escapeCodeUnit,
+  logDestructionTo,
+  messageOf,
+  systemClock,
+  withTimeout,
+} from "../../../base/mod.ts";
 import { logger, type LogLevel, ROOT_CATEGORY } from "./logger.ts";
 import { type LogValue, sanitizeLogFields, sanitizeLogText } from "./redact.ts";
 
@@ -106,13 +114,9 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
   };
 }
 
-function escapeUnit(unit: string): string {
-  return `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
-}
-
 /** Keeps an event on one line, and neutralizes terminal escape sequences. */
 function escapeUnprintable(text: string): string {
-  return text.replace(UNPRINTABLE, (one) => SHORT_ESCAPES.get(one) ?? one.split("").map(escapeUnit).join(""));
+  return text.replace(UNPRINTABLE, (one) => SHORT_ESCAPES.get(one) ?? one.split("").map(escapeCodeUnit).join(""));
 }
 
 function messageText({ rawMessage, message }: LogRecord): string {
