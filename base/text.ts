@@ -118,3 +118,8 @@ export function hex(value: number, digits: number): string {
 export function escapeCodeUnit(unit: string): string {
   return `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`;
 }
+
+/** Splits a comma-separated list, and trims its items. */
+export function splitCommaList(text: string): string[] {
+  return text.split(",").map((item) => item.trim());
+}

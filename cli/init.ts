@@ -1,5 +1,13 @@
 import { basename, dirname, join, resolve } from "node:path";
-import { commandWord, ipBytes, isLoopback, isUnspecified, parseHost, type ValueType } from "../base/mod.ts";
+import {
+  commandWord,
+  ipBytes,
+  isLoopback,
+  isUnspecified,
+  parseHost,
+  splitCommaList,
+  type ValueType,
+} from "../base/mod.ts";
 import { BACKUP_SETTINGS } from "../server/backup/settings.ts";
 import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
 import { describeMachine, formatTuned, tuneAround } from "../server/ha/tuning.ts";
@@ -41,7 +49,7 @@ export const MACHINE_TYPE: ValueType<string> = valueType(
 const NETWORKS_TYPE = valueType(
   "NETWORKS",
   "all, or networks such as 10.0.0.0/24,10.1.0.0/16",
-  (text) => splitNetworks(text).every(isNetwork) ? text : null,
+  (text) => splitCommaList(text).every(isNetwork) ? text : null,
 );
 
 const OPTIONS = {
@@ -101,7 +109,7 @@ async function init(options: Values<typeof OPTIONS>, given: SettingTexts, io: Io
   if (token === null) {
     const chosen = await askForCluster(ask, settings);
     const networks = options.allow ?? await ask("Networks of the clients and the nodes", NETWORKS_TYPE, "all");
-    return await initFirstNode({ directory, host, settings: chosen }, splitNetworks(networks), options.domain ?? []);
+    return await initFirstNode({ directory, host, settings: chosen }, splitCommaList(networks), options.domain ?? []);
   }
   if (options.allow !== null || options.domain !== null) {
     throw usageFailure(
@@ -251,11 +259,6 @@ function isNetwork(text: string): boolean {
   const [, host = "", bits] = /^(.+)\/(\d+)$/.exec(text) ?? [];
   const bytes = ipBytes(host);
   return bytes ? Number(bits) <= 8 * bytes.length : text === "all";
-}
-
-/** Splits a list of networks. */
-function splitNetworks(text: string): string[] {
-  return text.split(",").map((part) => part.trim());
 }
 
 /** Without a terminal, or with `takesDefaults`, it does not ask. */

@@ -1,4 +1,4 @@
-import { didYouMean, findNearestWord } from "../../base/mod.ts";
+import { didYouMean, findNearestWord, splitCommaList } from "../../base/mod.ts";
 import { hidesRule, parseHba } from "../../pg/protocol/mod.ts";
 import { ASYNCHRONOUS_DETAIL } from "../../server/ha/asynchronous_mode.ts";
 import type { BodyFor, ResponseFrom } from "../../server/api.ts";
@@ -126,7 +126,7 @@ export function configChangeBody(given: readonly [string, string | null][]): Bod
   } = { parameters: {}, cluster: {} };
   for (const [name, text] of given) {
     if (name.startsWith(HBA_PREFIX)) body.hba = { ...body.hba, [name.slice(HBA_PREFIX.length)]: text };
-    else if (text !== null && name === HBA_ORDER) body.hba_order = text.split(",").map((one) => one.trim());
+    else if (text !== null && name === HBA_ORDER) body.hba_order = splitCommaList(text);
     else if (isClusterSetting(name)) body.cluster[name] = text;
     else body.parameters[name] = text;
   }

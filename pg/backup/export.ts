@@ -24,6 +24,7 @@ import {
   historyFileName,
   makePrivate,
   ownedReason,
+  parameterNameOf,
   renameDurably,
   segmentOf,
   walSegmentName,
@@ -132,7 +133,7 @@ async function writeSettings(dataDir: string, timeline: number | null): Promise<
   await edit("postgresql.conf", (text) => text.replaceAll(MEMBERS_FILES, "#$&"));
   await edit("postgresql.auto.conf", (text) => {
     const kept = text.split("\n").filter((line) => {
-      const name = /^\s*([\w.]+)/.exec(line)?.[1]?.toLowerCase();
+      const name = parameterNameOf(line);
       return name !== undefined && !settings.has(name) && ownedReason(name) === null && !name.startsWith("archive_");
     });
     return [...kept, "# Set by pgraft archive export:", formatSettings(settings)].join("\n");

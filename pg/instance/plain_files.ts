@@ -13,6 +13,7 @@ import {
   isFixedAtStart,
   OWNED_NAMES,
   ownedReason,
+  parameterNameOf,
   tlsPaths,
   type UserParameters,
   userSettings,
@@ -116,7 +117,7 @@ export async function writePlainSettings(data: DataDir, given: UserParameters, m
 
   const auto = data.file("postgresql.auto.conf");
   const kept = (await readTextFileIfExists(auto) ?? "").split("\n").filter((line) => {
-    const name = /^\s*([\w.]+)/.exec(line)?.[1]?.toLowerCase();
+    const name = parameterNameOf(line);
     if (name === undefined) return line !== AUTO_CONF_MARK;
     const isOwned = OWNED_NAMES.includes(name) || ownedReason(name) || name.startsWith(EXTENSION_PREFIX);
     return !(isOwned || forced.has(name) || isFixedAtStart(name));

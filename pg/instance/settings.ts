@@ -206,11 +206,16 @@ export function formatSettings(settings: ReadonlyMap<string, string>): string {
   return [...settings].map(([name, value]) => `${name} = ${quoteSetting(value)}\n`).join("");
 }
 
+/** Returns the parameter that a line of a configuration file sets, in lower case. */
+export function parameterNameOf(line: string): string | undefined {
+  return /^\s*([\w.]+)/.exec(line)?.[1]?.toLowerCase();
+}
+
 /** Keeps the lines of others, drops those that set an owned name, and puts ours last (R27). */
 export function mergeAutoConf(former: string, owned: ReadonlyMap<string, string>): string {
   const kept = former.split("\n").filter((line) => {
     if (line.trim() === "" || line === AUTO_CONF_MARK) return false;
-    const name = /^\s*([A-Za-z_][\w.]*)/.exec(line)?.[1]?.toLowerCase();
+    const name = parameterNameOf(line);
     return name === undefined || !owned.has(name);
   });
   return [...kept, AUTO_CONF_MARK, formatSettings(owned)].join("\n");

@@ -443,3 +443,8 @@ function namesRoleAndAddress({ users, address }: ParsedHbaRule, login: HbaLogin)
     !(address.kind === "network" && address.mask.every((byte) => byte === 0));
   return restrictsAddress && users.some(({ text, isQuoted }) => text === login.user && (isQuoted || text !== "all"));
 }
+
+/** Parses the TCP rules among named lines of pg_hba.conf. */
+export function parseNamedHba(lines: readonly { name: string; rule: string }[]): (ParsedHbaRule & { name: string })[] {
+  return lines.flatMap(({ name, rule }) => parseHba(rule).map((parsed) => ({ name, ...parsed })));
+}

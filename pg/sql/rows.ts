@@ -1,3 +1,5 @@
+import { splitCommaList } from "../../base/mod.ts";
+
 /** The default timeout of a call. It allows for a leader election. */
 const WAIT_MS = 10_000;
 /** The version that `CREATE EXTENSION pgraft` makes. */
@@ -50,7 +52,7 @@ function isType(text: string): text is SqlType {
  * ```
  */
 export function parseSqlFields(text: string): SqlField[] {
-  return text.split(",").map((part) => part.trim()).filter((part) => part !== "").map((part) => {
+  return splitCommaList(text).filter((part) => part !== "").map((part) => {
     const [declared = "", fallback] = part.split("=").map((one) => one.trim());
     const at = declared.indexOf(" ");
     const name = declared.slice(0, at);

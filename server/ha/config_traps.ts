@@ -6,7 +6,7 @@
 import { didYouMean, editDistance, findNearestWord, ipBytes } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { fixedSettings } from "../../pg/instance/mod.ts";
-import { isInNetwork, type ParsedHbaRule, parseHba } from "../../pg/protocol/mod.ts";
+import { isInNetwork, type ParsedHbaRule, parseNamedHba } from "../../pg/protocol/mod.ts";
 
 /** A shorter limit is nearly always a number of seconds without its unit, and ends what a driver sends first. */
 const MIN_TIMEOUT_MS = 100;
@@ -61,10 +61,6 @@ export interface HbaSurroundings {
   readonly routers: readonly string[];
 }
 
-function parseRules(rules: readonly NamedHbaRule[]): ParsedHbaRule[] {
-  return parseHba(rules.map(({ rule }) => rule).join("\n"));
-}
-
 /** The names in a rule that no database or role has. Groups, files and patterns are not judged. */
 function unknownNames(
   rule: ParsedHbaRule,
@@ -81,7 +77,7 @@ export function admitsSomebody(rules: readonly NamedHbaRule[], around: HbaSurrou
   const isAll = (names: ParsedHbaRule["users"]): boolean =>
     names.some(({ text, isQuoted }) => text === "all" && !isQuoted);
   const origins = around.routers.flatMap((host) => host.startsWith("127.") ? [host, "127.0.0.1"] : host).map(ipBytes);
-  const parsed = parseRules(rules).filter((rule) =>
+  const parsed = parseNamedHba(rules).filter((rule) =>
     (["databases", "users"] as const).every((field) => unknownNames(rule, field, around).length < rule[field].length)
   );
   return [...around.hasTls ? ["hostnossl"] : [], "hostssl"].some((unfit) =>
@@ -104,7 +100,7 @@ export function findRulesTrap(
   next: readonly NamedHbaRule[],
   around: HbaSurroundings,
 ): string | null {
-  for (const rule of parseRules(next.filter((one) => !current.some(({ rule }) => rule === one.rule)))) {
+  for (const rule of parseNamedHba(next.filter((one) => !current.some(({ rule }) => rule === one.rule)))) {
     for (const field of ["databases", "users"] as const) {
       for (const { text, isQuoted } of unknownNames(rule, field, around)) {
         const meant = ["all", ...around.catalog?.[field] ?? []].find((one) => editDistance(one, text) === 1);

@@ -12,7 +12,7 @@ import {
   isLocalhost,
   matchHbaAddress,
   type ParsedHbaRule,
-  parseHba,
+  parseNamedHba,
   possibleMatches,
 } from "../../pg/protocol/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -69,7 +69,7 @@ export function findUnroutableRules(
   const routers = [...new Set(addresses.map((one) => one.startsWith("127.") ? "127.0.0.1" : one))];
   if (routers.length === 0) return [];
   const isSameHost = routers.length === 1 ? "yes" : "no";
-  const rules = hba.flatMap(({ name, rule }) => parseHba(rule).map((parsed) => ({ name, ...parsed })));
+  const rules = parseNamedHba(hba);
   const admitting = rules.filter((one) =>
     one.method !== "reject" && one.databases.some(({ text }) => text !== "replication")
   );

@@ -1,6 +1,6 @@
 import { commandWord, formatRoundedBytes, nodeArgument, splitHostPort } from "../../base/mod.ts";
 import { endOfLifeWarning, EVERYBODY_MAP, syncRaceFixedIn } from "../../pg/instance/mod.ts";
-import { type HbaAddress, hidesRule, parseHba } from "../../pg/protocol/mod.ts";
+import { type HbaAddress, hidesRule, parseNamedHba } from "../../pg/protocol/mod.ts";
 import { findMisfit } from "../ha/tuning.ts";
 import type { LinkFacts } from "./facts.ts";
 import {
@@ -175,7 +175,7 @@ export const DOCTOR_RULES: readonly Rule[] = [{
         `pgraft ctl hba remove ${commandWord(name)}`,
       );
     }
-    const rules = hba.flatMap(({ name, rule }) => parseHba(rule).map((parsed) => ({ name, ...parsed })));
+    const rules = parseNamedHba(hba);
     if (rules.every(({ method }) => method === "reject")) {
       yield warning(
         "hba_closed",

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http/server-sent-event-stream";
-import type { NameOf } from "../../base/mod.ts";
+import { type NameOf, splitCommaList } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import { type ClusterPhase, type ClusterState, type DataMember, newestGrant, primaryId } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
@@ -439,7 +439,7 @@ export class EventStreams {
 
 function kindsOf(text: string): readonly string[] {
   const known: readonly string[] = EVENT_KINDS;
-  const kinds = text === "" ? known : text.split(",").map((kind) => kind.trim());
+  const kinds = text === "" ? known : splitCommaList(text);
   const unknown = kinds.find((kind) => !known.includes(kind));
   if (unknown === undefined) return kinds;
   throw new Problem("bad_request", `kinds: there is no kind "${unknown}", but ${known.join(", ")}`);

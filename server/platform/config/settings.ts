@@ -1,3 +1,4 @@
+import { splitCommaList } from "../../../base/mod.ts";
 import { BACKUP_SETTINGS } from "../../backup/settings.ts";
 import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
 import { ROUTER_SETTINGS } from "../../router/settings.ts";
@@ -506,7 +507,7 @@ export function addressFromUrl(text: string): string {
  * no id, the first is member 1, the second member 2, and so on.
  */
 export function membersFromPeers(text: string): string {
-  const items = text.split(",").map((item) => item.trim());
+  const items = splitCommaList(text);
   const withId = items.filter((item) => /^\d+[@:]/.test(item)).length;
   // Positions cannot serve as ids if some items have explicit ones.
   if (withId > 0 && withId < items.length) return text;

@@ -10,6 +10,7 @@ import {
   parsedValue,
   parseHost,
   parseHostPort,
+  splitCommaList,
   type ValueRange,
   type ValueType,
 } from "../../../base/mod.ts";
@@ -145,7 +146,7 @@ function listType<T>(
     allowed: `a list like ${example}`,
     parse: (text) => {
       const items: T[] = [];
-      for (const written of text.trim() === "" ? [] : text.split(",").map((one) => one.trim())) {
+      for (const written of text.trim() === "" ? [] : splitCommaList(text)) {
         const item = parseItem(written);
         if (!item) return { ok: false, ...noun && { reason: `${JSON.stringify(written)} is no ${noun}` } };
         items.push(item);
