@@ -149,3 +149,8 @@ export async function readBounded(
 export function freeNow({ buffer }: Uint8Array<ArrayBuffer>): void {
   buffer.transfer(0);
 }
+
+/** Returns a view of exactly these bytes. */
+export function dataViewOf(bytes: Uint8Array): DataView {
+  return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+}

@@ -1,6 +1,6 @@
 import { dirname } from "node:path";
 import { readKernelFile } from "./cgroup.ts";
-import { nullIf } from "./errors.ts";
+import { messageOf, nullIf } from "./errors.ts";
 import { currentUserAndGroup } from "./processes.ts";
 import { endOf } from "./scope.ts";
 
@@ -84,14 +84,17 @@ export async function writePrivateFile(
   }
 }
 
+/** Creates a file with mode 0600, and syncs it. Fails if the file exists. */
+export async function writeNewFile(path: string, content: string | Uint8Array): Promise<void> {
+  using file = await Deno.open(path, { write: true, createNew: true, mode: 0o600 });
+  await writeAll(file, content);
+  await file.sync();
+}
+
 async function replaceFile(path: string, content: string | Uint8Array, draft: string): Promise<void> {
   // A temporary file left by an earlier attempt could have another mode.
   await nullIfMissing(Deno.remove(draft));
-  {
-    using file = await Deno.open(draft, { write: true, createNew: true, mode: 0o600 });
-    await writeAll(file, content);
-    await file.sync();
-  }
+  await writeNewFile(draft, content);
   await Deno.rename(draft, path);
   await syncPath(dirname(path));
 }
@@ -139,4 +142,9 @@ export function explainReadPermission(path: string): string {
   return closed === undefined
     ? `${user} may not read it: chown root:${group} ${path} && chmod 640 ${path}`
     : `${user} may not enter ${closed}: chown root:${group} ${closed} && chmod 750 ${closed}, or put the file elsewhere`;
+}
+
+/** Explains why a file could not be read. */
+export function whyUnreadable(path: string, error: unknown): string {
+  return error instanceof Deno.errors.PermissionDenied ? explainReadPermission(path) : messageOf(error);
 }

@@ -98,3 +98,8 @@ export function parseTimestamp(text: string): number | null {
   // Date.parse() rolls 30 February over into March.
   return day && !Number.isNaN(atMs) && new Date(day).toISOString().startsWith(day) ? atMs : null;
 }
+
+/** Formats a time in ISO 8601; null stays null. */
+export function isoTime(atMs: number | null): string | null {
+  return atMs === null ? null : new Date(atMs).toISOString();
+}

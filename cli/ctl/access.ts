@@ -1,4 +1,4 @@
-import { randomHex } from "../../base/mod.ts";
+import { isoTime, randomHex } from "../../base/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
 import { RIGHTS } from "../../server/platform/http/contract.ts";
 import type { TokenJson } from "../../server/platform/http/schemas.ts";
@@ -205,12 +205,8 @@ export const USER_COMMANDS: readonly CliCommand[] = [
 
 const TOKEN_NAME = requiredArgument(textType("NAME"), "The token's name: letters, digits, dots and hyphens");
 
-function timeText(ms: number | null): string | null {
-  return ms === null ? null : new Date(ms).toISOString();
-}
-
 function expiryCell(token: TokenJson): TableCell {
-  const end = timeText(token.expires_at_ms);
+  const end = isoTime(token.expires_at_ms);
   if (end === null) return "never";
   // A browser's token stays in the table after its revocation, so that its link can't be used again.
   if (token.expires_at_ms === token.created_at_ms) return { text: "revoked", style: "red" };
@@ -223,7 +219,7 @@ async function listTokens(session: CtlSession): Outcome {
   const rows = body.tokens.map((token) => [
     token.name,
     token.prefix === "" ? token.right : `${token.right} ${JSON.stringify(token.prefix)}`,
-    timeText(token.created_at_ms) ?? "-",
+    isoTime(token.created_at_ms) ?? "-",
     expiryCell(token),
   ]);
   await session.printTable(body, TOKEN_COLUMNS, rows);
@@ -268,7 +264,7 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
         body: { name, right, ...prefix !== null && { prefix }, ...expires !== null && { expires_in_ms: expires } },
       }, "pgraft ctl token list");
       await session.print(body, body.token);
-      const end = timeText(body.expires_at_ms);
+      const end = isoTime(body.expires_at_ms);
       const until = end === null ? "until it is revoked" : `until ${end}`;
       await session.note(`${name} may ${right === "keys" ? "use keys" : right} ${until}; the token is not shown again`);
     },

@@ -24,7 +24,7 @@ import { readControl, type ShutdownCheckpoint } from "./control_file.ts";
 import { type DataDir, writeStandbySignal } from "./data_dir.ts";
 import { makePrivate, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { groupStatements, QUIET_SETTINGS } from "./logins.ts";
+import { groupStatements, NO_STATEMENT_LOGGING, QUIET_SETTINGS } from "./logins.ts";
 import { type Processes, socketIn } from "./postmaster.ts";
 import {
   CLOCK,
@@ -59,11 +59,7 @@ const SETTINGS: Readonly<Record<string, string>> = {
   ssl: "off",
   logging_collector: "off",
   log_destination: "stderr",
-  log_statement: "none",
-  log_min_error_statement: "panic",
-  log_min_duration_statement: "-1",
-  log_min_duration_sample: "-1",
-  log_transaction_sample_rate: "0",
+  ...NO_STATEMENT_LOGGING,
 };
 /** The limit on databases to check; each needs its own start. */
 const MAX_LOOKED_AT = 20;

@@ -1,7 +1,7 @@
 /** Validates parameters, pg_hba rules and certificates with PostgreSQL's own binary, without a running server. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { destroyPath, explainReadPermission, messageOf, pathExists, splitLibraries } from "../../base/mod.ts";
+import { destroyPath, messageOf, pathExists, splitLibraries, whyUnreadable } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
@@ -310,7 +310,7 @@ async function readPem(key: string, path: string): Promise<string> {
     const text = await Deno.readTextFile(path);
     if (/^-----BEGIN /m.test(text)) return text;
   } catch (error) {
-    why = error instanceof Deno.errors.PermissionDenied ? explainReadPermission(path) : messageOf(error);
+    why = whyUnreadable(path, error);
   }
   throw new InstanceError(
     "bad_setting",

@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import type { Lsn, Result } from "../../base/mod.ts";
+import { dataViewOf, type Lsn, type Result } from "../../base/mod.ts";
 
 /** The limits that a standby must at least match, with their offsets in pg_control (T30). */
 const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
@@ -84,7 +84,7 @@ const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
 /** Parses pg_control, or returns why it is invalid. */
 export function parseControl(bytes: Uint8Array): Result<ControlData> {
   if (bytes.length < MIN_BYTES) return { ok: false, reason: `it has ${bytes.length} bytes only` };
-  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  const view = dataViewOf(bytes);
   const version = view.getUint32(8, true);
   const layout = LAYOUTS.get(version);
   if (layout === undefined) return { ok: false, reason: `it has format ${version}, which is not known` };

@@ -26,12 +26,17 @@ const REWIND_FUNCTIONS: readonly string[] = [
 ];
 
 /** Turns statement logging off, because the statement contains a password verifier. */
-export const QUIET_SETTINGS = {
+export const NO_STATEMENT_LOGGING = {
   log_statement: "none",
   log_min_error_statement: "panic",
   log_min_duration_statement: "-1",
   log_min_duration_sample: "-1",
   log_transaction_sample_rate: "0",
+};
+
+/** The settings of a session that changes roles. */
+export const QUIET_SETTINGS = {
+  ...NO_STATEMENT_LOGGING,
   synchronous_commit: "local",
   // Before `event_triggers` exists, this keeps a user's event triggers from firing for GRANT.
   session_replication_role: "replica",

@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { formatLsn, type Lsn, pathExists } from "../../base/mod.ts";
+import { dataViewOf, formatLsn, type Lsn, pathExists } from "../../base/mod.ts";
 import { readControl } from "./control_file.ts";
 import { listBackup } from "./copying.ts";
 import { dataMajor } from "./data_dir.ts";
@@ -23,7 +23,7 @@ const TRUNCATE = { manager: 2, operation: 0x20, bytesFromEnd: 16 };
 
 /** The relations that a record changes, each as the OID of its database, a slash and the number of its file. */
 function relationsOf({ head, manager, operation }: WalRecord, major: number): string[] {
-  const view = new DataView(head.buffer, head.byteOffset, head.length);
+  const view = dataViewOf(head);
   // After the OID of the tablespace.
   const relationAt = (at: number): string => `${view.getUint32(at + 4, true)}/${view.getUint32(at + 8, true)}`;
   if (manager === HINT.manager && operation === HINT.operation) return [];

@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { hex, type Lsn, readFully } from "../../base/mod.ts";
+import { dataViewOf, hex, type Lsn, readFully } from "../../base/mod.ts";
 import { extendCrc32c } from "./control_file.ts";
 
 const PAGE_BYTES = 8192;
@@ -207,7 +207,7 @@ export async function hasRecordAfter(dataDir: string, segmentBytes: number, endL
 /** Whether the content of a segment has the page with the byte before an LSN. */
 export function hasPageBefore(segment: Uint8Array, segmentBytes: number, lsn: Lsn): boolean {
   const pageLsn = lsn - 1 - (lsn - 1) % PAGE_BYTES;
-  const view = new DataView(segment.buffer, segment.byteOffset, segment.length);
+  const view = dataViewOf(segment);
   return segment.length === segmentBytes && lsnAt(view, pageLsn % segmentBytes + 8) === pageLsn;
 }
 

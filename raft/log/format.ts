@@ -18,11 +18,6 @@ export function getUint53(view: DataView, at: number): number {
   return view.getUint32(at + 4, true) * HIGH + view.getUint32(at, true);
 }
 
-/** Makes a view over the same bytes. */
-export function dataViewOf(bytes: Uint8Array): DataView {
-  return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-}
-
 /**
  * Whether the bytes are all zero, allowing for one flipped bit. Such bytes were never written, because every header and
  * record starts and ends with a byte that has several bits set.

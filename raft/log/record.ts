@@ -1,8 +1,8 @@
 import { crc32 } from "node:zlib";
-import { invariant } from "../../base/mod.ts";
+import { dataViewOf, invariant } from "../../base/mod.ts";
 import type { Entry, EntryKind, HardState, Index, Term } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
-import { dataViewOf, getUint53, isUnwritten, SECTOR_BYTES, setUint53 } from "./format.ts";
+import { getUint53, isUnwritten, SECTOR_BYTES, setUint53 } from "./format.ts";
 
 /** The maximum size of an entry in a record. */
 export const MAX_RECORD_ENTRY_BYTES = 64 * 1024 * 1024;

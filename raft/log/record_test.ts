@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
-import { InvariantError, seededRandom } from "../../base/mod.ts";
+import { dataViewOf, InvariantError, seededRandom } from "../../base/mod.ts";
 import { storeEntries, storeEntry } from "../../tests/kits/raft/file/store_kit.ts";
 import type { HardState } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
-import { dataViewOf, trailingZerosStart } from "./format.ts";
+import { trailingZerosStart } from "./format.ts";
 import {
   BASE_RECORD_BYTES,
   batchBytes,

@@ -20,12 +20,11 @@
  * @module
  */
 import { crc32 } from "node:zlib";
-import { invariant, present } from "../../base/mod.ts";
+import { dataViewOf, invariant, present } from "../../base/mod.ts";
 import type { Entry, HardState, Index } from "../core/mod.ts";
 import type { LogIdentity } from "../ports.ts";
 import {
   CorruptLogError,
-  dataViewOf,
   FORMAT_VERSION,
   getUint53,
   isUnwritten,

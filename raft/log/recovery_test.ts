@@ -1,9 +1,9 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { crc32 } from "node:zlib";
-import { present } from "../../base/mod.ts";
+import { dataViewOf, present } from "../../base/mod.ts";
 import { storeEntries, TEST_IDENTITY } from "../../tests/kits/raft/file/store_kit.ts";
 import type { LogBatch } from "../ports.ts";
-import { CorruptLogError, dataViewOf, NewerFormatError } from "./format.ts";
+import { CorruptLogError, NewerFormatError } from "./format.ts";
 import { encodeBase, encodeBatch, type LogPosition } from "./record.ts";
 import { encodeSegmentHeader, logSegmentName, recoverSegments, type SegmentBytes } from "./recovery.ts";
 

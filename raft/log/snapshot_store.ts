@@ -1,11 +1,10 @@
 import { crc32 } from "node:zlib";
-import { decodeJson, encodeJson, invariant, messageOf } from "../../base/mod.ts";
+import { dataViewOf, decodeJson, encodeJson, invariant, messageOf } from "../../base/mod.ts";
 import type { Index, SnapshotMeta, Term } from "../core/mod.ts";
 import type { SnapshotWriter } from "../ports.ts";
 import type { FileSystem, StoreFile } from "./file_system.ts";
 import {
   CorruptLogError,
-  dataViewOf,
   ForeignStoreError,
   FORMAT_VERSION,
   getUint53,

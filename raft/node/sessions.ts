@@ -1,4 +1,4 @@
-import { invariant, present, SequenceMap, type Slab } from "../../base/mod.ts";
+import { dataViewOf, invariant, present, SequenceMap, type Slab } from "../../base/mod.ts";
 import type { Index } from "../core/mod.ts";
 import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
 
@@ -90,7 +90,7 @@ export class Sessions {
 
   /** Adds the session in one piece of a snapshot. */
   restore(piece: Uint8Array): void {
-    const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
+    const view = dataViewOf(piece);
     const results = new SequenceMap<Uint8Array>();
     let at = SESSION_HEADER_BYTES;
     for (let left = view.getUint32(24); left > 0; left--) {

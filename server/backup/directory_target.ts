@@ -14,7 +14,7 @@ import {
   syncPath,
   systemClock,
   withTimeout,
-  writeAll,
+  writeNewFile,
 } from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
@@ -77,12 +77,6 @@ async function makeFolder(root: string, folder: string, neighbors: Neighbors): P
   });
 }
 
-async function writeDraft(draft: string, bytes: Uint8Array): Promise<void> {
-  using file = await Deno.open(draft, { write: true, createNew: true, mode: 0o600 });
-  await writeAll(file, bytes);
-  await file.sync();
-}
-
 async function createFile(
   root: string,
   key: string,
@@ -96,7 +90,7 @@ async function createFile(
       await requireNeighbor(folder, key, neighbors);
       const draft = `${drafts}${Date.now()}-${crypto.randomUUID()}`;
       try {
-        await writeDraft(draft, bytes);
+        await writeNewFile(draft, bytes);
         // Unlike a rename, a link never replaces a file.
         const result = await Deno.link(draft, folder + basename(key)).then(() => "created" as const, (error) =>
           error instanceof Deno.errors.AlreadyExists ? "exists" as const : Promise.reject(error));

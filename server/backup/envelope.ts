@@ -7,7 +7,7 @@
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
 import { constants, crc32, zstdCompressSync, zstdDecompressSync } from "node:zlib";
-import { encodeJson, freeNow, present } from "../../base/mod.ts";
+import { dataViewOf, encodeJson, freeNow, present } from "../../base/mod.ts";
 import {
   ArchiveDamage,
   BACKUP_KEYS_FILE,
@@ -170,7 +170,7 @@ function uint32(value: number): Buffer {
 }
 
 async function unpack(name: string, packed: Bytes): Promise<Bytes> {
-  const view = new DataView(packed.buffer, packed.byteOffset, packed.length);
+  const view = dataViewOf(packed);
   if (view.getUint8(0) !== FORMAT || view.getUint32(5) > MAX_CONTENT_BYTES) throw new RangeError("Its header is wrong");
   const content = new Uint8Array(view.getUint32(5));
   let crc = crc32(name);

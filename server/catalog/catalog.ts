@@ -1,5 +1,5 @@
 import { commandWord, didYouMean, findNearestWord, messageOf, quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
-import { type Instance, InstanceError } from "../../pg/instance/mod.ts";
+import { type Instance, InstanceError, NO_STATEMENT_LOGGING } from "../../pg/instance/mod.ts";
 import { type InspectQuery, withInspectQuery } from "../ha/inspect.ts";
 import type { InputOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -210,11 +210,7 @@ export async function changeCatalog(
       statement_timeout: String(STATEMENT_TIMEOUT_MS),
       lock_timeout: String(WAIT_TIMEOUT_MS),
       // Keeps the verifier out of PostgreSQL's log.
-      log_statement: "none",
-      log_min_error_statement: "panic",
-      log_min_duration_statement: "-1",
-      log_min_duration_sample: "-1",
-      log_transaction_sample_rate: "0",
+      ...NO_STATEMENT_LOGGING,
     },
   });
   try {

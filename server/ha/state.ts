@@ -1,3 +1,4 @@
+import { encodeJson } from "../../base/mod.ts";
 import {
   applyCommand,
   type ClusterCommand,
@@ -50,7 +51,7 @@ export function ownOpenEpoch(node: LocalNode): number {
 /** Encodes the state for a snapshot. */
 export function encodeState(state: ClusterState): Uint8Array {
   const plain = { ...state, members: [...state.members.values()] };
-  return new TextEncoder().encode(JSON.stringify(plain));
+  return encodeJson(plain);
 }
 
 /** Decodes the output of {@linkcode encodeState}. */

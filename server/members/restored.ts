@@ -5,7 +5,7 @@
  */
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
-import { pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
+import { dataViewOf, pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
 import { openEpochOf } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -37,7 +37,7 @@ export function joinCommands(commands: Iterable<Uint8Array>): Uint8Array<ArrayBu
 }
 
 export function* splitCommands(bytes: Uint8Array): Generator<Uint8Array> {
-  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  const view = dataViewOf(bytes);
   for (let at = 0; at < bytes.length;) yield bytes.subarray(at + LENGTH_BYTES, at += LENGTH_BYTES + view.getUint32(at));
 }
 

@@ -10,7 +10,6 @@ import { described, MISSING, responseSchema, UINT } from "../platform/http/schem
 
 /** The end of the range of `Date`. */
 const MAX_DATE_MS = 8.64e15;
-const COUNT = v.pipe(v.number(), v.integer(), v.minValue(0));
 const NAME = v.pipe(v.string(), v.maxLength(200));
 const TEXT = v.pipe(v.string(), v.maxLength(8192));
 /** `quiet_timeout`, the inspection of idle sessions and `hold_timeout` at their highest, and some slack. */
@@ -18,7 +17,7 @@ const MAX_TIME_TO_HOLD_MS = 231_000;
 
 const SESSION_ANSWER = v.object({
   /** The primary's sessions by `movable` or the obstacle, whose text completes the phrase "a session that". */
-  survey: v.array(v.object({ reason: NAME, text: TEXT, count: COUNT })),
+  survey: v.array(v.object({ reason: NAME, text: TEXT, count: UINT })),
   /** The address of each backend's client. */
   clients: v.record(NAME, NAME),
   /** Whether a cancel request was carried out; if not, the servers that have sessions with unknown keys. */
@@ -32,9 +31,9 @@ export const POLL_BODY = v.object({
   /** A random ID of the router's process. */
   router: NAME,
   /** The feature levels of its version. */
-  levels: v.object({ min: COUNT, max: COUNT }),
+  levels: v.object({ min: UINT, max: UINT }),
   /** Orders the router's requests. */
-  sequence: COUNT,
+  sequence: UINT,
   /** The version of the routes that the router has from this node. Empty asks for an immediate response. */
   version: NAME,
   /** Whether the routes must first be confirmed by a majority. */
@@ -42,14 +41,14 @@ export const POLL_BODY = v.object({
   /** Whether it follows this node's routes. Only that node asks about its sessions, so none is counted twice. */
   follows: v.boolean(),
   /** When the certificate that it presents to clients expires. */
-  certificateExpiresAtMs: v.optional(v.pipe(COUNT, v.maxValue(MAX_DATE_MS))),
+  certificateExpiresAtMs: v.optional(v.pipe(UINT, v.maxValue(MAX_DATE_MS))),
   /** Null before it listens. */
   report: v.nullable(v.object({
     stop: v.nullable(TEXT),
     stage: v.picklist(["waiting", "quiet", "holding", "held"]),
-    patienceMs: v.pipe(COUNT, v.maxValue(MAX_TIME_TO_HOLD_MS)),
+    patienceMs: v.pipe(UINT, v.maxValue(MAX_TIME_TO_HOLD_MS)),
   })),
-  answers: v.array(v.object({ id: COUNT, answer: SESSION_ANSWER })),
+  answers: v.array(v.object({ id: UINT, answer: SESSION_ANSWER })),
 });
 /** A standalone router's long poll. */
 export type RouterPoll = JsonOf<typeof POLL_BODY>;

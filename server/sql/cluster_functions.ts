@@ -1,4 +1,4 @@
-import { formatLsn, type NameOf, parseHostPort } from "../../base/mod.ts";
+import { formatLsn, isoTime, type NameOf, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, type HistoryRecord, newestGrant } from "../../pg/cluster/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { describeEpochEnd, describeWinner } from "../ha/history_texts.ts";
@@ -9,7 +9,7 @@ import { KV, REPLICATED_LOG } from "../kv/state.ts";
 import { waitForNewLeader } from "../members/routes.ts";
 import { namesIn } from "../platform/state/parts.ts";
 import { type BridgeContext, type BridgeOperation, MAX_CONNECTIONS } from "./context.ts";
-import { isoTime, requireBooleanArgument, requireNumberArgument } from "./statement.ts";
+import { requireBooleanArgument, requireNumberArgument } from "./statement.ts";
 
 /** Returns the Raft status; null while the node bootstraps or joins. */
 function raftStatusOrNull({ node }: BridgeContext): RaftStatus | null {

@@ -1,3 +1,4 @@
+import { isoTime } from "../../base/mod.ts";
 import { byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
 import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "../kv/operation.ts";
 import type { ReplicatedLog } from "../kv/replicated_log.ts";
@@ -9,7 +10,6 @@ import {
   type BridgeArgument,
   decodeSqlText,
   formatTextOrHex,
-  isoTime,
   requireNumberArgument,
   requireText,
   requireTextArgument,

@@ -1,10 +1,9 @@
-import { delayToNextTick, pause } from "../../base/mod.ts";
+import { delayToNextTick, isoTime, pause } from "../../base/mod.ts";
 import type { ClusterJson, FindingJson } from "../ha/schemas.ts";
 import { stopsWrites, symptomsOf } from "../health/findings.ts";
 import type { Health } from "../health/health.ts";
 import { isServing } from "../health/rules.ts";
 import { logAtDebug } from "../platform/observe/logger.ts";
-import { isoTime } from "./statement.ts";
 
 /** The findings in the words of the extension. The status is critical if clients can't write, and a warning during work. */
 interface ClusterHealth {

@@ -165,8 +165,3 @@ export function requireText(bytes: Uint8Array, what: string): string {
     "Read it over HTTP, in base64.",
   );
 }
-
-/** Formats Unix milliseconds as an ISO 8601 timestamp for PostgreSQL. Null is passed through. */
-export function isoTime(atMs: number | null): string | null {
-  return atMs === null ? null : new Date(atMs).toISOString();
-}

@@ -10,6 +10,7 @@
  */
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
+import { socketIn } from "../../pg/instance/mod.ts";
 import { messageOf, nullIfClosed, removeIfThere, Scope, withTimeout, writeAll } from "../../base/mod.ts";
 import { bytesOfRawText, errorResponse } from "../../pg/protocol/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -33,10 +34,6 @@ type Frames = ReadableStream<Uint8Array<ArrayBuffer>>;
 interface SocketPlace {
   readonly directory: string;
   readonly port: number;
-}
-
-function pathOf({ directory, port }: SocketPlace): string {
-  return join(directory, `.s.PGSQL.${port}`);
 }
 
 /** Both ends of the tunnels of one data member. */
@@ -69,8 +66,8 @@ export class SqlTunnels {
 
   async #listen(place: SocketPlace): Promise<void> {
     await Deno.mkdir(place.directory, { recursive: true, mode: 0o700 });
-    await removeIfThere(pathOf(place));
-    const listener = Deno.listen({ transport: "unix", path: pathOf(place) });
+    await removeIfThere(socketIn(place.directory, place.port));
+    const listener = Deno.listen({ transport: "unix", path: socketIn(place.directory, place.port) });
     this.#scope.spawn(async (signal) => {
       await using accepting = new Scope(signal);
       accepting.onAbort(() => listener[Symbol.dispose]());
@@ -103,7 +100,9 @@ export class SqlTunnels {
     if (client) return this.#framesOf(client);
     const [, session, from] = /^sql-server-((\d+)-[\da-f-]+)$/.exec(name) ?? [];
     if (!session) return null;
-    const server = await Deno.connect({ transport: "unix", path: pathOf(this.#own) }).catch(() => null);
+    const server = await Deno.connect({ transport: "unix", path: socketIn(this.#own.directory, this.#own.port) }).catch(
+      () => null,
+    );
     if (!server) return null;
     LOG.info(`The local operator of node ${from} connects to this node's PostgreSQL`);
     this.#scope.spawn(() =>

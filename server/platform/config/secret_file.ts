@@ -1,4 +1,4 @@
-import { explainReadPermission, messageOf, nullIfMissing, readFully } from "../../../base/mod.ts";
+import { explainReadPermission, nullIfMissing, readFully, whyUnreadable } from "../../../base/mod.ts";
 import { readTextAsRoot } from "../os/root_files.ts";
 
 /** The minimum length of a secret or token. */
@@ -38,11 +38,6 @@ function checkFile(path: string, info: Deno.FileInfo): void {
       `The secret ${path} has mode ${mode}, so others than its owner can use it; run chmod ${safeMode} ${path}`,
     );
   }
-}
-
-/** Explains why a file could not be opened. */
-export function whyUnreadable(path: string, error: unknown): string {
-  return error instanceof Deno.errors.PermissionDenied ? explainReadPermission(path) : messageOf(error);
 }
 
 async function openSecret(path: string): Promise<Deno.FsFile> {

@@ -1,7 +1,6 @@
-import { didYouMean, findNearestWord } from "../../../base/mod.ts";
+import { didYouMean, findNearestWord, whyUnreadable } from "../../../base/mod.ts";
 import { splitArguments } from "./arguments.ts";
 import { parseIni } from "./ini.ts";
-import { whyUnreadable } from "./secret_file.ts";
 import {
   keyOfSetting,
   KNOWN_SETTINGS,
