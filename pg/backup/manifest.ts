@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { hash } from "node:crypto";
 import * as v from "valibot";
 import { decodeJson, encodeJson, formatTimeLeft } from "../../base/mod.ts";
 import {
@@ -50,16 +50,12 @@ const MANIFEST = v.pipe(
   }),
 );
 
-function digestOf(bytes: Uint8Array): string {
-  return createHash("sha256").update(bytes).digest("hex");
-}
-
 /** Stores a backup's manifest twice, since no part is of use without it. Returns its digest for the catalog. */
 export async function createManifest(store: ObjectStore, id: string, manifest: BackupManifest): Promise<string> {
   const bytes = encodeJson(manifest);
   await store.create(backupKeys(id).manifest, bytes);
   await store.create(backupKeys(id).manifestCopy, bytes);
-  return digestOf(bytes);
+  return hash("sha256", bytes);
 }
 
 /** Reads the manifest that a backup's entry in the catalog names, or its copy if it is missing or damaged. */
@@ -73,7 +69,7 @@ export async function readManifest(
 
 async function readManifestAt(store: ObjectStore, key: string, manifestDigest: string): Promise<BackupManifest> {
   const bytes = await readObject(store, key);
-  if (digestOf(bytes) !== manifestDigest) {
+  if (hash("sha256", bytes) !== manifestDigest) {
     throw new ArchiveDamage(
       `The object ${key} is not the one in the catalog, so it may be forged. Find out who writes to the target, and make a full backup`,
     );

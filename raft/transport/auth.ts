@@ -1,9 +1,9 @@
 import { Buffer } from "node:buffer";
 import {
-  createHash,
   createHmac,
   createPublicKey,
   generateKeyPairSync,
+  hash,
   randomBytes,
   sign,
   timingSafeEqual,
@@ -192,10 +192,6 @@ function mac(key: Uint8Array, data: Uint8Array): string {
   return createHmac("sha256", key).update(data).digest("hex");
 }
 
-function sha256(data: Uint8Array): string {
-  return createHash("sha256").update(data).digest("hex");
-}
-
 /** JSON delimits the parts unambiguously. */
 function encode(parts: readonly (string | number)[]): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(parts));
@@ -215,7 +211,7 @@ function requestData(request: SignedRequest): Uint8Array {
     request.challenge,
     request.version,
     request.configurationIndex,
-    sha256(request.body),
+    hash("sha256", request.body),
   ]);
 }
 
@@ -225,8 +221,8 @@ function responseData(request: SignedRequest, { nodeId, incarnation, bootId, con
     nodeId,
     incarnation,
     bootId,
-    sha256(requestData(request)),
-    content ? sha256(content) : "",
+    hash("sha256", requestData(request)),
+    content ? hash("sha256", content) : "",
   ]);
 }
 
