@@ -2,7 +2,6 @@ import { formatHostPort, type HostPort, parseHostPort } from "../../base/mod.ts"
 import { clusterToJson } from "../health/status.ts";
 import type { BootstrapPeer } from "../members/bootstrap.ts";
 import { MEMBER_ID_RANGE } from "../platform/config/value_types.ts";
-import { Problem } from "../platform/http/problem.ts";
 import { uptimeSeconds } from "./cluster_functions.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { type BridgeArgument, requireNumberArgument, requireTextArgument, SqlProblem } from "./statement.ts";
@@ -106,11 +105,6 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_remove_node: async (context, args, end) => {
     context.node.requireMember();
     const id = requireNumberArgument(args, 0, "node_id", MEMBER_ID_RANGE);
-    const { node } = context;
-    const { members } = await node.read(() => node.status());
-    if (!members.some((member) => member.id === id)) {
-      throw new Problem("not_found", `Node ${id} is no member of the cluster`);
-    }
     await context.members.remove(id, end);
     return true;
   },
