@@ -7,13 +7,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import type { MetricRegistry } from "../platform/observe/metrics.ts";
 import type { GucService } from "./guc_service.ts";
 import type { HealthMonitor } from "./health.ts";
-import type { BridgeArgument } from "./statement.ts";
-
-/** A state-changing call in progress. */
-export interface PendingSqlCall {
-  readonly operation: string;
-  readonly arguments: readonly BridgeArgument[];
-}
+import type { BridgeArgument, BridgeCall } from "./statement.ts";
 
 /** What the bridge's operations work with. */
 export interface BridgeContext {
@@ -24,7 +18,7 @@ export interface BridgeContext {
   readonly settings: GucService;
   readonly hub: WatchHub;
   /** Changes that came over the bridge and are in progress. */
-  readonly pending: Set<PendingSqlCall>;
+  readonly pending: Set<BridgeCall>;
   /** Counts of the bridge's traffic; `connections` are the open ones. */
   readonly counts: Record<"puts" | "deletes" | "gets" | "failedAppends" | "connections", number>;
   /** Schedules a graceful stop of the node. */

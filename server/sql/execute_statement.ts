@@ -2,10 +2,10 @@ import { escapeCodeUnit } from "../../base/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster_functions.ts";
-import type { BridgeContext, BridgeOperation, PendingSqlCall } from "./context.ts";
+import type { BridgeContext, BridgeOperation } from "./context.ts";
 import { KV_OPERATIONS, LOG_OPERATIONS } from "./data_functions.ts";
 import { MEMBER_OPERATIONS, MEMBER_VIEWS } from "./member_functions.ts";
-import { type BridgeArgument, type BridgeCall, SqlProblem } from "./statement.ts";
+import { type BridgeCall, SqlProblem } from "./statement.ts";
 
 /** All operations by name. */
 export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(Object.entries({
@@ -36,31 +36,20 @@ export function isMutatingCall({ operation }: BridgeCall): boolean {
  * @throws {Error} When it failed; see `toSqlError`.
  */
 export async function executeCall(context: BridgeContext, call: BridgeCall, deadline: CallDeadline): Promise<string> {
-  const result = await run(context, call.operation, call.arguments, deadline);
-  return asciiJson(Array.isArray(result) ? { rows: result } : { value: result });
-}
-
-async function run(
-  context: BridgeContext,
-  operation: string,
-  args: readonly BridgeArgument[],
-  deadline: CallDeadline,
-): Promise<unknown> {
-  const perform = BRIDGE_OPERATIONS.get(operation);
+  const perform = BRIDGE_OPERATIONS.get(call.operation);
   if (!perform) {
     throw new SqlProblem(
       "42883",
-      `The agent does not know "${operation}"`,
+      `The agent does not know "${call.operation}"`,
       "Run the same version of pgraft as that of the extension, or a later one.",
     );
   }
-  if (!CHANGING.has(operation)) return await perform(context, args, deadline);
-  const change: PendingSqlCall = { operation, arguments: args };
-  context.pending.add(change);
+  if (isMutatingCall(call)) context.pending.add(call);
   try {
-    return await perform(context, args, deadline);
+    const result = await perform(context, call.arguments, deadline);
+    return asciiJson(Array.isArray(result) ? { rows: result } : { value: result });
   } finally {
-    context.pending.delete(change);
+    context.pending.delete(call);
   }
 }
 
