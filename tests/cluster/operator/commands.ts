@@ -180,7 +180,7 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
 }
 
 async function stopsAndStarts(cluster: PgCluster): Promise<void> {
-  assertMatch(await runCtl(cluster, "restart --role standby --force"), /^Restarted node\d/);
+  assertMatch(await runCtl(cluster, "restart --role standby --force"), /^Restarted node\d, node\d\n$/);
   await runCtl(cluster, "health --wait -t 60");
   const { primary } = await cluster.settled();
   await runCtl(cluster, "cluster stop --node=primary --force");
