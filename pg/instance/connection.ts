@@ -285,7 +285,7 @@ export class Connections {
     const former = locked.get(database)?.ended;
     if (former && !await settleWithin(LOCK_WAIT_MS, former)) throw lockedError(null);
     // This statement does nothing in a new session, and needs no catalog.
-    const isAgents = user === this.#target.superuser && database === "postgres" && this.#links.has(link);
+    const isAgents = user === this.#target.superuser && database === "postgres";
     const login = link.sql.unsafe("discard plans").then((rows) => {
       link.pid = rows.state.pid;
       if (isAgents) this.loginRefusal = null;

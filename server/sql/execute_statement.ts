@@ -1,5 +1,5 @@
 import { escapeCodeUnit } from "../../base/mod.ts";
-import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
+import { SQL_FUNCTIONS, type SqlFunction } from "../../pg/sql/mod.ts";
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster_functions.ts";
 import type { BridgeContext, BridgeOperation } from "./context.ts";
@@ -19,15 +19,16 @@ export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(O
   ...FAILOVER_OPERATIONS,
 }));
 
-const CHANGING: ReadonlySet<string> = new Set(
-  SQL_FUNCTIONS.flatMap(({ implementation }) =>
-    implementation.kind === "call" && implementation.changes ? [implementation.operation] : []
-  ),
-);
+/** Lists the functions that change state through a call's operation, which may have aliases and overloads. */
+export function mutatingFunctionsOf({ operation }: BridgeCall): SqlFunction[] {
+  return SQL_FUNCTIONS.filter(({ implementation }) =>
+    implementation.kind === "call" && implementation.changes && implementation.operation === operation
+  );
+}
 
 /** Whether a call changes state, so that its outcome may be unknown after a failure. */
-export function isMutatingCall({ operation }: BridgeCall): boolean {
-  return CHANGING.has(operation);
+export function isMutatingCall(call: BridgeCall): boolean {
+  return mutatingFunctionsOf(call).length > 0;
 }
 
 /**

@@ -12,14 +12,13 @@ import {
   READY_FOR_QUERY,
   rowDescription,
 } from "../../pg/protocol/mod.ts";
-import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
 import { type CallDeadline, createCallDeadline, problemOfCall } from "../platform/http/call_deadline.ts";
 import { problemOf } from "../platform/http/request_handler.ts";
 import type { AuditLog } from "../platform/observe/audit.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { type ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import type { BridgeContext } from "./context.ts";
-import { executeCall, isMutatingCall } from "./execute_statement.ts";
+import { executeCall, isMutatingCall, mutatingFunctionsOf } from "./execute_statement.ts";
 import { acceptLogin } from "./startup.ts";
 import { type BridgeCall, type BridgeStatement, parseStatement, SqlProblem, toSqlError } from "./statement.ts";
 
@@ -121,12 +120,12 @@ function auditCall(
   outcome: string,
   startedAtMs: number,
 ): void {
-  if (!isMutatingCall(call)) return;
   const { operation, arguments: values } = call;
-  const kind = SQL_FUNCTIONS.find((one) => one.name === operation)?.audit ?? "control";
+  const functions = mutatingFunctionsOf(call);
+  const kind = functions[0]?.audit ?? "none";
   if (kind === "none") return;
-  const names = argumentsOf(operation, values.length);
-  const request = Object.fromEntries(values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]));
+  const fields = functions.find((one) => one.arguments.length === values.length)?.arguments;
+  const request = Object.fromEntries(values.map((value, at) => [fields?.[at]?.name ?? `argument ${at + 1}`, value]));
   const tookMs = node.clock.nowMs() - startedAtMs;
   audit.record({ kind, caller: "sql function", call: operation, request, from: "unix socket", outcome, tookMs });
 }
@@ -172,11 +171,4 @@ function inAscii(fields: ErrorFields): ErrorFields {
     ...(fields.hint === undefined ? {} : { hint: plain(fields.hint) }),
     ...(fields.detail === undefined ? {} : { detail: plain(fields.detail) }),
   };
-}
-
-function argumentsOf(operation: string, count: number): readonly string[] {
-  const row = SQL_FUNCTIONS.find((one) =>
-    one.implementation.kind === "call" && one.implementation.operation === operation && one.arguments.length === count
-  );
-  return row?.arguments.map((one) => one.name) ?? [];
 }
