@@ -1,6 +1,6 @@
 import { hash } from "node:crypto";
 import * as v from "valibot";
-import { decodeJson, encodeJson, formatTimeLeft } from "../../base/mod.ts";
+import { dataViewOf, decodeJson, encodeJson, formatTimeLeft } from "../../base/mod.ts";
 import {
   ArchiveDamage,
   backupKeys,
@@ -101,7 +101,7 @@ export function encodePart(
 
 /** Returns the pieces of a part. */
 export function decodePart(part: Uint8Array): Piece[] {
-  const indexBytes = new DataView(part.buffer, part.byteOffset).getUint32(part.length - 4);
+  const indexBytes = dataViewOf(part).getUint32(part.length - 4);
   const pieces = decodeJson<PartPiece[]>(part.subarray(-4 - indexBytes, -4));
   let at = 0;
   return pieces.map(([path, offset, length]) => ({ path, offset, data: part.subarray(at, at += length) }));

@@ -2,6 +2,7 @@ import {
   BYTES,
   checked,
   createByteWriter,
+  dataViewOf,
   decodeAs,
   encodeAs,
   type FieldFormats,
@@ -188,7 +189,7 @@ export class FrameDecoder {
     const frames: Frame[] = [];
     let rest = this.#pending.bytes.subarray(0, this.#pending.at);
     while (rest.length >= FRAME_HEADER_BYTES) {
-      const size = new DataView(rest.buffer, rest.byteOffset).getUint32(0);
+      const size = dataViewOf(rest).getUint32(0);
       if (size < 1 || size > this.#maxFrameBytes) {
         throw new FormatError(`Frame of ${size} bytes is not within 1 to ${this.#maxFrameBytes}`);
       }

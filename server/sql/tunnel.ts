@@ -11,7 +11,7 @@
 import { Buffer } from "node:buffer";
 import { join } from "node:path";
 import { socketIn } from "../../pg/instance/mod.ts";
-import { messageOf, nullIfClosed, removeIfThere, Scope, withTimeout, writeAll } from "../../base/mod.ts";
+import { dataViewOf, messageOf, nullIfClosed, removeIfThere, Scope, withTimeout, writeAll } from "../../base/mod.ts";
 import { bytesOfRawText, errorResponse } from "../../pg/protocol/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -139,7 +139,7 @@ export class SqlTunnels {
     try {
       for await (const chunk of node.peers.download(peer, name, node.signal)) {
         for (rest = Buffer.concat([rest, chunk]); rest.length >= HEADER_BYTES;) {
-          const end = HEADER_BYTES + new DataView(rest.buffer, rest.byteOffset).getUint16(0);
+          const end = HEADER_BYTES + dataViewOf(rest).getUint16(0);
           if (rest.length < end) break;
           hasWritten ||= end > HEADER_BYTES;
           // If this side has closed, its last words are still on their way, and the other side closes after them.
