@@ -121,9 +121,10 @@ const DONE_MESSAGES = {
   password: "has another password for replication",
 };
 
-function exactlyOne(given: readonly boolean[], words: string): void {
-  if (given.filter((one) => one).length === 1) return;
-  throw usageFailure(`Give one of ${words}`);
+async function selectNodes(session: CtlSession, node: number | null, all: boolean): Promise<number[]> {
+  if (node !== null && !all) return [node];
+  if (node === null && all) return standbysFirst(await readMembers(session));
+  throw usageFailure("Give one of NODE and --all");
 }
 
 async function setMaintenance(
@@ -157,8 +158,7 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     },
     args: { node: OPTIONAL_NODE_ARGUMENT },
     run: async ({ options: { all }, args: { node } }, session) => {
-      if (all) exactlyOne([node !== null, all], "NODE and --all");
-      const nodes = node !== null ? [node] : standbysFirst(await readMembers(session));
+      const nodes = await selectNodes(session, node, all || node === null);
       return await runTaskOnNodes(session, nodes, "reload");
     },
   }),
@@ -174,8 +174,7 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     options: { all: flagOption("Every node with PostgreSQL") },
     args: { node: OPTIONAL_NODE_ARGUMENT },
     run: async ({ options: { all }, args: { node } }, session) => {
-      exactlyOne([node !== null, all], "NODE and --all");
-      const nodes = node !== null ? [node] : standbysFirst(await readMembers(session));
+      const nodes = await selectNodes(session, node, all);
       return await runTaskOnNodes(session, nodes, "password");
     },
   }),

@@ -29,7 +29,7 @@ export function withMeasurements(member: MemberFacts, measured: Partial<Examinat
   return { ...member, ...measured, ...!isServing(member) && { server: null, locks: null } };
 }
 
-function worstFirst(a: Pick<Draft, "severity">, b: Pick<Draft, "severity">): number {
+export function worstFirst(a: Pick<Draft, "severity">, b: Pick<Draft, "severity">): number {
   return SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
 }
 

@@ -1,9 +1,9 @@
 import type { NameOf } from "../../base/mod.ts";
 import type { HistoryRecord } from "../../pg/cluster/mod.ts";
 import { describeEpochEnd, describeLoss } from "../ha/history_texts.ts";
-import { type FindingJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
+import type { FindingJson, SymptomJson } from "../ha/schemas.ts";
 import { valuePart } from "../platform/state/machine.ts";
-import { isStop, symptomsOf } from "./findings.ts";
+import { isStop, symptomsOf, worstFirst } from "./findings.ts";
 
 /** Beyond this, the oldest messages are dropped. */
 export const MAX_WAITING_MESSAGES = 100;
@@ -138,8 +138,8 @@ export function newsOfFindings(
   others: readonly ToldFinding[],
 ): Map<string, News> {
   const news = new Map<string, News>();
-  const worstFirst = present.toSorted((a, b) => SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity));
-  for (const [key, [finding]] of Map.groupBy(worstFirst, keyOf)) {
+  const sorted = present.toSorted(worstFirst);
+  for (const [key, [finding]] of Map.groupBy(sorted, keyOf)) {
     // An improvement is told too, or nobody would hear of the relapse.
     if (!finding || open.some((told) => keyOf(told) === key && told.severity === finding.severity)) continue;
     const { severity, title, text, command } = finding;

@@ -7,7 +7,12 @@ import {
   type RaftTransport,
   type TransportEvents,
 } from "../../../raft/mod.ts";
-import { type CallingNode, createHttpTransport, type HttpTransport } from "../../../raft/transport/mod.ts";
+import {
+  type CalledPeer,
+  type CallingNode,
+  createHttpTransport,
+  type HttpTransport,
+} from "../../../raft/transport/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
 import { logTlsFailures } from "../http/credentials.ts";
@@ -25,19 +30,13 @@ const DOWNLOAD_IDLE_TIMEOUT_MS = 30_000;
 const MAX_NOTE_BYTES = 64 * 1024;
 const LOG = logger("node");
 
-/** A member by its address. Without an ID, any node of the cluster may answer. */
-interface PeerAddress {
-  readonly id: NodeId | null;
-  readonly address: string;
-}
-
 /**
  * Calls a function on another node.
  *
  * @throws {Problem} What the function threw there. Any other error means that there was no answer.
  */
 export type RemoteCall<I, O> = (
-  peer: PeerAddress,
+  peer: CalledPeer,
   input: I,
   options: { readonly timeoutMs: number; readonly signal?: AbortSignal },
 ) => Promise<O>;
@@ -220,7 +219,7 @@ export class Peers {
   }
 
   download(
-    { id, address }: PeerAddress & { readonly id: NodeId },
+    { id, address }: CalledPeer & { readonly id: NodeId },
     name: string,
     signal?: AbortSignal,
   ): AsyncIterable<Uint8Array> {
