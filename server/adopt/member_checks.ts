@@ -36,7 +36,7 @@ async function verifyCertificate({ postgresql, raft }: NodeConfig): Promise<void
   if (paths === null || paths.cert === raft.tlsCert) return;
   const files = { ...paths, section: "postgresql" } as const;
   const name = { host: postgresql.advertise.host, setting: "postgresql.advertise" };
-  await verifyTls(files, await readTlsFiles(files), { name, isCaller: false }, new Date());
+  await verifyTls(files, await readTlsFiles(files), { name, isCaller: false });
 }
 
 /** The checks of a machine that is yet to get its copy. */

@@ -13,7 +13,6 @@ Deno.test("a certificate passes a handshake for each host, even if the issuer's 
       { section: "raft", cert: "cert", key: "key", ca: "ca" },
       { cert, key: node.key, ca: authority.certificate.toString() },
       { name: { host, setting: "advertise" }, isCaller: true },
-      new Date(),
     );
   }
 });

@@ -54,7 +54,7 @@ export async function certificateProblems(config: NodeConfig): Promise<{ setting
     try {
       if (section === "postgresql") await checkPostgresCertificate(config);
       const wanted = section !== "postgresql" && tlsRequirement(config, section);
-      if (wanted) await verifyTls(wanted.files, await readTlsFiles(wanted.files), wanted.use, new Date());
+      if (wanted) await verifyTls(wanted.files, await readTlsFiles(wanted.files), wanted.use);
     } catch (error) {
       if (!(error instanceof TlsError)) throw error;
       problems.push({ setting: error.setting, message: error.message });

@@ -155,7 +155,6 @@ export async function verifyTls(
   files: TlsFiles,
   material: TlsMaterial,
   { name, isCaller }: CertificateUsage,
-  now: Date,
 ): Promise<void> {
   const own = ownCertificate(material.cert);
   if (!own.checkPrivateKey(createPrivateKey(material.key))) {
@@ -170,7 +169,7 @@ export async function verifyTls(
   checkCertificateName(files, own, name);
   checkPurpose(files, own, isCaller);
   // After the other static checks, because a start tolerates only this failure.
-  for (const one of path) checkDates(files, one, now);
+  for (const one of path) checkDates(files, one);
   // PostgreSQL's clients use OpenSSL, which unlike Deno accepts a self-signed certificate as its own CA.
   if (material.ca !== null && files.section !== "postgresql") {
     await testHandshake(files, material, material.ca, isCaller);
@@ -186,7 +185,8 @@ function formatUtc(date: Date): string {
   return `${date.toISOString().slice(0, 16).replace("T", " ")} UTC`;
 }
 
-function checkDates(files: TlsFiles, { file, certificate: own }: PathEntry, now: Date): void {
+function checkDates(files: TlsFiles, { file, certificate: own }: PathEntry): void {
+  const now = new Date();
   const setting = `${files.section}.tls_${file}`;
   const what = `the certificate of ${subjectOf(own)} in ${files[file]}`;
   const ends = new Date(own.validTo);
@@ -407,7 +407,7 @@ export async function openTlsStore(
 ): Promise<TlsStore> {
   const whose = files.section === "api" ? "the API" : "peers";
   const initial = await readTlsFiles(files);
-  await verifyTls(files, initial, use, new Date()).catch((error) => {
+  await verifyTls(files, initial, use).catch((error) => {
     // Peers and clients reject the certificate, but the node must serve what it can, and load the renewal.
     if (!(error instanceof ValidityError)) throw error;
     LOG.error("Starting with a certificate that others will reject", { reason: error.message });
@@ -415,7 +415,7 @@ export async function openTlsStore(
   let expiry = firstExpiry(initial);
   const watcher: FileWatcher<TlsMaterial> = new FileWatcher(initial, async () => {
     const found = await readTlsFiles(files);
-    if (!isDeepStrictEqual(found, watcher.current())) await verifyTls(files, found, use, new Date());
+    if (!isDeepStrictEqual(found, watcher.current())) await verifyTls(files, found, use);
     return found;
   }, (why) => LOG.error(`${why}; until then the certificates read before stay in use`));
   watcher.onChange(() => {

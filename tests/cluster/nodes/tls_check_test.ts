@@ -137,7 +137,7 @@ async function withGround(run: (ground: Ground) => Promise<void>): Promise<void>
 }
 
 async function check(files: TlsFiles): Promise<void> {
-  await verifyTls(files, await readTlsFiles(files), USE, new Date());
+  await verifyTls(files, await readTlsFiles(files), USE);
 }
 
 Deno.test("certificates are refused before anything starts, with the remedy", (t) =>
