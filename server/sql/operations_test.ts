@@ -14,8 +14,8 @@ Deno.test("the bridge has an operation for every function and view, and none bes
 
 Deno.test("the queue status lists pending calls, with the data of keys and entries", async () => {
   const context = await contextBeforeBootstrap();
-  context.pending.add({ operation: "pgraft_kv_put", arguments: ["color", "blue"] });
-  context.pending.add({ operation: "pgraft_switchover", arguments: [2] });
+  context.pending.add({ kind: "call", operation: "pgraft_kv_put", arguments: ["color", "blue"] });
+  context.pending.add({ kind: "call", operation: "pgraft_switchover", arguments: [2] });
   const call = { kind: "call", operation: "pgraft_get_queue_status", arguments: [] } as const;
   const { rows }: { rows: { log_data: unknown }[] } = JSON.parse(await executeCall(context, call, NO_CALL_DEADLINE));
   assertEquals(rows.map((row) => row.log_data), ["color, blue", null]);

@@ -1,12 +1,11 @@
 import { Buffer } from "node:buffer";
-import type { Lsn } from "../../../base/mod.ts";
+import { hex, type Lsn } from "../../../base/mod.ts";
 import {
   type ArchiveContent,
   type ArchivedWal,
   backupKeys,
   type BaseBackup,
   currentBackups,
-  hex,
   nullIfDamaged,
   planRestore,
   readArchiveContent,
