@@ -1,5 +1,3 @@
-import { randomId } from "../../../base/mod.ts";
-
 /** How many events a node remembers. */
 export const MAX_EVENTS = 1024;
 
@@ -46,7 +44,7 @@ interface NodeEvent extends EventDraft {
 /** The last events of a node. */
 export class EventJournal {
   /** A random ID that distinguishes the journals of two starts of a node. */
-  readonly boot = randomId();
+  readonly boot = crypto.getRandomValues(new Uint8Array(4)).toHex();
   readonly #events: NodeEvent[] = [];
   readonly #listeners = new Set<() => void>();
   #last = 0;
