@@ -151,7 +151,7 @@ testUnderLoad(
     await cluster.lead(primary.agent);
     await dead.kill();
     await untilTrouble(cluster, dead, /does not answer/);
-    const lines = [`nodes reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`]
+    const lines = [`reinit ${live.id}`, `restart ${live.id}`, `restart ${primary.id}`]
       .flatMap((line) => [`${line} --dry-run`, `${line} --yes`]);
     for (const line of [...lines, `tags ${live.id} nosync=true`]) {
       assertMatch((await tryCtl(cluster, `nodes ${line}`)).err, /Writes would stop/, line);
@@ -168,8 +168,9 @@ testUnderLoad("A removal that a later step refuses is taken back", { flags: LONG
   await cluster.lead(primary.agent);
   const secret = await secretOf(primary.agent);
   // The leader still counts on the frozen node when the command begins, and no longer when the sync rule has changed.
+  // That change takes failover_timeout, which is as long as the default timeout of ctl.
   other.freeze();
-  assertMatch((await tryCtl(cluster, `nodes remove ${removed.id} --yes`)).err, /too few of the voters/);
+  assertMatch((await tryCtl(cluster, `nodes remove ${removed.id} --yes --timeout 60`)).err, /too few of the voters/);
   assertEquals(await secretOf(primary.agent), secret);
   other.thaw();
   await cluster.settled();
