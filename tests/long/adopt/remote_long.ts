@@ -131,6 +131,10 @@ Deno.test("nothing opens without the proof, and the move is called off without a
     source.kill("node1");
     const slots = "select pg_drop_replication_slot(slot_name) from pg_replication_slots";
     await until(() => source.query(slots), { what: "the slot is dropped" });
+    // PostgreSQL does not start while the killed postmaster is a zombie.
+    await until(() => source.run("test ! -e /proc/$(head -1 node1/data/pg/postmaster.pid)"), {
+      what: "the postmaster is reaped",
+    });
     assertMatch(await source.adopt("--finish", 1), /no longer keeps the WAL/);
   });
   await t.step("it is called off, also while it streams", async () => {
