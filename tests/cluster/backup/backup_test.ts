@@ -3,6 +3,8 @@ import { dirname } from "node:path";
 import { pathExists, present } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { handOutSecret } from "../../kits/nodes/recover_kit.ts";
+import { until } from "../../kits/nodes/until.ts";
 import {
   assertHasRows,
   flagsOfNode,
@@ -116,7 +118,12 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
     }
     await runWithNodeFlags([`--config=${agent.configFile}`], line);
   }
-  for (const node of cluster.nodes) node.restart();
+  const restored = cluster.node(1);
+  restored.restart();
+  for (const node of cluster.nodes.slice(1)) {
+    await until(() => handOutSecret(restored.agent, node.agent).then(() => true), { what: "the new secret is copied" });
+    node.restart();
+  }
   await cluster.settled();
   await assertHasRows(cluster, rows);
   assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);

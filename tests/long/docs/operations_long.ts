@@ -128,7 +128,7 @@ Deno.test(
 
       await step(t, "the loser of two replacements never takes the winner's place", async () => {
         await late.run("systemctl start pgraft");
-        await late.retry("pgraft ctl status 2>&1 | grep 'has been replaced by the one at 10.0.0.5'");
+        await late.retry("pgraft ctl status 2>&1 | grep 'the secrets of the two differ'");
         await late.run("systemctl stop pgraft");
       });
 
