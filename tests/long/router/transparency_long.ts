@@ -26,6 +26,10 @@ async function untilRows(node: PgNode, sql: string, count: number): Promise<void
   await until(async () => (await node.queryLocally(sql)).rows.length === count || null, { what: `${sql}: ${count}` });
 }
 
+async function untilMoved(reader: TestSession, from: PgNode): Promise<void> {
+  await until(async () => await reader.value(SERVER) !== `${from.port}` || null, { what: "the reader moves" });
+}
+
 async function pauseReplay(stack: AsyncDisposableStack, standby: PgNode): Promise<void> {
   await standby.queryLocally("select pg_wal_replay_pause()");
   stack.defer(async () => void await standby.queryLocally("select pg_wal_replay_resume()"));
@@ -55,7 +59,7 @@ async function leavesLaggingStandby(cluster: PgCluster): Promise<void> {
   await primary.query(WRITE_30_MB);
 
   assertMatch(await unmovable.ended(), /no longer accepts read-only sessions.*advisory lock/);
-  await until(async () => await movable.value(SERVER) !== `${lagging.port}` || null, { what: "the reader moves" });
+  await untilMoved(movable, lagging);
   assertEquals(await movable.value("show work_mem"), "9MB");
   assertEquals(await busy.value(SERVER), `${lagging.port}`);
   await busy.value("commit");
@@ -83,12 +87,30 @@ async function neverReadsOlderData(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, `maintenance ${current.id} off`);
 }
 
+async function movesAfterNewFunction(cluster: PgCluster): Promise<void> {
+  const { primary } = await cluster.settled();
+  const standby = present((await cluster.standbys())[0], "a standby");
+  await using idle = await openReader(primary, standby);
+  await using busy = await openReader(primary, standby);
+  await busy.value("begin");
+  await runCtl(cluster, `maintenance ${standby.id} on`);
+  // This move caches a search of the database, which the function then makes obsolete.
+  await untilMoved(idle, standby);
+  await primary.query("create function added() returns int language sql as 'select 1'");
+  await untilRows(standby, "select oid from pg_proc where proname = 'added'", 1);
+
+  await busy.value("commit");
+
+  await untilMoved(busy, standby);
+  await runCtl(cluster, `maintenance ${standby.id} off`);
+}
+
 async function movesWithoutAgent(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const standby = present((await cluster.standbys())[0], "a standby");
   await using reader = await openReader(primary, standby);
   await standby.agent.terminate();
-  await until(async () => await reader.value(SERVER) !== `${standby.port}` || null, { what: "the reader moves" });
+  await untilMoved(reader, standby);
   standby.restart();
 }
 
@@ -201,6 +223,7 @@ Deno.test("a transparent router:", (t) =>
       ["a slow TLS client receives its whole result after a half-close", deliversResultAfterHalfClose],
       ["readers leave a lagging standby between transactions", leavesLaggingStandby],
       ["a moved reader waits until its new standby has replayed what it has seen", neverReadsOlderData],
+      ["a reader moves although a function is created during its eviction", movesAfterNewFunction],
       ["readers move off a standby whose pgraft is stopped", movesWithoutAgent],
       ["readers of lagging standbys do not exhaust the primary's connections", leavesConnectionsToWriters],
       ["a loop stops when a cancelled commit has closed its connection", stopsLoopOfCancelledCommit],
