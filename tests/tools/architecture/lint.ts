@@ -5,6 +5,16 @@
  */
 import { posix } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import {
+  FUNCTIONS_THAT_USE_FILES,
+  HARMLESS_DELETIONS,
+  isListed,
+  MAY_DETACH,
+  MAY_USE_FILES,
+  PRIVILEGED_FILES,
+  PURE,
+  UNQUALIFIED_SQL,
+} from "./listed_paths.ts";
 
 type Node = Deno.lint.Node;
 type Report = (node: Node, message: string) => void;
@@ -44,86 +54,26 @@ const SHIPPED = /^(?:main\.ts$|(?:base|cli|pg|raft|server)\/)/;
 const MODULE = /^(?:base|(?:raft|pg)\/\w+|raft)\//;
 const KIT_FILE_NAME = /(?:[/_](?:kit|fixtures)|\/test_\w+)\.ts$/;
 
-/** No I/O, clock, random numbers or promises here: the simulators rely on it. */
-const PURE = /^(?:raft\/core|pg\/policy|pg\/cluster)\//;
 const IMPURE_NAMES = /^(?:Date\.now|Math\.random|Deno|performance|crypto|setTimeout|setInterval|fetch|Promise)$/;
 
-/**
- * The only files that make privileged calls. All other code runs as the database user, and never changes a file's
- * owner or switches users: that user could plant a symlink for root to follow.
- */
-const PRIVILEGED_FILES = ["server/platform/os/user.ts", "server/platform/os/root_files.ts"];
 const PRIVILEGED_NAMES = /^(?:[lf]?chown(?:Sync)?|set(?:re|res|fs|e)?[ug]id|(?:init|set)groups)$/;
 
-/**
- * The code that runs before the process drops root privileges. `secret_file.ts` is exempt: it reads the configuration
- * through `root_files.ts`, and secrets only later.
- */
-const RUNS_AS_ROOT = [
-  /^cli\/(?:main|serve|restore|local_commands|node_flags|init|ramd)\.ts$/,
-  /^server\/platform\/(?:config\/(?!secret_file)\w+|os\/process_control)\.ts$/,
-  /^server\/(?:\w+\/settings|sql\/guc_\w+|members\/init)\.ts$/,
-];
-/** The functions of those files that the rule does not cover. Give a reason for each. */
-const NOT_AS_ROOT: Readonly<Record<string, readonly string[]>> = {
-  // The first starts this same program again; the second runs after the switch of user.
-  "cli/ramd.ts": ["startRamdDaemon", "holdRamdPidFile"],
-  // Switches the user first.
-  "server/members/init.ts": ["prepareDataDirectory"],
-  "server/platform/os/process_control.ts": [
-    // These run after the switch of user.
-    "lockDataDirectory",
-    "holdPidFile",
-    "signalNode",
-    // These touch only /proc/self.
-    "raisePriority",
-    "raiseSession",
-  ],
-};
 /** Calls that root may not make, because the node's user could have tampered with the path. */
 const FILE_CALLS =
   /^(?:Deno\.(?:Command|(?:open|create|read|write|copyFile|mkdir|rename|chmod|truncate|symlink|link)\w*|remove(?:Sync)?)|readTextFileIfExists|writeFileDurably)$/;
 
-/** A page has no scopes. */
-const MAY_DETACH = /^server\/page\/browser\//;
 /** Handlers that only turn an error into a value. */
 const CONVERTERS = /^(?:messageOf|String|Boolean|Function\.prototype)$/;
 
-/** The code that handles data directories, WAL and members. */
-const HANDLES_DATA = /^(?:pg\/(?!embedded\/)|server\/(?:ha|members|backup)\/)/;
-const DESTROYING_CALLS = /^(?:removeIfThere|Deno\.remove\w*|store\.remove|.*\.(?:truncate\w*|removeMember))$/;
+const DESTROYING_CALLS =
+  /^(?:removeIfThere|Deno\.remove(?:Sync)?|(?:fs\.)?(?:rm|rmdir|unlink)(?:Sync)?|store\.remove|.*\.(?:truncate\w*|removeMember))$/;
 /** The arguments that name neither data nor WAL: signals, locks, sockets, settings, markers and drafts. */
 const HARMLESS_TARGET = /\.(?:signal|pid|lock|conf|ready|done)["`]|^draft$|[a-z]File$|^socket$|[mM]arker|[A-Z]_FILE\b/;
-/** The other arguments that need no gate, by file. */
-const HARMLESS_IN: Readonly<Record<string, readonly string[]>> = {
-  // Stores that pass a call on, and what the target holds beside backups and WAL.
-  "pg/archive/keys.ts": ["pathOf(key)"],
-  "pg/backup/retries.ts": ["key"],
-  "server/backup/cluster_records.ts": ["key"],
-  "server/backup/directory_target.ts": ["drafts + name", "folder + basename(key)"],
-  "server/backup/object_names.ts": ["own(key)"],
-  "server/backup/rclone_target.ts": ["join(folder, name)"],
-  // These extend a new file.
-  "pg/backup/recovery.ts": ["bytes"],
-  "pg/instance/upgrade_stream.ts": ['join(newDir, "pg_wal", name)'],
-  // pgraft's own files and slots, and the server's log.
-  "pg/instance/backup_stream.ts": ["join(location, UNFINISHED)"],
-  "pg/instance/eject.ts": ["data.file(name)", "dropped"],
-  "pg/instance/instance.ts": ["data.file(name)"],
-  "pg/instance/postmaster.ts": ["path", "`${path}.${files - 1}`"],
-  "pg/instance/upgrade.ts": ["running", "link", "this.#mark"],
-  "server/backup/named_secrets.ts": ["folder"],
-  "server/members/membership.ts": ["path"],
-  "server/members/restored.ts": ["path"],
-  "server/members/secret.ts": ["path"],
-};
 
 /** Lines inside tables and switches do not count. Tests and their kits are exempt. */
 const MAX_FILE_LINES = 1000;
 const MAX_FUNCTION_LINES = 120;
 
-/** The agent's own SQL. Each function of the extension, in `pg/sql`, sets its `search_path`, as its tests check. */
-const SQL_FOLDERS = /^(?:pg\/(?!sql\/)|server\/)/;
 /** The start of an SQL statement. Only all-lowercase or all-uppercase keywords match, which excludes sentences. */
 const SQL = /^\s*(?:select|insert into|update|delete from|do \$|SELECT|INSERT INTO|UPDATE|DELETE FROM|DO \$)(?=\s|\$)/;
 const SQL_STRING = /'(?:[^']|'')*'/g;
@@ -255,12 +205,12 @@ function layout(path: string, report: Report): Deno.lint.LintVisitor {
 }
 
 function purity(path: string, report: Report): Deno.lint.LintVisitor {
-  if (!PURE.test(path) || !isProduct(path)) return {};
+  if (!isListed(path, PURE) || !isProduct(path)) return {};
   const refuse = (node: Node, name: string): void => report(node, `A pure folder may not use ${name}`);
   const refuseAsync = (node: Node & { async: boolean }): void => void (node.async && refuse(node, "async"));
   return {
     ...visitImports(path, ({ node, specifier, target }) => {
-      if (target === null || !PURE.test(target) && topOf(target) !== "base") {
+      if (target === null || !isListed(target, PURE) && topOf(target) !== "base") {
         refuse(node, specifier);
       }
     }),
@@ -296,14 +246,14 @@ function privilegedCalls(path: string, report: Report): Deno.lint.LintVisitor {
 }
 
 function filesAsRoot(path: string, report: Report): Deno.lint.LintVisitor {
-  if (!isProduct(path) || !RUNS_AS_ROOT.some((files) => files.test(path))) {
+  if (!isProduct(path) || isListed(path, MAY_USE_FILES)) {
     return {};
   }
   let exemptUntil = 0;
   return {
     ImportDeclaration: ({ range }) => void (exemptUntil = range[1]),
     FunctionDeclaration({ id, range }): void {
-      if (id && NOT_AS_ROOT[path]?.includes(id.name)) exemptUntil = range[1];
+      if (id && FUNCTIONS_THAT_USE_FILES[path]?.includes(id.name)) exemptUntil = range[1];
     },
     ...visitNames((node, name) => {
       if (FILE_CALLS.test(name) && node.range[0] >= exemptUntil) {
@@ -314,7 +264,7 @@ function filesAsRoot(path: string, report: Report): Deno.lint.LintVisitor {
 }
 
 function destroyGate(path: string, report: Report, text: string): Deno.lint.LintVisitor {
-  if (!HANDLES_DATA.test(path) || !isProduct(path)) return {};
+  if (!isProduct(path)) return {};
   let gateEnd = 0;
   return {
     CallExpression(node): void {
@@ -322,7 +272,7 @@ function destroyGate(path: string, report: Report, text: string): Deno.lint.Lint
       if (name === "destroy") gateEnd = Math.max(gateEnd, node.range[1]);
       if (!DESTROYING_CALLS.test(name) || node.range[0] < gateEnd) return;
       const target = node.arguments[0] ? text.slice(...node.arguments[0].range) : "";
-      if (HARMLESS_TARGET.test(target) || HARMLESS_IN[path]?.includes(target)) return;
+      if (HARMLESS_TARGET.test(target) || HARMLESS_DELETIONS[path]?.includes(target)) return;
       report(node, `${name} may destroy the only good copy: call it in destroy(), or use destroyPath()`);
     },
   };
@@ -330,7 +280,7 @@ function destroyGate(path: string, report: Report, text: string): Deno.lint.Lint
 
 /** The agent's sessions set `search_path`, so this is a second defense for a session that does not. */
 function sqlSchemas(path: string, report: Report): Deno.lint.LintVisitor {
-  if (!SQL_FOLDERS.test(path) || !isProduct(path)) return {};
+  if (isListed(path, UNQUALIFIED_SQL) || !isProduct(path)) return {};
   const check = (node: Node, text: unknown): void => {
     if (typeof text !== "string" || !SQL.test(text)) return;
     // Ignore string literals, but still check the bodies of DO blocks.
@@ -437,7 +387,7 @@ function ownedWork(path: string, report: Report): Deno.lint.LintVisitor {
   if (!isProduct(path)) return {};
   const swallows = (node: Node): void => report(node, "This hides every error: handle the expected one, or log it");
   const detaches = (node: Node): void => {
-    if (!MAY_DETACH.test(path)) report(node, "Nobody waits for this: await it, or spawn it in a Scope");
+    if (!isListed(path, MAY_DETACH)) report(node, "Nobody waits for this: await it, or spawn it in a Scope");
   };
   /** The bodies of the file's named functions. */
   const bodies = new Map<string, Node | null>();

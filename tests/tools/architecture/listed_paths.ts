@@ -1,0 +1,138 @@
+/**
+ * The paths that lint rules name. Safety rules cover all shipped code, and list only their exemptions, so a new or moved
+ * file is covered by default. `listed_paths_test.ts` fails if a path here does not exist.
+ *
+ * @module
+ */
+
+/** Whether a list names a file, or one of its parent folders. */
+export function isListed(path: string, list: readonly string[]): boolean {
+  return list.some((entry) => path === entry || path.startsWith(`${entry}/`));
+}
+
+/** No I/O, clock, random numbers or promises here: the simulators rely on it. */
+export const PURE = ["raft/core", "pg/policy", "pg/cluster"];
+
+/**
+ * The only files that make privileged calls. All other code runs as the database user, and never changes a file's
+ * owner or switches users: that user could plant a symlink for root to follow.
+ */
+export const PRIVILEGED_FILES = ["server/platform/os/user.ts", "server/platform/os/root_files.ts"];
+
+/**
+ * The code that may access files directly. All other code is assumed to run as root, and must use `root_files.ts`,
+ * because the database user could plant a symlink.
+ */
+export const MAY_USE_FILES = [
+  // Libraries, and features that start only after the process has dropped root privileges.
+  "base/cgroup.ts",
+  "base/files.ts",
+  "base/processes.ts",
+  "base/program.ts",
+  "pg/agent",
+  "pg/backup",
+  "pg/embedded",
+  "pg/instance",
+  "raft/log",
+  "raft/transport",
+  "server/backup",
+  "server/ha",
+  "server/health",
+  "server/router",
+  "server/sql/bridge.ts",
+  "server/sql/tunnel.ts",
+  "server/node.ts",
+  "server/members/bootstrap.ts",
+  "server/members/ejected.ts",
+  "server/members/local_commands.ts",
+  "server/members/lost_site.ts",
+  "server/members/membership.ts",
+  "server/members/restored.ts",
+  "server/members/secret.ts",
+  "server/platform/http",
+  "server/platform/observe",
+  "server/platform/peers",
+  "server/platform/os/data_directory.ts",
+  // Reads the configuration through root_files.ts, and secrets only after dropping privileges.
+  "server/platform/config/secret_file.ts",
+  // Files that the caller names, or that the command creates in a directory of its own.
+  "cli/archive.ts",
+  "cli/ctl",
+  "cli/demo",
+  "cli/io.ts",
+  "cli/lab",
+  // The entrypoint starts these as the database user.
+  "cli/container/prepare.ts",
+  "cli/container/volume.ts",
+  // These may run as root, so review each path that they access.
+  "server/adopt/compatibility.ts",
+  "server/adopt/local_server.ts",
+  "server/adopt/patroni.ts",
+  "server/adopt/record.ts",
+  "server/adopt/remote_server.ts",
+  "server/adopt/steps.ts",
+  "server/platform/os/aws_module.ts",
+  "server/platform/os/priority.ts",
+  "server/platform/os/root_files.ts",
+  "server/sql/extension.ts",
+];
+
+/** Single functions with the same exemption. */
+export const FUNCTIONS_THAT_USE_FILES: Readonly<Record<string, readonly string[]>> = {
+  // The first executes this same program; the second runs after dropping privileges.
+  "cli/ramd.ts": ["startRamdDaemon", "holdRamdPidFile"],
+  // These read only /proc.
+  "server/members/host_checks.ts": ["privilegedPortSettings", "portProblems"],
+  // Drops privileges first.
+  "server/members/init.ts": ["prepareDataDirectory"],
+};
+
+/** By file, the arguments of deletions that affect neither data nor WAL, and so need no `destroy()`. */
+export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
+  // Stores that forward a call, and repository objects other than backups and WAL.
+  "pg/archive/keys.ts": ["pathOf(key)"],
+  "pg/backup/retries.ts": ["key"],
+  "server/backup/cluster_records.ts": ["key"],
+  "server/backup/directory_target.ts": ["drafts + name", "folder + basename(key)", "folder + name"],
+  "server/backup/object_names.ts": ["own(key)"],
+  "server/backup/rclone_target.ts": ["join(folder, name)"],
+  // These extend a new file.
+  "pg/backup/recovery.ts": ["bytes"],
+  "pg/instance/upgrade_stream.ts": ['join(newDir, "pg_wal", name)'],
+  // pgraft's own files and slots, and the server's log.
+  "pg/instance/backup_stream.ts": ["join(location, UNFINISHED)"],
+  "pg/instance/eject.ts": ["data.file(name)", "dropped"],
+  "pg/instance/instance.ts": ["data.file(name)"],
+  "pg/instance/postmaster.ts": ["path", "`${path}.${files - 1}`"],
+  "pg/instance/upgrade.ts": ["running", "link", "this.#mark"],
+  "server/backup/named_secrets.ts": ["folder"],
+  "server/members/membership.ts": ["path"],
+  "server/members/restored.ts": ["path"],
+  "server/members/secret.ts": ["path"],
+  "cli/ctl/config.ts": ["path"],
+  "cli/ramd.ts": ["path", ""],
+  "pg/embedded/provide.ts": ["path", "cwd"],
+  "server/platform/config/backup_setup.ts": ["path"],
+  "server/platform/os/data_directory.ts": ["text.length"],
+  "server/platform/os/root_files.ts": ["path"],
+  "server/router/standalone.ts": ["directory"],
+  // Unix sockets.
+  "server/platform/http/api_server.ts": ["path"],
+  "server/platform/peers/dialer.ts": ["trial", "path", "directory"],
+  "server/sql/bridge.ts": ["path"],
+  "server/sql/tunnel.ts": ["socketIn(place.directory, place.port)"],
+  // Configuration files that an adoption replaces or restores.
+  "server/adopt/local_server.ts": ["data.file(name)", "data.file(`${name}.before-pgraft`)"],
+  "server/adopt/record.ts": ["this.path(NEXT_CONFIG)", "this.path(name)"],
+  "server/adopt/steps.ts": ["data.file(name)"],
+  // The definition of removeIfThere(), Raft's own log segments, and the demo's temporary cluster.
+  "base/files.ts": ["path"],
+  "raft/log/file_system.ts": ["at(name)"],
+  "cli/lab/processes.ts": ["root"],
+};
+
+/** Each function of the extension sets its own `search_path`, and the demo's client is an ordinary application. */
+export const UNQUALIFIED_SQL = ["pg/sql", "cli/lab/ledger.ts"];
+
+/** A browser has no `Scope`. */
+export const MAY_DETACH = ["server/page/browser"];
