@@ -72,7 +72,7 @@ export async function startAgent(
   machine: Machine = localMachine(options.directory),
 ): Promise<Agent> {
   const ctx = new Context(options, machine, await Store.open(machine));
-  await ctx.pg.upgrade.recover();
+  await ctx.upgrade.recover();
   const files = new ServerFiles(ctx);
   const parameters = new ClusterParameters(ctx, files);
   await parameters.load();

@@ -19,7 +19,7 @@ import {
   type LocalView,
   type ServerView,
 } from "../policy/mod.ts";
-import type { AgentOptions, AgentPorts, Machine, Postgres } from "./ports.ts";
+import type { AgentOptions, AgentPorts, Machine, Postgres, UpgradePort } from "./ports.ts";
 import type { Store } from "./stores.ts";
 
 /** The timeout of one query that observes PostgreSQL. */
@@ -34,6 +34,7 @@ const REMEMBERED_MS = 10_000;
 /** What all parts of an agent share. */
 export class Context {
   readonly pg: Postgres;
+  readonly upgrade: UpgradePort;
   readonly ports: AgentPorts;
   readonly clock: Clock;
   readonly log: InstanceLog;
@@ -53,6 +54,7 @@ export class Context {
 
   constructor(readonly options: AgentOptions, readonly machine: Machine, readonly store: Store) {
     this.pg = options.instance;
+    this.upgrade = options.upgrade;
     this.ports = options.ports;
     this.clock = options.clock;
     this.log = options.log;

@@ -126,7 +126,7 @@ export interface Postgres extends
     | "logins"
     | "bootstrap"
     | "rejoin"
-    | "upgrade"
+    | "connections"
     | "serverLog"
     | "open"
     | "backup"
@@ -172,9 +172,11 @@ export interface Postgres extends
   readonly logins: Public<MemberLogins>;
   readonly bootstrap: Pick<Bootstrap, "initialize" | "adopt">;
   readonly rejoin: Public<Rejoin>;
-  readonly upgrade: Omit<MajorUpgrade, "send" | "whyNoWayBack">;
   readonly serverLog: Pick<ServerLog, "rotate">;
 }
+
+/** The file operations of a major upgrade. */
+export type UpgradePort = Omit<MajorUpgrade, "send" | "whyNoWayBack">;
 
 /** What an agent needs of its machine: a directory of JSON files, and two ways to reach another member's port. */
 export interface Machine {
@@ -217,6 +219,7 @@ export interface AgentOptions {
   readonly id: MemberId;
   readonly name?: string;
   readonly instance: Postgres;
+  readonly upgrade: UpgradePort;
   readonly ports: AgentPorts;
   /** Where other nodes reach this PostgreSQL. */
   readonly address: HostPort;

@@ -19,7 +19,7 @@ export class Upgrading {
   constructor(private readonly ctx: Context, private readonly server: ServerControl) {}
 
   view(): UpgradeView {
-    return { ...this.ctx.pg.upgrade.view(), running: this.#running, failedRemovals: this.#failedRemovals };
+    return { ...this.ctx.upgrade.view(), running: this.#running, failedRemovals: this.#failedRemovals };
   }
 
   abort(): void {
@@ -57,7 +57,7 @@ export class Upgrading {
     const { to, primary, end, systemId } = upgrade;
     switch (work) {
       case "prepare": {
-        const found = await pg.upgrade.prepare(upgrade, primary.id === id, signal);
+        const found = await this.ctx.upgrade.prepare(upgrade, primary.id === id, signal);
         return await this.#propose(upgrade, { step: "prepared", id, ...found });
       }
       case "upgrade": {
@@ -72,12 +72,12 @@ export class Upgrading {
         await this.#propose(upgrade, { step: "stopped", end: own });
         await ports.archiveFinalWal();
         log("info", `Running pg_upgrade to PostgreSQL ${to.major}`);
-        return await pg.upgrade.run(upgrade, signal);
+        return await this.ctx.upgrade.run(upgrade, signal);
       }
       case "link": {
         this.#refuseBlocked();
         const bytes = (): AsyncIterable<Uint8Array> => ports.openUpgrade(primary.id, signal);
-        return await pg.upgrade.link(
+        return await this.ctx.upgrade.link(
           present(end, "the primary's end"),
           present(systemId, "the new database"),
           bytes,
@@ -87,12 +87,12 @@ export class Upgrading {
       case "analyze":
         return await this.#propose(upgrade, {
           step: "analyzed",
-          notes: await pg.upgrade.analyze(upgrade.failedAnalyses === 0, signal),
+          notes: await this.ctx.upgrade.analyze(upgrade.failedAnalyses === 0, signal),
         });
       case "discard":
-        return await pg.upgrade.discard();
+        return await this.ctx.upgrade.discard();
       case "drop_former":
-        return await pg.upgrade.dropFormer();
+        return await this.ctx.upgrade.dropFormer();
     }
   }
 
@@ -110,16 +110,16 @@ export class Upgrading {
 
   /** The new directory begins the new database's first epoch. That is saved first: it says nothing of the old one. */
   async swap(epoch: Epoch): Promise<void> {
-    const { pg, store, log } = this.ctx;
+    const { store, log } = this.ctx;
     await store.update({ epoch, upstream: null });
-    await pg.upgrade.swap();
+    await this.ctx.upgrade.swap();
     this.server.forget();
     log("info", "The upgraded data is in place");
   }
 
   async usePrograms(programs: Programs): Promise<void> {
-    const { pg, log, failures } = this.ctx;
-    await pg.upgrade.usePrograms(programs);
+    const { log, failures } = this.ctx;
+    await this.ctx.upgrade.usePrograms(programs);
     failures.failedStarts = 0;
     log("info", `Using the programs of PostgreSQL ${programs.major}`);
   }

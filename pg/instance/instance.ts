@@ -46,7 +46,6 @@ import { Rejoin } from "./rejoin.ts";
 import { Sessions } from "./sessions.ts";
 import { fixedSettings } from "./settings.ts";
 import { HBA_FAULT, RECORD_WITHOUT_ID, Status } from "./status.ts";
-import { MajorUpgrade } from "./upgrade.ts";
 import { Wal } from "./wal.ts";
 
 const DEFAULT_START_TIMEOUT_MS = 60_000;
@@ -150,8 +149,7 @@ export class Instance {
   readonly logins: MemberLogins;
   readonly bootstrap: Bootstrap;
   readonly rejoin: Rejoin;
-  readonly upgrade: MajorUpgrade;
-  readonly #connections: Connections;
+  readonly connections: Connections;
   /** The size of the server's log at the last start or promotion. */
   #logBytes = 0;
 
@@ -161,7 +159,7 @@ export class Instance {
     this.serverLog = new ServerLog(data);
     const processes = this.processes = new Processes(data, this.wal);
     const files = this.files = new ConfigFiles(data);
-    const connections = this.#connections = new Connections({
+    const connections = this.connections = new Connections({
       socketPath: processes.socketPath,
       superuser,
       major: () => data.options.binaries.major,
@@ -173,7 +171,6 @@ export class Instance {
     this.logins = new MemberLogins(data.options, connections);
     this.bootstrap = new Bootstrap(data, this.wal, processes, files);
     this.rejoin = new Rejoin(data, processes, files);
-    this.upgrade = new MajorUpgrade(data, connections, this.bootstrap, this.wal);
   }
 
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
@@ -184,27 +181,27 @@ export class Instance {
       readonly connection?: ConnectionName;
     } = {},
   ): Promise<T[]> {
-    return this.#connections.run(connection, text, params, timeoutMs);
+    return this.connections.run(connection, text, params, timeoutMs);
   }
 
   /** Opens a dedicated connection. The caller must close it. */
   open(options: ConnectionOptions): Promise<DedicatedConnection> {
-    return this.#connections.open(options);
+    return this.connections.open(options);
   }
 
   /** Calls `listener` when the server closes a connection, as it does when it exits. */
   onConnectionLost(listener: () => void): void {
-    this.#connections.onLost = listener;
+    this.connections.onLost = listener;
   }
 
   /** Closes the persistent connections. PostgreSQL keeps running. */
   close(): Promise<void> {
-    return this.#connections.drop();
+    return this.connections.drop();
   }
 
   /** Streams a base backup for another node's clone. Cancelling the stream aborts it. */
   backup(): ReadableStream<Uint8Array<ArrayBuffer>> {
-    return streamBackup(this.data, this.#connections);
+    return streamBackup(this.data, this.connections);
   }
 
   /** Starts the server as a standby (R25), and resolves when it answers. */
@@ -456,7 +453,7 @@ export class Instance {
     const after = first?.loaded
       ? first
       : await pollFor(timeoutMs, () =>
-        this.#connections.session(limit, async (run) => {
+        this.connections.session(limit, async (run) => {
           const [seen] = await run<Loaded>(LOADED, since);
           if (seen?.loaded) return seen;
           if (CLOCK.nowMs() - atMs < ASK_AFTER_MS) return null;
@@ -576,7 +573,7 @@ export class Instance {
   barrier(
     { timeoutMs, after }: Timeout & { readonly after?: Promise<void> | undefined },
   ): Promise<{ readonly lsn: Lsn }> {
-    return this.#connections.session({ timeoutMs, settings: SYNC_SETTINGS }, async (run, pid) => {
+    return this.connections.session({ timeoutMs, settings: SYNC_SETTINGS }, async (run, pid) => {
       try {
         await after;
         await run(SYNC_COMMIT);
@@ -594,7 +591,7 @@ export class Instance {
 
   /** Writes a WAL record that needs no transaction ID, and returns its end. It does not wait for standbys (R20). */
   writeRecord(limit: Timeout): Promise<{ readonly lsn: Lsn }> {
-    return this.#connections.session(limit, async (run) => {
+    return this.connections.session(limit, async (run) => {
       const [row] = await run<{ lsn: string }>(RECORD_WITHOUT_ID);
       await run(FLUSH_SOON);
       return { lsn: requireLsn(row?.lsn) };
@@ -606,7 +603,7 @@ export class Instance {
    * list when it reloads, which it does between two checkpoints. The caller has seen the postmaster reload.
    */
   isListPublished(limit: Timeout): Promise<boolean> {
-    return this.#connections.session(limit, async (run) => {
+    return this.connections.session(limit, async (run) => {
       const lists = await run("select where pg_catalog.current_setting('synchronous_standby_names') <> ''");
       // The first may have begun just as the signal arrived.
       await run("checkpoint");
@@ -623,7 +620,7 @@ export class Instance {
     const ended = endOf(commit).finally(() => isOver = true);
     try {
       return await pollFor(timeoutMs, async () => {
-        const [row] = await this.#connections.run<{ waits: boolean }>(
+        const [row] = await this.connections.run<{ waits: boolean }>(
           "work",
           "select wait_event is not distinct from 'SyncRep' as waits from pg_catalog.pg_stat_activity where pid = $1::int",
           [connection.pid],
@@ -644,7 +641,7 @@ export class Instance {
    * logged: the commit's result is no longer needed.
    */
   async #terminate(pid: number): Promise<void> {
-    await this.#connections.run("work", "select pg_catalog.pg_terminate_backend($1::int)", [pid], TERMINATE_TIMEOUT_MS)
+    await this.connections.run("work", "select pg_catalog.pg_terminate_backend($1::int)", [pid], TERMINATE_TIMEOUT_MS)
       .catch((error) =>
         this.data.options.log("warning", "A waiting commit of pgraft's own could not be ended", { pid, error })
       );
@@ -652,7 +649,7 @@ export class Instance {
 
   /** Runs on a connection of its own, since it may take minutes. */
   async checkpoint(limit: Timeout): Promise<void> {
-    await this.#connections.session(limit, (run) => run("checkpoint"));
+    await this.connections.session(limit, (run) => run("checkpoint"));
   }
 
   /** Makes sure that there is a checkpoint on a primary's own timeline, which its promotion may not have made. */

@@ -110,7 +110,11 @@ export class Ha {
   }
 
   requireInstance(): Instance {
-    if (this.local) return this.local.instance;
+    return this.requireLocal().instance;
+  }
+
+  requireLocal(): LocalPostgres {
+    if (this.local) return this.local;
     throw new Problem("conflict", "It is a witness, which has no PostgreSQL");
   }
 

@@ -69,7 +69,7 @@ export class LocalAgent {
       Promise.resolve(name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null)
     );
     node.peers.downloads.push((name) =>
-      Promise.resolve(name === UPGRADE_DOWNLOAD ? local?.instance.upgrade.send() ?? null : null)
+      Promise.resolve(name === UPGRADE_DOWNLOAD ? local?.upgrade.send() ?? null : null)
     );
     node.peers.downloads.push((name) => local ? serveWalFile(local.instance, name) : Promise.resolve(null));
     this.#sendReport = node.peers.defineNote(
@@ -97,6 +97,7 @@ export class LocalAgent {
     const agent = await startAgent({
       id,
       instance: local.instance,
+      upgrade: local.upgrade,
       get version(): string {
         return local.binaries.version;
       },

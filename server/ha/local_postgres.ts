@@ -19,6 +19,7 @@ import {
   type InstanceOptions,
   linkTarget,
   listAdoptionProblems,
+  MajorUpgrade,
   ownedReason,
   syncRaceFixedIn,
 } from "../../pg/instance/mod.ts";
@@ -275,6 +276,7 @@ export function refuseSyncRaces(state: ClusterState): void {
 /** The local PostgreSQL, after it passed the startup checks. */
 export interface LocalPostgres {
   readonly instance: Instance;
+  readonly upgrade: MajorUpgrade;
   readonly binaries: Binaries;
 }
 
@@ -330,6 +332,7 @@ export async function findPostgres(
   if (isNew) await refuseBadDirectory(instance, postgresql.dataDir);
   return {
     instance,
+    upgrade: new MajorUpgrade(instance.data, instance.connections, instance.bootstrap, instance.wal),
     get binaries(): Binaries {
       return options.binaries;
     },

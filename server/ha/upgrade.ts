@@ -73,7 +73,7 @@ export function upgradeRoutes(shared: Ha, raiseLevel: RaiseLevel, whyWalWaits: (
   const wayBack = new Question(
     node,
     "way_back",
-    (systemId: string | null) => shared.requireInstance().upgrade.whyNoWayBack(systemId),
+    (systemId: string | null) => shared.requireLocal().upgrade.whyNoWayBack(systemId),
     { timeoutMs: COUNT_TIMEOUT_MS },
   );
 

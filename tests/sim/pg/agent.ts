@@ -39,7 +39,7 @@ import {
 import { modelPostgres, notModelled } from "./postgres.ts";
 import { Scheduler } from "./scheduler.ts";
 import { killServer } from "./server.ts";
-import { openSimUpgrade } from "./upgrade_files.ts";
+import { modelUpgrade, openSimUpgrade } from "./upgrade_files.ts";
 
 /** The process of a node: the real agent, its ports to the modelled log and network, and the leader's policy. */
 
@@ -141,6 +141,7 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
     id,
     place: places[id - 1] ?? {},
     instance: modelPostgres(scheduler),
+    upgrade: modelUpgrade(scheduler),
     ports: portsOf(scheduler),
     address: { host: `node${id}`, port: id },
     get version(): string {

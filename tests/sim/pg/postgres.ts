@@ -28,7 +28,6 @@ import { endSimSession, scheduleInServer } from "./process.ts";
 import type { Scheduler } from "./scheduler.ts";
 import { killServer, promoteSimServer, reloadSimServer, shutDownSimServer, startSimServer } from "./server.ts";
 import { endReceiver, endSender } from "./streaming.ts";
-import { modelUpgrade } from "./upgrade_files.ts";
 import { flushedBy, isPlaceholder } from "./waits.ts";
 import { endAfter, hasCheckpoint, SEGMENT_BYTES, simWalEnd, timelineOf } from "./wal.ts";
 
@@ -98,7 +97,6 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       if (!await server.ask(() => hasCheckpoint(disk.wal))) await server.checkpoint(timeoutMs);
     },
     serverLog: { rotate: answering(false) },
-    upgrade: modelUpgrade(scheduler),
     data: modelData(scheduler),
     wal: modelWal(scheduler),
     processes: {

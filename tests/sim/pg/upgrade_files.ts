@@ -1,5 +1,5 @@
 import { present } from "../../../base/mod.ts";
-import type { Postgres } from "../../../pg/agent/mod.ts";
+import type { UpgradePort } from "../../../pg/agent/mod.ts";
 import type { CleanEnd, Programs } from "../../../pg/cluster/mod.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
 import { checkLink, checkSwap } from "./checks_local.ts";
@@ -15,7 +15,7 @@ import { copyWal, createWal, timelineOf, writeWalRecord } from "./wal.ts";
 const SENT = new WeakMap<Uint8Array, UpgradedDirectory>();
 
 /** Makes the port for one agent. */
-export function modelUpgrade(scheduler: Scheduler): Postgres["upgrade"] {
+export function modelUpgrade(scheduler: Scheduler): UpgradePort {
   const { sim, node } = scheduler;
   const { beside } = node;
   const discard = (): Promise<void> =>
@@ -24,7 +24,7 @@ export function modelUpgrade(scheduler: Scheduler): Postgres["upgrade"] {
   return {
     view: () => ({ ...beside, linked: beside.linked?.systemId ?? null, major: node.programs }),
     recover: () => Promise.resolve(),
-    async prepare({ to }, isPrimary): ReturnType<Postgres["upgrade"]["prepare"]> {
+    async prepare({ to }, isPrimary): ReturnType<UpgradePort["prepare"]> {
       await discard();
       await dropFormer();
       await scheduler.act([20, 300], () => {
