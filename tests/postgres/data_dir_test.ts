@@ -1,7 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
 import { listNames, logDestructionTo } from "../../base/mod.ts";
-import { withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { withKit } from "../kits/pg/instance/instance_kit.ts";
 
 const REASON = { kind: "scratch" } as const;
 

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { chmod } from "node:fs/promises";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
-import { longTest } from "../../tests/kits/long.ts";
+import { longTest } from "../kits/long.ts";
 import {
   type InstanceKit,
   LIMIT_MS,
@@ -12,11 +12,11 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { listAdoptionProblems } from "./adoption_survey.ts";
-import { InstanceError } from "./errors.ts";
-import { runSingle } from "./bootstrap.ts";
-import { runCommand } from "./processes.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { listAdoptionProblems } from "../../pg/instance/adoption_survey.ts";
+import { InstanceError } from "../../pg/instance/errors.ts";
+import { runSingle } from "../../pg/instance/bootstrap.ts";
+import { runCommand } from "../../pg/instance/processes.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 

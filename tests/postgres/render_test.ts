@@ -11,9 +11,9 @@ import {
   STANDALONE,
   untilInstance,
   withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { createScramVerifier } from "../protocol/mod.ts";
-import { NO_CONTENT } from "./bootstrap.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { createScramVerifier } from "../../pg/protocol/mod.ts";
+import { NO_CONTENT } from "../../pg/instance/bootstrap.ts";
 
 async function exists(path: string): Promise<boolean> {
   const names = await Array.fromAsync(Deno.readDir(dirname(path)));

@@ -1,6 +1,6 @@
 import { pidsIn } from "../../base/mod.ts";
 import { assert, assertEquals } from "@std/assert";
-import { type TestInstance, untilInstance, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { type TestInstance, untilInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
 
 async function postmasterOf({ instance }: TestInstance): Promise<number> {
   const postmaster = await instance.processes.postmaster();

@@ -11,7 +11,7 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
+} from "../kits/pg/instance/instance_kit.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const HIGH = new Map([["max_connections", "130"], ["max_prepared_transactions", "5"]]);

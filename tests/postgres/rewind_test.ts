@@ -14,8 +14,8 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { segmentOf, segmentOfName } from "./wal_reader.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { segmentOf, segmentOfName } from "../../pg/instance/wal_reader.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

@@ -1,13 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import {
-  LIMIT_MS,
-  readRows,
-  STANDALONE,
-  type TestInstance,
-  withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "./errors.ts";
+import { LIMIT_MS, readRows, STANDALONE, type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
+import { InstanceError } from "../../pg/instance/errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

@@ -7,9 +7,9 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import type { ShutdownCheckpoint } from "./control_file.ts";
-import { InstanceError } from "./errors.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import type { ShutdownCheckpoint } from "../../pg/instance/control_file.ts";
+import { InstanceError } from "../../pg/instance/errors.ts";
 
 Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown checkpoint", () =>
   withKit(async (kit) => {

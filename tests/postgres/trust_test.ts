@@ -10,9 +10,9 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "./errors.ts";
-import { titleOf } from "./processes.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { InstanceError } from "../../pg/instance/errors.ts";
+import { titleOf } from "../../pg/instance/processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const RULES = {

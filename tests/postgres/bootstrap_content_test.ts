@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import postgres from "postgres";
 import { pathExists, pidsIn } from "../../base/mod.ts";
-import { longTest } from "../../tests/kits/long.ts";
+import { longTest } from "../kits/long.ts";
 import {
   allProcessTitles,
   LIMIT_MS,
@@ -10,10 +10,10 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "./errors.ts";
-import { NO_CONTENT } from "./bootstrap.ts";
-import { titleOf } from "./processes.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { InstanceError } from "../../pg/instance/errors.ts";
+import { NO_CONTENT } from "../../pg/instance/bootstrap.ts";
+import { titleOf } from "../../pg/instance/processes.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
 

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { PROGRAMS, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { PROGRAMS, withKit } from "../kits/pg/instance/instance_kit.ts";
 
 Deno.test("checkParameters() passes no value as a process argument, which all users can read", () =>
   withKit(async (kit) => {

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
-import { longTest } from "../../tests/kits/long.ts";
+import { longTest } from "../kits/long.ts";
 import {
   backupSentBy,
   following,
@@ -15,11 +15,11 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { decodeBackup, encodeBackup } from "./backup_stream.ts";
-import { BackupFormatError, namesToCopy, readPieces } from "./copying.ts";
-import type { CloneOptions } from "./rejoin.ts";
-import { walSegmentName } from "./wal_reader.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { decodeBackup, encodeBackup } from "../../pg/instance/backup_stream.ts";
+import { BackupFormatError, namesToCopy, readPieces } from "../../pg/instance/copying.ts";
+import type { CloneOptions } from "../../pg/instance/rejoin.ts";
+import { walSegmentName } from "../../pg/instance/wal_reader.ts";
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
   return await kit.make(name, { binaries: { ...PROGRAMS, hasBaseBackup: false } });
@@ -198,7 +198,7 @@ async function killInClone(kit: InstanceKit, copy: TestInstance, task: Record<st
   const script = join(kit.root, "cloner.ts");
   await Deno.writeTextFile(script, CLONER);
   const config = new URL("../../deno.json", import.meta.url).pathname;
-  const door = new URL("./mod.ts", import.meta.url).href;
+  const door = new URL("../../pg/instance/mod.ts", import.meta.url).href;
   const options = { ...copy.options, log: null };
   const child = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", `--config=${config}`, script, door, JSON.stringify({ ...task, options, login: LOGIN })],

@@ -6,10 +6,10 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { connectPostgres } from "../../tests/kits/postgres/mod.ts";
-import { createScramVerifier } from "../protocol/mod.ts";
-import type { ReplicationRoles } from "./logins.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { connectPostgres } from "../kits/postgres/mod.ts";
+import { createScramVerifier } from "../../pg/protocol/mod.ts";
+import type { ReplicationRoles } from "../../pg/instance/logins.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const [ONE, TWO] = ["pgraft_replication_1", "pgraft_replication_2"] as const;

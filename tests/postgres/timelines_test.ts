@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { type TestInstance, withKit, writeRow } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { type TestInstance, withKit, writeRow } from "../kits/pg/instance/instance_kit.ts";
 
 const SEGMENT_BYTES = 1024 * 1024;
 

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
-import { longTest } from "../../tests/kits/long.ts";
+import { longTest } from "../kits/long.ts";
 import {
   backupSentBy,
   following,
@@ -15,9 +15,9 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { locationsOf } from "./disk.ts";
-import type { CloneOptions } from "./rejoin.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { locationsOf } from "../../pg/instance/disk.ts";
+import type { CloneOptions } from "../../pg/instance/rejoin.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {

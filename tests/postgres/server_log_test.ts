@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { pathExists } from "../../base/mod.ts";
-import { type TestInstance, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
+import { type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
 
 const MAX_BYTES = 64 * 1024;
 

@@ -7,9 +7,9 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { GUARD_TAKEOVER_FILE, type Postmaster } from "./postmaster.ts";
-import { helpersAmong, listTitles, titleOf } from "./processes.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { GUARD_TAKEOVER_FILE, type Postmaster } from "../../pg/instance/postmaster.ts";
+import { helpersAmong, listTitles, titleOf } from "../../pg/instance/processes.ts";
 
 const GRACE_MS = 300;
 
@@ -28,7 +28,7 @@ setInterval(() => {}, 1000);
 async function startAgent(kit: InstanceKit, made: TestInstance): Promise<Deno.ChildProcess> {
   const script = `${kit.root}/agent.ts`;
   await Deno.writeTextFile(script, AGENT);
-  const door = new URL("./mod.ts", import.meta.url).href;
+  const door = new URL("../../pg/instance/mod.ts", import.meta.url).href;
   const config = new URL("../../deno.json", import.meta.url).pathname;
   const agent = new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", `--config=${config}`, script, door, JSON.stringify(made.options)],

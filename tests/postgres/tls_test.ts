@@ -14,9 +14,9 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { checkPostgresConfig } from "./checks.ts";
-import { InstanceError } from "./errors.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { checkPostgresConfig } from "../../pg/instance/checks.ts";
+import { InstanceError } from "../../pg/instance/errors.ts";
 
 interface Certificates {
   readonly cert: string;

@@ -15,8 +15,8 @@ import {
   untilInstance,
   withKit,
   writeRow,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "./errors.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { InstanceError } from "../../pg/instance/errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

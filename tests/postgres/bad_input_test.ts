@@ -9,9 +9,9 @@ import {
   type TestInstance,
   untilInstance,
   withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { findBinaries } from "./binaries.ts";
-import { InstanceError, type InstanceErrorCode } from "./errors.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { findBinaries } from "../../pg/instance/binaries.ts";
+import { InstanceError, type InstanceErrorCode } from "../../pg/instance/errors.ts";
 
 async function refuses(code: InstanceErrorCode, words: RegExp, run: () => Promise<unknown>): Promise<void> {
   const error = await assertRejects(run, InstanceError);

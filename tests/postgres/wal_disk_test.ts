@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { basename, dirname, join } from "node:path";
 import { listNames, removeIfThere } from "../../base/mod.ts";
-import { longTest } from "../../tests/kits/long.ts";
+import { longTest } from "../kits/long.ts";
 import {
   backupSentBy,
   following,
@@ -12,8 +12,8 @@ import {
   STANDALONE,
   untilInstance,
   withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
-import { createInstance } from "./instance.ts";
+} from "../kits/pg/instance/instance_kit.ts";
+import { createInstance } from "../../pg/instance/instance.ts";
 
 /** A directory on another mount than the kit's, which needs no root. */
 async function otherDisk(kit: InstanceKit): Promise<string> {
