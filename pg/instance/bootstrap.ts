@@ -17,15 +17,15 @@ import {
   sendSignal,
   syncPath,
 } from "../../base/mod.ts";
-import { listAdoptionProblems, wasManaged } from "./adoption_survey.ts";
-import type { Binaries } from "./binaries.ts";
-import { type ConfigFiles, keepOriginal } from "./config_files.ts";
-import { readControl, type ShutdownCheckpoint } from "./control_file.ts";
-import { type DataDir, writeStandbySignal } from "./data_dir.ts";
-import { makePrivate, writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
-import { groupStatements, NO_STATEMENT_LOGGING, QUIET_SETTINGS } from "./logins.ts";
-import { type Processes, socketIn } from "./postmaster.ts";
+import { listAdoptionProblems, wasManaged } from "./adoption_checks.ts";
+import type { Binaries } from "./host/binaries.ts";
+import { type ConfigFiles, keepOriginal } from "./config/files.ts";
+import { readControl, type ShutdownCheckpoint } from "./host/control_file.ts";
+import { type DataDir, writeStandbySignal } from "./host/data_dir.ts";
+import { makePrivate, writeDurably } from "./host/disk.ts";
+import { InstanceError } from "./host/errors.ts";
+import { groupStatements, NO_STATEMENT_LOGGING, QUIET_SETTINGS } from "./server/logins.ts";
+import { type Processes, socketIn } from "./server/postmaster.ts";
 import {
   CLOCK,
   commandFailed,
@@ -34,9 +34,9 @@ import {
   settingFlags,
   settleWithin,
   type SubprocessResult,
-} from "./processes.ts";
-import { fixedSettings } from "./settings.ts";
-import type { Wal } from "./wal.ts";
+} from "./host/processes.ts";
+import { fixedSettings } from "./config/settings.ts";
+import type { Wal } from "./wal/wal.ts";
 
 const INITDB_TIMEOUT_MS = 120_000;
 /** These collate the same on every machine and libc version, so that indexes stay valid wherever data is copied. */

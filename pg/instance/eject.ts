@@ -12,10 +12,10 @@ import {
   syncPath,
 } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
-import { CONTROL_FILE } from "./copying.ts";
-import { type DataDir, PROBE_FILE, rewindMarker, writeStandbySignal } from "./data_dir.ts";
-import { renameDurably, writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+import { CONTROL_FILE } from "./clone/copying.ts";
+import { type DataDir, PROBE_FILE, rewindMarker, writeStandbySignal } from "./host/data_dir.ts";
+import { renameDurably, writeDurably } from "./host/disk.ts";
+import { InstanceError } from "./host/errors.ts";
 import type { Instance } from "./instance.ts";
 import {
   hasWrittenParameters,
@@ -25,12 +25,12 @@ import {
   readWrittenParameters,
   writePlainRules,
   writePlainSettings,
-} from "./plain_files.ts";
-import { GUARD_TAKEOVER_FILE } from "./postmaster.ts";
-import { listTitles, pollFor, runCommand, settingFlags } from "./processes.ts";
-import { SLOT_PREFIX } from "./sessions.ts";
-import type { FoundWalEnd } from "./wal.ts";
-import { linkTarget } from "./wal_disk.ts";
+} from "./config/ejected_files.ts";
+import { GUARD_TAKEOVER_FILE } from "./server/postmaster.ts";
+import { listTitles, pollFor, runCommand, settingFlags } from "./host/processes.ts";
+import { SLOT_PREFIX } from "./server/sessions.ts";
+import type { FoundWalEnd } from "./wal/wal.ts";
+import { linkTarget } from "./host/wal_disk.ts";
 
 /** Recovery takes as long as the WAL is. One that runs for a week is considered stuck. */
 const RECOVERY_TIMEOUT_MS = 7 * 24 * 3_600_000;

@@ -12,23 +12,23 @@ import {
   removeIfThere,
   sendSignal,
 } from "../../base/mod.ts";
-import { streamBackup } from "./backup_stream.ts";
-import { type BadLine, ConfigFiles } from "./config_files.ts";
+import { streamBackup } from "./clone/backup_stream.ts";
+import { type BadLine, ConfigFiles } from "./config/files.ts";
 import {
   type ConnectionName,
   type ConnectionOptions,
   Connections,
   type DedicatedConnection,
   DEFAULT_QUERY_TIMEOUT_MS,
-} from "./connection.ts";
-import { requireLsn } from "./copying.ts";
-import { DataDir, type InstanceOptions, writeStandbySignal } from "./data_dir.ts";
-import { replaceIfChanged, writeDurably } from "./disk.ts";
-import { hasCode, InstanceError } from "./errors.ts";
+} from "./server/connection.ts";
+import { requireLsn } from "./clone/copying.ts";
+import { DataDir, type InstanceOptions, writeStandbySignal } from "./host/data_dir.ts";
+import { replaceIfChanged, writeDurably } from "./host/disk.ts";
+import { hasCode, InstanceError } from "./host/errors.ts";
 import { Bootstrap } from "./bootstrap.ts";
-import { withoutPasswords } from "./hba.ts";
-import { MemberLogins } from "./logins.ts";
-import { hasReacted, Processes, ServerLog, socketIn } from "./postmaster.ts";
+import { withoutPasswords } from "./config/hba.ts";
+import { MemberLogins } from "./server/logins.ts";
+import { hasReacted, Processes, ServerLog, socketIn } from "./server/postmaster.ts";
 import {
   CLIENT_ADDRESS,
   CLOCK,
@@ -41,12 +41,12 @@ import {
   settingFlags,
   type Timeout,
   titleOf,
-} from "./processes.ts";
-import { Rejoin } from "./rejoin.ts";
-import { Sessions } from "./sessions.ts";
-import { fixedSettings } from "./settings.ts";
-import { HBA_FAULT, RECORD_WITHOUT_ID, Status } from "./status.ts";
-import { Wal } from "./wal.ts";
+} from "./host/processes.ts";
+import { Rejoin } from "./clone/rejoin.ts";
+import { Sessions } from "./server/sessions.ts";
+import { fixedSettings } from "./config/settings.ts";
+import { HBA_FAULT, RECORD_WITHOUT_ID, Status } from "./server/status.ts";
+import { Wal } from "./wal/wal.ts";
 
 const DEFAULT_START_TIMEOUT_MS = 60_000;
 /** A recovery needs the processor more than the wait for it does. */

@@ -20,15 +20,21 @@ import {
   syncPath,
 } from "../../base/mod.ts";
 import { type Programs, SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
-import { backupFrames, writeBackup } from "./backup_stream.ts";
-import { type Binaries, findBinaries, findRememberedBinaries, rememberBinaries, syncRaceFixedIn } from "./binaries.ts";
-import { checkHbaRules } from "./checks.ts";
-import type { Connections } from "./connection.ts";
-import type { ShutdownCheckpoint } from "./control_file.ts";
-import { CONTROL_FILE, listBackup, totalBytesOf } from "./copying.ts";
-import { type DataDir, dataMajor, writeStandbySignal } from "./data_dir.ts";
-import { locationsOf, makePrivate, parseMountPoints, renameDurably, writeDurably } from "./disk.ts";
-import { InstanceError, sqlStateOf } from "./errors.ts";
+import { backupFrames, writeBackup } from "./clone/backup_stream.ts";
+import {
+  type Binaries,
+  findBinaries,
+  findRememberedBinaries,
+  rememberBinaries,
+  syncRaceFixedIn,
+} from "./host/binaries.ts";
+import { checkHbaRules } from "./config/checks.ts";
+import type { Connections } from "./server/connection.ts";
+import type { ShutdownCheckpoint } from "./host/control_file.ts";
+import { CONTROL_FILE, listBackup, totalBytesOf } from "./clone/copying.ts";
+import { type DataDir, dataMajor, writeStandbySignal } from "./host/data_dir.ts";
+import { locationsOf, makePrivate, parseMountPoints, renameDurably, writeDurably } from "./host/disk.ts";
+import { InstanceError, sqlStateOf } from "./host/errors.ts";
 import type { Bootstrap } from "./bootstrap.ts";
 import {
   CLOCK,
@@ -38,13 +44,13 @@ import {
   killProcessesIn,
   postgresPidsIn,
   runCommand,
-} from "./processes.ts";
-import { SLOT_PREFIX } from "./sessions.ts";
-import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
-import { formatSettings } from "./settings.ts";
+} from "./host/processes.ts";
+import { SLOT_PREFIX } from "./server/sessions.ts";
+import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./host/session_settings.ts";
+import { formatSettings } from "./config/settings.ts";
 import { findChangedRelation } from "./upgrade_proof.ts";
 import { receiveUpgrade, relationOf, upgradeFrames } from "./upgrade_stream.ts";
-import type { Wal } from "./wal.ts";
+import type { Wal } from "./wal/wal.ts";
 
 const MIB = 1024 * 1024;
 /** Room for WAL and for the empty database. */

@@ -7,8 +7,8 @@
 import { Buffer } from "node:buffer";
 import { basename, dirname, join } from "node:path";
 import { forEachInParallel, listNames } from "../../base/mod.ts";
-import { decodeBackup, encodeBackup, MAX_PIECE_BYTES } from "./backup_stream.ts";
-import { readControl } from "./control_file.ts";
+import { decodeBackup, encodeBackup, MAX_PIECE_BYTES } from "./clone/backup_stream.ts";
+import { readControl } from "./host/control_file.ts";
 import {
   BackupFormatError,
   type FilePieces,
@@ -18,9 +18,9 @@ import {
   RELATION,
   totalBytesOf,
   writePieces,
-} from "./copying.ts";
-import { dataMajor } from "./data_dir.ts";
-import { listWalFiles, segmentOf, walSegmentName } from "./wal_reader.ts";
+} from "./clone/copying.ts";
+import { dataMajor } from "./host/data_dir.ts";
+import { listWalFiles, segmentOf, walSegmentName } from "./wal/reader.ts";
 
 const MAX_OPEN_FILES = 16;
 const RELATIONS_PER_FRAME = 10_000;

@@ -8,8 +8,8 @@ import {
   withKit,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import type { ShutdownCheckpoint } from "../../pg/instance/control_file.ts";
-import { InstanceError } from "../../pg/instance/errors.ts";
+import type { ShutdownCheckpoint } from "../../pg/instance/host/control_file.ts";
+import { InstanceError } from "../../pg/instance/host/errors.ts";
 
 Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown checkpoint", () =>
   withKit(async (kit) => {

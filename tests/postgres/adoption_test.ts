@@ -13,10 +13,10 @@ import {
   withKit,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import { listAdoptionProblems } from "../../pg/instance/adoption_survey.ts";
-import { InstanceError } from "../../pg/instance/errors.ts";
+import { listAdoptionProblems } from "../../pg/instance/adoption_checks.ts";
+import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { runSingle } from "../../pg/instance/bootstrap.ts";
-import { runCommand } from "../../pg/instance/processes.ts";
+import { runCommand } from "../../pg/instance/host/processes.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 

@@ -16,10 +16,10 @@ import {
   withKit,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import { decodeBackup, encodeBackup } from "../../pg/instance/backup_stream.ts";
-import { BackupFormatError, namesToCopy, readPieces } from "../../pg/instance/copying.ts";
-import type { CloneOptions } from "../../pg/instance/rejoin.ts";
-import { walSegmentName } from "../../pg/instance/wal_reader.ts";
+import { decodeBackup, encodeBackup } from "../../pg/instance/clone/backup_stream.ts";
+import { BackupFormatError, namesToCopy, readPieces } from "../../pg/instance/clone/copying.ts";
+import type { CloneOptions } from "../../pg/instance/clone/rejoin.ts";
+import { walSegmentName } from "../../pg/instance/wal/reader.ts";
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
   return await kit.make(name, { binaries: { ...PROGRAMS, hasBaseBackup: false } });

@@ -10,8 +10,8 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
-import { findBinaries } from "../../pg/instance/binaries.ts";
-import { InstanceError, type InstanceErrorCode } from "../../pg/instance/errors.ts";
+import { findBinaries } from "../../pg/instance/host/binaries.ts";
+import { InstanceError, type InstanceErrorCode } from "../../pg/instance/host/errors.ts";
 
 async function refuses(code: InstanceErrorCode, words: RegExp, run: () => Promise<unknown>): Promise<void> {
   const error = await assertRejects(run, InstanceError);

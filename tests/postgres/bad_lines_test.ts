@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { LIMIT_MS, readRows, STANDALONE, type TestInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "../../pg/instance/errors.ts";
+import { InstanceError } from "../../pg/instance/host/errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

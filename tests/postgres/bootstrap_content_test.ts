@@ -11,9 +11,9 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "../../pg/instance/errors.ts";
+import { InstanceError } from "../../pg/instance/host/errors.ts";
 import { NO_CONTENT } from "../../pg/instance/bootstrap.ts";
-import { titleOf } from "../../pg/instance/processes.ts";
+import { titleOf } from "../../pg/instance/host/processes.ts";
 
 const USER_PASSWORD = "app's \\ et-9f3";
 

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { untilInstance } from "../kits/pg/instance/instance_kit.ts";
-import { holdsWithin, KILL_TIMEOUT_MS, Occupants } from "../../pg/instance/processes.ts";
+import { holdsWithin, KILL_TIMEOUT_MS, Occupants } from "../../pg/instance/host/processes.ts";
 
 interface Sleeper extends AsyncDisposable {
   hasEnded(): boolean;

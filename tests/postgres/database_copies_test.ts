@@ -1,8 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { parseLsn, present } from "../../base/mod.ts";
 import { PROGRAMS, withKit } from "../kits/pg/instance/instance_kit.ts";
-import { readControl } from "../../pg/instance/control_file.ts";
-import { findDamagedDatabase } from "../../pg/instance/database_copies.ts";
+import { readControl } from "../../pg/instance/host/control_file.ts";
+import { findDamagedDatabase } from "../../pg/instance/wal/database_copies.ts";
 
 const TIMEOUT_MS = 60_000;
 const STRATEGY = PROGRAMS.major < 15 ? "" : "strategy file_copy";

@@ -8,8 +8,8 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
-import { GUARD_TAKEOVER_FILE, type Postmaster } from "../../pg/instance/postmaster.ts";
-import { helpersAmong, listTitles, titleOf } from "../../pg/instance/processes.ts";
+import { GUARD_TAKEOVER_FILE, type Postmaster } from "../../pg/instance/server/postmaster.ts";
+import { helpersAmong, listTitles, titleOf } from "../../pg/instance/host/processes.ts";
 
 const GRACE_MS = 300;
 

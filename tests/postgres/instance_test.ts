@@ -16,7 +16,7 @@ import {
   withKit,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "../../pg/instance/errors.ts";
+import { InstanceError } from "../../pg/instance/host/errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 

@@ -16,8 +16,8 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
-import { locationsOf } from "../../pg/instance/disk.ts";
-import type { CloneOptions } from "../../pg/instance/rejoin.ts";
+import { locationsOf } from "../../pg/instance/host/disk.ts";
+import type { CloneOptions } from "../../pg/instance/clone/rejoin.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
 async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {

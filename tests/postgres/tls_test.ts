@@ -15,8 +15,8 @@ import {
   withKit,
   writeRow,
 } from "../kits/pg/instance/instance_kit.ts";
-import { checkPostgresConfig } from "../../pg/instance/checks.ts";
-import { InstanceError } from "../../pg/instance/errors.ts";
+import { checkPostgresConfig } from "../../pg/instance/config/checks.ts";
+import { InstanceError } from "../../pg/instance/host/errors.ts";
 
 interface Certificates {
   readonly cert: string;

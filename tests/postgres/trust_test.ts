@@ -11,8 +11,8 @@ import {
   untilInstance,
   withKit,
 } from "../kits/pg/instance/instance_kit.ts";
-import { InstanceError } from "../../pg/instance/errors.ts";
-import { titleOf } from "../../pg/instance/processes.ts";
+import { InstanceError } from "../../pg/instance/host/errors.ts";
+import { titleOf } from "../../pg/instance/host/processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const RULES = {

@@ -1,7 +1,7 @@
 import { pidsIn } from "../../base/mod.ts";
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { LIMIT_MS, STANDALONE, type TestInstance, untilInstance, withKit } from "../kits/pg/instance/instance_kit.ts";
-import { titleOf } from "../../pg/instance/processes.ts";
+import { titleOf } from "../../pg/instance/host/processes.ts";
 
 /** As many places as PostgreSQL has by itself, and some. */
 const LOGINS = 105;

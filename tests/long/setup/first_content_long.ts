@@ -1,7 +1,7 @@
 import { pidsIn } from "../../../base/mod.ts";
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { titleOf } from "../../../pg/instance/processes.ts";
+import { titleOf } from "../../../pg/instance/host/processes.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { LONG_TIMEOUT_FLAGS } from "../../kits/postgres/scenario_kit.ts";

@@ -34,7 +34,11 @@ export const STAND_BUGS: readonly StandBug[] = [
     ": target.epoch === epoch;",
     ": true;",
   ]),
-  bug("postgres_does_not_sync", "any-majority", ["pg/instance/settings.ts", '["fsync", "on"]', '["fsync", "off"]']),
+  bug("postgres_does_not_sync", "any-majority", [
+    "pg/instance/config/settings.ts",
+    '["fsync", "on"]',
+    '["fsync", "off"]',
+  ]),
   bug("raft_log_not_synced", "any-majority", ["raft/log/log_writer.ts", "log.file.syncData()", "Promise.resolve()"]),
   bug("guard_never_acts", "dead-agent", [
     "pg/agent/server.ts",
@@ -42,13 +46,13 @@ export const STAND_BUGS: readonly StandBug[] = [
     "startGuard({ postmaster, graceMs: 600_000 })",
   ]),
   bug("free_space_misread", "full-disk", [
-    "pg/instance/disk.ts",
+    "pg/instance/host/disk.ts",
     "const { bavail, bsize }",
     "const { blocks: bavail, bsize }",
   ]),
   bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observer.ts", ", newest.startedAtMs)", ")"]),
   bug("commits_do_not_wait", "majority-lost", [
-    "pg/instance/settings.ts",
+    "pg/instance/config/settings.ts",
     '["fsync", "on"],',
     '["fsync", "on"], ["synchronous_commit", "local"],',
   ]),

@@ -34,7 +34,7 @@ const DOORS: readonly (readonly [what: string, use: RegExp, files: readonly stri
     ],
   ],
   ["pg_rewind runs only where destroy() is called for it", /\brun\("pg_(?:rewind|resetwal)"/, [
-    "pg/instance/rejoin.ts",
+    "pg/instance/clone/rejoin.ts",
   ]],
   ["root becomes another user only for a node or an adoption", /\bbecomeUser\(/, [
     "server/adopt/machine.ts",

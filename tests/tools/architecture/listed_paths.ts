@@ -100,10 +100,10 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "pg/backup/recovery.ts": ["bytes"],
   "pg/instance/upgrade_stream.ts": ['join(newDir, "pg_wal", name)'],
   // pgraft's own files and slots, and the server's log.
-  "pg/instance/backup_stream.ts": ["join(location, UNFINISHED)"],
+  "pg/instance/clone/backup_stream.ts": ["join(location, UNFINISHED)"],
   "pg/instance/eject.ts": ["data.file(name)", "dropped"],
   "pg/instance/instance.ts": ["data.file(name)"],
-  "pg/instance/postmaster.ts": ["path", "`${path}.${files - 1}`"],
+  "pg/instance/server/postmaster.ts": ["path", "`${path}.${files - 1}`"],
   "pg/instance/upgrade.ts": ["running", "link", "this.#mark"],
   "server/backup/named_secrets.ts": ["folder"],
   "server/members/membership.ts": ["path"],

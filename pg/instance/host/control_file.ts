@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { dataViewOf, type Lsn, type Result } from "../../base/mod.ts";
+import { dataViewOf, type Lsn, type Result } from "../../../base/mod.ts";
 
 /** The limits that a standby must at least match, with their offsets in pg_control (T30). */
 const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [

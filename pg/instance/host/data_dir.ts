@@ -12,8 +12,8 @@ import {
   readTextFileIfExists,
   removeIfThere,
   syncPath,
-} from "../../base/mod.ts";
-import type { NamedHbaRule } from "../cluster/mod.ts";
+} from "../../../base/mod.ts";
+import type { NamedHbaRule } from "../../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import { type ControlData, readCatalogVersion, readControl } from "./control_file.ts";
 import { freeBytesAt, locationsOf, makePrivate, removeWithTablespaces, renameDurably, writeDurably } from "./disk.ts";

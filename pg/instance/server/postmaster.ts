@@ -12,11 +12,11 @@ import {
   removeIfThere,
   sendSignal,
   writeAll,
-} from "../../base/mod.ts";
-import { encodeSslRequest } from "../protocol/mod.ts";
-import type { DataDir, InstanceOptions } from "./data_dir.ts";
-import { writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+} from "../../../base/mod.ts";
+import { encodeSslRequest } from "../../protocol/mod.ts";
+import type { DataDir, InstanceOptions } from "../host/data_dir.ts";
+import { writeDurably } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
 import {
   childEnvironment,
   feed,
@@ -28,8 +28,8 @@ import {
   postgresPidsIn,
   SERVER_PROGRAMS,
   settleWithin,
-} from "./processes.ts";
-import type { Wal } from "./wal.ts";
+} from "../host/processes.ts";
+import type { Wal } from "../wal/wal.ts";
 
 /** The index of the status line in postmaster.pid. */
 const STATUS_LINE = 7;

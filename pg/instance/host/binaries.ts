@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { numbersBetween, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import { numbersBetween, readTextFileIfExists, writePrivateFile } from "../../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { runCommand } from "./processes.ts";
 

@@ -1,17 +1,17 @@
-import { type Lsn, messageOf, parseLsn, pathExists } from "../../base/mod.ts";
-import { type FailoverSlot, SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
-import type { ConfigFiles } from "./config_files.ts";
+import { type Lsn, messageOf, parseLsn, pathExists } from "../../../base/mod.ts";
+import { type FailoverSlot, SLOT_SYNC_MAJOR } from "../../cluster/mod.ts";
+import type { ConfigFiles } from "../config/files.ts";
 import type { Connections } from "./connection.ts";
-import { LEAST_SETTING_NAMES } from "./control_file.ts";
-import type { DataDir } from "./data_dir.ts";
-import { InstanceError, isSystemError, lacksTransactionIds } from "./errors.ts";
-import { withoutPasswords } from "./hba.ts";
+import { LEAST_SETTING_NAMES } from "../host/control_file.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { InstanceError, isSystemError, lacksTransactionIds } from "../host/errors.ts";
+import { withoutPasswords } from "../config/hba.ts";
 import { impersonatesMemberSql, memberRoleSql, revocableImpersonatorSql, usableVerifierSql } from "./logins.ts";
 import type { Processes } from "./postmaster.ts";
-import { CLOCK, helpersAmong, listTitles, settleWithin, type Timeout } from "./processes.ts";
+import { CLOCK, helpersAmong, listTitles, settleWithin, type Timeout } from "../host/processes.ts";
 import { IS_SESSION, WAITS_FOR_SESSIONS } from "./sessions.ts";
-import { OWNED_NAMES } from "./settings.ts";
-import { segmentOfName } from "./wal_reader.ts";
+import { OWNED_NAMES } from "../config/settings.ts";
+import { segmentOfName } from "../wal/reader.ts";
 
 const FAILOVER_SLOTS = `
   'failoverSlots', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', slot_name, 'isSynced', synced,

@@ -1,6 +1,6 @@
-import type { NamedHbaRule } from "../cluster/mod.ts";
-import type { InstanceOptions } from "./data_dir.ts";
-import { InstanceError } from "./errors.ts";
+import type { NamedHbaRule } from "../../cluster/mod.ts";
+import type { InstanceOptions } from "../host/data_dir.ts";
+import { InstanceError } from "../host/errors.ts";
 
 /** The text of pg_hba.conf and pg_ident.conf. */
 

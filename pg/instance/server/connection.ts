@@ -9,11 +9,11 @@ import {
   pidsIn,
   quoteIdentifier,
   sendSignal,
-} from "../../base/mod.ts";
-import type { InstanceLog } from "./data_dir.ts";
-import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
-import { CLOCK, isLoginLocked, settleWithin, type Timeout, titleOf } from "./processes.ts";
-import { sessionSettings, type Settings, withoutPreloadOverrides } from "./session_settings.ts";
+} from "../../../base/mod.ts";
+import type { InstanceLog } from "../host/data_dir.ts";
+import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "../host/errors.ts";
+import { CLOCK, isLoginLocked, settleWithin, type Timeout, titleOf } from "../host/processes.ts";
+import { sessionSettings, type Settings, withoutPreloadOverrides } from "../host/session_settings.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
 export type ConnectionName = "control" | "probe" | "work" | "waits";

@@ -13,7 +13,7 @@ import {
   sendSignal,
   systemClock,
   withTimeout,
-} from "../../base/mod.ts";
+} from "../../../base/mod.ts";
 import { InstanceError, type InstanceErrorCode } from "./errors.ts";
 
 /** Runs programs, finds a server's processes in /proc, and waits for them. */

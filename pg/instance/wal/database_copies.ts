@@ -1,5 +1,5 @@
-import type { Lsn } from "../../base/mod.ts";
-import { WalReader, type WalRecord, type WalSource } from "./wal_reader.ts";
+import type { Lsn } from "../../../base/mod.ts";
+import { WalReader, type WalRecord, type WalSource } from "./reader.ts";
 
 const READ_BYTES = 16 * 1024 * 1024;
 const DATABASE_MANAGER = 4;

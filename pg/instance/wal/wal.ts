@@ -9,10 +9,10 @@ import {
   readTextFileIfExists,
   removeIfThere,
   syncPath,
-} from "../../base/mod.ts";
-import type { DataDir } from "./data_dir.ts";
-import { writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+} from "../../../base/mod.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { writeDurably } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
 import {
   hasPageBefore,
   hasRecordAfter,
@@ -21,7 +21,7 @@ import {
   segmentOf,
   segmentOfName,
   WalReader,
-} from "./wal_reader.ts";
+} from "./reader.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 export const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";

@@ -1,14 +1,14 @@
 /** Validates parameters, pg_hba rules and certificates with PostgreSQL's own binary, without a running server. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { destroyPath, messageOf, pathExists, splitLibraries, whyUnreadable } from "../../base/mod.ts";
-import type { NamedHbaRule } from "../cluster/mod.ts";
-import type { Binaries } from "./binaries.ts";
-import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
-import { makePrivate, writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+import { destroyPath, messageOf, pathExists, splitLibraries, whyUnreadable } from "../../../base/mod.ts";
+import type { NamedHbaRule } from "../../cluster/mod.ts";
+import type { Binaries } from "../host/binaries.ts";
+import type { InstanceOptions, TlsFiles } from "../host/data_dir.ts";
+import { makePrivate, writeDurably } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
 import { formatMaps, isMap, isOneLine, withoutPasswords } from "./hba.ts";
-import { commandFailed, lastLines, runCommand, settingFlags, type SubprocessResult } from "./processes.ts";
+import { commandFailed, lastLines, runCommand, settingFlags, type SubprocessResult } from "../host/processes.ts";
 import { fixedSettings, formatSettings, ownedReason } from "./settings.ts";
 
 /** The timeout of an offline parameter check. */

@@ -3,12 +3,12 @@
  * elsewhere, stop the backup. A clone sends the pieces to another node, and a base backup keeps them in an archive.
  */
 import { isAbsolute, join } from "node:path";
-import { forEachInParallel, type Lsn, nullIfMissing, parseLsn, readFully, writeAll } from "../../base/mod.ts";
-import type { DedicatedConnection } from "./connection.ts";
-import { parseControl } from "./control_file.ts";
-import { dataMajor } from "./data_dir.ts";
-import { makePrivate } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+import { forEachInParallel, type Lsn, nullIfMissing, parseLsn, readFully, writeAll } from "../../../base/mod.ts";
+import type { DedicatedConnection } from "../server/connection.ts";
+import { parseControl } from "../host/control_file.ts";
+import { dataMajor } from "../host/data_dir.ts";
+import { makePrivate } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
 
 /** pg_control is copied last, after all files that it may refer to. */
 export const CONTROL_FILE = "global/pg_control";

@@ -11,18 +11,18 @@ import {
   readTextFileIfExists,
   removeIfThere,
   syncPath,
-} from "../../base/mod.ts";
+} from "../../../base/mod.ts";
 import { noRoomForClone, writeBackup } from "./backup_stream.ts";
-import type { ConfigFiles, ReplicationLogin } from "./config_files.ts";
-import { readControl } from "./control_file.ts";
-import { type DataDir, dataMajor, rewindMarker } from "./data_dir.ts";
-import { findDamagedDatabase } from "./database_copies.ts";
-import { makePrivate, renameDurably, writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
-import type { Processes } from "./postmaster.ts";
-import { commandFailed, faultLines } from "./processes.ts";
-import { conninfo, mergeAutoConf } from "./settings.ts";
-import { listWalFiles, segmentOf, segmentOfName, walSegmentName } from "./wal_reader.ts";
+import type { ConfigFiles, ReplicationLogin } from "../config/files.ts";
+import { readControl } from "../host/control_file.ts";
+import { type DataDir, dataMajor, rewindMarker } from "../host/data_dir.ts";
+import { findDamagedDatabase } from "../wal/database_copies.ts";
+import { makePrivate, renameDurably, writeDurably } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
+import type { Processes } from "../server/postmaster.ts";
+import { commandFailed, faultLines } from "../host/processes.ts";
+import { conninfo, mergeAutoConf } from "../config/settings.ts";
+import { listWalFiles, segmentOf, segmentOfName, walSegmentName } from "../wal/reader.ts";
 
 /** A clone that runs for a week is considered stuck. */
 const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;

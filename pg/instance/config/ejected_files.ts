@@ -1,9 +1,9 @@
 /** The configuration of an ejected data directory. It names no file of pgraft outside that directory. */
-import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../base/mod.ts";
-import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
+import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../../base/mod.ts";
+import { type NamedHbaRule, SLOT_SYNC_MAJOR } from "../../cluster/mod.ts";
 import { showSetting } from "./checks.ts";
-import type { DataDir } from "./data_dir.ts";
-import { makePrivate, writeDurably } from "./disk.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { makePrivate, writeDurably } from "../host/disk.ts";
 import { formatMaps, isMap, LOGIN_CHECK_ROLE, SUPERUSER_MAP } from "./hba.ts";
 import {
   AUTO_CONF_MARK,

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
-import { endOfLifeWarning, syncRaceFixedIn } from "./binaries.ts";
-import { crc32c } from "./control_file.ts";
+import { endOfLifeWarning, syncRaceFixedIn } from "../host/binaries.ts";
+import { crc32c } from "../host/control_file.ts";
 import {
   configuredLimits,
   conninfo,

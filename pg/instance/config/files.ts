@@ -8,18 +8,18 @@ import {
   pathExists,
   PEER_ADDRESSES,
   readTextFileIfExists,
-} from "../../base/mod.ts";
+} from "../../../base/mod.ts";
 import {
   type NamedHbaRule,
   NO_SLOT_SETTINGS,
   SLOT_SYNC_MAJOR,
   type SlotSettings,
   streamTimeoutMs,
-} from "../cluster/mod.ts";
+} from "../../cluster/mod.ts";
 import { checkHbaRules, findParameterFault, findStartFault, readTls, showSetting, templateDataDir } from "./checks.ts";
-import { type DataDir, type InstanceOptions, type TlsFiles, writeStandbySignal } from "./data_dir.ts";
-import { freeBytesAt, makePrivate, replaceIfChanged, writeDurably, writeIfChanged } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
+import { type DataDir, type InstanceOptions, type TlsFiles, writeStandbySignal } from "../host/data_dir.ts";
+import { freeBytesAt, makePrivate, replaceIfChanged, writeDurably, writeIfChanged } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
 import {
   type Admission,
   formatHba,
@@ -30,7 +30,7 @@ import {
   rulesToOpen,
   type UserRules,
 } from "./hba.ts";
-import { lastLines, runCommand } from "./processes.ts";
+import { lastLines, runCommand } from "../host/processes.ts";
 import {
   configuredLimits,
   conninfo,
@@ -48,7 +48,7 @@ import {
   type UserParameters,
   userSettings,
 } from "./settings.ts";
-import { listWalFiles } from "./wal_reader.ts";
+import { listWalFiles } from "../wal/reader.ts";
 
 const INCLUDE_LINE = "include_if_exists 'pgraft_parameters.conf'";
 /** Stores the last rule set that PostgreSQL accepted. */

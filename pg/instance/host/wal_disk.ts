@@ -9,7 +9,7 @@ import {
   pathExists,
   randomId,
   syncPath,
-} from "../../base/mod.ts";
+} from "../../../base/mod.ts";
 import { makePrivate, parseMountPoints, renameDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 

@@ -1,7 +1,7 @@
-import { formatLsn, type Lsn, pidsIn, readProcessStat, sendSignal } from "../../base/mod.ts";
+import { formatLsn, type Lsn, pidsIn, readProcessStat, sendSignal } from "../../../base/mod.ts";
 import type { Connections } from "./connection.ts";
-import type { DataDir } from "./data_dir.ts";
-import { InstanceError } from "./errors.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { InstanceError } from "../host/errors.ts";
 import { hasReacted, type Processes, type ServerLog } from "./postmaster.ts";
 import {
   CLIENT_ADDRESS,
@@ -11,7 +11,7 @@ import {
   listTitles,
   type Timeout,
   titleOf,
-} from "./processes.ts";
+} from "../host/processes.ts";
 
 const TIMEOUT_MS = 5_000;
 /** pgraft's slots; those of others are never dropped. */

@@ -13,7 +13,7 @@ import {
   removeIfThere,
   syncPath,
   writePrivateFile,
-} from "../../base/mod.ts";
+} from "../../../base/mod.ts";
 import { InstanceError, nativeCodeOf } from "./errors.ts";
 
 /** The name of a copy's subdirectory in a tablespace location that is not empty. */

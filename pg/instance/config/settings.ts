@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
+import type { InstanceOptions, TlsFiles } from "../host/data_dir.ts";
 
 /** Fewer walsenders or slots than this do not serve a cluster and its clones. */
 const MIN_WAL_SENDERS = 10;

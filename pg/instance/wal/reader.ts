@@ -4,8 +4,8 @@
  * @module
  */
 import { join } from "node:path";
-import { dataViewOf, hex, type Lsn, readFully } from "../../base/mod.ts";
-import { extendCrc32c } from "./control_file.ts";
+import { dataViewOf, hex, type Lsn, readFully } from "../../../base/mod.ts";
+import { extendCrc32c } from "../host/control_file.ts";
 
 const PAGE_BYTES = 8192;
 const PAGE_HEADER_BYTES = { short: 24, long: 40 };

@@ -1,10 +1,10 @@
 /** The last check before pgraft takes a stopped database over. */
 import { join } from "node:path";
 import { currentUserAndGroup, pathExists, readTextFileIfExists } from "../../base/mod.ts";
-import { showSetting } from "./checks.ts";
-import { dataDirParentProblem, inspectDataDir, type InstanceOptions, type PresentData } from "./data_dir.ts";
-import { OWNED_FILE_MARK } from "./hba.ts";
-import { lastLines, postgresPidsIn } from "./processes.ts";
+import { showSetting } from "./config/checks.ts";
+import { dataDirParentProblem, inspectDataDir, type InstanceOptions, type PresentData } from "./host/data_dir.ts";
+import { OWNED_FILE_MARK } from "./config/hba.ts";
+import { lastLines, postgresPidsIn } from "./host/processes.ts";
 
 /** Settings that stop recovery before the end of WAL. */
 const TARGETS = ["", "_lsn", "_name", "_time", "_xid"].map((kind) => `recovery_target${kind}`);

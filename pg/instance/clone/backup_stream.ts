@@ -12,9 +12,9 @@ import {
   removeIfThere,
   syncPath,
   type Timer,
-} from "../../base/mod.ts";
-import type { Connections, DedicatedConnection } from "./connection.ts";
-import { type ControlData, readControl } from "./control_file.ts";
+} from "../../../base/mod.ts";
+import type { Connections, DedicatedConnection } from "../server/connection.ts";
+import { type ControlData, readControl } from "../host/control_file.ts";
 import {
   BackupFormatError,
   type BackupListing,
@@ -28,11 +28,11 @@ import {
   totalBytesOf,
   writePieces,
 } from "./copying.ts";
-import type { DataDir } from "./data_dir.ts";
-import { asDiskFull, makeLocation, UNFINISHED, writeDurably } from "./disk.ts";
-import { InstanceError } from "./errors.ts";
-import { CLOCK, settleWithin } from "./processes.ts";
-import { listWalFiles, segmentOf, walSegmentName } from "./wal_reader.ts";
+import type { DataDir } from "../host/data_dir.ts";
+import { asDiskFull, makeLocation, UNFINISHED, writeDurably } from "../host/disk.ts";
+import { InstanceError } from "../host/errors.ts";
+import { CLOCK, settleWithin } from "../host/processes.ts";
+import { listWalFiles, segmentOf, walSegmentName } from "../wal/reader.ts";
 
 /** A checkpoint, which the start of a backup makes, may take long on a slow disk. */
 const CHECKPOINT_TIMEOUT_MS = 600_000;

@@ -1,11 +1,11 @@
-import { messageOf, quoteIdentifier, quoteLiteral, randomId, sendSignal } from "../../base/mod.ts";
-import { createScramVerifier } from "../protocol/mod.ts";
+import { messageOf, quoteIdentifier, quoteLiteral, randomId, sendSignal } from "../../../base/mod.ts";
+import { createScramVerifier } from "../../protocol/mod.ts";
 import { type Connections, DEFAULT_QUERY_TIMEOUT_MS, type RunSql } from "./connection.ts";
-import { LOGIN_TRIGGER_MAJOR } from "./session_settings.ts";
-import type { InstanceOptions } from "./data_dir.ts";
-import { hasCode, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
-import { IDENT_ALL_MAJOR, LOGIN_CHECK_ROLE } from "./hba.ts";
-import { holdsWithin, settleWithin, type Timeout } from "./processes.ts";
+import { LOGIN_TRIGGER_MAJOR } from "../host/session_settings.ts";
+import type { InstanceOptions } from "../host/data_dir.ts";
+import { hasCode, sqlStateOf, TOO_MANY_CONNECTIONS } from "../host/errors.ts";
+import { IDENT_ALL_MAJOR, LOGIN_CHECK_ROLE } from "../config/hba.ts";
+import { holdsWithin, settleWithin, type Timeout } from "../host/processes.ts";
 import { didNotEnd } from "./sessions.ts";
 
 const LOCK_POLL_MS = 100;
