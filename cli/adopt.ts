@@ -1,7 +1,7 @@
 import { dirname, join, resolve } from "node:path";
 import { commandWord, type Lsn, messageOf, nullIfSystemError, parseHost, parseLsn } from "../base/mod.ts";
 import type { AdoptionOutcome, AdoptionPorts } from "../server/adopt/adoption.ts";
-import type { AdoptionDraft, AdoptionRequest } from "../server/adopt/draft.ts";
+import type { AdoptionDraft, AdoptionRequest } from "../server/adopt/plan.ts";
 import type { SettingTexts } from "../server/platform/config/report.ts";
 import { DEFAULT_CONFIG_FILE } from "../server/platform/config/sources.ts";
 import {
@@ -131,7 +131,7 @@ async function requestOf(options: Options, flags: SettingTexts, io: Io): Promise
 
 /** Prints a draft, and throws its obstacles. */
 async function review(drafting: Promise<AdoptionDraft>, io: Io): Promise<AdoptionDraft> {
-  const { formatDraft } = await import("../server/adopt/draft.ts");
+  const { formatDraft } = await import("../server/adopt/plan.ts");
   const draft = await drafting.catch((cause) => {
     if (cause instanceof CommandFailure) throw cause;
     throw new Error(`${messageOf(cause)}\nNothing was changed`, { cause });
@@ -164,7 +164,7 @@ function formatOutcome(outcome: AdoptionOutcome, directory: string, io: Io): str
 /** Returns what to print at the end. */
 async function adopt(options: Options, request: AdoptionRequest, io: Io, signal: AbortSignal): Promise<string> {
   const { connectMembers } = await import("../server/adopt/transport.ts");
-  const { draftAdoption } = await import("../server/adopt/draft.ts");
+  const { draftAdoption } = await import("../server/adopt/plan.ts");
   const { Adoption } = await import("../server/adopt/adoption.ts");
   const { directory } = request;
   const ports: AdoptionPorts = {

@@ -6,7 +6,7 @@
 import { BACKUP_API, BACKUP_SETUP_API } from "./backup/schemas.ts";
 import { CATALOG_API } from "./catalog/schemas.ts";
 import { HA_API } from "./ha/schemas.ts";
-import { UPGRADE_API } from "./ha/upgrade_schemas.ts";
+import { UPGRADE_API } from "./upgrade/schemas.ts";
 import { HEALTH_API } from "./health/schemas.ts";
 import { KV_API } from "./kv/schemas.ts";
 import { MEMBERS_API } from "./members/schemas.ts";

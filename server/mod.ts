@@ -8,7 +8,7 @@ export { exportFromTarget, listTarget, readWalFile } from "./backup/open_archive
 export { previewRestore } from "./backup/preview.ts";
 export { RECOVERY_ARCHIVE } from "./backup/reach.ts";
 export { restoreLocalNode } from "./backup/restore.ts";
-export { ejectLocalNode } from "./members/eject.ts";
+export { ejectLocalNode } from "./adopt/eject.ts";
 export { dropRootPrivileges } from "./members/host_checks.ts";
 export { firstJoinTokens } from "./members/init.ts";
 export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";

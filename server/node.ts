@@ -22,7 +22,7 @@ import { haRoutes } from "./ha/routes.ts";
 import type { ServiceJson } from "./ha/schemas.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { defineHaMetrics, roleRoutes } from "./ha/status.ts";
-import { upgradeRoutes } from "./ha/upgrade.ts";
+import { upgradeRoutes } from "./upgrade/routes.ts";
 import { eventRoutes, RAFT_ROLE_WORDS } from "./health/events.ts";
 import { Health } from "./health/health.ts";
 import { overviewRoutes } from "./health/overview.ts";

@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { UPGRADE_API } from "../../server/ha/upgrade_schemas.ts";
+import { UPGRADE_API } from "../../server/upgrade/schemas.ts";
 import { fakeProblem } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";

@@ -1,5 +1,5 @@
 import type { BodyFor, ResponseFrom } from "../../server/api.ts";
-import type { UpgradeJson } from "../../server/ha/upgrade_schemas.ts";
+import type { UpgradeJson } from "../../server/upgrade/schemas.ts";
 import {
   type CliCommand,
   flagOption,

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
-import type { UpgradeJson } from "../../server/ha/upgrade_schemas.ts";
+import type { UpgradeJson } from "../../server/upgrade/schemas.ts";
 import { fakeProblem, type FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl, type CtlTestResult, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 

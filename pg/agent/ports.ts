@@ -35,7 +35,6 @@ import type {
   DataDir,
   Instance,
   InstanceLog,
-  MajorUpgrade,
   MemberLogins,
   Processes,
   Rejoin,
@@ -45,6 +44,7 @@ import type {
   Wal,
   WalFile,
 } from "../instance/mod.ts";
+import type { MajorUpgrade } from "../upgrade/mod.ts";
 import type { AgentReport, AgentStep, SourceView } from "../policy/mod.ts";
 
 /** What an agent needs of its node. */

@@ -28,7 +28,7 @@ export * from "./clone/rejoin.ts";
 export * from "./server/sessions.ts";
 export * from "./config/settings.ts";
 export * from "./server/status.ts";
-export * from "./upgrade.ts";
+export * from "./clone/backup_stream.ts";
 export * from "./wal/wal.ts";
 export * from "./host/wal_disk.ts";
 export * from "./wal/reader.ts";

@@ -10,7 +10,7 @@
 import { endOf, formatLsn, formatRoundedBytes, type Lsn, messageOf, pause, systemClock } from "../../base/mod.ts";
 import type { ShutdownCheckpoint } from "../../pg/instance/mod.ts";
 import { generateClusterSecret } from "../members/secret.ts";
-import { type AdoptionDraft, type AdoptionRequest, draftAdoption } from "./draft.ts";
+import { type AdoptionDraft, type AdoptionRequest, draftAdoption } from "./plan.ts";
 import type { AdoptionMember, AdoptionPlan, AdoptionRecord, StepInput, StepName, StepOutput } from "./messages.ts";
 import { fromAllMembers, type MemberSteps } from "./transport.ts";
 

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import * as v from "valibot";
 import type { SettingTexts } from "../platform/config/report.ts";
 import { Adoption } from "./adoption.ts";
-import { type AdoptionDraft, draftAdoption, formatDraft } from "./draft.ts";
+import { type AdoptionDraft, draftAdoption, formatDraft } from "./plan.ts";
 import { type MemberSurvey, type ServerFacts, STEP_MESSAGES } from "./messages.ts";
 import type { RunMemberStep } from "./transport.ts";
 

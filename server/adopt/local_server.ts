@@ -21,7 +21,7 @@ import {
   wasManaged,
   writeDurably,
 } from "../../pg/instance/mod.ts";
-import { ejectLocalNode, readCluster } from "../members/eject.ts";
+import { ejectLocalNode, readCluster } from "./eject.ts";
 import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../members/local_commands.ts";
 import { REMOVAL_FILE } from "../members/membership.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -30,7 +30,7 @@ import { continueAs, ForeignServer, isServerRunning, runOnMember, startDetached,
 import type { AdoptionPlan, MemberSurvey, SourceOf, StepInput } from "./messages.ts";
 import type { AdoptingNode } from "./record.ts";
 import { showUnit } from "./services.ts";
-import { surveyServer } from "./survey.ts";
+import { surveyServer } from "./preflight.ts";
 
 /** The directory, in the attempt's own, with the files that the data directory had. */
 export const ORIGINALS = "originals";

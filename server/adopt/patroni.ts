@@ -15,7 +15,7 @@ import {
 import { continueAs, ForeignServer, MEMBER_WAIT_MS, waitOnMember } from "./machine.ts";
 import type { AdoptionPlan, MemberSurvey, SourceOf } from "./messages.ts";
 import { showUnit, systemctl } from "./services.ts";
-import { surveyServer } from "./survey.ts";
+import { surveyServer } from "./preflight.ts";
 
 const READ_TIMEOUT_MS = 15_000;
 /** Several rounds of Patroni's loop. */

@@ -51,7 +51,7 @@ import {
 } from "./machine.ts";
 import type { AdoptionPlan, MemberSurvey, SourceOf, StepInput, StepOutput } from "./messages.ts";
 import { type AdoptingNode, type AdoptionFiles, workDirOf } from "./record.ts";
-import { surveyServer } from "./survey.ts";
+import { surveyServer } from "./preflight.ts";
 
 const PASS_FILE = "source.pgpass";
 const LOG_FILE = "copy.log";

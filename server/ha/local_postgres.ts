@@ -19,10 +19,10 @@ import {
   type InstanceOptions,
   linkTarget,
   listAdoptionProblems,
-  MajorUpgrade,
   ownedReason,
   syncRaceFixedIn,
 } from "../../pg/instance/mod.ts";
+import { MajorUpgrade } from "../../pg/upgrade/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readPasswordFile } from "../platform/config/secret_file.ts";
 import { Problem } from "../platform/http/problem.ts";

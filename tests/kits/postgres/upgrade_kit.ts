@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { dataMajor, findBinaries } from "../../../pg/instance/mod.ts";
-import type { UpgradeJson } from "../../../server/ha/upgrade_schemas.ts";
+import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
 import { docBlock } from "../docs/mod.ts";
 import { until } from "../nodes/mod.ts";
 import type { PgCluster } from "./cluster.ts";

@@ -9,7 +9,7 @@ import { countSimEvent, type SimPgNode, type UpgradedDirectory } from "./node.ts
 import type { Scheduler } from "./scheduler.ts";
 import { copyWal, createWal, timelineOf, writeWalRecord } from "./wal.ts";
 
-/** The files of a major upgrade (R44). Each call does what its namesake in pg/instance/upgrade.ts does. */
+/** The files of a major upgrade (R44). Each call does what its namesake in pg/upgrade/upgrade.ts does. */
 
 /** The directory that each download stands for. */
 const SENT = new WeakMap<Uint8Array, UpgradedDirectory>();

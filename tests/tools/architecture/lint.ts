@@ -37,6 +37,7 @@ const ARROWS: Readonly<Record<string, readonly string[]>> = {
 const SERVER_FOLDERS = [
   "platform",
   "ha",
+  "upgrade",
   "members",
   "backup",
   "router",

@@ -33,6 +33,7 @@ export const MAY_USE_FILES = [
   "pg/backup",
   "pg/embedded",
   "pg/instance",
+  "pg/upgrade",
   "raft/log",
   "raft/transport",
   "server/backup",
@@ -98,13 +99,13 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/backup/rclone_target.ts": ["join(folder, name)"],
   // These extend a new file.
   "pg/backup/recovery.ts": ["bytes"],
-  "pg/instance/upgrade_stream.ts": ['join(newDir, "pg_wal", name)'],
+  "pg/upgrade/stream.ts": ['join(newDir, "pg_wal", name)'],
   // pgraft's own files and slots, and the server's log.
   "pg/instance/clone/backup_stream.ts": ["join(location, UNFINISHED)"],
   "pg/instance/eject.ts": ["data.file(name)", "dropped"],
   "pg/instance/instance.ts": ["data.file(name)"],
   "pg/instance/server/postmaster.ts": ["path", "`${path}.${files - 1}`"],
-  "pg/instance/upgrade.ts": ["running", "link", "this.#mark"],
+  "pg/upgrade/upgrade.ts": ["running", "link", "this.#mark"],
   "server/backup/named_secrets.ts": ["folder"],
   "server/members/membership.ts": ["path"],
   "server/members/restored.ts": ["path"],

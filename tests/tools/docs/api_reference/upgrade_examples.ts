@@ -1,4 +1,4 @@
-import type { UpgradeJson } from "../../../../server/ha/upgrade_schemas.ts";
+import type { UpgradeJson } from "../../../../server/upgrade/schemas.ts";
 import type { ApiExample } from "./markdown.ts";
 
 const AT_MS = 1_800_000_000_000;

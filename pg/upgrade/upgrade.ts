@@ -20,37 +20,46 @@ import {
   syncPath,
 } from "../../base/mod.ts";
 import { type Programs, SLOT_SYNC_MAJOR, type UpgradeRequest } from "../cluster/mod.ts";
-import { backupFrames, writeBackup } from "./clone/backup_stream.ts";
 import {
+  backupFrames,
   type Binaries,
-  findBinaries,
-  findRememberedBinaries,
-  rememberBinaries,
-  syncRaceFixedIn,
-} from "./host/binaries.ts";
-import { checkHbaRules } from "./config/checks.ts";
-import type { Connections } from "./server/connection.ts";
-import type { ShutdownCheckpoint } from "./host/control_file.ts";
-import { CONTROL_FILE, listBackup, totalBytesOf } from "./clone/copying.ts";
-import { type DataDir, dataMajor, writeStandbySignal } from "./host/data_dir.ts";
-import { locationsOf, makePrivate, parseMountPoints, renameDurably, writeDurably } from "./host/disk.ts";
-import { InstanceError, sqlStateOf } from "./host/errors.ts";
-import type { Bootstrap } from "./bootstrap.ts";
-import {
+  type Bootstrap,
+  checkHbaRules,
+  clientEnvironment,
   CLOCK,
   commandFailed,
+  type Connections,
+  CONTROL_FILE,
+  type DataDir,
+  dataMajor,
+  findBinaries,
+  findRememberedBinaries,
+  formatSettings,
   holdsWithin,
+  InstanceError,
   KILL_TIMEOUT_MS,
   killProcessesIn,
+  listBackup,
+  locationsOf,
+  LOGIN_TRIGGER_MAJOR,
+  makePrivate,
+  parseMountPoints,
   postgresPidsIn,
+  rememberBinaries,
+  renameDurably,
   runCommand,
-} from "./host/processes.ts";
-import { SLOT_PREFIX } from "./server/sessions.ts";
-import { clientEnvironment, LOGIN_TRIGGER_MAJOR } from "./host/session_settings.ts";
-import { formatSettings } from "./config/settings.ts";
-import { findChangedRelation } from "./upgrade_proof.ts";
-import { receiveUpgrade, relationOf, upgradeFrames } from "./upgrade_stream.ts";
-import type { Wal } from "./wal/wal.ts";
+  type ShutdownCheckpoint,
+  SLOT_PREFIX,
+  sqlStateOf,
+  syncRaceFixedIn,
+  totalBytesOf,
+  type Wal,
+  writeBackup,
+  writeDurably,
+  writeStandbySignal,
+} from "../instance/mod.ts";
+import { findChangedRelation } from "./verify.ts";
+import { receiveUpgrade, relationOf, upgradeFrames } from "./stream.ts";
 
 const MIB = 1024 * 1024;
 /** Room for WAL and for the empty database. */

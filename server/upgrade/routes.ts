@@ -11,14 +11,14 @@ import {
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
-import { formatConfigAuthor } from "./config_routes.ts";
-import type { RaiseLevel } from "./feature_level.ts";
-import type { Ha } from "./ha.ts";
-import { describeUpgradeEvent, upgradeNotes } from "./history_texts.ts";
-import { proposeRequest } from "./operator_requests.ts";
-import { whyNotSettled } from "./request_checks.ts";
-import { CLUSTER } from "./state.ts";
-import { UPGRADE_API, type UpgradeJson } from "./upgrade_schemas.ts";
+import { formatConfigAuthor } from "../ha/config_routes.ts";
+import type { RaiseLevel } from "../ha/feature_level.ts";
+import type { Ha } from "../ha/ha.ts";
+import { describeUpgradeEvent, upgradeNotes } from "../ha/history_texts.ts";
+import { proposeRequest } from "../ha/operator_requests.ts";
+import { whyNotSettled } from "../ha/request_checks.ts";
+import { CLUSTER } from "../ha/state.ts";
+import { UPGRADE_API, type UpgradeJson } from "./schemas.ts";
 
 /** Counting more WAL than this would keep the operator waiting. */
 const MAX_COUNTED_BYTES = 256 << 20;

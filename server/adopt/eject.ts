@@ -37,11 +37,11 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { isNodeRunning } from "../platform/os/data_directory.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { namesIn } from "../platform/state/parts.ts";
-import { readEjectionStage, writeEjectionStage } from "./ejected.ts";
-import { lockLocalNode } from "./local_commands.ts";
-import { REMOVAL_FILE } from "./membership.ts";
-import { APPLY_TIMEOUT_MS, openGroup } from "./recovery.ts";
-import { answeringOf } from "./site_recovery.ts";
+import { readEjectionStage, writeEjectionStage } from "../members/ejected.ts";
+import { lockLocalNode } from "../members/local_commands.ts";
+import { REMOVAL_FILE } from "../members/membership.ts";
+import { APPLY_TIMEOUT_MS, openGroup } from "../members/recovery.ts";
+import { answeringOf } from "../members/site_recovery.ts";
 
 const ONLY_ONE = "All other nodes must stay off for good, and only one copy may be ejected: " +
   "otherwise two servers take writes, and nothing can merge them";

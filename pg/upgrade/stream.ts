@@ -7,20 +7,24 @@
 import { Buffer } from "node:buffer";
 import { basename, dirname, join } from "node:path";
 import { forEachInParallel, listNames } from "../../base/mod.ts";
-import { decodeBackup, encodeBackup, MAX_PIECE_BYTES } from "./clone/backup_stream.ts";
-import { readControl } from "./host/control_file.ts";
 import {
   BackupFormatError,
+  dataMajor,
+  decodeBackup,
+  encodeBackup,
   type FilePieces,
   listBackup,
+  listWalFiles,
   makeDirectories,
+  MAX_PIECE_BYTES,
+  readControl,
   readPieces,
   RELATION,
+  segmentOf,
   totalBytesOf,
+  walSegmentName,
   writePieces,
-} from "./clone/copying.ts";
-import { dataMajor } from "./host/data_dir.ts";
-import { listWalFiles, segmentOf, walSegmentName } from "./wal/reader.ts";
+} from "../instance/mod.ts";
 
 const MAX_OPEN_FILES = 16;
 const RELATIONS_PER_FRAME = 10_000;

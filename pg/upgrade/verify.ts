@@ -5,11 +5,8 @@
  */
 import { join } from "node:path";
 import { dataViewOf, formatLsn, type Lsn, pathExists } from "../../base/mod.ts";
-import { readControl } from "./host/control_file.ts";
-import { listBackup } from "./clone/copying.ts";
-import { dataMajor } from "./host/data_dir.ts";
-import { findLinked, relationOf } from "./upgrade_stream.ts";
-import { WalReader, type WalRecord } from "./wal/reader.ts";
+import { dataMajor, listBackup, readControl, WalReader, type WalRecord } from "../instance/mod.ts";
+import { findLinked, relationOf } from "./stream.ts";
 
 const RECORD_HEADER_BYTES = 24;
 /** A record's header, and those of all its blocks, fit into this. */
