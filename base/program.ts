@@ -27,9 +27,9 @@ export const SIDE_MODULES = {
   // Each of the router's threads keeps its own copy of the code.
   "router.js": "server/router/loop/worker.ts",
   // A backup worker would need half a second to load the whole program.
-  "worker.js": "server/backup/worker_main.ts",
+  "worker.js": "server/backup/repository/worker_main.ts",
   // AWS's credential library is large, and few nodes need it.
-  "aws.js": "server/backup/aws_library.ts",
+  "aws.js": "server/backup/repository/aws_library.ts",
 } as const;
 
 export function sideModuleUrl(name: keyof typeof SIDE_MODULES): string {

@@ -11,10 +11,10 @@ import {
   walFolderName,
   type WalHistory,
   WalWriter,
-} from "../pg/archive/mod.ts";
-import { createManifest, encodePart } from "../pg/backup/mod.ts";
+} from "../pg/backup/archive/mod.ts";
+import { createManifest, encodePart } from "../pg/backup/postgres/mod.ts";
 import { generateBackupKey } from "../server/backup/member.ts";
-import { accessTarget, createTargetMarker, openTarget } from "../server/backup/target.ts";
+import { accessTarget, createTargetMarker, openTarget } from "../server/backup/repository/repository.ts";
 import { loadBackupSettings } from "../server/platform/config/load.ts";
 import { type CliResult, runMain } from "../tests/kits/cli/cli_kit.ts";
 import { backupDay, sampleArchive, sampleBackup } from "../tests/kits/pg/archive/archive_kit.ts";

@@ -26,7 +26,7 @@ function requireLinux(command: string): void {
 
 async function runLine({ program, args }: Invocation, io: Io): Outcome {
   if (args[0] === "backup-worker") {
-    const { runBackupWorker } = await import("../server/backup/worker.ts");
+    const { runBackupWorker } = await import("../server/backup/repository/worker.ts");
     return await runBackupWorker();
   }
   const root = buildCommandTree();

@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { messageOf } from "../base/mod.ts";
-import type { NamedSecrets } from "../server/backup/named_secrets.ts";
+import type { NamedSecrets } from "../server/backup/restore/named_secrets.ts";
 import { withBackupSetup } from "../server/platform/config/backup_setup.ts";
 import { type LoadConfigResult, loadConfiguration } from "../server/platform/config/load.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";

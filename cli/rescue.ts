@@ -1,8 +1,8 @@
 import { resolve } from "node:path";
 import { clipIdentifier, parseLsn, pollUntil, resetPriority, systemClock, type ValueType } from "../base/mod.ts";
-import type { RestoreTarget } from "../pg/archive/mod.ts";
-import type { RestoreChoice } from "../server/backup/find_plan.ts";
-import type { TableName } from "../server/backup/past_copy.ts";
+import type { RestoreTarget } from "../pg/backup/archive/mod.ts";
+import type { RestoreChoice } from "../server/backup/repository/find_plan.ts";
+import type { TableName } from "../server/backup/restore/temporary_instance.ts";
 import type { BackupsJson } from "../server/backup/schemas.ts";
 import {
   type CliCommand,

@@ -1,6 +1,6 @@
 import { parseDurationMs, parseLsn, parseTimestamp, resetPriority, type ValueType } from "../base/mod.ts";
-import type { OpenPreview } from "../server/backup/preview.ts";
-import type { RestoreOptions } from "../server/backup/restore.ts";
+import type { OpenPreview } from "../server/backup/restore/preview.ts";
+import type { RestoreOptions } from "../server/backup/restore/restore.ts";
 import {
   type CliCommand,
   type CliContext,

@@ -1,7 +1,7 @@
 import { basename, dirname, join, resolve } from "node:path";
 import { pathExists, resetPriority } from "../base/mod.ts";
-import type { NamedSecrets } from "../server/backup/named_secrets.ts";
-import type { RestoreOptions } from "../server/backup/restore.ts";
+import type { NamedSecrets } from "../server/backup/restore/named_secrets.ts";
+import type { RestoreOptions } from "../server/backup/restore/restore.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import {
   CONFIG_FILE_VARIABLE,

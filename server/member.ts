@@ -1,7 +1,7 @@
 import { endOf, Scope } from "../base/mod.ts";
 import type { OnStop } from "../pg/agent/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
-import { BackupService } from "./backup/service.ts";
+import { BackupService } from "./backup/archiver/service.ts";
 import type { Ha } from "./ha/ha.ts";
 import { runScheduledJobs } from "./ha/jobs.ts";
 import { Placement } from "./ha/placement.ts";

@@ -3,11 +3,11 @@
  *
  * @module
  */
-export { setUpForRestore } from "./backup/empty_machine.ts";
-export { exportFromTarget, listTarget, readWalFile } from "./backup/open_archive.ts";
-export { previewRestore } from "./backup/preview.ts";
-export { RECOVERY_ARCHIVE } from "./backup/reach.ts";
-export { restoreLocalNode } from "./backup/restore.ts";
+export { setUpForRestore } from "./backup/restore/empty_host.ts";
+export { exportFromTarget, listTarget, readWalFile } from "./backup/restore/open_archive.ts";
+export { previewRestore } from "./backup/restore/preview.ts";
+export { RECOVERY_ARCHIVE } from "./backup/restore/reach.ts";
+export { restoreLocalNode } from "./backup/restore/restore.ts";
 export { ejectLocalNode } from "./adopt/eject.ts";
 export { dropRootPrivileges } from "./members/host_checks.ts";
 export { firstJoinTokens } from "./members/init.ts";
@@ -15,5 +15,5 @@ export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_c
 export { openQuorumRecovery } from "./members/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
 export { refuseOtherFormat } from "./platform/os/data_directory.ts";
-export { readNamedSecrets, withNamedSecrets } from "./backup/named_secrets.ts";
+export { readNamedSecrets, withNamedSecrets } from "./backup/restore/named_secrets.ts";
 export { isOperatorSupplied, readOwnSecret } from "./members/secret.ts";

@@ -38,7 +38,7 @@ const SETTING_OPTIONS: object = Object.fromEntries(ROWS.map(({ key, type, help }
 ]));
 
 async function readCredentials(io: Io, source: string): Promise<NonNullable<BackupSettingsChange["s3_credentials"]>> {
-  const { parseS3Credentials } = await import("../../server/backup/s3_target.ts");
+  const { parseS3Credentials } = await import("../../server/backup/repository/s3.ts");
   const { accessKeyId, secretAccessKey, sessionToken } = source === "env"
     ? {
       accessKeyId: io.env["AWS_ACCESS_KEY_ID"],

@@ -17,7 +17,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { createDurableState, isManaged } from "../../pg/agent/mod.ts";
-import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../pg/backup/archive/mod.ts";
 import {
   type Instance,
   listAdoptionProblems,

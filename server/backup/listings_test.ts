@@ -6,18 +6,18 @@ import {
   storeOfArchive,
   type WalArchive,
   WalWriter,
-} from "../../pg/archive/mod.ts";
+} from "../../pg/backup/archive/mod.ts";
 import { addSampleBackup, backupDay, sampleArchive, sampleBackup } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { createMemoryStore } from "../../tests/kits/pg/archive/memory_store.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeMachine, StatePart } from "../platform/state/machine.ts";
-import { Envelopes, withEncoding } from "./envelope.ts";
-import { findRestorePlan } from "./find_plan.ts";
+import { Envelopes, withEncoding } from "./repository/envelope.ts";
+import { findRestorePlan } from "./repository/find_plan.ts";
 import { generateBackupKey } from "./member.ts";
-import { readReach } from "./reach.ts";
-import type { TargetAccess } from "./target.ts";
-import type { WorkerPool } from "./worker_pool.ts";
+import { readReach } from "./restore/reach.ts";
+import type { TargetAccess } from "./repository/repository.ts";
+import type { WorkerPool } from "./repository/worker_pool.ts";
 
 const OBJECTS = 200_000;
 const OBJECT_BYTES = 64;

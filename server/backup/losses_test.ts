@@ -17,7 +17,7 @@ import {
   type RestoreTarget,
   takeInventory,
   walFolderName,
-} from "../../pg/archive/mod.ts";
+} from "../../pg/backup/archive/mod.ts";
 import {
   addSampleBackup,
   addSampleWal,
@@ -30,10 +30,10 @@ import {
 } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { findRestorePlan } from "./find_plan.ts";
+import { findRestorePlan } from "./repository/find_plan.ts";
 import { generateBackupKey } from "./member.ts";
-import { describeState } from "./restore.ts";
-import { accessTarget, type BackupTarget, createTargetMarker, writeEnding } from "./target.ts";
+import { describeState } from "./restore/restore.ts";
+import { accessTarget, type BackupTarget, createTargetMarker, writeEnding } from "./repository/repository.ts";
 
 const SEGMENT = 4096;
 const KEYS = [generateBackupKey()];

@@ -16,7 +16,7 @@ import {
   type WalArchive,
   type WalHistory,
   withKeys,
-} from "../../pg/archive/mod.ts";
+} from "../../pg/backup/archive/mod.ts";
 import { type ClusterState, grantOf, siteOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";

@@ -1,7 +1,7 @@
 import { access, constants } from "node:fs/promises";
 import { basename, dirname, join } from "node:path";
 import { currentUserAndGroup, nullIfMissing } from "../../base/mod.ts";
-import { NoRoom, type TemporaryServerOptions } from "../../pg/backup/mod.ts";
+import { NoRoom, type TemporaryServerOptions } from "../../pg/backup/postgres/mod.ts";
 import type { Binaries, Instance } from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 

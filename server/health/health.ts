@@ -7,10 +7,10 @@ import {
   shareResult,
   withTimeout,
 } from "../../base/mod.ts";
-import { activeBackupJob } from "../../pg/archive/mod.ts";
+import { activeBackupJob } from "../../pg/backup/archive/mod.ts";
 import { activeUpgrade, newestConfig } from "../../pg/cluster/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
-import { backupJobToJson, currentBackupHealth } from "../backup/routes.ts";
+import { backupJobToJson, currentBackupHealth } from "../backup/api/routes.ts";
 import { evidenceOf, secondSiteOf } from "../ha/evidence.ts";
 import type { Ha } from "../ha/ha.ts";
 import { SCHEDULE } from "../ha/jobs.ts";

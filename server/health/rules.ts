@@ -9,7 +9,7 @@
  * @module
  */
 import { commandWord, type NameOf, nodeArgument, quoteIdentifier } from "../../base/mod.ts";
-import type { BackupProblem } from "../../pg/archive/mod.ts";
+import type { BackupProblem } from "../../pg/backup/archive/mod.ts";
 import type { HistoryRecord, NamedHbaRule, Upgrade } from "../../pg/cluster/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import type { UnroutableRule } from "../ha/router_rules.ts";

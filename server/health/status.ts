@@ -1,5 +1,5 @@
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { backupHealthToJson } from "../backup/routes.ts";
+import { backupHealthToJson } from "../backup/api/routes.ts";
 import { evidenceOf, placeOf } from "../ha/evidence.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
 import { layoutToJson } from "../ha/layout.ts";

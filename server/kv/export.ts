@@ -1,4 +1,4 @@
-import type { KeySnapshot } from "../backup/saved_keys.ts";
+import type { KeySnapshot } from "../backup/repository/saved_keys.ts";
 import { batchesOf } from "../platform/state/list_snapshot.ts";
 import type { KvMachine } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";

@@ -10,7 +10,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { createDurableState } from "../../pg/agent/mod.ts";
-import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../pg/backup/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { findDataBinaries, instanceOptions } from "../ha/local_postgres.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";

@@ -8,7 +8,7 @@
  * @module
  */
 import { present } from "../../base/mod.ts";
-import type { ArchiveCommand } from "../../pg/archive/mod.ts";
+import type { ArchiveCommand } from "../../pg/backup/archive/mod.ts";
 import type { ClusterCommand } from "../../pg/cluster/mod.ts";
 import { ARCHIVE } from "../../server/backup/member.ts";
 import { CLUSTER } from "../../server/ha/state.ts";

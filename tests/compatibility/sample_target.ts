@@ -5,11 +5,11 @@ import {
   createArchiveMetadata,
   createCatalogEntry,
   WalWriter,
-} from "../../pg/archive/mod.ts";
-import { createManifest, encodePart } from "../../pg/backup/manifest.ts";
-import { updateClusterRecords } from "../../server/backup/cluster_records.ts";
-import { saveKeySnapshot } from "../../server/backup/saved_keys.ts";
-import { accessTarget, createTargetMarker } from "../../server/backup/target.ts";
+} from "../../pg/backup/archive/mod.ts";
+import { createManifest, encodePart } from "../../pg/backup/postgres/manifest.ts";
+import { updateClusterRecords } from "../../server/backup/repository/cluster_records.ts";
+import { saveKeySnapshot } from "../../server/backup/repository/saved_keys.ts";
+import { accessTarget, createTargetMarker } from "../../server/backup/repository/repository.ts";
 import { encodeKvOperation } from "../../server/kv/operation.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { backupDay, sampleArchive, sampleBackup } from "../kits/pg/archive/archive_kit.ts";

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { encodeJson, present } from "../../../base/mod.ts";
-import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/archive/mod.ts";
+import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
 import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
 import { textToByteString } from "../../../raft/node/mod.ts";
 import { usableTarget } from "../../../tests/kits/pg/archive/archive_kit.ts";

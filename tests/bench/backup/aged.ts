@@ -1,7 +1,7 @@
 import { assert } from "@std/assert";
 import { join } from "node:path";
 import { hex, numbersBetween, present } from "../../../base/mod.ts";
-import { claimKey, folderEntryKeys, WAL_INDEX, walFolderName, walObjectKey } from "../../../pg/archive/mod.ts";
+import { claimKey, folderEntryKeys, WAL_INDEX, walFolderName, walObjectKey } from "../../../pg/backup/archive/mod.ts";
 import { runBackupCtl, untilRestorable, withPreview } from "../../kits/postgres/backup_kit.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { bucketFlags, type S3Server, startS3Server } from "../../kits/s3/mod.ts";

@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { AwsV4Signer } from "aws4fetch";
-import { type S3Credentials, xmlTexts } from "../../../server/backup/s3_target.ts";
+import { type S3Credentials, xmlTexts } from "../../../server/backup/repository/s3.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { until } from "../nodes/mod.ts";
 import { findProgram } from "../programs.ts";

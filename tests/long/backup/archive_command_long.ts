@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames, numbersBetween, pathExists, present, removeIfThere } from "../../../base/mod.ts";
-import { parseWalHistory, timelineOfSegment } from "../../../pg/archive/mod.ts";
+import { parseWalHistory, timelineOfSegment } from "../../../pg/backup/archive/mod.ts";
 import { historyFileName, segmentOfName, walSegmentName } from "../../../pg/instance/mod.ts";
 import { runAsNodeUser, until } from "../../kits/nodes/mod.ts";
 import {

@@ -1,10 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { formatLsn, numbersBetween, present } from "../../../base/mod.ts";
-import { headOfHistory } from "../../../pg/archive/mod.ts";
+import { headOfHistory } from "../../../pg/backup/archive/mod.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
-import { findRestorePlan } from "../../../server/backup/find_plan.ts";
-import { accessTarget } from "../../../server/backup/target.ts";
+import { findRestorePlan } from "../../../server/backup/repository/find_plan.ts";
+import { accessTarget } from "../../../server/backup/repository/repository.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import {
   assertHasRows,

@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
-import { BACKUP_KEYS_FILE } from "../../../pg/archive/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { BACKLOG_DIRECTORY } from "../../../server/platform/os/data_directory.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";

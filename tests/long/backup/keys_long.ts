@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import type { BackupKey } from "../../../pg/archive/mod.ts";
+import type { BackupKey } from "../../../pg/backup/archive/mod.ts";
 import { slotName } from "../../../pg/cluster/mod.ts";
 import { generateBackupKey } from "../../../server/backup/member.ts";
 import { docBlock } from "../../kits/docs/mod.ts";

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { commandWord, listNames, present } from "../../../base/mod.ts";
-import { findTableDrops } from "../../../pg/archive/mod.ts";
+import { findTableDrops } from "../../../pg/backup/archive/mod.ts";
 import { requireLsn } from "../../../pg/instance/mod.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
 import {

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
-import { ARCHIVES_FOLDER } from "../../../pg/archive/mod.ts";
+import { ARCHIVES_FOLDER } from "../../../pg/backup/archive/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {

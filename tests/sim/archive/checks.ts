@@ -15,7 +15,7 @@ import {
   timelineEndLsn,
   type WalArchive,
   whyShort,
-} from "../../../pg/archive/mod.ts";
+} from "../../../pg/backup/archive/mod.ts";
 import { Violation } from "../raft/mod.ts";
 import { type ArchiveSim, committedArchive, newestBranch, SIM_SEGMENT_BYTES, trueWal } from "./model.ts";
 import { faultlessStore } from "./ports.ts";

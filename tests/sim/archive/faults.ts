@@ -1,4 +1,4 @@
-import { activeBackupJob, headOfHistory, timelineEndLsn } from "../../../pg/archive/mod.ts";
+import { activeBackupJob, headOfHistory, timelineEndLsn } from "../../../pg/backup/archive/mod.ts";
 import { chance, pickRandom, randomBetween, schedule } from "../raft/mod.ts";
 import { startArchiveProcess } from "./member.ts";
 import {

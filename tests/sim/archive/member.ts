@@ -19,7 +19,7 @@ import {
   removeExpiredWal,
   type WalArchive,
   WalWriter,
-} from "../../../pg/archive/mod.ts";
+} from "../../../pg/backup/archive/mod.ts";
 import { chance, randomBetween, schedule, Violation } from "../raft/mod.ts";
 import {
   type ArchiveProcess,

@@ -1,5 +1,5 @@
 /**
- * The simulator of the archive: the real `pg/archive` between modelled members and a modelled target.
+ * The simulator of the archive: the real `pg/backup/archive` between modelled members and a modelled target.
  *
  * @module
  */

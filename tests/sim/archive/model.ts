@@ -5,7 +5,7 @@ import {
   timelineOfSegment,
   type WalArchive,
   type WalHistory,
-} from "../../../pg/archive/mod.ts";
+} from "../../../pg/backup/archive/mod.ts";
 import { traceLine, type World } from "../raft/mod.ts";
 
 /** Small, so that a run fills many. */

@@ -5,7 +5,7 @@ import {
   NotOwner,
   type ObjectStore,
   Ownership,
-} from "../../../pg/archive/mod.ts";
+} from "../../../pg/backup/archive/mod.ts";
 import { chance, randomBetween, schedule, traceLine, Violation } from "../raft/mod.ts";
 import { type ArchiveProcess, type ArchiveSim, committedArchive, noteArchiveEvent } from "./model.ts";
 

@@ -1,5 +1,5 @@
 import { setImmediate } from "node:timers/promises";
-import { NO_ARCHIVE } from "../../../pg/archive/mod.ts";
+import { NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
 import { chance, createWorld, pickRandom, runNext, type World } from "../raft/mod.ts";
 import { checkArchive, checkHealedArchive, checkNotSilentlyShort, checkPromisedBackups } from "./checks.ts";
 import { loseObject, MAX_ARCHIVE_FAULT_MS, requestSimBackup, scheduleArchiveFaults } from "./faults.ts";

@@ -14,7 +14,7 @@ import {
   planRestore,
   readArchiveContent,
   timelineEndLsn,
-} from "../../../pg/archive/mod.ts";
+} from "../../../pg/backup/archive/mod.ts";
 import { chance, pickRandom, randomBetween, Violation } from "../raft/mod.ts";
 import { checkBytes } from "./checks.ts";
 import { MAX_ARCHIVE_FAULT_MS, scheduleArchiveFaults } from "./faults.ts";

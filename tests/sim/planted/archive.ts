@@ -1,13 +1,13 @@
 import type { PlantedBug } from "./patch.ts";
 
-/** Bugs in `pg/archive`. */
+/** Bugs in `pg/backup/archive`. */
 export const ARCHIVE_BUGS: readonly PlantedBug[] = [
   {
     name: "archive_old_primary_counts",
     wrong: "A former primary moves the position after its epoch has ended",
     standsFor: "The archive is whole across failovers",
     edits: [{
-      file: "pg/archive/reducer.ts",
+      file: "pg/backup/archive/reducer.ts",
       old: '"epoch" in command && command.epoch !== entry.openEpoch',
       new: '"epoch" in command && command.type !== "advance" && command.epoch !== entry.openEpoch',
     }],
@@ -17,7 +17,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "A restore uses what a former primary wrote after the fork",
     standsFor: "The archive is whole across failovers",
     edits: [{
-      file: "pg/archive/wal.ts",
+      file: "pg/backup/archive/wal.ts",
       old: "sharedWalEnd(history, other)",
       new: "timelineEndLsn(history, timeline) > 0 ? Infinity : sharedWalEnd(history, other)",
     }],
@@ -27,7 +27,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "An upload counts as soon as it has begun",
     standsFor: "The archive is whole across failovers",
     edits: [{
-      file: "pg/archive/wal_writer.ts",
+      file: "pg/backup/archive/wal_writer.ts",
       old: "store.create(walObjectKey(folder, one), one.bytes)",
       new: "Promise.resolve(void store.create(walObjectKey(folder, one), one.bytes).catch(() => {}))",
     }],
@@ -37,7 +37,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "The segment in which the oldest backup starts is removed",
     standsFor: "Only what nothing needs is removed",
     edits: [{
-      file: "pg/archive/cleanup.ts",
+      file: "pg/backup/archive/cleanup.ts",
       old: "one.endLsn <= neededLsn && !spans.some((span) => overlaps(span, one.startLsn, one.endLsn))",
       new: "one.startLsn <= neededLsn && spans.length > 0",
     }],
@@ -46,8 +46,8 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_needed_parent_expires",
     wrong: "A backup expires although a kept one builds on it",
     standsFor: "Only what nothing needs is removed",
-    edits: [{ file: "pg/archive/catalog.ts", old: "needed.add(parent);", new: "continue;" }, {
-      file: "pg/archive/catalog.ts",
+    edits: [{ file: "pg/backup/archive/catalog.ts", old: "needed.add(parent);", new: "continue;" }, {
+      file: "pg/backup/archive/catalog.ts",
       old: "if (child) return",
       new: "if (false) return",
     }],
@@ -56,14 +56,14 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_resumes_past_fork",
     wrong: "The new primary goes on where the old one stopped, even after the fork",
     standsFor: "The archive is whole across failovers",
-    edits: [{ file: "pg/archive/reducer.ts", old: "sharedWalEnd(history, archive.history)", new: "Infinity" }],
+    edits: [{ file: "pg/backup/archive/reducer.ts", old: "sharedWalEnd(history, archive.history)", new: "Infinity" }],
   },
   {
     name: "archive_time_promised_early",
     wrong: "Each segment of a backlog promises the time of the last one",
     standsFor: "A promised time has all commits before it",
     edits: [{
-      file: "pg/archive/wal_writer.ts",
+      file: "pg/backup/archive/wal_writer.ts",
       old: "range.endLsn === flushed.lsn ? flushed.atMs : from.atMs",
       new: "flushed.atMs",
     }],
@@ -73,7 +73,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "A restore leaves out the shared WAL in a timeline that has lost",
     standsFor: "The archive is whole across failovers",
     edits: [{
-      file: "pg/archive/wal.ts",
+      file: "pg/backup/archive/wal.ts",
       old: "sharedWalEnd(history, other)",
       new: "other && timelineEndLsn(history, timeline)",
     }],
@@ -83,7 +83,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "The entry of a failed backup stays if it arrives after the removal",
     standsFor: "A listed backup can be restored",
     edits: [{
-      file: "pg/archive/cleanup.ts",
+      file: "pg/backup/archive/cleanup.ts",
       old: "if (backups.some((one) => one.id === id)) continue;",
       new: "continue;",
     }],
@@ -92,56 +92,68 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_kept_backup_loses_wal",
     wrong: "The WAL of a backup that is kept for good expires",
     standsFor: "Only what nothing needs is removed",
-    edits: [{ file: "pg/archive/cleanup.ts", old: "spans.some((span) =>", new: "spans.slice(0, 0).some((span) =>" }],
+    edits: [{
+      file: "pg/backup/archive/cleanup.ts",
+      old: "spans.some((span) =>",
+      new: "spans.slice(0, 0).some((span) =>",
+    }],
   },
   {
     name: "archive_audit_skips_wal",
     wrong: "The audit does not look for holes",
     standsFor: "Restorable is a fact about the target",
-    edits: [{ file: "pg/archive/audit.ts", old: "const holes = findHoles(archive, found);", new: "const holes = [];" }],
+    edits: [{
+      file: "pg/backup/archive/audit.ts",
+      old: "const holes = findHoles(archive, found);",
+      new: "const holes = [];",
+    }],
   },
   {
     name: "archive_child_of_lost_part",
     wrong: "A backup counts although its parent lacks a part",
     standsFor: "Restorable is a fact about the target",
-    edits: [{ file: "pg/archive/catalog.ts", old: "unsound.add(id);", new: "continue;" }],
+    edits: [{ file: "pg/backup/archive/catalog.ts", old: "unsound.add(id);", new: "continue;" }],
   },
   {
     name: "archive_latest_ignores_hole",
     wrong: "A restore of the latest state ends at a hole without a word",
     standsFor: "No restore is silently short",
-    edits: [{ file: "pg/archive/restore_plan.ts", old: "startLsn > stretch.endLsn", new: "startLsn < 0" }],
+    edits: [{ file: "pg/backup/archive/restore_plan.ts", old: "startLsn > stretch.endLsn", new: "startLsn < 0" }],
   },
   {
     name: "archive_unfinished_upload_is_loss",
     wrong: "An unfinished upload counts as lost WAL",
     standsFor: "An unfinished upload is the archive's end",
-    edits: [{ file: "pg/archive/wal.ts", old: "last.endLsn >= durableLsn", new: "durableLsn < 0" }],
+    edits: [{ file: "pg/backup/archive/wal.ts", old: "last.endLsn >= durableLsn", new: "durableLsn < 0" }],
   },
   {
     name: "archive_loss_is_unfinished_upload",
     wrong: "Lost WAL counts as an unfinished upload",
     standsFor: "No restore is silently short",
-    edits: [{ file: "pg/archive/wal_writer.ts", old: "durableLsn: from.lsn", new: "durableLsn: 0" }],
+    edits: [{ file: "pg/backup/archive/wal_writer.ts", old: "durableLsn: from.lsn", new: "durableLsn: 0" }],
   },
   {
     name: "archive_summary_spans_gap",
     wrong: "A folder continues after a gap",
     standsFor: "A listed backup can be restored",
-    edits: [{ file: "pg/archive/wal_writer.ts", old: "if (from !== this.#position) this.#folder = null;", new: "" }],
+    edits: [{
+      file: "pg/backup/archive/wal_writer.ts",
+      old: "if (from !== this.#position) this.#folder = null;",
+      new: "",
+    }],
   },
   {
     name: "archive_nonce_ignored",
     wrong: "A cluster takes its copy's claim for its own",
     standsFor: "R50",
-    edits: [{ file: "pg/archive/claims.ts", old: 'stored === nonce ? "held" : "lost"', new: 'nonce && "held"' }],
+    edits: [{ file: "pg/backup/archive/claims.ts", old: 'stored === nonce ? "held" : "lost"', new: 'nonce && "held"' }],
   },
   {
     name: "archive_expired_claim_rewritten",
     wrong: "An old copy writes its expired claim again",
     standsFor: "R50",
     edits: [{
-      file: "pg/archive/claims.ts",
+      file: "pg/backup/archive/claims.ts",
       old: 'hasExpired ? "lost" : "unwritten"',
       new: 'hasExpired ? "unwritten" : "unwritten"',
     }],
@@ -151,7 +163,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "A claim that could not be written counts as lost",
     standsFor: "R50",
     edits: [{
-      file: "pg/archive/claims.ts",
+      file: "pg/backup/archive/claims.ts",
       old: 'hasExpired ? "lost" : "unwritten"',
       new: 'hasExpired || number > 2 ? "lost" : "unwritten"',
     }],
@@ -161,7 +173,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "A copy deletes objects before it checks its claim",
     standsFor: "R50",
     edits: [{
-      file: "pg/archive/claims.ts",
+      file: "pg/backup/archive/claims.ts",
       old: "await this.requireForUpload(archive).catch(() => this.#verify(archive));",
       new: "await archive;",
     }],
@@ -171,7 +183,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "A copy runs a backup that was waiting in its snapshot",
     standsFor: "R50",
     edits: [{
-      file: "pg/archive/reducer.ts",
+      file: "pg/backup/archive/reducer.ts",
       old: "withoutBackupJob(onHistory(archive, change.history), epoch)",
       new: "onHistory(archive, change.history)",
     }],

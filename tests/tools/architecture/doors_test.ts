@@ -28,9 +28,9 @@ const DOORS: readonly (readonly [what: string, use: RegExp, files: readonly stri
     "a backup target is opened only behind withOwnObjects()",
     /\b(?:createDirectoryStore|openS3Target|new RcloneStore)\(/,
     [
-      "server/backup/directory_target.ts",
-      "server/backup/s3_target.ts",
-      "server/backup/target.ts",
+      "server/backup/repository/directory.ts",
+      "server/backup/repository/s3.ts",
+      "server/backup/repository/repository.ts",
     ],
   ],
   ["pg_rewind runs only where destroy() is called for it", /\brun\("pg_(?:rewind|resetwal)"/, [

@@ -52,7 +52,7 @@ const SERVER_FOLDERS = [
 
 const SHIPPED = /^(?:main\.ts$|(?:base|cli|pg|raft|server)\/)/;
 /** The folders that shipped code enters through their `mod.ts`. */
-const MODULE = /^(?:base|(?:raft|pg)\/\w+|raft)\//;
+const MODULE = /^(?:base|pg\/backup\/\w+|(?:raft|pg)\/\w+|raft)\//;
 const KIT_FILE_NAME = /(?:[/_](?:kit|fixtures)|\/test_\w+)\.ts$/;
 
 const IMPURE_NAMES = /^(?:Date\.now|Math\.random|Deno|performance|crypto|setTimeout|setInterval|fetch|Promise)$/;

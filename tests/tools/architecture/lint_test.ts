@@ -47,7 +47,7 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     // A planted mistake: a clone that makes room for itself by deleting the copy that it replaces.
     ["pg/instance/clone/rejoin.ts", "await removeIfThere(data.path);", `removeIfThere ${UNGATED}`],
     ["pg/instance/wal/wal.ts", "Deno.truncate(segment, 0);", `Deno.truncate ${UNGATED}`],
-    ["pg/archive/audit.ts", "store.remove(key);", `store.remove ${UNGATED}`],
+    ["pg/backup/archive/audit.ts", "store.remove(key);", `store.remove ${UNGATED}`],
     ["server/ha/a.ts", "node.raft.removeMember(id);", `node.raft.removeMember ${UNGATED}`],
     ["server/adopt/steps.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGATED}`],
     ["cli/container/volume.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGATED}`],

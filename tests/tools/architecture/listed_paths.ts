@@ -30,7 +30,7 @@ export const MAY_USE_FILES = [
   "base/processes.ts",
   "base/program.ts",
   "pg/agent",
-  "pg/backup",
+  "pg/backup/postgres",
   "pg/embedded",
   "pg/instance",
   "pg/upgrade",
@@ -91,14 +91,14 @@ export const FUNCTIONS_THAT_USE_FILES: Readonly<Record<string, readonly string[]
 /** By file, the arguments of deletions that affect neither data nor WAL, and so need no `destroy()`. */
 export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   // Stores that forward a call, and repository objects other than backups and WAL.
-  "pg/archive/keys.ts": ["pathOf(key)"],
-  "pg/backup/retries.ts": ["key"],
-  "server/backup/cluster_records.ts": ["key"],
-  "server/backup/directory_target.ts": ["drafts + name", "folder + basename(key)", "folder + name"],
-  "server/backup/object_names.ts": ["own(key)"],
-  "server/backup/rclone_target.ts": ["join(folder, name)"],
+  "pg/backup/archive/keys.ts": ["pathOf(key)"],
+  "pg/backup/postgres/retries.ts": ["key"],
+  "server/backup/repository/cluster_records.ts": ["key"],
+  "server/backup/repository/directory.ts": ["drafts + name", "folder + basename(key)", "folder + name"],
+  "server/backup/repository/object_names.ts": ["own(key)"],
+  "server/backup/repository/rclone.ts": ["join(folder, name)"],
   // These extend a new file.
-  "pg/backup/recovery.ts": ["bytes"],
+  "pg/backup/postgres/recovery.ts": ["bytes"],
   "pg/upgrade/stream.ts": ['join(newDir, "pg_wal", name)'],
   // pgraft's own files and slots, and the server's log.
   "pg/instance/clone/backup_stream.ts": ["join(location, UNFINISHED)"],
@@ -106,7 +106,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "pg/instance/instance.ts": ["data.file(name)"],
   "pg/instance/server/postmaster.ts": ["path", "`${path}.${files - 1}`"],
   "pg/upgrade/upgrade.ts": ["running", "link", "this.#mark"],
-  "server/backup/named_secrets.ts": ["folder"],
+  "server/backup/restore/named_secrets.ts": ["folder"],
   "server/members/membership.ts": ["path"],
   "server/members/restored.ts": ["path"],
   "server/members/secret.ts": ["path"],

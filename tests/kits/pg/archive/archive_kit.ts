@@ -12,7 +12,7 @@ import {
   walFolderName,
   walObjectKey,
   type WalRange,
-} from "../../../../pg/archive/mod.ts";
+} from "../../../../pg/backup/archive/mod.ts";
 
 /** A time, in days after 02:00 UTC on a Sunday. */
 export function backupDay(days: number): number {

@@ -1,4 +1,4 @@
-import type { Bytes, ObjectStore } from "../../../../pg/archive/mod.ts";
+import type { Bytes, ObjectStore } from "../../../../pg/backup/archive/mod.ts";
 
 /** An object store in memory. */
 export function createMemoryStore(): ObjectStore {

@@ -1,6 +1,6 @@
 import { present } from "../../../../base/mod.ts";
-import type { BackupKey } from "../../../../pg/archive/mod.ts";
-import { accessTarget, type BackupTarget, openTarget } from "../../../../server/backup/target.ts";
+import type { BackupKey } from "../../../../pg/backup/archive/mod.ts";
+import { accessTarget, type BackupTarget, openTarget } from "../../../../server/backup/repository/repository.ts";
 import { configFrom, MINIMAL_ARGS } from "../config/config_kit.ts";
 
 /** Opens a directory as somebody who can write to it, and has these keys. */

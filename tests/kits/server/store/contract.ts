@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
-import type { ObjectStore } from "../../../../pg/archive/mod.ts";
+import type { ObjectStore } from "../../../../pg/backup/archive/mod.ts";
 
 /** One more than a page of S3. */
 const MANY = 1001;

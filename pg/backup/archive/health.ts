@@ -1,0 +1,293 @@
+import { formatLsn, type NameOf } from "../../../base/mod.ts";
+import {
+  commonBackupPolicy,
+  currentBackups,
+  defectsOf,
+  failedBackupJobs,
+  REPEATED_FAILURES,
+  soundBackups,
+  whyNotDelete,
+} from "./catalog.ts";
+import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
+import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
+
+const MAX_LAG_MS = 60_000;
+/** A job is overdue after two intervals and this time. */
+const GRACE_MS = 3_600_000;
+/** No command clears this warning, so it must not outlast a weekend by much. */
+const LOST_CLAIM_WARNING_MS = 3 * 86_400_000;
+const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [60_000, "min"]] as const;
+
+export interface BackupProblem {
+  /** The code of its finding. */
+  readonly code: `backup_${string}`;
+  /** A warning does not keep the present from being restored. */
+  readonly severity: "problem" | "warning";
+  /** A clause that names it. */
+  readonly title: string;
+  /** The whole message, which is also shown without the title. */
+  readonly text: string;
+}
+
+/** How far backups protect the cluster. */
+export interface BackupHealth {
+  /** Such as `Restorable to 1 s ago, tested 3 days ago`. */
+  readonly text: string;
+  /** The first part of that: the claim, without the test. */
+  readonly claim: string;
+  readonly problems: readonly BackupProblem[];
+}
+
+function problem(code: BackupProblem["code"], title: string, text: string): BackupProblem {
+  return { code, title, text, severity: "problem" };
+}
+
+function warning(code: BackupProblem["code"], title: string, text: string): BackupProblem {
+  return { code, title, text, severity: "warning" };
+}
+
+function ago(elapsedMs: number): string {
+  const [unitMs, unit] = UNITS.find(([ms]) => elapsedMs >= 2 * ms) ?? [1000, "s"];
+  return `${Math.max(0, Math.round(elapsedMs / unitMs))} ${unit} ago`;
+}
+
+/** Why the data members do not all reach one target. */
+export function targetProblems({ targets }: ArchiveState, members: readonly number[], nameOf: NameOf): string[] {
+  const reports = members.map((id) => ({ id, report: targets[id] }));
+  const markers = new Set(reports.flatMap(({ report }) => report?.kind === "usable" ? [report.marker] : []));
+  return [
+    ...reports.flatMap(({ id, report }) => {
+      if (!report) {
+        return [`${nameOf(id)} has reported no backup target: run pgraft ctl backup setup TARGET`];
+      }
+      return report.kind === "usable" ? [] : [`${nameOf(id)}: ${report.why}`];
+    }),
+    ...markers.size > 1
+      ? [
+        "The members see different backup targets. A directory must be one that all of them share, such as an NFS mount",
+      ]
+      : [],
+  ];
+}
+
+function isOverdue(elapsedMs: number, intervalMs: number): boolean {
+  return intervalMs > 0 && elapsedMs > 2 * intervalMs + GRACE_MS;
+}
+
+function* ownershipProblems(archive: WalArchive, nowMs: number): Generator<BackupProblem> {
+  const { id, origin, beganAtMs } = archive;
+  if (origin?.closedBy !== "lost_claim" || nowMs - beganAtMs > LOST_CLAIM_WARNING_MS) return;
+  yield warning(
+    "backup_claim_lost",
+    "another cluster has claimed the previous archive",
+    `This cluster lost its claim on archive ${origin.id} ${ago(nowMs - beganAtMs)}, and now writes to ${id}. ` +
+      "Either it was started from a snapshot, or a copy of it was. Stop the copy, and pass --archive to pgraft restore",
+  );
+}
+
+/** Storage services report a lack of space in many ways, so this accompanies every failed write. */
+function hintIfFull(archive: WalArchive): string {
+  const idle = { ...archive, jobs: [] };
+  const newest = soundBackups(archive).at(-1);
+  const deletable = archive.backups.find(({ id, isKept }) =>
+    !isKept && id !== newest?.id && whyNotDelete(idle, [id]) === null
+  );
+  return deletable
+    ? `If the repository is full, lower keep_for and keep_full, or run pgraft ctl backup delete ${deletable.id}`
+    : "If the repository is full, enlarge it or delete old archives: this one has only its newest, tested and kept backups";
+}
+
+function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+  const { position, beganAtMs, auditedAtMs, trouble } = archive;
+  const lagMs = nowMs - (position.atMs || beganAtMs);
+  if (trouble !== null) {
+    yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}. ${hintIfFull(archive)}`);
+  } else if (lagMs > policy.uploadIntervalMs + MAX_LAG_MS) {
+    yield problem(
+      "backup_behind",
+      `the archive ends ${ago(lagMs)}`,
+      `The archive ends ${ago(lagMs)}: check the primary's log, its clock and the target's speed`,
+    );
+  } else if (isOverdue(nowMs - (auditedAtMs ?? beganAtMs), policy.auditIntervalMs)) {
+    yield problem(
+      "backup_unaudited",
+      "the backup target has not been audited",
+      "The target can't be listed, so objects may be missing there; see the primary's log",
+    );
+  }
+}
+
+/** A defect that leaves no backup of the present is the problem. Any other only costs some of the past. */
+function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+  const newest = currentBackups(archive).at(-1);
+  const gap = archive.gaps.at(-1);
+  const defects = defectsOf(archive);
+  const costly = defects.filter(({ kind }) => kind !== "copy");
+  const more = costly.length > 1 ? `. There are ${costly.length - 1} more defects` : "";
+  if (costly.length > 0) {
+    const what = `${costly.at(-1)?.why}${more}`;
+    yield newest
+      ? warning(
+        "backup_past_damaged",
+        "some of the past can't be restored",
+        `Some of the past can't be restored, though all since backup ${currentBackups(archive)[0]?.id} can. ${what}. ` +
+          "This ends when the objects are back and pgraft ctl backup verify passes, or the older backups are deleted",
+      )
+      : problem(
+        "backup_damaged",
+        "the archive is damaged",
+        `The present can't be restored until the next backup. ${what}. Find out who changes the target`,
+      );
+  } else if (defects.length > 0) {
+    yield warning(
+      "backup_copy_damaged",
+      "an object in the backup target is damaged",
+      `No restore needs it yet. ${defects[0]?.why}. Remove it, and pgraft ctl backup verify writes it again`,
+    );
+  }
+  if (!newest && costly.length > 0) return;
+  if (!newest && gap) {
+    yield problem(
+      "backup_gap",
+      "the archive has a gap",
+      `The archive has a gap from ${formatLsn(gap.fromLsn)} to ${formatLsn(gap.toLsn)}: ${gap.why}. ` +
+        "Nothing after it can be restored until the next backup",
+    );
+  } else if (!newest || newest.hasOldKey) {
+    const what = `here is no base backup ${newest ? "with the new key " : ""}yet`;
+    yield problem("backup_missing", `t${what}`, `T${what}; pgraft ctl backup list shows whether one is under way`);
+  } else if (isOverdue(nowMs - newest.endedAtMs, policy.intervalMs)) {
+    yield problem(
+      "backup_overdue",
+      "a backup is overdue",
+      `The last backup ended ${ago(nowMs - newest.endedAtMs)}; see pgraft ctl backup list`,
+    );
+  }
+}
+
+function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+  const failedBackups = failedBackupJobs(archive, "backup");
+  if (failedBackups.length >= REPEATED_FAILURES) {
+    yield problem(
+      "backup_failed",
+      "backups keep failing",
+      `Backups keep failing: ${failedBackups.at(-1)?.text}. ${hintIfFull(archive)}`,
+    );
+  }
+  const failedTests = failedBackupJobs(archive, "test");
+  const damage = failedTests.findLast(({ hasFailedRestore }) => hasFailedRestore);
+  if (damage) {
+    yield problem(
+      "backup_test_failed",
+      "a test restore has failed",
+      `A test restore has failed: ${damage.text}. Repeat it with pgraft ctl backup verify`,
+    );
+  } else if (isOverdue(nowMs - (archive.tested?.atMs ?? archive.beganAtMs), policy.testIntervalMs)) {
+    yield problem(
+      "backup_test_overdue",
+      "a test restore is overdue",
+      "A test restore is overdue; run pgraft ctl backup verify",
+    );
+  } else if (failedTests.length > 0 && defectsOf(archive).length === 0) {
+    yield warning(
+      "backup_untested",
+      "the backups could not be tested",
+      `The last test did not finish, which says nothing about the backups: ${failedTests.at(-1)?.text}. ` +
+        "Repeat it with pgraft ctl backup verify",
+    );
+  }
+}
+
+function badPageProblems({ backups }: WalArchive, nameOf: NameOf): BackupProblem[] {
+  const newest = backups.at(-1);
+  if (!newest?.badPage) return [];
+  const name = nameOf(newest.member);
+  const text = `${name}: ${newest.badPage}, and the newest backup contains that page. Check the disk, switch over, ` +
+    `and run pgraft ctl backup create. If that backup is clean, run pgraft ctl nodes reinit ${name}. ` +
+    "Otherwise restore the table with pgraft ctl rescue";
+  return [problem("backup_bad_page", `a data page is damaged on ${name}`, text)];
+}
+
+type Restorability =
+  | { readonly kind: "no_backup" | "test_failed" }
+  | { readonly kind: "restorable" | "unaudited" | "failing"; readonly ageMs: number };
+
+/**
+ * The claim that the present can be restored, up to the age of the archive's end. It needs a base backup from which the
+ * WAL is complete, no failed test restore, and a recent audit that has seen
+ * the objects in the target. While archiving fails, the target may be gone with all that the audit has seen.
+ */
+function claimRestorable(archive: WalArchive, policy: BackupPolicy, nowMs: number): Restorability {
+  if (currentBackups(archive).length === 0) return { kind: "no_backup" };
+  if (failedBackupJobs(archive, "test").some(({ hasFailedRestore }) => hasFailedRestore)) {
+    return { kind: "test_failed" };
+  }
+  const auditAgeMs = nowMs - (archive.auditedAtMs ?? archive.beganAtMs);
+  if (isOverdue(auditAgeMs, policy.auditIntervalMs)) return { kind: "unaudited", ageMs: auditAgeMs };
+  return { kind: archive.trouble === null ? "restorable" : "failing", ageMs: nowMs - archive.position.atMs };
+}
+
+function describeRestorability(claim: Restorability): string {
+  switch (claim.kind) {
+    case "no_backup":
+      return "The present can't be restored";
+    case "test_failed":
+      return "Not known to be restorable: a test restore has failed";
+    case "unaudited":
+      return `Not known to be restorable: the target was last checked ${ago(claim.ageMs)}`;
+    case "failing":
+      return `Not known to be restorable: archiving fails, and the archive ends ${ago(claim.ageMs)}`;
+    case "restorable":
+      return `Restorable to ${ago(claim.ageMs)}`;
+  }
+}
+
+/** Judges the backups; null if no data member has a target. */
+export function backupHealthOf(
+  state: ArchiveState,
+  members: readonly number[],
+  nowMs: number,
+  nameOf: NameOf,
+): BackupHealth | null {
+  const policy = commonBackupPolicy(state, members);
+  if (policy === null) return null;
+  const { archive } = state;
+  const problems = targetProblems(state, members, nameOf).map((text) =>
+    problem("backup_target", "a node can't use the backup target", text)
+  );
+  if (!archive || archive.closedBy !== null) {
+    return {
+      text: "Nothing is archived",
+      claim: "Nothing is archived",
+      problems: problems.length > 0
+        ? problems
+        : [problem("backup_missing", "nothing is archived", "The primary has not begun to archive")],
+    };
+  }
+  if (isEncrypting(state, members) && !areKeysKept(state)) {
+    problems.push(
+      problem(
+        "backup_key",
+        "the backup key is not confirmed",
+        `The backup key may exist only on the members. Backups are encrypted, and lost without it: copy the file ${BACKUP_KEYS_FILE} from a data member's directory, or the Helm chart's Secret, to a safe place, and run pgraft ctl backup key confirm with the copy`,
+      ),
+    );
+  }
+  const how = (archive.tested?.isRestored ? "" : " by reading only") +
+    (currentBackups(archive).some(({ isTested }) => isTested) ? "" : " but not with these backups");
+  const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}${how}` : "not tested yet";
+  const restorability = claimRestorable(archive, policy, nowMs);
+  const claim = describeRestorability(restorability);
+  return {
+    text: restorability.kind === "restorable" ? `${claim}, ${tested}` : claim,
+    claim,
+    problems: [
+      ...ownershipProblems(archive, nowMs),
+      ...[walProblems, baseBackupProblems, jobProblems].flatMap((
+        find,
+      ) => [...find(archive, policy, nowMs)]),
+      ...badPageProblems(archive, nameOf),
+      ...problems,
+    ],
+  };
+}

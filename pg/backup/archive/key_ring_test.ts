@@ -1,0 +1,75 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import {
+  backupDay,
+  SAMPLE_BACKUP_POLICY,
+  sampleArchive,
+  sampleBackupJob,
+  usableTarget,
+} from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { dueBackupTask } from "./catalog.ts";
+import { backupHealthOf } from "./health.ts";
+import { applyArchiveCommand, withKeys } from "./reducer.ts";
+import { type ArchiveCommand, type ArchiveState, type BackupKey, NO_ARCHIVE } from "./types.ts";
+
+const ENTRY = { index: 1, openEpoch: 2 };
+const STATE: ArchiveState = {
+  ...NO_ARCHIVE,
+  keys: keysOf("a"),
+  archive: sampleArchive(),
+  targets: { 1: usableTarget(), 2: usableTarget() },
+};
+const ROTATE: ArchiveCommand = { type: "keys", keys: keysOf("b"), replaces: true, atMs: 1 };
+
+function keysOf(ids: string): BackupKey[] {
+  return [...ids].map((id) => ({ id, secret: id }));
+}
+
+function after(state: ArchiveState, command: ArchiveCommand): ArchiveState {
+  return applyArchiveCommand(state, command, ENTRY).state;
+}
+
+function problemsOf(state: ArchiveState): string {
+  return String(backupHealthOf(state, [1, 2], backupDay(1), (id) => `node ${id}`)?.problems.map(({ text }) => text));
+}
+
+Deno.test("withKeys() drops no key, and never goes back to an old one", () => {
+  const cases = [
+    ["", "ab", false, "ab"],
+    ["a", "b", false, "ba"],
+    ["a", "b", true, "ab"],
+    ["a", "ab", false, "ab"],
+    ["ab", "a", true, "ab"],
+    ["bc", "ab", true, "abc"],
+  ] as const;
+  for (const [ring, keys, replaces, want] of cases) {
+    assertEquals(withKeys(keysOf(ring), keysOf(keys), replaces), keysOf(want));
+  }
+});
+
+Deno.test("a new key ends the job, and a full backup is made before any test", () => {
+  const busy = sampleArchive({ jobs: [sampleBackupJob("full")] });
+  assertEquals(after({ ...STATE, archive: busy }, ROTATE).archive?.garbage, ["j"]);
+  const state = after(STATE, ROTATE);
+  assertEquals(dueBackupTask(present(state.archive, "an archive"), SAMPLE_BACKUP_POLICY, backupDay(0.5)), {
+    kind: "full",
+    name: null,
+  });
+  assertMatch(problemsOf(state), /no base backup with the new key/);
+  const task = { kind: "test", backup: "0" } as const;
+  assertMatch(
+    JSON.stringify(applyArchiveCommand(state, { type: "request", task, atMs: 1 }, ENTRY).result),
+    /has a replaced key/,
+  );
+});
+
+Deno.test("health warns of encryption until a copy of all keys is confirmed", () => {
+  assertEquals(problemsOf(STATE), "");
+  const report = { ...usableTarget(), encrypts: true };
+  const confirm: ArchiveCommand = { type: "keys_kept", ids: ["a"] };
+  const asked = after(STATE, { type: "target", member: 2, report });
+  assertMatch(problemsOf(asked), /key confirm/);
+  const kept = after(asked, confirm);
+  assertEquals(problemsOf(kept), "");
+  assertMatch(problemsOf(after(after(kept, ROTATE), confirm)), /key confirm/);
+});

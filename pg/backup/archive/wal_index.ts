@@ -1,0 +1,130 @@
+/**
+ * The layout of archived WAL: folders of consecutive objects, and an index of the folders.
+ *
+ * A folder has one writer, which enters it in the index before the first upload. When the folder is full, the writer
+ * adds a summary entry with its end. Readers take the range of such a folder from the index, and list it only to read
+ * its WAL. The other folders must be listed: the current one, and one for each restart or failover.
+ *
+ * @module
+ */
+import { forEachInParallel, hex, type Lsn } from "../../../base/mod.ts";
+import type { ObjectStore } from "./types.ts";
+
+export const WAL_INDEX = "wal-index";
+const MAX_LISTINGS = 8;
+/** The folder's claim, timeline and start, followed by the letter of a copy, or by a summary's end and time. */
+const ENTRY_NAME = /^([\dA-F]{8}-([\dA-F]{8})-([\dA-F]{16}))(?:\.[ab]|-([\dA-F]{16})-(\d+))$/;
+const OBJECT_NAME = /^([\dA-F]{16})-([\dA-F]{16})-([\dA-F]{16})-(\d+)$/;
+
+/** WAL on the history that leads to a timeline. */
+export interface WalRange {
+  readonly timeline: number;
+  readonly startLsn: Lsn;
+  readonly endLsn: Lsn;
+}
+
+interface StoredRange extends WalRange {
+  readonly key: string;
+  /** Every commit that was acknowledged before this time is before `endLsn`. */
+  readonly atMs: number;
+}
+
+/** An object with WAL of one segment. Its timeline is that of the primary that uploaded it. */
+export interface WalObject extends StoredRange {
+  readonly kind: "object";
+  /** How far the archive was complete when its upload began. */
+  readonly durableLsn: Lsn;
+}
+
+/** An index entry that stands for all objects of a full folder. */
+export interface FolderSummary extends StoredRange {
+  readonly kind: "summary";
+  readonly folder: string;
+}
+
+export type ArchivedRange = WalObject | FolderSummary;
+
+export interface WalFolder {
+  readonly name: string;
+  readonly timeline: number;
+  readonly startLsn: Lsn;
+  readonly summary: FolderSummary | null;
+  /** The keys of its index entries. */
+  readonly entries: readonly string[];
+}
+
+/** Each writer starts with a new claim, so names are unique and sort in the order of their creation. */
+export function walFolderName(claim: number, timeline: number, startLsn: Lsn): string {
+  return `${hex(claim, 8)}-${hex(timeline, 8)}-${hex(startLsn, 16)}`;
+}
+
+export function claimOfFolder(folder: string): number {
+  return parseInt(folder, 16);
+}
+
+export function walObjectKey(folder: string, object: Omit<WalObject, "kind" | "key" | "timeline">): string {
+  const { startLsn, endLsn, durableLsn, atMs } = object;
+  return `wal/${folder}/${hex(startLsn, 16)}-${hex(endLsn, 16)}-${hex(durableLsn, 16)}-${atMs}`;
+}
+
+/** Nothing would reveal the loss of the newest folder's entry, so it is stored twice. */
+export function folderEntryKeys(folder: string): string[] {
+  return [`${WAL_INDEX}/${folder}.a`, `${WAL_INDEX}/${folder}.b`];
+}
+
+export async function createFolderEntries(store: ObjectStore, folder: string): Promise<void> {
+  for (const key of folderEntryKeys(folder)) await store.create(key, new Uint8Array());
+}
+
+export async function createFolderSummary(
+  store: ObjectStore,
+  folder: string,
+  endLsn: Lsn,
+  atMs: number,
+): Promise<void> {
+  await store.create(`${WAL_INDEX}/${folder}-${hex(endLsn, 16)}-${atMs}`, new Uint8Array());
+}
+
+/** Lists the index, oldest folder first. */
+export async function listWalFolders(store: ObjectStore): Promise<WalFolder[]> {
+  const folders = new Map<string, WalFolder>();
+  for (const entry of await store.list(WAL_INDEX)) {
+    const [, name, timeline = "", start = "", end, time] = ENTRY_NAME.exec(entry) ?? [];
+    if (name === undefined) continue;
+    const key = `${WAL_INDEX}/${entry}`;
+    const first = { timeline: parseInt(timeline, 16), startLsn: parseInt(start, 16) };
+    let { summary = null, entries = [] } = folders.get(name) ?? {};
+    if (end) summary = { kind: "summary", key, folder: name, ...first, endLsn: parseInt(end, 16), atMs: Number(time) };
+    folders.set(name, { name, ...first, summary, entries: [...entries, key] });
+  }
+  return [...folders.values()];
+}
+
+/** Lists all objects of a folder, by their start. */
+export async function listWalObjects(store: ObjectStore, folder: string, timeline: number): Promise<WalObject[]> {
+  return (await store.list(`wal/${folder}`)).flatMap((name) => {
+    const match = OBJECT_NAME.exec(name);
+    if (match === null) return [];
+    const [startLsn = 0, endLsn = 0, durableLsn = 0] = match.slice(1).map((part) => parseInt(part, 16));
+    const key = `wal/${folder}/${name}`;
+    return { kind: "object", key, timeline, startLsn, endLsn, durableLsn, atMs: Number(match[4]) };
+  });
+}
+
+/** Returns the summaries of folders, and lists those that have none. */
+export async function listRanges(store: ObjectStore, folders: readonly WalFolder[]): Promise<ArchivedRange[]> {
+  const ranges: ArchivedRange[] = [];
+  await forEachInParallel(folders, MAX_LISTINGS, async ({ name, timeline, summary }) => {
+    if (summary) ranges.push(summary);
+    else ranges.push(...await listWalObjects(store, name, timeline));
+  });
+  return ranges;
+}
+
+/** Lists the archived WAL. The result is complete only from the folder `since` on. */
+export async function listArchivedWal(store: ObjectStore, since = ""): Promise<ArchivedRange[]> {
+  const folders = await listWalFolders(store);
+  // After a restart, the previous writer may have got further than it had committed.
+  const first = folders.findLastIndex(({ name }) => name < since);
+  return await listRanges(store, folders.filter(({ summary }, at) => at >= first || summary));
+}

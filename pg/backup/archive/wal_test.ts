@@ -1,0 +1,81 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import { addSampleBackup, sampleArchive, sampleBackup } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { createMemoryStore } from "../../../tests/kits/pg/archive/memory_store.ts";
+import { auditArchive } from "./audit.ts";
+import { ArchiveDamage, listKeys } from "./keys.ts";
+import type { ObjectStore, WalArchive } from "./types.ts";
+import { openArchivedWal } from "./wal.ts";
+import { listWalFolders, WAL_INDEX } from "./wal_index.ts";
+import { type ReadWalRange, WalWriter } from "./wal_writer.ts";
+
+const SEGMENT = 4096;
+const EMPTY = sampleArchive({ position: { timeline: 0, folder: "", lsn: 0, atMs: 0 } });
+const readWal: ReadWalRange = ({ startLsn, endLsn }) => Promise.resolve(new Uint8Array(endLsn - startLsn).fill(1));
+const readNothing: ReadWalRange = () => Promise.resolve(null);
+
+/** Uploads segments in rounds of four, with two rounds in a folder, and then removes the `absent` ones. */
+async function archiveWith(
+  segments: number,
+  absent: number[] = [],
+): Promise<{ store: ObjectStore; archive: WalArchive }> {
+  const [store, writer, lsn] = [createMemoryStore(), new WalWriter(EMPTY, 8), segments * SEGMENT];
+  while (writer.positionIn(EMPTY).lsn < lsn) await writer.upload(store, EMPTY, { lsn, atMs: 1 }, readWal);
+  await addSampleBackup(store, EMPTY, sampleBackup(0));
+  const keys = await listKeys(store, ...(await listWalFolders(store)).map(({ name }) => `wal/${name}`));
+  for (const segment of absent) await store.remove(present(keys[segment], "a segment"));
+  return { store, archive: { ...EMPTY, position: writer.positionIn(EMPTY) } };
+}
+
+async function segmentRanges(store: ObjectStore): Promise<string> {
+  const { stretches } = await openArchivedWal(store, EMPTY.history, SEGMENT);
+  return stretches.map(({ startLsn, endLsn }) => `${startLsn / SEGMENT}-${endLsn / SEGMENT}`).join(" ");
+}
+
+Deno.test("an unfinished upload ends the archive, while lost WAL leaves a hole", async () => {
+  const cases: [string, segments: number, absent: number[], string][] = [
+    ["complete", 8, [], "0-8"],
+    ["first of the last round", 8, [4], "0-4"],
+    ["within the last round", 8, [6], "0-6"],
+    ["first of a new folder", 12, [8], "0-8"],
+    ["before the last round", 8, [3], "0-3 4-8"],
+    ["before a partial segment", 6.5, [5], "0-5 6-6.5"],
+    ["both", 8, [1, 5], "0-1 2-5"],
+  ];
+  for (const [name, segments, absent, want] of cases) {
+    assertEquals(await segmentRanges((await archiveWith(segments, absent)).store), want, name);
+  }
+});
+
+Deno.test("the loss of any one index entry hides no WAL, and an audit restores both copies", async () => {
+  for (const key of await listKeys((await archiveWith(20)).store, WAL_INDEX)) {
+    const { store, archive } = await archiveWith(20);
+    await store.remove(key);
+    assertEquals(await segmentRanges(store), "0-20", key);
+    assertEquals((await auditArchive(store, archive, readNothing, "quick")).missing, [], key);
+    assertEquals((await store.list(WAL_INDEX)).filter((name) => name.includes(".")).length, 6, key);
+  }
+});
+
+Deno.test("an audit reports a folder without index entries, or restores them for the current folder", async () => {
+  for (const [at, before, after, defects] of [[1, "0-8 16-20", "0-8 16-20", 1], [2, "0-16", "0-20", 0]] as const) {
+    const { store, archive } = await archiveWith(20);
+    for (const key of present((await listWalFolders(store))[at], "a folder").entries) await store.remove(key);
+    assertEquals(await segmentRanges(store), before);
+    const { missing } = await auditArchive(store, archive, readNothing, "quick");
+    assertEquals([await segmentRanges(store), missing.length], [after, defects]);
+  }
+});
+
+Deno.test("a lost object in a summarised folder fails the read, and a full audit finds it", async () => {
+  const { store, archive } = await archiveWith(20, [3]);
+  const read = async () => await (await openArchivedWal(store, EMPTY.history, SEGMENT)).readSegment(3, 4 * SEGMENT);
+  await assertRejects(read, ArchiveDamage, "lost WAL after 0/3000");
+  assertEquals((await auditArchive(store, archive, readNothing, "quick")).missing, []);
+  const { missing } = await auditArchive(store, archive, readNothing, "full");
+  assertEquals(missing.map(({ why }) => why), ["The WAL from 0/3000 to 0/4000 is missing"]);
+  const known = { ...archive, missing };
+  assertEquals((await auditArchive(store, known, readNothing, "quick")).missing, missing);
+  assertEquals((await auditArchive(store, known, readWal, "quick")).missing, []);
+  assertEquals(await read(), new Uint8Array(SEGMENT).fill(1));
+});

@@ -1,0 +1,113 @@
+import { forEachInParallel, type Lsn } from "../../../base/mod.ts";
+import { oldestNeededLsn } from "./catalog.ts";
+import { createJsonObject, historyKey, IDENTITY_KEY, storedIdentityOf } from "./keys.ts";
+import {
+  type ArchivedPosition,
+  type Bytes,
+  encodeWalHistory,
+  headOfHistory,
+  type ObjectStore,
+  timelineOfSegment,
+  type WalArchive,
+} from "./types.ts";
+import { createFolderEntries, createFolderSummary, walFolderName, walObjectKey, type WalRange } from "./wal_index.ts";
+
+const MAX_UPLOADS = 4;
+/** One page of an S3 listing. */
+const MAX_FOLDER_OBJECTS = 1000;
+
+/** A position that the primary has flushed. Every commit that was acknowledged before `atMs` is before it. */
+export interface FlushedWal {
+  readonly lsn: Lsn;
+  readonly atMs: number;
+}
+
+/** Reads WAL from one segment file; null if no node has it. */
+export type ReadWalRange = (range: WalRange) => Promise<Bytes | null>;
+
+/** Stores the archive's identity, and the primary's history, which a restore then follows. */
+export async function createArchiveMetadata(store: ObjectStore, archive: WalArchive): Promise<void> {
+  await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
+  await store.create(historyKey(headOfHistory(archive.history).timeline), encodeWalHistory(archive.history));
+}
+
+/** The ranges of one round. An incomplete segment is uploaded alone, so its name proves all earlier WAL durable. */
+function nextRanges({ history, segmentBytes }: WalArchive, fromLsn: Lsn, toLsn: Lsn): WalRange[] {
+  const ranges: WalRange[] = [];
+  for (let startLsn = fromLsn; startLsn < toLsn && ranges.length < MAX_UPLOADS;) {
+    const segment = Math.floor(startLsn / segmentBytes);
+    const endLsn = Math.min(toLsn, (segment + 1) * segmentBytes);
+    if (endLsn % segmentBytes !== 0 && ranges.length > 0) break;
+    ranges.push({ timeline: timelineOfSegment(history, segment, segmentBytes), startLsn, endLsn });
+    startLsn = endLsn;
+  }
+  return ranges;
+}
+
+/**
+ * Appends WAL to an archive, for one process and epoch. Its position may be ahead of the committed one, so that uploads
+ * continue without a quorum.
+ */
+export class WalWriter {
+  #position: ArchivedPosition;
+  /** Null until the first upload, and after a gap. */
+  #folder: { readonly name: string; readonly startLsn: Lsn; objects: number } | null = null;
+
+  constructor(archive: WalArchive, private readonly maxFolderObjects = MAX_FOLDER_OBJECTS) {
+    this.#position = archive.position;
+  }
+
+  /** Where the next upload starts. The committed position is ahead once WAL has been given up. */
+  positionIn({ position }: WalArchive): ArchivedPosition {
+    return position.lsn > this.#position.lsn ? position : this.#position;
+  }
+
+  /** Records that no commit was acknowledged between the last upload and a time. */
+  markIdleUntil(atMs: number): void {
+    this.#position = { ...this.#position, atMs };
+  }
+
+  /** Uploads one round of objects towards a position. Returns false if no node has the WAL of the first. */
+  async upload(store: ObjectStore, archive: WalArchive, flushed: FlushedWal, readWal: ReadWalRange): Promise<boolean> {
+    const from = this.positionIn(archive);
+    if (from !== this.#position) this.#folder = null;
+    this.#position = from;
+    if (from.lsn >= flushed.lsn) return true;
+    const { timeline } = headOfHistory(archive.history);
+    // After a failover or a gap, the archive may lack the segment's header, which recovery reads first.
+    const startLsn = from.timeline === timeline ? from.lsn : from.lsn - from.lsn % archive.segmentBytes;
+    const objects = [];
+    for (const range of nextRanges(archive, startLsn, flushed.lsn)) {
+      const bytes = await readWal(range);
+      if (bytes === null) break;
+      const atMs = range.endLsn === flushed.lsn ? flushed.atMs : from.atMs;
+      objects.push({ ...range, durableLsn: from.lsn, atMs, bytes });
+    }
+    const last = objects.at(-1);
+    if (!last) return false;
+
+    if (this.#folder && this.#folder.objects + objects.length > this.maxFolderObjects) {
+      const full = this.#folder;
+      // The summary may be stored even if the call fails, so nothing more goes into that folder.
+      this.#folder = null;
+      const isPartlyExpired = full.startLsn < oldestNeededLsn(archive);
+      if (!isPartlyExpired) await createFolderSummary(store, full.name, from.lsn, from.atMs);
+    }
+    if (this.#folder === null) {
+      const name = walFolderName(archive.claim.number, timeline, startLsn);
+      await createArchiveMetadata(store, archive);
+      await createFolderEntries(store, name);
+      this.#folder = { name, startLsn, objects: 0 };
+    }
+    const folder = this.#folder.name;
+    await forEachInParallel(objects, MAX_UPLOADS, (one) => store.create(walObjectKey(folder, one), one.bytes));
+    this.#folder.objects += objects.length;
+    this.#position = { timeline, folder, lsn: last.endLsn, atMs: last.atMs };
+    return true;
+  }
+}
+
+/** Nodes keep no WAL before this position for an archive. */
+export function backlogStartLsn(flushedLsn: Lsn, maxBacklogBytes: number, segmentBytes: number): Lsn {
+  return Math.max(0, Math.floor((flushedLsn - maxBacklogBytes) / segmentBytes)) * segmentBytes;
+}

@@ -1,0 +1,126 @@
+import { join } from "node:path";
+import { type Lsn, nullIfMissing, pause, readFully } from "../../../base/mod.ts";
+import { CLOCK, type Piece } from "../../instance/mod.ts";
+
+/** The size of a page of a table or index. */
+export const DATA_PAGE_BYTES = 8192;
+const PAGE_WORDS = DATA_PAGE_BYTES / 4;
+const PAGES_PER_FILE = 131_072;
+const RELATION = /^(?:global|(?:base|pg_tblspc\/\d+\/PG_\w+)\/(\d+))\/\d+(_[a-z]+)?(?:\.(\d+))?$/;
+const FNV_PRIME = 16_777_619;
+/** The checksum is the low half of this 32-bit word of a page. */
+const CHECKSUM_WORD = 2;
+/** The pauses before each further read of a failing page. A write that tore the first read has ended by the last. */
+const REREAD_PAUSES_MS = [0, 50, 1000];
+/** No server writes this much WAL during one backup, so a later position in a page is garbage. */
+const MAX_WAL_BYTES = 2 ** 44;
+
+/** The start values of the 32 sums, which are part of PostgreSQL's page format. */
+// deno-fmt-ignore
+const SEEDS = [
+  0x5b1f36e9, 0xb8525960, 0x02ab50aa, 0x1de66d2a, 0x79ff467a, 0x9bb9f8a3, 0x217e7cd2, 0x83e13d2c,
+  0xf8d4474f, 0xe39eb970, 0x42c6ae16, 0x993216fa, 0x7b093b5d, 0x98daff3c, 0xf718902a, 0x0b1c9cdb,
+  0xe58f764b, 0x187636bc, 0x5d7b3bb1, 0xe73de7de, 0x92bec979, 0xcca6c0b2, 0x304a0979, 0x85aa43d4,
+  0x783125bb, 0x6ca8eaa2, 0xe407eac6, 0x4b5cfc3e, 0x9fbf8c76, 0x15ca20be, 0xf2ca9fd3, 0x959bd756,
+];
+
+/** The database whose table or index a file is the main fork of; null for all other files. */
+export function databaseOfMainFork(path: string): string | null {
+  const [, database = null, fork] = RELATION.exec(path) ?? [];
+  return fork === undefined ? database : null;
+}
+
+/**
+ * The number of a file's first block; null if its pages are not checked. The free space map is not logged, so it may
+ * have a torn page. PostgreSQL rebuilds that.
+ */
+export function firstCheckedBlock(path: string): number | null {
+  const match = RELATION.exec(path);
+  return !match || match[2] === "_fsm" ? null : Number(match[3] ?? 0) * PAGES_PER_FILE;
+}
+
+function lsnOfPage(page: Uint8Array): Lsn {
+  const view = new DataView(page.buffer, page.byteOffset);
+  return view.getUint32(0, true) * 2 ** 32 + view.getUint32(4, true);
+}
+
+/** Whether a page is as it was at a position. A page that no WAL record has touched yet tells nothing. */
+export function isPageUnchanged(page: Uint8Array, sinceLsn: Lsn): boolean {
+  if (page.length < DATA_PAGE_BYTES) return false;
+  const lsn = lsnOfPage(page);
+  // An index build writes 1 at first.
+  return lsn > 1 && lsn < sinceLsn;
+}
+
+function mix(sum: number, word = 0): number {
+  const mixed = sum ^ word;
+  return Math.imul(mixed, FNV_PRIME) ^ (mixed >>> 17);
+}
+
+/** PostgreSQL's checksum of a page, which leaves out the stored one. The page must be aligned to four bytes. */
+export function pageChecksum(page: Uint8Array, block: number): number {
+  const words = new Int32Array(page.buffer, page.byteOffset, PAGE_WORDS);
+  const word = words[CHECKSUM_WORD] ?? 0;
+  words[CHECKSUM_WORD] = word & ~0xffff;
+  let total = block;
+  // Each step of a sum waits for the one before, so the processor is given four sums at a time.
+  for (let column = 0; column < SEEDS.length; column += 4) {
+    let a = (SEEDS[column] ?? 0) | 0;
+    let b = (SEEDS[column + 1] ?? 0) | 0;
+    let c = (SEEDS[column + 2] ?? 0) | 0;
+    let d = (SEEDS[column + 3] ?? 0) | 0;
+    for (let at = column; at < PAGE_WORDS; at += SEEDS.length) {
+      a = mix(a, words[at]);
+      b = mix(b, words[at + 1]);
+      c = mix(c, words[at + 2]);
+      d = mix(d, words[at + 3]);
+    }
+    // Two rounds of zeros follow the page.
+    total ^= mix(mix(a)) ^ mix(mix(b)) ^ mix(mix(c)) ^ mix(mix(d));
+  }
+  words[CHECKSUM_WORD] = word;
+  return (total >>> 0) % 0xffff + 1;
+}
+
+/** A new page has only zeros, and no checksum. */
+export function hasValidChecksum(page: Uint8Array, block: number): boolean {
+  const stored = new DataView(page.buffer, page.byteOffset).getUint16(4 * CHECKSUM_WORD, true);
+  return stored === 0 ? page.every((byte) => byte === 0) : stored === pageChecksum(page, block);
+}
+
+/** Returns false if the file no longer has the page. */
+async function readPageAgain(path: string, offset: number, page: Uint8Array): Promise<boolean> {
+  using file = await nullIfMissing(Deno.open(path));
+  if (!file) return false;
+  await file.seek(offset, Deno.SeekMode.Start);
+  const again = new Uint8Array(page.length);
+  if (await readFully(file, again) < again.length) return false;
+  page.set(again);
+  return true;
+}
+
+/**
+ * Checks the pages that a backup has read from a running server, and returns a sentence on the first bad one. A failing
+ * page is read again, into the piece. One that was changed after `startLsn` does not count, since the WAL replaces it.
+ */
+export async function findBadPage(
+  dataDir: string,
+  { path, offset, data }: Piece,
+  startLsn: Lsn,
+): Promise<string | null> {
+  const firstBlock = firstCheckedBlock(path);
+  if (firstBlock === null) return null;
+  for (let at = 0; at + DATA_PAGE_BYTES <= data.length; at += DATA_PAGE_BYTES) {
+    const page = data.subarray(at, at + DATA_PAGE_BYTES);
+    const block = firstBlock + (offset + at) / DATA_PAGE_BYTES;
+    for (let rereads = 0; !hasValidChecksum(page, block); rereads++) {
+      const lsn = lsnOfPage(page);
+      if (lsn >= startLsn && lsn < startLsn + MAX_WAL_BYTES) break;
+      const pauseMs = REREAD_PAUSES_MS[rereads];
+      if (pauseMs === undefined) return `Block ${block} of ${path} has a wrong checksum`;
+      await pause(CLOCK, pauseMs);
+      if (!await readPageAgain(join(dataDir, path), offset + at, page)) return null;
+    }
+  }
+  return null;
+}

@@ -1,0 +1,31 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import type { Clock, Timer } from "../../../base/mod.ts";
+import { ArchiveDamage, type ObjectStore, TargetAway } from "../archive/mod.ts";
+import { withRetries } from "./retries.ts";
+
+Deno.test("a call waits for a target that is away, but not for ever, and not for a refusal", async () => {
+  let nowMs = 0;
+  const clock: Clock = {
+    nowMs: () => nowMs,
+    after(delayMs, run): Timer {
+      nowMs += delayMs;
+      queueMicrotask(run);
+      return { cancel: () => {} };
+    },
+  };
+  const list = (error: Error, forMs: number): Promise<string[]> => {
+    nowMs = 0;
+    const call = <T>(value: T): Promise<T> => nowMs < forMs ? Promise.reject(error) : Promise.resolve(value);
+    const store: ObjectStore = {
+      create: () => call("created"),
+      read: () => call(null),
+      list: () => call(["a"]),
+      remove: () => call(undefined),
+    };
+    return withRetries(store, { signal: new AbortController().signal, onProgress: () => {} }, clock).list("");
+  };
+  assertEquals(await list(new TargetAway("No answer"), 600_000), ["a"]);
+  await assertRejects(() => list(new TargetAway("No answer"), Infinity), TargetAway, "15 minutes. No answer");
+  await assertRejects(() => list(new ArchiveDamage("Damaged"), 1), ArchiveDamage);
+  await assertRejects(() => list(new Error("Wrong secret"), 1), Error, "Wrong secret");
+});

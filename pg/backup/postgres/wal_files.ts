@@ -1,0 +1,81 @@
+/** An archive's WAL as the files that a stock `restore_command` is asked for. */
+import { formatLsn, type Lsn } from "../../../base/mod.ts";
+import {
+  type ArchiveContent,
+  ArchiveDamage,
+  type ArchivedWal,
+  contentOnTimeline,
+  formatWalHistory,
+  headOfHistory,
+  historyKey,
+  timelineEndLsn,
+  timelineOfSegment,
+} from "../archive/mod.ts";
+import { FILLER_TEXT, segmentOfName } from "../../instance/mod.ts";
+
+/** Without its history, WAL of this timeline or of the newest one would pass for absent, and a recovery end before it. */
+function requireHistories({ abandoned, wal }: ArchiveContent, wanted: number | null): void {
+  const newest = headOfHistory(wal.history).timeline;
+  const lost = abandoned.find(({ history, timeline }) => !history && (timeline > newest || timeline === wanted));
+  if (!lost) return;
+  throw new ArchiveDamage(
+    `The archive has WAL of timeline ${lost.timeline}, but ${historyKey(lost.timeline)} is missing or damaged. ` +
+      "Put that object back, or use pgraft archive export --to latest --allow-short",
+  );
+}
+
+function historyFileOf(content: ArchiveContent, timeline: number): Uint8Array | null {
+  requireHistories(content, null);
+  if (timeline < 2 || timeline > headOfHistory(content.wal.history).timeline) return null;
+  const history = content.histories.get(timeline);
+  // PostgreSQL looks for the newest timeline one number after the other, and epochs skip numbers (R17).
+  return new TextEncoder().encode(history ? formatWalHistory(history) : FILLER_TEXT);
+}
+
+/** The WAL of the newest history if that has a file of this name, because only there all later WAL is seen. */
+function walOfFile(content: ArchiveContent, timeline: number, segment: number): ArchivedWal | null {
+  const hasFile = ({ history, segmentBytes }: ArchivedWal): boolean =>
+    timelineOfSegment(history, segment, segmentBytes) === timeline;
+  if (hasFile(content.wal)) return content.wal;
+  const own = contentOnTimeline(content, timeline);
+  return own && hasFile(own.wal) ? own.wal : null;
+}
+
+/** How far the WAL of a history is known to have reached. */
+function knownEndLsn({ backups }: ArchiveContent, { history, stretches }: ArchivedWal): Lsn {
+  const ends = backups.map(({ endLsn, timeline }) => Math.min(endLsn, timelineEndLsn(history, timeline)));
+  return Math.max(stretches.at(-1)?.endLsn ?? 0, ...ends);
+}
+
+async function readSegmentFile(content: ArchiveContent, timeline: number, segment: number): Promise<Uint8Array | null> {
+  const wal = walOfFile(content, timeline, segment);
+  if (wal === null) {
+    requireHistories(content, timeline);
+    return null;
+  }
+  const firstLsn = segment * wal.segmentBytes;
+  const endLsn = wal.stretches.find((one) => one.startLsn <= firstLsn && firstLsn < one.endLsn)?.endLsn ?? firstLsn;
+  // A recovery ends at a file that is missing or has zeros, so both must mean that nothing follows.
+  if (endLsn < firstLsn + wal.segmentBytes) {
+    if (endLsn < knownEndLsn(content, wal)) {
+      throw new ArchiveDamage(
+        `The archive lacks the WAL at ${formatLsn(endLsn)}, which has expired or is lost, and goes on later. ` +
+          "Begin with a later backup, or stop before that position with pgraft archive export --to",
+      );
+    }
+    requireHistories(content, timeline);
+  }
+  return endLsn > firstLsn ? await wal.readSegment(segment, endLsn) : null;
+}
+
+/**
+ * Returns a segment or a history file by PostgreSQL's name for it. The last segment is filled up with zeros.
+ *
+ * @returns Null only if a recovery may end for want of this file.
+ */
+export async function readStockWalFile(content: ArchiveContent, name: string): Promise<Uint8Array | null> {
+  const timeline = parseInt(name.slice(0, 8), 16);
+  return name.endsWith(".history")
+    ? historyFileOf(content, timeline)
+    : await readSegmentFile(content, timeline, segmentOfName(name, content.wal.segmentBytes));
+}

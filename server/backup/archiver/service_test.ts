@@ -1,0 +1,54 @@
+import { assertEquals } from "@std/assert";
+import { pollUntil, systemClock } from "../../../base/mod.ts";
+import { type CommandProgress, NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
+import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
+import { idleNode } from "../../../tests/kits/server/node_kit.ts";
+import type { LocalPostgres } from "../../ha/local_postgres.ts";
+import type { StatePart } from "../../platform/state/machine.ts";
+import { ARCHIVE, BackupMember } from "../member.ts";
+import { BackupService } from "./service.ts";
+
+const LOOPS = 3;
+
+Deno.test("the backup service has timers only while there is something to archive", async () => {
+  const root = await Deno.makeTempDir();
+  const { local: node, sql: { context: { ha } } } = await idleNode([
+    `--node-data-dir=${root}`,
+    `--postgresql-data-dir=${root}/data`,
+  ]);
+  const clock = manualClock();
+  let state = NO_ARCHIVE;
+  let changed = (): void => {};
+  const onChange = (listener: () => void): () => void => {
+    changed = listener;
+    return () => {};
+  };
+  Object.assign(node, { clock, stage: "running", raft: { onChange } });
+  const stateOf = node.state.bind(node);
+  Object.assign(node, { state: (part: StatePart) => part === ARCHIVE ? state : stateOf(part) });
+  const copy = { role: "standby", epoch: 1 };
+  const { servingCopy } = BackupMember.prototype;
+  Object.assign(BackupMember.prototype, { servingCopy: () => Promise.resolve(copy) });
+  const instance = { data: { socketDir: root } };
+  const service = new BackupService(
+    ha,
+    { instance } as unknown as LocalPostgres,
+    () => ({ revision: 0, count: 0, commands: [] }),
+  );
+  const timersAfter = async (command: CommandProgress | null, count: number): Promise<void> => {
+    state = { ...NO_ARCHIVE, command };
+    changed();
+    const limits = { clock: systemClock(), everyMs: 1, timeoutMs: 10_000 };
+    await pollUntil(() => clock.timers() === count || null, limits);
+    assertEquals(clock.timers(), count);
+  };
+  try {
+    await timersAfter({ systemId: "7", timeline: 1, lsn: 0 }, LOOPS);
+    await timersAfter(null, 0);
+    await timersAfter({ systemId: "7", timeline: 1, lsn: 0 }, LOOPS);
+  } finally {
+    await service[Symbol.asyncDispose]();
+    Object.assign(BackupMember.prototype, { servingCopy });
+    await Deno.remove(root, { recursive: true });
+  }
+});

@@ -1,0 +1,82 @@
+import * as v from "valibot";
+import { type Clock, withTimeout } from "../../../base/mod.ts";
+import { TargetAway } from "../../../pg/backup/archive/mod.ts";
+import { importAwsModule } from "../../platform/os/aws_module.ts";
+import type { fetchRoleKeys, RoleKeys, RoleSource } from "./aws_library.ts";
+
+/** AWS has new credentials ready at least this long before the old ones expire. */
+const RENEW_BEFORE_MS = 5 * 60_000;
+/** Between two requests for credentials, while the old ones are still valid. */
+const RENEW_PAUSE_MS = 20_000;
+const TIMEOUT_MS = 40_000;
+
+const ADVICE: Readonly<Record<RoleSource, string>> = {
+  "web identity": "check AWS_ROLE_ARN, the role's trust policy, and that pgraft's user can read the token file",
+  "container role": "check the role of the task or pod",
+  "instance role": "set s3_credentials_file in [backup], or on EC2 attach a role to the machine",
+};
+
+const WORD = v.fallback(v.nullable(v.pipe(v.string(), v.regex(/^[\w.-]{1,64}$/))), null);
+const LIBRARY_ERROR = v.object({ name: WORD, code: WORD, statusCode: v.fallback(v.nullable(v.number()), null) });
+
+/** The library's sentences may quote a token, or an answer with a secret. */
+function describe(error: unknown): string {
+  const { success, output } = v.safeParse(LIBRARY_ERROR, error);
+  if (!success) return "no answer";
+  if (output.statusCode !== null) return `the service answers ${output.statusCode}`;
+  return output.code ?? output.name?.replace(/^(Credentials)?ProviderError$/, "no usable answer") ?? "no answer";
+}
+
+/** In the order of AWS's own tools. */
+function findSource(): RoleSource {
+  const isSet = (name: string): boolean => Boolean(Deno.env.get(name));
+  if (isSet("AWS_WEB_IDENTITY_TOKEN_FILE")) return "web identity";
+  if (isSet("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") || isSet("AWS_CONTAINER_CREDENTIALS_FULL_URI")) {
+    return "container role";
+  }
+  if (Deno.env.get("AWS_EC2_METADATA_DISABLED") !== "true") return "instance role";
+  throw new Error("There are no credentials for S3: set s3_credentials_file in [backup]");
+}
+
+/** The role that AWS gives this machine, container or pod. */
+export class AwsRole {
+  #keys: RoleKeys | null = null;
+  #renewing: Promise<RoleKeys> | null = null;
+  #askedAtMs = -Infinity;
+
+  constructor(private readonly region: string, private readonly clock: Clock, private readonly signal: AbortSignal) {}
+
+  /** Renews the credentials shortly before they expire. While that fails, the old ones serve to their end. */
+  async keys(): Promise<RoleKeys> {
+    const old = this.#keys;
+    const leftMs = (): number => (old?.expiration?.getTime() ?? Infinity) - Date.now();
+    const isPausing = this.clock.nowMs() - this.#askedAtMs < RENEW_PAUSE_MS;
+    if (old && leftMs() > (isPausing ? 0 : RENEW_BEFORE_MS)) return old;
+    try {
+      return this.#keys = await (this.#renewing ??= this.#renew().finally(() => this.#renewing = null));
+    } catch (error) {
+      if (old && leftMs() > 0) return old;
+      throw error;
+    }
+  }
+
+  async #renew(): Promise<RoleKeys> {
+    const [source, clock, signal] = [findSource(), this.clock, this.signal];
+    const library = await importAwsModule<{ fetchRoleKeys: typeof fetchRoleKeys }>();
+    let why = "no answer in time";
+    try {
+      const keys = await withTimeout(library.fetchRoleKeys(source, this.region), {
+        clock,
+        signal,
+        timeoutMs: TIMEOUT_MS,
+      });
+      if (keys) return keys.value;
+    } catch (error) {
+      signal.throwIfAborted();
+      why = describe(error);
+    } finally {
+      this.#askedAtMs = clock.nowMs();
+    }
+    throw new TargetAway(`There are no credentials for S3, and the ${source} gives none (${why}): ${ADVICE[source]}`);
+  }
+}

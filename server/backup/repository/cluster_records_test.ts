@@ -1,0 +1,124 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { Buffer } from "node:buffer";
+import { ArchiveDamage, type Bytes, type ObjectStore } from "../../../pg/backup/archive/mod.ts";
+import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
+import type { NamedToken } from "../../platform/http/tokens.ts";
+import { readClusterPast, updateClusterRecords } from "./cluster_records.ts";
+import { restoredClusterOf } from "../restore/restored_cluster.ts";
+
+const SETTINGS = { synchronousMode: "quorum", maximumLagBytes: 1, failoverTimeoutMs: 1, kvQuotaBytes: 1 } as const;
+const OPEN = { name: "open", rule: "host all all all trust" };
+
+function memoryStore(objects: Map<string, Bytes>): ObjectStore {
+  return {
+    create(key, bytes): Promise<"created" | "exists"> {
+      if (objects.has(key)) return Promise.resolve("exists");
+      objects.set(key, bytes);
+      return Promise.resolve("created");
+    },
+    read: (key) =>
+      objects.get(key)?.length === 0
+        ? Promise.reject(new ArchiveDamage(`${key} is damaged`))
+        : Promise.resolve(objects.get(key) ?? null),
+    list: (folder) => Promise.resolve([...objects.keys()].map((key) => key.slice(folder.length + 1)).sort()),
+    remove: (key) => Promise.resolve(void objects.delete(key)),
+  };
+}
+
+function version(version: number, values: Partial<ConfigVersion>): ConfigVersion {
+  return {
+    version,
+    atMs: 100 * version,
+    parameters: {},
+    hba: [],
+    cluster: SETTINGS,
+    author: "",
+    comment: "",
+    ...values,
+  };
+}
+
+const CONFIGS = [
+  version(1, { hba: [OPEN], parameters: { archive_command: "send --password=x" } }),
+  version(2, { cluster: { ...SETTINGS, synchronousMode: "strict" } }),
+  version(3, { parameters: { work_mem: "7MB" } }),
+];
+const TOKEN: NamedToken = { name: "ci", right: "read", prefix: "", hash: "1", createdAtMs: 120, expiresAtMs: null };
+
+function update(objects: Map<string, Bytes>, nowMs: number, neededFromMs = 0): Promise<void> {
+  const state = {
+    configs: CONFIGS.filter(({ atMs }) => atMs <= nowMs),
+    tokens: nowMs >= TOKEN.createdAtMs && nowMs < 400 ? [TOKEN] : [],
+    encrypts: false,
+  };
+  return updateClusterRecords(memoryStore(objects), () => Promise.resolve(state), { neededFromMs, nowMs });
+}
+
+/** The target is away while the token and the versions 2 and 3 are made. */
+async function recordedLife(): Promise<Map<string, Bytes>> {
+  const objects = new Map<string, Bytes>();
+  for (const nowMs of [110, 350, 400]) await update(objects, nowMs);
+  return objects;
+}
+
+async function restoredAt(objects: Map<string, Bytes>, atMs: number, flags: string[] = []): Promise<
+  ReturnType<typeof restoredClusterOf>
+> {
+  const past = await readClusterPast(memoryStore(objects), atMs);
+  const own = { parameters: { work_mem: "1MB" }, hba: [OPEN], cluster: SETTINGS };
+  return restoredClusterOf({ past, ofBackup: CONFIGS[0] ?? null, own, encrypts: false, backupTexts: {}, flags });
+}
+
+Deno.test("a restored cluster has the rules, the mode and the tokens of its time, not those of its file", async () => {
+  const objects = await recordedLife();
+  for (
+    const [atMs, rules, mode, tokens, said] of [
+      [110, 1, "quorum", 0, /removed or changed later, and are back: open/],
+      [150, 1, "quorum", 1, /revoked later.*: ci/],
+      [250, 0, "strict", 1, /overrides .*: work_mem, hba.open/],
+      [Infinity, 0, "quorum", 0, /version 3/],
+    ] as const
+  ) {
+    const { cluster, notes } = await restoredAt(objects, atMs);
+    assertEquals([cluster.hba.length, cluster.cluster.synchronousMode, cluster.tokens.length], [rules, mode, tokens]);
+    assertMatch(notes.join("\n"), said);
+  }
+  const { cluster } = await restoredAt(objects, 350, ["postgresql.parameters.work_mem", "postgresql.hba.open"]);
+  assertEquals([cluster.parameters, cluster.hba], [{ archive_mode: "off", work_mem: "1MB" }, [OPEN]]);
+  assert(!Buffer.concat([...objects.values()]).includes("password"));
+});
+
+Deno.test("no single lost or damaged record changes a restore, and a lost one is written again", async () => {
+  const whole = await recordedLife();
+  for (const key of whole.keys()) {
+    const [lost, damaged] = [new Map(whole), new Map([...whole, [key, new Uint8Array()]])];
+    lost.delete(key);
+    for (const atMs of [110, 150, 250, 350, Infinity]) {
+      for (const objects of [lost, damaged]) {
+        assertEquals(await restoredAt(objects, atMs), await restoredAt(whole, atMs));
+      }
+    }
+    await update(lost, 500);
+    assertEquals(lost, whole);
+  }
+});
+
+Deno.test("a restore warns if both copies of a record are lost or damaged", async () => {
+  for (const harm of ["lose one", "damage one", "lose all"]) {
+    const objects = await recordedLife();
+    for (const key of [...objects.keys()].filter((key) => harm === "lose all" || key.includes("-200."))) {
+      if (harm === "damage one") objects.set(key, new Uint8Array());
+      else objects.delete(key);
+    }
+    assertMatch((await restoredAt(objects, 250)).notes.join("\n"), /^Warning: [^]*Check these pg_hba rules.*: open/);
+  }
+});
+
+Deno.test("records are written anew if they can't be read, and expire with the backups", async () => {
+  const objects = await recordedLife();
+  await update(objects, 500, 250);
+  assertEquals([objects.size, (await restoredAt(objects, 250)).cluster.cluster.synchronousMode], [6, "strict"]);
+  for (const key of objects.keys()) objects.set(key, new Uint8Array());
+  await update(objects, 600, 250);
+  assertMatch((await restoredAt(objects, Infinity)).notes.join(), /^Restored version 3/);
+});

@@ -1,0 +1,88 @@
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { Buffer } from "node:buffer";
+import { messageOf } from "../../../base/mod.ts";
+import { type ObjectStore, readObject } from "../../../pg/backup/archive/mod.ts";
+import { randomObject } from "../../../tests/kits/server/store/mod.ts";
+import { generateBackupKey } from "../member.ts";
+import { Envelopes, type ObjectEncoding, type Protection, withEncoding } from "./envelope.ts";
+
+const BLOCK = 512 * 1024;
+const KEY = generateBackupKey();
+const ENCODINGS = [false, true].flatMap((encrypts) =>
+  [false, true].map((compress) => ({ encrypts, ...encodingOf({ encrypts }), compress }))
+);
+const TEXT = new TextEncoder().encode("a row ".repeat(12));
+
+function encodingOf(protection: Partial<Protection>): ObjectEncoding {
+  return {
+    compress: true,
+    envelopes: new Envelopes(() => ({ keys: [KEY], encrypts: false, waivers: null, ...protection })),
+  };
+}
+
+/** Returns the last object under any name. */
+function oneObject(stored: Uint8Array<ArrayBuffer> | null = null): ObjectStore {
+  return {
+    create(_key, bytes): Promise<"created"> {
+      stored = bytes;
+      return Promise.resolve("created");
+    },
+    read: () => Promise.resolve(stored),
+    list: () => Promise.resolve([]),
+    remove: () => Promise.resolve(),
+  };
+}
+
+Deno.test("an object is read as it was stored, whatever compress is by then", async () => {
+  const mixed = randomObject(2 * BLOCK + 2).fill(0, BLOCK).subarray(1);
+  for (const { encrypts, envelopes, compress } of ENCODINGS) {
+    for (const content of [new Uint8Array(), TEXT, new Uint8Array(BLOCK), mixed]) {
+      const raw = oneObject();
+      const reader = withEncoding(raw, { envelopes, compress: !compress });
+      assertEquals(await reader.read("a"), null);
+      let size = 0;
+      await withEncoding(raw, { envelopes, compress }, (bytes) => size = bytes).create("a", content);
+      assertEquals(Buffer.compare(await readObject(reader, "a"), content), 0);
+      const stored = Buffer.from(await readObject(raw, "a"));
+      assertEquals(stored.length, size);
+      if (content === TEXT) assertEquals(stored.includes("a row"), !encrypts);
+      if (content === mixed) assertEquals(size < content.length, compress);
+    }
+  }
+});
+
+Deno.test("a changed, cut, lengthened or renamed object is refused", async () => {
+  for (const encoding of ENCODINGS) {
+    const raw = oneObject();
+    await withEncoding(raw, encoding).create("a", TEXT);
+    const good = await readObject(raw, "a");
+    const damaged = [...good].flatMap((byte, at) => [good.with(at, byte ^ 0xff), good.slice(0, at)]);
+    for (const bytes of [...damaged, good.map(() => 0), good.with(0, (good[0] ?? 0) ^ 1), Uint8Array.of(...good, 0)]) {
+      const error = await assertRejects(() => withEncoding(oneObject(bytes), encoding).read("a"));
+      assertMatch(messageOf(error), /^The object a .*forged/);
+    }
+    await assertRejects(() => withEncoding(raw, encoding).read("b"), Error, "b is damaged");
+  }
+});
+
+Deno.test("only the key in use proves an object, unless an operator waives that", async () => {
+  const other = generateBackupKey();
+  const none = { oldKeys: false, unverified: false };
+  const [oldKeys, unverified] = [{ ...none, oldKeys: true }, { ...none, unverified: true }];
+  const cases: [string, boolean, ObjectEncoding, RegExp][] = [
+    ["a", false, encodingOf({ keys: [other] }), /unknown key.*who writes to the target$/],
+    ["a", false, encodingOf({ keys: [], waivers: none }), /may be forged.*add --unverified/],
+    ["a", false, encodingOf({ keys: [other], waivers: oldKeys }), /unknown key/],
+    ["a", false, encodingOf({ keys: [], waivers: unverified }), /^read$/],
+    ["a", true, encodingOf({ keys: [], waivers: unverified }), /can't be read without that key/],
+    ["a", true, encodingOf({ keys: [KEY, other] }), /replaced key.*forged it$/],
+    ["a", false, encodingOf({ keys: [KEY, other], waivers: unverified }), /add --old-keys/],
+    ["a", true, encodingOf({ keys: [KEY, other], waivers: oldKeys }), /^read$/],
+    ["a/history/1", true, encodingOf({ keys: [KEY, other] }), /^read$/],
+  ];
+  for (const [name, encrypts, reader, want] of cases) {
+    const raw = oneObject();
+    await withEncoding(raw, encodingOf({ encrypts })).create(name, TEXT);
+    assertMatch(await withEncoding(raw, reader).read(name).then(() => "read", messageOf), want);
+  }
+});

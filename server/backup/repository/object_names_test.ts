@@ -1,0 +1,60 @@
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { join } from "node:path";
+import { ArchiveDamage } from "../../../pg/backup/archive/mod.ts";
+import { removeBackupObjects } from "../../../pg/backup/archive/cleanup.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { maxBytesOf } from "./object_names.ts";
+import { accessTarget, type TargetAccess } from "./repository.ts";
+
+const MB = 1024 ** 2;
+const FOREIGN = ["..\\[:local,ssh='touch x':]", "notes.txt", "a b", "%2e%2e", "x?y", "\u001b[2J"];
+
+async function withTarget(run: (access: TargetAccess, root: string) => Promise<void>): Promise<void> {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-store-" });
+  try {
+    await Deno.writeTextFile(join(root, "pgraft-target.json"), "{}");
+    using access = await accessTarget(root, {} as NodeConfig["backup"], new AbortController().signal);
+    await run(access, root);
+  } finally {
+    await Deno.remove(root, { recursive: true });
+  }
+}
+
+Deno.test("a foreign object is in no listing, and outlives the removal of its folder's backup", () =>
+  withTarget(async ({ raw }, root) => {
+    const folder = "base/20270131-020000";
+    await raw.create(`${folder}/manifest`, Uint8Array.of(1));
+    for (const name of FOREIGN) await Deno.writeTextFile(join(root, folder, name), "");
+    assertEquals(await raw.list(folder), ["manifest"]);
+    await removeBackupObjects(raw, "20270131-020000");
+    const left = await Array.fromAsync(Deno.readDir(join(root, folder)), ({ name }) => name);
+    assertEquals(left.toSorted(), FOREIGN.toSorted());
+  }));
+
+Deno.test("a key outside pgraft's alphabet reaches no target", () =>
+  withTarget(async ({ raw }) => {
+    for (const key of ["a/../../etc/passwd", "/etc/passwd", "a\\b", "a/[x]", "a//b", ""]) {
+      for (const call of [raw.read, raw.list, raw.remove]) await assertRejects(() => call(key), ArchiveDamage);
+    }
+  }));
+
+Deno.test("an object that has grown is damaged, and is not read", () =>
+  withTarget(async ({ raw }, root) => {
+    await Deno.truncate(join(root, "pgraft-target.json"), 600 * MB);
+    await assertRejects(() => raw.read("pgraft-target.json"), ArchiveDamage, "too large");
+  }));
+
+Deno.test("WAL may be as large as its key says", () => {
+  assertEquals(maxBytesOf("a/wal/1/0000000001000000-0000000002000000-0000000000000000-5"), 17 * MB);
+  assertEquals(maxBytesOf("a/wal/1/0000000000000000-7000000000000000-0000000000000000-5"), 80 * MB);
+});
+
+Deno.test("no read waits for a pipe that takes an object's place", () =>
+  withTarget(async ({ raw }, root) => {
+    const swap = "mkfifo pipe; echo a >file; while :; do for one in pipe file; do ln $one next; mv next 0; done; done";
+    await using swapping = new Deno.Command("sh", { args: ["-c", swap], cwd: root, stderr: "null" }).spawn();
+    for (let reads = 0; reads < 3000; reads++) {
+      await raw.read("0").catch((error) => assertMatch(error.message, /no regular file/));
+    }
+    swapping.kill();
+  }));

@@ -1,0 +1,101 @@
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { listNames, readTextFileIfExists } from "../../../base/mod.ts";
+import {
+  applyArchiveCommand,
+  type ArchiveCommand,
+  ARCHIVES_FOLDER,
+  type ArchiveState,
+  createJsonObject,
+  historyKey,
+  IDENTITY_KEY,
+  NO_ARCHIVE,
+  targetProblems,
+  type WalArchive,
+} from "../../../pg/backup/archive/mod.ts";
+import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
+import { openAsWriter } from "../../../tests/kits/server/backup/writer_kit.ts";
+import { idleNode } from "../../../tests/kits/server/node_kit.ts";
+import type { LocalPostgres } from "../../ha/local_postgres.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { BackupMember, generateBackupKey } from "../member.ts";
+import { accessTarget, createTargetMarker } from "./repository.ts";
+import { TargetCheck } from "./verification.ts";
+
+const KEYS = [generateBackupKey()];
+
+/** A member that has just started, with an archive in a directory. */
+async function withArchive(
+  run: (check: TargetCheck, archive: WalArchive, problems: () => string) => Promise<void>,
+): Promise<void> {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
+  try {
+    const { local, sql } = await idleNode([`--backup-target=${root}`, "--cluster-name=shop"]);
+    using access = await accessTarget(root, local.config.backup, local.signal);
+    await createTargetMarker(access, "shop");
+    const archive = sampleArchive({ target: root, marker: (await openAsWriter(root, KEYS)).marker });
+    let state: ArchiveState = { ...NO_ARCHIVE, keys: KEYS, archive };
+    const ha = Object.assign(sql.context.ha, { confirm: () => Promise.resolve() });
+    const member = Object.assign(new BackupMember(ha, {} as LocalPostgres), {
+      state: () => state,
+      propose(command: ArchiveCommand): Promise<void> {
+        ({ state } = applyArchiveCommand(state, command, { index: 1, openEpoch: 2 }));
+        return Promise.resolve();
+      },
+    });
+    await run(new TargetCheck(member), archive, () => targetProblems(state, [local.id], (id) => `node ${id}`).join());
+  } finally {
+    await Deno.remove(root, { recursive: true });
+  }
+}
+
+Deno.test("a lost marker is written again only if an object proves that the archive is there", async () => {
+  const cases: [(id: string) => string, boolean][] = [
+    [(id) => `${ARCHIVES_FOLDER}/${id}`, true],
+    [(id) => `${id}/history/00000002`, true],
+    [(id) => `${id}/catalog/1`, true],
+    [(id) => `${id}/catalog/1`, false],
+  ];
+  for (const [keyOf, isGenuine] of cases) {
+    await withArchive(async (check, { id, target, marker }, problems) => {
+      const writer = await openAsWriter(target, isGenuine ? KEYS : [generateBackupKey()]);
+      await createJsonObject(writer.store, keyOf(id), {});
+      await Deno.remove(`${target}/pgraft-target.json`);
+      await check.run();
+      assertMatch(problems(), isGenuine ? /^$/ : /no longer holds/);
+      assertEquals((await readTextFileIfExists(`${target}/pgraft-target.json`))?.includes(marker) ?? false, isGenuine);
+    });
+  }
+});
+
+Deno.test("a target that takes no object is reported, and can still be emptied", () =>
+  withArchive(async (check, archive, problems) => {
+    const { store } = await openAsWriter(archive.target, KEYS);
+    await createJsonObject(store, "old/part", {});
+    // No draft can be written from now on, not even by root.
+    await Deno.remove(`${archive.target}/.drafts`);
+    await Deno.writeTextFile(`${archive.target}/.drafts`, "");
+    await check.run();
+    assertMatch(problems(), /can't be used/);
+    const target = await check.require(archive);
+    await assertRejects(() => createJsonObject(target.store, "old/other", {}));
+    await target.store.remove("old/part");
+    assertEquals(await store.list("old"), []);
+  }));
+
+Deno.test("neither an object nor the marker gets into a directory that has just been unmounted", () =>
+  withArchive(async (check, archive, problems) => {
+    const { id, target } = archive;
+    const store = (await openAsWriter(target, KEYS)).archive(id);
+    await createJsonObject(store, IDENTITY_KEY, {});
+    for (const name of await listNames(target)) await Deno.remove(`${target}/${name}`, { recursive: true });
+    // An upload that was under way would leave what passes for the archive.
+    for (const key of [IDENTITY_KEY, historyKey(2)]) {
+      await assertRejects(() => createJsonObject(store, key, {}), Error, "mount it");
+    }
+    await check.run();
+    assertMatch(problems(), /no longer holds/);
+    // A member that has seen the archive a moment ago.
+    using access = await accessTarget(target, {} as NodeConfig["backup"], new AbortController().signal);
+    await assertRejects(() => createTargetMarker(access, "shop", archive), Error, "mount it");
+    assertEquals((await listNames(target)).filter((name) => name !== ".drafts"), []);
+  }));

@@ -1,0 +1,62 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { Buffer } from "node:buffer";
+import { join } from "node:path";
+import { listNames } from "../../../base/mod.ts";
+import { ArchiveDamage, readObject, storeOfArchive } from "../../../pg/backup/archive/mod.ts";
+import { type FileRange, runDataTask } from "../../../pg/backup/postgres/mod.ts";
+import { RUN_PGRAFT } from "../../../tests/kits/nodes/mod.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { createDirectoryStore } from "./directory.ts";
+import { generateBackupKey } from "../member.ts";
+import { Envelopes, type Protection, withEncoding } from "./envelope.ts";
+import { WorkerPool } from "./worker_pool.ts";
+
+const SETTINGS = { compress: true, workers: 1 } as NodeConfig["backup"];
+const PROTECTION: Protection = { keys: [generateBackupKey()], encrypts: true, waivers: null };
+const MB = 1024 * 1024;
+
+const COMMANDS = { "a worker": [Deno.execPath(), ...RUN_PGRAFT], "this process, if no worker starts": ["false"] };
+
+for (const [who, command] of Object.entries(COMMANDS)) {
+  Deno.test(`tasks are run by ${who}`, async () => {
+    const root = await Deno.makeTempDir();
+    await using stack = new AsyncDisposableStack();
+    stack.defer(() => Deno.remove(root, { recursive: true }));
+    const { signal } = new AbortController();
+    await Deno.writeTextFile(`${root}/pgraft-target.json`, "");
+    const pool = new WorkerPool(root, SETTINGS, signal, command);
+    stack.defer(() => pool.ended());
+    stack.defer(pool.close);
+    let [storedHere, storedThere] = [0, 0];
+    const encoding = { compress: true, envelopes: new Envelopes(() => PROTECTION) };
+    const own = withEncoding(createDirectoryStore(root, signal), encoding, (bytes) => storedHere += bytes);
+    const store = pool.storeFor(storeOfArchive(own, "a"), {
+      archive: "a",
+      protection: () => PROTECTION,
+      retry: null,
+      onStored: (bytes) => storedThere += bytes,
+    });
+
+    const content = new Uint8Array(18 * MB);
+    for (let at = 0; at < content.length; at += 1000) content[at] = at % 251;
+    assertEquals(await store.create("wal/1", content.subarray(0, MB)), "created");
+    assert(Buffer.from(content.subarray(0, MB)).equals(await readObject(store, "wal/1")));
+    assertEquals(await store.read("wal/2"), null);
+
+    // The file has grown since it was listed, and no longer fits into one part.
+    const copy = join(root, "copy");
+    await Deno.mkdir(copy);
+    await Deno.writeFile(join(root, "file"), content);
+    let ranges: readonly FileRange[] = ["file", "gone"].map((path) => ({ path, offset: 0, end: null, knownBytes: 0 }));
+    for (const key of ["base/0", "base/1"]) {
+      const task = { kind: "store", key, dataDir: root, ranges, sinceLsn: 0, checkedLsn: null } as const;
+      ranges = (await runDataTask(store, task, signal)).rest;
+      await runDataTask(store, { kind: "unpack", key, dataDir: copy, isDurable: false, shrunk: [] }, signal);
+    }
+    assertEquals([ranges, await listNames(copy)], [[], ["file"]]);
+    assert(Buffer.from(content).equals(await Deno.readFile(join(copy, "file"))));
+
+    await assertRejects(() => runDataTask(store, { kind: "check_object", key: "base/2" }, signal), ArchiveDamage);
+    assertEquals([storedThere > 0, storedHere > 0], command.length > 1 ? [true, false] : [false, true]);
+  });
+}

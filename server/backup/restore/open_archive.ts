@@ -1,0 +1,212 @@
+/** `pgraft archive`: reads a target with its key alone, without a node and without PostgreSQL. */
+import { formatLsn, formatRoundedBytes, messageOf } from "../../../base/mod.ts";
+import {
+  type ArchiveContent,
+  type BackupKey,
+  describeRestorable,
+  type ObjectStore,
+  readArchiveContent,
+  type RestorePlan,
+  type RestoreTarget,
+  withKeys,
+} from "../../../pg/backup/archive/mod.ts";
+import {
+  type BackupProgress,
+  checkExportDirectories,
+  exportBackup,
+  mapTablespaces,
+  readPlannedManifest,
+  readStockWalFile,
+} from "../../../pg/backup/postgres/mod.ts";
+import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { findRestorePlan, requireArchives, type RestoreChoice } from "../repository/find_plan.ts";
+import { readGivenKeys, readKeptKeys } from "../member.ts";
+import type { Waivers } from "../repository/envelope.ts";
+import { accessTarget, openForRestore, type TargetAccess } from "../repository/repository.ts";
+
+/** Where the archives and their keys are. */
+export interface ArchiveSource {
+  readonly backup: NodeConfig["backup"];
+  /** A node's directory, which has its keys. It need not exist. */
+  readonly dataDir: string;
+  readonly signal: AbortSignal;
+}
+
+/** Which archives to read, and what to trust. */
+interface ArchiveChoice extends Waivers {
+  /** Null for all. */
+  readonly archive: string | null;
+}
+
+/** One archive, as `pgraft archive list --json` prints it. */
+export interface ListedArchive {
+  readonly id: string;
+  readonly is_readable: boolean;
+  /** The name of the cluster that wrote it; null if no backup tells. */
+  readonly cluster: string | null;
+  /** The times and positions that can be restored, as text. */
+  readonly restorable: readonly string[];
+  /** The stretches of WAL on the newest history. */
+  readonly wal: readonly { readonly start_lsn: string; readonly end_lsn: string; readonly archived_at_ms: number }[];
+  readonly abandoned_timelines: readonly {
+    readonly timeline: number;
+    readonly fork_lsn: string;
+    readonly end_lsn: string;
+    readonly archived_at_ms: number;
+  }[];
+  readonly backups: readonly {
+    readonly id: string;
+    readonly name: string | null;
+    readonly parent: string | null;
+    readonly timeline: number;
+    readonly start_lsn: string;
+    readonly end_lsn: string;
+    readonly ended_at_ms: number;
+    readonly database_bytes: number;
+    readonly stored_bytes: number;
+    readonly first_wal_file: string;
+  }[];
+  readonly problems: readonly string[];
+}
+
+/** Options of {@linkcode exportFromTarget}. */
+interface ExportOptions extends Omit<RestoreChoice, "to"> {
+  /** Null for the end of the backup. */
+  readonly to: RestoreTarget | null;
+  /** An absolute path. */
+  readonly directory: string;
+  readonly tablespaces: ReadonlyMap<string, string>;
+  readonly isDryRun: boolean;
+  readonly onProgress: (text: string) => void;
+}
+
+function accessOf({ backup, signal }: ArchiveSource, onProgress?: BackupProgress): Promise<TargetAccess> {
+  if (backup.target === null) throw new Error("No target is named: give --target, or set target in [backup]");
+  return accessTarget(backup.target, backup, signal, onProgress);
+}
+
+async function keysOf({ backup: { keyFile }, dataDir }: ArchiveSource): Promise<readonly BackupKey[]> {
+  const kept = await readKeptKeys(dataDir).catch((error) => {
+    // Whoever has a copy of the key need not be the node's user.
+    if (keyFile !== null && error instanceof Deno.errors.PermissionDenied) return [];
+    throw error;
+  });
+  return withKeys(kept, await readGivenKeys(keyFile), true);
+}
+
+/** The wanted archives of a target, oldest first. */
+async function chooseArchives(
+  access: TargetAccess,
+  source: ArchiveSource,
+  choice: ArchiveChoice,
+): Promise<{ readonly id: string; readonly store: ObjectStore }[]> {
+  const keys = await keysOf(source);
+  const target = openForRestore(access, keys, choice);
+  const ids = await requireArchives(access, target, choice.archive);
+  return ids.filter((id) => id === (choice.archive ?? id)).map((id) => ({ id, store: target.archive(id) }));
+}
+
+function describeContent(content: ArchiveContent): Omit<ListedArchive, "id" | "is_readable"> {
+  const { identity, backups, abandoned, refused, wal: { stretches, segmentBytes } } = content;
+  return {
+    cluster: identity.cluster,
+    restorable: describeRestorable(content),
+    wal: stretches.map(({ startLsn, endLsn, atMs }) => ({
+      start_lsn: formatLsn(startLsn),
+      end_lsn: formatLsn(endLsn),
+      archived_at_ms: atMs,
+    })),
+    abandoned_timelines: abandoned.map(({ timeline, forkLsn, endLsn, atMs }) => ({
+      timeline,
+      fork_lsn: formatLsn(forkLsn),
+      end_lsn: formatLsn(endLsn),
+      archived_at_ms: atMs,
+    })),
+    backups: backups.map((one) => ({
+      id: one.id,
+      name: one.name,
+      parent: one.parent,
+      timeline: one.timeline,
+      start_lsn: formatLsn(one.startLsn),
+      end_lsn: formatLsn(one.endLsn),
+      ended_at_ms: one.endedAtMs,
+      database_bytes: one.databaseBytes,
+      stored_bytes: one.storedBytes,
+      first_wal_file: walSegmentName(one.timeline, segmentOf(one.startLsn, segmentBytes), segmentBytes),
+    })),
+    problems: refused.map(({ why }) => why),
+  };
+}
+
+/** Describes a target's archives, oldest first. One that can't be read does not hide the others. */
+export async function listTarget(source: ArchiveSource, choice: ArchiveChoice): Promise<ListedArchive[]> {
+  using access = await accessOf(source);
+  const listed: ListedArchive[] = [];
+  for (const { id, store } of await chooseArchives(access, source, choice)) {
+    const empty = {
+      id,
+      is_readable: true,
+      cluster: null,
+      restorable: [],
+      wal: [],
+      abandoned_timelines: [],
+      backups: [],
+      problems: [],
+    };
+    listed.push(
+      await readArchiveContent(store).then(
+        (content) => ({ ...empty, ...content && describeContent(content) }),
+        (error) => ({ ...empty, is_readable: false, problems: [messageOf(error)] }),
+      ),
+    );
+  }
+  return listed;
+}
+
+/** Returns a segment or a history file; null only if a recovery may end for want of it. */
+export async function readWalFile(
+  source: ArchiveSource,
+  choice: ArchiveChoice,
+  name: string,
+): Promise<Uint8Array | null> {
+  using access = await accessOf(source);
+  const archives = await chooseArchives(access, source, choice);
+  const ids = archives.map(({ id }) => id).join(", ");
+  if (archives.length > 1) throw new Error(`${access.name} has several archives. Choose one with --archive: ${ids}`);
+  const content = archives[0] && await readArchiveContent(archives[0].store, () => null);
+  if (!content) throw new Error(`The archive ${ids} has no finished backup: see pgraft archive list`);
+  return await readStockWalFile(content, name);
+}
+
+/** Writes a stock base backup. Returns what was done, one sentence for each line. */
+export async function exportFromTarget(source: ArchiveSource, options: ExportOptions): Promise<string[]> {
+  const { directory: dataDir, from, onProgress } = options;
+  using access = await accessOf(source, onProgress);
+  const to: RestoreTarget = options.to ?? (from === null ? { kind: "latest" } : { kind: "name", name: from });
+  // The backup alone needs none of the WAL after it.
+  const allowShort = options.to === null || options.allowShort === true;
+  const found = await findRestorePlan(access, await keysOf(source), { ...options, to, allowShort });
+  for (const note of found.notes) onProgress(note);
+  const { backup } = found.plan;
+  const plan: RestorePlan = options.to ? found.plan : { ...found.plan, stop: { kind: "lsn", lsn: backup.endLsn } };
+  const manifest = mapTablespaces(await readPlannedManifest(plan), options.tablespaces);
+  if (options.isDryRun) {
+    await checkExportDirectories(manifest, dataDir);
+    return [
+      `Dry run: backup ${backup.id} would be written to ${dataDir}, ` +
+      `in ${formatRoundedBytes(backup.databaseBytes)} without its WAL.`,
+    ];
+  }
+  const destination = { dataDir, purpose: "node", signal: source.signal, onProgress } as const;
+  const { endLsn, newLocations } = await exportBackup(plan, manifest, destination);
+  const where = options.to ? "" : ", where the backup ends";
+  return [
+    `Backup ${backup.id} is in ${dataDir}, with the WAL up to ${formatLsn(endLsn)}${where}.`,
+    ...manifest.tablespaces.map(({ location }) => `A tablespace is in ${location}.`),
+    ...newLocations.map((location) =>
+      `Its WAL makes a tablespace: make the empty directory ${location} before the start.`
+    ),
+    `PostgreSQL ${manifest.major} can check it with pg_verifybackup, and start on it.`,
+  ];
+}
