@@ -8,15 +8,15 @@ import {
   splitCommaList,
   type ValueType,
 } from "../base/mod.ts";
-import { BACKUP_SETTINGS } from "../server/backup/settings.ts";
-import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
+import { BACKUP_SETTINGS } from "../server/platform/config/sections/backup.ts";
+import { POSTGRESQL_SETTINGS } from "../server/platform/config/sections/postgresql.ts";
 import { describeMachine, formatTuned, tuneAround } from "../server/ha/tuning.ts";
 import type { InitializedNode } from "../server/members/init.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import type { SettingTexts } from "../server/platform/config/report.ts";
 import { CLUSTER_SETTINGS } from "../server/platform/config/settings.ts";
 import { DEFAULT_CONFIG_FILE } from "../server/platform/config/sources.ts";
-import { HOSTS_TYPE } from "../server/platform/config/value_types.ts";
+import { HOSTS_TYPE } from "../server/platform/config/sections/value_types.ts";
 import { formatConnection } from "../server/router/dsn.ts";
 import {
   type CliCommand,
@@ -155,7 +155,7 @@ export const INIT_COMMAND: CliCommand = defineCommand({
         `\nReplacing a member invalidates the cluster secret, unless you supplied it: start this node before you create another join token.\n${CA_NOT_REPLACED}.\n`,
       );
     }
-    const { firstLinkLines } = await import("../server/page/links.ts");
+    const { firstLinkLines } = await import("../server/web_ui/links.ts");
     await io.out(`\n${await firstLinkLines(node.config)}`);
   },
 });

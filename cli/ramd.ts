@@ -11,7 +11,7 @@ import {
   DEFAULT_CONFIG_FILE,
   type Environment,
 } from "../server/platform/config/sources.ts";
-import { BOOLEAN_TYPE } from "../server/platform/config/value_types.ts";
+import { BOOLEAN_TYPE } from "../server/platform/config/sections/value_types.ts";
 import { runNode } from "../server/run.ts";
 import type { CliContext, Outcome } from "./command.ts";
 import { VERSION, versionText } from "./help.ts";

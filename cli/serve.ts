@@ -1,5 +1,5 @@
 import { formatCheckReport } from "../server/platform/config/report.ts";
-import { ROUTER_SETTINGS } from "../server/router/settings.ts";
+import { ROUTER_SETTINGS } from "../server/platform/config/sections/router.ts";
 import type { StandaloneRouterOptions } from "../server/router/standalone.ts";
 import {
   type CliCommand,

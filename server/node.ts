@@ -45,7 +45,7 @@ import { OwnMembership, tryToRenewCertificate } from "./members/membership.ts";
 import { commitRestored, configAfterRestore, forgetRestoreOnceBootstrapped } from "./members/restored.ts";
 import { membershipRoutes } from "./members/routes.ts";
 import { CLUSTER_SECRET } from "./members/secret_state.ts";
-import { pageRoutes } from "./page/routes.ts";
+import { pageRoutes } from "./web_ui/routes.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { openapiRoute, serveApi, withClusterCheck } from "./platform/http/api_server.ts";
 import { openCredentials } from "./platform/http/credentials.ts";

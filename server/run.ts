@@ -6,7 +6,7 @@ import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { changedSettings } from "./platform/config/report.ts";
 import { CLUSTER_SETTING_NAMES } from "./platform/config/settings.ts";
-import type { SettingsInForce } from "./platform/config/settings_in_force.ts";
+import type { SettingsInForce } from "./platform/config/applied_settings.ts";
 import { formatConfigProblem } from "./platform/config/sources.ts";
 import { NO_HOST, type NodeHost, type ReloadOutcome } from "./platform/local_node.ts";
 import { logger } from "./platform/observe/logger.ts";

@@ -120,7 +120,7 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
   }
   // A restore makes a new secret, which would not accept the link.
   if (!env["PGRAFT_RESTORE_TO"] && !await pathExists(join(layout.nodeDir, "raft"))) {
-    const { firstLinkLines } = await import("../../server/page/links.ts");
+    const { firstLinkLines } = await import("../../server/web_ui/links.ts");
     await io.err(`pgraft: ${await firstLinkLines(config)}`);
   }
   return layout.nodeDir;

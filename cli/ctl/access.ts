@@ -1,5 +1,5 @@
 import { isoTime, randomHex } from "../../base/mod.ts";
-import type { BodyFor } from "../../server/api.ts";
+import type { BodyFor } from "../../server/api/mod.ts";
 import { RIGHTS } from "../../server/platform/http/contract.ts";
 import type { TokenJson } from "../../server/platform/http/schemas.ts";
 import {

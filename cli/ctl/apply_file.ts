@@ -2,7 +2,7 @@ import { load } from "js-yaml";
 import * as v from "valibot";
 import { messageOf, pause, present, systemClock } from "../../base/mod.ts";
 import { createScramVerifier } from "../../pg/protocol/mod.ts";
-import type { BodyFor } from "../../server/api.ts";
+import type { BodyFor } from "../../server/api/mod.ts";
 import type { ClusterJson, ConfigJson } from "../../server/ha/schemas.ts";
 import { tuningComment } from "../../server/ha/tuning.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../server/platform/config/setting_names.ts";

@@ -1,5 +1,5 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
-import type { BodyFor } from "../../server/api.ts";
+import type { BodyFor } from "../../server/api/mod.ts";
 import type { BackupJson, BackupsJson } from "../../server/backup/schemas.ts";
 import { type CliCommand, flagOption, optionalArgument, type Outcome, requiredArgument, textType } from "../command.ts";
 import { commandFailure, escapeLine, readExactText } from "../io.ts";

@@ -1,8 +1,8 @@
 import type { ValueType } from "../../base/mod.ts";
 import type { BackupSettingsChange, BackupSettingsJson } from "../../server/backup/schemas.ts";
-import { BACKUP_SETTINGS } from "../../server/backup/settings.ts";
+import { BACKUP_SETTINGS } from "../../server/platform/config/sections/backup.ts";
 import { SHARED_BACKUP_SETTINGS } from "../../server/platform/config/shared_settings.ts";
-import { BOOLEAN_TYPE } from "../../server/platform/config/value_types.ts";
+import { BOOLEAN_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import {
   type CliCommand,
   FILE_TYPE,

@@ -1,5 +1,5 @@
 import { formatRoundedBytes, messageOf } from "../../base/mod.ts";
-import type { BodyFor, ResponseFrom } from "../../server/api.ts";
+import type { BodyFor, ResponseFrom } from "../../server/api/mod.ts";
 import type { ExplainJson, NewPrimaryJson } from "../../server/ha/schemas.ts";
 import {
   type CliCommand,

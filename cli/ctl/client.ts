@@ -13,7 +13,7 @@ import {
   tlsErrorCodeOf,
   withDeadline,
 } from "../../base/mod.ts";
-import { API, type RequestArguments, type RequestTo, type ResponseFrom, type RouteName } from "../../server/api.ts";
+import { API, type RequestArguments, type RequestTo, type ResponseFrom, type RouteName } from "../../server/api/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import {
   type Contract,

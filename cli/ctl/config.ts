@@ -1,4 +1,4 @@
-import type { ResponseFrom } from "../../server/api.ts";
+import type { ResponseFrom } from "../../server/api/mod.ts";
 import type { ConfigHeadJson, ConfigJson } from "../../server/ha/schemas.ts";
 import { parseIni, quoteIniValue } from "../../server/platform/config/ini.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings, keyOfSetting } from "../../server/platform/config/setting_names.ts";

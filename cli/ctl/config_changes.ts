@@ -1,12 +1,12 @@
 import { didYouMean, findNearestWord, splitCommaList } from "../../base/mod.ts";
 import { hidesRule, parseHba } from "../../pg/protocol/mod.ts";
 import { ASYNCHRONOUS_DETAIL } from "../../server/ha/asynchronous_mode.ts";
-import type { BodyFor, ResponseFrom } from "../../server/api.ts";
+import type { BodyFor, ResponseFrom } from "../../server/api/mod.ts";
 import type { ConfigChangeJson, ConfigJson, MemberJson } from "../../server/ha/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
 import { CLUSTER_SETTINGS } from "../../server/platform/config/settings.ts";
 import { isClusterSetting } from "../../server/platform/config/shared_settings.ts";
-import { BOOLEAN_TYPE } from "../../server/platform/config/value_types.ts";
+import { BOOLEAN_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import {
   choiceType,
   type CliCommand,

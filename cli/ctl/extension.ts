@@ -1,5 +1,5 @@
 import { withLibraries } from "../../base/mod.ts";
-import type { ResponseFrom } from "../../server/api.ts";
+import type { ResponseFrom } from "../../server/api/mod.ts";
 import { type CliCommand, flagOption, optionWithDefault, requiredArgument, textType } from "../command.ts";
 import { commandFailure, escapeLine } from "../io.ts";
 import { DROP_OPTIONS, dropAfterAsking } from "./access.ts";

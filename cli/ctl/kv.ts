@@ -1,5 +1,5 @@
 import { Buffer, isUtf8 } from "node:buffer";
-import type { BodyFor } from "../../server/api.ts";
+import type { BodyFor } from "../../server/api/mod.ts";
 import { KV_CHANGE_EVENT, type KvChangeJson, type KvRecordJson } from "../../server/kv/schemas.ts";
 import { NOTICE_EVENT } from "../../server/platform/http/schemas.ts";
 import {

@@ -1,5 +1,5 @@
 import { formatHostPort, formatRoundedBytes, parseHost, parseHostPort } from "../../base/mod.ts";
-import type { BodyFor } from "../../server/api.ts";
+import type { BodyFor } from "../../server/api/mod.ts";
 import type { ClusterJson, MemberJson, NodeJson } from "../../server/ha/schemas.ts";
 import type { SECRET_RESPONSE } from "../../server/members/schemas.ts";
 import type { JsonOf } from "../../server/platform/http/contract.ts";

@@ -1,5 +1,5 @@
-import { PAGE_RIGHTS } from "../../server/page/schemas.ts";
-import { PAGE_URL_TYPE } from "../../server/platform/config/value_types.ts";
+import { PAGE_RIGHTS } from "../../server/api/web_ui_schemas.ts";
+import { PAGE_URL_TYPE } from "../../server/platform/config/sections/value_types.ts";
 import { choiceType, type CliCommand, optionWithDefault, textType, valueOption } from "../command.ts";
 import { ctlCommand } from "./session.ts";
 

@@ -1,5 +1,5 @@
 import { messageOf } from "../../base/mod.ts";
-import type { BodyFor } from "../../server/api.ts";
+import type { BodyFor } from "../../server/api/mod.ts";
 import { type CliCommand, flagOption, type Outcome, valueOption, type Values } from "../command.ts";
 import { versionText } from "../help.ts";
 import { commandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";

@@ -1,5 +1,5 @@
 import { parseDurationMs, parseTimestamp } from "../../base/mod.ts";
-import type { BodyFor } from "../../server/api.ts";
+import type { BodyFor } from "../../server/api/mod.ts";
 import type { JobJson } from "../../server/ha/schemas.ts";
 import type { ChangeJson } from "../../server/platform/http/schemas.ts";
 import {

@@ -9,7 +9,7 @@ import {
   parseHostPort,
   type ValueType,
 } from "../../base/mod.ts";
-import type { BodyFor } from "../../server/api.ts";
+import type { BodyFor } from "../../server/api/mod.ts";
 import { parseIni } from "../../server/platform/config/ini.ts";
 import { findApiSocket } from "../../server/platform/config/load.ts";
 import { readSecretFile } from "../../server/platform/config/secret_file.ts";

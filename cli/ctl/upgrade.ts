@@ -1,4 +1,4 @@
-import type { BodyFor, ResponseFrom } from "../../server/api.ts";
+import type { BodyFor, ResponseFrom } from "../../server/api/mod.ts";
 import type { UpgradeJson } from "../../server/upgrade/schemas.ts";
 import {
   type CliCommand,

@@ -38,7 +38,7 @@ import {
   WalReader,
   type WalRecord,
 } from "../../pg/instance/mod.ts";
-import { POSTGRESQL_SETTINGS } from "../ha/settings.ts";
+import { POSTGRESQL_SETTINGS } from "../platform/config/sections/postgresql.ts";
 import {
   awaitReplay,
   continueAs,

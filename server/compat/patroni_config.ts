@@ -3,7 +3,7 @@ import { isMap } from "../../pg/instance/mod.ts";
 import { currentClusterConfig } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { hasRight } from "../platform/http/rights.ts";
+import { hasRight } from "../platform/http/permissions.ts";
 import { defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
 import { PATRONI_CONFIG_RESPONSE } from "./schemas.ts";
 

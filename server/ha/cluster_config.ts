@@ -21,7 +21,7 @@ import {
   whyNoParameter,
   withSharedSettings,
 } from "../platform/config/shared_settings.ts";
-import type { SettingType } from "../platform/config/value_types.ts";
+import type { SettingType } from "../platform/config/sections/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";

@@ -4,7 +4,7 @@ import { ownedReason } from "../../pg/instance/mod.ts";
 import { protectsBackups, SHARED_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { type CallerIdentity, hasRight } from "../platform/http/rights.ts";
+import { type CallerIdentity, hasRight } from "../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import {
   checkConfigChange,

@@ -3,7 +3,7 @@ import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import type { Right } from "../platform/http/contract.ts";
-import type { CallerIdentity } from "../platform/http/rights.ts";
+import type { CallerIdentity } from "../platform/http/permissions.ts";
 import { configRoutes, formatConfigAuthor } from "./config_routes.ts";
 
 const KEY = "AKIA-of-the-archive";

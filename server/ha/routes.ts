@@ -2,7 +2,7 @@ import type * as v from "valibot";
 import { countsForQuorum, currentPrimary, type TaskKind } from "../../pg/cluster/mod.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
-import { requireRight } from "../platform/http/rights.ts";
+import { requireRight } from "../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { setSynchronousMode } from "./cluster_config.ts";

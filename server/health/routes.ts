@@ -6,7 +6,7 @@ import { explainToJson, historyToJson, whyPrimaryRefusesLogins } from "../ha/res
 import { requireTimeLeft } from "../platform/http/call_deadline.ts";
 import { type JsonOf, stringParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { hasRight } from "../platform/http/rights.ts";
+import { hasRight } from "../platform/http/permissions.ts";
 import { bindRoutes, defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
 import { HEALTH_RESPONSE, LIVE_RESPONSE, READY_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";

@@ -3,7 +3,7 @@ import type { Ha } from "../ha/ha.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
 import { primaryToJson } from "../ha/responses.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { hasRight } from "../platform/http/rights.ts";
+import { hasRight } from "../platform/http/permissions.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
 import { HEALTH_API, type StatisticsJson } from "./schemas.ts";

@@ -6,7 +6,7 @@ import type { ClusterJson } from "../ha/schemas.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { WEBHOOK_FILE } from "../members/membership.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { hasRight } from "../platform/http/rights.ts";
+import { hasRight } from "../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";

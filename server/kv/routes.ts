@@ -1,7 +1,7 @@
 import { type ByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
 import { ASSUMED_BYTES } from "../platform/http/caller_load.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { CallerIdentity } from "../platform/http/rights.ts";
+import type { CallerIdentity } from "../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import {

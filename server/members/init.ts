@@ -25,7 +25,7 @@ import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platfo
 import { readFileIfThere } from "../platform/config/secret_file.ts";
 import { NODE_SETTINGS } from "../platform/config/settings.ts";
 import { formatConfigProblem } from "../platform/config/sources.ts";
-import { BOOLEAN_TYPE } from "../platform/config/value_types.ts";
+import { BOOLEAN_TYPE } from "../platform/config/sections/value_types.ts";
 import {
   createConfigFiles,
   makeConfigDirectory,

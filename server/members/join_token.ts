@@ -5,7 +5,7 @@ import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHost
 import type { Place } from "../../pg/cluster/mod.ts";
 import { MACHINE } from "../ha/tuning.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { NAME_TYPE } from "../platform/config/value_types.ts";
+import { NAME_TYPE } from "../platform/config/sections/value_types.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { type LevelRange, LEVELS, whyUnfit } from "../platform/state/level.ts";
 import { LEVEL, type NodeMachine, valuePart } from "../platform/state/machine.ts";

@@ -13,7 +13,7 @@ import {
   type RaftStatus,
 } from "../../raft/mod.ts";
 import type { NodeConfig } from "./config/node_config.ts";
-import { SettingsInForce } from "./config/settings_in_force.ts";
+import { SettingsInForce } from "./config/applied_settings.ts";
 import { browserOrigins } from "./http/access.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
 import type { Credentials } from "./http/credentials.ts";

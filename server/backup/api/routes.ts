@@ -22,7 +22,7 @@ import type { Ha } from "../../ha/ha.ts";
 import type { AskArchiveReach } from "../../ha/operator_requests.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import { Problem } from "../../platform/http/problem.ts";
-import { hasRight } from "../../platform/http/rights.ts";
+import { hasRight } from "../../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";

@@ -32,7 +32,7 @@ import {
 } from "../member.ts";
 import type { Protection } from "./envelope.ts";
 import { listArchives } from "./find_plan.ts";
-import { POLICY_SETTINGS } from "../settings.ts";
+import { POLICY_SETTINGS } from "../../platform/config/sections/backup.ts";
 import { BACKUP_SETUP, formatCredentials, localSetup } from "../setup_state.ts";
 import {
   accessTarget,

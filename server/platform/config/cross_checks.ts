@@ -6,11 +6,11 @@ import {
   isUnspecified,
   MIN_HEARTBEATS,
 } from "../../../base/mod.ts";
-import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
-import { ROUTER_SETTINGS } from "../../router/settings.ts";
+import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
+import { ROUTER_SETTINGS } from "./sections/router.ts";
 import { settingName } from "./setting_names.ts";
 import { API_SETTINGS, CLUSTER_SETTINGS, NODE_SETTINGS, RAFT_SETTINGS } from "./settings.ts";
-import type { SettingDefinition } from "./value_types.ts";
+import type { SettingDefinition } from "./sections/value_types.ts";
 import type { SettingValues } from "./values.ts";
 
 /** How to create a valid secret. */

@@ -1,6 +1,6 @@
 import { formatHostPort, type HostPort, invariant, isLoopback, isUnspecified, present } from "../../../base/mod.ts";
-import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
-import { ROUTER_SETTINGS } from "../../router/settings.ts";
+import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
+import { ROUTER_SETTINGS } from "./sections/router.ts";
 import { withBackupSetup } from "./backup_setup.ts";
 import { crossCheckSettings } from "./cross_checks.ts";
 import { buildConfig, type NodeConfig } from "./node_config.ts";
@@ -19,7 +19,7 @@ import {
   readFlagLayer,
   type SettingOrigin,
 } from "./sources.ts";
-import type { SettingDefinition } from "./value_types.ts";
+import type { SettingDefinition } from "./sections/value_types.ts";
 import { SettingValues } from "./values.ts";
 
 /** The `[postgresql]` settings that also apply to a witness. */

@@ -1,7 +1,7 @@
 import type { ClusterSettings, NamedHbaRule } from "../../../pg/cluster/mod.ts";
 import type { SectionName } from "./setting_names.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
-import type { SettingDefinition } from "./value_types.ts";
+import type { SettingDefinition } from "./sections/value_types.ts";
 import type { SettingValues } from "./values.ts";
 
 type Sections = typeof CONFIG_SECTIONS;

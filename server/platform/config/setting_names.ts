@@ -1,6 +1,6 @@
 import { editDistance, maxSuggestionDistance, present } from "../../../base/mod.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
-import type { SettingDefinition } from "./value_types.ts";
+import type { SettingDefinition } from "./sections/value_types.ts";
 
 /** The prefix of the environment variables that are read. */
 export const VARIABLE_PREFIX = "PGRAFT_";

@@ -1,7 +1,7 @@
 import { splitCommaList } from "../../../base/mod.ts";
-import { BACKUP_SETTINGS } from "../../backup/settings.ts";
-import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
-import { ROUTER_SETTINGS } from "../../router/settings.ts";
+import { BACKUP_SETTINGS } from "./sections/backup.ts";
+import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
+import { ROUTER_SETTINGS } from "./sections/router.ts";
 import {
   ADDRESS_TYPE,
   BOOLEAN_TYPE,
@@ -20,7 +20,7 @@ import {
   PATH_TYPE,
   PEERS_TYPE,
   USER_TYPE,
-} from "./value_types.ts";
+} from "./sections/value_types.ts";
 
 const KB = 1024;
 const MB = 1024 * KB;

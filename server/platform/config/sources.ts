@@ -10,7 +10,7 @@ import {
   type NameTarget,
   VARIABLE_PREFIX,
 } from "./setting_names.ts";
-import { BOOLEAN_TYPE } from "./value_types.ts";
+import { BOOLEAN_TYPE } from "./sections/value_types.ts";
 
 /** Names the configuration file, as the flag `--config` does. */
 export const CONFIG_FILE_VARIABLE = "PGRAFT_CONFIG";

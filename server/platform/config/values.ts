@@ -8,7 +8,7 @@ import {
   type ValuePart,
 } from "./setting_names.ts";
 import { type Assignment, type ConfigLayer, type ConfigProblem, formatOrigin, type SettingOrigin } from "./sources.ts";
-import { hasControlCharacter, type SettingDefinition } from "./value_types.ts";
+import { hasControlCharacter, type SettingDefinition } from "./sections/value_types.ts";
 
 const MAX_SHOWN = 80;
 

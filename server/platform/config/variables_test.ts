@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { VARIABLES_TYPE } from "./value_types.ts";
+import { VARIABLES_TYPE } from "./sections/value_types.ts";
 
 Deno.test("pass_environment accepts variable names, except those of pgraft and libpq", () => {
   const accepted = ["", "ORACLE_HOME, TNS_ADMIN", "http_proxy", "PGBACKREST_STANZA", "HOME"];

@@ -1,5 +1,5 @@
 import { Problem } from "./problem.ts";
-import { type CallerIdentity, requireRight } from "./rights.ts";
+import { type CallerIdentity, requireRight } from "./permissions.ts";
 import type { Route, RouteRequest } from "./route.ts";
 
 /** The identity of a client on the Unix socket. */

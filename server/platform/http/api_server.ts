@@ -24,7 +24,7 @@ import { listenHttp1 } from "./listener.ts";
 import { openapiOf } from "./openapi.ts";
 import { Problem } from "./problem.ts";
 import { RequestHandler } from "./request_handler.ts";
-import type { CallerIdentity } from "./rights.ts";
+import type { CallerIdentity } from "./permissions.ts";
 import { jsonResponse, type Route, type RouteRequest, type RouteResponse } from "./route.ts";
 import type { FileWatcher } from "./tls.ts";
 import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts";

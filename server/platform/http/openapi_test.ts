@@ -3,7 +3,7 @@ import * as v from "valibot";
 import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { schemaViolations } from "../../../tests/kits/server/api/schema_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import { API } from "../../api.ts";
+import { API } from "../../api/mod.ts";
 import type { JsonSchema } from "./contract.ts";
 import { jsonSchemaOf } from "./openapi.ts";
 import { isMutatingRoute } from "./route.ts";

@@ -13,7 +13,7 @@ import { ASSUMED_BYTES, CallerLoad, COPIES, type OpenRequest } from "./caller_lo
 import { NAMES_HEADER } from "./contract.ts";
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
 import { whyRouteRemoved } from "./removed_routes.ts";
-import { type CallerIdentity, hasRight, revokedProblem } from "./rights.ts";
+import { type CallerIdentity, hasRight, revokedProblem } from "./permissions.ts";
 import {
   isMutatingRoute,
   jsonResponse,

@@ -14,7 +14,7 @@ import {
   type ResponseOf,
 } from "./contract.ts";
 import { Problem } from "./problem.ts";
-import type { CallerIdentity } from "./rights.ts";
+import type { CallerIdentity } from "./permissions.ts";
 
 const NO_PARAMS: Readonly<Record<string, string>> = {};
 

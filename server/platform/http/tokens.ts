@@ -6,7 +6,7 @@ import { type CallDeadline, proposeLimitsFor } from "./call_deadline.ts";
 import type { Right } from "./contract.ts";
 import { shortDigestOf } from "./digest.ts";
 import { Problem } from "./problem.ts";
-import { type CallerIdentity, revokedProblem } from "./rights.ts";
+import { type CallerIdentity, revokedProblem } from "./permissions.ts";
 import { bindRoutes, type Route } from "./route.ts";
 import { type ChangeJson, PLATFORM_API, type TokenJson } from "./schemas.ts";
 

@@ -1,5 +1,5 @@
 import { messageOf, writePrivateFile } from "../../../base/mod.ts";
-import type { AuditCaller } from "../http/rights.ts";
+import type { AuditCaller } from "../http/permissions.ts";
 import { MAX_AUDIT_ENTRIES } from "../http/schemas.ts";
 import { logger } from "./logger.ts";
 

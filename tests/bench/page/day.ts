@@ -1,6 +1,6 @@
 import { present } from "../../../base/mod.ts";
 import type { OverviewJson } from "../../../server/health/schemas.ts";
-import { pageDocument, pageFile } from "../../../server/page/routes.ts";
+import { pageDocument, pageFile } from "../../../server/web_ui/routes.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import type { Browser, BrowserTab } from "../../kits/browser/browser.ts";
 import { until } from "../../kits/nodes/mod.ts";

@@ -10,7 +10,7 @@ import { present } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { generateTlsKey, issueNodeCertificate } from "../../../server/members/authority.ts";
 import { encryptJoinMessage, parseJoinToken } from "../../../server/members/join_token.ts";
-import { createPageLink } from "../../../server/page/links.ts";
+import { createPageLink } from "../../../server/web_ui/links.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";

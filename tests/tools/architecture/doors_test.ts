@@ -15,14 +15,14 @@ const DOORS: readonly (readonly [what: string, use: RegExp, files: readonly stri
     "server/platform/peers/dialer.ts",
   ]],
   ["a token is looked up only where LocalNode.vouch() follows", /\bfindToken\(/, [
-    "server/page/routes.ts",
+    "server/web_ui/routes.ts",
     "server/platform/http/tokens.ts",
   ]],
   ["a link or a join token is checked only there too", /\b(?:verifyPageLink|joinTokenKey)\(/, [
     "server/members/join_token.ts",
     "server/members/routes.ts",
-    "server/page/links.ts",
-    "server/page/routes.ts",
+    "server/web_ui/links.ts",
+    "server/web_ui/routes.ts",
   ]],
   [
     "a backup target is opened only behind withOwnObjects()",

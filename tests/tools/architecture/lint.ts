@@ -47,7 +47,8 @@ const SERVER_FOLDERS = [
   "sql",
   "compat",
   "adopt",
-  "page",
+  "api",
+  "web_ui",
 ];
 
 const SHIPPED = /^(?:main\.ts$|(?:base|cli|pg|raft|server)\/)/;
@@ -166,7 +167,7 @@ function misplaced(path: string): string | null {
   if (!SERVER_FOLDERS.includes(folder)) {
     return `server/${folder} is not listed in SERVER_FOLDERS`;
   }
-  return path.endsWith("/mod.ts") ? "The folders of server/ have no mod.ts" : null;
+  return null;
 }
 
 function forbiddenImport(path: string, { target, isDynamic }: Import): string | null {
@@ -182,11 +183,9 @@ function forbiddenImport(path: string, { target, isDynamic }: Import): string | 
   }
   const [own, other] = [serverFolderOf(path), serverFolderOf(target)];
   if (own === undefined || to !== "server") return null;
-  if (own === "page" && target === "server/api.ts") return null;
   if (other === undefined) {
     return `server/${own} may not import the wiring in ${target}`;
   }
-  if (path.startsWith("server/platform/config/") && target === `server/${other}/settings.ts`) return null;
   return SERVER_FOLDERS.indexOf(other) > SERVER_FOLDERS.indexOf(own)
     ? `server/${own} may not import server/${other}`
     : null;

@@ -14,8 +14,7 @@ const BROKEN = "This placeholder is broken across lines: name the value first, o
 const CASES: Readonly<Record<string, readonly (readonly [string, string, ...string[]])[]>> = {
   layout: [
     ["lib/a.ts", "", "lib is not listed in ARROWS"],
-    ["server/api/a.ts", "", "server/api is not listed in SERVER_FOLDERS"],
-    ["server/ha/mod.ts", "", "The folders of server/ have no mod.ts"],
+    ["server/misc/a.ts", "", "server/misc is not listed in SERVER_FOLDERS"],
     ["pg/a_kit.ts", "", "A test kit belongs in tests/kits/"],
     ["pg/a.ts", `import "../raft/mod.ts";`, "pg may not import raft"],
     ["pg/a.ts", `export * from "../raft/mod.ts";`, "pg may not import raft"],
@@ -35,10 +34,10 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ],
     ["server/a.ts", `import("../pg/agent/a.ts"); import "./page/a.ts";`],
     ["server/ha/a.ts", `import "../platform/a.ts"; import "../kv/a.ts";`, "server/ha may not import server/kv"],
-    ["server/page/a.ts", `import "../node.ts";`, "server/page may not import the wiring in server/node.ts"],
+    ["server/web_ui/a.ts", `import "../node.ts";`, "server/web_ui may not import the wiring in server/node.ts"],
     [
       "server/platform/config/a.ts",
-      `import "../../ha/settings.ts"; import "../../kv/a.ts";`,
+      `import "../../kv/a.ts";`,
       "server/platform may not import server/kv",
     ],
     ["server/platform/a.ts", `import "../ha/settings.ts";`, "server/platform may not import server/ha"],

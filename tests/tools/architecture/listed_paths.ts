@@ -136,4 +136,4 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
 export const UNQUALIFIED_SQL = ["pg/sql", "cli/lab/ledger.ts"];
 
 /** A browser has no `Scope`. */
-export const MAY_DETACH = ["server/page/browser"];
+export const MAY_DETACH = ["server/web_ui/browser"];

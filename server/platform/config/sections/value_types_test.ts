@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { INITDB_OPTIONS_TYPE } from "../../ha/settings.ts";
+import { INITDB_OPTIONS_TYPE } from "./postgresql.ts";
 import {
   ADDRESS_TYPE,
   BOOLEAN_TYPE,

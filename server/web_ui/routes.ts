@@ -6,7 +6,7 @@ import { findToken, isTokenName, makeToken, TOKENS } from "../platform/http/toke
 import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
 import { createPageLink, LINK_LIFE_MS, type PageLink, verifyPageLink } from "./links.ts";
-import { PAGE_API } from "./schemas.ts";
+import { PAGE_API } from "../api/web_ui_schemas.ts";
 
 /** A cached script of an older version would not fit the node's answers. */
 const HEADERS = { "cache-control": "no-store", "x-content-type-options": "nosniff" };

@@ -9,7 +9,7 @@ import {
   integerType,
   NAME_TYPE,
   optionalType,
-} from "../platform/config/value_types.ts";
+} from "./value_types.ts";
 
 const MINUTE_MS = 60_000;
 const HOUR_MS = 60 * MINUTE_MS;

@@ -11,7 +11,7 @@ import {
   type SettingType,
   USER_TYPE,
   VARIABLES_TYPE,
-} from "../platform/config/value_types.ts";
+} from "./value_types.ts";
 
 const KB = 1024;
 const MB = 1024 * KB;

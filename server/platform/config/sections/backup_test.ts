@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { BACKUP_SETTINGS } from "./settings.ts";
+import { BACKUP_SETTINGS } from "./backup.ts";
 
 Deno.test("the settings of [backup] have one form, and refuse what can't work", () => {
   const cases: [keyof typeof BACKUP_SETTINGS, string, unknown][] = [

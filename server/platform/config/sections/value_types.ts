@@ -13,7 +13,7 @@ import {
   splitCommaList,
   type ValueRange,
   type ValueType,
-} from "../../../base/mod.ts";
+} from "../../../../base/mod.ts";
 
 /** The least and the greatest id of a member. */
 export const MEMBER_ID_RANGE: ValueRange = { min: 1, max: 1000 };

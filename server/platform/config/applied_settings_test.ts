@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import type { RaftTuning } from "../../../raft/mod.ts";
 import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
-import { SettingsInForce } from "./settings_in_force.ts";
+import { SettingsInForce } from "./applied_settings.ts";
 
 async function bench(): Promise<{ settings: SettingsInForce; levels: string[]; tunings: RaftTuning[] }> {
   const levels: string[] = [];

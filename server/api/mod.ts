@@ -3,18 +3,18 @@
  *
  * @module
  */
-import { BACKUP_API, BACKUP_SETUP_API } from "./backup/schemas.ts";
-import { CATALOG_API } from "./catalog/schemas.ts";
-import { HA_API } from "./ha/schemas.ts";
-import { UPGRADE_API } from "./upgrade/schemas.ts";
-import { HEALTH_API } from "./health/schemas.ts";
-import { KV_API } from "./kv/schemas.ts";
-import { MEMBERS_API } from "./members/schemas.ts";
-import { PAGE_API } from "./page/schemas.ts";
-import type { RequestOf, ResponseOf } from "./platform/http/contract.ts";
-import { PLATFORM_API } from "./platform/http/schemas.ts";
-import { ROUTER_API } from "./router/schemas.ts";
-import { SQL_API } from "./sql/schemas.ts";
+import { BACKUP_API, BACKUP_SETUP_API } from "../backup/schemas.ts";
+import { CATALOG_API } from "../catalog/schemas.ts";
+import { HA_API } from "../ha/schemas.ts";
+import { UPGRADE_API } from "../upgrade/schemas.ts";
+import { HEALTH_API } from "../health/schemas.ts";
+import { KV_API } from "../kv/schemas.ts";
+import { MEMBERS_API } from "../members/schemas.ts";
+import { PAGE_API } from "./web_ui_schemas.ts";
+import type { RequestOf, ResponseOf } from "../platform/http/contract.ts";
+import { PLATFORM_API } from "../platform/http/schemas.ts";
+import { ROUTER_API } from "../router/schemas.ts";
+import { SQL_API } from "../sql/schemas.ts";
 
 export const API = {
   ...PLATFORM_API,

@@ -5,9 +5,9 @@
  * @module
  */
 import type * as health from "../../health/schemas.ts";
-import type { ResponseFrom, RouteName } from "../../api.ts";
+import type { ResponseFrom, RouteName } from "../../api/mod.ts";
 
-export type * from "../../api.ts";
+export type * from "../../api/mod.ts";
 export type { BackupsJson } from "../../backup/schemas.ts";
 export type * from "../../ha/schemas.ts";
 export type * from "../../health/schemas.ts";

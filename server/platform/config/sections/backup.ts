@@ -1,4 +1,4 @@
-import { parsedValue } from "../../base/mod.ts";
+import { parsedValue } from "../../../../base/mod.ts";
 import {
   BOOLEAN_TYPE,
   byteSizeType,
@@ -10,7 +10,7 @@ import {
   optionalType,
   PATH_TYPE,
   type SettingType,
-} from "../platform/config/value_types.ts";
+} from "./value_types.ts";
 
 const MB = 1024 ** 2;
 const TB = 1024 ** 4;
