@@ -10,7 +10,7 @@ import {
 } from "../base/mod.ts";
 import { BACKUP_SETTINGS } from "../server/platform/config/sections/backup.ts";
 import { POSTGRESQL_SETTINGS } from "../server/platform/config/sections/postgresql.ts";
-import { describeMachine, formatTuned, tuneAround } from "../server/ha/tuning.ts";
+import { describeMachine, formatTuned, tuneAround } from "../server/ha/postgres/tuning.ts";
 import type { InitializedNode } from "../server/members/init.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import type { SettingTexts } from "../server/platform/config/report.ts";
@@ -163,7 +163,7 @@ export const INIT_COMMAND: CliCommand = defineCommand({
 async function formatTuning(config: NodeConfig): Promise<string> {
   const { tune, parameters, nodesPerMachine: nodes } = config.postgresql;
   if (!tune || config.cluster.adopt) return "";
-  const { measureMachine } = await import("../server/ha/machine.ts");
+  const { measureMachine } = await import("../server/ha/postgres/resources.ts");
   const machine = await measureMachine(config);
   return [
     `\nPostgreSQL will be sized to ${describeMachine(machine)}${nodes > 1 ? `, as one of ${nodes} nodes here` : ""}:`,

@@ -11,7 +11,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { findBinaries, listFilledUnlogged, parseMountPoints, showSetting } from "../../pg/instance/mod.ts";
-import { authorityKeyOf, generateAuthority } from "../../server/members/authority.ts";
+import { authorityKeyOf, generateAuthority } from "../../server/members/certificates.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";

@@ -4,7 +4,7 @@ import { messageOf, pause, present, systemClock } from "../../base/mod.ts";
 import { createScramVerifier } from "../../pg/protocol/mod.ts";
 import type { BodyFor } from "../../server/api/mod.ts";
 import type { ClusterJson, ConfigJson } from "../../server/ha/schemas.ts";
-import { tuningComment } from "../../server/ha/tuning.ts";
+import { tuningComment } from "../../server/ha/postgres/tuning.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../server/platform/config/setting_names.ts";
 import { alwaysHasValue, protectsBackups } from "../../server/platform/config/shared_settings.ts";
 import { commandFailure, compact, escapeLine, readExactText, usageFailure } from "../io.ts";

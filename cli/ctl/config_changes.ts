@@ -1,6 +1,6 @@
 import { didYouMean, findNearestWord, splitCommaList } from "../../base/mod.ts";
 import { hidesRule, parseHba } from "../../pg/protocol/mod.ts";
-import { ASYNCHRONOUS_DETAIL } from "../../server/ha/asynchronous_mode.ts";
+import { ASYNCHRONOUS_DETAIL } from "../../server/ha/messages/asynchronous_mode.ts";
 import type { BodyFor, ResponseFrom } from "../../server/api/mod.ts";
 import type { ConfigChangeJson, ConfigJson, MemberJson } from "../../server/ha/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";

@@ -1,4 +1,4 @@
-import { tuningComment } from "../../server/ha/tuning.ts";
+import { tuningComment } from "../../server/ha/postgres/tuning.ts";
 import { type CliCommand, flagOption } from "../command.ts";
 import { escapeLine } from "../io.ts";
 import { formatConfigChange, submitConfigChange } from "./config_changes.ts";

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { describeWinner } from "../../server/ha/history_texts.ts";
+import { describeWinner } from "../../server/ha/messages/history.ts";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,

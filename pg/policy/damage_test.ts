@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { describeLoss } from "../../server/ha/history_texts.ts";
+import { describeLoss } from "../../server/ha/messages/history.ts";
 import {
   applyAccepted,
   applyRefused,

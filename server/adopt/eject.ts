@@ -30,8 +30,8 @@ import {
   whyUnfinished,
 } from "../../pg/instance/mod.ts";
 import type { Member } from "../../raft/mod.ts";
-import { formatPosition } from "../ha/history_texts.ts";
-import { findDataBinaries, instanceOptions } from "../ha/local_postgres.ts";
+import { formatPosition } from "../ha/messages/history.ts";
+import { findDataBinaries, instanceOptions } from "../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { isNodeRunning } from "../platform/os/data_directory.ts";

@@ -3,7 +3,7 @@ import { lookup } from "node:dns/promises";
 import { dirname, join } from "node:path";
 import { canChange, formatHostPort, listNames, messageOf, pathExists, systemClock } from "../../base/mod.ts";
 import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../pg/instance/mod.ts";
-import { postgresCertificatesOf, refuseSyncRace, validatePostgresSettings } from "../ha/local_postgres.ts";
+import { postgresCertificatesOf, refuseSyncRace, validatePostgresSettings } from "../ha/postgres/local_postgres.ts";
 import { checkPortsAvailable } from "../members/host_checks.ts";
 import { configOfSettings } from "../members/init.ts";
 import { withoutUnmadeTls } from "../members/secret.ts";

@@ -2,7 +2,7 @@
 import { join } from "node:path";
 import { formatHostPort, isLoopback, isUnspecified, messageOf, parseHostPort } from "../../base/mod.ts";
 import { type Imported, isPatroniTrue, mergeImported } from "../compat/import.ts";
-import { findUnroutableRules, type UnroutableRule } from "../ha/router_rules.ts";
+import { findUnroutableRules, type UnroutableRule } from "../ha/config/router_rules.ts";
 import { listenersOf } from "../members/host_checks.ts";
 import { configOfSettings, INIT_FILES, listenHostFor, PORTS } from "../members/init.ts";
 import type { SettingTexts } from "../platform/config/report.ts";

@@ -4,7 +4,7 @@ import * as v from "valibot";
 import { nullIfMissing, pathExists, removeIfThere, syncPath, writePrivateFile } from "../../base/mod.ts";
 import { createInstance, findBinaries, type Instance } from "../../pg/instance/mod.ts";
 import { formatImported, type Imported } from "../compat/import.ts";
-import { instanceOptions } from "../ha/local_postgres.ts";
+import { instanceOptions } from "../ha/postgres/local_postgres.ts";
 import { nodeAccount } from "../members/host_checks.ts";
 import { INIT_FILES, loadConfigFile } from "../members/init.ts";
 import { withoutUnmadeTls } from "../members/secret.ts";

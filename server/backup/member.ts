@@ -20,7 +20,7 @@ import {
 import { type ClusterState, grantOf, siteOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import type { LocalPostgres } from "../ha/local_postgres.ts";
+import type { LocalPostgres } from "../ha/postgres/local_postgres.ts";
 import { CLUSTER, openEpochOf } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess, readFileIfThere } from "../platform/config/secret_file.ts";

@@ -1,6 +1,6 @@
 import { commandWord, didYouMean, findNearestWord, messageOf, quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
 import { type Instance, InstanceError, NO_STATEMENT_LOGGING } from "../../pg/instance/mod.ts";
-import { type InspectQuery, withInspectQuery } from "../ha/inspect.ts";
+import { type InspectQuery, withInspectQuery } from "../ha/postgres/inspect.ts";
 import type { InputOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { CATALOG_API, DatabasesJson, UsersJson } from "./schemas.ts";

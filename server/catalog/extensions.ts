@@ -1,6 +1,6 @@
 import { type NameOf, withLibraries } from "../../base/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import type { InspectQuery } from "../ha/inspect.ts";
+import type { InspectQuery } from "../ha/postgres/inspect.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";

@@ -1,4 +1,4 @@
-import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/jobs.ts";
+import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/requests/jobs.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";

@@ -4,7 +4,7 @@ import { continuesTimeline, copyOfName, type DataMember, grantOf, NO_TAGS, type 
 import type { AgentReport, InstanceState } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
-import { liveReportOf, openPrimaryOf, syncRoleOf, unixSeconds } from "../ha/status.ts";
+import { liveReportOf, openPrimaryOf, syncRoleOf, unixSeconds } from "../ha/status/status.ts";
 import type { ServerFacts } from "../health/facts.ts";
 import type { Health } from "../health/health.ts";
 import type { JsonOf } from "../platform/http/contract.ts";

@@ -2,7 +2,7 @@ import { parseHostPort } from "../../base/mod.ts";
 import { copyOfName, type HistoryRecord, newestRule, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
-import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status.ts";
+import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status/status.ts";
 import type { ServerFacts } from "../health/facts.ts";
 import type { Health } from "../health/health.ts";
 import { unhealthyReason } from "../health/routes.ts";

@@ -8,10 +8,10 @@ import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadl
 import { Problem } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { DatabaseCheck } from "./database_check.ts";
-import { createInspectConnection, type InspectQuery } from "./inspect.ts";
+import { DatabaseCheck } from "./postgres/database_check.ts";
+import { createInspectConnection, type InspectQuery } from "./postgres/inspect.ts";
 import { LocalAgent } from "./local_agent.ts";
-import type { LocalPostgres } from "./local_postgres.ts";
+import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { MemberSettings } from "./member_settings.ts";
 import { PolicyLoop } from "./policy_loop.ts";
 import { CLUSTER } from "./state.ts";

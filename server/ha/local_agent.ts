@@ -16,13 +16,13 @@ import { initialSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { SendNote } from "../platform/peers/peers.ts";
-import type { DatabaseCheck } from "./database_check.ts";
-import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
-import { measureMachine } from "./machine.ts";
+import type { DatabaseCheck } from "./postgres/database_check.ts";
+import { type LocalPostgres, readBootstrapContent } from "./postgres/local_postgres.ts";
+import { measureMachine } from "./postgres/resources.ts";
 import { readMemberWal, serveWalFile } from "./member_wal.ts";
-import { RoleHook } from "./role_hook.ts";
+import { RoleHook } from "./postgres/role_hook.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
-import { describeMachine, formatTuned, tuneAround, tuningComment } from "./tuning.ts";
+import { describeMachine, formatTuned, tuneAround, tuningComment } from "./postgres/tuning.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
 const BACKUP_DOWNLOAD = "backup";

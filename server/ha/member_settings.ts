@@ -15,13 +15,13 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { findNearestSetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
-import type { HbaSurroundings } from "./config_traps.ts";
+import type { HbaSurroundings } from "./postgres/unsafe_parameters.ts";
 import type { LocalAgent } from "./local_agent.ts";
-import type { LocalPostgres } from "./local_postgres.ts";
-import { measureMachine } from "./machine.ts";
+import type { LocalPostgres } from "./postgres/local_postgres.ts";
+import { measureMachine } from "./postgres/resources.ts";
 import type { MemberConfigJson } from "./schemas.ts";
 import { CLUSTER } from "./state.ts";
-import { findMisfit } from "./tuning.ts";
+import { findMisfit } from "./postgres/tuning.ts";
 
 const CHECK_TIMEOUT_MS = 30_000;
 const IN_FORCE_WAIT_MS = 20_000;

@@ -13,8 +13,8 @@ import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import { describeEpochEnd } from "./history_texts.ts";
-import { explainFinding } from "./policy_texts.ts";
+import { describeEpochEnd } from "./messages/history.ts";
+import { explainFinding } from "./messages/policy.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */

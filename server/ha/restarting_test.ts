@@ -3,7 +3,7 @@ import { member, membersById, openState, sealingState } from "../../tests/kits/p
 import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../../pg/cluster/mod.ts";
 import type { Observation } from "../../pg/policy/report.ts";
-import { whyNotRestart } from "./service.ts";
+import { whyNotRestart } from "./availability/service.ts";
 
 interface Case {
   readonly state?: ClusterState;

@@ -1,7 +1,7 @@
 import { commandWord, formatRoundedBytes, nodeArgument, splitHostPort } from "../../base/mod.ts";
 import { endOfLifeWarning, EVERYBODY_MAP, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, hidesRule, parseNamedHba } from "../../pg/protocol/mod.ts";
-import { findMisfit } from "../ha/tuning.ts";
+import { findMisfit } from "../ha/postgres/tuning.ts";
 import type { LinkFacts } from "./facts.ts";
 import {
   asSuperuser,

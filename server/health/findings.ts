@@ -1,4 +1,4 @@
-import { ASYNCHRONOUS_SUMMARY } from "../ha/asynchronous_mode.ts";
+import { ASYNCHRONOUS_SUMMARY } from "../ha/messages/asynchronous_mode.ts";
 import {
   type ClusterJson,
   describeLayout,
@@ -8,7 +8,7 @@ import {
   SEVERITIES,
   type SymptomJson,
 } from "../ha/schemas.ts";
-import { describeSpare } from "../ha/service.ts";
+import { describeSpare } from "../ha/availability/service.ts";
 import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
 import { DOCTOR_RULES } from "./doctor_rules.ts";
 import type { Examination } from "./facts.ts";

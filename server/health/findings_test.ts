@@ -12,7 +12,7 @@ import {
   senderWith,
 } from "../../tests/kits/server/facts_kit.ts";
 import { ramdConditionOf } from "../compat/ramd_status.ts";
-import { tagsToJson } from "../ha/responses.ts";
+import { tagsToJson } from "../ha/status/responses.ts";
 import {
   AGENT_IS_SILENT,
   type ClusterJson,

@@ -16,8 +16,8 @@ import {
 import { tlsPaths } from "../../pg/instance/mod.ts";
 import { ExtensionWatch } from "../catalog/extensions.ts";
 import type { Ha } from "../ha/ha.ts";
-import { jsonQueryOf } from "../ha/inspect.ts";
-import { measureMachine } from "../ha/machine.ts";
+import { jsonQueryOf } from "../ha/postgres/inspect.ts";
+import { measureMachine } from "../ha/postgres/resources.ts";
 import type { BootstrapPeer } from "../members/bootstrap.ts";
 import type { Members } from "../members/members.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";

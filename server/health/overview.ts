@@ -1,5 +1,5 @@
 import { every, systemClock, type Timer } from "../../base/mod.ts";
-import { historyRecordToJson } from "../ha/responses.ts";
+import { historyRecordToJson } from "../ha/status/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
 import type { Right } from "../platform/http/contract.ts";
 import { busyProblem } from "../platform/http/problem.ts";

@@ -2,7 +2,7 @@ import { shareResult } from "../../base/mod.ts";
 import { isPostgresRunning } from "../../pg/agent/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
-import { explainToJson, historyToJson, whyPrimaryRefusesLogins } from "../ha/responses.ts";
+import { explainToJson, historyToJson, whyPrimaryRefusesLogins } from "../ha/status/responses.ts";
 import { requireTimeLeft } from "../platform/http/call_deadline.ts";
 import { type JsonOf, stringParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";

@@ -12,7 +12,7 @@ import { commandWord, type NameOf, nodeArgument, quoteIdentifier } from "../../b
 import type { BackupProblem } from "../../pg/backup/archive/mod.ts";
 import type { HistoryRecord, NamedHbaRule, Upgrade } from "../../pg/cluster/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
-import type { UnroutableRule } from "../ha/router_rules.ts";
+import type { UnroutableRule } from "../ha/config/router_rules.ts";
 import type { FindingJson, JobJson, MemberJson } from "../ha/schemas.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
 import type { ExpiringToken } from "../platform/http/tokens.ts";

@@ -1,5 +1,5 @@
 import { type Clock, messageOf, pollUntil } from "../../base/mod.ts";
-import type { InspectQuery } from "../ha/inspect.ts";
+import type { InspectQuery } from "../ha/postgres/inspect.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { readServerLogPage } from "./logs.ts";
 import { MAX_LOG_PAGE_LINES, type SessionJson, type SignalJson } from "./schemas.ts";

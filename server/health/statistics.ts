@@ -1,7 +1,7 @@
 import { shareResult } from "../../base/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import type { InspectQuery } from "../ha/inspect.ts";
-import { primaryToJson } from "../ha/responses.ts";
+import type { InspectQuery } from "../ha/postgres/inspect.ts";
+import { primaryToJson } from "../ha/status/responses.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { hasRight } from "../platform/http/permissions.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";

@@ -1,12 +1,12 @@
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/api/routes.ts";
-import { evidenceOf, placeOf } from "../ha/evidence.ts";
+import { evidenceOf, placeOf } from "../ha/availability/evidence.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
-import { layoutToJson } from "../ha/layout.ts";
-import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/responses.ts";
+import { layoutToJson } from "../ha/availability/layout.ts";
+import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/status/responses.ts";
 import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/schemas.ts";
-import { whyNotRestart } from "../ha/service.ts";
-import { serviceStatusOf } from "../ha/status.ts";
+import { whyNotRestart } from "../ha/availability/service.ts";
+import { serviceStatusOf } from "../ha/status/status.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";

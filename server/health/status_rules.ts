@@ -1,16 +1,16 @@
 import { commandWord, formatRoundedBytes, nodeArgument } from "../../base/mod.ts";
 import { slotName } from "../../pg/cluster/mod.ts";
 import { isFixedAtStart, ownedReason } from "../../pg/instance/mod.ts";
-import { ASYNCHRONOUS_DETAIL } from "../ha/asynchronous_mode.ts";
+import { ASYNCHRONOUS_DETAIL } from "../ha/messages/asynchronous_mode.ts";
 import {
   ANALYSIS_ADVICE,
   describeDamage,
   describeEpochEnd,
   describeLastEvent,
   describeLoss,
-} from "../ha/history_texts.ts";
+} from "../ha/messages/history.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
-import { recoveryCommand } from "../ha/service.ts";
+import { recoveryCommand } from "../ha/availability/service.ts";
 import { type Disk, senderTo } from "./facts.ts";
 import {
   asSuperuser,

@@ -1,7 +1,7 @@
-import { currentClusterConfig } from "../ha/cluster_config.ts";
+import { currentClusterConfig } from "../ha/config/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
-import { measureMachine } from "../ha/machine.ts";
-import { describeMachine, PRELOAD, smallestOf, tuneFor, wasTuned } from "../ha/tuning.ts";
+import { measureMachine } from "../ha/postgres/resources.ts";
+import { describeMachine, PRELOAD, smallestOf, tuneFor, wasTuned } from "../ha/postgres/tuning.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";

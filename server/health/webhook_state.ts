@@ -1,6 +1,6 @@
 import type { NameOf } from "../../base/mod.ts";
 import type { HistoryRecord } from "../../pg/cluster/mod.ts";
-import { describeEpochEnd, describeLoss } from "../ha/history_texts.ts";
+import { describeEpochEnd, describeLoss } from "../ha/messages/history.ts";
 import type { FindingJson, SymptomJson } from "../ha/schemas.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import { isStop, symptomsOf, worstFirst } from "./findings.ts";

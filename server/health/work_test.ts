@@ -4,7 +4,7 @@ import { beginRecord, type ClusterState, EMPTY_STATE, type HistoryRecord } from 
 import { member, membersById, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { factsWith } from "../../tests/kits/server/facts_kit.ts";
 import { report } from "../../tests/kits/pg/policy/policy_kit.ts";
-import { troubleCodeOf } from "../ha/trouble_texts.ts";
+import { troubleCodeOf } from "../ha/messages/trouble.ts";
 import type { FindingJson, ServiceJson } from "../ha/schemas.ts";
 import { Findings, FINDINGS_GAUGE } from "./findings.ts";
 import { findingsToTell } from "./webhook_state.ts";

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { loadSettingTexts } from "../platform/config/report.ts";
-import { authorityKeyOf } from "./authority.ts";
+import { authorityKeyOf } from "./certificates.ts";
 import { generateClusterSecret, generateNextSecret, keepAuthority, makeOwnCertificate } from "./secret.ts";
 
 Deno.test("the authority follows the secret until a member has one in its secret_file", async () => {

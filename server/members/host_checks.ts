@@ -8,7 +8,7 @@ import {
   messageOf,
   type OsAccount,
 } from "../../base/mod.ts";
-import { type SettingFault, validatePostgresSettings } from "../ha/local_postgres.ts";
+import { type SettingFault, validatePostgresSettings } from "../ha/postgres/local_postgres.ts";
 import type { LoadConfigResult } from "../platform/config/load.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess } from "../platform/config/secret_file.ts";

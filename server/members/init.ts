@@ -18,7 +18,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import type { Place } from "../../pg/cluster/mod.ts";
-import { measureMachine } from "../ha/machine.ts";
+import { measureMachine } from "../ha/postgres/resources.ts";
 import { type LoadConfigResult, loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
@@ -32,7 +32,7 @@ import {
   moveConfigFilesAside,
   type NewConfigFile,
 } from "../platform/os/root_files.ts";
-import { authorityKeyOf, generateAuthority, generateTlsKey } from "./authority.ts";
+import { authorityKeyOf, generateAuthority, generateTlsKey } from "./certificates.ts";
 import { refuseEjectedDatabase } from "./ejected.ts";
 import { checkHost, checkPortsAvailable, dropRootPrivileges, nodeAccount, type ValidConfig } from "./host_checks.ts";
 import {

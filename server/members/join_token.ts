@@ -3,7 +3,7 @@ import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, 
 import * as v from "valibot";
 import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHostPort } from "../../base/mod.ts";
 import type { Place } from "../../pg/cluster/mod.ts";
-import { MACHINE } from "../ha/tuning.ts";
+import { MACHINE } from "../ha/postgres/tuning.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { NAME_TYPE } from "../platform/config/sections/value_types.ts";
 import type { JsonOf } from "../platform/http/contract.ts";

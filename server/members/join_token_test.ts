@@ -4,7 +4,7 @@ import { freePort } from "../../tests/kits/base/ports.ts";
 import { applyTo } from "../../tests/kits/server/node_kit.ts";
 import { STATE_PARTS } from "../node.ts";
 import { NodeMachine } from "../platform/state/machine.ts";
-import { generateAuthority, generateTlsKey, issueNodeCertificate } from "./authority.ts";
+import { generateAuthority, generateTlsKey, issueNodeCertificate } from "./certificates.ts";
 import { redeemJoinToken } from "./init.ts";
 import {
   createJoinToken,

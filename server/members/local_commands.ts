@@ -12,7 +12,7 @@ import {
 import { createDurableState } from "../../pg/agent/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/backup/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
-import { findDataBinaries, instanceOptions } from "../ha/local_postgres.ts";
+import { findDataBinaries, instanceOptions } from "../ha/postgres/local_postgres.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
 import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../platform/config/backup_setup.ts";
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";

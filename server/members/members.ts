@@ -3,8 +3,8 @@ import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { joiningRole, whyMisplaced } from "../ha/layout.ts";
-import { checkRemoval, removeFromSyncRules } from "../ha/operator_requests.ts";
+import { joiningRole, whyMisplaced } from "../ha/availability/layout.ts";
+import { checkRemoval, removeFromSyncRules } from "../ha/requests/operator_requests.ts";
 import { whyIrreplaceable } from "../ha/request_checks.ts";
 import {
   type CallDeadline,

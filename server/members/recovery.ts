@@ -29,7 +29,7 @@ import {
 } from "../../pg/cluster/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/log/mod.ts";
 import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../raft/mod.ts";
-import { describeArchive, describeRule, formatPosition } from "../ha/history_texts.ts";
+import { describeArchive, describeRule, formatPosition } from "../ha/messages/history.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/data_directory.ts";

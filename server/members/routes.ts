@@ -1,10 +1,10 @@
 import * as v from "valibot";
 import { didYouMean, findNearestWord, parseHostPort, present } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
-import { placeNewcomer } from "../ha/layout.ts";
-import { postgresCertificatesOf } from "../ha/local_postgres.ts";
+import { placeNewcomer } from "../ha/availability/layout.ts";
+import { postgresCertificatesOf } from "../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
-import { findMisfit } from "../ha/tuning.ts";
+import { findMisfit } from "../ha/postgres/tuning.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -12,7 +12,7 @@ import { bindRoutes, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE, namesIn } from "../platform/state/parts.ts";
-import { limitObjection } from "./authority.ts";
+import { limitObjection } from "./certificates.ts";
 import {
   type Admission,
   ADMISSION_REQUEST,

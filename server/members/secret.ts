@@ -16,7 +16,7 @@ import {
   KEY_CURVE,
   limitObjection,
   secretWithAuthority,
-} from "./authority.ts";
+} from "./certificates.ts";
 import { pinOf } from "./join_token.ts";
 
 /** The file for the generated secret of a cluster that a single node bootstrapped. */

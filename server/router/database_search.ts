@@ -7,7 +7,7 @@
 import { type Clock, pollUntil } from "../../base/mod.ts";
 import type { Instance, InstanceError } from "../../pg/instance/mod.ts";
 import { encodeRawText } from "../../pg/protocol/mod.ts";
-import { type InspectQuery, jsonQueryOf } from "../ha/inspect.ts";
+import { type InspectQuery, jsonQueryOf } from "../ha/postgres/inspect.ts";
 import { type DatabaseMoveFacts, FUNCTIONS_VERSION, isOn, MOVE_SETTING } from "./scripts/database_facts.ts";
 import { LOCK_NOT_AVAILABLE, MoveObstacle } from "./scripts/line.ts";
 import { HiddenState, MAX_SETTINGS } from "./wire/hidden_state.ts";

@@ -6,7 +6,7 @@ import {
   generateAuthority,
   generateTlsKey,
   issueNodeCertificate,
-} from "../members/authority.ts";
+} from "../members/certificates.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
 import { listenHttp1 } from "../platform/http/listener.ts";

@@ -1,9 +1,9 @@
 import { formatLsn, isoTime, type NameOf, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, type HistoryRecord, newestGrant } from "../../pg/cluster/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
-import { describeEpochEnd, describeWinner } from "../ha/history_texts.ts";
-import { switchOver } from "../ha/operator_requests.ts";
-import { explainToJson, memberPostgresToJson, syncToJson } from "../ha/responses.ts";
+import { describeEpochEnd, describeWinner } from "../ha/messages/history.ts";
+import { switchOver } from "../ha/requests/operator_requests.ts";
+import { explainToJson, memberPostgresToJson, syncToJson } from "../ha/status/responses.ts";
 import { notReadyReason } from "../health/routes.ts";
 import { KV, REPLICATED_LOG } from "../kv/state.ts";
 import { waitForNewLeader } from "../members/routes.ts";

@@ -4,7 +4,7 @@ import type { SyncMode } from "../../pg/cluster/mod.ts";
 import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import { Ha } from "../ha/ha.ts";
-import type { LocalPostgres } from "../ha/local_postgres.ts";
+import type { LocalPostgres } from "../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import { COPIED_AT_QUERY, GucService } from "./guc_service.ts";

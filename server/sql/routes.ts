@@ -1,5 +1,5 @@
 import type { Ha } from "../ha/ha.ts";
-import { requirePrimaryId } from "../ha/responses.ts";
+import { requirePrimaryId } from "../ha/status/responses.ts";
 import { LOCAL_OPERATOR } from "../platform/http/access.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";

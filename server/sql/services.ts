@@ -1,5 +1,5 @@
 import type { ClusterState } from "../../pg/cluster/mod.ts";
-import { changeConfig, NO_CHANGE } from "../ha/cluster_config.ts";
+import { changeConfig, NO_CHANGE } from "../ha/config/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { Health } from "../health/health.ts";

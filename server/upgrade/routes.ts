@@ -11,11 +11,11 @@ import {
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import { Question } from "../platform/peers/question.ts";
-import { formatConfigAuthor } from "../ha/config_routes.ts";
+import { formatConfigAuthor } from "../ha/api/config_routes.ts";
 import type { RaiseLevel } from "../ha/feature_level.ts";
 import type { Ha } from "../ha/ha.ts";
-import { describeUpgradeEvent, upgradeNotes } from "../ha/history_texts.ts";
-import { proposeRequest } from "../ha/operator_requests.ts";
+import { describeUpgradeEvent, upgradeNotes } from "../ha/messages/history.ts";
+import { proposeRequest } from "../ha/requests/operator_requests.ts";
 import { whyNotSettled } from "../ha/request_checks.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { UPGRADE_API, type UpgradeJson } from "./schemas.ts";

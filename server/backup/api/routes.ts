@@ -19,7 +19,7 @@ import {
   whyNotDelete,
 } from "../../../pg/backup/archive/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { AskArchiveReach } from "../../ha/operator_requests.ts";
+import type { AskArchiveReach } from "../../ha/requests/operator_requests.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { hasRight } from "../../platform/http/permissions.ts";

@@ -3,7 +3,12 @@ import { isDeepStrictEqual } from "node:util";
 import { messageOf, pathExists, pollUntil } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
-import { checkConfigChange, type CheckedConfigChange, commitConfigChange, NO_CHANGE } from "../../ha/cluster_config.ts";
+import {
+  checkConfigChange,
+  type CheckedConfigChange,
+  commitConfigChange,
+  NO_CHANGE,
+} from "../../ha/config/cluster_config.ts";
 import type { Ha } from "../../ha/ha.ts";
 import type { BackupSetup } from "../../platform/config/backup_setup.ts";
 import { configValue } from "../../platform/config/node_config.ts";

@@ -5,7 +5,7 @@ import type { CommandProgress } from "../../../pg/backup/archive/mod.ts";
 import { historyFileName, walSegmentName } from "../../../pg/instance/mod.ts";
 import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import type { LocalPostgres } from "../../ha/local_postgres.ts";
+import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { ArchiveCommand } from "./archive_command.ts";
 import { type WalBacklog, walFileOf } from "./backlog.ts";
 import { BackupMember, type ServingCopy } from "../member.ts";

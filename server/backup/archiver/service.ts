@@ -2,7 +2,7 @@ import { delayToNextTick, messageOf, Scope, Waker, withTimeout } from "../../../
 import type { AgentPorts } from "../../../pg/agent/mod.ts";
 import type { ArchiveState } from "../../../pg/backup/archive/mod.ts";
 import type { Ha } from "../../ha/ha.ts";
-import type { LocalPostgres } from "../../ha/local_postgres.ts";
+import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { openEpochOf } from "../../ha/state.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { ArchiveCommand } from "./archive_command.ts";

@@ -3,7 +3,7 @@ import { pollUntil, systemClock } from "../../../base/mod.ts";
 import { type CommandProgress, NO_ARCHIVE } from "../../../pg/backup/archive/mod.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import type { LocalPostgres } from "../../ha/local_postgres.ts";
+import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import type { StatePart } from "../../platform/state/machine.ts";
 import { ARCHIVE, BackupMember } from "../member.ts";
 import { BackupService } from "./service.ts";

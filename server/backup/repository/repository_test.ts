@@ -25,7 +25,7 @@ import {
 import { openAsWriter } from "../../../tests/kits/server/backup/writer_kit.ts";
 import { configFrom, MINIMAL_ARGS } from "../../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import type { LocalPostgres } from "../../ha/local_postgres.ts";
+import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { NodeMachine, StatePart } from "../../platform/state/machine.ts";
 import { findRestorePlan } from "./find_plan.ts";

@@ -15,7 +15,7 @@ import {
 import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../../tests/kits/server/backup/writer_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
-import type { LocalPostgres } from "../../ha/local_postgres.ts";
+import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { BackupMember, generateBackupKey } from "../member.ts";
 import { accessTarget, createTargetMarker } from "./repository.ts";

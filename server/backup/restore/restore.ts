@@ -21,9 +21,9 @@ import {
   type TemporaryServerOptions,
 } from "../../../pg/backup/postgres/mod.ts";
 import { createInstance, type Instance, rememberBinaries } from "../../../pg/instance/mod.ts";
-import { instanceOptions, resolveNodeBinaries } from "../../ha/local_postgres.ts";
-import { measureMachine } from "../../ha/machine.ts";
-import { findMisfit } from "../../ha/tuning.ts";
+import { instanceOptions, resolveNodeBinaries } from "../../ha/postgres/local_postgres.ts";
+import { measureMachine } from "../../ha/postgres/resources.ts";
+import { findMisfit } from "../../ha/postgres/tuning.ts";
 import { lockLocalNode } from "../../members/local_commands.ts";
 import { tryToRenewCertificate } from "../../members/membership.ts";
 import { markRestored } from "../../members/restored.ts";

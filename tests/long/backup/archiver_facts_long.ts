@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { withInspectQuery } from "../../../server/ha/inspect.ts";
+import { withInspectQuery } from "../../../server/ha/postgres/inspect.ts";
 import { queryServer } from "../../../server/health/facts.ts";
 import { LIMIT_MS, PROGRAMS, STANDALONE, untilInstance, withKit } from "../../kits/pg/instance/instance_kit.ts";
 

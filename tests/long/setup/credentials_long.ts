@@ -8,7 +8,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { X509Certificate } from "node:crypto";
 import { present } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../../server/ha/schemas.ts";
-import { generateTlsKey, issueNodeCertificate } from "../../../server/members/authority.ts";
+import { generateTlsKey, issueNodeCertificate } from "../../../server/members/certificates.ts";
 import { encryptJoinMessage, parseJoinToken } from "../../../server/members/join_token.ts";
 import { createPageLink } from "../../../server/web_ui/links.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";

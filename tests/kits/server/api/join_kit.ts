@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { pollUntil, present, systemClock } from "../../../../base/mod.ts";
-import { generateAuthority, generateTlsKey } from "../../../../server/members/authority.ts";
+import { generateAuthority, generateTlsKey } from "../../../../server/members/certificates.ts";
 import { checkNewNode, firstNodeSettings, INIT_FILES } from "../../../../server/members/init.ts";
 import { type AdmissionRequest, encryptJoinMessage, parseJoinToken } from "../../../../server/members/join_token.ts";
 import { Node } from "../../../../server/node.ts";

@@ -1,0 +1,158 @@
+import type * as v from "valibot";
+import { type ConfigVersion, currentPrimary } from "../../../pg/cluster/mod.ts";
+import { ownedReason } from "../../../pg/instance/mod.ts";
+import { protectsBackups, SHARED_SETTINGS } from "../../platform/config/shared_settings.ts";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import { Problem } from "../../platform/http/problem.ts";
+import { type CallerIdentity, hasRight } from "../../platform/http/permissions.ts";
+import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
+import {
+  checkConfigChange,
+  type CheckedConfigChange,
+  type ConfigChange,
+  currentClusterConfig,
+  formatClusterSettings,
+  getConfigVersion,
+  type HbaChange,
+  NO_CHANGE,
+  type ParameterChanges,
+} from "../config/cluster_config.ts";
+import type { Ha } from "../ha.ts";
+import { configToJson, configVersionsToJson } from "../status/responses.ts";
+import { type CONFIG_CHANGED_RESPONSE, HA_API, type PARAMETER_VALUES, type ROLLBACK_BODY } from "../schemas.ts";
+
+const NEEDS_RESTART = `
+select name from pg_catalog.pg_settings
+where context = 'postmaster' and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
+
+/** The author for the history. The claimed name is unverified, so the authenticated caller is always included. */
+export function formatConfigAuthor({ caller }: CallerIdentity, said: string): string {
+  return said === "" ? caller : `${said} (${caller})`;
+}
+
+/** Writes the values of a body as PostgreSQL reads them. */
+function parameterChangesOf(values: v.InferOutput<typeof PARAMETER_VALUES>): ParameterChanges {
+  return Object.fromEntries(
+    Object.entries(values).map(([name, value]) => {
+      if (typeof value === "boolean") return [name, value ? "on" : "off"];
+      return [name, value === null ? null : String(value)];
+    }),
+  );
+}
+
+/** Commits a checked change after the checks of the features above this one. A dry run returns the version in force. */
+type CommitConfig = (call: RouteCall, change: CheckedConfigChange, isDryRun: boolean) => Promise<ConfigVersion>;
+
+/** The routes of the configuration, which is the same for all members. */
+export function configRoutes(ha: Ha, commit: CommitConfig): Route[] {
+  return bindRoutes(HA_API, {
+    // A value may hold a password or a key, which only administrators see; others see the names.
+    "GET /v1/config": ({ version }, { identity }) => {
+      const state = ha.joined().state();
+      const config = version === null ? currentClusterConfig(state) : getConfigVersion(state, version);
+      const json = configToJson(ha, config);
+      if (hasRight(identity, "administer")) return json;
+      const names = Object.keys(config.parameters);
+      const parameters = Object.fromEntries(names.map((name) => [name, null]));
+      const hba = config.hba.map(({ name }) => ({ name, rule: null }));
+      return { ...json, parameters, hba };
+    },
+    "GET /v1/config/history": (_input, { identity }) => {
+      const json = configVersionsToJson(ha.joined());
+      if (hasRight(identity, "administer")) return json;
+      const versions = json.versions.map(({ changes, ...head }) => ({
+        ...head,
+        changes: changes && changes.map(({ name }) => ({ name })),
+      }));
+      return { versions };
+    },
+    "POST /v1/config": ({ body }, call) => {
+      const parameters = parameterChangesOf(body.parameters);
+      const cluster = parameterChangesOf(body.cluster);
+      const hba: HbaChange | null = body.hba || body.hba_order
+        ? { kind: "edit", rules: body.hba ?? {}, order: body.hba_order ?? [] }
+        : null;
+      return put(ha.forCall(call), commit, call, { parameters, replaces: false, cluster, hba }, body);
+    },
+    "POST /v1/config/rollback": async ({ body }, call) => {
+      const confirmed = await ha.confirmedFor(call);
+      const { parameters, cluster: former, hba: rules } = getConfigVersion(confirmed.state(), body.version);
+      const unset = Object.fromEntries([...SHARED_SETTINGS.keys()].map((name) => [name, null]));
+      const settings = Object.entries({ ...unset, preferred_zone: null, ...formatClusterSettings(former) });
+      const cluster = Object.fromEntries(settings.filter(([name]) => !protectsBackups(name)));
+      const hba: HbaChange = { kind: "replace", rules };
+      const comment = body.comment || `Back to version ${body.version}`;
+      return await put(confirmed, commit, call, { parameters, replaces: true, cluster, hba }, { ...body, comment });
+    },
+    "POST /v1/config/adopt": async ({ body }, call) => {
+      const confirmed = await ha.confirmedFor(call);
+      const primary = currentPrimary(confirmed.state())?.id;
+      const { answers } = await ha.settings.altered();
+      // Where members differ, the primary's value is the one that clients have had.
+      const altered = Object.fromEntries(
+        answers.toSorted((a, b) => +(a.member_id === primary) - +(b.member_id === primary)).flatMap(({ answer }) =>
+          Object.entries(answer)
+        ),
+      );
+      const taken = Object.entries(altered).filter(([name]) => !body.discard && ownedReason(name) === null);
+      const request = { ...NO_CHANGE, parameters: Object.fromEntries(taken) };
+      const comment = body.comment || "Taken over from ALTER SYSTEM";
+      try {
+        return { ...await put(confirmed, commit, call, request, { ...body, comment }, Object.keys(altered)), altered };
+      } catch (error) {
+        if (!(error instanceof Problem) || error.code !== "bad_request" || taken.length === 0) throw error;
+        const origins = answers.flatMap(({ member_id: id, answer }) =>
+          Object.keys(answer).length > 0 ? `${Object.keys(answer).join(", ")} on ${ha.node.nameOf(id)}` : []
+        );
+        throw new Problem(
+          error.code,
+          `ALTER SYSTEM has set ${origins.join("; ")}. Undo the wrong value there with ALTER SYSTEM RESET, ` +
+            `or all with pgraft ctl config adopt --discard. ${error.message}`,
+        );
+      }
+    },
+  });
+}
+
+async function put(
+  ha: Ha,
+  commit: CommitConfig,
+  call: RouteCall,
+  request: Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">,
+  body: Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">,
+  names = Object.keys(request.parameters).map((name) => name.toLowerCase()),
+): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
+  const change = await checkConfigChange(ha, {
+    ...request,
+    author: formatConfigAuthor(call.identity, body.author),
+    comment: body.comment,
+    expectedVersion: body.expected_version ?? null,
+  });
+  const after = await commit(call, change, body.dry_run);
+  if (body.dry_run) return await preview(ha, change);
+  const { answers, missing } = await ha.settings.awaitVersion(after.version, names);
+  const json = configToJson(ha, after);
+  return {
+    ...json,
+    members: json.members.map((one) => ({ ...one, ...answers.find(({ member_id }) => member_id === one.id)?.answer })),
+    missing,
+    changes: [...change.changes],
+  };
+}
+
+/** Answers with the version in force, and with what would change. */
+async function preview(
+  ha: Ha,
+  { current, changes }: CheckedConfigChange,
+): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
+  const rows = await ha.local?.instance.query<{ name: string }>(NEEDS_RESTART, [
+    changes.map(({ name }) => name).join(" "),
+  ], {
+    connection: "waits",
+  }).catch(() => null);
+  return {
+    ...configToJson(ha, current),
+    changes: [...changes],
+    needs_restart: rows?.map(({ name }) => name) ?? null,
+  };
+}

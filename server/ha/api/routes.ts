@@ -1,0 +1,270 @@
+import type * as v from "valibot";
+import { countsForQuorum, currentPrimary, type TaskKind } from "../../../pg/cluster/mod.ts";
+import type { ResponseOf } from "../../platform/http/contract.ts";
+import { Problem, refuseIf } from "../../platform/http/problem.ts";
+import { requireRight } from "../../platform/http/permissions.ts";
+import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import { setSynchronousMode } from "../config/cluster_config.ts";
+import { formatConfigAuthor } from "./config_routes.ts";
+import type { Ha } from "../ha.ts";
+import { describeArchive } from "../messages/history.ts";
+import {
+  type JobAction,
+  jobViewOf,
+  membersToRestart,
+  SCHEDULE,
+  type ScheduleCommand,
+  type ScheduledJob,
+  whyNoNewJob,
+} from "../requests/jobs.ts";
+import {
+  type AskArchiveReach,
+  checkFailover,
+  checkMemberStop,
+  checkMemberTask,
+  checkRemoval,
+  checkSwitchover,
+  failOver,
+  type MemberTaskRequest,
+  type PrimaryChangeResult,
+  requestMemberTask,
+  setMaintenance,
+  setPaused,
+  setTags,
+  stopMember,
+  surveyArchive,
+  switchOver,
+} from "../requests/operator_requests.ts";
+import { chooseSiteTarget, whyNotSettled } from "../request_checks.ts";
+import { explainToJson, historyRecordToJson, historyToJson, tagsToJson } from "../status/responses.ts";
+import {
+  type DRY_RUN_BODY,
+  HA_API,
+  type JOB_BODY,
+  type JobJson,
+  type NewPrimaryJson,
+  type ServiceJson,
+} from "../schemas.ts";
+import { serviceStatusOf } from "../status/status.ts";
+
+const MAX_AHEAD_MS = 366 * 86_400_000;
+
+/** The routes of PostgreSQL's high availability. */
+export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => ServiceJson | null): Route[] {
+  const { node } = shared;
+  async function pause(call: RouteCall, paused: boolean): Promise<{ paused: boolean }> {
+    await setPaused(shared.forCall(call), paused);
+    return { paused };
+  }
+
+  async function assign(
+    call: RouteCall,
+    request: MemberTaskRequest,
+  ): Promise<ResponseOf<typeof HA_API["POST /v1/nodes/:id/reload"]>> {
+    return { id: request.id, kind: request.kind, order: await requestMemberTask(shared.forCall(call), request) };
+  }
+
+  return bindRoutes(HA_API, {
+    "GET /v1/explain": () => {
+      node.requireJoined();
+      return { service: service(), ...explainToJson(shared) };
+    },
+    "GET /v1/failover/history": () => historyToJson(shared.joined()),
+    "POST /v1/switchover": async ({ body: { target = null, from } }, call) => {
+      const ha = shared.forCall(call);
+      return newPrimaryToJson(ha, await switchOver(ha, target, from));
+    },
+    "POST /v1/failover": async (
+      { body: { target = null, allow_data_loss: allowDataLoss, ignore_lag: ignoreLag, skip_archive: skipArchive } },
+      call,
+    ) => {
+      const ha = shared.forCall(call);
+      requireMajority(ha);
+      const archive = allowDataLoss ? await surveyArchive(ha, askReach, { target, skipArchive }) : undefined;
+      return newPrimaryToJson(ha, await failOver(ha, { target, allowDataLoss, ignoreLag, archive }));
+    },
+    "POST /v1/pause": (_input, call) => pause(call, true),
+    "POST /v1/resume": (_input, call) => pause(call, false),
+    "PUT /v1/synchronous-mode": async ({ body: { mode, author, comment } }, call) => {
+      await setSynchronousMode(shared.forCall(call), mode, {
+        author: formatConfigAuthor(call.identity, author),
+        comment,
+      });
+      return { mode };
+    },
+    "PUT /v1/nodes/:id/tags": async ({ id, body }, call) => {
+      if (body.nosync || body.cascade_from) {
+        requireRight(call.identity, "administer", "A tag that keeps a standby from confirming commits");
+      }
+      const {
+        failover_priority: failoverPriority,
+        cascade_from: cascadeFrom,
+        allow_downtime: allowDowntime,
+        ...flags
+      } = body;
+      const given = Object.entries({ ...flags, failoverPriority, cascadeFrom }).filter(([, value]) =>
+        value !== undefined
+      );
+      const tags = await setTags(shared.forCall(call), id, Object.fromEntries(given), allowDowntime);
+      return { id, tags: tagsToJson(tags) };
+    },
+    "PUT /v1/nodes/:id/maintenance": async ({ id, body: { maintenance } }, call) => {
+      await setMaintenance(shared.forCall(call), id, maintenance);
+      return { id, maintenance };
+    },
+    "POST /v1/nodes/:id/restart": ({ id, body }, call) => assign(call, taskOf(id, "restart", body)),
+    "POST /v1/nodes/:id/reload": ({ id }, call) => assign(call, { id, kind: "reload" }),
+    "POST /v1/nodes/:id/reinit": ({ id, body }, call) => assign(call, taskOf(id, "reinit", body)),
+    "POST /v1/nodes/:id/password": ({ id }, call) => assign(call, { id, kind: "password" }),
+    "GET /v1/schedule": async () => {
+      const jobs = await node.read(() => node.state(SCHEDULE));
+      return { jobs: jobs.map(jobToJson).sort((a, b) => a.id - b.id) };
+    },
+    "POST /v1/schedule": async ({ body }, call) => {
+      const action = actionOf(body);
+      checkJob(await shared.confirmedFor(call), action, body.at_ms);
+      const author = formatConfigAuthor(call.identity, body.author);
+      const request = { action, atMs: body.at_ms, createdAtMs: Date.now(), author };
+      return await changeSchedule(node, call, { type: "add", request });
+    },
+    "DELETE /v1/schedule/:id": async ({ id }, call) => {
+      await shared.confirmedFor(call);
+      return await changeSchedule(node, call, { type: "cancel", id, atMs: Date.now() });
+    },
+    "POST /v1/dry-run": async ({ body }, call) => {
+      const ha = await shared.confirmedFor(call);
+      const nodes = dryRun(ha, body);
+      if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
+      const archive = await surveyArchive(ha, askReach, { target: body.target, skipArchive: body.skip_archive });
+      return { nodes, ...archive && { archive: describeArchive(archive, node.nameOf) } };
+    },
+    "POST /v1/nodes/:id/stop": async ({ id }, call) => {
+      const ha = await shared.confirmedFor(call);
+      if ([...ha.state().members.values()].filter(countsForQuorum).length === 2) {
+        requireRight(
+          call.identity,
+          "administer",
+          "Stopping one of two members, after which commits wait for no standby,",
+        );
+      }
+      await stopMember(ha, id);
+      return { id, maintenance: true };
+    },
+  });
+}
+
+function newPrimaryToJson(ha: Ha, { primary, epoch, record }: PrimaryChangeResult): NewPrimaryJson {
+  return { primary, epoch, record: record ? historyRecordToJson(ha, record) : null };
+}
+
+/** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */
+export function requireMajority(ha: Ha): void {
+  const service = serviceStatusOf(ha, ha.node.status());
+  if (service?.code !== "no_majority") return;
+  throw new Problem(
+    "no_quorum",
+    `${service.text}. pgraft ctl status says how to restore the quorum, or when to use pgraft recover`,
+  );
+}
+
+function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
+  switch (body.kind) {
+    case "stop":
+      checkMemberStop(ha, body.node);
+      return [body.node];
+    case "remove":
+      checkRemoval(ha, body.node, body.force);
+      return [body.node];
+    case "task":
+      checkMemberTask(ha, taskOf(body.node, body.task, body));
+      return [body.node];
+    case "failover":
+      checkFailover(ha, { target: body.target, allowDataLoss: body.allow_data_loss, ignoreLag: body.ignore_lag });
+      return primaryIds(ha);
+    default:
+      return checkJob(ha, actionOf(body), body.at_ms);
+  }
+}
+
+function taskOf(
+  id: number,
+  kind: TaskKind,
+  body: Partial<Record<"in_place" | "allow_downtime" | "discard", boolean | undefined>>,
+): MemberTaskRequest {
+  return {
+    id,
+    kind,
+    inPlace: body.in_place ?? false,
+    allowDowntime: body.allow_downtime ?? false,
+    discards: body.discard ?? false,
+  };
+}
+
+function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
+  if (body.kind === "site") return { kind: body.kind, site: body.site };
+  if (body.kind === "switchover") return { kind: body.kind, target: body.target, from: body.from };
+  const { kind, nodes, role, pending, in_place: inPlace } = body;
+  return { kind, nodes: nodes && [...new Set(nodes)], role, pending, inPlace };
+}
+
+async function changeSchedule(node: LocalNode, call: RouteCall, command: ScheduleCommand): Promise<JobJson> {
+  const result = await node.proposer.proposeOnce(SCHEDULE, command, call);
+  if (result.kind === "done") return jobToJson(result.job);
+  throw new Problem(result.kind, result.why);
+}
+
+function primaryIds(ha: Ha): number[] {
+  const primary = currentPrimary(ha.state());
+  return primary ? [primary.id] : [];
+}
+
+/** Throws what is wrong with a job today. Returns the members whose sessions it would end. */
+function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
+  const view = jobViewOf(ha);
+  const { state, observations, nowMs } = view;
+  if (atMs !== null && (atMs <= nowMs || atMs > nowMs + MAX_AHEAD_MS)) {
+    throw new Problem(
+      "bad_request",
+      `The time must be within the next year; on this node it is ${new Date(nowMs).toISOString()}`,
+    );
+  }
+  refuseIf(whyNoNewJob(ha.node.state(SCHEDULE), atMs));
+  if (action.kind === "switchover") {
+    checkSwitchover(ha, action.target, action.from ?? undefined);
+    return primaryIds(ha);
+  }
+  if (action.kind === "site") {
+    const target = chooseSiteTarget(state, observations, view.nodes, action.site);
+    if (!target.ok) refuseIf(target.reason);
+    return primaryIds(ha);
+  }
+  const unknown = action.nodes?.find((id) => !state.members.has(id));
+  if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is no data member`);
+  const nodes = membersToRestart(action, view);
+  if (atMs === null) refuseIf(whyNotSettled(state, observations, nodes[0] ?? null));
+  if (!action.inPlace && primaryIds(ha).some((id) => nodes.includes(id))) checkSwitchover(ha, null);
+  return nodes;
+}
+
+function describeAction(action: JobAction): string {
+  if (action.kind === "site") return `switch to site ${action.site}`;
+  const words = action.kind === "switchover"
+    ? [action.from && `from ${action.from}`, action.target && `to ${action.target}`]
+    : [action.nodes?.join(","), action.role, action.pending && "if pending", action.inPlace && "in place"];
+  return [action.kind, ...words].filter(Boolean).join(" ");
+}
+
+/** A job, for the API. */
+export function jobToJson({ id, action, atMs, author, state, text, restarted }: ScheduledJob): JobJson {
+  return {
+    id,
+    kind: action.kind,
+    what: describeAction(action),
+    at_ms: atMs,
+    author,
+    state,
+    text,
+    nodes: [...new Set(restarted)],
+  };
+}

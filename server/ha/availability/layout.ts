@@ -1,0 +1,123 @@
+import {
+  activeSite,
+  type ClusterState,
+  DEFAULT_SITE,
+  isInOneZone,
+  type MemberId,
+  mustSurviveZone,
+  newestConfig,
+  type Place,
+  siteOf,
+  zonesOf,
+} from "../../../pg/cluster/mod.ts";
+import type { PlacedNode } from "../../../pg/policy/mod.ts";
+import { Problem } from "../../platform/http/problem.ts";
+import { evidenceOf, placeOf, voterOf } from "./evidence.ts";
+import type { Ha } from "../ha.ts";
+import { whyUnfitForZones } from "../request_checks.ts";
+import type { LayoutJson } from "../schemas.ts";
+import { describeZones } from "./service.ts";
+
+/** The Raft group. A voter that has not registered yet counts for the primary's site, and such a learner for none. */
+export function placedNodes(ha: Ha): PlacedNode[] {
+  return ha.node.status().members.flatMap((member) => {
+    const isVoter = member.role !== "learner";
+    const place = placeOf(ha, member.id) ?? (isVoter && { site: activeSite(ha.state()) ?? undefined });
+    return place ? [{ ...place, ...voterOf(ha, member), name: ha.node.nameOf(member.id), isVoter }] : [];
+  });
+}
+
+function votersOf(ha: Ha): PlacedNode[] {
+  return placedNodes(ha).filter(({ isVoter }) => isVoter);
+}
+
+function whyUnfit(ha: Ha, state: ClusterState, leaving?: MemberId): string | null {
+  if (newestConfig(state)?.cluster.survive !== "zone") return null;
+  return whyUnfitForZones(state, votersOf(ha).filter(({ id }) => id !== leaving));
+}
+
+/** Refuses a change after which the layout can't keep what `survive` asks. One that is unfit already may be repaired. */
+export function refuseUnfitLayout(ha: Ha, next: ClusterState, leaving?: MemberId): void {
+  const why = whyUnfit(ha, next, leaving);
+  if (why === null || whyUnfit(ha, ha.state()) !== null) return;
+  throw new Problem("conflict", `The cluster would not survive the loss of a zone, as survive=zone asks: ${why}`);
+}
+
+export function refuseUnfitRemoval(ha: Ha, id: MemberId): void {
+  const members = new Map([...ha.state().members].filter(([one]) => one !== id));
+  refuseUnfitLayout(ha, { ...ha.state(), members }, id);
+}
+
+export function joiningRole(ha: Ha, place: Place = {}): "voter" | "learner" {
+  return [null, siteOf(place)].includes(activeSite(ha.state())) ? "voter" : "learner";
+}
+
+/** Why a node may not join with the place that it names; null if it may. `id` is that of a node that it may replace. */
+export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | null {
+  const member = ha.state().members.get(id);
+  if (member && siteOf(member) !== siteOf(place)) {
+    return `${ha.node.nameOf(id)} is in site ${siteOf(member)}: ${howToSet("site")}, or remove the member first`;
+  }
+  const former = placeOf(ha, id);
+  const nodes = placedNodes(ha);
+  if (!place.site && (former ? [former] : nodes).some((one) => siteOf(one) !== DEFAULT_SITE)) {
+    return `The cluster names its sites (${sitesOf(nodes).join(", ")}), so this node needs one: ${howToSet("site")}`;
+  }
+  const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, place) === "voter" && !place.zone;
+  return needsZone ? `The cluster has survive=zone, so this node needs a zone: ${howToSet("zone")}` : null;
+}
+
+function howToSet(key: keyof Place): string {
+  return `give pgraft init --node-${key} NAME, or set ${key} in [node] of a node that is set up and restart it`;
+}
+
+/**
+ * Returns the place of a node that redeems a join token. What it does not name comes from the node that it replaces.
+ *
+ * @throws {Problem} If the node would be refused when it starts, or lacks a zone in a site that has zones.
+ */
+export function placeNewcomer(ha: Ha, replacedId = 0, named: Place = {}): Place {
+  const former = placeOf(ha, replacedId);
+  // Each site has zones of its own.
+  const inherits = former !== undefined && (named.site ?? siteOf(former)) === siteOf(former);
+  const place = { ...inherits && former, ...named };
+  const objection = whyMisplaced(ha, replacedId, place);
+  if (objection !== null) throw new Problem("conflict", `${objection}. The token stays valid`);
+  const zones = zonesOf(placedNodes(ha).filter((one) => siteOf(one) === siteOf(place)));
+  if (place.zone || inherits || zones.length === 0) return place;
+  const why = `The cluster names its zones (${zones.join(", ")}), so this node needs one`;
+  throw new Problem("conflict", `${why}: give --node-zone NAME. The token stays valid`);
+}
+
+function sitesOf(places: readonly Place[]): string[] {
+  return [...new Set(places.map(siteOf))].sort();
+}
+
+/** What the cluster survives, and its sites. Undefined for a cluster without zones and with one site. */
+export function layoutToJson(ha: Ha, isWritable: boolean): LayoutJson | undefined {
+  const state = ha.state();
+  const nodes = placedNodes(ha);
+  const voters = votersOf(ha);
+  const names = sitesOf(nodes);
+  const { survive = "node" } = newestConfig(state)?.cluster ?? {};
+  const hasZones = survive === "zone" || zonesOf(voters).length > 0;
+  if (activeSite(state) === null || !hasZones && names.length < 2) return;
+  const zones = isWritable
+    ? describeZones(evidenceOf(ha), voters)
+    : { survives: false, text: "Does not survive the loss of every zone: it is not writable now" };
+  return {
+    survive,
+    zones: hasZones ? { ...zones, degraded: isInOneZone(state) } : null,
+    sites: names.map((name) => {
+      const own = nodes.filter((one) => siteOf(one) === name);
+      const active = name === activeSite(state);
+      const lags = active ? [0] : own.flatMap(({ id }) => ha.reports.behindMs(id) ?? []);
+      return {
+        name,
+        active,
+        members: own.map(({ id }) => id),
+        behind_seconds: lags.length === 0 ? null : Math.ceil(Math.min(...lags) / 1000),
+      };
+    }),
+  };
+}

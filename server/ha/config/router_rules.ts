@@ -1,0 +1,93 @@
+/**
+ * Finds the pg_hba rules whose clients can log in directly but not through a router, because PostgreSQL then sees the
+ * router's address.
+ *
+ * @module
+ */
+import { commandWord, ipBytes } from "../../../base/mod.ts";
+import type { NamedHbaRule } from "../../../pg/cluster/mod.ts";
+import {
+  findHbaBypass,
+  type HbaOrigin,
+  isLocalhost,
+  matchHbaAddress,
+  type ParsedHbaRule,
+  parseNamedHba,
+  possibleMatches,
+} from "../../../pg/protocol/mod.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+
+/** Only rules for all addresses match it. */
+const ANY_ADDRESS = new Uint8Array();
+
+export interface UnroutableRule {
+  readonly name: string;
+  /** The commands that admit the routers. Empty if no rule can safely be added. */
+  readonly commands: readonly string[];
+}
+
+/** Applies the router's own check to a sample client of a rule, for each database and user that the rule names. */
+function rejectionsOf(rule: ParsedHbaRule, rules: readonly ParsedHbaRule[], seen: HbaOrigin): string[] {
+  const { address, type, databases, users } = rule;
+  const client: HbaOrigin = {
+    address: address.kind === "network" ? address.address : ANY_ADDRESS,
+    isSameHost: "no",
+    isSameNet: address.kind === "samenet" ? "yes" : "no",
+  };
+  // There may be hundreds of rules, most of them for other addresses.
+  const relevant = rules.filter((one) => [client, seen].some((from) => matchHbaAddress(one.address, from) !== "no"));
+  const encryption = type === "hostnossl" ? "none" : "tls";
+  return databases.flatMap((database) =>
+    users.flatMap((user) => {
+      const name = database.text === "sameuser" ? user.text : database.text;
+      const login = { user: user.text, database: name, isPhysical: false };
+      const proxied = { client, seen, encryption, login, guarded: [] } as const;
+      if (!possibleMatches(relevant, proxied, client).includes(rule)) return [];
+      return findHbaBypass(relevant, proxied)?.kind ?? [];
+    })
+  );
+}
+
+/** The options of a rule may contain a password, so the operator fills them in. */
+function commandFor(
+  { name, type, databases, users, method, options }: ParsedHbaRule & { name: string },
+  router: string,
+): string {
+  const names = [databases, users].map((list) => list.map(({ text, isQuoted }) => isQuoted ? `"${text}"` : text));
+  const rule = [type, ...names, `${router}/${router.includes(":") ? 128 : 32}`, method, options && "OPTIONS"];
+  const newName = `${name}_${router.replaceAll(":", ".")}`;
+  return `pgraft ctl hba add ${newName} ${commandWord(rule.join(" ").trim())} --before ${name}`;
+}
+
+/** Lists the rules whose clients are rejected by a router at one of these IP addresses. */
+export function findUnroutableRules(
+  hba: readonly NamedHbaRule[],
+  addresses: readonly string[],
+  { tls, passthroughName }: Pick<NodeConfig["router"], "tls" | "passthroughName">,
+): UnroutableRule[] {
+  // Linux connects to every loopback address from 127.0.0.1.
+  const routers = [...new Set(addresses.map((one) => one.startsWith("127.") ? "127.0.0.1" : one))];
+  if (routers.length === 0) return [];
+  const isSameHost = routers.length === 1 ? "yes" : "no";
+  const rules = parseNamedHba(hba);
+  const admitting = rules.filter((one) =>
+    one.method !== "reject" && one.databases.some(({ text }) => text !== "replication")
+  );
+  // Every installation has rules for localhost. They are the application's only if there are no others.
+  const remote = admitting.filter(({ address }) => !isLocalhost(address));
+  return (remote.length > 0 ? remote : admitting).flatMap((rule) => {
+    const { name, type, method, options } = rule;
+    const needsPassthrough = type === "hostgssenc" || method === "cert" || options.includes("clientcert");
+    if (method === "ident" || needsPassthrough && tls === "terminate" && !passthroughName) {
+      return { name, commands: [] };
+    }
+    const rejections = routers.map((one) =>
+      rejectionsOf(rule, rules, { address: ipBytes(one) ?? ANY_ADDRESS, isSameHost, isSameNet: "yes" })
+    );
+    if (rejections.flat().length === 0) return [];
+    // A trust rule for a router would admit every OS user of its machine.
+    if (method === "trust") return { name, commands: [] };
+    const missing = routers.filter((_, at) => rejections[at]?.includes("no_proxy_entry"));
+    return { name, commands: missing.map((router) => commandFor(rule, router)) };
+  });
+}

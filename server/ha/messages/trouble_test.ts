@@ -1,0 +1,41 @@
+import { assertEquals } from "@std/assert";
+import { addConfig } from "../../../pg/cluster/mod.ts";
+import { type AgentReport, reportOf } from "../../../pg/policy/mod.ts";
+import { member, membersById, openState, report, testView } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { troubleCodeOf, troubleTextOf } from "./trouble.ts";
+
+const STATE = openState({ members: membersById(member(1, { name: "berlin" }), member(2, { name: "paris" })) });
+
+Deno.test("a member's trouble names the members, and only a fault is blamed on a server that does not answer", () => {
+  const table: [Partial<AgentReport>, string, string][] = [
+    [{ trouble: { kind: "unreached", member: 1 } }, "fault", "It does not reach PostgreSQL on berlin (n1:5432)"],
+    [{ trouble: { kind: "error", text: "No answer" }, isUnanswered: true }, "unanswered", "No answer"],
+    [{ trouble: { kind: "catching_up", member: 1 }, isUnanswered: true }, "work", "It takes WAL from berlin"],
+    [
+      { trouble: { kind: "kept_stopped" } },
+      "kept_stopped",
+      "Stopped by an operator until pgraft ctl nodes start paris",
+    ],
+  ];
+  for (const [patch, code, text] of table) {
+    const sent = report(2, patch);
+    assertEquals([troubleCodeOf(sent), troubleTextOf(STATE, sent)], [code, text]);
+  }
+});
+
+Deno.test("a parameter's value is redacted in the message of an error, and nowhere else", () => {
+  const cluster = { synchronousMode: "quorum", maximumLagBytes: 0, failoverTimeoutMs: 5000, kvQuotaBytes: 0 } as const;
+  const state = addConfig(STATE, {
+    cluster,
+    parameters: { "app.city": "berlin" },
+    hba: [],
+    author: "",
+    comment: "",
+    atMs: 0,
+  });
+  const texts = [
+    testView(2, { failures: 1, failure: "invalid value: berlin" }),
+    testView(2, { data: { kind: "empty" }, saved: { incarnation: null }, source: "unheard" }),
+  ].map((view) => troubleTextOf({ ...state, rules: [] }, report(2, reportOf({ ...state, rules: [] }, view))));
+  assertEquals(texts, ["invalid value: …", "Waiting to hear berlin, to clone it"]);
+});

@@ -1,0 +1,109 @@
+import { type Clock, messageOf, pause } from "../../../base/mod.ts";
+import { type Instance, InstanceError } from "../../../pg/instance/mod.ts";
+import { logger } from "../../platform/observe/logger.ts";
+import { withInspectQuery } from "./inspect.ts";
+
+const CHECK_INTERVAL_MS = 10_000;
+const LOGIN_TIMEOUT_MS = 2000;
+/** The limits keep a round cheap however many databases there are. */
+const MAX_NEW_PER_ROUND = 20;
+const MAX_FAILURES = 10;
+/** SQLSTATEs that say nothing about the database: a lost connection, a recovery conflict, overload, a lock, a shutdown. */
+const INCONCLUSIVE = /^(08|40|53|55P03|57)/;
+
+/** A connection limit of -2 marks an interrupted DROP DATABASE. */
+const DATABASES = `
+select oid::bigint, datname as name from pg_catalog.pg_database
+where datallowconn and not datistemplate and datconnlimit <> -2`;
+
+/** Its real OID is unknown while the list cannot be read. */
+const POSTGRES: Database = { oid: 0, name: "postgres" };
+
+const LOG = logger("postgresql");
+
+interface Database {
+  readonly oid: number;
+  readonly name: string;
+}
+
+/** A database that the local PostgreSQL cannot open. */
+export interface DatabaseFailure extends Database {
+  /** PostgreSQL's message. */
+  readonly error: string;
+}
+
+/**
+ * Finds databases that cannot be opened on this node, for example because their locale is not installed. Replication
+ * works regardless, so only a login reveals it. Each round tries the failed databases, the new ones, and one other.
+ */
+export class DatabaseCheck {
+  failures: readonly DatabaseFailure[] = [];
+  /** The OIDs of the databases that were tried, the least recent first. */
+  #tried: readonly number[] = [];
+
+  /** `serving` returns null while PostgreSQL must not be disturbed. */
+  constructor(private readonly serving: () => Pick<Instance, "open"> | null) {}
+
+  async run(clock: Clock, signal: AbortSignal): Promise<void> {
+    while (!signal.aborted) {
+      // A server that does not answer at all has its own finding.
+      await this.#checkRound().catch((error) => LOG.debug(`Could not check the databases: ${messageOf(error)}`));
+      await pause(clock, CHECK_INTERVAL_MS, signal);
+    }
+  }
+
+  async #checkRound(): Promise<void> {
+    const databases = await this.#list().catch(async (error) => {
+      // The list is read in `postgres`, without which this node cannot become the primary at all.
+      const failure = await this.#tryLogin(POSTGRES);
+      if (failure) this.failures = [failure, ...this.failures.filter(({ name }) => name !== POSTGRES.name)];
+      throw error;
+    });
+    if (databases === null) return;
+    const tried = new Set(this.#tried.filter((oid) => databases.has(oid)));
+    const untried = databases.keys().filter((oid) => !tried.has(oid)).take(MAX_NEW_PER_ROUND);
+    const due = new Set([...this.failures.map(({ oid }) => oid), ...untried, ...tried.values().take(1)]);
+    this.#tried = [...tried.difference(due), ...due];
+
+    const failures: DatabaseFailure[] = [];
+    for (const database of databases.values().filter(({ oid }) => due.has(oid))) {
+      const failure = await this.#tryLogin(database);
+      if (failure) failures.push(failure);
+    }
+    // A login also fails if the database has just been dropped, renamed or closed.
+    const current = failures.length > 0 ? await this.#list() : databases;
+    if (current === null) return;
+    this.failures = failures.filter(({ oid, name }) => current.get(oid)?.name === name).slice(0, MAX_FAILURES);
+  }
+
+  async #list(): Promise<Map<number, Database> | null> {
+    const instance = this.serving();
+    if (instance === null) return null;
+    const rows = await withInspectQuery(
+      instance,
+      { timeoutMs: LOGIN_TIMEOUT_MS },
+      (query) => query<Database>(DATABASES),
+    );
+    return new Map(rows.map((row) => [row.oid, row]));
+  }
+
+  /** An inconclusive attempt keeps the previous result. */
+  async #tryLogin(database: Database): Promise<DatabaseFailure | null> {
+    const previous = this.failures.find(({ oid }) => oid === database.oid) ?? null;
+    const instance = this.serving();
+    if (instance === null) return previous;
+    try {
+      const connection = await instance.open({
+        database: database.name,
+        loadsLibraries: true,
+        timeoutMs: LOGIN_TIMEOUT_MS,
+      });
+      await connection.end();
+      return null;
+    } catch (error) {
+      if (!(error instanceof InstanceError)) throw error;
+      if (error.sqlState === null || INCONCLUSIVE.test(error.sqlState)) return previous;
+      return { ...database, error: error.serverMessage };
+    }
+  }
+}

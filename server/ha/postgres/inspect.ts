@@ -1,0 +1,61 @@
+import { type Clock, Mutex } from "../../../base/mod.ts";
+import type { Instance } from "../../../pg/instance/mod.ts";
+import { Problem } from "../../platform/http/problem.ts";
+
+const QUERY_TIMEOUT_MS = 3000;
+const MAX_WAITING = 16;
+/** A caller that waits longer gives up: its client may have gone, and a signal must not be sent long after that. */
+const MAX_TURN_WAIT_MS = 3000;
+
+/** Runs one query, once, and returns its rows as JSON values. */
+export type InspectQuery = <T>(text: string, params?: readonly unknown[]) => Promise<T[]>;
+
+/**
+ * Lends a new connection to one caller at a time. So operators never delay the agent's queries, and take at most one of
+ * PostgreSQL's connections. `instance` throws if the local PostgreSQL can't be queried.
+ */
+export function createInspectConnection(
+  instance: () => Pick<Instance, "open">,
+  clock: Clock,
+): <T>(use: (query: InspectQuery) => Promise<T>) => Promise<T> {
+  const turns = new Mutex();
+  let waiting = 0;
+  return async (use) => {
+    if (waiting >= MAX_WAITING) throw busy();
+    waiting += 1;
+    const askedMs = clock.nowMs();
+    return await turns.run(() => {
+      waiting -= 1;
+      if (clock.nowMs() - askedMs > MAX_TURN_WAIT_MS) throw busy();
+      return withInspectQuery(instance(), { timeoutMs: QUERY_TIMEOUT_MS }, use);
+    });
+  };
+}
+
+function busy(): Problem {
+  return new Problem("busy", "PostgreSQL is still answering earlier requests");
+}
+
+/** Lends a new connection, and ends it afterwards. The timeout applies to the login and to each query. */
+export async function withInspectQuery<T>(
+  instance: Pick<Instance, "open">,
+  options: { readonly timeoutMs: number; readonly database?: string },
+  use: (query: InspectQuery) => Promise<T>,
+): Promise<T> {
+  const connection = await instance.open(options);
+  try {
+    return await use(jsonQueryOf((text, params) => connection.run(text, params, options.timeoutMs)));
+  } finally {
+    await connection.end();
+  }
+}
+
+/** Makes an {@linkcode InspectQuery} of a function that runs a statement. */
+export function jsonQueryOf(
+  run: (text: string, params: readonly unknown[]) => Promise<{ readonly json: string }[]>,
+): InspectQuery {
+  return async (text, params = []) => {
+    const rows = await run(`select pg_catalog.row_to_json(r)::pg_catalog.text as json from (${text}) as r`, params);
+    return rows.map(({ json }) => JSON.parse(json));
+  };
+}

@@ -1,0 +1,141 @@
+import { followText, inOwnSession, killGroup, messageOf, Scope, withTimeout } from "../../../base/mod.ts";
+import type { InstanceLog } from "../../../pg/instance/mod.ts";
+import type { AgentReport, ClientVisibleRole, RoleChange } from "../../../pg/policy/mod.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+
+/** How much of the command's stderr is kept. */
+const MAX_STDERR_BYTES = 4096;
+/** How long a stop waits for a command before it is killed. */
+const STOP_TIMEOUT_MS = 5000;
+/** How long a killed command's output is waited for. */
+const STDERR_TIMEOUT_MS = 200;
+
+interface RoleTransition {
+  readonly role: ClientVisibleRole;
+  readonly epoch: number;
+  readonly timeline: number;
+}
+
+/**
+ * Runs `on_role_change` in the background, so nothing waits for it. One command runs at a time. Of the changes during a
+ * run, only the last counts.
+ */
+export class RoleHook implements AsyncDisposable {
+  /** The state of the latest run; null before the first. */
+  last: RoleChange | null = null;
+  readonly #scope = new Scope();
+  #role: ClientVisibleRole | null = null;
+  #next: RoleTransition | null = null;
+  #running: Promise<void> | null = null;
+
+  constructor(private readonly node: LocalNode, private readonly log: InstanceLog) {}
+
+  /** Receives the local agent's report. */
+  observe(report: AgentReport): void {
+    const role = roleOf(report, this.#role);
+    const epoch = report.primary?.epoch ?? report.following?.epoch ?? 0;
+    if (role !== null) this.#request({ role, epoch, timeline: report.timeline });
+  }
+
+  /** Runs the command for the role `none`, and waits a while for it. */
+  async serverStopped(): Promise<void> {
+    this.#request({ role: "none", epoch: 0, timeline: 0 });
+    if (this.#running) await withTimeout(this.#running, { clock: this.node.clock, timeoutMs: STOP_TIMEOUT_MS });
+  }
+
+  /** Kills a running command. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#scope.close();
+  }
+
+  #request(transition: RoleTransition): void {
+    const command = this.node.config.postgresql.onRoleChange;
+    if (command === null || transition.role === this.#role) return;
+    this.#role = transition.role;
+    this.#next = transition;
+    if (this.#running) return;
+    this.#scope.spawn(() => this.#running = this.#work(command).finally(() => this.#running = null));
+  }
+
+  async #work(command: string): Promise<void> {
+    const { clock } = this.node;
+    for (let next = this.#next; next !== null; next = this.#next) {
+      this.#next = null;
+      const { role } = next;
+      const former = this.last?.role ?? "";
+      if (this.#scope.signal.aborted || role === former) continue;
+      const begunMs = clock.nowMs();
+      const begun = this.last = { role, atMs: Date.now(), state: "running", exitCode: null, tookMs: 0, said: "" };
+      const end = await this.#spawn(command, next, former);
+      const tookMs = Math.round(clock.nowMs() - begunMs);
+      const change = this.last = { ...begun, ...end, tookMs };
+      const fields = { tookMs, ...end.said !== "" && { said: end.said } };
+      if (end.state === "done" && end.exitCode === 0) this.log("info", `on_role_change for ${role} is done`, fields);
+      else this.log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
+    }
+  }
+
+  async #spawn(
+    command: string,
+    { role, epoch, timeline }: RoleTransition,
+    former: string,
+  ): Promise<Pick<RoleChange, "state" | "exitCode" | "said">> {
+    const { id, name, clusterName, clock, config } = this.node;
+    let child: Deno.ChildProcess;
+    try {
+      const { program, args } = inOwnSession(command, [role], { keepsCapabilities: true });
+      child = new Deno.Command(program, {
+        args: [...args],
+        cwd: "/",
+        env: {
+          PGRAFT_NODE_ID: String(id),
+          PGRAFT_NODE_NAME: name,
+          PGRAFT_CLUSTER: clusterName,
+          PGRAFT_ROLE: role,
+          PGRAFT_FORMER_ROLE: former,
+          PGRAFT_EPOCH: String(epoch),
+          PGRAFT_TIMELINE: String(timeline),
+        },
+        stdin: "null",
+        stdout: "null",
+        stderr: "piped",
+      }).spawn();
+    } catch (error) {
+      return { state: "not_started", exitCode: null, said: messageOf(error) };
+    }
+    await using stderr = followText(child.stderr, (text) => text.slice(0, MAX_STDERR_BYTES));
+    const { signal } = this.#scope;
+    const ended = await withTimeout(child.status, {
+      clock,
+      signal,
+      timeoutMs: config.postgresql.onRoleChangeTimeoutMs,
+    });
+    const state = ended || signal.aborted ? "done" : "timed_out";
+    if (!ended) killGroup(child);
+    const { code, signal: killedBy } = await child.status;
+    return {
+      state,
+      exitCode: killedBy === null ? code : null,
+      said: await stderr.text({ clock, timeoutMs: STDERR_TIMEOUT_MS }),
+    };
+  }
+}
+
+/** The role as clients see it. A new primary keeps its former role until it opens; a primary that closed has none. */
+function roleOf(report: AgentReport, former: ClientVisibleRole | null): ClientVisibleRole | null {
+  if (report.role !== "primary") return report.role;
+  if (report.primary?.open) return "primary";
+  return former === "primary" ? "none" : former;
+}
+
+/** Describes how a run of the hook failed. */
+export function describeHookFailure({ state, exitCode, said }: RoleChange): string {
+  switch (state) {
+    case "timed_out":
+      return "did not end in time and was killed: see on_role_change_timeout";
+    case "not_started":
+      return `could not be run: ${said}`;
+    default:
+      return `ended with ${exitCode ?? "a signal"}`;
+  }
+}

@@ -1,0 +1,550 @@
+import { invariant, pause, type Result, waitForChange } from "../../../base/mod.ts";
+import {
+  applyCommand,
+  type ArchiveFinding,
+  type ArchiveReach,
+  argumentFor,
+  type ClusterCommand,
+  type ClusterState,
+  copyOf,
+  currentPrimary,
+  type DataMember,
+  type Epoch,
+  findInArchive,
+  hasLeftRules,
+  type HistoryRecord,
+  isNamedInRules,
+  type MemberId,
+  type MemberPosition,
+  nameOf,
+  newestEpoch,
+  NO_TAGS,
+  patchMember,
+  primaryId,
+  relationTo,
+  siteOf,
+  type Tags,
+  type TaskKind,
+  uncoveredRules,
+} from "../../../pg/cluster/mod.ts";
+import {
+  downtimeMs,
+  isOpenPrimary,
+  MAY_HAVE_OWN_WAL,
+  routerPatienceMs,
+  whyUnconfirmed,
+} from "../../../pg/policy/mod.ts";
+import { Problem, refuseIf } from "../../platform/http/problem.ts";
+import { whyLagIsTooHigh } from "../messages/asynchronous_mode.ts";
+import type { Ha } from "../ha.ts";
+import { describeArchive, describeEpochEnd, describeRule, describeWinner } from "../messages/history.ts";
+import { refuseUnfitLayout, refuseUnfitRemoval } from "../availability/layout.ts";
+import { whyNotSettled, wouldStopWrites } from "../request_checks.ts";
+import { whyUnreachable } from "../availability/service.ts";
+import { onClusterChange } from "../state.ts";
+
+/** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
+const MAX_TARGET_LAG_BYTES = 16 << 20;
+/** How long to wait for the new primary to open. */
+const CHANGE_TIMEOUT_MS = 60_000;
+
+/** The result of a switchover or failover. */
+export interface PrimaryChangeResult {
+  readonly primary: MemberId;
+  readonly epoch: Epoch;
+  readonly record: HistoryRecord | null;
+}
+
+/**
+ * Switches over to the given member, or to the best standby (R32).
+ *
+ * @param target The new primary; null for the best standby.
+ * @throws {Problem} Before any change if commits could be lost, or later if the switchover failed.
+ */
+export async function switchOver(ha: Ha, target: MemberId | null, from?: MemberId): Promise<PrimaryChangeResult> {
+  await ha.confirm();
+  const epoch = checkSwitchover(ha, target, from);
+  await proposeRequest(ha, { type: "switchover", epoch, target });
+  const result = await waitForNewPrimary(ha, epoch, target);
+  refuseSamePrimary(ha.state(), epoch, result);
+  return result;
+}
+
+/** A switchover has failed if the old primary has won again. Its caller may be about to stop that node. */
+export function refuseSamePrimary(
+  state: ClusterState,
+  since: Epoch,
+  { primary }: Pick<PrimaryChangeResult, "primary">,
+): void {
+  const [first, ...later] = state.history.filter(({ epoch }) => epoch > since);
+  if (first?.from !== primary) return;
+  const named = (id: MemberId): string => nameOf(state, id);
+  const why = later.map(({ detail }) => describeEpochEnd(detail, named)).join(". ") || describeWinner(first.why, named);
+  throw new Problem("conflict", `No standby took over, and ${named(primary)} is the primary again: ${why}`);
+}
+
+/** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
+export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId): Epoch {
+  const state = ha.state();
+  const { phase } = state;
+  if (phase.kind !== "open") {
+    throw new Problem("conflict", "There is no open primary to switch over from; see /v1/explain");
+  }
+  if (phase.switchover) throw new Problem("conflict", "A switchover is under way already");
+  // The command names the epoch, so this also holds when it is applied.
+  const primary = primaryId(state);
+  if (from !== undefined && from !== primary) {
+    throw new Problem(
+      "conflict",
+      `${ha.node.nameOf(primary)} is the primary, not ${ha.node.nameOf(from)}; nothing was changed`,
+    );
+  }
+  const asked = target === null ? [...state.members.keys()] : [target];
+  const reasons = asked.map((id) => whyNoSwitchover(ha, id));
+  if (reasons.includes(null)) return phase.epoch;
+  const why = reasons.join("; ");
+  throw new Problem("conflict", target === null ? `No standby can take over without loss: ${why}` : why);
+}
+
+/** Why a member can't be switched over to; null when it can. */
+function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
+  const state = ha.state();
+  const why = whyIneligible(ha, id);
+  if (why !== null) return why;
+  const name = ha.node.nameOf(id);
+  // It streams until its clone begins, and would then miss the last WAL.
+  const task = state.members.get(id)?.task;
+  if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
+  const report = ha.reports.report(id);
+  if (!report?.following?.streaming || whyUnconfirmed(ha.reports.observations(), id) === "stalled") {
+    return `${name} does not stream`;
+  }
+  const primary = currentPrimary(state);
+  const { primary: sent, agentRefused } = ha.reports.report(primary?.id ?? 0) ?? {};
+  if (agentRefused) return agentRefused;
+  // The two reports are from different moments, which under load looks like lag.
+  const confirmed = sent?.standbys.find(({ copy }) => copy.id === id);
+  const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
+  return lagBytes > MAX_TARGET_LAG_BYTES
+    ? `${name} is ${lagBytes} bytes behind`
+    : whyUnreachable({ observations: ha.reports.observations(), nameOf: ha.node.nameOf }, id);
+}
+
+/** Why a member cannot become primary, regardless of its WAL position; null if it can. */
+function whyIneligible(ha: Ha, id: MemberId): string | null {
+  const state = ha.state();
+  const name = ha.node.nameOf(id);
+  if (primaryId(state) === id) return `${name} is the primary`;
+  const member = state.members.get(id);
+  if (member?.isRemote) {
+    return `${name} is in another site: pgraft ctl site switch ${siteOf(member)} moves the primary there`;
+  }
+  const barred = whyBarred(state, id);
+  if (barred !== null) return barred;
+  const seen = ha.reports.observations().get(id);
+  if (seen?.agent !== "alive") return `the agent of ${name} does not answer`;
+  return seen.report === null || !copyOf(state, id) ? `${name} has no data yet` : null;
+}
+
+/** An operator's request for a failover. */
+interface FailoverRequest {
+  readonly target: MemberId | null;
+  /** Permission to discard commits that no reachable member has (R31). */
+  readonly allowDataLoss: boolean;
+  /** Permission to exceed `maximum_lag_on_failover` (R30). */
+  readonly ignoreLag?: boolean;
+  /** From {@linkcode surveyArchive}. */
+  readonly archive?: ArchiveFinding | undefined;
+}
+
+/** Has a member read how far the archive reaches. Returns why it can't, or null without an archive. */
+export type AskArchiveReach = (id: MemberId) => Promise<Result<ArchiveReach> | null>;
+
+/**
+ * Compares the archive with the members that can be reached, for a forced failover (R43).
+ *
+ * @throws {Problem} If it may have commits that they lack, and the operator has not accepted that loss.
+ */
+export async function surveyArchive(
+  ha: Ha,
+  askReach: AskArchiveReach,
+  request: { readonly target: MemberId | null; readonly skipArchive: boolean },
+): Promise<ArchiveFinding | undefined> {
+  await ha.confirm();
+  checkFailover(ha, { target: request.target, allowDataLoss: true, ignoreLag: true });
+  const survivors = (): MemberPosition[] =>
+    [...ha.reports.observations()].flatMap(([id, { agent, report }]) =>
+      agent === "alive" && report?.position ? [{ id, position: report.position }] : []
+    );
+  const reach = await askReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
+  if (reach === null) return;
+  // While the primary still archives, reports from before that read would be behind the archive.
+  await pause(ha.node.clock, ha.node.config.raft.electionTimeoutMs, ha.node.signal);
+  const found = findInArchive(ha.state(), reach, survivors(), request.skipArchive);
+  if (found.outcome === "refused") throw new Problem("conflict", describeArchive(found, ha.node.nameOf));
+  return found;
+}
+
+/**
+ * Fails over to another member without the primary's cooperation.
+ *
+ * @throws {Problem} If commits could be lost without permission. The error names what would be discarded.
+ */
+export async function failOver(
+  ha: Ha,
+  { target, allowDataLoss, ignoreLag = false, archive }: FailoverRequest,
+): Promise<PrimaryChangeResult> {
+  await ha.confirm();
+  const state = ha.state();
+  const { phase } = state;
+  checkFailover(ha, { target, allowDataLoss, ignoreLag });
+  invariant("epoch" in phase, "there is a database");
+  const kind = allowDataLoss ? "forced" : "planned";
+  if (phase.kind === "sealing") {
+    const { epoch } = phase;
+    await proposeRequest(ha, { type: "force", epoch, target, ...archive && { archive }, atMs: Date.now() });
+    return await waitForNewPrimary(ha, epoch - 1, target);
+  }
+  const epoch = newestEpoch(state);
+  await proposeRequest(ha, {
+    type: "attempt",
+    epoch: epoch + 1,
+    expected: { kind: phase.kind, epoch: phase.epoch },
+    attempt: { kind, target, ...archive && { archive } },
+    // The history says "forced" only where commits may be lost.
+    reason: allowDataLoss ? "forced" : "requested",
+    detail: { kind: "failover_requested" },
+    lostAtMs: Math.round(Date.now() - downtimeMs(ha.reports.observations())),
+    atMs: Date.now(),
+  });
+  const result = await waitForNewPrimary(ha, epoch, target);
+  if (!allowDataLoss) refuseSamePrimary(ha.state(), epoch, result);
+  return result;
+}
+
+/** Throws what {@linkcode failOver} would refuse now. */
+export function checkFailover(ha: Ha, { target, allowDataLoss, ignoreLag }: FailoverRequest): void {
+  const state = ha.state();
+  const { phase } = state;
+  if (phase.kind === "unformed" || phase.kind === "bootstrapping") {
+    throw new Problem("conflict", "There is no database yet");
+  }
+  if (target !== null) memberOf(ha, target);
+  // A target that can't win is refused before anything stops (R32).
+  const why = target === null ? null : whyCannotWin(ha, target, allowDataLoss);
+  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(target ?? 0)} can't take over: ${why}`);
+  if (allowDataLoss) {
+    if (!ignoreLag) refuseIf(whyLagIsTooHigh(state, ha.reports.observations()));
+    return;
+  }
+  refuseLoss(ha, state);
+  // The primary must not stop while no other member can take over.
+  const asked = target === null ? [...state.members.keys()] : [target];
+  const reasons = asked.map((id) => whyIneligible(ha, id));
+  if (!reasons.includes(null)) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
+  if (phase.kind !== "sealing") return;
+  const advice = state.paused ? "after pgraft ctl resume, any node may win it" : "see /v1/explain";
+  throw new Problem("conflict", `An attempt is under way; ${advice}`);
+}
+
+function whyCannotWin(ha: Ha, id: MemberId, allowDataLoss: boolean): string | null {
+  const state = ha.state();
+  const seen = ha.reports.observations().get(id);
+  const report = seen?.agent === "alive" ? seen.report : null;
+  if (!report?.position) return "its agent does not answer, or it has no valid data";
+  const barred = whyBarred(state, id);
+  if (barred !== null) return barred;
+  if (report.isKept) {
+    return allowDataLoss
+      ? null
+      : "that would give up all commits since its WAL ends. Allow it with allow_data_loss (ctl: --allow-data-loss)";
+  }
+  // Before an epoch opens, nothing in it was acknowledged, so a copy that has left its history may still be the best.
+  const { phase } = state;
+  return phase.kind === "open" && relationTo(state, report.position, phase.epoch).kind !== "prefix"
+    ? "its WAL has diverged from the primary's; wait until it streams"
+    : null;
+}
+
+/** Why the operator's own settings keep a member from becoming primary; null if they do not. */
+function whyBarred(state: ClusterState, id: MemberId): string | null {
+  const name = nameOf(state, id);
+  const member = state.members.get(id);
+  if (!member) return `${name} is no member with PostgreSQL`;
+  if (member.tags.nofailover) return `${name} has the tag nofailover`;
+  if (member.maintenance) return `${name} is in maintenance`;
+  return member.leaving ? `${name} is leaving` : null;
+}
+
+/** Refuses a failover that could lose commits. Names the missing members and the uncovered sync rules (R31). */
+function refuseLoss(ha: Ha, state: ClusterState): void {
+  const seen = ha.reports.observations();
+  const there = [...state.members.keys()].filter((id) =>
+    seen.get(id)?.agent === "alive" && (seen.get(id)?.report?.position ?? null) !== null
+  );
+  const copies = there.flatMap((id) => {
+    const copy = copyOf(state, id);
+    const position = seen.get(id)?.report?.position ?? null;
+    return copy ? [{ ...copy, position }] : [];
+  });
+  const rules = uncoveredRules(state, copies);
+  if (rules.length === 0) return;
+  const missing = [...state.members.keys()].filter((id) => !there.includes(id));
+  const uncovered = rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))).join("; ");
+  throw new Problem(
+    "conflict",
+    `Acknowledged commits could be lost: ${missing.map(ha.node.nameOf).join(", ")} can't be sealed, ` +
+      `and what is left does not cover: ${uncovered}. ` +
+      missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
+        `An operator has stopped ${ha.node.nameOf(id)}: try pgraft ctl nodes start ${argumentFor(state, id)} first. `
+      ).join("") +
+      "Allow it with allow_data_loss (ctl: --allow-data-loss)",
+    { extra: { missing, rules: rules.map((rule) => describeRule(rule, (id) => nameOf(state, id))) } },
+  );
+}
+
+/** Waits until an epoch after `since` is open, or the switchover is cancelled. */
+export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId | null): Promise<PrimaryChangeResult> {
+  const isOver = ({ phase }: ClusterState): boolean =>
+    phase.kind === "open" && (phase.epoch > since || phase.switchover === null);
+  await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOver);
+  // Thousands of idle sessions take longer to inspect.
+  const state = await waitForClusterState(ha, routerPatienceMs(ha.reports.observations()), isOver);
+  const { phase } = state;
+  const primary = primaryId(state);
+  if (phase.kind !== "open" || !isOver(state)) {
+    throw new Problem("outcome_unknown", "No primary has opened in time; see /v1/explain");
+  }
+  if (phase.epoch === since) {
+    throw new Problem("conflict", "The switchover was cancelled before the primary stopped; see /v1/explain");
+  }
+  const record = state.history.find(({ epoch }) => epoch === phase.epoch) ?? null;
+  if (target !== null && primary !== target) {
+    const why = describeWinner(record?.why, ha.node.nameOf);
+    throw new Problem(
+      "conflict",
+      `${ha.node.nameOf(primary)} is the primary now, not ${ha.node.nameOf(target)}: ${why}`,
+    );
+  }
+  return { primary, epoch: phase.epoch, record };
+}
+
+/** Pauses or resumes the policy's automatic actions (R33). */
+export async function setPaused(ha: Ha, paused: boolean): Promise<void> {
+  await proposeRequest(ha, { type: "pause", paused });
+}
+
+const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";
+
+/** Refuses a change to a member after which commits would wait. `override` says how to make it all the same. */
+function refuseWriteStop(ha: Ha, id: MemberId, change: Parameters<typeof wouldStopWrites>[3], override: string): void {
+  if (!wouldStopWrites(ha.state(), ha.reports.observations(), id, change)) return;
+  const stopped = ha.state().members.values().find((one) => one.stopped && one.id !== id);
+  const remedy = stopped
+    ? `Run pgraft ctl nodes start ${argumentFor(ha.state(), stopped.id)} first`
+    : "Wait until another streams";
+  throw new Problem(
+    "conflict",
+    `Writes would stop: without ${ha.node.nameOf(id)}, too few standbys confirm commits. ${remedy}, or ${override}`,
+  );
+}
+
+export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>, allowDowntime = false): Promise<Tags> {
+  await ha.confirm();
+  const member = memberOf(ha, id);
+  const tags = { ...NO_TAGS, ...member.tags, ...change };
+  refuseUnfitLayout(ha, patchMember(ha.state(), id, { ...member, tags }));
+  if (!allowDowntime) refuseWriteStop(ha, id, { tags }, ALLOW_DOWNTIME);
+  await proposeRequest(ha, { type: "tags", id, tags });
+  return tags;
+}
+
+/** Throws what the removal of a member would refuse now. */
+export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
+  const { node } = ha;
+  const state = ha.state();
+  const { members } = node.status();
+  if (!state.members.has(id) && !members.some((one) => one.id === id)) {
+    throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+  }
+  const voters = members.filter((one) => one.id !== id && one.role !== "learner");
+  if (voters.length === 0) {
+    throw new Problem("conflict", `${ha.node.nameOf(id)} is the only voter; add another one first`);
+  }
+  if (force) return;
+  refuseUnfitRemoval(ha, id);
+  if (primaryId(state) === id) throw new Problem("conflict", `${ha.node.nameOf(id)} is the primary; switch over first`);
+  if (2 * voters.filter((one) => node.isReachable(one)).length <= voters.length) {
+    throw new Problem(
+      "conflict",
+      `Without ${ha.node.nameOf(id)}, too few of the voters would be alive; bring one back first`,
+    );
+  }
+  if (!state.members.has(id)) return;
+  if (state.paused) {
+    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
+  }
+  if (state.phase.kind === "sealing") {
+    throw new Problem(
+      "conflict",
+      `There is no primary, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
+    );
+  }
+  refuseWriteStop(ha, id, { leaving: true }, "remove it with force");
+}
+
+/**
+ * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
+ * that no commit depends on its copy, and it receives no more WAL.
+ */
+export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
+  if (!ha.state().members.has(id)) return;
+  await proposeRequest(ha, { type: "leave", id });
+  const isOut = (now: ClusterState): boolean => whyNotRemovable(now, id) === null;
+  const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);
+  refuseIf(whyNotRemovable(state, id));
+}
+
+/** Why a leaving member cannot be removed yet; null if it can. */
+function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
+  const member = state.members.get(id);
+  if (!member) return null;
+  if (!hasLeftRules(state, member)) return `${nameOf(state, id)} is still part of a sync rule; see /v1/explain`;
+  return member.excluded || state.systemId === null
+    ? null
+    : `The primary has not cut off replication to ${nameOf(state, id)} yet; see /v1/explain, or remove it with force`;
+}
+
+/** Commits an operator's command. Throws a conflict if the state machine refuses it. */
+export async function proposeRequest(ha: Ha, command: ClusterCommand): Promise<void> {
+  const result = await ha.propose(command);
+  if (result.kind === "done") return;
+  throw new Problem("conflict", result.why);
+}
+
+/** Waits until the locally applied state meets a condition. Returns the state at that moment, or at the deadline. */
+async function waitForClusterState(
+  ha: Ha,
+  timeoutMs: number,
+  holds: (state: ClusterState) => boolean,
+): Promise<ClusterState> {
+  const limits = { clock: ha.node.clock, timeoutMs };
+  await waitForChange((listener) => onClusterChange(ha.node, listener), () => holds(ha.state()), limits);
+  return ha.state();
+}
+
+/** An operator's request for a task on a member. */
+export interface MemberTaskRequest {
+  readonly id: MemberId;
+  readonly kind: TaskKind;
+  /** Whether to restart a primary without a switchover, which interrupts service. */
+  readonly inPlace?: boolean;
+  /** Whether commits may have to wait until the task is done. */
+  readonly allowDowntime?: boolean;
+  /** Whether a `reinit` deletes the old copy first (R4). */
+  readonly discards?: boolean;
+}
+
+/**
+ * Assigns a task to a member's agent. A primary switches over before a restart, so that clients do not wait for it.
+ *
+ * @returns The task's number, which identifies its outcome in the member's description.
+ * @throws {Problem} When the member can't do it.
+ */
+export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Promise<number> {
+  const { id, kind, inPlace = false, discards } = request;
+  await ha.confirm();
+  checkMemberTask(ha, request);
+  if (kind === "restart" && !inPlace && primaryId(ha.state()) === id) await switchOver(ha, null);
+  const isChecked = (kind === "restart" || kind === "reinit") && !request.allowDowntime;
+  const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastTask } };
+  await proposeRequest(ha, { type: "task", id, kind, inPlace, ...options, atMs: Date.now() });
+  return memberOf(ha, id).task?.number ?? 0;
+}
+
+/** Throws what {@linkcode requestMemberTask} would refuse now. */
+export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
+  const { id, kind, inPlace = false, allowDowntime, discards } = request;
+  const state = ha.state();
+  if (memberOf(ha, id).stopped) {
+    throw new Problem(
+      "conflict",
+      `An operator has stopped ${ha.node.nameOf(id)}; run pgraft ctl nodes start ${argumentFor(state, id)} first`,
+    );
+  }
+  requireLiveAgent(ha, id);
+  const next = applyCommand(state, { type: "task", id, kind, inPlace, atMs: Date.now() }).result;
+  if (next.kind === "refused") throw new Problem("conflict", next.why);
+  if (kind !== "restart" && kind !== "reinit") return;
+  if (primaryId(state) === id) {
+    if (kind === "reinit") {
+      throw new Problem(
+        "conflict",
+        `${ha.node.nameOf(id)} is the primary, whose data is what others copy; switch over first`,
+      );
+    }
+    if (inPlace) return;
+    checkSwitchover(ha, null);
+  }
+  const copy = copyOf(state, id);
+  if (kind === "reinit" && state.paused && copy && isNamedInRules(state, copy)) {
+    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
+  }
+  if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
+  if (discards) checkDiscard(ha, id);
+}
+
+/** Refuses what the reports show already. The member's agent has the last word (R4). */
+function checkDiscard(ha: Ha, id: MemberId): void {
+  const state = ha.state();
+  const primary = primaryId(state);
+  if (ha.reports.isLost(primary) || !isOpenPrimary(state, ha.reports.report(primary))) {
+    throw new Problem(
+      "conflict",
+      `No primary is open, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
+    );
+  }
+  const position = ha.reports.report(id)?.position;
+  if (position && relationTo(state, position, newestEpoch(state)).kind !== "prefix") {
+    throw new Problem("conflict", `${ha.node.nameOf(id)} is left as it is. ${MAY_HAVE_OWN_WAL}`);
+  }
+}
+
+/** Turns a member's maintenance mode on or off. A primary switches over first. */
+export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean): Promise<void> {
+  await ha.confirm();
+  memberOf(ha, id);
+  if (maintenance && primaryId(ha.state()) === id) await switchOver(ha, null);
+  await proposeRequest(ha, { type: "maintenance", id, maintenance });
+}
+
+/** Throws unless the cluster takes writes without a member's PostgreSQL. */
+export function checkMemberStop(ha: Ha, id: MemberId): void {
+  const state = ha.state();
+  memberOf(ha, id);
+  requireLiveAgent(ha, id);
+  const why = whyNotSettled(state, ha.reports.observations(), id);
+  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} can't be stopped now. ${why}`);
+  refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
+  if (primaryId(state) === id) checkSwitchover(ha, null);
+}
+
+/** Puts a member into maintenance, and keeps its PostgreSQL stopped until that ends. A primary switches over first. */
+export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
+  await ha.confirm();
+  checkMemberStop(ha, id);
+  if (primaryId(ha.state()) === id) await switchOver(ha, null, id);
+  await proposeRequest(ha, { type: "maintenance", id, maintenance: true, stopped: true });
+}
+
+export function memberOf(ha: Ha, id: MemberId): DataMember {
+  const member = ha.state().members.get(id);
+  if (member) return member;
+  throw new Problem("not_found", `${ha.node.knownName(id) ?? `Node ${id}`} is no data member`);
+}
+
+/** An agent that is down would run the task at some unexpected later time. */
+function requireLiveAgent(ha: Ha, id: MemberId): void {
+  if (!ha.reports.isLost(id)) return;
+  throw new Problem("conflict", `The agent of ${ha.node.nameOf(id)} does not answer; start it first`);
+}

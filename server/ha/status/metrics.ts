@@ -1,0 +1,136 @@
+import { type ClusterState, newestGrant, primaryId } from "../../../pg/cluster/mod.ts";
+import { type AgentReport, currentReport } from "../../../pg/policy/mod.ts";
+import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
+import type { Ha } from "../ha.ts";
+import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
+import type { LayoutJson, ServiceJson } from "../schemas.ts";
+import { SERVICE_CODES } from "../availability/service.ts";
+
+const ROLES = ["primary", "standby", "none"] as const;
+
+/** What the metrics of the local PostgreSQL are read from. */
+interface PostgresSource {
+  readonly ha: Ha;
+  readonly state: ClusterState;
+  /** Null until the node has observed its PostgreSQL. */
+  readonly report: AgentReport | null;
+}
+
+export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
+  gaugeOf(
+    "pgraft_postgresql_epoch",
+    "The newest epoch that was granted",
+    ({ state }) => newestGrant(state)?.epoch ?? 0,
+  ),
+  gaugeOf(
+    "pgraft_postgresql_role",
+    "1 for the role of this node's PostgreSQL",
+    ({ report }) => ROLES.map((one) => ({ labels: { role: one }, value: +(one === report?.role) })),
+  ),
+  gaugeOf(
+    "pgraft_postgresql_open",
+    "Whether this node's PostgreSQL is the primary and lets clients in",
+    ({ report }) => +acceptsClients(report),
+  ),
+  gaugeOf(
+    "pgraft_postgresql_lag_bytes",
+    "How far this node is behind the primary",
+    ({ ha, state, report }) => currentReport(ha.reports.observations(), primaryId(state)) && lagOf(ha, report),
+  ),
+  gaugeOf(
+    "pgraft_postgresql_replay_lag_bytes",
+    "WAL that this standby has received and not replayed",
+    ({ report }) => replayLagOf(report) ?? [],
+  ),
+  gaugeOf(
+    "pgraft_postgresql_streaming",
+    "Whether this node's PostgreSQL is a standby that streams",
+    ({ report }) => +(report?.state === "streaming"),
+  ),
+  gaugeOf(
+    "pgraft_postgresql_pending_restart",
+    "Parameters that wait for a restart of this node's PostgreSQL",
+    ({ report }) => report?.config.pendingRestart.length ?? 0,
+  ),
+  gaugeOf(
+    "pgraft_postgresql_config_refused",
+    "Whether this node's PostgreSQL refuses the cluster's parameters or pg_hba rules",
+    ({ report }) => report?.config.fault ? 1 : 0,
+  ),
+  gaugeOf(
+    "pgraft_postgresql_maintenance",
+    "Whether this node is in maintenance",
+    ({ ha, state }) => state.members.get(ha.node.id)?.maintenance ? 1 : 0,
+  ),
+  gaugeOf(
+    "pgraft_postgresql_role_hook_failed",
+    "Whether the last run of on_role_change failed",
+    ({ report }) => roleChangeToJson(report?.roleChange)?.trouble ? 1 : 0,
+  ),
+  gaugeOf(
+    "pgraft_postgresql_sync_waiters",
+    "Sessions on this primary that wait for standbys to hold their commit",
+    ({ report }) => report?.primary?.syncWaiters ?? 0,
+  ),
+  gaugeOf(
+    "pgraft_postgresql_degraded",
+    "Whether the primary acknowledges commits that no standby holds",
+    ({ ha }) => syncToJson(ha)?.degraded ? 1 : 0,
+  ),
+  gaugeOf("pgraft_postgresql_paused", "Whether failover is paused", ({ state }) => +state.paused),
+  gaugeOf(
+    "pgraft_postgresql_last_gap_seconds",
+    "Write downtime of the last change of primary",
+    ({ state }) => state.history.flatMap(({ gapMs }) => gapMs === null ? [] : gapMs / 1000).at(-1) ?? [],
+  ),
+];
+
+/** The cluster's availability, as one node sees it. */
+export interface ClusterAvailability extends ServiceJson {
+  /** The streaming standbys that may become primary; null with fewer than two data members. */
+  readonly failoverCandidates: number | null;
+  readonly layout: LayoutJson | undefined;
+}
+
+export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = [
+  gaugeOf(
+    "pgraft_cluster_writable",
+    "Whether clients can log in and commit, as far as this node knows",
+    ({ writable }) => +writable,
+  ),
+  gaugeOf(
+    "pgraft_cluster_service",
+    "1 for the code that says whether clients can write, or why not",
+    // Every code has a series, so that a graph has no gaps.
+    (now) =>
+      [...new Set([...SERVICE_CODES, now.code])].map((code) => ({ labels: { code }, value: +(code === now.code) })),
+  ),
+  gaugeOf(
+    "pgraft_cluster_spare_nodes",
+    "How many more nodes may fail; always 0 in mode off",
+    (now) => now.spare_nodes,
+  ),
+  gaugeOf(
+    "pgraft_cluster_failover_candidates",
+    "Streaming standbys without nofailover or maintenance; absent with one data member",
+    ({ failoverCandidates }) => failoverCandidates,
+  ),
+  gaugeOf(
+    "pgraft_cluster_survives_zone",
+    "Whether writes are known to go on, with every commit, if any one zone is lost; absent without zones",
+    ({ layout }) => layout?.zones ? +layout.zones.survives : null,
+  ),
+  gaugeOf(
+    "pgraft_cluster_commits_in_one_zone",
+    "Whether commits may be in one zone only, although survive asks for two; absent without zones",
+    ({ layout }) => layout?.zones ? +layout.zones.degraded : null,
+  ),
+  gaugeOf(
+    "pgraft_cluster_site_lag_seconds",
+    "How far the best copy of each site without the primary is behind at most; absent while that is unknown",
+    ({ layout }) =>
+      (layout?.sites ?? []).flatMap(({ name, active, behind_seconds: value }) =>
+        active || value === null ? [] : { labels: { site: name }, value }
+      ),
+  ),
+];

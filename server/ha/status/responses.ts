@@ -1,0 +1,331 @@
+import { commandWord, formatLsn, quoteIdentifier } from "../../../base/mod.ts";
+import {
+  type ClusterState,
+  type ConfigVersion,
+  currentPrimary,
+  type DataMember,
+  type HistoryRecord,
+  type MemberTask,
+  newestGrant,
+  newestRule,
+  primaryId,
+  type Tags,
+} from "../../../pg/cluster/mod.ts";
+import {
+  type AgentReport,
+  type CopyProgress,
+  countLocalMembers,
+  type RoleChange,
+  whyUnconfirmed,
+} from "../../../pg/policy/mod.ts";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import { Problem } from "../../platform/http/problem.ts";
+import type { RouteCall } from "../../platform/http/route.ts";
+import { diffParameters, flattenConfigVersion, formatClusterSettings } from "../config/cluster_config.ts";
+import { explainMembers } from "./explain_members.ts";
+import type { Ha } from "../ha.ts";
+import { describeDamage, describeEpochEnd, describeLoss, describeRule, describeWinner } from "../messages/history.ts";
+import { memberConfigToJson } from "../member_settings.ts";
+import { explainFinding } from "../messages/policy.ts";
+import { describeHookFailure } from "../postgres/role_hook.ts";
+import {
+  AGENT_IS_SILENT,
+  type ClusterJson,
+  type CONFIG_VERSIONS_RESPONSE,
+  type ConfigHeadJson,
+  type ConfigJson,
+  type ExplainJson,
+  type HISTORY_RESPONSE,
+  type HistoryRecordJson,
+  type MemberJson,
+  type MemberPostgresJson,
+  type TagsJson,
+} from "../schemas.ts";
+import { UNCONFIRMED_TEXTS, whyUnreachable } from "../availability/service.ts";
+import { describeTrouble, troubleCodeOf } from "../messages/trouble.ts";
+
+/** The open primary for `/v1/cluster`; null if there is none. */
+export function primaryToJson(ha: Ha): ClusterJson["primary"] {
+  const state = ha.state();
+  const grant = newestGrant(state);
+  const primary = currentPrimary(state);
+  if (state.phase.kind !== "open" || !grant || !primary) return null;
+  const report = ha.reports.report(primary.id);
+  return {
+    id: primary.id,
+    epoch: grant.epoch,
+    timeline: grant.timeline,
+    lsn: formatLsn(report?.primary?.flushLsn ?? grant.startLsn),
+  };
+}
+
+/** The sync rule for `/v1/cluster`; null if there is none. */
+export function syncToJson(ha: Ha): ClusterJson["sync"] {
+  const state = ha.state();
+  const rule = newestRule(state);
+  if (!rule) return null;
+  return {
+    mode: state.mode,
+    standbys: rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b),
+    required: rule.required,
+    degraded: state.mode !== "off" && rule.required === 0 && countLocalMembers(state) > 1,
+  };
+}
+
+/** A member's PostgreSQL for `/v1/cluster`; null for a member without PostgreSQL. */
+export function memberPostgresToJson(
+  ha: Ha,
+  id: number,
+): MemberPostgresJson & Pick<MemberJson, "role" | "state" | "tags"> | null {
+  const state = ha.state();
+  const member = state.members.get(id);
+  if (!member) return null;
+  const seen = ha.reports.observations().get(id);
+  const report = seen?.report ?? null;
+  const isHeard = seen?.agent === "alive";
+  const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
+  const { trouble, code } = troubleOf(ha, id);
+  return {
+    role: isHeard ? roleOf(state, member, report) : "none",
+    state: !isHeard
+      ? id === ha.node.id && ha.node.stage !== "removed" ? "starting" : "stopped"
+      : unconfirmed
+      ? "running"
+      : report?.state ?? "starting",
+    host: member.host,
+    port: member.port,
+    postgresql_version: report?.version ?? member.version,
+    timeline: report?.timeline ?? 0,
+    lsn: report?.position ? formatLsn(report.position.lsn) : null,
+    lag_bytes: lagOf(ha, report),
+    replay_lag_bytes: replayLagOf(report),
+    upstream_id: isHeard && !unconfirmed && report?.following?.streaming ? report.following.upstream : null,
+    open: acceptsClients(report),
+    sync_waiters: report?.primary?.syncWaiters ?? 0,
+    trouble,
+    trouble_code: trouble === null ? null : code,
+    copy: copyToJson(ha, report?.copy),
+    maintenance: member.maintenance,
+    leaving: member.leaving,
+    order: member.task ? taskToJson(member.task) : null,
+    config: memberConfigToJson(report?.config),
+    role_change: roleChangeToJson(report?.roleChange),
+    tags: tagsToJson(member.tags),
+  };
+}
+
+function troubleOf(ha: Ha, id: number): { trouble: string | null; code: MemberPostgresJson["trouble_code"] } {
+  const observations = ha.reports.observations();
+  const seen = observations.get(id);
+  if (seen?.agent !== "alive") {
+    return id === ha.node.id
+      ? { trouble: "It has just started, and waits for a majority", code: "fault" }
+      : { trouble: AGENT_IS_SILENT, code: "silent" };
+  }
+  const { report } = seen;
+  if (report?.trouble) return { trouble: describeTrouble(ha.state(), id, report.trouble), code: troubleCodeOf(report) };
+  if (whyUnconfirmed(observations, id) === "stalled") return { trouble: UNCONFIRMED_TEXTS.stalled, code: "fault" };
+  return {
+    trouble: whyUnreachable({ observations, nameOf: ha.node.nameOf }, id) ??
+      subscriptionTrouble(ha.state(), report),
+    code: "fault",
+  };
+}
+
+/**
+ * Names the subscriptions of one database that could lose rows in a failover, and the command that fixes them (T40).
+ */
+function subscriptionTrouble({ members }: ClusterState, report: AgentReport | null): string | null {
+  const all = report?.unsafeSubscriptions ?? [];
+  const database = all[0]?.database;
+  if (database === undefined || members.size < 2) return null;
+  const names = all.filter((one) => one.database === database).map(({ name }) => quoteIdentifier(name));
+  const sql = names.map((name) => `alter subscription ${name} set (synchronous_commit = on)`).join("; ");
+  return `The subscription ${names.join(", ")} confirms rows to its publisher before a standby has them, ` +
+    "so a failover would lose rows without an error. " +
+    `Run on this node: pgraft ctl query -d ${commandWord(database)} ${commandWord(sql)}`;
+}
+
+/** Returns why no client can log in on the primary, or null. */
+export function whyPrimaryRefusesLogins(ha: Ha): string | null {
+  const id = primaryId(ha.state());
+  return ha.reports.report(id)?.loginsRefused ?? null;
+}
+
+/** Whether a primary is open and clients can log in there. */
+export function acceptsClients(report: AgentReport | null): boolean {
+  return report?.primary?.open === true && report.loginsRefused === undefined;
+}
+
+/** The progress of a member's clone; null if none is running. */
+function copyToJson({ node }: Ha, copy: CopyProgress | undefined): MemberPostgresJson["copy"] {
+  if (!copy) return null;
+  const { source, doneBytes, totalBytes, leftMs } = copy;
+  return {
+    source: source.kind === "archive" ? "the archive" : node.nameOf(source.id),
+    done_bytes: doneBytes,
+    total_bytes: totalBytes,
+    left_ms: leftMs,
+  };
+}
+
+export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
+  return {
+    number,
+    kind,
+    at_ms: atMs,
+    state: outcome === null ? "under way" : outcome.done ? "done" : "refused",
+    why: outcome?.why ?? "",
+  };
+}
+
+/** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
+export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson> {
+  const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
+  return {
+    ...configHeadToJson(config),
+    parameters: config.parameters,
+    hba: config.hba,
+    cluster: formatClusterSettings(config.cluster),
+    members: members.map((id) => ({ id, ...memberConfigToJson(ha.reports.report(id)?.config) })),
+  };
+}
+
+function configHeadToJson({ version, author, comment, atMs }: ConfigVersion): ConfigHeadJson {
+  return { version, author, comment, at_ms: atMs };
+}
+
+/** The retained versions, newest first, each with its changes (`/v1/config/history`). */
+export function configVersionsToJson(ha: Ha): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
+  const { configs } = ha.state();
+  const values = configs.map(flattenConfigVersion);
+  const versions = configs.map((config, at) => ({
+    ...configHeadToJson(config),
+    // The changes of the oldest version are unknown once its predecessor is dropped.
+    changes: at === 0 && config.version > 1 ? null : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
+  }));
+  return { versions: versions.toReversed() };
+}
+
+export function roleChangeToJson(change: RoleChange | undefined): MemberPostgresJson["role_change"] {
+  if (change === undefined) return null;
+  const { role, state, exitCode, atMs, tookMs, said } = change;
+  const isGood = state === "running" || (state === "done" && exitCode === 0);
+  return {
+    role,
+    state,
+    exit_code: exitCode,
+    at_ms: atMs,
+    took_ms: tookMs,
+    said,
+    trouble: isGood ? null : describeHookFailure(change),
+  };
+}
+
+export function tagsToJson({ failoverPriority, cascadeFrom, ...flags }: Tags): TagsJson {
+  return { ...flags, failover_priority: failoverPriority, cascade_from: cascadeFrom };
+}
+
+/** A server counts as primary only if it runs as one and the replicated state names it. */
+function roleOf(state: ClusterState, { id }: DataMember, report: AgentReport | null): MemberJson["role"] {
+  if (!report) return "none";
+  const isGranted = primaryId(state) === id;
+  if (report.role === "primary") return isGranted ? "primary" : "none";
+  return report.role;
+}
+
+/** How far a member is behind the primary, in bytes. */
+export function lagOf(ha: Ha, report: AgentReport | null): number | null {
+  const primary = currentPrimary(ha.state());
+  const flushLsn = ha.reports.report(primary?.id ?? 0)?.primary?.flushLsn;
+  if (flushLsn === undefined || !report?.position) return null;
+  return Math.max(0, flushLsn - report.position.lsn);
+}
+
+export function replayLagOf(report: AgentReport | null): number | null {
+  return report?.role === "standby" && report.position ? Math.max(0, report.position.lsn - report.replayLsn) : null;
+}
+
+export const REMOVED_SERVICE = {
+  code: "no_majority",
+  writable: false,
+  spare_nodes: 0,
+  text: "This node was removed or replaced, and does not know how the cluster is",
+} as const;
+
+/** The policy's findings and next command (`/v1/explain`). */
+export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
+  const state = ha.state();
+  const { input, decision } = ha.policy.evaluate();
+  return {
+    phase: state.phase.kind,
+    epoch: "epoch" in state.phase ? state.phase.epoch : 0,
+    paused: state.paused,
+    mode: state.mode,
+    rules: state.rules.map((rule) => describeRule(rule, ha.node.nameOf)),
+    flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
+    next: decision.command?.type ?? null,
+    findings: decision.findings.map((one) => explainFinding(state, one)),
+    members: explainMembers(state, input),
+  };
+}
+
+/** The changes of primary, newest first (`/v1/failover/history`). */
+export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
+  return { history: ha.state().history.toReversed().map((record) => historyRecordToJson(ha, record)) };
+}
+
+/** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
+export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
+  const named = ha.node.nameOf;
+  const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
+  const { barrierAtMs, openedAtMs } = record;
+  return {
+    epoch: record.epoch,
+    kind: record.kind,
+    reason: record.reason,
+    detail: describeEpochEnd(record.detail, named),
+    from: record.from,
+    to: record.to,
+    timeline: record.timeline,
+    start_lsn: formatLsn(record.startLsn),
+    why: describeWinner(record.why, named),
+    gave_up: record.gaveUp.map((rule) => describeRule(rule, named)),
+    possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
+    damage: describeDamage(record.damage, named) || null,
+    sealed: record.sealed.map(({ id, position }) => ({
+      id,
+      epoch: position?.epoch ?? 0,
+      lsn: position ? formatLsn(position.lsn) : null,
+    })),
+    lost_at_ms: lostAtMs,
+    detected_at_ms: detectedAtMs,
+    granted_at_ms: grantedAtMs,
+    promoted_at_ms: promotedAtMs,
+    barrier_at_ms: barrierAtMs,
+    opened_at_ms: openedAtMs,
+    phases_ms: {
+      detect: detectedAtMs - lostAtMs,
+      seal: between(detectedAtMs, grantedAtMs),
+      promote: between(grantedAtMs, promotedAtMs),
+      barrier: between(promotedAtMs, barrierAtMs),
+      open: between(barrierAtMs, openedAtMs),
+    },
+    gap_ms: record.gapMs,
+    given_up: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
+      ...wal,
+      may_be_acknowledged: mayBeAcknowledged,
+    })),
+  };
+}
+
+function between(from: number | null, to: number | null): number | null {
+  return from === null || to === null ? null : to - from;
+}
+
+/** @throws {Problem} Unless a majority confirms that a primary is open. */
+export async function requirePrimaryId(ha: Ha, call: Pick<RouteCall, "deadline">): Promise<number> {
+  const primary = primaryToJson(await ha.confirmedFor(call));
+  if (primary) return primary.id;
+  throw new Problem("conflict", "No primary is open; pgraft ctl explain says why");
+}
