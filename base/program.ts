@@ -25,7 +25,7 @@ let readableRoot = PROGRAM_ROOT;
 /** The modules that have a bundle of their own, by its name. */
 export const SIDE_MODULES = {
   // Each of the router's threads keeps its own copy of the code.
-  "router.js": "server/router/loop/worker.ts",
+  "router.js": "server/router/data_path/loop/worker.ts",
   // A backup worker would need half a second to load the whole program.
   "worker.js": "server/backup/repository/worker_main.ts",
   // AWS's credential library is large, and few nodes need it.

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { chooseSiteTarget, whyUnfitForZones } from "../../server/ha/request_checks.ts";
-import { nearestTo } from "../../server/router/route_table.ts";
+import { nearestTo } from "../../server/router/data_path/route_table.ts";
 import {
   alive,
   applyAccepted,

@@ -11,7 +11,7 @@ import { bindRoutes, defineRoute, type Route, type RouteCall } from "../platform
 import { HEALTH_RESPONSE, LIVE_RESPONSE, READY_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
-import { backendKeysOf } from "../router/loop/messages.ts";
+import { backendKeysOf } from "../router/data_path/loop/messages.ts";
 import { querySlots } from "./facts.ts";
 import type { Health } from "./health.ts";
 import {

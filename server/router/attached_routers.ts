@@ -9,9 +9,9 @@ import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { RouterLevel } from "../ha/feature_level.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { HbaCheckSettings } from "./loop/hba_check.ts";
-import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionQuery } from "./loop/messages.ts";
-import type { RoutingTable } from "./route_table.ts";
+import type { HbaCheckSettings } from "./data_path/loop/hba_check.ts";
+import { MAX_SURVEY_MS, mergeSessionAnswers, type SessionQuery } from "./data_path/loop/messages.ts";
+import type { RoutingTable } from "./data_path/route_table.ts";
 import type { RouteSource } from "./router.ts";
 import type { RouterPoll, SessionAnswer } from "./schemas.ts";
 

@@ -2,10 +2,10 @@ import { type Clock, pollUntil } from "../../base/mod.ts";
 import type { ClusterState, MemberId } from "../../pg/cluster/mod.ts";
 import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./route_table.ts";
+import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./data_path/route_table.ts";
 import type { RouteSource } from "./router.ts";
 import type { LoopQuestion } from "./schemas.ts";
-import { isProofOf } from "./scripts/log_in.ts";
+import { isProofOf } from "./data_path/scripts/log_in.ts";
 
 /** What routers ask the members' agents on behalf of their sessions. Each call has its own time limit. */
 export interface AgentQueries {

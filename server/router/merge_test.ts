@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { mergeProgress } from "./loop/messages.ts";
+import { mergeProgress } from "./data_path/loop/messages.ts";
 import type { RouterJson } from "./schemas.ts";
 import { mergeStats } from "./thread_pool.ts";
 

@@ -4,8 +4,8 @@ import { createDirectClient, fallbackProxyFor } from "../../raft/transport/mod.t
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { LEVELS } from "../platform/state/level.ts";
 import { POLL_MS, type RouterMembership, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
-import type { SessionQuery } from "./loop/messages.ts";
-import { EMPTY_ROUTING_TABLE, type Routes } from "./route_table.ts";
+import type { SessionQuery } from "./data_path/loop/messages.ts";
+import { EMPTY_ROUTING_TABLE, type Routes } from "./data_path/route_table.ts";
 import type { RouteSource } from "./router.ts";
 import type { LoopQuestion, RouterPoll, SessionAnswer } from "./schemas.ts";
 

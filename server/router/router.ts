@@ -14,7 +14,7 @@ import { readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { shareFreshCalls, WAITERS_INTERVAL_MS } from "./fresh_calls.ts";
-import type { HbaCheckSettings } from "./loop/hba_check.ts";
+import type { HbaCheckSettings } from "./data_path/loop/hba_check.ts";
 import {
   type CancelLookupResult,
   type CancelVerdict,
@@ -30,9 +30,9 @@ import {
   type SessionQuery,
   type StopProgress,
   type ThreadEvent,
-} from "./loop/messages.ts";
-import type { RouterCertificates } from "./loop/openssl.ts";
-import { EMPTY_ROUTING_TABLE, type Routes, type RoutingTable } from "./route_table.ts";
+} from "./data_path/loop/messages.ts";
+import type { RouterCertificates } from "./data_path/loop/openssl.ts";
+import { EMPTY_ROUTING_TABLE, type Routes, type RoutingTable } from "./data_path/route_table.ts";
 import type { LoopQuestion, RouterJson, SessionAnswer } from "./schemas.ts";
 import { mergeStats, ThreadPool } from "./thread_pool.ts";
 

@@ -19,7 +19,7 @@ import {
   mergeSessionAnswers,
   NO_SESSIONS,
   type SessionQuery,
-} from "./loop/messages.ts";
+} from "./data_path/loop/messages.ts";
 import { defineRouterMetrics } from "./metrics.ts";
 import { type MoveRisks, queryMoveRisks, queryPasswordVerifier, querySyncWaiters } from "./queries.ts";
 import type { Router } from "./router.ts";

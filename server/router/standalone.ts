@@ -13,7 +13,7 @@ import { listenHttp1 } from "../platform/http/listener.ts";
 import { firstExpiry } from "../platform/http/tls.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
-import type { RouterSettings } from "./loop/messages.ts";
+import type { RouterSettings } from "./data_path/loop/messages.ts";
 import { defineRouterMetrics } from "./metrics.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
 import { Router } from "./router.ts";

@@ -1,6 +1,6 @@
 import { messageOf, Scope, sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { Libc } from "./loop/libc.ts";
+import { Libc } from "./data_path/loop/libc.ts";
 import {
   type ListeningPorts,
   type LoopSettings,
@@ -8,8 +8,8 @@ import {
   sumSessions,
   type ThreadCommand,
   type ThreadEvent,
-} from "./loop/messages.ts";
-import { SharedState } from "./loop/shared_state.ts";
+} from "./data_path/loop/messages.ts";
+import { SharedState } from "./data_path/loop/shared_state.ts";
 import type { RouterJson } from "./schemas.ts";
 
 const LOG = logger("router");

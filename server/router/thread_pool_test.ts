@@ -1,7 +1,7 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { longTest } from "../../tests/kits/long.ts";
 import { until } from "../../tests/kits/nodes/mod.ts";
-import type { LoopSettings, ThreadCommand } from "./loop/messages.ts";
+import type { LoopSettings, ThreadCommand } from "./data_path/loop/messages.ts";
 import { ThreadPool } from "./thread_pool.ts";
 
 const HOST = "127.0.0.1";

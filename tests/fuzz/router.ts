@@ -1,8 +1,13 @@
 import { present, type Random, randomBelow } from "../../base/mod.ts";
 import { MAX_STARTUP_BYTES } from "../../pg/protocol/mod.ts";
 import type { Router } from "../../server/router/router.ts";
-import { BackendParser, FrontendParser } from "../../server/router/wire/parsers.ts";
-import { encodeClientRefusal, parseFirstPacket, readLogin, readProxyHeader } from "../../server/router/wire/startup.ts";
+import { BackendParser, FrontendParser } from "../../server/router/data_path/wire/parsers.ts";
+import {
+  encodeClientRefusal,
+  parseFirstPacket,
+  readLogin,
+  readProxyHeader,
+} from "../../server/router/data_path/wire/startup.ts";
 import {
   cancelPacket,
   GREETING_BYTES,

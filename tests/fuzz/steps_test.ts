@@ -7,9 +7,9 @@ import {
   rawInteger,
   scramMismatch,
 } from "../../pg/protocol/mod.ts";
-import { statementsOf } from "../../server/router/scripts/statements.ts";
-import { FrontendParser } from "../../server/router/wire/parsers.ts";
-import { readClientHello, readLogin } from "../../server/router/wire/startup.ts";
+import { statementsOf } from "../../server/router/data_path/scripts/statements.ts";
+import { FrontendParser } from "../../server/router/data_path/wire/parsers.ts";
+import { readClientHello, readLogin } from "../../server/router/data_path/wire/startup.ts";
 import { IS_LONG_RUN, longTest } from "../kits/long.ts";
 import { countSteps } from "./steps.ts";
 

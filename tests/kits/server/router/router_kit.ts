@@ -16,7 +16,7 @@ import type { NodeConfig } from "../../../../server/platform/config/node_config.
 import { ClusterRoutes, type ClusterRoutesOptions } from "../../../../server/router/cluster_routes.ts";
 import { Router, type RouterOptions } from "../../../../server/router/router.ts";
 import type { RouterJson } from "../../../../server/router/schemas.ts";
-import type { DatabaseMoveFacts } from "../../../../server/router/scripts/database_facts.ts";
+import type { DatabaseMoveFacts } from "../../../../server/router/data_path/scripts/database_facts.ts";
 import {
   openPhase,
   reportsByMember,

@@ -1,0 +1,182 @@
+import { Buffer } from "node:buffer";
+import { openFileLimit, shareFiles } from "../../../../base/mod.ts";
+import type { RouterScript } from "../scripts/line.ts";
+import { parseFirstPacket, readClientHello, readLogin, readProxyHeader } from "../wire/startup.ts";
+import { beginCancel } from "./cancels.ts";
+import { connectClient, forwardStartup, refuseClient } from "./connecting.ts";
+import { WOULD_BLOCK } from "./libc.ts";
+import { onRelayEvents } from "./relay.ts";
+import type { HandedClient } from "./shared_state.ts";
+import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "./sockets.ts";
+import { type Loop, NOTHING_HELD, ReadableSession, Session } from "./state.ts";
+
+/** How many clients may be in startup, in addition to the session limit. */
+export const MAX_CLIENTS_IN_STARTUP: number = Math.min(1000, Math.floor(shareFiles(openFileLimit()).router / 3));
+const ENCRYPTION_REQUEST_BYTES = 8;
+
+/** Creates the session of a client that was assigned to this loop. */
+export function startSession(loop: Loop, client: HandedClient): void {
+  const { settings, shared, counters } = loop;
+  const slot = shared.slotOf(client.from.host);
+  // Allow a burst from one address, but leave room for other addresses.
+  if (!shared.claim("opening", slot, settings.maxConnections + MAX_CLIENTS_IN_STARTUP)) {
+    counters.refused.too_many += 1;
+    shared.releaseClient(loop.index);
+    return void loop.libc.call.close(client.fd);
+  }
+  counters.accepted += 1;
+  loop.areAllEstablished = false;
+  const session: Session = new Session(loop, client, slot, (events) => {
+    if (session.stage === "open") onRelayEvents(session, events, false);
+    else if (session.script) session.onScriptEvents(session.client, events);
+    else onClientWithoutRelay(session, events);
+  });
+  loop.sessions.add(session);
+}
+
+function onClientWithoutRelay(session: Session, events: number): void {
+  const { loop, client, readable } = session;
+  switch (session.stage) {
+    case "opening":
+      return receive(session);
+    case "refusing": {
+      const got = client.receive();
+      if (got > 0) client.send(session.held);
+      if (got !== WOULD_BLOCK) session.close();
+      return;
+    }
+    case "cancelling":
+      // The request continues without its client.
+      return loop.poller.remove(client);
+    case "held":
+    case "parked":
+      if (events & CONNECTION_LOST) return session.close();
+      if (readable?.move) readable.move.isWanted = true;
+      // The client's data stays in the socket, so backpressure slows down a client that floods.
+      return client.watch(0);
+    default:
+      // The client disconnected while it waited for a server.
+      if (events !== 0) session.close();
+  }
+}
+
+function receive(session: Session): void {
+  const got = session.client.receive();
+  if (got === WOULD_BLOCK) return;
+  if (got <= 0) return session.close();
+  session.held = Buffer.concat([session.held, session.loop.poller.buffer.subarray(0, got)]);
+  if (session.awaitsHeader) consumeProxyHeader(session);
+  if (!session.awaitsHeader && session.held.length > 0) handleFirstPacket(session);
+}
+
+/** The session still awaits the header if that is incomplete or refused. */
+function consumeProxyHeader(session: Session): void {
+  const { access, shared, nowMs } = session.loop;
+  const header = readProxyHeader(session.held);
+  if (header.kind === "partial") return;
+  if (header.kind === "bad") {
+    return refuseClient(
+      session,
+      "bad_startup",
+      "the PROXY protocol's header is missing, which proxy_protocol asks for",
+    );
+  }
+  const { size, from } = header;
+  session.held = session.held.slice(size);
+  if (from && !access.mayClaimAddress(session.from.host, from.host, nowMs)) {
+    return refuseClient(
+      session,
+      "bad_startup",
+      "the PROXY protocol's header names this machine, and came from another",
+    );
+  }
+  session.awaitsHeader = false;
+  if (from === null) return;
+  // All clients share the load balancer's address, so release its quota and use the client's.
+  session.releaseOpeningSlot();
+  session.from = from;
+  session.slot = shared.slotOf(from.host);
+}
+
+/**
+ * Acts on what a client has sent before its login. It runs after each read until the packet is complete, and again for
+ * the packet that follows a request for encryption or a TLS handshake.
+ *
+ * 1. Refuse what is malformed or out of order: a request for encryption inside TLS, data behind such a request, or
+ *    anything but a handshake after the router has agreed to TLS.
+ * 2. If the router has certificates, it answers a request for TLS itself. It also completes the handshake, unless that
+ *    is to pass through. The session then waits for its next packet.
+ * 3. A cancel request goes its own way, and all else goes to a server. Only a startup packet makes the session
+ *    readable, which it must be to move. TLS that passes through is relayed unread.
+ */
+function handleFirstPacket(session: Session): void {
+  const { loop, held, hasTls } = session;
+  const packet = parseFirstPacket(held);
+  const { kind } = packet;
+  session.asksEncryption = false;
+  if (kind === "partial") return;
+  if (kind === "bad") return refuseClient(session, "bad_startup", packet.why);
+  if (hasTls && kind !== "session" && kind !== "cancel") {
+    return refuseClient(session, "bad_startup", "it asks for TLS twice");
+  }
+  // Data after the request would reach the server before the router has checked the login.
+  if (kind === "encryption" && held.length > ENCRYPTION_REQUEST_BYTES) {
+    return refuseClient(session, "bad_startup", "data follows its request for encryption");
+  }
+  if (kind !== "tls" && session.hasAgreedToTls && !hasTls) return session.close();
+  const mustTerminate = loop.settings.tls === "terminate";
+  // The router cannot terminate GSS encryption. Clients that only prefer it ask for TLS next.
+  if (kind === "encryption" && !packet.isTls && mustTerminate) return answerEncryptionRequest(session, "none");
+  if (loop.poller.openssl.hasCertificates) {
+    if (kind === "encryption" && packet.isTls) return answerEncryptionRequest(session, "tls");
+    if (kind === "tls" && !passesThrough(session)) return;
+  } else if (kind === "tls" && mustTerminate) return refuseClient(session, "no_certificate");
+  session.releaseOpeningSlot();
+  if (kind === "cancel") return beginCancel(session, packet);
+  session.asksEncryption = kind === "encryption";
+  if (kind === "session") {
+    const login = readLogin(held);
+    if (login === null) return refuseClient(session, "bad_startup", "invalid startup packet");
+    if (login.setsReadAfter) return refuseClient(session, "removed_option");
+    session.readable = new ReadableSession(held, login);
+  }
+  // If a server declined encryption, the session is already connected to it.
+  if (session.server) forwardStartup(session, session.server);
+  else connectClient(session);
+}
+
+/** The router answers for the server, so that it can refuse the client inside TLS while there is none. */
+function answerEncryptionRequest(session: Session, answer: "tls" | "none"): void {
+  // A server may have declined the other kind of encryption before.
+  session.disconnectServer();
+  session.releaseSessionSlot();
+  session.held = NOTHING_HELD;
+  session.hasAgreedToTls = answer === "tls";
+  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER[answer]))) session.close();
+}
+
+/**
+ * Whether the client's TLS handshake is passed through to a server. If not, it is incomplete, or the router terminates
+ * TLS.
+ */
+function passesThrough(session: Session): boolean {
+  const { tls, passthroughName } = session.loop.settings;
+  const hello = readClientHello(session.held);
+  if (hello === null) return false;
+  const [label] = hello.serverName.toLowerCase().split(".");
+  // PostgreSQL requires ALPN for direct TLS too, against protocol confusion.
+  if (!session.hasAgreedToTls && !hello.offersPostgres) session.close();
+  else if (tls === "passthrough" || label === passthroughName) return true;
+  else session.run("negotiating", acceptTls(session));
+  return false;
+}
+
+/** Completes the TLS handshake that the held bytes begin. The client's startup packet comes next. */
+function* acceptTls(session: Session): RouterScript<void> {
+  const { client, held } = session;
+  session.held = NOTHING_HELD;
+  session.hasTls = true;
+  yield* client.handshake(held);
+  session.stage = "opening";
+  client.watch(POLL_EVENT.readable);
+}

@@ -1,0 +1,176 @@
+/**
+ * Restores sessions on another server.
+ *
+ * @module
+ */
+import { messageOf, present } from "../../../../base/mod.ts";
+import { AUTHENTICATION_CODE, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
+import type { RoutingTarget } from "../route_table.ts";
+import { unloggedObstacle } from "../scripts/database_facts.ts";
+import {
+  awaitReplay,
+  rebuildSession,
+  requireSpareConnections,
+  type SessionSnapshot,
+} from "../scripts/inspect_session.ts";
+import { type MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import { logInAgain } from "../scripts/log_in.ts";
+import { lowerAscii } from "../wire/words.ts";
+import { splitParameter } from "../wire/parsers.ts";
+import { cancelKeyOf } from "../wire/startup.ts";
+import { judgeClient, openServer, READ_ONLY_SETTING, startupPacketFor } from "./connecting.ts";
+import { endUnmovedSession, parkSession } from "./holding.ts";
+import { knownObstacle, snapshotOfSession } from "./inspecting.ts";
+import { resumeRelay } from "./relay.ts";
+import type { Socket } from "./sockets.ts";
+import type { Loop, Session } from "./state.ts";
+
+/** How many sessions a loop restores at a time. */
+const MAX_RESTORING = 32;
+/** The limit for sessions whose clients do not wait. It leaves the CPU to the others. */
+const MAX_RESTORING_IDLE = 2;
+const RETRY_MS = 50;
+/** On a busy machine a connect may time out, or the next switchover may come. With more, the timeout runs. */
+const FORGIVEN_FAILURES = 3;
+/** Transient errors: the server is starting, stopping or has no free connection, or a table is locked. */
+const PASSING_CODES: readonly string[] = ["57P01", "57P02", "57P03", "53300", "55P03"];
+/** A server that has just opened may not have loaded its rules yet. */
+const NO_RULE_CODE = "28000";
+
+/** How long a session waits to learn what its former primary had in its unlogged relations. */
+const UNLOGGED_WAIT_MS = 2000;
+
+/** The files that had content when a session's primary stopped: none if they are kept, null if that is unknown. */
+function lostUnloggedFiles({ loop: { table }, readable }: Session): readonly string[] | null {
+  const epoch = readable?.move?.epoch ?? 0;
+  if (epoch === 0 || table.keptUnlogged.includes(epoch)) return [];
+  return table.unlogged.find((one) => one.epoch === epoch)?.filled ?? null;
+}
+
+function awaitsUnloggedReport(session: Session): boolean {
+  const { nowMs, primarySinceMs } = session.loop;
+  const facts = snapshotOfSession(session)?.facts;
+  return !!facts && nowMs - primarySinceMs < UNLOGGED_WAIT_MS && lostUnloggedFiles(session) === null &&
+    unloggedObstacle(facts, null, session.user) !== null;
+}
+
+/** Begins to restore parked sessions, first those whose clients wait. */
+export function restoreParkedSessions(loop: Loop): void {
+  const all = [...loop.moving];
+  const parked = all.filter(({ stage, retryMs }) => stage === "parked" && retryMs <= loop.nowMs);
+  const isWanted = ({ readable }: Session): boolean => readable?.move?.isWanted === true;
+  const { stop } = loop;
+  const willStop = ({ member }: RoutingTarget): boolean => stop?.stage !== "over" && !!stop?.members.includes(member);
+  let restoring = all.filter(({ stage }) => stage === "restoring").length;
+  for (const session of parked.sort((a, b) => +isWanted(b) - +isWanted(a))) {
+    const target = loop.chooseTarget(session);
+    if (target === null) session.failed = [];
+    else if (awaitsUnloggedReport(session)) continue;
+    else if (restoring < (isWanted(session) ? MAX_RESTORING : willStop(target) ? 0 : MAX_RESTORING_IDLE)) {
+      restoring += 1;
+      session.run("restoring", restore(session, target));
+    } else if ((session.readable?.move?.failures ?? 0) <= FORGIVEN_FAILURES) {
+      // It waits only for its turn, which does not count towards its timeout.
+      session.routingSinceMs = loop.nowMs;
+      session.enter("parked", loop.waitTimeoutMs);
+    }
+  }
+}
+
+function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
+  const { loop, readable } = session;
+  const move = present(readable?.move, "a parked session's move");
+  const snapshot = present(snapshotOfSession(session), "its state");
+  try {
+    // A lost connection tells a client to check its work. If this session moved, its client would get no such sign
+    // (R36).
+    if (move.epoch > 0 && snapshot.lsn > (loop.table.forks[move.epoch] ?? -1)) {
+      throw new MoveRefusal("the new primary may lack some of its commits");
+    }
+    const obstacle = knownObstacle(session) ??
+      unloggedObstacle(snapshot.facts, lostUnloggedFiles(session), session.user) ??
+      (yield* moveSession(session, target, snapshot));
+    if (obstacle) endUnmovedSession(session, obstacle);
+  } catch (error) {
+    const failure = messageOf(error);
+    if (isFinalFailure(error, move.failures === 0)) return endUnmovedSession(session, new Error(failure));
+    move.failures += 1;
+    move.failure = failure;
+    session.failed = [...session.failed, target.member];
+    session.retryMs = loop.nowMs + RETRY_MS;
+    parkSession(session);
+  }
+}
+
+/** Whether another attempt to move would fail in the same way. */
+export function isFinalFailure(error: unknown, isFirstAttempt = false): boolean {
+  if (!(error instanceof ServerRefusal)) return error instanceof MoveRefusal;
+  return error.code === NO_RULE_CODE ? !isFirstAttempt : !PASSING_CODES.includes(error.code);
+}
+
+function* connectAgain(session: Session, target: RoutingTarget): RouterScript<Socket> {
+  const { loop, deadlineMs } = session;
+  const server = openServer(session, target);
+  session.deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
+  if (server) yield* server.until("writable");
+  if (!server || !loop.libc.isConnected(server.fd)) throw new Error(`node ${target.member} can't be reached`);
+  // There is no other primary to try, and a busy one would only have to begin its handshakes again.
+  if (target.epoch > 0) session.deadlineMs = deadlineMs;
+  if (session.hasTls) {
+    yield* server.requestTls();
+    yield* server.handshake(target.name);
+  }
+  session.deadlineMs = deadlineMs;
+  return server;
+}
+
+/**
+ * Logs in at a target and rebuilds the session there. The session continues if it is equivalent; otherwise this says
+ * why not.
+ */
+export function* moveSession(
+  session: Session,
+  target: RoutingTarget,
+  snapshot: SessionSnapshot,
+): RouterScript<MoveObstacle | null> {
+  const { loop, portKind } = session;
+  const readable = present(session.readable, "a moving session's messages");
+  const { credential, backend } = readable;
+  const socket = yield* connectAgain(session, target);
+  const verdict = judgeClient(session);
+  if (verdict.kind === "refused") throw new MoveRefusal(verdict.why);
+  if (credential?.kind === "none" && !verdict.fits(AUTHENTICATION_CODE.ok)) {
+    throw new MoveRefusal("pg_hba.conf now asks for a password");
+  }
+  const server = session.lineTo(socket);
+  const keyData = yield* logInAgain(
+    server,
+    startupPacketFor(session, readable),
+    credential ?? { kind: "other" },
+    (proof) => session.findVerifier(proof),
+  );
+  // The session must not see an older state than it has seen.
+  if (target.epoch === 0) yield* awaitReplay(server, snapshot.lsn);
+  else if (session.formerServer) yield* requireSpareConnections(server);
+  const obstacle = yield* rebuildSession(
+    server,
+    snapshot,
+    portKind === "read_only" ? READ_ONLY_SETTING : null,
+  );
+  if (obstacle) return obstacle;
+  const parameters = new Map(server.others.filter(({ type }) => type === "S").map(({ body }) => splitParameter(body)));
+  for (const [name, value] of parameters) {
+    if (backend.parameters.get(name) === value) continue;
+    backend.parameters.set(name, value);
+    readable.pendingParameterStatus += encodeRawMessage("S", `${name}\0${value}\0`);
+  }
+  readable.movedKey = cancelKeyOf(keyData);
+  readable.carried = snapshot.settings.own.map(([name]) => lowerAscii(name)).filter((name) => name.includes("."));
+  readable.move = readable.inspected = null;
+  backend.suspects = [];
+  session.failed = [];
+  loop.moving.delete(session);
+  loop.counters.moved += 1;
+  resumeRelay(session, socket, server.unread);
+  return null;
+}

@@ -1,0 +1,254 @@
+import type { HostPort } from "../../../../base/mod.ts";
+import {
+  bytesOfRawText,
+  encodeSslRequest,
+  MessageReader,
+  type RawMessage,
+  type RawText,
+} from "../../../../pg/protocol/mod.ts";
+import { NoAnswer, type RouterScript, type ScriptLine } from "../scripts/line.ts";
+import { codeOf } from "../wire/parsers.ts";
+import { ERRNO, type Libc, SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
+import { Openssl, type TlsConnection } from "./openssl.ts";
+
+const MSG_DONTWAIT = 0x40;
+const MSG_NOSIGNAL = 0x4000;
+const SHUT_WR = 1;
+
+const ADD = 1;
+const REMOVE = 2;
+const CHANGE = 3;
+const CLOSE_ON_EXEC = 0o2000000;
+const ONE_SHOT = 1 << 30;
+const MAX_EVENTS = 256;
+/** struct epoll_event is packed only on x86-64. */
+const IS_PACKED = Deno.build.arch === "x86_64";
+const EVENT_WORDS = IS_PACKED ? 3 : 4;
+const FD_WORD = IS_PACKED ? 1 : 2;
+
+const BUFFER_BYTES = 64 * 1024;
+/** A server's answers to a request for encryption. */
+export const ENCRYPTION_ANSWER = { tls: codeOf("S"), gss: codeOf("G"), none: codeOf("N") };
+
+/** The epoll event flags. */
+export const POLL_EVENT = {
+  readable: 0x001,
+  writable: 0x004,
+  broken: 0x008,
+  hungUp: 0x010,
+  /** The peer has shut down writing (EPOLLRDHUP). */
+  peerEnded: 0x2000,
+} as const;
+
+/** The events of a connection that has failed, or is closed in both directions. */
+export const CONNECTION_LOST = POLL_EVENT.broken | POLL_EVENT.hungUp;
+
+/** Waits for many sockets at once. */
+export class Poller {
+  /** The receive buffer for all sockets. */
+  readonly buffer = new Uint8Array(BUFFER_BYTES);
+  readonly openssl = new Openssl();
+  readonly #epoll: number;
+  /** By file descriptor. */
+  readonly #sockets: (Socket | undefined)[] = [];
+  readonly #removed: Socket[] = [];
+  readonly #event = new Int32Array(EVENT_WORDS);
+  readonly #events = new Int32Array(EVENT_WORDS * MAX_EVENTS);
+
+  constructor(readonly libc: Libc) {
+    this.#epoll = libc.call.epoll_create1(CLOSE_ON_EXEC);
+  }
+
+  add(fd: number, interest: number, onEvents: (events: number) => void): Socket {
+    this.control(ADD, fd, interest);
+    return this.#sockets[fd] = new Socket(this, fd, interest, onEvents);
+  }
+
+  /** Begins to connect. The socket is writable once that has succeeded or failed; null if it failed at once. */
+  connect(address: HostPort, onEvents: (events: number) => void): Socket | null {
+    const fd = this.libc.connect(address);
+    return fd === null ? null : this.add(fd, POLL_EVENT.writable, onEvents);
+  }
+
+  control(operation: number, fd: number, interest: number): void {
+    const event = this.#event;
+    // epoll reports a hang-up whatever the interest, and would do so again and again for a socket that is not read.
+    event[0] = interest || ONE_SHOT;
+    event[FD_WORD] = fd;
+    this.libc.call.epoll_ctl(this.#epoll, operation, fd, event);
+  }
+
+  /** The socket is closed later, when no event of this iteration can refer to its descriptor. */
+  remove(socket: Socket | null): void {
+    if (!socket || this.#sockets[socket.fd] !== socket) return;
+    this.#sockets[socket.fd] = undefined;
+    this.control(REMOVE, socket.fd, 0);
+    this.#removed.push(socket);
+  }
+
+  /** Do not call it while events are dispatched. */
+  closeRemoved(): void {
+    for (const socket of this.#removed) {
+      socket.tls?.free();
+      socket.tls = null;
+      this.libc.call.close(socket.fd);
+    }
+    this.#removed.length = 0;
+  }
+
+  /** Waits for events (-1: no timeout), calls `onWake`, then dispatches the events. */
+  wait(timeoutMs: number, onWake: () => void): void {
+    const events = this.#events;
+    const count = this.libc.call.epoll_wait(this.#epoll, events, MAX_EVENTS, timeoutMs);
+    onWake();
+    for (let at = 0; at < count * EVENT_WORDS; at += EVENT_WORDS) {
+      this.#sockets[events[at + FD_WORD] ?? 0]?.onEvents(events[at] ?? 0);
+    }
+    this.closeRemoved();
+  }
+
+  close(): void {
+    this.closeRemoved();
+    this.libc.call.close(this.#epoll);
+    this.openssl.close();
+  }
+}
+
+/** A socket that a poller watches. Once it has TLS, `receive` and `send` carry the clear text. */
+export class Socket {
+  tls: TlsConnection | null = null;
+  /** Relayed bytes that are not yet written to this socket, and when it last accepted some. */
+  pending: Uint8Array | null = null;
+  lastWriteMs = 0;
+  /** Whether the peer has shut down writing. */
+  hasEnded = false;
+  #checkMs = 0;
+
+  constructor(
+    readonly poller: Poller,
+    readonly fd: number,
+    public interest: number,
+    readonly onEvents: (events: number) => void,
+  ) {}
+
+  /** Changes the epoll interest. */
+  watch(interest: number): void {
+    if (this.interest === interest) return;
+    this.interest = interest;
+    this.poller.control(CHANGE, this.fd, interest);
+  }
+
+  /** Switches the interest in one event on or off. */
+  toggle(event: number, isOn: boolean): void {
+    this.watch(isOn ? this.interest | event : this.interest & ~event);
+  }
+
+  /** Returns the bytes read: 0 at the end of the stream, or {@linkcode WOULD_BLOCK} or {@linkcode SOCKET_ERROR}. */
+  receive(buffer: Uint8Array = this.poller.buffer): number {
+    if (this.tls) return this.tls.receive(buffer);
+    const got = this.poller.libc.call.recv(this.fd, buffer, buffer.length, MSG_DONTWAIT);
+    return got >= 0 ? got : this.#isBlocked() ? WOULD_BLOCK : SOCKET_ERROR;
+  }
+
+  /** Returns the bytes written, possibly none, or {@linkcode SOCKET_ERROR}. */
+  send(bytes: Uint8Array, size = bytes.length): number {
+    if (this.tls) return this.tls.send(bytes, size);
+    const sent = this.poller.libc.call.send(this.fd, bytes, size, MSG_DONTWAIT | MSG_NOSIGNAL);
+    return sent >= 0 ? sent : this.#isBlocked() ? 0 : SOCKET_ERROR;
+  }
+
+  /** For a socket with an empty send buffer. Returns whether it took all bytes. */
+  sendAtOnce(bytes: Uint8Array): boolean {
+    return this.send(bytes) === bytes.length;
+  }
+
+  /** Whether the peer has stopped acknowledging what is sent to it. It asks the kernel only when that may be so. */
+  hasVanished(nowMs: number): boolean {
+    if (nowMs >= this.#checkMs) this.#checkMs = nowMs + this.poller.libc.silenceLeftMs(this.fd);
+    return nowMs >= this.#checkMs;
+  }
+
+  endWriting(): void {
+    this.poller.libc.call.shutdown(this.fd, SHUT_WR);
+  }
+
+  *until(event: "readable" | "writable"): RouterScript<void> {
+    this.watch(POLL_EVENT[event]);
+    yield;
+    this.watch(0);
+  }
+
+  *receiveSome(buffer = this.poller.buffer): RouterScript<Uint8Array> {
+    for (;;) {
+      const got = this.receive(buffer);
+      if (got > 0) return buffer.subarray(0, got);
+      if (got !== WOULD_BLOCK) throw new NoAnswer("the connection was lost");
+      yield* this.until("readable");
+    }
+  }
+
+  *sendAll(bytes: Uint8Array): RouterScript<void> {
+    for (let rest = bytes;;) {
+      const sent = this.send(rest);
+      if (sent === SOCKET_ERROR) throw new NoAnswer("the connection was lost");
+      if (sent === rest.length) return;
+      rest = rest.subarray(sent);
+      yield* this.until("writable");
+    }
+  }
+
+  /** Asks a server for TLS. The handshake comes next. */
+  *requestTls(): RouterScript<void> {
+    yield* this.sendAll(encodeSslRequest());
+    const [answer] = yield* this.receiveSome(new Uint8Array(1));
+    if (answer !== ENCRYPTION_ANSWER.tls) throw new Error("the server declines TLS");
+  }
+
+  /** Makes the TLS handshake: with a client whose first bytes were read, or with the server of this name. */
+  *handshake(peer: Uint8Array | string): RouterScript<void> {
+    const tls = this.tls = this.poller.openssl.open(typeof peer === "string" ? "client" : "server");
+    tls.begin(this.fd, peer);
+    for (let event; (event = tls.handshake());) yield* this.until(event);
+  }
+
+  /** After EAGAIN or EINTR a call is retried at the next epoll event. */
+  #isBlocked(): boolean {
+    const errno = this.poller.libc.errno();
+    return errno === ERRNO.eagain || errno === ERRNO.eintr;
+  }
+}
+
+/** A script's connection over a socket. It reads at most `leftBytes`. */
+export class SocketLine implements ScriptLine {
+  readonly others: RawMessage[] = [];
+  readonly #reader = new MessageReader();
+
+  constructor(private readonly socket: Socket, private leftBytes: number) {}
+
+  /** What was read beyond the last message. */
+  get unread(): RawText {
+    return this.#reader.unread;
+  }
+
+  certificateHash(): RawText | null {
+    return this.socket.tls?.certificateHash() ?? null;
+  }
+
+  send(text: RawText): RouterScript<void> {
+    return this.socket.sendAll(bytesOfRawText(text));
+  }
+
+  *receive(): RouterScript<RawMessage> {
+    for (;;) {
+      const message = this.#reader.take((length) => {
+        if (length < 4) throw new Error("a message has a wrong length");
+      });
+      if (message) return message;
+      // The thread's other sessions get their turn between two reads.
+      yield* this.socket.until("readable");
+      const bytes = yield* this.socket.receiveSome();
+      if ((this.leftBytes -= bytes.length) < 0) throw new Error("too much data has come");
+      this.#reader.push(bytes);
+    }
+  }
+}

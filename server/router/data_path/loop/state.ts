@@ -1,0 +1,580 @@
+/**
+ * A loop and its sessions. The other files of this folder take a session through its stages.
+ *
+ * @module
+ */
+import { formatHostPort, type HostPort, messageOf } from "../../../../base/mod.ts";
+import type { Epoch, MemberId } from "../../../../pg/cluster/mod.ts";
+import type { RouterStage } from "../../../../pg/policy/mod.ts";
+import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
+import { EMPTY_ROUTING_TABLE, type RoutingTarget } from "../route_table.ts";
+import { defaultWaitTimeoutMs } from "../timeouts.ts";
+import type { LoopQuestion, SessionAnswer } from "../../schemas.ts";
+import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
+import type { SessionSnapshot } from "../scripts/inspect_session.ts";
+import { type MoveObstacle, NoAnswer, type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
+import { BackendParser, FrontendParser } from "../wire/parsers.ts";
+import {
+  type CancelRequest,
+  type ClientRefusal,
+  encodeClientRefusal,
+  type StartupParameters,
+} from "../wire/startup.ts";
+import { HbaCheck } from "./hba_check.ts";
+import { Libc } from "./libc.ts";
+import {
+  CLIENT_REFUSAL_REASONS,
+  type HeldCancel,
+  type LoopLogLevel,
+  type LoopSettings,
+  type RouteLease,
+  SESSION_END_REASONS,
+  type SessionEndReason,
+  type ThreadEvent,
+} from "./messages.ts";
+import type { RouterCertificates } from "./openssl.ts";
+import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
+import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "./sockets.ts";
+
+const LOG_LINES_PER_S = 20;
+/** The most that one script reads from a server. The queries of an inspection give less. */
+const MAX_SERVER_BYTES = 16 * 1024 * 1024;
+/** A script reads a client only before that has logged in. */
+const MAX_CLIENT_BYTES = 64 * 1024;
+/** A close with unread data resets the connection, and the client may then not get the error. */
+const MAX_DISCARDED_READS = 16;
+/** Shared by all sessions, because even an empty array takes 200 bytes. */
+export const NOTHING_HELD: Uint8Array = new Uint8Array();
+
+type SessionStage =
+  /** Reading the client's startup packet. */
+  | "opening"
+  /** In the waiting room. */
+  | "waiting"
+  /** Connecting to the server. */
+  | "connecting"
+  /** The client asked for encryption, and the server has not answered. */
+  | "asking"
+  /** Relaying in both directions. */
+  | "open"
+  /** The router terminates the client's TLS, and runs the handshakes or checks the password. */
+  | "negotiating"
+  /** The router asks the idle session for its state. */
+  | "inspecting"
+  /** The client is not read until a planned stop is over. */
+  | "held"
+  /** The session was held, and its server is gone. It waits for another. */
+  | "parked"
+  /** The router logs in there, and rebuilds the session's state. */
+  | "restoring"
+  /** The client gets an error as soon as its startup packet arrives. */
+  | "refusing"
+  /** The connection carries a cancel request. */
+  | "cancelling"
+  | "closed";
+
+/** A session on its way to another server. */
+interface SessionMove {
+  /** The epoch of the primary that the session leaves; 0 for a standby. */
+  readonly epoch: Epoch;
+  /** Whether the client has sent something, and so waits. */
+  isWanted: boolean;
+  /** How often a server could not be reached or was not ready, and the last reason. */
+  failures: number;
+  failure: string;
+}
+
+/** A planned stop, as far as one loop has followed it. */
+export interface LoopStop {
+  readonly id: string;
+  members: readonly MemberId[];
+  /** `over`: sessions continue, although the stop may still be pending. */
+  stage: RouterStage | "over";
+  /** Since when the stop waits only for the routers; null before that. */
+  preparedMs: number | null;
+  /** When the hold began. */
+  holdMs: number;
+}
+
+/** One pass over the sessions on some members, for a survey or before a hold. */
+export interface InspectionRound {
+  readonly startMs: number;
+  /** When it began, or an inspection last led to a verdict. */
+  progressMs: number;
+  readonly verdicts: Map<Session, MoveObstacle | "movable">;
+  /** The sessions that had a held cursor at their last inspection. They get no verdict while they may close it. */
+  readonly cursors: Map<Session, MoveObstacle>;
+  /** The sessions whose inspection has begun. */
+  readonly inspecting: Set<Session>;
+  /** Each gets the survey at its end. */
+  readonly surveys: ((survey: SessionAnswer["survey"]) => void)[];
+}
+
+/** A search of a database, which the agent of its server runs while the sessions go on. */
+export interface Search {
+  readonly key: string;
+  readonly askedMs: number;
+  /** Or why it has failed; null until it has ended. */
+  facts: DatabaseMoveFacts | string | null;
+}
+
+/** A cancel request in progress. */
+export interface PendingCancel {
+  readonly request: CancelRequest;
+  /** The target session, if readable, and its ReadyForQuery count when the request arrived. */
+  readonly aim: { readonly session: Session; readonly readyCount: number } | null;
+  /** The primary for which the request is held until the verdict. */
+  held: RoutingTarget | null;
+  /** The connections that are forwarding the request, each with its deadline. */
+  readonly connections: Map<Socket, number>;
+  readonly onDone: () => void;
+}
+
+function zeros<K extends string>(keys: readonly K[]): Record<K, number> {
+  return Object.fromEntries(keys.map((key) => [key, 0])) as Record<K, number>;
+}
+
+/** One of a router's event loops. Each has a thread of its own. */
+export class Loop {
+  readonly libc = new Libc();
+  readonly poller = new Poller(this.libc);
+  readonly access: HbaCheck;
+  /** The time of this iteration. */
+  nowMs = this.libc.nowMs();
+
+  certificates: RouterCertificates | null = null;
+  table = EMPTY_ROUTING_TABLE;
+  /** Since when the table has named its current primary, and its current standbys. */
+  primarySinceMs = 0;
+  /** Until then, the time that a session waits for a major upgrade does not count. */
+  upgradeUntilMs = 0;
+  standbysSinceMs = 0;
+  /** Since when the table has listed each unfit standby. */
+  unfitSinceMs: ReadonlyMap<MemberId, number> = new Map();
+
+  readonly sessions = new Set<Session>();
+  /** The waiting room, in order of arrival. */
+  readonly waiting = new Set<Session>();
+  /** The sessions that are parked or being restored. */
+  readonly moving = new Set<Session>();
+  readonly cancels = new Set<PendingCancel>();
+  /** Whether all sessions were established at the last sweep, and no client has arrived since. */
+  areAllEstablished = true;
+  /** Whether a login slot was released since the waiting sessions were last retried. */
+  isLoginFree = false;
+  /** Whether the router is about to stop, and so lets no transaction begin. */
+  isEnding = false;
+
+  /** The last planned stop, and what the main thread was last told of it, as JSON. */
+  stop: LoopStop | null = null;
+  toldProgress = "";
+  round: InspectionRound | null = null;
+  /** The searches of this round, or recent ones for readers, and how many have not ended. */
+  readonly searches = new Map<string, Search>();
+  searching = 0;
+  /**
+   * While sessions are inspected, held or evicted, this is called before a client is read and after its server was. If it
+   * returns true, the client is not read.
+   */
+  onTraffic: ((session: Session) => boolean) | null = null;
+
+  readonly counters = {
+    accepted: 0,
+    held_cancels: 0,
+    dropped_cancels: 0,
+    moved: 0,
+    refused: zeros(CLIENT_REFUSAL_REASONS),
+    ended: zeros(SESSION_END_REASONS),
+  };
+  /** From clients and from servers. A typed array avoids allocating a number on each update. */
+  readonly bytes = new Float64Array(2);
+
+  #lease: RouteLease = { untilMs: 0, renewMs: 0 };
+  #isRenewalAsked = false;
+  /** The handlers of the main thread's pending answers. */
+  readonly #questions = new Map<number, (answer: string | null) => void>();
+  #nextId = 1;
+  /** How many lines may still be logged in this second, and when that ends. */
+  #logLeft = 0;
+  #logUntilMs = 0;
+
+  constructor(
+    readonly index: number,
+    readonly shared: SharedState,
+    public settings: LoopSettings,
+    readonly emit: (event: ThreadEvent) => void,
+  ) {
+    this.access = new HbaCheck(settings.access);
+  }
+
+  /** Whether the routes were confirmed within the last election timeout. */
+  get hasLease(): boolean {
+    return this.nowMs < this.#lease.untilMs;
+  }
+
+  /** Whether the sessions that a planned stop concerns are being held. */
+  get isHolding(): boolean {
+    return this.stop?.stage === "holding" || this.stop?.stage === "held";
+  }
+
+  get waitTimeoutMs(): number {
+    return this.settings.waitTimeoutMs ?? defaultWaitTimeoutMs(this.table.failoverTimeoutMs);
+  }
+
+  setLease(lease: RouteLease): void {
+    this.#lease = lease;
+    this.#isRenewalAsked = false;
+  }
+
+  /**
+   * Null if there is none. The primary is chosen only under a valid lease, and a server that is about to stop never.
+   */
+  chooseTarget({ portKind, failed }: Session): RoutingTarget | null {
+    const { primary, standbys, fallback, lastResort } = this.table;
+    const usable = (target?: RoutingTarget | null): RoutingTarget | null =>
+      target && !failed.includes(target.member) && !this.isHeldBack(target) ? target : null;
+    if (portKind === "read_write") return usable(this.#underLease(primary));
+    for (let left = standbys.length; left > 0; left--) {
+      const standby = usable(standbys[this.shared.nextRoundRobin(standbys.length)]);
+      if (standby) return standby;
+    }
+    return usable(this.#underLease(fallback)) ?? usable(lastResort);
+  }
+
+  /** Whether a standby has been unfit for `failover_timeout`, so that its readers must leave. */
+  isOverdue({ member }: RoutingTarget): boolean {
+    return this.nowMs - (this.unfitSinceMs.get(member) ?? Infinity) >= this.table.failoverTimeoutMs;
+  }
+
+  /** A server that is fit to serve readers, according to routes that are known to be current. */
+  firstFitServer(): RoutingTarget | null {
+    return this.#underLease(this.table.standbys[0] ?? this.table.fallback);
+  }
+
+  /** Whether a server is about to stop as planned, so that no login may begin there. */
+  isHeldBack({ member }: RoutingTarget): boolean {
+    return this.isHolding && !!this.stop?.members.includes(member);
+  }
+
+  /** Asks the main thread, which always answers. */
+  ask(question: LoopQuestion | HeldCancel, onAnswer: (answer: string | null) => void): void {
+    const id = this.#nextId++;
+    this.#questions.set(id, onAnswer);
+    this.emit({ kind: "question", id, question });
+  }
+
+  takeAnswer(id: number, answer: string | null): void {
+    this.#questions.get(id)?.(answer);
+    this.#questions.delete(id);
+  }
+
+  /** Rate-limited, so that a flood of clients does not flood the log. */
+  log(level: LoopLogLevel, message: string, fields: Record<string, unknown> = {}): void {
+    if (this.nowMs >= this.#logUntilMs) {
+      this.#logUntilMs = this.nowMs + 1000;
+      this.#logLeft = LOG_LINES_PER_S;
+    }
+    if (this.#logLeft-- > 0) this.emit({ kind: "log", level, message, fields });
+  }
+
+  /** Also requests a renewal when one is due. */
+  #underLease(target: RoutingTarget | null): RoutingTarget | null {
+    if (!this.#isRenewalAsked && this.nowMs >= this.#lease.renewMs) {
+      this.#isRenewalAsked = true;
+      this.emit({ kind: "renew_lease" });
+    }
+    return this.hasLease ? target : null;
+  }
+}
+
+/** What the router keeps of a session whose messages it can read. */
+export class ReadableSession {
+  readonly frontend = new FrontendParser();
+  readonly backend = new BackendParser();
+  /** The client's startup packet. */
+  readonly startup: RawText;
+  /** Null until the login has ended. */
+  credential: SessionCredential | null = null;
+  /** The present server's pid and cancel key, if the client has those of an earlier one. */
+  movedKey: CancelRequest | null = null;
+  /** The result of the last inspection, valid until the client sends more. */
+  inspected: SessionSnapshot | MoveObstacle | null = null;
+  /**
+   * The custom settings that earlier moves have carried. Without its library, PostgreSQL no longer lists such a one.
+   */
+  carried: readonly RawText[] = [];
+  /** Whether the style of dates or strings has changed since the client has prepared a statement. */
+  hasNewStyle = false;
+  /**
+   * The parameters that a move has changed. They are sent with the next response, because an idle client expects no
+   * message.
+   */
+  pendingParameterStatus: RawText = "";
+  /** The IDs of the stale statements whose error the client has got. */
+  readonly staleErrors: RawText[] = [];
+  /** Set from the hold until the session goes on or ends. */
+  move: SessionMove | null = null;
+
+  /** `bytes` has the startup packet, and whatever came with it. */
+  constructor(bytes: Uint8Array, readonly login: StartupParameters) {
+    const size = rawIntegerAt(rawTextOf(bytes, 0, 4));
+    this.startup = rawTextOf(bytes, 0, size);
+    this.frontend.parse(bytes.subarray(size), bytes.length - size);
+  }
+}
+
+/** A client connection and its server connection. */
+export class Session {
+  readonly portKind: PortKind;
+  readonly client: Socket;
+  /** The client's address, and the quota slot of that. */
+  from: HostPort;
+  slot: number;
+  server: Socket | null = null;
+  target: RoutingTarget | null = null;
+  /** A reader's current connection, kept while it tries to connect to another server. */
+  formerServer: Socket | null = null;
+  stage: SessionStage = "opening";
+  /** The deadline of the current stage. */
+  deadlineMs = Infinity;
+  /** What the router itself is doing on the session's connections. */
+  script: RouterScript<void> | null = null;
+
+  /** Bytes from the client that are not forwarded yet. */
+  held = NOTHING_HELD;
+  /** Whether a PROXY header is expected next. */
+  awaitsHeader: boolean;
+  /** Whether the held bytes are an encryption request. */
+  asksEncryption = false;
+  /** Whether the router has agreed to a request for TLS. A server that gets the handshake must be asked too. */
+  hasAgreedToTls = false;
+  /** Whether the router terminates the session's TLS, and has its own TLS connection to the server. */
+  hasTls = false;
+  /** Null if the encryption passes through. */
+  readable: ReadableSession | null = null;
+
+  /** When the search for a server began; 0 before that. */
+  routingSinceMs = 0;
+  /** The earliest time of the next connect attempt. */
+  retryMs = 0;
+  /** Why the last connect failed; empty if none did. */
+  connectError = "";
+  /** The members that were unreachable. */
+  failed: readonly MemberId[] = [];
+
+  /** Whether the session holds a unit of the "opening" quota. */
+  #hasOpening = true;
+  /** Whether it holds a login slot, or waits only for one. */
+  hasLogin = false;
+  awaitsLogin = false;
+  /** Whether its relayed login waits for the client, and for how long its login has done so. */
+  isClientsTurn = false;
+  silentMs = 0;
+  /**
+   * For encrypted logins: whether the client has sent data since the last long server response, and the count of those.
+   */
+  hasAsked = false;
+  longResponses = 0;
+  /** Whether the session's cancel key is in the shared filter. */
+  hasKey = false;
+
+  // Each packet sets these two. A field that begins as undefined would make V8 allocate each number.
+  /** When the client's open transaction or request began. */
+  busySinceMs = 0;
+  lastTrafficMs = 0;
+  /** The last cancel request for this session. */
+  cancel: PendingCancel | null = null;
+
+  /** The caller has claimed a unit of the "opening" quota for `slot`. */
+  constructor(
+    readonly loop: Loop,
+    { fd, portKind, from }: HandedClient,
+    slot: number,
+    onEvents: (events: number) => void,
+  ) {
+    this.client = loop.poller.add(fd, POLL_EVENT.readable, onEvents);
+    this.portKind = portKind;
+    this.from = from;
+    this.slot = slot;
+    this.awaitsHeader = loop.settings.proxyProtocol;
+    this.busySinceMs = this.lastTrafficMs = loop.nowMs;
+    this.enter("opening");
+  }
+
+  /** Empty if the startup packet is not readable. */
+  get user(): string {
+    return this.readable?.login.user ?? "";
+  }
+
+  /** Whether the router may use the connection to the server: nothing is in flight in either direction. */
+  get isIdle(): boolean {
+    const { stage, readable, client, server } = this;
+    return stage === "open" && readable !== null && readable.frontend.isIdle(readable.backend) &&
+      client.pending === null && server?.pending === null && !client.hasEnded &&
+      !server.hasEnded;
+  }
+
+  /** Whether a request has reached the server, and its answer has not come. */
+  get hasUnansweredRequest(): boolean {
+    const { readable } = this;
+    return !readable || readable.frontend.isUnsynced || readable.frontend.requestCount > readable.backend.readyCount;
+  }
+
+  /** Tells the client what has become of its statement. */
+  get outcomeHint(): string {
+    return this.hasUnansweredRequest
+      ? "The outcome of the running statement is unknown. Connect again."
+      : "No statement was running. Connect again.";
+  }
+
+  enter(stage: SessionStage, timeoutMs = this.loop.settings.startupTimeoutMs): void {
+    this.stage = stage;
+    this.deadlineMs = this.loop.nowMs + timeoutMs;
+  }
+
+  log(level: LoopLogLevel, message: string, fields: Record<string, unknown>): void {
+    this.loop.log(level, message, { client: formatHostPort(this.from), ...fields });
+  }
+
+  /** False if none is free. Any client can start a login, and each login uses one of PostgreSQL's connection slots. */
+  claimLoginSlot(): boolean {
+    this.hasLogin ||= this.loop.shared.claim("logins", this.slot, this.loop.table.maxLogins);
+    this.awaitsLogin = !this.hasLogin;
+    return this.hasLogin;
+  }
+
+  /** Another login may start in the same iteration. */
+  releaseLoginSlot(): void {
+    if (!this.hasLogin) return;
+    this.hasLogin = false;
+    this.loop.shared.release("logins", this.slot);
+    this.loop.isLoginFree = true;
+  }
+
+  releaseOpeningSlot(): void {
+    if (this.#hasOpening) this.loop.shared.release("opening", this.slot);
+    this.#hasOpening = false;
+  }
+
+  /** Stops counting the session towards max_connections. */
+  releaseSessionSlot(): void {
+    if (this.routingSinceMs > 0) this.loop.shared.releaseSession();
+    this.routingSinceMs = 0;
+  }
+
+  leaveWaitingRoom(): void {
+    if (this.loop.waiting.delete(this)) this.loop.shared.release("waiting", this.slot);
+  }
+
+  disconnectServer(): void {
+    this.releaseLoginSlot();
+    this.loop.poller.remove(this.server);
+    this.server = this.target = null;
+  }
+
+  /** Closes the session in any stage, and releases its quotas. */
+  close(): void {
+    const { loop, readable } = this;
+    if (this.stage === "closed") return;
+    this.stage = "closed";
+    this.releaseSessionSlot();
+    this.releaseOpeningSlot();
+    this.releaseLoginSlot();
+    this.leaveWaitingRoom();
+    if (this.hasKey && readable) loop.shared.countKey(readable.backend, -1);
+    for (const socket of [this.client, this.server, this.formerServer]) loop.poller.remove(socket);
+    this.server = this.formerServer = this.script = null;
+    // PostgreSQL's own log has only the router's address.
+    if (readable?.backend.loginError) {
+      this.log("info", "A login failed", {
+        user: readable.login.user,
+        database: readable.login.database,
+        detail: decodeRawText(new ServerRefusal(readable.backend.loginError).message),
+      });
+    }
+    loop.sessions.delete(this);
+    loop.moving.delete(this);
+    loop.shared.releaseClient(loop.index);
+  }
+
+  /** Closes a session that is not established, and logs why. */
+  abandon(detail: string): void {
+    this.close();
+    this.log("info", "The router closed a session", { detail });
+  }
+
+  /** Ends an established session and counts the reason. The client gets the error if it can take a message. */
+  terminate(reason: SessionEndReason, error?: ClientRefusal): void {
+    const { loop, client, target, readable } = this;
+    loop.counters.ended[reason] += 1;
+    if (error && readable?.backend.framing.isBetweenMessages && !client.pending) {
+      client.send(encodeClientRefusal(error));
+      for (let left = MAX_DISCARDED_READS; left > 0; left--) {
+        if (client.receive() <= 0) break;
+      }
+    }
+    this.close();
+    const level = reason === "cancelled_wait" ? "warning" : reason === "not_moved" ? "info" : "debug";
+    this.log(level, "The router terminated a session", {
+      door: this.portKind,
+      member: target?.member ?? 0,
+      reason,
+      ...error && { detail: error.message },
+    });
+  }
+
+  /** Runs a script in place of the relay. It may take `startup_timeout`, and must set the next stage itself. */
+  run(stage: SessionStage, script: RouterScript<void>): void {
+    this.enter(stage);
+    this.script = script;
+    this.loop.areAllEstablished = false;
+    this.client.watch(0);
+    this.server?.watch(0);
+    this.resume();
+  }
+
+  /** Resumes the script. With a failure, the call in which it waits throws that. */
+  resume(failure?: string): void {
+    const { script } = this;
+    if (script === null) return;
+    try {
+      const { done } = failure === undefined ? script.next() : script.throw(new NoAnswer(failure));
+      if (done && this.script === script) this.script = null;
+    } catch (error) {
+      this.abandon(messageOf(error));
+    }
+  }
+
+  onScriptEvents(socket: Socket, events: number): void {
+    // A script that waits for this socket notices its end by itself.
+    if (socket.interest !== 0) return this.resume();
+    if ((events & CONNECTION_LOST) === 0) return;
+    if (socket === this.client) this.close();
+    else this.resume("the server has closed the connection");
+  }
+
+  lineTo(socket: Socket): SocketLine {
+    return new SocketLine(socket, socket === this.client ? MAX_CLIENT_BYTES : MAX_SERVER_BYTES);
+  }
+
+  /** Asks the main thread from within a script, and waits for its answer. */
+  *ask(question: LoopQuestion): RouterScript<string | null> {
+    const { script } = this;
+    let answer: string | null | undefined;
+    this.loop.ask(question, (given) => {
+      answer = given;
+      if (this.script === script) this.resume();
+    });
+    while (answer === undefined) yield;
+    return answer;
+  }
+
+  /** Asks the session's server for the stored password of its role. See {@linkcode FindVerifier}. */
+  *findVerifier(proof: PasswordProof): RouterScript<string | null> {
+    const member = this.target?.member ?? 0;
+    const verifier = yield* this.ask({ kind: "verifier", member, user: this.user, proof });
+    if (verifier !== null) return verifier || null;
+    throw new NoAnswer(`the agent of node ${member} does not answer; try again`);
+  }
+}

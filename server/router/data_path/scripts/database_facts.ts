@@ -1,0 +1,81 @@
+/**
+ * The properties of a database that decide whether its sessions can move. `database_search.ts` finds them.
+ *
+ * @module
+ */
+import type { RawText } from "../../../../pg/protocol/mod.ts";
+import { MoveObstacle } from "./line.ts";
+
+/** Turns moving off for the cluster, a database, a role or a session. */
+export const MOVE_SETTING = "pgraft.move_sessions";
+
+/** Changes whenever a function is created, replaced or dropped. It also runs in clients' sessions. */
+export const FUNCTIONS_VERSION = `(select pg_catalog.concat(pg_catalog.count(*), ' ',
+  pg_catalog.sum(xmin::pg_catalog.text::pg_catalog.int8)) from pg_catalog.pg_proc
+  where oid operator(pg_catalog.>=) 16384::pg_catalog.oid)`;
+
+/** An unlogged table or sequence. */
+interface UnloggedRelation {
+  /** With its schema. A sequence that belongs to a table has that table's name. */
+  readonly name: string;
+  /** As `DATABASE_OID/FILENODE`. */
+  readonly files: readonly string[];
+  /** 0 if it has no content. */
+  readonly bytes: number;
+  readonly isCache: boolean;
+  /** Roles with a session that could not use it. */
+  readonly barredRoles: readonly string[];
+}
+
+/** What a database holds. It travels as JSON. */
+export interface DatabaseMoveFacts {
+  readonly oid: string;
+  /** The value of {@linkcode FUNCTIONS_VERSION}. */
+  readonly version: string;
+  /** The custom settings that its definitions, its defaults and the operator name, in UTF-8. */
+  readonly settings: readonly RawText[];
+  readonly isListComplete: boolean;
+  /** The defaults for {@linkcode MOVE_SETTING}. The empty role stands for all, and a later one overrides an earlier. */
+  readonly movePresets: readonly { readonly role: string; readonly value: string }[];
+  /** Each keeps all sessions from moving. */
+  readonly obstacles: readonly MoveObstacle[];
+  /** A function that reads `currval`, or another definition; null for none. */
+  readonly sequenceReader: string | null;
+  /** Whether a function may catch the error that such a read gives after a move. */
+  readonly catchesErrors: boolean;
+  readonly unlogged: readonly UnloggedRelation[];
+}
+
+/** Whether a setting's value is true to PostgreSQL. */
+export function isOn(value: string): boolean {
+  return /^(?:on|t|true|y|yes|1)$/i.test(value);
+}
+
+/**
+ * Why a session can't follow a change that empties the unlogged relations; null if it can.
+ *
+ * @param filled The files that had content when its server stopped; null if that is unknown.
+ */
+export function unloggedObstacle(
+  { oid, unlogged }: DatabaseMoveFacts,
+  filled: readonly string[] | null,
+  user: string,
+): MoveObstacle | null {
+  const counts = ({ barredRoles, isCache }: UnloggedRelation): boolean => !barredRoles.includes(user) && !isCache;
+  if (filled === null) {
+    const any = unlogged.find(counts);
+    return any ? new MoveObstacle("unlogged", any.name) : null;
+  }
+  for (const file of filled) {
+    if (!file.startsWith(`${oid}/`)) continue;
+    // A relation that was created or truncated since the inspection has a new file.
+    const relation = unlogged.find(({ files }) => files.includes(file));
+    if (!relation || counts(relation)) return new MoveObstacle("unlogged", relation?.name);
+  }
+  return null;
+}
+
+/** The files that had content when the database was inspected. */
+export function filledFilesOf({ unlogged }: DatabaseMoveFacts): string[] {
+  return unlogged.flatMap(({ bytes, files }) => bytes > 0 ? files : []);
+}
