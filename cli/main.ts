@@ -1,10 +1,10 @@
 import { basename } from "node:path";
 import { messageOf } from "../base/mod.ts";
-import type { CommandNode, Outcome } from "./command.ts";
+import type { CommandNode, Outcome } from "./framework/command.ts";
 import { buildCommandTree } from "./commands.ts";
-import { helpOf, shortHelp, usageError, versionText } from "./help.ts";
-import { CommandFailure, commandFailure, escapeLine, EXIT, type FailureKind, type Io } from "./io.ts";
-import { parseCommandLine, type ParsedCommandLine } from "./parse.ts";
+import { helpOf, shortHelp, usageError, versionText } from "./framework/help.ts";
+import { CommandFailure, commandFailure, escapeLine, EXIT, type FailureKind, type Io } from "./framework/io.ts";
+import { parseCommandLine, type ParsedCommandLine } from "./framework/parse.ts";
 
 /** A launcher runs deno, which hides the launcher's name. So it passes the name on as the first argument. */
 const NAME_FLAG = "--program-name=";
@@ -32,7 +32,7 @@ async function runLine({ program, args }: Invocation, io: Io): Outcome {
   const root = buildCommandTree();
   if (program === "ramd") {
     requireLinux(program);
-    const { runRamd } = await import("./ramd.ts");
+    const { runRamd } = await import("./local/ramd.ts");
     return await runRamd(args, { io, root });
   }
   const parse = isRamctrl(args) ? parseRamctrlLine : parseCommandLine;

@@ -4,6 +4,6 @@
  * @module
  */
 export { ownProgramName } from "../base/mod.ts";
-export { VERSION } from "./help.ts";
-export { type Io, systemIo, wrapText } from "./io.ts";
+export { VERSION } from "./framework/help.ts";
+export { type Io, systemIo, wrapText } from "./framework/io.ts";
 export { main } from "./main.ts";

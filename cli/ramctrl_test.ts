@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { freePort } from "../tests/kits/base/ports.ts";
 import { type CliResult, fakeProblem, type FakeResponder, runMain, startFakeNode } from "../tests/kits/cli/cli_kit.ts";
 import { buildCommandTree } from "./commands.ts";
-import { OTHER_COMMANDS, parseCommandLine } from "./parse.ts";
+import { OTHER_COMMANDS, parseCommandLine } from "./framework/parse.ts";
 
 const NAMES = {
   "": "status health leader add-node remove-node promote demote failover switchover enable-maintenance " +

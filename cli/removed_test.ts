@@ -1,6 +1,6 @@
 import { assert, assertStringIncludes } from "@std/assert";
 import { buildCommandTree } from "./commands.ts";
-import { parseCommandLine } from "./parse.ts";
+import { parseCommandLine } from "./framework/parse.ts";
 
 const REPLACEMENTS = {
   "drill --yes": "pgraft ctl switchover",

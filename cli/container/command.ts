@@ -1,5 +1,12 @@
-import { type CliCommand, defineCommand, FILE_TYPE, requiredArgument, restArguments, textType } from "../command.ts";
-import { usageFailure } from "../io.ts";
+import {
+  type CliCommand,
+  defineCommand,
+  FILE_TYPE,
+  requiredArgument,
+  restArguments,
+  textType,
+} from "../framework/command.ts";
+import { usageFailure } from "../framework/io.ts";
 
 export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
   path: "prepare-container",

@@ -17,7 +17,7 @@ import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../ser
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { formatConfigFile } from "../../server/platform/config/report.ts";
 import { type Environment, formatConfigProblem } from "../../server/platform/config/sources.ts";
-import { type Io, usageFailure } from "../io.ts";
+import { type Io, usageFailure } from "../framework/io.ts";
 import {
   containerHbaSettings,
   containerSuperuser,

@@ -1,7 +1,7 @@
 import type { HostPort } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
-import { choiceType, type CliCommand, flagOption, valueOption, type Values } from "../command.ts";
-import { CommandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
+import { choiceType, type CliCommand, flagOption, valueOption, type Values } from "../framework/command.ts";
+import { CommandFailure, escapeLine, EXIT, usageFailure } from "../framework/io.ts";
 import { findingLines } from "./postgres.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE, resolveNodeNames } from "./session.ts";
 import { followWork, waitTimeoutOption } from "./status.ts";

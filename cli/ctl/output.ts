@@ -1,5 +1,5 @@
-import { flagOption, type OptionSpec } from "../command.ts";
-import { escapeLine, type Paint, type TextStyle, usageFailure } from "../io.ts";
+import { flagOption, type OptionSpec } from "../framework/command.ts";
+import { escapeLine, type Paint, type TextStyle, usageFailure } from "../framework/io.ts";
 
 /** The values of `--output`. */
 export const OUTPUT_FORMATS = ["table", "json", "yaml", "csv"] as const;

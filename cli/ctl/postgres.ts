@@ -15,7 +15,7 @@ import {
   type Io,
   type Paint,
   type TextStyle,
-} from "../io.ts";
+} from "../framework/io.ts";
 import { formatCell, type TableCell } from "./output.ts";
 import type { CtlSession } from "./session.ts";
 

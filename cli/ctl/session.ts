@@ -36,7 +36,7 @@ import {
   type Values,
   valueType,
   wholeNumberType,
-} from "../command.ts";
+} from "../framework/command.ts";
 import {
   CommandFailure,
   commandFailure,
@@ -52,7 +52,7 @@ import {
   readNamedText,
   refuseWithoutSudo,
   usageFailure,
-} from "../io.ts";
+} from "../framework/io.ts";
 import { type ApiAddress, type ClientOptions, CtlClient } from "./client.ts";
 import {
   formatData,

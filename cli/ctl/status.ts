@@ -1,8 +1,8 @@
 import { describeQuorum, formatHostPort, pollUntil, systemClock } from "../../base/mod.ts";
 import { type ClusterJson, describeLayout, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
 import type { StatusJson } from "../../server/platform/http/schemas.ts";
-import { type CliCommand, flagOption, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
-import { CommandFailure, compact, escapeLine, EXIT } from "../io.ts";
+import { type CliCommand, flagOption, type OptionSpec, optionWithDefault, secondsType } from "../framework/command.ts";
+import { CommandFailure, compact, escapeLine, EXIT } from "../framework/io.ts";
 import { formatCell, type TableCell, tableLinesWithout } from "./output.ts";
 import { findingLines, formatMemberNotes, postgresCells, stateCell } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";

@@ -1,6 +1,6 @@
 import { pause, readEvents, type StreamEvent, systemClock, Watchdog } from "../../base/mod.ts";
-import { type OptionSpec, optionWithDefault, type Outcome, secondsType, valueOption } from "../command.ts";
-import { CommandFailure, EXIT } from "../io.ts";
+import { type OptionSpec, optionWithDefault, type Outcome, secondsType, valueOption } from "../framework/command.ts";
+import { CommandFailure, EXIT } from "../framework/io.ts";
 import { ApiFailure } from "./client.ts";
 import type { CtlSession, Lines } from "./session.ts";
 

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { createPaint, systemIo } from "../io.ts";
+import { createPaint, systemIo } from "../framework/io.ts";
 import { type DemoCheckReport, printReport, reportLines } from "./run.ts";
 
 const REPORT: DemoCheckReport = {

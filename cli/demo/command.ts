@@ -1,6 +1,6 @@
 import type { ValueType } from "../../base/mod.ts";
-import { type CliCommand, defineCommand, flagOption, valueOption, wholeNumberType } from "../command.ts";
-import { EXIT } from "../io.ts";
+import { type CliCommand, defineCommand, flagOption, valueOption, wholeNumberType } from "../framework/command.ts";
+import { EXIT } from "../framework/io.ts";
 
 /** The supported major versions of PostgreSQL. */
 export const MAJOR_TYPE: ValueType<number> = wholeNumberType("MAJOR", 14, 19);

@@ -13,7 +13,7 @@ import {
 import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
 import { formatConfigFile, type SettingTexts } from "../../server/platform/config/report.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
-import { compact } from "../io.ts";
+import { compact } from "../framework/io.ts";
 import { postgresProcessesIn, processesUsing, signalAll } from "./processes.ts";
 
 const USER = "postgres";

@@ -5,9 +5,9 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { messageOf, type ValueType } from "../../base/mod.ts";
-import { choiceType, FILE_TYPE, parseValue, wholeNumberType } from "../../cli/command.ts";
+import { choiceType, FILE_TYPE, parseValue, wholeNumberType } from "../../cli/framework/command.ts";
 import { MAJOR_TYPE } from "../../cli/demo/command.ts";
-import { EXIT, formatLines, type Io, systemIo } from "../../cli/io.ts";
+import { EXIT, formatLines, type Io, systemIo } from "../../cli/framework/io.ts";
 import { runStand, standHelp, type StandRequest } from "./run.ts";
 import { MAX_NODES, StandRefusal } from "./system.ts";
 

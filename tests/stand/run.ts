@@ -1,5 +1,5 @@
 import { findNearestWord, messageOf, ownCommand, pause, systemClock } from "../../base/mod.ts";
-import { createPaint, EXIT, formatLines, type Io, readNamedText, untilInterrupted } from "../../cli/io.ts";
+import { createPaint, EXIT, formatLines, type Io, readNamedText, untilInterrupted } from "../../cli/framework/io.ts";
 import { findLabPostgres, formatStopwatch, type LabOptions } from "../../cli/lab/cluster.ts";
 import { createLabDirectory, removeLabDirectory, StopListener } from "../../cli/lab/processes.ts";
 import { RUN_PGRAFT } from "../kits/nodes/program.ts";

@@ -1,6 +1,6 @@
 import { messageOf } from "../../../base/mod.ts";
 import { buildCommandTree } from "../../../cli/commands.ts";
-import { CommandScan } from "../../../cli/parse.ts";
+import { CommandScan } from "../../../cli/framework/parse.ts";
 
 /**
  * Checks that a command and its flags exist. Arguments and values may be placeholders, or missing.

@@ -57,10 +57,10 @@ export const MAY_USE_FILES = [
   // Reads the configuration through root_files.ts, and secrets only after dropping privileges.
   "server/platform/config/secret_file.ts",
   // Files that the caller names, or that the command creates in a directory of its own.
-  "cli/archive.ts",
+  "cli/local/archive.ts",
   "cli/ctl",
   "cli/demo",
-  "cli/io.ts",
+  "cli/framework/io.ts",
   "cli/lab",
   // The entrypoint starts these as the database user.
   "cli/container/prepare.ts",
@@ -81,7 +81,7 @@ export const MAY_USE_FILES = [
 /** Single functions with the same exemption. */
 export const FUNCTIONS_THAT_USE_FILES: Readonly<Record<string, readonly string[]>> = {
   // The first executes this same program; the second runs after dropping privileges.
-  "cli/ramd.ts": ["startRamdDaemon", "holdRamdPidFile"],
+  "cli/local/ramd.ts": ["startRamdDaemon", "holdRamdPidFile"],
   // These read only /proc.
   "server/members/host_checks.ts": ["privilegedPortSettings", "portProblems"],
   // Drops privileges first.
@@ -110,8 +110,8 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/members/membership.ts": ["path"],
   "server/members/restored.ts": ["path"],
   "server/members/secret.ts": ["path"],
-  "cli/ctl/config.ts": ["path"],
-  "cli/ramd.ts": ["path", ""],
+  "cli/ctl/config/config.ts": ["path"],
+  "cli/local/ramd.ts": ["path", ""],
   "pg/embedded/provide.ts": ["path", "cwd"],
   "server/platform/config/backup_setup.ts": ["path"],
   "server/platform/os/data_directory.ts": ["text.length"],

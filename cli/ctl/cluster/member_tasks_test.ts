@@ -1,0 +1,141 @@
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
+import { ctl } from "../../../tests/kits/cli/ctl_kit.ts";
+
+interface Member {
+  readonly id: number;
+  readonly role?: string;
+  readonly pending?: readonly string[];
+}
+
+/** A cluster that does what it is asked at once; `refusal` is why it does not. */
+function cluster(members: readonly Member[], refusal = ""): FakeResponder {
+  let number = 0;
+  const asked = new Map<number, number>();
+  return ({ method, path }) => {
+    if (method === "GET" && path === "/v1/cluster") {
+      return Response.json({
+        members: members.map(({ id, role = "standby" }) => ({
+          id,
+          kind: "data",
+          role,
+          state: role === "primary" ? "running" : "streaming",
+          order: { number: asked.get(id) ?? 0, state: refusal === "" ? "done" : "refused", why: refusal },
+        })),
+      });
+    }
+    const id = Number(path.split("/")[3]);
+    number += 1;
+    asked.set(id, number);
+    return Response.json({ id, order: number, maintenance: true });
+  };
+}
+
+const THREE: readonly Member[] = [{ id: 1, role: "primary", pending: ["shared_buffers"] }, {
+  id: 2,
+  pending: ["shared_buffers"],
+}, { id: 3 }];
+
+async function runTasks(
+  line: readonly string[],
+  members = THREE,
+): Promise<{ code: number; paths: string[]; out: string }> {
+  const { code, out, seen } = await ctl(line, cluster(members));
+  const paths = seen.filter(({ method }) => method !== "GET").map(({ method, path }) => `${method} ${path}`);
+  return { code, paths, out };
+}
+
+Deno.test("restart fails if the node comes back with its former settings", async () => {
+  const refusing: FakeResponder = ({ method, path }) => {
+    if (method !== "GET") {
+      return Response.json({ id: Number(path.split("/")[3]), order: 1 });
+    }
+    const members = THREE.map(({ id, role = "standby", pending = [] }) => ({
+      id,
+      kind: "data",
+      role,
+      state: role === "primary" ? "running" : "streaming",
+      config: { pending_restart: pending, fault: "no memory" },
+      order: { number: 1, state: "done", why: "" },
+    }));
+    return Response.json({ members });
+  };
+  const { code, err, seen } = await ctl(["restart", "2", "--yes"], refusing);
+  assertEquals(code, 1);
+  assertStringIncludes(err, "node 2 runs with its former settings: no memory");
+  const changes = seen.filter(({ method }) => method !== "GET");
+  assertEquals(changes.map(({ path }) => path), ["/v1/nodes/2/restart"]);
+});
+
+Deno.test("reload, reinit and maintenance ask the node that is named", async () => {
+  const cases: [string[], string][] = [
+    [["config", "reload", "2"], "POST /v1/nodes/2/reload"],
+    [["password", "2"], "POST /v1/nodes/2/password"],
+    [["nodes", "reinit", "3", "--yes"], "POST /v1/nodes/3/reinit"],
+    [["maintenance", "2", "on"], "PUT /v1/nodes/2/maintenance"],
+  ];
+  for (const [line, path] of cases) {
+    const { code, paths } = await runTasks(line);
+    assertEquals([code, paths], [0, [path]]);
+  }
+});
+
+Deno.test("reinit tells how far the copy is until the node streams again", async () => {
+  const states = [
+    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 1, total_bytes: 4 } },
+    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 26, total_bytes: 100 } },
+    { state: "cloning", copy: { source: "node1", left_ms: null, done_bytes: 3, total_bytes: 4 } },
+    { state: "streaming", copy: null },
+  ];
+  let looks = 0;
+  const { code, err } = await ctl(["nodes", "reinit", "2", "--yes"], ({ method }) => {
+    if (method !== "GET") return Response.json({ id: 2, order: 1 });
+    const now = states[Math.min(looks++, states.length - 1)];
+    const state = looks < states.length ? "under way" : "done";
+    return Response.json({ members: [{ id: 2, kind: "data", ...now, order: { number: 1, state } }] });
+  });
+  assertEquals(code, 0);
+  assertEquals(
+    err.replace(/pgraft: Waited .*\n$/, ""),
+    ["cloning 20 % from node1", "cloning 70 % from node1", "streaming"].map((state) => `pgraft: node 2: ${state}\n`)
+      .join(""),
+  );
+});
+
+Deno.test("what a node refuses is told with its reason", async () => {
+  const { code, err } = await ctl(["nodes", "reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
+  assertEquals(code, 1);
+  assertStringIncludes(err, "node 2 refuses: It is the primary");
+});
+
+const wrong: string[][] = [
+  ["restart", "2"],
+  ["maintenance", "1", "on"],
+  ["restart", "2", "--all"],
+  ["restart", "--all", "--pending"],
+  ["config", "reload", "2", "--all"],
+  ["maintenance", "2", "maybe"],
+  ["nodes", "reinit", "2"],
+];
+
+for (const line of wrong) {
+  Deno.test(`ctl ${line.join(" ")} exits 2 and asks for nothing`, async () => {
+    const { code, paths } = await runTasks(line);
+    assertEquals([code, paths], [2, []]);
+  });
+}
+
+Deno.test("restart --check asks whether a node may be restarted, and restarts none", async () => {
+  const why = "PostgreSQL on node 3 is cloning";
+  const answer: FakeResponder = ({ path }) =>
+    path === "/v1/restart?node=2" ? Response.json({ allowed: true }) : fakeProblem(409, "conflict", { detail: why });
+
+  const good = await ctl(["restart", "--check", "2"], answer);
+  assertEquals([good.code, good.out], [0, "node 2 may be restarted\n"]);
+  const bad = await ctl(["restart", "--check"], answer);
+  assertEquals([bad.code, bad.out], [1, ""]);
+  assertStringIncludes(bad.err, why);
+  assertEquals([...good.seen, ...bad.seen].map(({ method }) => method), ["GET", "GET"]);
+  const wrong = await ctl(["restart", "--check", "--all"], answer);
+  assertEquals([wrong.code, wrong.seen], [2, []]);
+});

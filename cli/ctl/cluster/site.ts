@@ -1,0 +1,37 @@
+import { type CliCommand, requiredArgument, textType } from "../../framework/command.ts";
+import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
+import { ctlCommand } from "../session.ts";
+import { waitTimeoutOption } from "../status.ts";
+
+export const SITE_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl site",
+    heading: "Failover",
+    summary: "Move the cluster between its sites",
+    examples: { "pgraft ctl site switch west": "Move the primary to the site west" },
+  },
+  ctlCommand({
+    path: "ctl site switch",
+    summary: "Move the primary, the votes and the sync rule to another site",
+    about: [
+      "No commit is lost, nothing is cloned, and the routers hold their sessions. " +
+      "It does not begin unless all members of that site are up and have caught up. " +
+      "The cluster carries it out, also if this command is interrupted.",
+    ],
+    examples: {
+      "pgraft ctl site switch west": "Move to the site west",
+      "pgraft ctl site switch main --at 03:00": "Move back tonight",
+    },
+    options: { ...SCHEDULE_OPTIONS, timeout: waitTimeoutOption(5) },
+    args: { site: requiredArgument(textType("SITE"), "The site, as pgraft ctl status names it") },
+    run: async ({ options, args: { site } }, session) => {
+      const body = { kind: "site", site, at_ms: options.at?.(new Date()) ?? null } as const;
+      await session.client.call("POST /v1/dry-run", { body });
+      const lines = [
+        `The primary and the votes move to site ${site}. Sessions that can't move end.`,
+        ...startTimeLines(body.at_ms),
+      ];
+      if (await session.mayProceed(options, lines)) await submitJob(session, body, options.wait);
+    },
+  }),
+];

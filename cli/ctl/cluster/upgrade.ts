@@ -1,0 +1,238 @@
+import type { BodyFor, ResponseFrom } from "../../../server/api/mod.ts";
+import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
+import {
+  type CliCommand,
+  flagOption,
+  listOption,
+  optionWithDefault,
+  type Outcome,
+  parseValue,
+  secondsType,
+  textType,
+  valueOption,
+  type Values,
+  valueType,
+} from "../../framework/command.ts";
+import { commandFailure, compact, escapeLine, escapeLines, usageFailure } from "../../framework/io.ts";
+import { surveyLines } from "./change_primary.ts";
+import { currentAuthor } from "../config/changes.ts";
+import { formatUtc } from "../output.ts";
+import { checkUpgrade } from "./restart.ts";
+import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "../session.ts";
+import { followWork, formatElapsed, waitTimeoutOption } from "../status.ts";
+
+const STATUS_LINE = "pgraft ctl upgrade status";
+export const UPGRADE_UNDER_WAY = ["preparing", "holding", "paused", "committed"];
+const DAY_MS = 86_400_000;
+
+const SETTING = valueType("NAME=VALUE", "NAME=VALUE", (text) => /^(\w+)=(.*)$/.exec(text)?.slice(1));
+
+const OPTIONS = {
+  to: valueOption(
+    textType("VERSION"),
+    "The new major version of PostgreSQL, or the directory of its programs on every member",
+  ),
+  keepOld: flagOption("Keep a standby on the old version until pgraft ctl upgrade finish, as a way back"),
+  maxPause: optionWithDefault(
+    secondsType("TIME", 1000, DAY_MS),
+    "5min",
+    "How long clients may wait before the old version comes back",
+  ),
+  set: {
+    ...listOption(SETTING, "A parameter that only the new version knows; can be repeated", { fallback: "none" }),
+    // A value may have commas.
+    read: (given: readonly (string | null)[], name: string) => given.map((text) => parseValue(SETTING, text, name)),
+  },
+  check: flagOption("Instead, show each node's versions, and whether the next may be restarted"),
+  ...CONFIRM_OPTIONS,
+  timeout: waitTimeoutOption(120),
+};
+
+/** Each step with the time since the first. */
+function stepLines({ steps }: UpgradeJson): string[] {
+  const startMs = steps[0]?.at_ms ?? 0;
+  return steps.map(({ text, at_ms: atMs }) => `${((atMs - startMs) / 1000).toFixed(1).padStart(6)} s  ${text}`);
+}
+
+export function summaryLines(
+  session: CtlSession,
+  { stage, from, to, kept, pause_ms: pauseMs, notes }: UpgradeJson,
+): string[] {
+  if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`, ...notes];
+  if (stage === "rolled_back") return [`The cluster is back on PostgreSQL ${from}.`];
+  if (pauseMs === null) return [...notes];
+  return compact([
+    `The cluster runs PostgreSQL ${to}. Clients waited ${formatElapsed(pauseMs)}.`,
+    ...notes,
+    kept !== null &&
+    `${session.nameOf(kept)} keeps PostgreSQL ${from}, and confirms no commits: ` +
+      "pgraft ctl upgrade rollback returns to it.",
+    stage === "open" && "When you trust the new version, pgraft ctl upgrade finish removes the old files.",
+  ]);
+}
+
+/** Hands an upgrade to the cluster, and prints its steps until nothing more happens by itself. */
+export async function runUpgrade(session: CtlSession, body: BodyFor<"POST /v1/upgrade">): Promise<UpgradeJson> {
+  const { client } = session;
+  const begun = await client.call(
+    "POST /v1/upgrade",
+    { body: { ...body, author: currentAuthor(session) } },
+    STATUS_LINE,
+  );
+  return await followUpgrade(session, begun.upgrade?.number);
+}
+
+export async function followUpgrade(session: CtlSession, number: number | undefined): Promise<UpgradeJson> {
+  const { client } = session;
+  let printed = 0;
+  const ended = await followWork(session, {
+    name: "The upgrade",
+    hint: `${STATUS_LINE} shows it; pgraft ctl upgrade cancel gives it up`,
+    look: async () => {
+      const { upgrade } = await client.call("GET /v1/upgrade");
+      // Another node may not have heard of it yet.
+      if (!upgrade || upgrade.number !== number) return { text: "", result: null };
+      const lines = stepLines(upgrade).slice(printed, upgrade.stage === "failed" ? -1 : undefined);
+      for (const line of lines) await session.note(line);
+      printed += lines.length;
+      const isDone = !upgrade.analyzing && !UPGRADE_UNDER_WAY.includes(upgrade.stage);
+      return { text: "", result: isDone ? upgrade : null };
+    },
+  });
+  if (ended.stage !== "failed") return ended;
+  const why = ended.steps.slice(-1).flatMap(({ text }) => text.split("\n"));
+  throw commandFailure("The upgrade did not happen", ...why, ...summaryLines(session, ended));
+}
+
+async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to: string): Outcome {
+  const body = {
+    to,
+    keep_old: options.keepOld,
+    max_pause_ms: options.maxPause,
+    settings: Object.fromEntries(options.set),
+  };
+  if (options.dryRun || !options.yes) {
+    const { from, to: major, notes, rehearsal_ms: tookMs, expected_pause_ms: pauseMs } = await runUpgrade(session, {
+      ...body,
+      dry_run: true,
+    });
+    const lines = compact([
+      `PostgreSQL ${from} becomes ${major}. ` +
+      `pg_upgrade took ${formatElapsed(tookMs)}, so expect clients to wait about ${formatElapsed(pauseMs)}.`,
+      ...await surveyLines(session, true),
+      ...notes,
+      !options.keepOld && "Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.",
+    ]);
+    if (!await session.mayProceed(options, lines)) return;
+  }
+  const done = await runUpgrade(session, body);
+  await session.printSuccess(done, summaryLines(session, done).map(escapeLine));
+}
+
+async function printStatus(session: CtlSession, body: ResponseFrom<"GET /v1/upgrade">): Outcome {
+  const { upgrade } = body;
+  if (!upgrade) return await session.print(body, "There was no major upgrade");
+  const to = upgrade.to ?? "a newer version";
+  const what = `${upgrade.dry_run ? "Rehearsal" : "Upgrade"} from ${upgrade.from} to ${to}`;
+  const head = `${what}, begun by ${upgrade.author} at ${formatUtc(upgrade.steps[0]?.at_ms ?? 0)}`;
+  await session.print(body, [head, ...stepLines(upgrade), ...summaryLines(session, upgrade)].map(escapeLines));
+}
+
+export const UPGRADE_COMMANDS: readonly CliCommand[] = [
+  ctlCommand({
+    path: "ctl upgrade",
+    heading: "Administer",
+    summary: "Upgrade PostgreSQL to a new major version, while the routers hold the sessions",
+    about: [
+      "It rehearses on a copy of the schema first. No data is copied, so the pause does not grow with its size. Until the " +
+      "upgrade is committed, any failure brings the old version back. The cluster goes on with it if ctl ends.",
+      "--check is for new releases of pgraft and minor versions, which you install node by node. It names the next node, and exits with 1 until the cluster can spare any node.",
+    ],
+    examples: {
+      "pgraft ctl upgrade --to 18 --dry-run": "See how long it would take, and what stands in its way",
+      "pgraft ctl upgrade --to 18": "Upgrade",
+      "pgraft ctl upgrade --check": "Before each node of a minor upgrade",
+    },
+    options: OPTIONS,
+    run: ({ options }, session) => {
+      if (options.check === (options.to !== null)) {
+        throw usageFailure("Give --to for a major upgrade, or --check for one node by node");
+      }
+      return options.to === null ? checkUpgrade(session) : upgrade(session, options, options.to);
+    },
+  }),
+  ctlCommand({
+    path: "ctl upgrade level",
+    summary: "Turn on what a new version of pgraft brings, and give up the way back to the old one",
+    about: ["It raises the cluster's feature level. Every member must answer, and run the new version."],
+    examples: { "pgraft ctl upgrade level": "When you trust the new version of pgraft" },
+    options: CONFIRM_OPTIONS,
+    run: async ({ options }, session) => {
+      const planned = await session.client.call("POST /v1/upgrade/level", { body: { dry_run: true } });
+      const { from, to } = planned;
+      if (from === to) {
+        return await session.printSuccess(planned, `Feature level ${from} is the newest that the members have`);
+      }
+      const warning = [
+        `The feature level rises from ${from} to ${to}. The old version of pgraft can't be put back then.`,
+      ];
+      if (!await session.mayProceed(options, warning)) return;
+      const answer = await session.client.call("POST /v1/upgrade/level", { body: {} }, "pgraft ctl upgrade --check");
+      await session.printSuccess(answer, `The cluster is at feature level ${answer.to}`);
+    },
+  }),
+  ctlCommand({
+    path: "ctl upgrade status",
+    summary: "Show the steps of the latest major upgrade, with their times",
+    examples: { [STATUS_LINE]: "See how far it is" },
+    run: async (_call, session) => await printStatus(session, await session.client.call("GET /v1/upgrade")),
+  }),
+  ctlCommand({
+    path: "ctl upgrade cancel",
+    summary: "Give up a major upgrade that is not committed yet",
+    examples: { "pgraft ctl upgrade cancel": "Stay on the old version" },
+    run: async (_call, session) =>
+      await printStatus(session, await session.client.call("POST /v1/upgrade/cancel", {}, STATUS_LINE)),
+  }),
+  ctlCommand({
+    path: "ctl upgrade finish",
+    summary: "Remove the old version's files, and give up the way back",
+    examples: { "pgraft ctl upgrade finish": "When you trust the new version" },
+    options: CONFIRM_OPTIONS,
+    run: async ({ options }, session) => {
+      const warning = ["All members go over to the new version, and remove the old one's files."];
+      if (!await session.mayProceed(options, warning)) return;
+      const answer = await session.client.call("POST /v1/upgrade/finish", {}, STATUS_LINE);
+      const isDone = answer.upgrade?.stage === "finished";
+      await session.printSuccess(
+        answer,
+        isDone
+          ? "The upgrade is finished"
+          : "No member keeps the old version any more. Run this again when the primary is open",
+      );
+    },
+  }),
+  ctlCommand({
+    path: "ctl upgrade rollback",
+    summary: "Return to the standby that --keep-old has kept, and discard all commits since the upgrade",
+    examples: { "pgraft ctl upgrade rollback --dry-run": "See what would be discarded" },
+    options: CONFIRM_OPTIONS,
+    run: async ({ options }, session) => {
+      const { since_ms: sinceMs, commits } = await session.client.call("POST /v1/upgrade/rollback", {
+        body: { dry_run: true },
+      });
+      const lines = [
+        sinceMs === null
+          ? "The new version has taken no commit yet."
+          : `ALL COMMITS SINCE ${formatUtc(sinceMs)} ARE DISCARDED${commits === null ? "" : `: ${commits} so far`}.`,
+        "All sessions end. The other members set their data aside and clone, and writes wait for the first clone.",
+      ];
+      if (!await session.mayProceed(options, lines)) return;
+      const answer = await session.client.call("POST /v1/upgrade/rollback", { body: {} }, STATUS_LINE);
+      await session.printSuccess(answer, [
+        ...options.yes ? lines : [],
+        "The cluster goes back; pgraft ctl health --wait says when it is whole",
+      ]);
+    },
+  }),
+];

@@ -1,0 +1,137 @@
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import type { UpgradeJson } from "../../../server/upgrade/schemas.ts";
+import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
+import { ctl, type CtlTestResult, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+
+type Versions = readonly [pgraft: string, max_level: number, postgresql: string];
+
+const NEW: Versions = ["0.10.0", 3, "17.10"];
+
+/** Node 1 is the primary. As in a real cluster, a node that is down may itself be restarted, and no other. */
+function clusterOf(all: readonly Versions[], down: number | null = null): FakeResponder {
+  const verdict = (node: number | null) =>
+    down === null || down === node
+      ? { allowed: true }
+      : fakeProblem(409, "conflict", { detail: `node ${down} is down` });
+  return fakeRoutes({
+    "GET /v1/cluster": {
+      members: all.map(([, , postgresql_version], at) => ({
+        id: at + 1,
+        kind: "data",
+        role: at === 0 ? "primary" : "standby",
+        postgresql_version,
+      })),
+    },
+    "GET /v1/nodes": { level: 2, nodes: all.map(([version, max_level], at) => ({ id: at + 1, version, max_level })) },
+    "GET /v1/restart": verdict(null),
+    ...Object.fromEntries([1, 2, 3].map((node) => [`GET /v1/restart?node=${node}`, verdict(node)])),
+  });
+}
+
+Deno.test("upgrade --check names the next node, the primary last, and says whether to wait", async () => {
+  const older: Versions[] = [["0.9.0", 3, "17.10"], ["0.10.0-rc.1", 3, "17.10"], ["0.10.0", 2, "17.10"], [
+    "0.10.0",
+    3,
+    "17.9",
+  ]];
+  for (const old of older) {
+    const cases: [Versions[], number | null, string][] = [
+      [[old, old, old], null, "begins with node 2\nThe cluster may go on"],
+      [[old, NEW, old], 2, "3, 1. node 3 is next\nWait: node 2 is down"],
+      [[old, NEW, NEW], null, "1. node 1 is next\nThe cluster may go on"],
+    ];
+    for (const [all, down, text] of cases) {
+      const ended = await ctl(["upgrade", "--check"], clusterOf(all, down));
+      assertStringIncludes(ended.out, text, ended.err);
+      assertEquals(ended.code, down === null ? 0 : 1);
+    }
+  }
+});
+
+Deno.test("upgrade --check waits for a node whose new version has not started", async () => {
+  const { code, out } = await ctl(["upgrade", "--check"], clusterOf([NEW, NEW, NEW], 2));
+  assertStringIncludes(out, "Wait: node 2 is down");
+  assertEquals(code, 1);
+});
+
+Deno.test("upgrade --check goes on from a node that has the new pgraft and an older PostgreSQL", async () => {
+  const old: Versions = ["0.9.0", 2, "17.10"];
+  const { out } = await ctl(["upgrade", "--check"], clusterOf([old, ["0.10.0", 3, "17.9"], old]));
+  assertStringIncludes(out, "3, 1. node 3 is next");
+});
+
+const BEGUN: UpgradeJson = {
+  number: 1,
+  stage: "preparing",
+  from: 15,
+  to: 18,
+  dry_run: false,
+  author: "ann",
+  rehearsal_ms: 2000,
+  pause_ms: null,
+  kept: null,
+  analyzed: false,
+  analyzing: false,
+  expected_pause_ms: 3000,
+  notes: [],
+  steps: [{ stage: "preparing", text: "The members check", at_ms: 1000 }],
+};
+const OPEN: Partial<UpgradeJson> = { stage: "open", pause_ms: 3000, kept: 3, analyzed: true };
+
+function upgradeThatEnds(end: Partial<UpgradeJson>): FakeResponder {
+  return fakeRoutes({
+    "POST /v1/upgrade": { upgrade: BEGUN },
+    "GET /v1/upgrade": { upgrade: { ...BEGUN, ...end } },
+    "POST /v1/router/survey": { movable: 2, ending: [], missing: [] },
+    "POST /v1/upgrade/cancel": { upgrade: { ...BEGUN, stage: "failed" } },
+    "POST /v1/upgrade/finish": { upgrade: { ...BEGUN, stage: "finished" } },
+    "POST /v1/upgrade/rollback": { since_ms: 4000, commits: 7 },
+  });
+}
+
+/** The requests that change the cluster. */
+function changesOf({ seen }: CtlTestResult): string[] {
+  return seen.filter(({ method, path, body }) =>
+    method === "POST" && path.startsWith("/v1/upgrade") && !JSON.stringify(body).includes('"dry_run":true')
+  ).map(({ path }) => path);
+}
+
+Deno.test("upgrade and its subcommands say what happens, and change nothing unless confirmed", async () => {
+  const rehearsed: Partial<UpgradeJson> = { stage: "rehearsed", notes: ["A slot will be gone"] };
+  const failed: Partial<UpgradeJson> = {
+    stage: "failed",
+    steps: [...BEGUN.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
+  };
+  const cases: [line: string, end: Partial<UpgradeJson>, code: number, said: RegExp, changes: string[]][] = [
+    ["--to 18 --dry-run", rehearsed, 0, /15 becomes 18[^]*2 would move[^]*A slot will be gone/, []],
+    ["--to 18 --dry-run --yes", rehearsed, 0, /nothing was changed/, []],
+    ["--to 18", rehearsed, 2, /--yes/, []],
+    ["--to 18 --keep-old --yes", OPEN, 0, /runs PostgreSQL 18[^]*node ?3 keeps PostgreSQL 15/i, ["/v1/upgrade"]],
+    ["--to 18 --yes", failed, 1, /A library is missing[^]*stays on PostgreSQL 15/, ["/v1/upgrade"]],
+    ["status", OPEN, 0, /from 15 to 18, begun by ann[^]*The members check/, []],
+    ["cancel", {}, 0, /stays on PostgreSQL 15/, ["/v1/upgrade/cancel"]],
+    ["finish", OPEN, 2, /--yes/, []],
+    ["finish --yes", OPEN, 0, /is finished/, ["/v1/upgrade/finish"]],
+    ["rollback --dry-run", OPEN, 0, /DISCARDED: 7/, []],
+    ["rollback", OPEN, 2, /--yes/, []],
+    ["rollback --yes", OPEN, 0, /DISCARDED: 7/, ["/v1/upgrade/rollback"]],
+  ];
+  for (const [line, end, code, said, changes] of cases) {
+    const ended = await ctl(["upgrade", ...line.split(" ")], upgradeThatEnds(end));
+    assertMatch(ended.out + ended.err, said, `${line}: ${ended.out}${ended.err}`);
+    assertEquals([ended.code, changesOf(ended)], [code, changes], line);
+  }
+});
+
+Deno.test("upgrade refuses an option that would be ignored, before it asks the cluster", async () => {
+  for (const line of ["--yes", "--to 18 --check", "cancel --dry-run", "--dry-run cancel", "--to 18 finish --yes"]) {
+    const { code, seen } = await ctl(["upgrade", ...line.split(" ")], upgradeThatEnds(OPEN));
+    assertEquals([code, seen], [2, []], line);
+  }
+});
+
+Deno.test("upgrade --check offers the next feature level only when all nodes have it", async () => {
+  const offers = async (all: Versions[]): Promise<boolean> =>
+    (await ctl(["upgrade", "--check"], clusterOf(all))).out.includes("run pgraft ctl upgrade level");
+  assertEquals([await offers([NEW, NEW, NEW]), await offers([NEW, NEW, ["0.9.0", 2, "17.10"]])], [true, false]);
+});

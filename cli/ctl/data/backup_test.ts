@@ -1,0 +1,12 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { BACKUPS_RESPONSE } from "../../../server/backup/schemas.ts";
+import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
+
+Deno.test("only the first line of backup list says whether the backups can be restored", async () => {
+  const text = "Not known to be restorable: a test restore has failed";
+  const backups = sampleOf(BACKUPS_RESPONSE, { health: { text }, archive: { restorable_from_ms: 1000 } });
+  const { out } = await ctl(["backup", "list"], fakeRoutes({ "GET /v1/backups": backups, "GET /v1/nodes": {} }));
+  assertEquals(out.split("\n").filter((line) => /restorable|be restored/.test(line)), [text]);
+  assertMatch(out, /reach back to 1970/);
+});

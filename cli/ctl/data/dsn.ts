@@ -1,0 +1,85 @@
+import { didYouMean, findNearestWord } from "../../../base/mod.ts";
+import { DSN_FORMATS, formatConnection } from "../../../server/router/dsn.ts";
+import { choiceType, type CliCommand, flagOption, textType, valueOption } from "../../framework/command.ts";
+import { commandFailure, escapeLine, escapeLines, usageFailure } from "../../framework/io.ts";
+import { chooseMember, MEMBER_OPTIONS } from "../lookups.ts";
+import { ctlCommand } from "../session.ts";
+
+/** `known` is null if the primary can't be asked. Without a name, the only one that an application could mean is taken. */
+function chooseName(
+  kind: string,
+  given: string | null,
+  known: readonly string[] | null,
+  usual: readonly string[],
+): string | null {
+  if (given === null) return usual.length === 1 ? usual[0] ?? null : null;
+  if (known?.includes(given) ?? true) return given;
+  throw commandFailure(`There is no ${kind} ${given}${didYouMean(findNearestWord(given, known ?? []))}`);
+}
+
+export const DSN_COMMAND: CliCommand = ctlCommand({
+  path: "ctl dsn",
+  heading: "Use the database",
+  summary: "Print the connection string for applications",
+  about: [
+    "It names the routers of all members, so it stays right through a failover, and has no password. " +
+    "With --role or --member it prints the direct address of one PostgreSQL instead.",
+    "The forms libpq and url give up an unreachable machine just after failover_timeout. docs/guides/connect.md says what to add to the others, " +
+    "and which option to leave out for a large upload.",
+  ],
+  examples: {
+    "pgraft ctl dsn --user app --database shop": "For psql and whatever uses libpq",
+    "pgraft ctl dsn --format jdbc --read-only": "For reports in Java",
+    "pgraft ctl dsn --role standby": "Name a standby that clients may read from",
+  },
+  options: {
+    format: valueOption(choiceType("FORM", DSN_FORMATS), "libpq (the default), url, jdbc, or env for a .env file"),
+    user: valueOption(textType("USER"), "By default the only one that is no superuser", { short: "U" }),
+    database: valueOption(textType("NAME"), "By default the only one besides postgres", { short: "d" }),
+    readOnly: flagOption("Name the ports that lead to standbys"),
+    sslrootcert: valueOption(textType("PATH"), "Where the application has its copy of the cluster's CA file"),
+    ...MEMBER_OPTIONS,
+  },
+  run: async ({ options }, session) => {
+    const { client } = session;
+    const { format, readOnly, sslrootcert } = options;
+    if (options.role !== null || options.member !== null) {
+      if (format || readOnly || sslrootcert || options.user || options.database) {
+        throw usageFailure("--role and --member print only an address; leave them out to get an application's string");
+      }
+      const { host, port } = await chooseMember(session, options);
+      return await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
+    }
+    const [found, users, databases] = await Promise.all([
+      client.call("GET /v1/routers"),
+      client.call("GET /v1/users").then(({ users }) => users, () => null),
+      client.call("GET /v1/databases").then(({ databases }) => databases.map(({ name }) => name), () => null),
+    ]);
+    const routers = found.routers.flatMap(({ host, ...ports }) => {
+      const port = readOnly ? ports.read_only : ports.read_write;
+      return port === null ? [] : { host, port };
+    });
+    if (routers.length === 0) {
+      throw commandFailure("No member has such a port in [router]", "pgraft ctl dsn --role primary names the primary");
+    }
+    const plain = users?.filter(({ superuser }) => !superuser).map(({ name }) => name) ?? [];
+    const user = chooseName("user", options.user, users?.map(({ name }) => name) ?? null, plain);
+    const database = chooseName(
+      "database",
+      options.database,
+      databases,
+      databases?.filter((one) => one !== "postgres") ?? [],
+    );
+    const caFile = sslrootcert ?? found.ca_file;
+    const dsn = formatConnection(format ?? "libpq", {
+      routers,
+      user,
+      database,
+      caFile,
+      failoverTimeoutMs: found.failover_timeout_ms,
+    });
+    await session.print({ dsn, routers, user, database, ca_file: caFile }, escapeLines(dsn));
+    if (user === null || database === null) await session.note("Give --user and --database to have both in it");
+    if (caFile === null) await session.note("The cluster has no TLS, so sessions are not encrypted");
+  },
+});

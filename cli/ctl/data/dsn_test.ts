@@ -1,0 +1,72 @@
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { withLibraries } from "../../../base/mod.ts";
+import { alternatePlaces, formatConnection } from "../../../server/router/dsn.ts";
+import { docBlock } from "../../../tests/kits/docs/mod.ts";
+
+const LIBPQ = "connect_timeout=5 keepalives_idle=1 keepalives_interval=1 keepalives_count=10 tcp_user_timeout=11000";
+
+Deno.test("each form of a connection string quotes odd names, and brackets IPv6 addresses in a URL", () => {
+  const routers = [{ host: "fd00::1", port: 1 }, { host: "b", port: 2 }];
+  const facts = { routers, user: "o'n@", database: "a b", caFile: "/c a&.crt", failoverTimeoutMs: 10_000 };
+  const tls = "sslmode=verify-full&sslrootcert=/c%20a%26.crt";
+  assertEquals((["libpq", "url", "jdbc"] as const).map((format) => formatConnection(format, facts)), [
+    String
+      .raw`host=fd00::1,b port=1,2 user='o\'n@' dbname='a b' sslmode=verify-full sslrootcert='/c a&.crt' ${LIBPQ}`,
+    `postgresql://o'n%40@[fd00::1]:1,b:2/a%20b?${tls}&${LIBPQ.replaceAll(" ", "&")}`,
+    `jdbc:postgresql://[fd00::1]:1,b:2/a%20b?user=o'n%40&${tls}&connectTimeout=5&tcpKeepAlive=true`,
+  ]);
+  assertEquals(
+    formatConnection("env", {
+      routers: routers.slice(1),
+      user: null,
+      database: null,
+      caFile: null,
+      failoverTimeoutMs: 10_000,
+    }),
+    "DATABASE_URL='postgresql://b:2/?connect_timeout=5'\nPGHOST=b\nPGPORT=2\nPGCONNECT_TIMEOUT=5\nPGKEEP_ALIVE=1",
+  );
+});
+
+Deno.test("the TCP options outlast failover_timeout, within the limits of Linux", () => {
+  const cases = [[1000, "3 tcp_user_timeout=4000"], [30_000, "30 tcp_user_timeout=31000"], [
+    600_000,
+    "127 tcp_user_timeout=601000",
+  ]] as const;
+  for (const [failoverTimeoutMs, expected] of cases) {
+    const facts = { routers: [], user: null, database: null, caFile: null, failoverTimeoutMs };
+    assertStringIncludes(formatConnection("libpq", facts), `keepalives_count=${expected}`);
+  }
+});
+
+Deno.test("the guides' strings for several machines have the options of the printed one", () => {
+  for (const block of ["docs/start/getting-started.md#write", "docs/guides/router.md#connect"]) {
+    assertStringIncludes(docBlock(block), LIBPQ);
+  }
+});
+
+Deno.test("the hosts alternate between sites, and between the zones of each", () => {
+  const cases = [
+    ["/ / /", "123"],
+    ["/a /a /b /b", "1324"],
+    ["/ / / west/ west/ west/", "142536"],
+    ["/a /a /b west/a west/a west/b", "143625"],
+  ] as const;
+  for (const [places, expected] of cases) {
+    const nodes = places.split(" ").map((place, at) => {
+      const [site, zone] = place.split("/");
+      return { id: at + 1, site, zone };
+    });
+    assertEquals(alternatePlaces(nodes).map(({ id }) => id).join(""), expected);
+  }
+});
+
+Deno.test("a preloaded library is added once, and the others stay", () => {
+  const cases = [
+    ["", "a", "a"],
+    ["x, y", "a", "x, y,a"],
+    ['x, "$libdir/a.so"', "a", 'x, "$libdir/a.so"'],
+    ["ab", "a", "ab,a"],
+    ["x", "citus", "citus,x"],
+  ] as const;
+  for (const [value, wanted, expected] of cases) assertEquals(withLibraries(value, [wanted]), expected);
+});

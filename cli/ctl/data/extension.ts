@@ -1,0 +1,120 @@
+import { withLibraries } from "../../../base/mod.ts";
+import type { ResponseFrom } from "../../../server/api/mod.ts";
+import { type CliCommand, flagOption, optionWithDefault, requiredArgument, textType } from "../../framework/command.ts";
+import { commandFailure, escapeLine } from "../../framework/io.ts";
+import { DROP_OPTIONS, dropAfterAsking } from "./access.ts";
+import { moveRiskLines } from "../cluster/change_primary.ts";
+import { currentAuthor, fetchConfig } from "../config/changes.ts";
+import { formatCell } from "../output.ts";
+import { submitJob } from "../cluster/schedule.ts";
+import { CONFIRM_OPTIONS, type ConfirmFlags, ctlCommand, type CtlSession } from "../session.ts";
+import { waitTimeoutOption } from "../status.ts";
+
+const LIBRARIES = "shared_preload_libraries";
+const NAME = requiredArgument(textType("NAME"), "The extension's name, as in CREATE EXTENSION");
+const DATABASE = optionWithDefault(textType("NAME"), "postgres", "The database", { short: "d" });
+
+/** Asks, has all members load the libraries, and returns false after a dry run. */
+async function preloadAfterAsking(
+  session: CtlSession,
+  flags: ConfirmFlags,
+  plan: ResponseFrom<"POST /v1/extensions">,
+  lastLine: string,
+): Promise<boolean> {
+  const { client } = session;
+  const config = await fetchConfig(session, null);
+  // The configuration may have libraries that still wait for a restart.
+  const value = withLibraries(config.parameters[LIBRARIES] ?? plan.libraries, plan.preload);
+  const body = { parameters: { [LIBRARIES]: value }, author: currentAuthor(session), expected_version: config.version };
+  const job = { kind: "restart", nodes: plan.restart } as const;
+  await client.call("POST /v1/config", { body: { ...body, dry_run: true } });
+  await session.checkAction(job);
+  const lines = [
+    `${plan.name} must be loaded at the start, so ${LIBRARIES} becomes ${value}.`,
+    `PostgreSQL restarts on ${session.nameNodes(plan.restart)}, one at a time.`,
+    "The primary switches over before its restart, and sessions that can't move end.",
+    ...await moveRiskLines(session, flags),
+    lastLine,
+  ];
+  if (!await session.mayProceed(flags, lines)) return false;
+  const comment = `For the extension ${plan.name}`;
+  const stored = await client.call("POST /v1/config", { body: { ...body, comment } }, "pgraft ctl config history");
+  const why = stored.missing?.[0]?.why ?? stored.members.find(({ fault }) => fault !== null)?.fault;
+  if (why) throw commandFailure(`Not all members have taken ${LIBRARIES}: ${why}`, "Mend that, and run this again");
+  await submitJob(session, job, true, ({ text }) => session.note(text));
+  return true;
+}
+
+export async function addExtension(
+  session: CtlSession,
+  body: { name: string; database: string; preload: boolean },
+  options: ConfirmFlags,
+): Promise<void> {
+  const [{ name, database }, { dryRun }] = [body, options];
+  const plan = await session.client.call("POST /v1/extensions", { body, dry_run: true });
+  const effect = plan.created.length === 0
+    ? `The database ${database} has ${name} already.`
+    : `The database ${database} gets ${plan.created.join(", ")}.`;
+  const goesOn = plan.restart.length > 0
+    ? await preloadAfterAsking(session, options, plan, effect)
+    : await session.mayProceed({ yes: true, dryRun }, [effect]);
+  if (!goesOn) return;
+  const answer = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl extension list");
+  await session.printSuccess(answer, escapeLine(`The extension ${name} is ready in the database ${database}`));
+}
+
+const ADD: CliCommand = ctlCommand({
+  path: "ctl extension add",
+  aliases: ["ctl extension create"],
+  summary: "Create an extension, with its preload and rolling restart if it needs them",
+  about: ["Nothing changes unless every member has its files. It asks before a restart, and is safe to run again."],
+  examples: { "pgraft ctl extension add pg_trgm --database shop": "Create pg_trgm in the database shop" },
+  options: {
+    database: DATABASE,
+    preload: flagOption("Preload its library, although pgraft does not know that it needs this"),
+    ...CONFIRM_OPTIONS,
+    timeout: waitTimeoutOption(30),
+  },
+  args: { name: NAME },
+  run: ({ options, args: { name } }, session) =>
+    addExtension(session, { name, database: options.database, preload: options.preload }, options),
+});
+
+export const EXTENSION_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl extension",
+    heading: "Use the database",
+    summary: "List, add and drop PostgreSQL's extensions",
+    examples: ADD.examples,
+  },
+  ctlCommand({
+    path: "ctl extension list",
+    summary: "List the extensions of a database, and the members that lack their files",
+    examples: { "pgraft ctl extension list --all": "See what can be added" },
+    options: {
+      database: DATABASE,
+      all: flagOption("Also those that are not installed"),
+      timeout: waitTimeoutOption(1),
+    },
+    run: async ({ options: { database, all } }, session) => {
+      const answer = await session.client.call("GET /v1/extensions", { database });
+      const extensions = answer.extensions.filter(({ installed }) => all || installed !== null);
+      const rows = extensions.map(({ name, installed, version, lacking, comment }) =>
+        [name, installed, version, session.nameNodes(lacking), comment].map(formatCell)
+      );
+      await session.printTable({ extensions }, ["EXTENSION", "INSTALLED", "AVAILABLE", "MISSING ON", "ABOUT"], rows);
+      for (const { why } of answer.missing) await session.note(why);
+    },
+  }),
+  ADD,
+  ctlCommand({
+    path: "ctl extension drop",
+    summary: "Drop an extension that nothing depends on",
+    about: [`A preloaded library stays in ${LIBRARIES}, since other databases may use it.`],
+    examples: { "pgraft ctl extension drop pg_trgm --database shop": "Say what would go, ask, and drop it" },
+    options: { database: DATABASE, ...DROP_OPTIONS },
+    args: { name: NAME },
+    run: ({ options, args: { name } }, session) =>
+      dropAfterAsking(session, options, { kind: "extension", name, database: options.database }),
+  }),
+];

@@ -1,0 +1,169 @@
+import { formatDuration, pause, systemClock, type ValueType } from "../../../base/mod.ts";
+import type { LogEntryJson } from "../../../server/kv/schemas.ts";
+import {
+  type CliCommand,
+  flagOption,
+  optionalArgument,
+  optionWithDefault,
+  requiredArgument,
+  textType,
+  wholeNumberType,
+} from "../../framework/command.ts";
+import { CommandFailure, escapeLine, EXIT } from "../../framework/io.ts";
+import { ApiFailure, type CtlClient } from "../client.ts";
+import {
+  BASE64_INPUT_OPTION,
+  BASE64_OUTPUT_OPTION,
+  FILE_OPTION,
+  formatPayload,
+  printPayload,
+  readPayload,
+  STALE_OPTION,
+} from "./kv.ts";
+import { formatCell } from "../output.ts";
+import { ctlCommand, type CtlSession } from "../session.ts";
+
+const INDEX_TYPE: ValueType<number> = wholeNumberType("INDEX", 1);
+/** How many entries are read at a time. */
+const PAGE = 100;
+/** The retry delay for an entry that was reported as applied but cannot be read yet. */
+const UNREAD_PAUSE_MS = 50;
+/** The length of one long poll. It is short, so that a dead node is noticed. */
+const WAIT_ROUND_MS = 1000;
+
+async function printEntries(session: CtlSession, entries: readonly LogEntryJson[], base64: boolean): Promise<void> {
+  for (const entry of entries) {
+    await session.printItem(entry, `${escapeLine(`${entry.index}  ${formatPayload(entry, "data", base64)}`)}\n`);
+  }
+}
+
+/** Prints all entries from an index on, and returns the next index. */
+async function printFrom(session: CtlSession, from: number, base64: boolean): Promise<number> {
+  let next = from;
+  for (;;) {
+    const page = await session.client.call("GET /v1/log", { from: next, limit: PAGE });
+    const { entries } = page;
+    await printEntries(session, entries, base64);
+    const last = entries.at(-1)?.index;
+    if (last === undefined || last < next) return next;
+    next = last + 1;
+    if (last >= page.last_index) return next;
+  }
+}
+
+/** Waits for a log entry with one long poll. Returns null if it is not applied yet. */
+function awaitEntry(client: CtlClient, index: number, longestMs: number): Promise<object | null> {
+  const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.nodeTimeoutMs / 2);
+  return client.call("GET /v1/log/wait", { index, timeout_ms: Math.max(1, Math.floor(roundMs)) }).catch((error) => {
+    if (error instanceof ApiFailure && error.problem.code === "outcome_unknown") return null;
+    throw error;
+  });
+}
+
+export const LOG_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl raft log",
+    aliases: ["ctl log"],
+    summary: "Append to and read the replicated log",
+    examples: {
+      "pgraft ctl raft log append hello": "Append an entry",
+      "pgraft ctl raft log tail --follow": "Follow the log",
+    },
+  },
+  ctlCommand({
+    path: "ctl raft log append",
+    summary: "Append an entry to the log, and print its index once it is committed",
+    examples: {
+      "pgraft ctl raft log append 'order 1 paid'": "Append a text",
+      "pgraft ctl raft log append --file event.bin": "Append a file",
+      "index=$(pgraft ctl raft log append hello) && pgraft ctl raft log wait $index":
+        "Append, then wait until the contacted node has it",
+    },
+    options: { file: FILE_OPTION, base64: BASE64_INPUT_OPTION },
+    args: { data: optionalArgument(textType("DATA"), "The data; - for standard input") },
+    run: async ({ options, args }, session) => {
+      const answer = await session.client.call("POST /v1/log", {
+        body: await readPayload(session.io, "data", args.data, options),
+      });
+      await session.print(answer, formatCell(answer.index));
+    },
+  }),
+  ctlCommand({
+    path: "ctl raft log read",
+    summary: "Print an entry of the log, or many",
+    about: [
+      "One entry goes to a program byte for byte; many are lines of index and data, with control " +
+      "characters escaped.",
+    ],
+    examples: {
+      "pgraft ctl raft log read 7": "Print the data of entry 7",
+      "pgraft ctl raft log read --from 100 --limit 50": "Print entries 100 to 149",
+    },
+    options: {
+      from: optionWithDefault(INDEX_TYPE, "1", "The first entry, if no INDEX is given"),
+      limit: optionWithDefault(wholeNumberType("N", 1), "100", "The maximum number of entries, if no INDEX is given", {
+        short: "n",
+      }),
+      stale: STALE_OPTION,
+      base64: BASE64_OUTPUT_OPTION,
+    },
+    args: { index: optionalArgument(INDEX_TYPE, "The entry; else many are printed") },
+    run: async ({ options, args }, session) => {
+      const { from, limit, stale, base64 } = options;
+      if (args.index !== null) {
+        const entry = await session.client.call("GET /v1/log/:index", { index: args.index, stale });
+        return await printPayload(session, entry, "data", base64);
+      }
+      const answer = await session.client.call("GET /v1/log", { from, limit, stale });
+      await (session.output === "table" ? printEntries(session, answer.entries, base64) : session.print(answer));
+    },
+  }),
+  ctlCommand({
+    path: "ctl raft log tail",
+    summary: "Print the last entries of the log, and optionally follow it",
+    about: ["With --json: a line of JSON for each entry."],
+    examples: {
+      "pgraft ctl raft log tail": "Print the last 10",
+      "pgraft ctl raft log tail -n 1 --follow": "Print the last, then each new one until Ctrl-C",
+    },
+    options: {
+      lines: optionWithDefault(wholeNumberType("N", 0), "10", "How many of the last entries", { short: "n" }),
+      follow: flagOption("Keep printing new entries", { short: "f" }),
+      base64: BASE64_OUTPUT_OPTION,
+    },
+    run: async ({ options: { lines, follow, base64 } }, session) => {
+      const { client, signal, timeoutMs } = session;
+      const ends = await client.call("GET /v1/log", { limit: 1 });
+      let next = Math.max(1, ends.first_index, ends.last_index - lines + 1);
+      if (next <= ends.last_index) next = await printFrom(session, next, base64);
+      if (!follow) return EXIT.ok;
+      while (!signal.aborted) {
+        if (!await awaitEntry(client, next, timeoutMs)) continue;
+        const after = await printFrom(session, next, base64);
+        if (after === next) await pause(systemClock(), UNREAD_PAUSE_MS, signal);
+        next = after;
+      }
+      return EXIT.interrupted;
+    },
+  }),
+  ctlCommand({
+    path: "ctl raft log wait",
+    summary: "Wait until an entry is committed and applied on the contacted node",
+    about: ["Exits 4 if the entry is not applied within --timeout."],
+    examples: { "pgraft ctl raft log wait 42 --timeout 1min": "Wait for entry 42 for up to a minute" },
+    args: { index: requiredArgument(INDEX_TYPE, "The entry") },
+    run: async ({ args }, session) => {
+      const { client, timeoutMs } = session;
+      const deadlineMs = performance.now() + timeoutMs;
+      for (let leftMs = timeoutMs; leftMs > 0; leftMs = deadlineMs - performance.now()) {
+        const answer = await awaitEntry(client, args.index, leftMs);
+        if (answer) return await session.printSuccess(answer, `Entry ${args.index} is applied`);
+      }
+      throw new CommandFailure(
+        `Entry ${args.index} was not applied within ${formatDuration(timeoutMs)}`,
+        EXIT.unknown,
+        ["Allow more with --timeout"],
+      );
+    },
+  }),
+];

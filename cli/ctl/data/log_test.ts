@@ -1,0 +1,62 @@
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { fakeProblem, type FakeResponder } from "../../../tests/kits/cli/cli_kit.ts";
+import { ctl } from "../../../tests/kits/cli/ctl_kit.ts";
+
+/** A log with some entries, where the wait for the next one answers as told. */
+function logOf(count: number, onWait: (index: number) => Response): FakeResponder {
+  const all = Array.from({ length: count }, (_, i) => ({ index: i + 1, data: `e${i + 1}` }));
+  return ({ path }) => {
+    const url = new URL(path, "http://h");
+    if (url.pathname === "/v1/log/wait") {
+      return onWait(Number(url.searchParams.get("index")));
+    }
+    const from = Number(url.searchParams.get("from") ?? 1);
+    const limit = Number(url.searchParams.get("limit"));
+    const entries = all.slice(from - 1, from - 1 + limit);
+    return Response.json({ entries, first_index: 1, last_index: count });
+  };
+}
+
+Deno.test("log tail prints the last entries", async () => {
+  const { code, out } = await ctl(["log", "tail", "-n2"], logOf(250, () => fakeProblem(504, "outcome_unknown")));
+
+  assertEquals([code, out], [0, "249  e249\n250  e250\n"]);
+});
+
+Deno.test("log tail reads on where there are more than a page", async () => {
+  const { out } = await ctl(
+    ["log", "tail", "-n", "250", "--json"],
+    logOf(250, () => fakeProblem(504, "outcome_unknown")),
+  );
+
+  assertEquals(out.trim().split("\n").length, 250);
+});
+
+Deno.test("log tail --follow prints what comes, and exits 130 at Ctrl-C", async () => {
+  let waits = 0;
+  const answer: FakeResponder = (seen, at) => {
+    const isThere = waits >= 2;
+    return logOf(isThere ? 4 : 3, () => {
+      waits += 1;
+      return waits === 2 ? Response.json({ index: 4 }) : fakeProblem(504, "outcome_unknown");
+    })(seen, at);
+  };
+  const { code, out } = await ctl(["log", "tail", "-n1", "-f"], answer, {
+    onOut: (text, interrupt) => {
+      if (text.includes("e4")) interrupt();
+    },
+  });
+
+  assertEquals([code, out], [130, "3  e3\n4  e4\n"]);
+});
+
+Deno.test("log wait asks again until --timeout, and exits 4", async () => {
+  const { code, err, seen } = await ctl(
+    ["log", "wait", "9", "--timeout", "200ms"],
+    () => fakeProblem(504, "outcome_unknown"),
+  );
+
+  assertEquals(code, 4);
+  assert(seen.length > 1);
+  assertStringIncludes(err, "Entry 9 was not applied within 200ms");
+});

@@ -1,0 +1,42 @@
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+
+const MADE = { name: "ci", right: "operate", created_at_ms: 0, expires_at_ms: 86_400_000, token: "pgraft_abc" };
+
+Deno.test("token create prints the token alone, and what it is beside it", async () => {
+  const line = ["token", "create", "ci", "--right", "operate"];
+  const answer = fakeRoutes({ "POST /v1/tokens": MADE });
+  const { code, out, err, seen } = await ctl([...line, "--expires", "1d"], answer);
+  assertEquals([code, out], [0, "pgraft_abc\n"]);
+  assertStringIncludes(err, "ci may operate until 1970-01-02T00:00:00.000Z");
+  assertEquals(seen[0]?.body, { name: "ci", right: "operate", expires_in_ms: 86_400_000 });
+  const quiet = await ctl([...line, "--quiet"], answer);
+  assertEquals([quiet.out, quiet.err], ["pgraft_abc\n", ""]);
+});
+
+Deno.test("token create knows three rights, and has none by itself", async () => {
+  for (const more of [[], ["--right", "own"]]) {
+    const { code, seen } = await ctl(["token", "create", "ci", ...more], fakeRoutes({}));
+    assertEquals([code, seen.length], [2, 0]);
+  }
+});
+
+Deno.test("token list shows ends, and which are over", async () => {
+  const { token: _, ...expired } = MADE;
+  const endless = { ...expired, name: "ops", expires_at_ms: null };
+  const { code, out } = await ctl(["token", "list"], fakeRoutes({ "GET /v1/tokens": { tokens: [expired, endless] } }));
+  assertEquals(code, 0);
+  assertEquals(out.split("\n").map((line) => line.split(/ {2,}/)), [
+    ["NAME", "RIGHT", "CREATED", "EXPIRES"],
+    ["ci", "operate", "1970-01-01T00:00:00.000Z", "1970-01-02T00:00:00.000Z (expired)"],
+    ["ops", "operate", "1970-01-01T00:00:00.000Z", "never"],
+    [""],
+  ]);
+});
+
+Deno.test("token revoke names the token, and fails where there is none", async () => {
+  const answer = fakeRoutes({ "DELETE /v1/tokens/ci": { name: "ci", revoked: true } });
+  const { code, out } = await ctl(["token", "revoke", "ci"], answer);
+  assertEquals([code, out], [0, "The token ci is revoked\n"]);
+  assertEquals((await ctl(["token", "revoke", "x"], answer)).code, 1);
+});

@@ -1,0 +1,54 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+
+const SESSIONS = [
+  { pid: 11, state: "idle in transaction", blocking: true },
+  { pid: 12, state: "active", blocked_by: [11] },
+  { pid: 13, state: "active", waits_for_standbys: true },
+  { pid: 14, state: "active" },
+  { pid: 15, state: "idle in transaction" },
+  { pid: 16, state: "idle" },
+].map((one) => ({ member: "node1", user: "app", state_ms: 1500, statement: "select\n  1", ...one }));
+
+function list(answer: object, ...words: string[]): ReturnType<typeof ctl> {
+  return ctl(["session", "list", ...words], fakeRoutes({ "GET /v1/sessions": answer }));
+}
+
+Deno.test("ctl session list says what each busy session does", async () => {
+  const { code, out, err } = await list({ sessions: SESSIONS });
+  assertEquals([code, err], [0, ""]);
+  assertEquals(
+    out,
+    `MEMBER  PID  USER  TIME  STATE           STATEMENT
+node1   11   app   1.5s  idle, blocking  select 1
+node1   12   app   1.5s  wait 11         select 1
+node1   13   app   1.5s  wait standbys   select 1
+node1   14   app   1.5s  running         select 1
+node1   15   app   1.5s  idle in tx      select 1
+`,
+  );
+});
+
+Deno.test("ctl session list --view chooses the sessions, also in JSON", async () => {
+  const views = { running: [14], waiting: [12, 13], blocking: [11], all: [11, 12, 13, 14, 15, 16] };
+  for (const [view, pids] of Object.entries(views)) {
+    const { out } = await list({ sessions: SESSIONS }, "--view", view, "--json");
+    assertEquals(JSON.parse(out).sessions.map(({ pid }: { pid: number }) => pid), pids);
+  }
+});
+
+Deno.test("ctl session list fits 80 columns, and prints no control character", async () => {
+  const evil = `\x1b[2J\x9b${"x".repeat(200)}`;
+  const { out } = await list({ sessions: [{ state: "active", user: evil, statement: evil }] });
+  assertEquals(out.match(/.{81}|(?!\n)\p{Cc}/u), null);
+});
+
+Deno.test("ctl session list says what it lacks, and fails if that is a member", async () => {
+  const { code, err } = await list({
+    sessions: SESSIONS,
+    totals: [{ sessions: 9 }],
+    missing: [{ why: "node2 does not answer" }],
+  });
+  assertMatch(err, /3 more sessions are not listed[^]*node2 does not answer/);
+  assertEquals(code, 1);
+});

@@ -1,0 +1,83 @@
+import { formatRoundedBytes } from "../../../base/mod.ts";
+import type { RouterJson } from "../../../server/router/schemas.ts";
+import type { CliCommand, Outcome } from "../../framework/command.ts";
+import type { Paint } from "../../framework/io.ts";
+import { formatCell, tableLines } from "../output.ts";
+import { ctlCommand, type CtlSession } from "../session.ts";
+import { printOrWatch, WATCH_OPTION, type WatchOutput } from "../watch.ts";
+
+const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];
+
+/** Formats counts by reason, omitting zeros. */
+function reasonsText(counts: Readonly<Record<string, number>>): string {
+  const parts = Object.entries(counts).filter(([, count]) => count !== 0).map(([reason, count]) =>
+    `${count} ${reason}`
+  );
+  return parts.length === 0 ? "none" : parts.join(", ");
+}
+
+function stateText(router: RouterJson): string {
+  if (router.drained) return "Drained: the router accepts no new sessions";
+  const why = router.why_waiting;
+  return why === null ? "The router accepts sessions" : `Writers wait: ${why}`;
+}
+
+function routerText(router: RouterJson, paint: Paint): string {
+  const rows = router.sessions.map(({ port, node, role, epoch, count }) =>
+    [port, node, role, epoch || null, count].map(formatCell)
+  );
+  return [
+    stateText(router),
+    `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; opening: ${router.opening}; cancel requests: ${router.cancels}`,
+    `Since its start: ${router.accepted} accepted; refused: ${reasonsText(router.refused)}; ` +
+    `ended: ${reasonsText(router.ended)}; moved: ${router.moved}`,
+    `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ` +
+    `${formatRoundedBytes(router.bytes_from_servers)} from servers`,
+    ...rows.length === 0 ? [] : ["", ...tableLines(COLUMNS, rows, paint)],
+  ].join("\n");
+}
+
+async function fetchRouterStatus({ client, paint }: CtlSession): Promise<WatchOutput> {
+  const router = await client.call("GET /v1/router");
+  return { body: router, text: routerText(router, paint) };
+}
+
+async function drain(session: CtlSession, what: "drain" | "resume"): Outcome {
+  const answer = await session.client.call(`POST /v1/router/${what}`);
+  await session.printSuccess(answer, stateText(answer));
+}
+
+export const ROUTER_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl router",
+    heading: "Administer",
+    summary: "See and drain the router of the contacted node",
+    examples: {
+      "pgraft ctl router status": "See where this machine's sessions are routed",
+      "pgraft ctl --api 10.0.0.2:8008 router drain": "Have the node at 10.0.0.2 take no new sessions",
+    },
+  },
+  ctlCommand({
+    path: "ctl router status",
+    summary: "Show sessions by node and epoch, and waiting and refused clients",
+    examples: { "pgraft ctl router status --watch": "Refresh until Ctrl-C" },
+    options: { watch: WATCH_OPTION },
+    run: ({ options: { watch } }, session) => printOrWatch(session, watch, () => fetchRouterStatus(session)),
+  }),
+  ctlCommand({
+    path: "ctl router drain",
+    summary: "Stop accepting sessions on this node; existing sessions continue",
+    about: [
+      "Its ports refuse connections until it is resumed or the node restarts, so that clients and " +
+      "balancers go to other nodes.",
+    ],
+    examples: { "pgraft ctl router drain": "Before this machine is serviced" },
+    run: (_call, session) => drain(session, "drain"),
+  }),
+  ctlCommand({
+    path: "ctl router resume",
+    summary: "Accept sessions on this node again",
+    examples: { "pgraft ctl router resume": "When the machine is back" },
+    run: (_call, session) => drain(session, "resume"),
+  }),
+];

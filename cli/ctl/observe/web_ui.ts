@@ -1,0 +1,35 @@
+import { PAGE_RIGHTS } from "../../../server/api/web_ui_schemas.ts";
+import { PAGE_URL_TYPE } from "../../../server/platform/config/sections/value_types.ts";
+import { choiceType, type CliCommand, optionWithDefault, textType, valueOption } from "../../framework/command.ts";
+import { ctlCommand } from "../session.ts";
+
+export const PAGE_COMMAND: CliCommand = ctlCommand({
+  path: "ctl page",
+  heading: "See how it is",
+  summary: "Print a link to the cluster's page, for a browser",
+  about: [
+    "The link signs one browser in, once, within ten minutes. The browser stays signed in for 12 hours, or for 7 days " +
+    "if it can only read. pgraft ctl token list shows it, and pgraft ctl token revoke signs it out.",
+  ],
+  examples: {
+    "pgraft ctl page": "Get a link with all rights",
+    "pgraft ctl page --right read --url https://localhost:8008": "Only to look, through an SSH tunnel",
+  },
+  options: {
+    right: optionWithDefault(choiceType("RIGHT", PAGE_RIGHTS), "administer", "read, operate or administer"),
+    name: valueOption(textType("NAME"), "Who it is for, as the history will say; by default your login"),
+    url: valueOption(PAGE_URL_TYPE, "Where the browser reaches the page, if not at the node's address"),
+  },
+  run: async ({ options }, session) => {
+    const { env } = session.io;
+    const login = (env["SUDO_USER"] ?? env["USER"])?.match(/[a-z\d]{1,40}/i)?.[0] ?? "operator";
+    const link = await session.client.call("POST /v1/page/links", {
+      body: { name: options.name ?? login, right: options.right },
+    });
+    const url = options.url === null ? link.url : options.url.replace(/\/?$/, "/page") + new URL(link.url).hash;
+    await session.print({ ...link, url }, url);
+    await session.note(
+      `It works once, within ten minutes. To sign that browser out: pgraft ctl token revoke ${link.name}`,
+    );
+  },
+});

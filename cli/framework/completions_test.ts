@@ -1,0 +1,77 @@
+import { assertEquals, assertStringIncludes } from "@std/assert";
+import { runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { longOptionName } from "./command.ts";
+import { buildCommandTree } from "../commands.ts";
+import { completionScript, SHELLS } from "./completions.ts";
+
+const ROOT = buildCommandTree();
+
+for (const shell of SHELLS) {
+  Deno.test(`the ${shell} script completes every command, alias and option`, () => {
+    const script = completionScript(shell, ROOT);
+    for (const { row } of ROOT.list()) {
+      for (const path of [row.path, ...row.aliases ?? []]) {
+        const place = path.split(" ").filter(Boolean).map((word) => `/${word}`).join("");
+        assertStringIncludes(script, `'${place}'`);
+      }
+      for (const key of Object.keys(row.options ?? {})) {
+        const name = longOptionName(key);
+        assertStringIncludes(script, shell === "fish" ? name.slice(2) : name);
+      }
+    }
+  });
+}
+
+Deno.test("completions prints the script that was asked for", async () => {
+  const { code, out } = await runMain(["completions", "zsh"]);
+
+  assertEquals([code, out], [0, completionScript("zsh", ROOT)]);
+});
+
+Deno.test("completions names the shells it knows", async () => {
+  const { code, err } = await runMain(["completions", "csh"]);
+
+  assertEquals(code, 2);
+  assertStringIncludes(err, "bash, zsh, fish");
+});
+
+/** Lets bash complete a line; the last word is what is being typed. */
+async function completeInBash(words: readonly string[]): Promise<string[]> {
+  const script = `${completionScript("bash", ROOT)}
+COMP_WORDS=("$@"); COMP_CWORD=$(( $# - 1 )); _pgraft
+printf '%s\\n' "\${COMPREPLY[@]}"`;
+  const { stdout, stderr } = await new Deno.Command("bash", { args: ["-c", script, "bash", ...words], stdin: "null" })
+    .output();
+  assertEquals(new TextDecoder().decode(stderr), "");
+  return new TextDecoder().decode(stdout).trim().split("\n");
+}
+
+const cases: Array<[string, string[], string[]]> = [
+  ["a command", ["pgraft", "se"], ["serve"]],
+  ["a command below", ["pgraft", "ctl", "raft", "tr"], ["transfer"]],
+  ["past an option's value", ["pgraft", "ctl", "--api", "kv", "sw"], ["switchover"]],
+  ["below another name", ["pgraft", "ctl", "node", "pro"], ["promote"]],
+  ["native names only", ["pgraft", "ctl", "d"], ["dsn", "doctor", "database"]],
+  ["no internal command", ["pgraft", "ad"], ["adopt"]],
+  ["an option", ["pgraft", "ctl", "kv", "put", "k", "--if"], ["--if-revision"]],
+  ["the words of an option", ["pgraft", "ctl", "nodes", "add", "--role", "w"], ["witness"]],
+  ["the words that the same option has elsewhere", ["pgraft", "ctl", "dsn", "--role", "p"], ["primary"]],
+  ["the words of a group's option", ["pgraft", "ctl", "hba", "list", "-o", "y"], ["yaml"]],
+  ["the words of an argument", ["pgraft", "completions", "f"], ["fish"]],
+  ["a command below one that has an action", ["pgraft", "ctl", "upgrade", "f"], ["finish"]],
+  ["an option of that action", ["pgraft", "ctl", "upgrade", "--kee"], ["--keep-old"]],
+  ["no such option below it", ["pgraft", "ctl", "upgrade", "cancel", "--d"], [""]],
+  ["a setting", ["pgraft", "serve", "--raft-el"], ["--raft-election-timeout"]],
+];
+
+const hasBash = await Deno.stat("/bin/bash").then(() => true, () => false);
+
+for (const [name, words, want] of cases) {
+  Deno.test({
+    name: `the bash script completes ${name}`,
+    ignore: !hasBash,
+    fn: async () => {
+      assertEquals((await completeInBash(words)).sort(), want.toSorted());
+    },
+  });
+}

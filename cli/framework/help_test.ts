@@ -1,0 +1,130 @@
+import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
+import { globSync } from "node:fs";
+import { runMain } from "../../tests/kits/cli/cli_kit.ts";
+import { findUnknownUsage } from "../../tests/kits/cli/usage_kit.ts";
+import { REPOSITORY_ROOT } from "../../tests/kits/repository.ts";
+import { longOptionName } from "./command.ts";
+import { buildCommandTree } from "../commands.ts";
+import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
+
+const ROOT = buildCommandTree();
+
+for (const node of ROOT.list()) {
+  const name = `pgraft ${node.row.path}`.trim();
+
+  Deno.test(`${name} --help fits ${HELP_WIDTH} columns and shows examples first`, () => {
+    const text = fullHelp(node, false);
+    for (const line of [...text.split("\n"), ...shortHelp(node, false).split("\n")]) {
+      // A command line to copy is not broken, so it must be short enough.
+      assert(line.length <= HELP_WIDTH, line);
+      assertEquals(line, line.trimEnd());
+    }
+    const examples = text.indexOf("Examples:");
+    assert(examples > 0 && examples < text.indexOf("Usage:"), text);
+    assert(!text.includes("undefined") && !text.includes("null"), text);
+  });
+
+  Deno.test(`${name} --help names all of its options and arguments`, () => {
+    const text = fullHelp(node, false);
+    for (const key of Object.keys(node.options)) {
+      assertStringIncludes(text, longOptionName(key));
+    }
+    for (const { type: { placeholder } } of node.args) {
+      assertStringIncludes(text, placeholder);
+    }
+  });
+}
+
+Deno.test("--help goes to standard output and ends well at every level", async () => {
+  for (const { row } of ROOT.list()) {
+    const { code, out, err } = await runMain([...row.path.split(" ").filter(Boolean), "--help"]);
+
+    assertEquals([code, err], [0, ""]);
+    assertStringIncludes(out, row.summary.split(" ")[0] ?? "");
+  }
+});
+
+Deno.test("help COMMAND prints what COMMAND --help prints", async () => {
+  const one = await runMain(["help", "ctl", "kv", "put"]);
+  const other = await runMain(["ctl", "kv", "put", "--help"]);
+
+  assertEquals(one, other);
+});
+
+Deno.test("help suggests the nearest command for an unknown one", async () => {
+  const { code, out, err } = await runMain(["help", "ctl", "kv", "putt"]);
+
+  assertEquals([code, out], [2, ""]);
+  assertStringIncludes(err, "did you mean put");
+});
+
+Deno.test("ctl help all tells the exit codes", async () => {
+  const { out } = await runMain(["ctl", "help", "all"]);
+
+  assertStringIncludes(out, "3    There is no leader or no quorum");
+});
+
+Deno.test("a group without a command prints short help", async () => {
+  const { code, out, err } = await runMain(["ctl", "nodes"]);
+
+  assertEquals([code, err], [0, ""]);
+  assertStringIncludes(out, "promote");
+  assertStringIncludes(out, "More: pgraft ctl nodes --help");
+});
+
+Deno.test("each command of ctl has a heading, and ctl help all lists it", async () => {
+  const { out } = await runMain(["ctl", "help", "all"]);
+  for (const [word, { row }] of ROOT.find("ctl")?.offered() ?? []) {
+    assert(row.heading, `Give ${row.path} a heading; HEADINGS has the choice`);
+    assertMatch(out, new RegExp(`^  ${word}\\b`, "m"));
+  }
+  assertEquals(ROOT.list().filter(({ row }) => row.heading && !/^ctl \S+$/.test(row.path)), []);
+});
+
+Deno.test("ctl, ctl --help and ctl help show the everyday commands on one screen", async () => {
+  const { out } = await runMain(["ctl"]);
+  const lines = out.trimEnd().split("\n");
+
+  assert(lines.length <= 40 && lines.every((line) => line.length <= 80), out);
+  assert(lines.filter((line) => /^ {2}[a-z-]+ {2}/.test(line)).length <= 17, out);
+  assertMatch(out, /See how it is:\n {2}status /);
+  for (const word of ["--help", "help"]) assertEquals((await runMain(["ctl", word])).out, out);
+});
+
+Deno.test("pgraft --help leaves out internal commands", async () => {
+  assertNotMatch((await runMain(["--help"])).out, /prepare-container|adopt-step/);
+});
+
+Deno.test("a help topic lists the equivalents of ramctrl's commands", async () => {
+  assertMatch((await runMain(["ctl", "help", "ramctrl"])).out, /show nodes +pgraft ctl nodes list\n/);
+  for (const { row: { instead } } of ROOT.list()) if (instead) assertEquals(findUnknownUsage(instead.split(" ")), null);
+});
+
+Deno.test("messages and help advise native names", () => {
+  const sources = globSync("{cli,pg,server}/**/*.{ts,js}", { cwd: REPOSITORY_ROOT });
+  const foreign = sources.filter((file) => !file.endsWith("_test.ts")).flatMap((file) => {
+    const text = Deno.readTextFileSync(`${REPOSITORY_ROOT}/${file}`);
+    return [...text.matchAll(/pgraft (ctl [a-z-]+)( [a-z-]+)?/g)].flatMap(([advice, first = "", second = ""]) => {
+      const path = ROOT.find(...(first + second).split(" ")) ? first + second : first;
+      const row = ROOT.find(...path.split(" "))?.row;
+      // A hidden command's own examples name it.
+      const isNative = !row || row.path === path && (!row.instead || text.includes(`path: "${path}"`));
+      return isNative ? [] : `${file}: ${advice}; write pgraft ${row.instead ?? row.path}`;
+    });
+  });
+  assertEquals(foreign, []);
+});
+
+Deno.test("a wrong command line says what to read, on standard error", async () => {
+  const { code, out, err } = await runMain(["ctl", "nodes", "lst"]);
+
+  assertEquals([code, out], [2, ""]);
+  assertStringIncludes(err, "did you mean list");
+  assertStringIncludes(err, "pgraft ctl nodes --help");
+});
+
+Deno.test("a wrong command line cannot inject terminal escapes", async () => {
+  const { err } = await runMain(["ctl\x1b[2J\x9b"]);
+
+  assertEquals(err.includes("\x1b") || err.includes("\x9b"), false);
+});

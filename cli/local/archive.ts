@@ -1,0 +1,232 @@
+import { resolve } from "node:path";
+import { formatRoundedBytes, messageOf, pathExists, type ValueType } from "../../base/mod.ts";
+import type { ArchiveSource, ListedArchive } from "../../server/backup/restore/open_archive.ts";
+import { loadBackupSettings } from "../../server/platform/config/load.ts";
+import { formatConfigProblem } from "../../server/platform/config/sources.ts";
+import { readFileIfThere } from "../../server/platform/config/secret_file.ts";
+import {
+  type CliCommand,
+  type CliContext,
+  defineCommand,
+  flagOption,
+  listOption,
+  requiredArgument,
+  restArguments,
+  type SettingFlags,
+  textType,
+  valueOption,
+  valueType,
+} from "../framework/command.ts";
+import { formatCell, formatData, formatUtc, tableLines } from "../ctl/output.ts";
+import {
+  createPaint,
+  escapeLine,
+  EXIT,
+  listenForInterrupt,
+  type Paint,
+  ProgressPrinter,
+  TERMINAL_SIGNALS,
+  usageFailure,
+} from "../framework/io.ts";
+import { createConfigLoader, NODE_FLAGS, nodeEnvironment, resolveSecretFlags } from "./node_flags.ts";
+import { SHARED_OPTIONS, WANTED_STATE_TYPE } from "./restore.ts";
+
+/** PostgreSQL takes a code up to 125 from `restore_command` for the end of the archive, and gives up at a higher one. */
+const WAL_GET_EXIT = { noSuchFile: 1, abort: 255 };
+
+const TARGET_OPTIONS = {
+  target: valueOption(textType("TARGET"), "Where the backups are; by default target in [backup]"),
+  archive: valueOption(textType("ID"), "Which of the target's archives, if it has several"),
+  oldKeys: SHARED_OPTIONS.oldKeys,
+  unverified: SHARED_OPTIONS.unverified,
+};
+const SETTINGS_ARGUMENT = restArguments("SETTING", "Settings of [backup] as flags, after the other arguments");
+const BACKUP_FLAGS: SettingFlags = {
+  names: NODE_FLAGS.names.filter((name) => /^--(?:backup-.*|config|set|node-data-dir)$/.test(name)),
+  help: () =>
+    [
+      "Settings:",
+      "  Those of [backup] in pgraft serve --help, such as --backup-key-file and",
+      "  --backup-s3-endpoint. They also come from variables and from a node's file.",
+    ].join("\n"),
+};
+
+const WAL_NAME_TYPE = valueType(
+  "NAME",
+  "the name of a WAL segment or history file, such as 000000020000000000000003",
+  (text) => /^[0-9A-F]{8}(?:[0-9A-F]{16}|\.history)$/.test(text) ? text : null,
+);
+const MAPPING_TYPE = valueType("OLD=NEW", "two absolute paths with = between them", (text) => {
+  const [, from, to] = /^(\/[^=]*)=(\/.*)$/.exec(text) ?? [];
+  return from && to ? [resolve(from), resolve(to)] as const : null;
+});
+
+function pathType(placeholder: string): ValueType<string> {
+  return valueType(
+    placeholder,
+    "a path, before any setting",
+    (text) => /^[^-]/.test(text) ? resolve(text) : null,
+    "files",
+  );
+}
+
+/** On a node's machine root becomes the node's user, who can change the settings, the key and rclone's file. */
+async function loadSource(
+  context: CliContext,
+  settings: readonly string[],
+  target: string | null,
+  signal = new AbortController().signal,
+): Promise<ArchiveSource> {
+  const args = [...resolveSecretFlags(settings).settings, ...target === null ? [] : [`--backup-target=${target}`]];
+  let hasFile = false;
+  const readFile = async (path: string): Promise<string | null> => {
+    const text = await readFileIfThere(path);
+    hasFile ||= text !== null;
+    return text;
+  };
+  const source = await loadBackupSettings(args, nodeEnvironment(context), readFile).catch((error) => {
+    throw usageFailure(messageOf(error));
+  });
+  if (context.io.isRoot && (hasFile || await pathExists(source.dataDir))) {
+    const node = await createConfigLoader(context, args)();
+    if (!node.ok) {
+      const problems = node.errors.map(formatConfigProblem).join("; ");
+      throw usageFailure(
+        `Root obeys this node's files only as the node's user, and its settings are not valid: ${problems}. ` +
+          "Correct them, or run this as that user, such as with sudo -u postgres",
+      );
+    }
+    await (await import("../../server/mod.ts")).dropRootPrivileges(node, { runs: false });
+  }
+  return { ...source, signal };
+}
+
+function archiveLines(
+  { id, cluster, is_readable, restorable, backups, problems }: ListedArchive,
+  paint: Paint,
+): string[] {
+  const rows = backups.map((one) => [
+    one.id,
+    one.parent ? "incr" : "full",
+    formatUtc(one.ended_at_ms),
+    formatRoundedBytes(one.stored_bytes),
+    one.first_wal_file,
+    formatCell(one.name),
+  ]);
+  const verdict = is_readable ? "Nothing in it can be restored" : "It can't be read";
+  return [
+    paint("bold", escapeLine(`Archive ${id}${cluster === null ? "" : ` of the cluster ${cluster}`}`)),
+    ...[
+      ...restorable.length > 0 ? ["It can restore:", ...restorable.map((line) => `  ${line}`)] : [verdict],
+      ...problems,
+    ].map(
+      escapeLine,
+    ),
+    ...rows.length === 0
+      ? []
+      : ["", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "FIRST WAL FILE", "NAME"], rows, paint)],
+  ];
+}
+
+export const ARCHIVE_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "archive",
+    summary: "Look into a backup target, and get stock PostgreSQL files out of it",
+    about: [
+      "These commands need only the target and the key: no cluster, no configuration and no PostgreSQL. " +
+      "They never change the target. On a node's machine they use its settings and its key, and root becomes its user.",
+    ],
+    examples: {
+      "pgraft archive list --target /mnt/shop --backup-key-file /safe/backup_keys": "See what a target holds",
+    },
+  },
+  defineCommand({
+    path: "archive list",
+    summary: "List the archives of a target, their backups, and the times that can be restored",
+    about: ["It fails if an archive can't be read, after it has listed the others."],
+    examples: { "pgraft archive list --target s3://backups/shop --json": "List them for a script" },
+    options: { ...TARGET_OPTIONS, json: flagOption("Print JSON", { short: "j" }) },
+    args: { settings: SETTINGS_ARGUMENT },
+    settingFlags: BACKUP_FLAGS,
+    run: async ({ options, args }, context) => {
+      const { io } = context;
+      const { listTarget } = await import("../../server/mod.ts");
+      const archives = await listTarget(await loadSource(context, args.settings, options.target), options);
+      const texts = archives.map((one) => `${archiveLines(one, createPaint(io.color)).join("\n")}\n`);
+      await io.out(options.json ? await formatData("json", { archives }) : texts.join("\n"));
+      return archives.every(({ is_readable }) => is_readable) ? EXIT.ok : EXIT.failure;
+    },
+  }),
+  defineCommand({
+    path: "archive export",
+    summary: "Write a backup as a plain data directory, on which stock PostgreSQL starts",
+    about: [
+      "Incremental backups are merged. The directory has the WAL that makes it consistent, and a backup_manifest for " +
+      "pg_verifybackup. With --to it has all WAL up to that state, and PostgreSQL replays it at its first start.",
+    ],
+    examples: {
+      "pgraft archive export /srv/copy": "Write the newest backup",
+      "pgraft archive export /srv/copy --to 14:05:30": "Write the database of that second",
+    },
+    options: {
+      ...SHARED_OPTIONS,
+      ...TARGET_OPTIONS,
+      from: valueOption(textType("BACKUP"), "The backup's ID or name; by default the newest that fits"),
+      to: valueOption(WANTED_STATE_TYPE, `Add the WAL up to this state: ${WANTED_STATE_TYPE.allowed}`),
+      tablespaceMapping: listOption(MAPPING_TYPE, "Put the tablespace of the directory OLD into NEW", {
+        short: "T",
+        fallback: "default where it was",
+      }),
+    },
+    args: { directory: requiredArgument(pathType("DIR"), "A new or empty directory"), settings: SETTINGS_ARGUMENT },
+    settingFlags: BACKUP_FLAGS,
+    run: async ({ options, args }, context) => {
+      const { io } = context;
+      const { exportFromTarget } = await import("../../server/mod.ts");
+      using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
+      const source = await loadSource(context, args.settings, options.target, signal);
+      const progress = new ProgressPrinter(io);
+      return await progress.follow("Nothing was exported", signal, async () => {
+        const lines = await exportFromTarget(source, {
+          ...options,
+          to: options.to?.(io.now()) ?? null,
+          directory: args.directory,
+          tablespaces: new Map(options.tablespaceMapping),
+          isDryRun: options.dryRun,
+          onProgress: progress.print,
+        });
+        await progress.printResult(...lines);
+      });
+    },
+  }),
+  defineCommand({
+    path: "archive wal-get",
+    summary: "Write one WAL segment or history file, for restore_command or pg_waldump",
+    about: [
+      `The unfinished last segment is filled up with zeros. The exit code is ${WAL_GET_EXIT.noSuchFile} if there is ` +
+      `no such file, which ends a recovery. It is ${WAL_GET_EXIT.abort} for all else, such as damage, a hole, a wrong ` +
+      "key or a target that is away, so that PostgreSQL stops instead of opening with a part of the data.",
+    ],
+    examples: {
+      "pgraft archive wal-get 000000020000000000000003 000000020000000000000003": "Fetch a segment for pg_waldump",
+    },
+    options: TARGET_OPTIONS,
+    args: {
+      name: requiredArgument(WAL_NAME_TYPE, "The file's name; %f in restore_command"),
+      path: requiredArgument(pathType("PATH"), "The file to write; %p in restore_command"),
+      settings: SETTINGS_ARGUMENT,
+    },
+    settingFlags: BACKUP_FLAGS,
+    failureCode: WAL_GET_EXIT.abort,
+    run: async ({ options, args: { name, path, settings } }, context) => {
+      const { readWalFile } = await import("../../server/mod.ts");
+      const bytes = await readWalFile(await loadSource(context, settings, options.target), options, name);
+      if (bytes === null) {
+        await context.io.err(`pgraft: The archive has no ${name}\n`);
+        return WAL_GET_EXIT.noSuchFile;
+      }
+      await Deno.writeFile(path, bytes, { mode: 0o600 });
+      return EXIT.ok;
+    },
+  }),
+];

@@ -1,0 +1,36 @@
+import { commandWord, currentUserAndGroup } from "../../base/mod.ts";
+import { type CliCommand, defineCommand, flagOption } from "../framework/command.ts";
+import { YES_OPTION } from "../ctl/session.ts";
+import { confirmAction, formatLines } from "../framework/io.ts";
+import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
+
+export const EJECT_COMMAND: CliCommand = defineCommand({
+  path: "eject",
+  summary: "Turn the data of the stopped node on this machine into a plain PostgreSQL",
+  about: [
+    "It is the emergency exit, and the way to leave pgraft. It needs no leader, no majority and no login, " +
+    "and deletes no data. It says what this copy may lack, asks, and prints the command that starts the server.",
+    "All other nodes must stay off for good, and only one copy may be ejected. If it is interrupted, run it again.",
+  ],
+  examples: {
+    "pgraft eject --dry-run": "Show how far this copy is, to compare it with the others",
+    "pgraft eject": "Ask, and eject",
+  },
+  options: { yes: YES_OPTION, dryRun: flagOption("Say what would happen, and change nothing") },
+  ...NODE_ARGUMENTS,
+  run: async ({ options: { yes, dryRun }, args }, context) => {
+    const { io } = context;
+    const config = await loadLocalConfig(context, args.settings);
+    const { ejectLocalNode, STATE_PARTS } = await import("../../server/mod.ts");
+    const ejected = await ejectLocalNode(config, STATE_PARTS, {
+      confirm: async (lines) => {
+        await (yes || dryRun ? io.err(formatLines(...lines)) : confirmAction(io, lines));
+        return !dryRun;
+      },
+      note: (line) => io.err(formatLines(line)),
+    });
+    if (ejected === null) return await io.err("Dry run: nothing was changed.\n");
+    const sudo = io.isRoot ? `sudo -u ${commandWord(currentUserAndGroup().user)} ` : "";
+    await io.out(formatLines(...ejected.lines, `  ${sudo}${ejected.startCommand}`));
+  },
+});
