@@ -6,7 +6,7 @@
 import { join } from "node:path";
 import manifest from "../../deno.json" with { type: "json" };
 import { NEWEST_LEVEL } from "../../server/platform/state/level.ts";
-import { type Edit, patchedFiles } from "../sim/planted/patch.ts";
+import { type Edit, patchedFiles } from "../sim/mutations/patch.ts";
 
 export const NEXT = {
   level: NEWEST_LEVEL.level + 1,

@@ -14,9 +14,9 @@ import { longNameOf } from "../tools/runner/report.ts";
 import { runJobs } from "../tools/runner/run.ts";
 
 const PROGRAMS: ReadonlyMap<string, Program> = new Map([
-  ["chaos", ["faults of all kinds on the stand, as root", "./chaos/main.ts"]],
+  ["chaos", ["faults of all kinds on the stand, as root", "../cluster/chaos/main.ts"]],
   ["fuzz", ["hostile bytes at the router, the SQL bridge, the peer port and the API", "../fuzz/main.ts"]],
-  ["operators", ["two operators send random requests while nodes die", "./operators/main.ts"]],
+  ["operators", ["two operators send random requests while nodes die", "../fuzz/operators/main.ts"]],
 ]);
 const FILE_TIMEOUT_MS = 3 * 3_600_000;
 

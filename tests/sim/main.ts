@@ -8,7 +8,7 @@
 import { randomBelow, systemRandom } from "../../base/mod.ts";
 import { runArchiveSimulator } from "./archive/mod.ts";
 import { runPgSimulator } from "./pg/mod.ts";
-import { runPlanted } from "./planted/mod.ts";
+import { runPlanted } from "./mutations/mod.ts";
 import { ArgumentsError, runSimulator } from "./raft/mod.ts";
 import { runSearch } from "./search/main.ts";
 

@@ -1,4 +1,4 @@
-// tests/long/backup/rclone_long.ts uses a real rclone.
+// tests/cluster/backup/rclone_test.ts uses a real rclone.
 import { assertEquals } from "@std/assert";
 import { rcloneReason } from "./rclone.ts";
 

@@ -1,4 +1,4 @@
-// Answers that a healthy server never gives. tests/long/install/s3_long.ts uses a real one.
+// Answers that a healthy server never gives. tests/install/s3_test.ts uses a real one.
 import { assertEquals, assertRejects } from "@std/assert";
 import { createHash } from "node:crypto";
 import { pollUntil, systemClock } from "../../../base/mod.ts";

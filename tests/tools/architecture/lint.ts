@@ -163,8 +163,7 @@ function misplaced(path: string): string | null {
   if (KIT_FILE_NAME.test(path) && !path.startsWith("tests/kits/")) {
     return "A test kit belongs in tests/kits/";
   }
-  if (folder === undefined) return null;
-  if (!SERVER_FOLDERS.includes(folder)) {
+  if (folder !== undefined && !SERVER_FOLDERS.includes(folder)) {
     return `server/${folder} is not listed in SERVER_FOLDERS`;
   }
   return null;

@@ -1,4 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { pathToFileURL } from "node:url";
 import * as v from "valibot";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
@@ -11,8 +13,17 @@ const GRAPH = v.object({
   modules: v.array(v.object({ specifier: v.string(), dependencies: v.optional(v.array(DEPENDENCY), []) })),
 });
 /** The work of features that may be off. Their routes, settings and replicated state are always there. */
-const ON_DEMAND =
-  /\/(?:pg\/backup\/|server\/(?:backup\/(?:archiving|\w*target)|router\/(?:router|loop\/worker)|adopt\/adoption))/;
+const ON_DEMAND = [
+  "pg/backup/postgres/mod.ts",
+  "server/adopt/adoption.ts",
+  "server/backup/archiver/archiving.ts",
+  "server/backup/repository/directory.ts",
+  "server/backup/repository/rclone.ts",
+  "server/backup/repository/repository.ts",
+  "server/backup/repository/s3.ts",
+  "server/router/data_path/loop/worker.ts",
+  "server/router/router.ts",
+];
 
 Deno.test("a node loads the router and backups only when they are configured", async () => {
   const info = new Deno.Command(Deno.execPath(), { args: ["info", "--json", "server/run.ts"], cwd: REPOSITORY_ROOT });
@@ -23,6 +34,8 @@ Deno.test("a node loads the router and backups only when they are configured", a
       if (code?.specifier && !isDynamic) loaded.add(code.specifier);
     }
   }
-  assert([...loaded].some((url) => url.endsWith("/server/backup/routes.ts")));
-  assertEquals([...loaded].filter((url) => ON_DEMAND.test(url)), []);
+  assert([...loaded].some((url) => url.endsWith("/server/backup/api/routes.ts")));
+  // realPathSync() throws if a listed file has moved.
+  const urls = ON_DEMAND.map((path) => pathToFileURL(Deno.realPathSync(join(REPOSITORY_ROOT, path))).href);
+  assertEquals(urls.filter((url) => loaded.has(url)), []);
 });

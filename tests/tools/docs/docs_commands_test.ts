@@ -78,7 +78,7 @@ Deno.test("the page of each disaster begins with its numbered steps", () => {
 });
 
 Deno.test("every shell block about backups is in the walk that runs after init and on compose", () => {
-  const walk = read("tests/long/backup/guide.ts");
+  const walk = read("tests/cluster/backup/guide.ts");
   const pages = ["guides/backup", "guides/backup-targets", "disasters/dropped-table", "disasters/restore"];
   const left = pages.map((page) => `docs/${page}.md`).flatMap((page) =>
     docBlocks(page).filter(({ language, name }) =>

@@ -37,10 +37,10 @@ export function clusterJob(file: string): Job {
 
 /** Groups test files into jobs. Those that take longest come first, so that the lanes end together. */
 export async function planJobs(files: readonly string[]): Promise<Job[]> {
-  const clusters = files.filter((file) => file.startsWith("tests/cluster/")).map(clusterJob);
+  const clusters = files.filter((file) => /^tests\/(?:cluster|install|fuzz)\//.test(file)).map(clusterJob);
   const servers: string[] = [];
   const units: string[] = [];
-  for (const file of files.filter((file) => !file.startsWith("tests/cluster/"))) {
+  for (const file of files.filter((file) => !/^tests\/(?:cluster|install|fuzz)\//.test(file))) {
     const text = await Deno.readTextFile(join(REPOSITORY_ROOT, file));
     (SERVER_KIT.test(text) ? servers : units).push(file);
   }

@@ -1,0 +1,50 @@
+import { join } from "node:path";
+import { losesTheSite, makesIncrementalBackup, restoresAlone } from "./steps.ts";
+import { giveToNodes } from "../../kits/nodes/mod.ts";
+import { BACKUP_WAIT_MS, makeTestTarget, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { startS3Server } from "../../kits/s3/mod.ts";
+
+async function runArchiveTest(
+  flags: Record<string, string>,
+  setBlocked: (isBlocked: boolean) => Promise<void> | void,
+): Promise<void> {
+  const options = { flags: { ...flags, "backup-test-interval": "0" }, readyTimeoutMs: BACKUP_WAIT_MS };
+  const { content, rows } = await withPgCluster(options, async (cluster) => {
+    await untilRestorable(cluster);
+    const content = await makesIncrementalBackup(cluster);
+    await runBackupCtl(cluster, "verify");
+    return { content, rows: await losesTheSite(cluster, setBlocked) };
+  });
+  await restoresAlone(options, rows, content);
+}
+
+for (const major of [16, 17, 18, 19]) {
+  Deno.test(`a lost site is restored with each promised row on PostgreSQL ${major}`, async () => {
+    await using target = await makeTestTarget();
+    await runArchiveTest({
+      ...target.encryptedFlags,
+      "postgresql-version": String(major),
+      "postgresql-from-npm": "true",
+    }, target.setBlocked);
+  });
+}
+
+Deno.test("a lost site is restored with each promised row from S3, which was away and then faulty", async () => {
+  await using target = await makeTestTarget();
+  await using s3 = await startS3Server();
+  const credentials = join(target.root, "credentials");
+  await Deno.writeTextFile(
+    credentials,
+    `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`,
+    { mode: 0o600 },
+  );
+  await giveToNodes(credentials);
+  await runArchiveTest({
+    ...target.encryptedFlags,
+    "backup-target": `s3://${s3.bucket}/shop`,
+    "backup-s3-endpoint": s3.endpoint,
+    "backup-s3-region": s3.region,
+    "backup-s3-credentials-file": credentials,
+  }, (isBlocked) => isBlocked ? s3.setFault("away") : s3.setFault("random mix", 30));
+});

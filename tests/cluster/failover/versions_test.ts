@@ -1,0 +1,121 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { configuredLimits, readControl } from "../../../pg/instance/mod.ts";
+import { speaksSql } from "../sql/majors.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import {
+  CLONE_FROM_STANDBY,
+  type PgTestScenario,
+  runScenarios,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+
+const OLDEST_BIN_DIR = Deno.env.get("TEST_OLDEST_BIN_DIR");
+/** How many transactions of the old primary nobody else gets. */
+const TAIL = 3;
+/** Each node fetches and copies its PostgreSQL before it is ready. */
+const FETCH_TIMEOUT_MS = 240_000;
+
+const SCENARIOS: readonly PgTestScenario[] = [
+  [
+    "the primary is killed with a tail of its own, and is cloned through the new one's agent",
+    async (scenario) => {
+      const { cluster, before: { primary } } = scenario;
+      await killWithUnreplicatedWal(scenario, TAIL);
+      const next = await untilFailedOver(scenario);
+      assert(next.primary !== primary);
+      primary.restart();
+      await cluster.settled();
+      const said = primary.agent.process().output();
+      assertMatch(said, /Cloned from node/);
+      const [record] = await cluster.history();
+      assert((record?.given_up[0]?.commits ?? 0) >= TAIL);
+      const { rows } = await next.primary.query("select count(*) from ledger where writer = 0");
+      assertEquals(rows, [["0"]]);
+    },
+  ],
+];
+
+/** Through the standby's agent here. */
+const MORE: ReadonlyMap<number, readonly PgTestScenario[]> = new Map([[17, [CLONE_FROM_STANDBY]]]);
+
+/** The first version whose ALTER SYSTEM takes unknown names, and the newest. */
+const WITH_SQL = [17, 19];
+
+async function agreesWithServer(cluster: PgCluster, major: number): Promise<void> {
+  await until(async () => {
+    for (const node of cluster.nodes) {
+      const control = await readControl(node.dataDir);
+      assert(control.ok, JSON.stringify(control));
+      const { rows } = await node.query(
+        `select min_recovery_end_lsn - '0/0', min_recovery_end_timeline, bytes_per_wal_segment,
+           (data_page_checksum_version = 1)::text, current_setting('wal_log_hints')::bool::text, setting, boot_val
+         from pg_control_recovery(), pg_control_init(), pg_settings where name = 'max_locks_per_transaction'`,
+      );
+      const read = [
+        control.value.minRecoveryLsn,
+        control.value.minRecoveryTimeline,
+        control.value.segmentBytes,
+        control.value.hasChecksums,
+        control.value.walLogHints,
+        control.value.leastSettings.get("max_locks_per_transaction"),
+        configuredLimits(new Map(), major).get("max_locks_per_transaction"),
+      ];
+      assertEquals([read.map(String)], rows);
+    }
+    return true;
+  }, { what: "pg_control says what the server says" });
+}
+
+// All other tests run on the distribution's version.
+for (const major of [16, 17, 18, 19]) {
+  Deno.test(`no acknowledged row is lost on npm's PostgreSQL ${major} while`, (t) =>
+    withPgCluster({
+      flags: { "postgresql-version": String(major), "postgresql-from-npm": "true", "bridge-create-extension": "true" },
+      readyTimeoutMs: FETCH_TIMEOUT_MS,
+    }, async (cluster) => {
+      const { primary } = await cluster.settled();
+      const { rows } = await primary.query("show server_version");
+      assertMatch(rows[0]?.[0] ?? "", new RegExp(`^${major}\\.`));
+      for (const standby of await cluster.standbys()) {
+        const said = standby.agent.process().output();
+        assertEquals([...said.matchAll(/Cloning from node/g)].length, 1);
+      }
+      const more = MORE.get(major) ?? [];
+      await runScenarios(t, cluster, [...SCENARIOS, ...more]);
+      await t.step(
+        "pg_control and the default limits are read as the server has them",
+        () => agreesWithServer(cluster, major),
+      );
+      if (WITH_SQL.includes(major)) await speaksSql(t, cluster);
+    }));
+}
+
+Deno.test({
+  name: "the oldest supported version is measured like the others, and fails over",
+  ignore: OLDEST_BIN_DIR === undefined,
+}, () =>
+  withPgCluster({ flags: { "postgresql-bin-dir": OLDEST_BIN_DIR ?? "" } }, async (cluster) => {
+    const { primary } = await cluster.settled();
+    assertMatch((await primary.query("show server_version")).rows[0]?.[0] ?? "", /^14\./);
+    await runCtl(cluster, "switchover --yes");
+    await cluster.settled();
+    const { out } = await tryCtl(cluster, "doctor");
+    assert(!/does not exist|can't be measured/.test(out), out);
+    await until(async () => assertEquals((await tryCtl(cluster, "health")).code, 0), { what: "health passes" });
+  }));
+
+Deno.test("health names a member whose collation has another version than the database's", () =>
+  withPgCluster({}, async (cluster) => {
+    const { primary } = await cluster.settled();
+    await primary.query(
+      "create database old template template0 locale_provider icu icu_locale 'en' collation_version '1'",
+    );
+    await until(
+      async () =>
+        assertMatch((await tryCtl(cluster, "health")).out, /collation of old has version 1, and node\d has \d/),
+      { what: "health names it" },
+    );
+  }));

@@ -1,0 +1,106 @@
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
+import { loadAll } from "js-yaml";
+import { stagingFolder } from "../../deploy/packaging/tools.ts";
+import { needing, runTool } from "../kits/programs.ts";
+import { REPOSITORY_ROOT } from "../kits/repository.ts";
+import { MANIFEST_FILE, renderManifest } from "../tools/docs/manifest.ts";
+
+function template(values: string, release = "db"): Promise<string> {
+  return runTool(["helm", "template", release, "deploy/chart", `--set=${values}`], { cwd: REPOSITORY_ROOT });
+}
+
+Deno.test(
+  needing("the plain manifest is what the chart gives (deno task docs manifest writes it)", "helm"),
+  async () => {
+    assertEquals(await Deno.readTextFile(MANIFEST_FILE), await renderManifest());
+  },
+);
+
+Deno.test(needing("values that are wrong or contradict each other fail, with what to do", "helm"), async () => {
+  for (
+    const [values, sentence] of Object.entries({
+      "replicas=2": "set replicas to 3",
+      "replica=3": "replica",
+      "upgradeTo=18.1": "upgradeTo",
+      "resources.limits=null": "limits",
+      "users.postgres.database=app": "is reserved",
+      "users.shop.database=shop": "not in databases",
+      "databases.shop.owner=shop": "not in users",
+      "users=null": "not in users",
+      "users.APP.database=app": "would share the Secret",
+      "existingSecret=own": "set users.app.passwordSecret",
+      "restore.to=latest": "set backup.target",
+      "backup.settings.keep_for=30d": "set backup.target",
+      "backup.target=/mnt": "set backup.claimName",
+      "backup.target=s3://a/b,backup.claimName=a": "leave the claim out",
+      "restore.options={--allow-short}": "set restore.to",
+      "tls.secretName=own,router.replicas=0": "set router.replicas",
+      "existingSecret=a,users.app.passwordSecret=b,pgbouncer.enabled=true": "set tls.secretName",
+      "resources.requests.memory=1100M": "lower resources.requests.memory",
+      "resources.limits.cpu=0.25": "lower resources.requests.cpu",
+      "router.resources.limits.memory=100Mi": "lower router.resources.requests.memory",
+      "storage.size=null": "size",
+      "storage.wal.storageClass=fast": "set storage.wal.size",
+      "backup.target=s3://a/b,backup.settings.target=s3://c/d": "remove backup.settings.target",
+      "networkPolicy.enabled=false,networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8": "set networkPolicy.enabled",
+      "monitoring.rules=true": "set monitoring.podMonitor",
+    })
+  ) await assertRejects(() => template(values), Error, sentence);
+  await assertRejects(() => template("replicas=3", "my.db"), Error, "host names");
+});
+
+Deno.test(
+  needing("upgradeTo reaches the job and replaces no pod, and a new image alone upgrades nothing", "helm"),
+  async () => {
+    const rest = "existingSecret=a,users.app.passwordSecret=b,image.tag=17-18";
+    const [without, asked] = [await template(rest), await template(`${rest},upgradeTo=18`)];
+    assertEquals([without.includes("upgrade_to"), asked.includes("upgrade_to")], [false, true]);
+    assertEquals(asked.replace(/^ *upgrade_to: 18\n/m, ""), without);
+  },
+);
+
+Deno.test(needing("the limit alone sets a server's memory, since no request stands in its way", "helm"), async () => {
+  assertStringIncludes(
+    await template("resources.limits.memory=512Mi"),
+    'resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"500m"}}',
+  );
+});
+
+Deno.test(needing("a request may reach its limit, in any unit", "helm"), async () => {
+  await template("resources.requests.memory=1024Mi,resources.limits.cpu=0.5");
+  await template("resources.requests.memory=1e9,resources.requests.cpu=700m,resources.limits.cpu=0.7");
+  await template("resources.requests=null,router.resources=null");
+});
+
+interface RenderedJob {
+  readonly metadata: { readonly name: string };
+  readonly spec: { readonly template: { readonly spec: { readonly containers: readonly { args: string[] }[] } } };
+}
+
+Deno.test(needing("the pod of a removed member, which is still stopping, holds up no growth", "helm"), async () => {
+  const objects = loadAll(await template("replicas=4")) as (RenderedJob | null)[];
+  const script = objects.find((one) => one?.metadata.name === "db-shrink")?.spec.template.spec.containers[0]?.args[2];
+  for (
+    const [listMembers, expected] of [
+      [`echo '"db-0" "db-1" "db-2"'`, ""],
+      [`echo '"db-0" "db-1" "db-2" "db-3" "db-4"'`, "applied"],
+      [`echo '"db-0" "db-1" "db-2" "db-3" "db-5"'`, "applied"],
+      ["false", "applied"],
+    ]
+  ) {
+    const stubs = `getent() { :; }; pgraft() { if [ $2 = apply ]; then echo applied; else ${listMembers}; fi; }`;
+    assertEquals(await runTool(["bash", "-ec", `${stubs}\n${script}`]), expected, listMembers);
+  }
+});
+
+Deno.test(needing("the chart of a release has its version, and runs only its image", "helm"), async () => {
+  await using folder = await stagingFolder();
+  const image = "localhost:5000/owner/pgraft:1.2.0-rc.1-pg17";
+  await runTool([".ci/chart", "1.2.0-rc.1", image, folder.path], { cwd: REPOSITORY_ROOT });
+  const chart = `${folder.path}/pgraft-chart-1.2.0-rc.1.tgz`;
+
+  const about = await runTool(["helm", "show", "chart", chart]);
+  assertEquals(about.match(/^(appV|v)ersion: .*/gm), ["appVersion: 1.2.0-rc.1", "version: 1.2.0-rc.1"]);
+  const objects = await runTool(["helm", "template", "db", chart]);
+  assertEquals(new Set(objects.match(/(?<= image: ").*(?=")/g)), new Set([image]));
+});

@@ -1,0 +1,181 @@
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { join } from "node:path";
+import { gzipSync } from "node:zlib";
+import {
+  buildTestImage,
+  containerTest,
+  createEngineObject,
+  podman,
+  startContainer,
+  TEST_IMAGE,
+  type TestContainer,
+  untilContainersServe,
+  untilInContainers,
+} from "../kits/containers/mod.ts";
+import { tryTool } from "../kits/programs.ts";
+
+const HOME = "/var/lib/postgresql";
+const LOGIN = ["--env=POSTGRES_USER=shop", "--env=POSTGRES_PASSWORD=s3cret"];
+
+/** Makes a database as the official image does: by initdb in PGDATA, with its locale and its rule. */
+const OFFICIAL_DATABASE = `
+initdb --no-sync --username=shop --pwfile=<(echo s3cret)
+echo 'host all banned all reject' >> $PGDATA/pg_hba.conf
+echo 'host all all all scram-sha-256' >> $PGDATA/pg_hba.conf
+pg_ctl start
+createdb -U shop shop
+psql -U shop -c "create role banned login password 's3cret'; create table t as select 'kept' as word"
+pg_ctl stop`;
+
+/** Runs psql in another container, as an application would. */
+async function psqlFromOutside(server: TestContainer, login: string, sql: string): Promise<string> {
+  const target = `host=${await server.address()} password=s3cret ${login}`;
+  return await podman("run", "--rm", TEST_IMAGE, "psql", target, "-Atc", sql);
+}
+
+function inVolume(flags: readonly string[], script: string): Promise<string> {
+  return podman("run", "--rm", "--network=none", ...flags, TEST_IMAGE, "bash", "-ec", script);
+}
+
+async function takesOver(mountPoint: string, before: string, after: string): Promise<void> {
+  await using volume = await createEngineObject("volume");
+  const mount = `--volume=${volume.name}:${mountPoint}`;
+  await inVolume([mount, `--env=PGDATA=${before}`], OFFICIAL_DATABASE);
+  // The second container has another host name and address.
+  for (const port of [5432, 7432]) {
+    await using node = await startContainer(mount, ...LOGIN, TEST_IMAGE);
+    await untilContainersServe([node]);
+    assertEquals(await psqlFromOutside(node, `port=${port} user=shop`, "table t"), "kept");
+    await assertRejects(() => psqlFromOutside(node, `port=${port} user=banned dbname=shop`, "select"), Error, "reject");
+    await podman("stop", "--time=60", node.name);
+    assertEquals(await podman("inspect", "--format={{.State.ExitCode}}", node.name), "0");
+  }
+  const back = `cd ${after}; for f in *.before-pgraft; do mv $f \${f%.before-pgraft}; done; rm -f standby.signal
+    pg_ctl -s -D . -l /tmp/log start; psql -U shop -Atc 'insert into t table t'`;
+  assertEquals(await inVolume([mount], back), "INSERT 0 1");
+}
+
+/** The last script fails. */
+async function writeScripts(scripts: string): Promise<void> {
+  await Deno.chmod(scripts, 0o755);
+  const write = (name: string, text: string, mode = 0o644): Promise<void> =>
+    Deno.writeTextFile(join(scripts, name), text, { mode });
+  await write("password", "s3cret\n");
+  await write(
+    "1.sql",
+    "create role app login; create database other;\ncreate table t (word text);\ncopy t from stdin;\nsql\n\\.\n",
+  );
+  await Deno.writeFile(join(scripts, "2.sql.gz"), gzipSync("insert into t values ('gz'); grant all on t to app"));
+  await write("3.sh", "export WORD=$POSTGRES_PASSWORD");
+  await write("4.sh", `#!/bin/sh\npsql -U app -d "$POSTGRES_DB" -c "insert into t values ('$WORD')"`, 0o755);
+  await write("5.sql", "select * from nowhere");
+}
+
+async function runsScripts(): Promise<void> {
+  await using stack = new AsyncDisposableStack();
+  const scripts = await Deno.makeTempDir();
+  stack.defer(() => Deno.remove(scripts, { recursive: true }));
+  await writeScripts(scripts);
+  const volume = stack.use(await createEngineObject("volume"));
+  const node = stack.use(
+    await startContainer(
+      `--volume=${volume.name}:${HOME}/data`,
+      `--volume=${scripts}:/docker-entrypoint-initdb.d:ro`,
+      "--user=0",
+      "--env=POSTGRES_USER=shop",
+      "--env=POSTGRES_PASSWORD_FILE=/docker-entrypoint-initdb.d/password",
+      "--env=POSTGRES_INITDB_ARGS=--data-checksums -E UTF8 --lc-collate C",
+      ...[TEST_IMAGE, "postgres", "-c", "max_connections=177", "-c", "wal_level=logical"],
+    ),
+  );
+  await untilInContainers([node], "the script fails", async () => /5\.sql:1: ERROR: .*nowhere/.exec(await node.logs()));
+  await node.exec("test", "!", "-e", `${HOME}/data/pgdata`);
+  assertMatch(await node.logs(), /\/dev\/shm has 64 MB.*\n +shm_size/);
+
+  await Deno.remove(join(scripts, "5.sql"));
+  await untilContainersServe([node]);
+  const facts = `select array(table t), current_setting('max_connections'), datcollate, datctype
+    from pg_database where datname = current_database()`;
+  assertEquals(await psqlFromOutside(node, "user=shop", facts), "{sql,gz,s3cret}|177|C|en_US.utf8");
+  assertMatch(await node.logs(), /sized to .* of memory[^]*work_mem = 4MB +an eighth for 177 sessions/);
+  const statements = () => psqlFromOutside(node, "user=shop dbname=postgres", "select from pg_stat_statements");
+  await untilInContainers([node], "pg_stat_statements is there", () => statements().then(() => true, () => null));
+  await assertRejects(
+    () => psqlFromOutside(node, "user=shop password=wrong", "select"),
+    Error,
+    "authentication failed",
+  );
+  await untilInContainers([node], "PostgreSQL's log shows", async () => /FATAL: +password/.exec(await node.logs()));
+  assertEquals(await node.exec("stat", "--format=%u", `${HOME}/data/pgraft`), "999");
+}
+
+async function refusesBadInput(): Promise<void> {
+  await using volume = await createEngineObject("volume");
+  const mount = `--volume=${volume.name}:${HOME}/data`;
+  const refused = async (flags: readonly string[], message: RegExp): Promise<void> => {
+    const { code, stderr } = await tryTool([
+      "podman",
+      "run",
+      "--rm",
+      "--network=none",
+      "--timeout=60",
+      ...flags,
+      TEST_IMAGE,
+    ]);
+    assertMatch(stderr, message);
+    assertEquals(code, 2);
+  };
+  await refused(LOGIN, /is on no volume.*\n +volumes: /);
+  await refused([mount], /needs a password.*\n +POSTGRES_PASSWORD: /);
+  await refused([mount, ...LOGIN, "--env=POSTGRES_PASSWORD_FILE=/x"], /Both POSTGRES_PASSWORD and/);
+  await refused([mount, ...LOGIN, "--env=PGRAFT_NODES=pg1,pg2"], /shared secret.*\n +PGRAFT_SECRET: /);
+  await refused([mount, ...LOGIN, "--read-only", "--read-only-tmpfs=false"], /\n +tmpfs: /);
+  assertEquals(await inVolume([mount], `cd ${HOME}/data; ls; echo 16 > PG_VERSION; chmod 700 .`), "");
+  await refused([mount, ...LOGIN], /PostgreSQL 16, and this image has 17.*\n +image: pgraft:16/);
+  await refused([mount, ...LOGIN, "--user=4711"], /can't write.*\n +user: "999:999"/);
+  await inVolume([mount], `cd ${HOME}/data; echo 17 > PG_VERSION; touch postmaster.pid`);
+  await refused([mount, ...LOGIN], /still runs or has crashed/);
+  assertEquals(await inVolume([mount], `ls ${HOME}/data`), "PG_VERSION\npostmaster.pid");
+  await inVolume([mount], `cd ${HOME}/data; rm postmaster.pid; echo 'ssl = on' > postgresql.conf`);
+  await refused([mount, ...LOGIN], /turns ssl on.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "true"/);
+}
+
+async function adoptsFromElsewhere(): Promise<void> {
+  await using network = await createEngineObject("network");
+  await using volume = await createEngineObject("volume");
+  const source = `initdb --no-sync --auth=scram-sha-256 --pwfile=<(echo s3cret)
+    printf 'host %s all all scram-sha-256\\n' all replication > $PGDATA/pg_hba.conf
+    pg_ctl -o '-c listen_addresses=* -c max_slot_wal_keep_size=1GB' start
+    psql -h localhost -c "create table t as select 'kept' as word"; touch /tmp/ready; exec sleep infinity`;
+  const shared = [`--network=${network.name}`, "--env=PGPASSWORD=s3cret"];
+  await using old = await startContainer(...shared, "--env=PGDATA=/tmp/data", TEST_IMAGE, "bash", "-ec", source);
+  await untilInContainers([old], "the source runs", () => old.exec("ls", "/tmp/ready").catch(() => null));
+  const member = [...shared, "--hostname=pg1", "--network-alias=pg1", `--volume=${volume.name}:${HOME}`];
+  {
+    await using node = await startContainer(...member, TEST_IMAGE, "sleep", "infinity");
+    const adopt = ["pgraft", "adopt", "--dir", `${HOME}/node`];
+    await node.exec(...adopt, "--address", "pg1", "--from", `postgresql://postgres@${old.name}`, "--yes");
+    await old.exec("pg_ctl", "stop");
+    const [, at = ""] = /Latest checkpoint location: +(\S+)/.exec(await old.exec("pg_controldata")) ?? [];
+    await node.exec(...adopt, "--cut-over", "--at", at);
+    await podman("stop", node.name);
+  }
+  await using node = await startContainer(...member, `--env=PGRAFT_CONFIG=${HOME}/node/pgraft.conf`, TEST_IMAGE);
+  await untilContainersServe([node]);
+  assertEquals(await node.exec("psql", "-h", "pg1", "-Atc", "insert into t table t returning *", "-q"), "kept");
+}
+
+containerTest("the image replaces the official one", [], async (t) => {
+  await buildTestImage();
+  await t.step("it runs the scripts, all or nothing", runsScripts);
+  await t.step(
+    "it takes over a volume of the layout up to 17, and gives it back",
+    () => takesOver(`${HOME}/data`, `${HOME}/data`, `${HOME}/data/pgdata`),
+  );
+  await t.step(
+    "it takes over a volume of the layout from 18 on, and gives it back",
+    () => takesOver(HOME, `${HOME}/17/docker`, `${HOME}/17/docker`),
+  );
+  await t.step("it adopts a server elsewhere", adoptsFromElsewhere);
+  await t.step("it refuses bad input with the line to write, and changes nothing", refusesBadInput);
+});

@@ -1,0 +1,52 @@
+import { assertMatch, assertStringIncludes } from "@std/assert";
+import { join } from "node:path";
+import { VERSION } from "../../cli/mod.ts";
+import { containerTest, ensureBaseImage, startContainer, type TestContainer } from "../kits/containers/mod.ts";
+import { docBlock } from "../kits/docs/mod.ts";
+import { runTool } from "../kits/programs.ts";
+import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
+
+const PACKED = `file:dist/pgraft-${VERSION}.tgz`;
+const AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt";
+
+/** Starts a machine that has this one's Node and npm, an empty cache, and neither Deno nor PostgreSQL. */
+async function startNpmMachine(packages: string): Promise<TestContainer> {
+  const node = await runTool(["node", "-p", "process.execPath"]);
+  const npm = await Deno.realPath(await runTool(["sh", "-c", "command -v npm"]));
+  const registry = await runTool(["npm", "config", "get", "registry"]);
+  return await startContainer(
+    "--network=host",
+    `--volume=${node}:/usr/local/bin/node:ro`,
+    `--volume=${join(npm, "../..")}:/opt/npm:ro`,
+    `--volume=${packages}:/dist:ro`,
+    `--env=NPM_CONFIG_REGISTRY=${registry}`,
+    `--env=NODE_EXTRA_CA_CERTS=${AUTHORITIES}`,
+    `--env=DENO_CERT=${AUTHORITIES}`,
+    await ensureBaseImage(),
+    // The shell reaps the orphans of killed nodes.
+    ...["bash", "-c", "sleep infinity & wait"],
+  );
+}
+
+containerTest("the packed npm package runs on a machine with nothing but npm", ["node", "npm"], async (t) => {
+  await using packages = await createPackageFolder();
+  await runInSourceTree(docBlock("docs/releasing.md#npm", { dist: packages.path }));
+  await using machine = await startNpmMachine(packages.path);
+  for (const name of ["npm", "npx"]) {
+    await machine.exec("ln", "-s", `/opt/npm/bin/${name}-cli.js`, `/usr/local/bin/${name}`);
+  }
+  await machine.exec("useradd", "--create-home", "guest");
+
+  await t.step("npx shows a failover, without root", async () => {
+    const demo = docBlock("docs/start/one-machine.md#demo", { "pgraft demo": `${PACKED} demo --check` });
+    const said = await machine.exec("runuser", "-u", "guest", "--", "sh", "-ec", demo);
+    assertMatch(said, /acknowledged rows lost +0\n/);
+  });
+
+  await t.step("a global install runs, also for a user without a home", async () => {
+    const install = docBlock("docs/start/one-machine.md#install", { "-g pgraft": `-g ${PACKED}` });
+    await machine.exec("sh", "-ec", install);
+    const homeless = "setpriv --reuid=4321 env -u HOME pgraft --version";
+    assertStringIncludes(await machine.exec("sh", "-ec", homeless), `pgraft ${VERSION} `);
+  });
+});

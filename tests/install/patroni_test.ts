@@ -1,0 +1,218 @@
+import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { writeAll } from "../../base/mod.ts";
+import { containerTest, type TestContainer } from "../kits/containers/mod.ts";
+import { docBlock } from "../kits/docs/mod.ts";
+import { until } from "../kits/nodes/mod.ts";
+import { type Ledger, LEDGER_TABLE, startLedger } from "../kits/postgres/mod.ts";
+import { tryTool } from "../kits/programs.ts";
+import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
+import {
+  DEBIAN_LAYOUT,
+  installBesidePatroni,
+  PATRONI_DATA_DIR,
+  type PatroniLayout,
+  PLAIN_LAYOUT,
+  queryOnMachine as query,
+  SETTLE_LIMITS,
+  startPatroniOn,
+  untilOnePrimary,
+} from "./patroni_machines.ts";
+import { bootThreeMachines, runOnMachine as sh } from "./systemd_machines.ts";
+
+interface Site {
+  readonly machines: readonly [TestContainer, TestContainer, TestContainer];
+  readonly layout: PatroniLayout;
+  readonly ledger: Ledger;
+  readonly inodes: readonly string[];
+}
+
+type Steps = Readonly<Record<string, (site: Site) => Promise<void>>>;
+
+const KILLED = 137;
+
+async function operate({ machines: [{ name }] }: Site, script: string, code = 0): Promise<string> {
+  const ended = await tryTool(["podman", "exec", "-u", "admin", name, "sh", "-ec", `exec 2>&1\n${script}`]);
+  assertEquals(ended.code, code, ended.stdout);
+  return ended.stdout;
+}
+
+function adoptWithFault(site: Site, step: string, fault: string, code: number): Promise<string> {
+  return operate(site, `pgraft adopt --yes --ssh 'ssh-with-fault ${step} "${fault}"'`, code);
+}
+
+function onAll({ machines }: Pick<Site, "machines">, script: string): Promise<string[]> {
+  return Promise.all(machines.map((one) => sh(one, script)));
+}
+
+/** A clone would make this file anew. A rewind is allowed: a busy machine may fail over at any time. */
+function inodesOf(machines: Site["machines"]): Promise<string[]> {
+  return onAll({ machines }, `cd ${PATRONI_DATA_DIR}; stat -c '%i %w %y' base/1/PG_VERSION; ls ..`);
+}
+
+async function assertNothingLost({ machines, ledger }: Site): Promise<void> {
+  await ledger.untilAcknowledged(10, SETTLE_LIMITS.timeoutMs);
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
+  await untilOnePrimary(machines);
+  await Promise.all(machines.map((machine) =>
+    until(async () => {
+      const rows = new Set((await query(machine, `table ${LEDGER_TABLE}`)).split("\n"));
+      return acknowledged.every(({ writer, number }) => rows.has(`${writer}|${number}`)) || null;
+    }, { what: "each member has every acknowledged row", ...SETTLE_LIMITS })
+  ));
+}
+
+async function assertPatroniRuns(site: Site): Promise<void> {
+  const { service, file } = site.layout;
+  const states = await onAll(site, `systemctl is-active ${service}; systemctl is-enabled ${service}; ls /etc/pgraft`);
+  assertEquals(states, Array(3).fill("active\nenabled"));
+  const list = await sh(site.machines[0], `patronictl -c ${file} list`);
+  assert(list.includes("Leader") && !list.includes("Maintenance"), list);
+  await assertNothingLost(site);
+}
+
+async function assertPgraftRuns(site: Site): Promise<void> {
+  await assertNothingLost(site);
+  assertEquals(await inodesOf(site.machines), site.inodes);
+  const states = await onAll(site, `systemctl is-enabled ${site.layout.service} pgraft`);
+  assertEquals(states, Array(3).fill("masked\nenabled"));
+  for (const machine of site.machines) {
+    const sql = "select current_setting('work_mem'), count(*) from pg_replication_slots where slot_name !~ '^pgraft_'";
+    assertEquals(await query(machine, sql), "7MB|0");
+  }
+  const list = await operate(site, docBlock("docs/start/from-patroni.md#list"));
+  assertMatch(list, /primary/);
+  await onAll(site, "! journalctl -u pgraft | grep -E 'Cloning|wait for a restart'");
+  assertMatch(await operate(site, "sudo pgraft ctl nodes tags 2"), /clonefrom\W+(true|yes)/);
+}
+
+const DEBIAN_STEPS: Steps = {
+  "a dry run shows the plan": async (site) => {
+    assertMatch(
+      await operate(site, docBlock("docs/start/from-patroni.md#check")),
+      /primary, keeps [^]*etcd3: [^]*can be adopted/,
+    );
+  },
+  "a member that cannot be asked ends the attempt": async (site) => {
+    await sh(site.machines[2], "systemctl stop ssh");
+    assertMatch(await operate(site, "pgraft adopt --yes", 1), /cannot be asked[^]*Nothing was changed/);
+    await sh(site.machines[2], "systemctl start ssh");
+    await assertPatroniRuns(site);
+  },
+  "a member that is lost after the primary's shutdown leads back to Patroni": async (site) => {
+    assertMatch(
+      await adoptWithFault(site, "stopStandby", "exit 255", 1),
+      /cannot be asked[^]*Patroni runs the cluster as before/,
+    );
+    await assertPatroniRuns(site);
+  },
+  "it is adopted with every row, and no data is copied": async (site) => {
+    const since = site.ledger.rows().length;
+    assertMatch(
+      await operate(site, `${docBlock("docs/start/from-patroni.md#adopt").trim()} --yes`),
+      /begins at the first barrier/,
+    );
+    await assertPgraftRuns(site);
+    const times = site.ledger.rows().slice(since).filter(({ outcome }) => outcome === "acknowledged").map(({ endMs }) =>
+      endMs
+    );
+    const gapMs = Math.max(...times.map((ms, at) => ms - (times[at - 1] ?? ms)));
+    await writeAll(Deno.stdout, `Writes stood still for ${Math.round(gapMs)} ms\n`);
+  },
+  "a rebooted primary starts pgraft and not Patroni, and an adopted standby takes over": async (site) => {
+    const primary = await untilOnePrimary(site.machines);
+    const pid = (): Promise<string> => sh(primary, "systemctl show --value -p MainPID pgraft");
+    const before = await pid();
+    // This keeps the container's address. It ends all processes, also its caller.
+    await sh(primary, "systemctl soft-reboot").catch(() => {});
+    await until(async () => !["0", before].includes(await pid()) || null, {
+      what: "the machine is back",
+      ...SETTLE_LIMITS,
+    });
+    assertNotEquals((await untilOnePrimary(site.machines)).name, primary.name);
+    assertEquals(await sh(primary, `systemctl show --value -p MainPID ${site.layout.service}`), "0");
+    await assertNothingLost(site);
+  },
+};
+
+const PLAIN_STEPS: Steps = {
+  "a former primary that Patroni no longer lists ends the attempt": async (site) => {
+    const former = await untilOnePrimary(site.machines);
+    const others = site.machines.filter((one) => one !== former);
+    await sh(former, "systemctl stop patroni");
+    const primary = await untilOnePrimary(others);
+    await until(async () => {
+      const list = await sh(primary, `patronictl -c ${site.layout.file} list -f json`);
+      return JSON.parse(list).length === others.length || null;
+    }, { what: "Patroni has forgotten the member", ...SETTLE_LIMITS });
+    assertMatch(
+      await sh(primary, "! sudo -iu admin pgraft adopt --yes 2>&1"),
+      /member that is down[^]*Nothing was changed/,
+    );
+    await sh(former, "systemctl start patroni");
+    await assertPatroniRuns(site);
+  },
+  "a Raft port that the others cannot reach is found before anything changes": async (site) => {
+    assertMatch(
+      await operate(site, "pgraft adopt --yes --raft-listen 127.0.0.1:7400", 1),
+      /open that port[^]*Nothing was changed/,
+    );
+  },
+  "--undo goes back after the command was killed": async (site) => {
+    await adoptWithFault(site, "stopStandby", "kill -KILL $PPID; exit", KILLED);
+    assertMatch(await operate(site, "pgraft adopt --finish", 1), /not reached/);
+    await operate(site, docBlock("docs/start/from-patroni.md#undo"));
+    await assertPatroniRuns(site);
+  },
+  "--finish completes the last step, and --undo is refused": async (site) => {
+    assertMatch(await adoptWithFault(site, "keepData", "exit 255", 1), /adopt --finish/);
+    assertMatch(await operate(site, "pgraft adopt --undo", 1), /no way back/);
+    await operate(site, docBlock("docs/start/from-patroni.md#finish"));
+    await assertPgraftRuns(site);
+  },
+  "an adopted standby takes over from a killed primary": async (site) => {
+    const primary = await untilOnePrimary(site.machines);
+    await sh(primary, "mv /etc/pgraft/pgraft.conf /etc; systemctl kill --signal=KILL pgraft");
+    await untilOnePrimary(site.machines.filter((one) => one !== primary));
+    await sh(primary, "mv /etc/pgraft.conf /etc/pgraft; systemctl start pgraft");
+    await untilOnePrimary(site.machines);
+    await assertNothingLost(site);
+  },
+};
+
+async function prove(t: Deno.TestContext, layout: PatroniLayout, steps: Steps): Promise<void> {
+  await using packages = await createPackageFolder();
+  await runInSourceTree(docBlock("docs/releasing.md#deb", { dist: packages.path }));
+  await using cleanup = new AsyncDisposableStack();
+  const machines = await bootThreeMachines(cleanup, packages.path, installBesidePatroni);
+  await startPatroniOn(machines, layout);
+  const primary = await untilOnePrimary(machines);
+  await query(primary, `create table ${LEDGER_TABLE} (writer int, number int)`);
+  await sh(primary, `patronictl -c ${layout.file} edit-config --force -p work_mem=7MB`);
+  await Promise.all(
+    machines.map((one) =>
+      until(async () => await query(one, "show work_mem") === "7MB" || null, {
+        what: "Patroni has set work_mem",
+        ...SETTLE_LIMITS,
+      })
+    ),
+  );
+  const hosts = await Promise.all(machines.map(async (one) => ({ host: await one.address(), port: 5432 })));
+  await using ledger = startLedger({ hosts, everyMs: 20, connectMs: 2000 });
+  const site = { machines, layout, ledger, inodes: await inodesOf(machines) };
+  for (const [title, step] of Object.entries(steps)) {
+    if (await t.step(title, () => step(site))) continue;
+    throw new Error((await onAll(site, `journalctl -u pgraft -u ${layout.service} -n 40`)).join("\n\n"));
+  }
+}
+
+containerTest(
+  "a Patroni cluster as Debian sets it up is adopted while clients write",
+  ["dpkg-deb"],
+  (t) => prove(t, DEBIAN_LAYOUT, DEBIAN_STEPS),
+);
+
+containerTest(
+  "an adoption that was cut off is undone or finished while clients write",
+  ["dpkg-deb"],
+  (t) => prove(t, PLAIN_LAYOUT, PLAIN_STEPS),
+);

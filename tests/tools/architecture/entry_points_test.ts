@@ -1,0 +1,61 @@
+import { assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+
+/** For each dangerous thing: how code does it, and the only shipped files that may. */
+const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readonly string[]])[] = [
+  ["an HTTP port gets its limits from HttpListener", /Deno\.serve\(|\bhttp2?\.create\w*Server\(/, [
+    // On loopback, and only in the demo.
+    "cli/demo/live.ts",
+    // For users of the Raft library; a node passes its own dialer.
+    "raft/transport/client.ts",
+    // These two serve Unix sockets.
+    "server/platform/http/api_server.ts",
+    "server/platform/http/listener.ts",
+    "server/platform/peers/dialer.ts",
+  ]],
+  ["a token is looked up only where LocalNode.vouch() follows", /\bfindToken\(/, [
+    "server/web_ui/routes.ts",
+    "server/platform/http/tokens.ts",
+  ]],
+  ["a link or a join token is checked only there too", /\b(?:verifyPageLink|joinTokenKey)\(/, [
+    "server/members/join_token.ts",
+    "server/members/routes.ts",
+    "server/web_ui/links.ts",
+    "server/web_ui/routes.ts",
+  ]],
+  [
+    "a backup target is opened only behind withOwnObjects()",
+    /\b(?:createDirectoryStore|openS3Target|new RcloneStore)\(/,
+    [
+      "server/backup/repository/directory.ts",
+      "server/backup/repository/s3.ts",
+      "server/backup/repository/repository.ts",
+    ],
+  ],
+  ["pg_rewind runs only where destroy() is called for it", /\brun\("pg_(?:rewind|resetwal)"/, [
+    "pg/instance/clone/rejoin.ts",
+  ]],
+  ["root becomes another user only for a node or an adoption", /\bbecomeUser\(/, [
+    "server/adopt/machine.ts",
+    "server/members/host_checks.ts",
+    "server/platform/os/user.ts",
+  ]],
+];
+
+function* shippedFiles(folder: string): Iterable<string> {
+  for (const { name, isDirectory } of Deno.readDirSync(join(REPOSITORY_ROOT, folder))) {
+    if (isDirectory) yield* shippedFiles(`${folder}/${name}`);
+    else if (/(?<!_test)\.ts$/.test(name)) yield `${folder}/${name}`;
+  }
+}
+
+const SOURCES = ["base", "cli", "pg", "raft", "server"].flatMap((folder) => [...shippedFiles(folder)]).toSorted()
+  .map((path) => ({ path, text: Deno.readTextFileSync(join(REPOSITORY_ROOT, path)) }));
+
+for (const [what, use, files] of ENTRY_POINTS) {
+  Deno.test(
+    what,
+    () => assertEquals(SOURCES.filter(({ text }) => use.test(text)).map(({ path }) => path), files.toSorted()),
+  );
+}
