@@ -3,6 +3,8 @@
  * suggestions, small buffers, binary formats, files, server-sent events, OS users and permissions, thread priority and process
  * statistics. This module imports no other module of pgraft.
  *
+ * May import: no other folder.
+ *
  * @module
  */
 export * from "./address.ts";

@@ -1,6 +1,8 @@
 /**
  * The command line of pgraft: `serve` runs a node, and `ctl` calls a node's HTTP API.
  *
+ * May import: base, cli/container, cli/ctl, cli/demo, cli/framework, cli/local, server.
+ *
  * @module
  */
 export { ownProgramName } from "../base/mod.ts";

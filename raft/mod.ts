@@ -5,6 +5,8 @@
  * transport (`createMemoryNetwork`, `createHttpTransport` from `raft/transport`), and make a node with
  * `createRaftServer`.
  *
+ * May import: base, raft/core.
+ *
  * @module
  */
 export {

@@ -1,6 +1,9 @@
 /**
  * What the commands on a node's machine need. They load it on demand, so that `pgraft ctl` starts fast.
  *
+ * May import: base, pg, raft, server/backup, server/catalog, server/compat, server/ha, server/health, server/kv,
+ * server/members, server/platform, server/router, server/sql, server/upgrade, server/web_ui.
+ *
  * @module
  */
 export { setUpForRestore } from "./backup/restore/empty_host.ts";

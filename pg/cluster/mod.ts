@@ -1,6 +1,8 @@
 /**
  * The replicated state of the PostgreSQL cluster, as pure functions: the primary, the sync rules and their history.
  *
+ * May import: base.
+ *
  * @module
  */
 export * from "./apply_config.ts";

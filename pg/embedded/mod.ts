@@ -4,6 +4,8 @@
  *
  * It holds the server, initdb and pg_ctl, and lacks pg_basebackup and pg_rewind.
  *
+ * May import: base.
+ *
  * @module
  */
 export * from "./provide.ts";

@@ -2,6 +2,9 @@
  * One local PostgreSQL: its programs, directory, files, processes and connections. All code that touches a server is
  * here. Who is primary is decided elsewhere.
  *
+ * May import: base, pg/cluster, pg/instance/clone, pg/instance/config, pg/instance/host, pg/instance/server,
+ * pg/instance/wal.
+ *
  * @module
  */
 export * from "./adoption_checks.ts";

@@ -2,6 +2,8 @@
  * The pure decisions of high availability: what the Raft leader does about the members (`decide`), and what each agent
  * does to its own PostgreSQL (`plan`).
  *
+ * May import: base, pg/cluster.
+ *
  * @module
  */
 export * from "./choose_winner.ts";

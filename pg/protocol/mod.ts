@@ -1,6 +1,8 @@
 /**
  * PostgreSQL's protocol: its messages, SCRAM, and the rules of pg_hba.conf.
  *
+ * May import: base.
+ *
  * @module
  */
 export * from "./hba.ts";

@@ -1,6 +1,8 @@
 /**
  * The extension `pgraft`: one table of functions and views, and the scripts and reference that are made from it.
  *
+ * May import: base.
+ *
  * @module
  */
 export * from "./functions.ts";

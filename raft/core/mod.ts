@@ -2,6 +2,8 @@
  * The pure Raft core. `step` takes messages, time and observations; `drain` returns the effects. It has no clock, disk
  * or promises: those are behind the ports.
  *
+ * May import: base.
+ *
  * @module
  */
 export * from "./configuration.ts";

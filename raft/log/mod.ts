@@ -1,6 +1,8 @@
 /**
  * The durable log store: a node's log, hard state and snapshots in a directory of files.
  *
+ * May import: base, raft, raft/core.
+ *
  * @module
  */
 export * from "./format.ts";

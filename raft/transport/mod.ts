@@ -5,6 +5,8 @@
  * client.ts sends the requests, handler.ts serves them, and auth.ts signs and verifies both. outbox.ts writes the
  * response of a stream, in the frames of codec.ts.
  *
+ * May import: base, raft, raft/core.
+ *
  * @module
  */
 export * from "./auth.ts";

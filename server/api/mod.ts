@@ -1,6 +1,9 @@
 /**
  * The contracts of all features, by which `ctl` and the page call routes. It loads none of the handlers.
  *
+ * May import: server/backup, server/catalog, server/ha, server/health, server/kv, server/members, server/platform,
+ * server/router, server/sql, server/upgrade.
+ *
  * @module
  */
 import { BACKUP_API, BACKUP_SETUP_API } from "../backup/schemas.ts";

@@ -2,6 +2,8 @@
  * The WAL archive and its base backups: the replicated state, the layout in the target, and all decisions. Disks and
  * the network come in as ports, so that the simulator runs this code.
  *
+ * May import: base.
+ *
  * @module
  */
 export * from "./audit.ts";

@@ -1,6 +1,8 @@
 /**
  * PostgreSQL's files on their way to and from an archive: base backups, recovery, and the check of all pages.
  *
+ * May import: base, pg/backup/archive, pg/cluster, pg/instance.
+ *
  * @module
  */
 export * from "./base_backup.ts";

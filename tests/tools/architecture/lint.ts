@@ -1,5 +1,5 @@
 /**
- * The rules of the house, as a plugin of `deno lint`. Import cycles need the whole graph: see `cycles_test.ts`.
+ * The rules of the house, as a plugin of `deno lint`. Import cycles need the whole graph: see `imports_test.ts`.
  *
  * @module
  */
@@ -145,7 +145,7 @@ function visitNames(
   };
 }
 
-function isProduct(path: string): boolean {
+export function isProduct(path: string): boolean {
   return SHIPPED.test(path) && !path.endsWith("_test.ts");
 }
 

@@ -1,0 +1,7 @@
+/**
+ * Formats the policy's reasons as text.
+ *
+ * May import: base, pg.
+ *
+ * @module
+ */

@@ -1,0 +1,7 @@
+/**
+ * Bootstrap, membership changes and quorum recovery.
+ *
+ * May import: base, pg, raft, server/ha, server/platform.
+ *
+ * @module
+ */

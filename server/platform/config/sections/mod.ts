@@ -1,0 +1,7 @@
+/**
+ * The definitions of settings.
+ *
+ * May import: base.
+ *
+ * @module
+ */

@@ -1,0 +1,8 @@
+/**
+ * The infrastructure that all features use.
+ *
+ * May import: base, pg, raft, server/platform/config, server/platform/http, server/platform/observe,
+ * server/platform/peers, server/platform/state.
+ *
+ * @module
+ */

@@ -1,0 +1,8 @@
+/**
+ * Calls between nodes.
+ *
+ * May import: base, raft, server/platform, server/platform/config, server/platform/http, server/platform/observe,
+ * server/platform/state.
+ *
+ * @module
+ */

@@ -1,0 +1,7 @@
+/**
+ * The replicated state machine.
+ *
+ * May import: base, pg, raft, server/platform/http.
+ *
+ * @module
+ */

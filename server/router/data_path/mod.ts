@@ -1,0 +1,7 @@
+/**
+ * The code that runs in the router's threads.
+ *
+ * May import: base, pg.
+ *
+ * @module
+ */

@@ -1,0 +1,7 @@
+/**
+ * Parsers for the PostgreSQL wire protocol.
+ *
+ * May import: base, pg.
+ *
+ * @module
+ */
