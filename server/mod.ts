@@ -17,6 +17,6 @@ export { firstJoinTokens } from "./members/init.ts";
 export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";
 export { openQuorumRecovery } from "./members/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
-export { refuseOtherFormat } from "./platform/os/data_directory.ts";
+export { refuseOtherFormat } from "./platform/state/data_directory.ts";
 export { readNamedSecrets, withNamedSecrets } from "./backup/restore/named_secrets.ts";
 export { isOperatorSupplied, readOwnSecret } from "./members/secret.ts";

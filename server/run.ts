@@ -11,9 +11,9 @@ import { formatConfigProblem } from "./platform/config/sources.ts";
 import { NO_HOST, type NodeHost, type ReloadOutcome } from "./platform/local_node.ts";
 import { logger } from "./platform/observe/logger.ts";
 import { configureLogging, openLogFile } from "./platform/observe/logging.ts";
-import { holdPidFile, lockDataDirectory, STOP_SIGNALS, type StopRequest } from "./platform/os/data_directory.ts";
+import { holdPidFile, lockDataDirectory, STOP_SIGNALS, type StopRequest } from "./platform/state/data_directory.ts";
 import { raisePriority } from "./platform/os/priority.ts";
-import { openNotifySocket, type ServiceNotifier, startServiceNotifier } from "./platform/os/service_notifier.ts";
+import { openNotifySocket, type ServiceNotifier, startServiceNotifier } from "./platform/service_notifier.ts";
 
 const LOG = logger("node");
 

@@ -98,7 +98,7 @@ export async function loadConfigAsNodeUser(
   if (!first.ok) return first;
   // Imported lazily, so that other commands start faster.
   const { checkHost, dropRootPrivileges } = await import("../../server/members/host_checks.ts");
-  const { refuseOtherFormat, refuseUnmarkedDirectory } = await import("../../server/platform/os/data_directory.ts");
+  const { refuseOtherFormat, refuseUnmarkedDirectory } = await import("../../server/platform/state/data_directory.ts");
   if (isRoot) {
     await refuseUnmarkedDirectory(first.config.node.dataDir);
     await dropRootPrivileges(first, { runs });

@@ -32,7 +32,7 @@ import { firstJoinTokens, loadConfigFile, prepareDataDirectory, requireValidConf
 import { queryLocalCluster } from "../members/local_commands.ts";
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { BACKLOG_DIRECTORY, isNodeRunning, markDirectory } from "../platform/os/data_directory.ts";
+import { BACKLOG_DIRECTORY, isNodeRunning, markDirectory } from "../platform/state/data_directory.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import {
   awaitFormerServer,

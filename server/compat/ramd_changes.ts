@@ -12,7 +12,7 @@ import { EMPTY_BODY, type JsonOf, MEMBER_ID, MEMBER_ID_FIELD } from "../platform
 import { Problem } from "../platform/http/problem.ts";
 import { defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { reloadConfigFile } from "../platform/observe/routes.ts";
+import { reloadConfigFile } from "../platform/observe_routes.ts";
 import { ramdMaintenanceOf, ramdSyncOf, requireRamdNode } from "./ramd_status.ts";
 import {
   RAMD_FAILOVER_RESPONSE,

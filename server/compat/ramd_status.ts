@@ -11,7 +11,7 @@ import { type JsonOf, MEMBER_ID, optionalIntegerParameter } from "../platform/ht
 import { Problem } from "../platform/http/problem.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import { MAX_AUDIT_ENTRIES } from "../platform/http/schemas.ts";
-import type { AuditEntry } from "../platform/observe/audit.ts";
+import type { AuditEntry } from "../platform/http/audit.ts";
 import {
   type MetricRegistry,
   type MetricSample,

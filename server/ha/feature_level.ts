@@ -1,7 +1,7 @@
 import type { CallDeadline } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { Question } from "../platform/peers/question.ts";
+import { Question } from "../platform/question.ts";
 import { type Level, NEWEST_LEVEL } from "../platform/state/level.ts";
 import { LEVEL } from "../platform/state/machine.ts";
 

@@ -24,7 +24,7 @@ import { configValue, type NodeConfig } from "../platform/config/node_config.ts"
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import { type CertificateExpiry, firstExpiry } from "../platform/http/tls.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
-import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
+import { defineListenerMetrics } from "../platform/node_metrics.ts";
 import type { Routing } from "../router/service.ts";
 import {
   type CertificateFacts,

@@ -1,5 +1,5 @@
 import { messageOf } from "../../base/mod.ts";
-import type { Question } from "../platform/peers/question.ts";
+import type { Question } from "../platform/question.ts";
 import { senderTo, type Vitals } from "./facts.ts";
 import { bytesBehind } from "./rules.ts";
 import type { ChartSampleJson } from "./schemas.ts";

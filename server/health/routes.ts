@@ -10,7 +10,7 @@ import { hasRight } from "../platform/http/permissions.ts";
 import { bindRoutes, defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
 import { HEALTH_RESPONSE, LIVE_RESPONSE, READY_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
+import { type GatheredAnswers, Question } from "../platform/question.ts";
 import { backendKeysOf } from "../router/data_path/loop/messages.ts";
 import { querySlots } from "./facts.ts";
 import type { Health } from "./health.ts";

@@ -15,7 +15,7 @@ import type { BackupJobJson } from "../backup/schemas.ts";
 import type { UnroutableRule } from "../ha/config/router_rules.ts";
 import type { FindingJson, JobJson, MemberJson } from "../ha/schemas.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
-import type { ExpiringToken } from "../platform/http/tokens.ts";
+import type { ExpiringToken } from "../platform/tokens.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import type { Examination, RoleDefault } from "./facts.ts";
 import type { ClusterView } from "./status.ts";

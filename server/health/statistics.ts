@@ -5,7 +5,7 @@ import { primaryToJson } from "../ha/status/responses.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { hasRight } from "../platform/http/permissions.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
-import { Question } from "../platform/peers/question.ts";
+import { Question } from "../platform/question.ts";
 import { HEALTH_API, type StatisticsJson } from "./schemas.ts";
 
 const MAX_STATEMENTS = 10;

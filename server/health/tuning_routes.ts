@@ -4,7 +4,7 @@ import { measureMachine } from "../ha/postgres/resources.ts";
 import { describeMachine, PRELOAD, smallestOf, tuneFor, wasTuned } from "../ha/postgres/tuning.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
-import { Question } from "../platform/peers/question.ts";
+import { Question } from "../platform/question.ts";
 import { HEALTH_API } from "./schemas.ts";
 
 /** What an adopted postgresql.conf has set. initdb writes the stock 128 MB there itself. */

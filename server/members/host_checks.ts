@@ -16,7 +16,7 @@ import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import type { ConfigProblem } from "../platform/config/sources.ts";
 import { certificateProblems } from "../platform/http/credentials.ts";
 import { keepAwsModuleLoadable } from "../platform/os/aws_module.ts";
-import { createConfiguredDirectory } from "../platform/os/data_directory.ts";
+import { createConfiguredDirectory } from "../platform/state/data_directory.ts";
 import { raisePriority } from "../platform/os/priority.ts";
 import {
   chownEmptyDirectory,

@@ -18,8 +18,8 @@ import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../platform/config/b
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
-import { AUDIT_FILE } from "../platform/observe/audit.ts";
-import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/os/data_directory.ts";
+import { AUDIT_FILE } from "../platform/http/audit.ts";
+import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/state/data_directory.ts";
 import { EJECTED_FILE, readEjectionStage, refuseEjectedDatabase, refuseEjectedNode } from "./ejected.ts";
 import { FORK_FILE, prepareRewind, requireFork } from "./lost_site.ts";
 import { REMOVAL_FILE, WEBHOOK_FILE } from "./membership.ts";

@@ -32,7 +32,7 @@ import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCl
 import { describeArchive, describeRule, formatPosition } from "../ha/messages/history.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { signalNode } from "../platform/os/data_directory.ts";
+import { signalNode } from "../platform/state/data_directory.ts";
 import { openKeyRing } from "../platform/peers/member_keys.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { namesIn } from "../platform/state/parts.ts";

@@ -9,7 +9,7 @@ import { dataViewOf, pathExists, readTextFileIfExists, syncPath, writePrivateFil
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
 import { openEpochOf } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { type NamedToken, TOKENS } from "../platform/http/tokens.ts";
+import { type NamedToken, TOKENS } from "../platform/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import { isOperatorSupplied, readOwnSecret, rotateOwnSecret } from "./secret.ts";

@@ -6,7 +6,7 @@ import { postgresCertificatesOf, routerAccessOf } from "../ha/postgres/local_pos
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { parseCertificates } from "../platform/http/tls.ts";
-import { Question } from "../platform/peers/question.ts";
+import { Question } from "../platform/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts";
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";

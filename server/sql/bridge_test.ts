@@ -2,7 +2,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { Scope } from "../../base/mod.ts";
 import { type ProposeOptions, RaftError, type RaftServer } from "../../raft/mod.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
-import { type AuditedCall, type AuditLog, AuditTrail } from "../platform/observe/audit.ts";
+import { type AuditedCall, type AuditLog, AuditTrail } from "../platform/http/audit.ts";
 import { proposerOn } from "../../tests/kits/server/node_kit.ts";
 import { startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";

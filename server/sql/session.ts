@@ -14,7 +14,7 @@ import {
 } from "../../pg/protocol/mod.ts";
 import { type CallDeadline, createCallDeadline, problemOfCall } from "../platform/http/call_deadline.ts";
 import { problemOf } from "../platform/http/request_handler.ts";
-import type { AuditLog } from "../platform/observe/audit.ts";
+import type { AuditLog } from "../platform/http/audit.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { type ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import type { BridgeContext } from "./context.ts";

@@ -10,7 +10,7 @@ import {
 } from "../../pg/cluster/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
-import { Question } from "../platform/peers/question.ts";
+import { Question } from "../platform/question.ts";
 import { formatConfigAuthor } from "../ha/api/config_routes.ts";
 import type { RaiseLevel } from "../ha/feature_level.ts";
 import type { Ha } from "../ha/ha.ts";

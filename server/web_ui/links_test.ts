@@ -5,7 +5,7 @@ import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import { AGENT_IS_SILENT } from "../ha/schemas.ts";
 import { Findings } from "../health/findings.ts";
 import { redirectToHttps } from "../platform/http/listener.ts";
-import { AUDIT_FILE, AuditTrail } from "../platform/observe/audit.ts";
+import { AUDIT_FILE, AuditTrail } from "../platform/http/audit.ts";
 import { createPageLink, LINK_LIFE_MS, verifyPageLink } from "./links.ts";
 
 Deno.test("a link is valid only as it was signed, for its cluster, until it expires", async () => {

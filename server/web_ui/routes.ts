@@ -2,7 +2,7 @@ import type { Members } from "../members/members.ts";
 import { requiredStringParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
-import { findToken, isTokenName, makeToken, TOKENS } from "../platform/http/tokens.ts";
+import { findToken, isTokenName, makeToken, TOKENS } from "../platform/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
 import { createPageLink, LINK_LIFE_MS, type PageLink, verifyPageLink } from "./links.ts";

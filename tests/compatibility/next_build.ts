@@ -27,7 +27,7 @@ const EDITS: readonly Edit[] = [
     new: `{ level: ${NEXT.level}, since: "${NEXT.version}" }`,
   },
   {
-    file: "server/platform/http/tokens.ts",
+    file: "server/platform/tokens.ts",
     old: `apply: (table, command) => command.type === "create" ? create(table, command.token)`,
     new: `levelOf: (command) => command.type === "create" && command.token.name === "${NEXT.token}" ? ${NEXT.level} : 1,
       apply: (table, command, { machine }) => command.type === "create"

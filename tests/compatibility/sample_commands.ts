@@ -15,7 +15,7 @@ import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
 import { USED_JOIN_TOKENS } from "../../server/members/join_token.ts";
 import { LOST_SITE } from "../../server/members/lost_site.ts";
 import { CLUSTER_SECRET } from "../../server/members/secret_state.ts";
-import { type NamedToken, TOKENS } from "../../server/platform/http/tokens.ts";
+import { type NamedToken, TOKENS } from "../../server/platform/tokens.ts";
 import { NEWEST_LEVEL } from "../../server/platform/state/level.ts";
 import { LEVEL, type NodeMachine, type StatePart } from "../../server/platform/state/machine.ts";
 import { MEMBER_TABLE } from "../../server/platform/state/parts.ts";

@@ -5,7 +5,7 @@ import { listenHttp1 } from "../../server/platform/http/listener.ts";
 import { jsonSchemaOf } from "../../server/platform/http/openapi.ts";
 import { RequestHandler, type RequestHandlerOptions } from "../../server/platform/http/request_handler.ts";
 import { type Route, type RouteRequest, RouteTable } from "../../server/platform/http/route.ts";
-import { AuditTrail } from "../../server/platform/observe/audit.ts";
+import { AuditTrail } from "../../server/platform/http/audit.ts";
 import { schemaViolations } from "../kits/server/api/schema_kit.ts";
 import { fuzzInputOf, parseFuzzRequest, readFuzzResponse, requestOf, sendFuzzRequest } from "./http.ts";
 import { FUZZ_ENTRY_BYTES, openMemoryNode } from "./memory_node.ts";

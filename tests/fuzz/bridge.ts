@@ -1,7 +1,7 @@
 import { type Random, randomBelow, Scope } from "../../base/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
-import { AuditTrail } from "../../server/platform/observe/audit.ts";
+import { AuditTrail } from "../../server/platform/http/audit.ts";
 import { startBridge } from "../../server/sql/bridge.ts";
 import { ClientConnection, ClientProtocolError } from "../../server/sql/client_connection.ts";
 import { serveSession, type SessionOptions } from "../../server/sql/session.ts";

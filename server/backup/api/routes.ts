@@ -26,7 +26,7 @@ import { hasRight } from "../../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
-import { Question } from "../../platform/peers/question.ts";
+import { Question } from "../../platform/question.ts";
 import { namesIn } from "../../platform/state/parts.ts";
 import { ARCHIVE, archivingMembers, generateBackupKey, REACH_TIMEOUT_MS } from "../member.ts";
 import { BACKUP_API, type BackupJobJson, type BackupJson, type BackupKeyJson, type BackupsJson } from "../schemas.ts";

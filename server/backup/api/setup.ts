@@ -23,7 +23,7 @@ import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logAtDebug, logger } from "../../platform/observe/logger.ts";
-import { Question } from "../../platform/peers/question.ts";
+import { Question } from "../../platform/question.ts";
 import { ARCHIVE, archivingMembers } from "../member.ts";
 import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "../schemas.ts";
 import { BACKUP_SETUP, currentSetup, formatCredentials, setupOf, wayOf } from "../setup_state.ts";

@@ -28,7 +28,7 @@ import {
   segmentOfName,
   walSegmentName,
 } from "../../../pg/instance/mod.ts";
-import { BACKLOG_DIRECTORY } from "../../platform/os/data_directory.ts";
+import { BACKLOG_DIRECTORY } from "../../platform/state/data_directory.ts";
 import { archivingMembers, type BackupMember, type ServingCopy } from "../member.ts";
 
 /** A segment is normally archived sooner, and is never copied. */

@@ -7,7 +7,7 @@ import { sampleArchive } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../../ha/postgres/local_postgres.ts";
-import { BACKLOG_DIRECTORY } from "../../platform/os/data_directory.ts";
+import { BACKLOG_DIRECTORY } from "../../platform/state/data_directory.ts";
 import { WalBacklog } from "./backlog.ts";
 import { BackupMember, type ServingCopy } from "../member.ts";
 

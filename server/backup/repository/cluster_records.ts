@@ -18,7 +18,7 @@ import {
   readJsonObject,
 } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
-import { type NamedToken, TOKENS } from "../../platform/http/tokens.ts";
+import { type NamedToken, TOKENS } from "../../platform/tokens.ts";
 import { archivingMembers, type BackupMember, type ServingCopy } from "../member.ts";
 import type { TargetCheck } from "./verification.ts";
 

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { Buffer } from "node:buffer";
 import { ArchiveDamage, type Bytes, type ObjectStore } from "../../../pg/backup/archive/mod.ts";
 import type { ConfigVersion } from "../../../pg/cluster/mod.ts";
-import type { NamedToken } from "../../platform/http/tokens.ts";
+import type { NamedToken } from "../../platform/tokens.ts";
 import { readClusterPast, updateClusterRecords } from "./cluster_records.ts";
 import { restoredClusterOf } from "../restore/restored_cluster.ts";
 

@@ -1,7 +1,7 @@
 /**
  * The HTTP API server.
  *
- * May import: base, raft, server/platform, server/platform/config, server/platform/observe, server/platform/state.
+ * May import: base, raft, server/platform/config, server/platform/observe.
  *
  * @module
  */

@@ -1,6 +1,6 @@
 import { Deadlines, messageOf, randomId, systemClock } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
-import type { AuditLog } from "../observe/audit.ts";
+import type { AuditLog } from "./audit.ts";
 import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
 import {
   clientTimeoutOf,

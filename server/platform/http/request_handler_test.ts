@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
-import { type AuditedCall, AuditTrail } from "../observe/audit.ts";
+import { type AuditedCall, AuditTrail } from "./audit.ts";
 import type { AccessRules, RequestSource } from "./access.ts";
 import { COPIES, MAX_CALLER_BYTES, MAX_CALLER_REQUESTS } from "./caller_load.ts";
 import { Problem } from "./problem.ts";

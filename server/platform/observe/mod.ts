@@ -1,7 +1,7 @@
 /**
  * Logs, metrics, events and the audit trail.
  *
- * May import: base, raft, server/platform, server/platform/http.
+ * May import: base.
  *
  * @module
  */

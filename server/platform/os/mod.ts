@@ -1,7 +1,7 @@
 /**
  * Users, privileges and process control.
  *
- * May import: base, server/platform/config, server/platform/observe, server/platform/state.
+ * May import: base, server/platform/observe.
  *
  * @module
  */

@@ -1,7 +1,7 @@
 /**
  * Calls between nodes.
  *
- * May import: base, raft, server/platform, server/platform/config, server/platform/http, server/platform/observe,
+ * May import: base, raft, server/platform/config, server/platform/http, server/platform/observe,
  * server/platform/state.
  *
  * @module

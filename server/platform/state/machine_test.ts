@@ -9,7 +9,7 @@ import { CLUSTER } from "../../ha/state.ts";
 import { encodeKvOperation } from "../../kv/operation.ts";
 import { KV, REPLICATED_LOG } from "../../kv/state.ts";
 import { STATE_PARTS } from "../../node.ts";
-import { TOKENS } from "../http/tokens.ts";
+import { TOKENS } from "../tokens.ts";
 import { encodePartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
 import { NodeMachine } from "./machine.ts";

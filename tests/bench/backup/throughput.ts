@@ -1,5 +1,5 @@
 import { listNames } from "../../../base/mod.ts";
-import { BACKLOG_DIRECTORY } from "../../../server/platform/os/data_directory.ts";
+import { BACKLOG_DIRECTORY } from "../../../server/platform/state/data_directory.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { startPgCluster } from "../../kits/postgres/mod.ts";

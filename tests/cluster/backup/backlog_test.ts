@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
-import { BACKLOG_DIRECTORY } from "../../../server/platform/os/data_directory.ts";
+import { BACKLOG_DIRECTORY } from "../../../server/platform/state/data_directory.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { finishSegments, makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";

@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { listNames, present } from "../../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
-import { BACKLOG_DIRECTORY } from "../../../server/platform/os/data_directory.ts";
+import { BACKLOG_DIRECTORY } from "../../../server/platform/state/data_directory.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";

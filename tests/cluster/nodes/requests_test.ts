@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
-import { markDirectory } from "../../../server/platform/os/data_directory.ts";
+import { markDirectory } from "../../../server/platform/state/data_directory.ts";
 import { longTest } from "../../kits/long.ts";
 import { type ClusterNode, giveToNodes, type NodeCluster, okValue, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers } from "../../kits/nodes/node_kit.ts";

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { AUDIT_FILE } from "../../../server/platform/observe/audit.ts";
+import { AUDIT_FILE } from "../../../server/platform/http/audit.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { accessibilityFaults, type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
 import { closeDialog, planAction, scriptComplaints, showView } from "../../kits/browser/page_kit.ts";

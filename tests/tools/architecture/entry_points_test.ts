@@ -10,13 +10,13 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     // For users of the Raft library; a node passes its own dialer.
     "raft/transport/client.ts",
     // These two serve Unix sockets.
-    "server/platform/http/api_server.ts",
+    "server/platform/api_server.ts",
     "server/platform/http/listener.ts",
     "server/platform/peers/dialer.ts",
   ]],
   ["a token is looked up only where LocalNode.vouch() follows", /\bfindToken\(/, [
     "server/web_ui/routes.ts",
-    "server/platform/http/tokens.ts",
+    "server/platform/tokens.ts",
   ]],
   ["a link or a join token is checked only there too", /\b(?:verifyPageLink|joinTokenKey)\(/, [
     "server/members/join_token.ts",

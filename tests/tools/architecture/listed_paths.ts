@@ -53,7 +53,7 @@ export const MAY_USE_FILES = [
   "server/platform/http",
   "server/platform/observe",
   "server/platform/peers",
-  "server/platform/os/data_directory.ts",
+  "server/platform/state/data_directory.ts",
   // Reads the configuration through root_files.ts, and secrets only after dropping privileges.
   "server/platform/config/secret_file.ts",
   // Files that the caller names, or that the command creates in a directory of its own.
@@ -114,11 +114,11 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "cli/local/ramd.ts": ["path", ""],
   "pg/embedded/provide.ts": ["path", "cwd"],
   "server/platform/config/backup_setup.ts": ["path"],
-  "server/platform/os/data_directory.ts": ["text.length"],
+  "server/platform/state/data_directory.ts": ["text.length"],
   "server/platform/os/root_files.ts": ["path"],
   "server/router/standalone.ts": ["directory"],
   // Unix sockets.
-  "server/platform/http/api_server.ts": ["path"],
+  "server/platform/api_server.ts": ["path"],
   "server/platform/peers/dialer.ts": ["trial", "path", "directory"],
   "server/sql/bridge.ts": ["path"],
   "server/sql/tunnel.ts": ["socketIn(place.directory, place.port)"],

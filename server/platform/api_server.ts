@@ -11,22 +11,22 @@ import {
   shareFiles,
   systemClock,
   withTimeout,
-} from "../../../base/mod.ts";
-import type { NodeConfig } from "../config/node_config.ts";
-import type { LocalNode } from "../local_node.ts";
-import { logAtDebug, logger } from "../observe/logger.ts";
-import { OTHER_LABEL } from "../observe/metrics.ts";
-import { MEMBER_TABLE } from "../state/parts.ts";
-import { type AccessRules, isMemberOrigin, type RequestSource } from "./access.ts";
-import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
-import { type FileTokens, logTlsFailures } from "./credentials.ts";
-import { listenHttp1 } from "./listener.ts";
-import { openapiOf } from "./openapi.ts";
-import { Problem } from "./problem.ts";
-import { RequestHandler } from "./request_handler.ts";
-import type { CallerIdentity } from "./permissions.ts";
-import { jsonResponse, type Route, type RouteRequest, type RouteResponse } from "./route.ts";
-import type { FileWatcher } from "./tls.ts";
+} from "../../base/mod.ts";
+import type { NodeConfig } from "./config/node_config.ts";
+import type { LocalNode } from "./local_node.ts";
+import { logAtDebug, logger } from "./observe/logger.ts";
+import { OTHER_LABEL } from "./observe/metrics.ts";
+import { MEMBER_TABLE } from "./state/parts.ts";
+import { type AccessRules, isMemberOrigin, type RequestSource } from "./http/access.ts";
+import { HTTP_LISTENER_LIMITS } from "./http/connection_table.ts";
+import { type FileTokens, logTlsFailures } from "./http/credentials.ts";
+import { listenHttp1 } from "./http/listener.ts";
+import { openapiOf } from "./http/openapi.ts";
+import { Problem } from "./http/problem.ts";
+import { RequestHandler } from "./http/request_handler.ts";
+import type { CallerIdentity } from "./http/permissions.ts";
+import { jsonResponse, type Route, type RouteRequest, type RouteResponse } from "./http/route.ts";
+import type { FileWatcher } from "./http/tls.ts";
 import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts";
 
 /** The overhead of base64 and JSON around the log entry in a request body. */

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
-import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests/kits/server/api/api_kit.ts";
-import { MAX_AUDIT_ENTRIES } from "./schemas.ts";
+import { type ApiTestNode, type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { MAX_AUDIT_ENTRIES } from "./http/schemas.ts";
 
 async function create(
   { ask }: ApiTestNode,

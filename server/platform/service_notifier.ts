@@ -1,5 +1,5 @@
-import { type Clock, every } from "../../../base/mod.ts";
-import type { Environment } from "../config/sources.ts";
+import { type Clock, every } from "../../base/mod.ts";
+import type { Environment } from "./config/sources.ts";
 
 /** How often the status is compared with the one that systemd has. */
 const STATUS_INTERVAL_MS = 1000;

@@ -1,9 +1,9 @@
-import type { JsonOf } from "../http/contract.ts";
-import { busyProblem, Problem } from "../http/problem.ts";
-import { bindRoutes, type Route, type RouteCall } from "../http/route.ts";
-import { type LOG_LEVEL_RESPONSE, PLATFORM_API } from "../http/schemas.ts";
-import type { LocalNode, ReloadOutcome } from "../local_node.ts";
-import { METRICS_CONTENT_TYPE } from "./metrics.ts";
+import type { JsonOf } from "./http/contract.ts";
+import { busyProblem, Problem } from "./http/problem.ts";
+import { bindRoutes, type Route, type RouteCall } from "./http/route.ts";
+import { type LOG_LEVEL_RESPONSE, PLATFORM_API } from "./http/schemas.ts";
+import type { LocalNode, ReloadOutcome } from "./local_node.ts";
+import { METRICS_CONTENT_TYPE } from "./observe/metrics.ts";
 
 /** How long a rendered page is cached. */
 const CACHE_MS = 1000;

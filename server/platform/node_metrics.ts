@@ -1,8 +1,8 @@
 import process from "node:process";
-import { delayToNextTick, systemClock, type Timer } from "../../../base/mod.ts";
-import type { DriverObserver, MemberStatus, RaftErrorCode, RaftStatus } from "../../../raft/mod.ts";
-import type { PeerStats } from "../../../raft/transport/mod.ts";
-import type { HttpListenerStats } from "../http/connection_table.ts";
+import { delayToNextTick, systemClock, type Timer } from "../../base/mod.ts";
+import type { DriverObserver, MemberStatus, RaftErrorCode, RaftStatus } from "../../raft/mod.ts";
+import type { PeerStats } from "../../raft/transport/mod.ts";
+import type { HttpListenerStats } from "./http/connection_table.ts";
 import {
   type CollectedMetric,
   type Counter,
@@ -16,7 +16,7 @@ import {
   MetricRegistry,
   type MetricSample,
   OTHER_LABEL,
-} from "./metrics.ts";
+} from "./observe/metrics.ts";
 
 /** The interval between samples of the event loop delay. It is a multiple of the other timers' periods. */
 export const SAMPLE_INTERVAL_MS = 2000;

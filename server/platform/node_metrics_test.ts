@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import type { Clock } from "../../../base/mod.ts";
-import type { MemberStatus, RaftStatus } from "../../../raft/mod.ts";
-import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
+import type { Clock } from "../../base/mod.ts";
+import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
+import { checkExposition } from "../../tests/kits/server/observe/exposition.ts";
 import {
   NodeMetrics,
   type NodeMetricsOptions,

@@ -1,5 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import { NodeMachine } from "../state/machine.ts";
+import { NodeMachine } from "./state/machine.ts";
 import {
   findToken,
   isTokenName,

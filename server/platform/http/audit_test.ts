@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { type AuditedCall, type AuditMode, AuditTrail, summarizeRequest } from "./audit.ts";
-import { configureLogging } from "./logging.ts";
+import { configureLogging } from "../observe/logging.ts";
 
 const CALL: AuditedCall = {
   kind: "control",

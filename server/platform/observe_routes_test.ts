@@ -1,5 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
+import { withNode } from "../../tests/kits/server/api/api_kit.ts";
 
 Deno.test("a node logs at another level until it is told to go back", () =>
   withNode(async ({ ask }) => {

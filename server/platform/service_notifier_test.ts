@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
-import type { Environment } from "../config/sources.ts";
+import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
+import type { Environment } from "./config/sources.ts";
 import { type ServiceNotifier, startServiceNotifier } from "./service_notifier.ts";
 
 interface Scene {

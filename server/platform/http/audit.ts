@@ -1,7 +1,7 @@
 import { messageOf, writePrivateFile } from "../../../base/mod.ts";
-import type { AuditCaller } from "../http/permissions.ts";
-import { MAX_AUDIT_ENTRIES } from "../http/schemas.ts";
-import { logger } from "./logger.ts";
+import type { AuditCaller } from "./permissions.ts";
+import { MAX_AUDIT_ENTRIES } from "./schemas.ts";
+import { logger } from "../observe/logger.ts";
 
 /** How much of a call's path and summary it remembers. */
 const MAX_ENTRY_CHARS = 500;

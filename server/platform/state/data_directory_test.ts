@@ -1,6 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join } from "node:path";
-import { NEWEST_LEVEL } from "../state/level.ts";
+import { NEWEST_LEVEL } from "./level.ts";
 import { markDirectory, refuseOtherFormat } from "./data_directory.ts";
 
 type Files = Readonly<Record<string, string>>;

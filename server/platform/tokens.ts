@@ -1,14 +1,14 @@
 import type { Buffer } from "node:buffer";
 import { createHash, randomBytes } from "node:crypto";
-import type { LocalNode } from "../local_node.ts";
-import { MAP_CODEC, valuePart } from "../state/machine.ts";
-import { type CallDeadline, proposeLimitsFor } from "./call_deadline.ts";
-import type { Right } from "./contract.ts";
-import { shortDigestOf } from "./digest.ts";
-import { Problem } from "./problem.ts";
-import { type CallerIdentity, revokedProblem } from "./permissions.ts";
-import { bindRoutes, type Route } from "./route.ts";
-import { type ChangeJson, PLATFORM_API, type TokenJson } from "./schemas.ts";
+import type { LocalNode } from "./local_node.ts";
+import { MAP_CODEC, valuePart } from "./state/machine.ts";
+import { type CallDeadline, proposeLimitsFor } from "./http/call_deadline.ts";
+import type { Right } from "./http/contract.ts";
+import { shortDigestOf } from "./http/digest.ts";
+import { Problem } from "./http/problem.ts";
+import { type CallerIdentity, revokedProblem } from "./http/permissions.ts";
+import { bindRoutes, type Route } from "./http/route.ts";
+import { type ChangeJson, PLATFORM_API, type TokenJson } from "./http/schemas.ts";
 
 type Applied = { readonly state: TokenTable; readonly result: TokenResult };
 

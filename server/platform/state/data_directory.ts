@@ -14,7 +14,7 @@ import {
   writeAll,
   writePrivateFile,
 } from "../../../base/mod.ts";
-import { type Level, LEVELS, NO_LEVEL, whyUnfit } from "../state/level.ts";
+import { type Level, LEVELS, NO_LEVEL, whyUnfit } from "./level.ts";
 
 const FILE = "format";
 /** The folders that hold a node's state. Either may be a disk of its own. */

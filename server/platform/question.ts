@@ -1,8 +1,8 @@
-import { messageOf, withTimeout } from "../../../base/mod.ts";
-import { Problem, type ProblemCode } from "../http/problem.ts";
-import type { MissingMembersJson } from "../http/schemas.ts";
-import type { LocalNode } from "../local_node.ts";
-import type { RemoteCall, SendNote } from "./peers.ts";
+import { messageOf, withTimeout } from "../../base/mod.ts";
+import { Problem, type ProblemCode } from "./http/problem.ts";
+import type { MissingMembersJson } from "./http/schemas.ts";
+import type { LocalNode } from "./local_node.ts";
+import type { RemoteCall, SendNote } from "./peers/peers.ts";
 
 /** Longer than a member's own query timeout, so that the member can still report that its PostgreSQL hangs. */
 const READ_TIMEOUT_MS = 4000;

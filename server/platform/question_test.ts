@@ -1,8 +1,8 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import type { RaftStatus } from "../../../raft/mod.ts";
-import { callPeersBy, idleNode, runOn } from "../../../tests/kits/server/node_kit.ts";
-import { Problem } from "../http/problem.ts";
-import type { LocalNode } from "../local_node.ts";
+import type { RaftStatus } from "../../raft/mod.ts";
+import { callPeersBy, idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
+import { Problem } from "./http/problem.ts";
+import type { LocalNode } from "./local_node.ts";
 import { PeriodicQuestion, Question } from "./question.ts";
 
 Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async () => {
