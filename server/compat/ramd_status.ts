@@ -3,9 +3,9 @@ import { copyOfName, type HistoryRecord, newestRule, requiredStandbyCount } from
 import type { Ha } from "../ha/ha.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
 import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status/status.ts";
-import type { ServerFacts } from "../health/facts.ts";
-import type { Health } from "../health/health.ts";
-import { unhealthyReason } from "../health/routes.ts";
+import type { ServerFacts } from "../health/measure/facts.ts";
+import type { Health } from "../health/service/health.ts";
+import { unhealthyReason } from "../health/service/routes.ts";
 import { clusterToJson } from "../health/status.ts";
 import { type JsonOf, MEMBER_ID, optionalIntegerParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";

@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { systemClock } from "../../base/mod.ts";
-import type { Health } from "../health/health.ts";
+import type { Health } from "../health/service/health.ts";
 import { HealthMonitor } from "./health.ts";
 
 Deno.test("a periodic check that fails is followed by the next", async () => {

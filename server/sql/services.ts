@@ -2,7 +2,7 @@ import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { changeConfig, NO_CHANGE } from "../ha/config/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
-import type { Health } from "../health/health.ts";
+import type { Health } from "../health/service/health.ts";
 import type { WatchHub } from "../kv/watch.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { startBridge } from "./bridge.ts";

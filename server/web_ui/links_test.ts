@@ -3,7 +3,7 @@ import { type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_
 import { factsWith } from "../../tests/kits/server/facts_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import { AGENT_IS_SILENT } from "../ha/schemas.ts";
-import { Findings } from "../health/findings.ts";
+import { Findings } from "../health/findings/findings.ts";
 import { redirectToHttps } from "../platform/http/listener.ts";
 import { AUDIT_FILE, AuditTrail } from "../platform/http/audit.ts";
 import { createPageLink, LINK_LIFE_MS, verifyPageLink } from "./links.ts";

@@ -9,7 +9,7 @@ import { ARCHIVE } from "../../server/backup/member.ts";
 import { BACKUP_SETUP } from "../../server/backup/setup_state.ts";
 import { SCHEDULE } from "../../server/ha/requests/jobs.ts";
 import { CLUSTER, openEpochOf } from "../../server/ha/state.ts";
-import { WEBHOOK } from "../../server/health/webhook_state.ts";
+import { WEBHOOK } from "../../server/health/webhook/state.ts";
 import { encodeKvOperation, type KvOperation, type KvRecord } from "../../server/kv/operation.ts";
 import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
 import { USED_JOIN_TOKENS } from "../../server/members/join_token.ts";

@@ -13,7 +13,7 @@ import { type ClusterState, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
 import { decide } from "../../../pg/policy/decide.ts";
 import type { Observation, StandbyView } from "../../../pg/policy/report.ts";
 import { type GroupView, whyUnconfirmed } from "../../../pg/policy/service.ts";
-import { availabilityHint } from "../../health/availability.ts";
+import { availabilityHint } from "../../health/rules/availability.ts";
 import type { ServiceJson } from "../schemas.ts";
 import { describeService, whyNotRestart } from "./service.ts";
 

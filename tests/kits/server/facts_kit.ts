@@ -1,7 +1,7 @@
 import { CLUSTER_RESPONSE, type MemberJson } from "../../../server/ha/schemas.ts";
-import type { Examination, ServerFacts, SlotFacts, Vitals } from "../../../server/health/facts.ts";
-import { withMeasurements } from "../../../server/health/findings.ts";
-import type { Facts, MemberFacts } from "../../../server/health/rules.ts";
+import type { Examination, ServerFacts, SlotFacts, Vitals } from "../../../server/health/measure/facts.ts";
+import { withMeasurements } from "../../../server/health/findings/findings.ts";
+import type { Facts, MemberFacts } from "../../../server/health/rules/rule.ts";
 import type { ClusterView } from "../../../server/health/status.ts";
 import { sampleOf } from "./api/sample_kit.ts";
 

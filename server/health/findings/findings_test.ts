@@ -1,0 +1,776 @@
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { describeFinding } from "../../../cli/ctl/postgres.ts";
+import { type HistoryRecord, NO_TAGS, type UpgradeStage } from "../../../pg/cluster/mod.ts";
+import { ctl, fakeRoutes } from "../../../tests/kits/cli/ctl_kit.ts";
+import { sampleOf } from "../../../tests/kits/server/api/sample_kit.ts";
+import {
+  FACTS_MS,
+  type FactsChange,
+  factsWith,
+  measuredWith,
+  SAMPLE_SLOT,
+  senderWith,
+} from "../../../tests/kits/server/facts_kit.ts";
+import { ramdConditionOf } from "../../compat/ramd_status.ts";
+import { tagsToJson } from "../../ha/status/responses.ts";
+import {
+  AGENT_IS_SILENT,
+  type ClusterJson,
+  JOB_RESPONSE,
+  type ServiceJson,
+  SEVERITIES,
+  type SymptomJson,
+} from "../../ha/schemas.ts";
+import { rateCluster } from "../../sql/health.ts";
+import { Findings, FINDINGS_GAUGE, summarizeCluster, withFindings, withMeasurements } from "./findings.ts";
+import { findingsToTell } from "../webhook/state.ts";
+
+const MB = 1024 ** 2;
+const HOUR_MS = 3_600_000;
+const ALL_WELL = "Writable. Survives the loss of one node. Restorable to 3 s ago.";
+const SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 * MB, safe_bytes: null };
+const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
+const NOSYNC = { tags: tagsToJson({ ...NO_TAGS, nosync: true }) };
+const FULL_DISK = { disks: [{ directory: "", path: "/data", usage: { freeBytes: 0, sizeBytes: 100 * MB } }] };
+
+function failover(agoMs: number, fields: Partial<HistoryRecord> = {}): HistoryRecord {
+  const atMs = FACTS_MS - agoMs;
+  return {
+    from: 2,
+    to: 1,
+    reason: "node_gone",
+    detail: { kind: "error", text: "Gone" },
+    possibleLoss: null,
+    damage: [],
+    lostAtMs: atMs,
+    grantedAtMs: atMs,
+    openedAtMs: atMs,
+    gapMs: 420,
+    ...fields,
+  } as HistoryRecord;
+}
+
+function clusterWith(change: FactsChange): ClusterJson {
+  const facts = factsWith(change);
+  return withFindings(facts, new Findings().of(facts));
+}
+
+/** The headline, and the first finding's text with its command; null for no finding. */
+const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] = [
+  ["a healthy cluster", {}, ALL_WELL, null],
+  ["no backups", { cluster: { backup: null } }, "Writable. Survives the loss of one node.", null],
+  [
+    "the mode off",
+    { cluster: { backup: null, sync: { mode: "off", standbys: [], required: 0, degraded: false } } },
+    "Writable. Replication is asynchronous: no automatic failover if the primary's machine is lost.",
+    /Power it off.*--allow-data-loss.*synchronous_commit = local/,
+  ],
+  [
+    "no majority",
+    {
+      cluster: {
+        has_quorum: false,
+        service: {
+          code: "no_majority",
+          writable: false,
+          spare_nodes: 0,
+          text: "Not writable: 1 of 3",
+        },
+      },
+      member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" },
+    },
+    "Not writable: 1 of 3.",
+    /^Start n2, or mend.*can lose commits \$ sudo systemctl start pgraft {2}# on n2$/,
+  ],
+  [
+    "no majority, seen from a second site",
+    {
+      secondSite: "west",
+      cluster: {
+        has_quorum: false,
+        service: { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable: 0 of 3" },
+      },
+    },
+    "Not writable: 0 of 3.",
+    /lost for good, pgraft recover --site west goes on/,
+  ],
+  [
+    "a silent member",
+    { member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
+    "Writable, but pgraft on n2 does not answer.",
+    /systemctl start pgraft/,
+  ],
+  [
+    "a failed server",
+    { member: { state: "failed", trouble: "It can't start" } },
+    "Writable, but the server of n2 has failed.",
+    /can't start \$ pgraft ctl logs n2 --postgresql/,
+  ],
+  [
+    "commits without a standby",
+    { cluster: { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } } },
+    "Writable, but commits wait for no standby.",
+    /only on the primary's disk/,
+  ],
+  [
+    "a standby that its tag keeps from confirming commits",
+    { cluster: { sync: DEGRADED }, ids: [1, 2], member: NOSYNC },
+    "Writable, but commits wait for no standby.",
+    /tags .* \$ pgraft ctl nodes tags n2 nosync=false cascade_from=none/,
+  ],
+  [
+    "a tagged primary and one standby",
+    { cluster: { sync: DEGRADED }, ids: [1, 2], each: { 1: NOSYNC } },
+    "Writable, but commits wait for no standby.",
+    /nodes tags n1 /,
+  ],
+  [
+    "a tagged primary, a tagged standby and a dead one",
+    { cluster: { sync: DEGRADED }, each: { 1: NOSYNC, 2: NOSYNC, 3: { state: "stopped" } } },
+    "Writable, but commits wait for no standby.",
+    /nodes tags n2 /,
+  ],
+  ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, ALL_WELL, null],
+  [
+    "WAL that does not arrive",
+    { member: { lag_bytes: 20 * MB } },
+    "Writable, but the standby n2 lags.",
+    /20.0 MB behind.*network/,
+  ],
+  [
+    "a replay that stands still",
+    { member: { replay_lag_bytes: 512 }, server: { senders: [senderWith(2, 1, 30_000)] } },
+    "Writable, but the standby n2 lags.",
+    /512 B and 30 s behind.*paused replay/,
+  ],
+  [
+    "a standby that has caught up since it was measured",
+    { server: { senders: [senderWith(2, 1, 30_000)] } },
+    ALL_WELL,
+    null,
+  ],
+  [
+    "a full disk, before the server that it has stopped",
+    { measured: FULL_DISK, member: { state: "failed", trouble: "No space" } },
+    "Writable, but a disk of n1 is full.",
+    /0 MB of 100 MB free.*du -xh/,
+  ],
+  [
+    "a blocked table",
+    {
+      measured: {
+        locks: { sessions: 3, longestMs: 9000, database: "shop", holder: 77, holderState: "idle in transaction" },
+      },
+    },
+    "Writable, but statements on n1 are blocked by a lock.",
+    /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl session terminate n1 77/,
+  ],
+  [
+    "a subscription that fails",
+    { measured: { failingSubscriptions: [{ id: 1, name: "feed", database: "shop", isReceiving: false, errors: 0 }] } },
+    "Writable, but the subscription feed fails.",
+    /database shop falls behind.* pgraft ctl logs n1 --postgresql/,
+  ],
+  [
+    "a slot that holds the log",
+    { server: { slots: [SLOT] } },
+    "Writable, but a replication slot on n1 holds WAL back.",
+    /keeps 900 MB.*pg_drop_replication_slot\('old'\)/,
+  ],
+  [
+    "a certificate that ends",
+    { measured: { certificates: [{ server: "api", path: "/c.pem", expiresAtMs: FACTS_MS + HOUR_MS }] } },
+    "Writable, but a certificate of n1 expires in 1 h.",
+    /c.pem expires at/,
+  ],
+  [
+    "a router without a certificate",
+    { measured: { routerLacksCertificate: true } },
+    "Writable, but the router on n1 rejects TLS clients.",
+    /auto_tls/,
+  ],
+  [
+    "a token that expires",
+    { expiringTokens: [{ name: "old", expiresAtMs: 0 }, { name: "router", expiresAtMs: FACTS_MS + HOUR_MS }] },
+    "Writable, but the token old has expired, router expires in 1 h.",
+    /Replace and then revoke/,
+  ],
+  [
+    "a secret that stays valid after a removal",
+    { isSecretExposed: true },
+    "Writable, but a former member may know the cluster secret.",
+    /Rotate it/,
+  ],
+  [
+    "archiving that stands still",
+    {
+      backupProblems: [{
+        severity: "problem",
+        code: "backup_upload",
+        title: "WAL is not archived",
+        text: "WAL is not archived. No route",
+      }],
+    },
+    "Writable, but WAL is not archived.",
+    /No route. n1 uploads it.* \$ pgraft ctl backup list/,
+  ],
+  [
+    "an archive that is behind",
+    {
+      backupProblems: [{
+        severity: "problem",
+        code: "backup_behind",
+        title: "the archive ends 5 min ago",
+        text: "The archive ends 5 min ago: check it",
+      }],
+    },
+    "Writable, but the archive ends 5 min ago.",
+    /check it/,
+  ],
+  [
+    "a primary that the configuration makes read-only",
+    { server: { readOnlyFile: "/data/pgraft.conf" } },
+    "Reads work on n1, but writes are refused.",
+    / \$ pgraft ctl config set default_transaction_read_only=off$/,
+  ],
+  [
+    "a setting that ALTER SYSTEM has made",
+    { server: { altered: ["work_mem"] } },
+    "Writable, but ALTER SYSTEM was used on n1.",
+    /^work_mem may change with the next primary.* \$ pgraft ctl config adopt$/,
+  ],
+  [
+    "a member that lacks the files of an extension",
+    { each: { 2: { lackingExtensions: [{ name: "cube", database: "app" }] } } },
+    "Writable, but n2 lacks the files of cube.",
+    /the database app.* \$ pgraft ctl extension list --database app$/,
+  ],
+  [
+    "a member with another C library",
+    { server: { otherCollations: [{ database: "app", recorded: "2.36", here: "2.41" }] } },
+    "Writable, but n1 may sort text in another order than the indexes have.",
+    /^The collation of app has version 2.36, and n1 has 2.41/,
+  ],
+  [
+    "a setting of ALTER SYSTEM that pgraft overrides",
+    { server: { altered: ["fsync"] } },
+    "Writable, but ALTER SYSTEM was used on n1.",
+    /^It has no effect on fsync, which pgraft owns/,
+  ],
+  [
+    "a setting of ALTER SYSTEM with which the server did not start",
+    { server: { disabled: ["huge_pages"] } },
+    "Writable, but PostgreSQL on n1 could not use a value of ALTER SYSTEM.",
+    /huge_pages.*alter system reset huge_pages/,
+  ],
+  [
+    "a server that an operator has stopped",
+    { each: { 2: { state: "stopped", trouble: "Stopped", maintenance: true, isKeptStopped: true } } },
+    "Writable, but an operator has stopped the server of n2.",
+    /Consequences: maintenance is on for n2 \$ pgraft ctl nodes start n2$/,
+  ],
+  ["a pause", { cluster: { paused: true } }, "Writable, but failover is paused.", /pgraft ctl resume/],
+  ["maintenance", { member: { maintenance: true } }, ALL_WELL, /pgraft ctl nodes maintenance n2 off/],
+  [
+    "a running job",
+    { jobs: [sampleOf(JOB_RESPONSE, { kind: "restart", state: "running", text: "Node 2 restarts" })] },
+    ALL_WELL,
+    /Node 2 restarts/,
+  ],
+  [
+    "a failover in the night",
+    { history: [failover(5 * HOUR_MS)] },
+    ALL_WELL,
+    /^Gone. Writes paused for about 0.5 s. By now n2 is back as a standby. No acknowledged commit was lost/,
+  ],
+  [
+    "a failover of last week, and a switchover",
+    { history: [failover(170 * HOUR_MS), failover(0, { reason: "switchover" })] },
+    ALL_WELL,
+    null,
+  ],
+  [
+    "a switchover that was forced, before a harmless restart",
+    {
+      history: [
+        failover(HOUR_MS, { reason: "switchover", openedAtMs: null, possibleLoss: { kind: "forced" } }),
+        failover(0, { from: 1 }),
+      ],
+    },
+    "Writable, but the failover to n1 may have lost commits.",
+    /of n2 may be missing, because it was forced/,
+  ],
+  [
+    "standbys that may not be promoted",
+    { candidates: 0 },
+    "Writable, but no standby may become the primary.",
+    /nofailover/,
+  ],
+  [
+    "a server that can't be measured",
+    { measured: { failure: "Timed out" } },
+    "Writable, but the state of n1 is unknown.",
+    /be shown. Timed out/,
+  ],
+  [
+    "data members without a database",
+    { cluster: { service: null } },
+    "There is no database yet.",
+    /no database yet/,
+  ],
+  [
+    "a member that does not serve yet",
+    { member: { state: "cloning" } },
+    "Writable, but the server of n2 is cloning.",
+    /until it streams/,
+  ],
+  [
+    "a standby that fetches WAL after its start",
+    { member: { state: "running", trouble: "It takes WAL from the archive", trouble_code: "work" } },
+    "Writable, but the server of n2 is starting.",
+    /archive. That is normal/,
+  ],
+  [
+    "a standby that stands still",
+    { member: { state: "running", trouble: "The primary gets no confirmations from it" } },
+    "Writable, but the server of n2 is in trouble.",
+    /no confirmations/,
+  ],
+  [
+    "a member without a role yet",
+    { member: { state: "running", role: "none" } },
+    "Writable, but the server of n2 is starting.",
+    /until it streams/,
+  ],
+  [
+    "a witness that is down",
+    { member: { kind: "witness", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } },
+    "Writable, but pgraft on n2 does not answer.",
+    /start pgraft/,
+  ],
+  [
+    "a role hook that fails",
+    {
+      member: {
+        role_change: {
+          role: "standby",
+          state: "done",
+          exit_code: 1,
+          at_ms: 0,
+          took_ms: 0,
+          said: "",
+          trouble: "exited with 1",
+        },
+      },
+    },
+    "Writable, but the role hook of n2 has failed.",
+    /on_role_change for standby exited with 1/,
+  ],
+  [
+    "a role that gets no warnings",
+    { server: { hiddenWarnings: [{ role: "app", database: "shop" }] } },
+    'Writable, but client_min_messages hides warnings from "app" in database "shop".',
+    /may lose it.*alter role "app" in database "shop" reset client_min_messages/,
+  ],
+  [
+    "a router that hangs",
+    { measured: { isRouterHung: true } },
+    "Writable, but a thread of the router on n1 hangs.",
+    /keep their locks.*systemctl restart pgraft/,
+  ],
+  [
+    "advice about the setup",
+    {
+      ids: [1, 2],
+      hba: ["host all all all trust"],
+      measured: { maxOpenFiles: 10, withoutTls: ["api"], weakCommits: [{ role: "app", database: null }] },
+      server: { isSlotWalUnlimited: true },
+    },
+    ALL_WELL,
+    null,
+  ],
+];
+
+for (const [name, change, headline, advice] of CASES) {
+  Deno.test(`the overview of ${name} says "${headline}"`, () => {
+    const cluster = clusterWith(change);
+    const { findings } = cluster;
+    assertEquals(summarizeCluster(cluster).text, headline);
+    if (advice === null) return assertEquals(findings, []);
+    assertMatch(`${findings[0]?.text} $ ${findings[0]?.command}`, advice);
+  });
+}
+
+const DEAD = { role: "none", state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent" } as const;
+const HUNG = { trouble: "PostgreSQL did not answer", trouble_code: "unanswered" } as const;
+const CUT_OFF = { state: "running", trouble: "It does not reach PostgreSQL on node 1", unreached: 1 } as const;
+const SEALED = { state: "sealed", trouble: "Sealed" } as const;
+const BEHIND = [{ severity: "problem", code: "backup_behind", title: "the archive ends 5 min ago", text: "" }] as const;
+const SLOT_OF_N2 = { ...SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
+
+function stopped(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Partial<ClusterJson> {
+  return { service: { code, writable: false, spare_nodes: 0, text: "Not writable" }, ...more };
+}
+
+const HALTED = { role: "none", state: "stopped", trouble: "Under way: upgrade", trouble_code: "work" } as const;
+const KEPT = {
+  ...HALTED,
+  postgresql_version: "15.18",
+  trouble: "It keeps PostgreSQL 15",
+  trouble_code: "fault",
+} as const;
+
+function upgradeAt(stage: UpgradeStage, keptId?: number): Pick<FactsChange, "upgrade"> {
+  const kept = keptId ? { id: keptId, incarnation: 1 } : null;
+  return {
+    upgrade: {
+      stage,
+      isDryRun: false,
+      formerMajor: 15,
+      isAnalyzed: false,
+      failedAnalyses: 0,
+      kept,
+      steps: [{ stage, event: { kind: "preparing" }, atMs: 0 }],
+      primary: { id: 1, incarnation: 1 },
+      to: { major: 18, binDir: null },
+    },
+  };
+}
+
+Deno.test("the doctor does not advise a restart of a member that an upgrade has left on the old version", () => {
+  for (const change of [upgradeAt("open", 2), upgradeAt("committed")]) {
+    const findings = new Findings().of(factsWith({ ...change, each: { 2: KEPT }, isDoctor: true }));
+    assertEquals(findings.filter(({ code }) => code === "old_postgresql" || code === "server"), []);
+  }
+});
+
+/** Faults with several symptoms. Each finding is given as its code and member, then those of its consequences. */
+const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
+  [
+    "a dead standby and its slot",
+    { each: { 2: DEAD }, server: { slots: [SLOT_OF_N2] } },
+    "silent n2: slot n1",
+  ],
+  [
+    "a dead standby, and a slot of somebody else",
+    { each: { 2: DEAD }, server: { slots: [SLOT] } },
+    "silent n2",
+    "slot n1",
+  ],
+  ["a dead standby, and another that lags", { each: { 2: DEAD, 3: { lag_bytes: 99 * MB } } }, "silent n2", "lag n3"],
+  ["the only standby dead", { ids: [1, 2], each: { 2: DEAD }, cluster: { sync: DEGRADED } }, "silent n2: degraded"],
+  [
+    "commits that wait for a dead standby",
+    { each: { 2: DEAD }, cluster: stopped("commits_wait") },
+    "silent n2: not_writable",
+  ],
+  [
+    "a dead standby, and a primary that refuses logins",
+    { each: { 2: DEAD }, cluster: stopped("logins_refused") },
+    "not_writable",
+    "silent n2",
+  ],
+  [
+    "a primary without free connections",
+    { server: { connections: 95 }, cluster: stopped("logins_refused") },
+    "connections n1: not_writable",
+  ],
+  ["a starved node", { each: { 2: { cpuWaitMs: 1000, failure: "It did not answer" } } }, "cpu n2: unmeasured n2"],
+  ["waits at the CPU limit", { each: { 1: { cpuWaitMs: 250 }, 2: { cpuWaitMs: 250, throttledAtCores: 1 } } }, "cpu n2"],
+  ["the preparation of an upgrade", upgradeAt("preparing"), "upgrade"],
+  [
+    "the pause of an upgrade",
+    {
+      ...upgradeAt("paused"),
+      each: { 1: HALTED, 2: HALTED, 3: HALTED },
+      cluster: stopped("no_primary", { primary: null }),
+    },
+    "upgrade: not_writable",
+  ],
+  [
+    "a standby that dies in the pause of an upgrade",
+    {
+      ...upgradeAt("paused"),
+      each: { 1: HALTED, 2: DEAD, 3: HALTED },
+      cluster: stopped("no_primary", { primary: null }),
+    },
+    "silent n2",
+    "upgrade: not_writable",
+  ],
+  [
+    "a member that keeps the old version, and its slot",
+    { ...upgradeAt("open", 2), each: { 2: KEPT }, server: { slots: [SLOT_OF_N2] } },
+    "upgrade_kept n2: slot n1",
+  ],
+  ["a dead member that keeps the old version", { ...upgradeAt("open", 2), each: { 2: DEAD } }, "silent n2"],
+  ["an upgrade that is not finished", upgradeAt("open"), "upgrade_files"],
+  ["the last candidate dead", { each: { 2: DEAD }, candidates: 0 }, "silent n2: no_candidate"],
+  [
+    "a dead standby that was no candidate",
+    { each: { 2: { ...DEAD, tags: { nofailover: true } } }, candidates: 0 },
+    "silent n2",
+    "no_candidate",
+  ],
+  [
+    "a frozen server",
+    { each: { 2: { ...HUNG, lag_bytes: 99 * MB } }, server: { slots: [SLOT_OF_N2] } },
+    "server n2: slot n1, lag n2",
+  ],
+  [
+    "a cascade behind a standby that lags",
+    { each: { 2: { lag_bytes: 99 * MB }, 3: { lag_bytes: 99 * MB, upstream_id: 2 } } },
+    "lag n2: lag n3",
+  ],
+  [
+    "a dead primary while failover is paused",
+    {
+      each: { 1: DEAD, 2: CUT_OFF, 3: CUT_OFF },
+      cluster: stopped("primary_silent", { paused: true }),
+      backupProblems: BEHIND,
+    },
+    "silent n1: not_writable, server n2, server n3, backup_behind",
+    "paused",
+  ],
+  [
+    "a dead primary, and a standby with a fault of its own",
+    { each: { 1: DEAD, 2: CUT_OFF, 3: HUNG }, cluster: stopped("primary_silent") },
+    "silent n1: not_writable, server n2",
+    "server n3",
+  ],
+  [
+    "a failover that waits",
+    {
+      each: { 1: DEAD, 2: SEALED, 3: SEALED },
+      cluster: stopped("no_primary", { primary: null }),
+      history: [failover(0, { from: 1, grantedAtMs: null, openedAtMs: null })],
+    },
+    "silent n1: not_writable, server n2, server n3",
+  ],
+  [
+    "a restart of the primary",
+    {
+      each: { 1: SEALED, 2: SEALED },
+      cluster: stopped("no_primary", { primary: null }),
+      history: [failover(0, { from: 1, grantedAtMs: null, openedAtMs: null })],
+    },
+    "not_writable: server n1, server n2",
+  ],
+  ["a firewall between a standby and a primary that works", { each: { 2: CUT_OFF } }, "server n2"],
+  [
+    "a lost majority, seen by a standby",
+    { each: { 1: DEAD, 2: CUT_OFF, 3: DEAD }, cluster: stopped("no_majority"), backupProblems: BEHIND },
+    "no_majority: server n2, backup_behind",
+  ],
+  [
+    "a lost majority, seen by the primary",
+    { each: { 1: { open: false, trouble: "Closed" }, 2: DEAD, 3: DEAD }, cluster: stopped("no_majority") },
+    "no_majority: server n1",
+  ],
+  [
+    "a primary's full disk",
+    {
+      each: { 1: { ...FULL_DISK, state: "failed", trouble: "No space" }, 2: CUT_OFF },
+      cluster: stopped("primary_silent"),
+    },
+    "disk n1: not_writable, server n1, server n2",
+  ],
+  [
+    "a failed server on a disk that has space left",
+    {
+      each: {
+        2: { ...HUNG, disks: [{ directory: "", path: "/data", usage: { freeBytes: 99 * MB, sizeBytes: 9999 * MB } }] },
+      },
+    },
+    "disk n2",
+    "server n2",
+  ],
+  [
+    "a disk that refuses writes although it has space",
+    {
+      measured: {
+        isRaftDiskFull: true,
+        disks: [{ directory: "node", path: "/data", usage: { freeBytes: 99 * MB, sizeBytes: 100 * MB } }],
+      },
+    },
+    "disk n1",
+  ],
+  [
+    "a dead primary, and a standby that can't be measured",
+    { each: { 1: DEAD, 2: { failure: "Timed out" } }, cluster: stopped("primary_silent") },
+    "silent n1: not_writable",
+    "unmeasured n2",
+  ],
+  ["a standby that runs and does not stream", { each: { 2: { state: "running" } } }, "server n2"],
+  ["keys near their quota", { keys: { bytes: 90, quotaBytes: 100 } }, "kv_quota"],
+];
+
+for (const [name, change, ...expected] of FAULTS) {
+  Deno.test(`the findings of ${name}: ${expected.join("; ")}`, () => {
+    const nameOf = ({ code, member }: SymptomJson): string => member ? `${code} ${member}` : code;
+    const { findings } = clusterWith(change);
+    assertEquals(
+      findings.map((one) => [nameOf(one), one.consequences.map(nameOf).join(", ")].filter(Boolean).join(": ")),
+      expected,
+    );
+    for (const { text, consequences } of findings) {
+      for (const { title } of consequences) assertStringIncludes(text, title);
+    }
+  });
+}
+
+Deno.test("a cause that stops writes does so in every renderer", () => {
+  const cluster = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_silent") });
+  assertMatch(
+    cluster.findings[0]?.text ?? "",
+    /start pgraft there\. Consequences: clients can't write \(see pgraft ctl explain\)$/,
+  );
+  assertEquals([summarizeCluster(cluster).level, rateCluster(cluster).overall_status], ["down", "critical"]);
+  assertEquals(FINDINGS_GAUGE.read(cluster.findings), [
+    { labels: { code: "silent", severity: "problem", member: "n1", cause: "" }, value: 1 },
+    { labels: { code: "not_writable", severity: "problem", member: "", cause: "silent" }, value: 1 },
+  ]);
+});
+
+Deno.test("the doctor does not call a check ok whose finding is listed under its cause", () => {
+  const { checks } = new Findings().byCheck(factsWith({ each: { 2: { ...FULL_DISK, ...HUNG } }, isDoctor: true }));
+  const failed = checks.filter(({ status }) => status === "problem");
+  assertEquals(failed.map(({ name, findings }) => [name, findings.length]), [["members", 0], ["disks", 1]]);
+});
+
+Deno.test("SQL does not count a member with a problem as healthy", () => {
+  assertEquals(rateCluster(clusterWith({ each: { 2: HUNG } })).healthy_nodes, 2);
+});
+
+Deno.test("a cluster is not healthy until the disks and the server of every member were measured", () => {
+  const facts = factsWith();
+  const unknownDisk = { directory: "", path: "/data", usage: null };
+  for (const measured of [{}, { disks: [] }, { ...measuredWith(), disks: [unknownDisk] }]) {
+    const members = facts.members.map(({ disks: _disks, server: _server, ...one }) => withMeasurements(one, measured));
+    assertEquals(
+      new Findings().of({ ...facts, members }).map(({ code, severity }) => `${code} ${severity}`),
+      Array(3).fill("unmeasured problem"),
+    );
+  }
+});
+
+Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every case", async () => {
+  for (const [name, change] of [...CASES, ...FAULTS]) {
+    const cluster = clusterWith(change);
+    const { findings } = cluster;
+    const [problems = [], warnings = []] = SEVERITIES.map((severity) =>
+      findings.filter((one) => one.severity === severity)
+    );
+    const isHealthy = problems.length === 0;
+    const node = fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": {} });
+
+    const health = await ctl(["health"], node);
+    assertEquals(health.code, !cluster.has_quorum ? 3 : isHealthy ? 0 : 1, name);
+    assertEquals(health.out.startsWith("Healthy\n"), isHealthy, name);
+    for (const { out } of [health, await ctl(["status"], node)]) {
+      assertEquals(
+        [...out.matchAll(/^ *(?:problem|warning): .*/gm)].map(([line]) => line.trim()),
+        [...problems, ...warnings].map(describeFinding),
+        name,
+      );
+    }
+
+    const isAllWell = isHealthy && warnings.length === 0;
+    assertEquals(summarizeCluster(cluster).level === "ok", isAllWell, name);
+
+    assertEquals(ramdConditionOf(cluster), isHealthy ? "operational" : "degraded", name);
+    const sql = rateCluster(cluster);
+    assertEquals([sql.overall_status === "ok", sql.errors.length, sql.warnings.length], [
+      isAllWell,
+      problems.length,
+      warnings.length,
+    ], name);
+    assertEquals(sql.overall_status === "critical", summarizeCluster(cluster).level === "down", name);
+
+    assertEquals(
+      FINDINGS_GAUGE.read(findings),
+      findings.flatMap((one) =>
+        [one, ...one.consequences].map(({ code, severity, member }, at) => ({
+          labels: { code, severity, member: member ?? "", cause: at === 0 ? "" : one.code },
+          value: 1,
+        }))
+      ),
+      name,
+    );
+
+    const doctor = new Findings().byCheck({ ...factsWith(change), isDoctor: true }).checks.flatMap((one) =>
+      one.findings
+    );
+    for (const { code, member } of findings) {
+      assert(doctor.some((one) => one.code === code && one.member === member), `${name}: ${code}`);
+    }
+  }
+});
+
+Deno.test("whatever needs an operator is a problem", () => {
+  const config = { version: 1, pending_restart: [], pending_primary: [], fault: "too large" };
+  const changes: FactsChange[] = [
+    { cluster: { paused: true } },
+    { cluster: { service: { code: "no_leader", writable: false, spare_nodes: 0, text: "" } } },
+    { cluster: { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } } },
+    { member: { state: "starting" } },
+    { member: { state: "stopped", maintenance: true } },
+    { member: { trouble: "It waits" } },
+    { member: { config } },
+    { backupProblems: [{ severity: "problem", code: "backup_gap", title: "", text: "" }] },
+  ];
+  for (const change of changes) {
+    assertEquals(clusterWith(change).findings[0]?.severity, "problem", JSON.stringify(change));
+  }
+});
+
+Deno.test("the tag to clear is that of a member that streams", () => {
+  const each = { 2: { ...NOSYNC, state: "stopped" }, 3: NOSYNC } as const;
+  const { findings } = clusterWith({ cluster: { sync: DEGRADED }, each });
+  assertMatch(findings.find(({ code }) => code === "degraded")?.command ?? "", /nodes tags n3 /);
+});
+
+Deno.test("a dead member gives one finding, whatever was last measured of it", () => {
+  const facts = factsWith({
+    member: { state: "stopped", trouble: AGENT_IS_SILENT, trouble_code: "silent", lag_bytes: 99 * MB },
+  });
+  const stale = measuredWith({ measured: { ...FULL_DISK, failure: "Timed out" } });
+  const members = facts.members.map((one) => one.id === 2 ? withMeasurements(one, stale) : one);
+  assertEquals(new Findings().of({ ...facts, members }).map(({ code }) => code), ["silent"]);
+});
+
+Deno.test("a hundred abandoned slots make five findings, and do not hide a lost one", () => {
+  const slots = Array.from(
+    { length: 100 },
+    (_, at) => ({ ...SLOT, name: `s${at}`, ...at === 99 && { wal_status: "lost" } }),
+  );
+  const { findings } = clusterWith({ server: { slots } });
+  assertEquals(findings.map(({ code }) => code), ["slot_lost", "slot", "slot", "slot", "slot"]);
+  const gauge = FINDINGS_GAUGE.read(findings);
+  assert(Array.isArray(gauge));
+  assertEquals(gauge.map(({ value }) => value), [1, 4]);
+});
+
+Deno.test("a finding keeps its time while its numbers change or a measurement is missing, but not after it was mended", () => {
+  const findings = new Findings();
+  const since = (seconds: number, lagBytes: number): number | undefined =>
+    findings.of(factsWith({ nowMs: seconds * 1000, member: { lag_bytes: lagBytes } }))[0]?.since_ms;
+  assertEquals([since(1, 1e8), since(6, 2e8), since(11, 0), since(16, 3e8), since(21, 0), since(60, 1e8)], [
+    1000,
+    1000,
+    undefined,
+    1000,
+    undefined,
+    60_000,
+  ]);
+});
+
+Deno.test("a cluster with a member that can't be measured is not healthy", () => {
+  const { findings } = clusterWith({ measured: { failure: "Timed out" } });
+  assertEquals(findings.map(({ code, severity }) => [code, severity]), [["unmeasured", "problem"]]);
+});
+
+Deno.test("a version that all members refuse is one finding, and so one message", () => {
+  const config = { version: 2, pending_restart: [], pending_primary: [], fault: "no such tablespace" };
+  const findings = new Findings().of(factsWith({ each: { 1: { config }, 2: { config }, 3: { config } } }));
+  assertEquals(findingsToTell(findings).map(({ code }) => code), ["config"]);
+});

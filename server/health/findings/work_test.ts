@@ -1,0 +1,94 @@
+import { assertEquals } from "@std/assert";
+import { present } from "../../../base/mod.ts";
+import { beginRecord, type ClusterState, EMPTY_STATE, type HistoryRecord } from "../../../pg/cluster/mod.ts";
+import { member, membersById, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { factsWith } from "../../../tests/kits/server/facts_kit.ts";
+import { report } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { troubleCodeOf } from "../../ha/messages/trouble.ts";
+import type { FindingJson, ServiceJson } from "../../ha/schemas.ts";
+import { Findings, FINDINGS_GAUGE } from "./findings.ts";
+import { findingsToTell } from "../webhook/state.ts";
+import { workOf } from "../rules/work.ts";
+
+/** A cluster whose last change of primary began at time 0. */
+function after(kind: HistoryRecord["kind"], openedAtMs: number | null): ClusterState {
+  const start = {
+    epoch: 1,
+    kind,
+    reason: "requested",
+    detail: { kind: "stopped" },
+    from: 2,
+    lostAtMs: 0,
+    detectedAtMs: 0,
+  } as const;
+  return beginRecord(openState(), start, { openedAtMs });
+}
+
+Deno.test("only a change that was asked for and is on time is work", () => {
+  const cases = [
+    ["a bootstrap", EMPTY_STATE, 5000, true],
+    ["a late bootstrap", EMPTY_STATE, 600_000, false],
+    ["a switchover", after("switchover", null), 5000, true],
+    ["a late switchover", after("switchover", null), 60_000, false],
+    ["a switchover that is over", after("switchover", 1000), 20_000, false],
+    ["a switchover, by a clock that is far behind", after("switchover", null), -600_000, false],
+    ["a failover", after("failover", null), 1000, false],
+  ] as const;
+  for (const [name, state, nowMs, expected] of cases) {
+    assertEquals(workOf(state, nowMs, nowMs).isForAll, expected, name);
+  }
+});
+
+/** The findings while n2 gets its first copy. */
+function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJson[] {
+  const facts = factsWith({
+    ids: [1, 2],
+    member: { role: "none", state: "cloning", trouble: "Under way: clone", trouble_code: "work" },
+    cluster: { service: { ...service, spare_nodes: 0, text: "" } },
+  });
+  return new Findings().of({ ...facts, work: { isForAll: false, joining: [2] } });
+}
+
+Deno.test("a join is work, and the webhook tells it as a notice", () => {
+  const findings = duringJoin({ code: "writable", writable: true });
+  assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", true]]);
+  assertEquals(findingsToTell(findings).map(({ severity }) => severity), ["notice"]);
+});
+
+Deno.test("a single copy is work in the metrics while the first standby joins, and a problem otherwise", () => {
+  const facts = factsWith({
+    ids: [1, 2],
+    member: { role: "none", state: "cloning", trouble: "Under way: clone", trouble_code: "work" },
+  });
+  const sync = { ...present(facts.sync, "a sync rule"), degraded: true };
+  const severityWith = (joining: number[]): unknown => {
+    const samples = FINDINGS_GAUGE.read(new Findings().of({ ...facts, sync, work: { isForAll: false, joining } }));
+    return Array.isArray(samples) && samples.find(({ labels }) => labels.code === "degraded")?.labels.severity;
+  };
+  assertEquals([severityWith([2]), severityWith([])], ["work", "problem"]);
+});
+
+Deno.test("a join that commits wait for is a problem", () => {
+  const findings = duringJoin({ code: "commits_wait", writable: false });
+  assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", undefined]]);
+  assertEquals(findingsToTell(findings).map(({ severity }) => severity), ["problem", "problem"]);
+});
+
+Deno.test("a join lasts until the copy has started, replayed its WAL and caught up", () => {
+  const members = membersById(
+    member(1),
+    member(2, { counted: false }),
+    member(3, { counted: false, tags: { nosync: true } }),
+  );
+  assertEquals(workOf(openState({ members }), 0, 0).joining, [2]);
+  for (const trouble of [{ kind: "starting" }, { kind: "replay_backlog", bytes: 1 << 30 }] as const) {
+    assertEquals(troubleCodeOf(report(2, { trouble })), "work", trouble.kind);
+  }
+});
+
+Deno.test("a pending first measurement is work, and a failed one is not", () => {
+  for (const [failure, expected] of [[null, true], ["It timed out", undefined]] as const) {
+    const findings = new Findings().of(factsWith({ each: { 2: { server: null, failure } } }));
+    assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["unmeasured", expected]]);
+  }
+});

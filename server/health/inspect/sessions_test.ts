@@ -1,0 +1,23 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { Problem } from "../../platform/http/problem.ts";
+import { watchForCancelledWait } from "./sessions.ts";
+
+Deno.test("a cancel that hit a commit is not reported as a success", async () => {
+  const path = await Deno.makeTempFile();
+  const sent = { pid: 7, ended: true, waited_for_standbys: false };
+  const cancelLogging = (line: string): Promise<unknown> =>
+    watchForCancelledWait(path, async () => {
+      await Deno.writeTextFile(path, `[7] ${line} due to user request\n`, { append: true });
+      return sent;
+    });
+  try {
+    await assertRejects(
+      () => cancelLogging("WARNING:  canceling wait for synchronous replication"),
+      Problem,
+      "in its commit",
+    );
+    assertEquals(await cancelLogging("ERROR:  canceling statement"), sent);
+  } finally {
+    await Deno.remove(path);
+  }
+});

@@ -1,0 +1,35 @@
+/**
+ * The hints of the findings that writes have stopped, or would stop if a node were lost.
+ *
+ * @module
+ */
+import { claimSurvival, claimWritable, type Writability } from "../../../pg/policy/mod.ts";
+import { describeObstacle, type Evidence } from "../../ha/availability/service.ts";
+
+const RESTORE_A_STANDBY = "Bring a standby back, or see synchronous_mode in docs/guides/failover.md";
+
+/** Only outages with a known remedy have a hint. For the others, `pgraft ctl explain` shows what the cluster waits for. */
+const OUTAGE_HINTS: Partial<Record<Writability["kind"], string>> = {
+  no_usable_data: "Check each node's error. Restore a backup only if the data is lost (docs/disasters/restore.md)",
+  open_failed:
+    "It accepts connections as soon as that is fixed. On its machine, pgraft's OS user can log in as any role over the local socket (docs/disasters/no-primary.md)",
+  awaits_standby: RESTORE_A_STANDBY,
+  commits_wait: RESTORE_A_STANDBY,
+  system_error:
+    "A healthy standby takes over after failover_timeout. If there is none, fix the error and restart PostgreSQL",
+  logins_refused: "pgraft ctl config show lists the pg_hba rules, and pgraft ctl config set hba.NAME=RULE changes one",
+  full: "Terminate idle sessions, or raise max_connections",
+  wraparound: "Remove old prepared transactions, sessions and replication slots, then run VACUUM in every database",
+};
+
+/** Returns what to do about an outage, or why a writable cluster is not fault tolerant; null if there is nothing to add. */
+export function availabilityHint(evidence: Evidence): string | null {
+  const { state, observations, group } = evidence;
+  const claim = claimWritable(state, observations, group);
+  if (claim.kind !== "writable") return OUTAGE_HINTS[claim.kind] ?? null;
+
+  const { spareNodes, obstacle } = claimSurvival(state, observations, group.voters);
+  if (spareNodes > 0 || obstacle === null || obstacle.kind === "unknown") return null;
+  const consequence = `After the loss of a node, ${describeObstacle(obstacle, evidence)}`;
+  return group.voters.length === 2 ? `${consequence}. Add a database node or a witness` : consequence;
+}

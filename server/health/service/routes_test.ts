@@ -1,0 +1,85 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
+import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
+import { postgresNotReadyReason } from "./routes.ts";
+
+Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>
+  withNode(async ({ ask }) => {
+    const wants: [path: string, body: unknown][] = [["/livez", { live: true }], ["/readyz", { ready: true }], [
+      "/health",
+      { health: "true", reason: "" },
+    ]];
+    for (const [path, want] of wants) {
+      const get = await ask("GET", path);
+      assertEquals([get.status, get.body], [200, want]);
+      const head = await ask("HEAD", path);
+      assertEquals([head.status, head.body], [200, { text: "" }]);
+      assertEquals(head.headers.get("content-type"), get.headers.get("content-type"));
+      const post = await ask("POST", path, {});
+      assertEquals([post.status, post.headers.get("allow")], [405, "GET, HEAD"]);
+    }
+  }));
+
+Deno.test("metrics are a sound exposition that counts requests by route", () =>
+  withNode(async ({ ask }) => {
+    await ask("PUT", "/v1/kv/a", { value: "1" });
+    await ask("GET", "/v1/kv/b");
+    await ask("GET", "/nowhere");
+
+    const { status, headers, body } = await ask("GET", "/metrics");
+    assertEquals(status, 200);
+    assertMatch(headers.get("content-type") ?? "", /^text\/plain; version=0\.0\.4/);
+    const text = String(body.text);
+    assertEquals(checkExposition(text), []);
+    assertMatch(text, /route="\/v1\/kv\/:key\*"/);
+    assertMatch(text, /route="other"/);
+    assertEquals((await ask("HEAD", "/metrics")).status, 200);
+  }));
+
+Deno.test("a node is ready when its own PostgreSQL serves, and not before", () => {
+  const standby = { primary: null };
+  const primary = (open: boolean): Parameters<typeof postgresNotReadyReason>[0] => ({
+    state: "running",
+    primary: {
+      epoch: 1,
+      flushLsn: 0,
+      standbys: [],
+      absent: [],
+      open,
+      hasCheckpoint: true,
+      switchover: 0,
+      syncWaiters: 0,
+      confirmedLsn: 0,
+      probeLsn: 0,
+      admitted: [],
+    },
+  });
+  const ready: Parameters<typeof postgresNotReadyReason>[0][] = [
+    null,
+    { ...standby, state: "streaming" },
+    primary(true),
+  ];
+  for (const report of ready) {
+    assertEquals(postgresNotReadyReason(report), null);
+  }
+  const reasons: [Parameters<typeof postgresNotReadyReason>[0], RegExp][] = [
+    ["not started", /has not started/],
+    [{ ...standby, state: "cloning" }, /is cloning; pgraft ctl status says/],
+    [{ ...standby, state: "starting" }, /is starting; /],
+    [primary(false), /closed to clients/],
+    [{ ...standby, state: "streaming", isClosed: true }, /closed to clients/],
+    [{ ...standby, state: "streaming", loginsRefused: "a" }, /^No client can/],
+  ];
+  for (const [report, reason] of reasons) {
+    assertMatch(postgresNotReadyReason(report) ?? "", reason);
+  }
+});
+
+Deno.test("what a server has said of its trouble is told to nobody who only asks whether it is ready", () => {
+  const report = {
+    state: "stopped",
+    primary: null,
+    trouble: "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
+  } as const;
+  assertEquals(postgresNotReadyReason(report), "PostgreSQL is stopped; pgraft ctl status says more");
+});

@@ -1,0 +1,126 @@
+import { assert, assertEquals } from "@std/assert";
+import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
+import { webhookBody } from "./delivery.ts";
+import {
+  applyToWebhook,
+  MAX_WAITING_MESSAGES,
+  newsOfChanges,
+  newsOfFindings,
+  NO_WEBHOOK,
+  type ToldFinding,
+  type WebhookMessage,
+} from "./state.ts";
+
+const TARGET = { url: "https://chat.example.com/hooks/KEY", secret: "whsec_a2V5" };
+const ON = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
+
+function finding(code: string, severity: ToldFinding["severity"] = "problem", member = "n2"): ToldFinding {
+  return { code, severity, member, title: code, text: "", command: "" };
+}
+
+function began(id: string, text = ""): WebhookMessage {
+  return {
+    id,
+    timestamp: "",
+    cluster: "shop",
+    event: "finding.began",
+    severity: "problem",
+    text,
+    finding: finding("x"),
+  };
+}
+
+Deno.test("a finding is news when it begins, changes its severity, or is known to have ended", () => {
+  const [low, full, silent] = [finding("disk", "warning"), finding("disk"), finding("silent")];
+  const cases: [open: ToldFinding[], present: ToldFinding[], others: ToldFinding[], news: string[]][] = [
+    [[], [low], [], ["began disk n2"]],
+    [[low], [low], [], []],
+    [[low], [full], [], ["began disk n2"]],
+    [[full], [low], [], ["began disk n2"]],
+    [[full], [full, low], [], []],
+    [[full], [], [], ["ended disk n2"]],
+    [[full], [], [full], []],
+    [[full], [silent], [], ["began silent n2"]],
+    [[full], [], [finding("silent", "problem", "n3")], ["ended disk n2"]],
+  ];
+  for (const [open, present, others, news] of cases) {
+    assertEquals([...newsOfFindings(open, present, others).keys()], news);
+  }
+});
+
+Deno.test("a disk that was relieved a little is told again when it fills up again", () => {
+  let state = ON;
+  for (const severity of ["problem", "warning", "problem"] as const) {
+    for (const news of newsOfFindings(state.open, [finding("disk", severity)], []).values()) {
+      state = applyToWebhook(state, { type: "add", count: state.count, message: { ...began(""), ...news } });
+    }
+  }
+  assertEquals(state.waiting.map(({ severity }) => severity), ["problem", "warning", "problem"]);
+});
+
+Deno.test("a finding is not over while a worse one stands in its place, or keeps it from being seen", () => {
+  const ofCluster = (code: string): ToldFinding => ({ ...finding(code), member: null });
+  const cases: [told: ToldFinding, now: ToldFinding, isOver: boolean][] = [
+    [finding("certificate"), finding("certificate_ends"), false],
+    [finding("certificate"), finding("certificate_ends", "problem", "n3"), true],
+    [finding("lag"), finding("server"), false],
+    [finding("wraparound"), finding("server"), false],
+    [finding("wraparound"), finding("wraparound", "problem", "n3"), false],
+    [finding("silent"), finding("server"), true],
+    [finding("disk"), finding("server"), true],
+    [finding("silent"), ofCluster("not_writable"), true],
+    [ofCluster("one_zone"), ofCluster("not_writable"), false],
+    [ofCluster("no_candidate"), ofCluster("degraded"), false],
+    [ofCluster("backup_behind"), ofCluster("backup_upload"), false],
+    [ofCluster("backup_upload"), ofCluster("backup_key"), true],
+  ];
+  const wrong = cases.filter(([told, now, isOver]) => newsOfFindings([told], [], [now]).size !== Number(isOver));
+  assertEquals(wrong.map(([told, now]) => `${told.code}, then ${now.code}`), []);
+});
+
+Deno.test("a finding that is shown for a day only is not called over", () => {
+  const [news] = newsOfFindings([finding("one_copy")], [], []).values();
+  assertEquals(news?.text, "status no longer shows this: one_copy.");
+});
+
+Deno.test("a primary that opens after a forced one that never did is told with that loss", () => {
+  const record = (epoch: number, fields: Partial<HistoryRecord> = {}): HistoryRecord =>
+    ({
+      epoch,
+      kind: "failover",
+      from: 1,
+      to: 2,
+      detail: { kind: "stopped" },
+      possibleLoss: null,
+      openedAtMs: epoch,
+      ...fields,
+    }) as HistoryRecord;
+  const history = [record(1), record(2, { possibleLoss: { kind: "forced" }, openedAtMs: null }), record(3), record(4)];
+  const told = newsOfChanges(history, 1, String);
+  assertEquals(told.map(({ news, atMs }) => [atMs, news.severity, news.text.split(". ").at(-1)]), [
+    [3, "problem", "Commits may be missing, because it was forced."],
+    [4, "warning", "No acknowledged commit was lost."],
+  ]);
+});
+
+Deno.test("the outbox refuses a former leader's message, is bounded, and moves to a new URL", () => {
+  let state = ON;
+  for (let count = 0; count <= MAX_WAITING_MESSAGES; count++) {
+    state = applyToWebhook(state, { type: "add", count, message: began(`${count}`) });
+  }
+  assertEquals([state.waiting.length, state.dropped, state.open.length], [MAX_WAITING_MESSAGES, 1, 1]);
+  assertEquals(applyToWebhook(state, { type: "add", count: 7, message: began("late") }), state);
+  const failed = applyToWebhook(state, { type: "tried", id: "1", failure: "no" });
+  assertEquals(failed, { ...state, failure: "no" });
+  assertEquals(applyToWebhook(failed, { type: "set", target: TARGET, epoch: 9 }), state);
+  assertEquals(applyToWebhook(failed, { type: "tried", id: "1", failure: null }).waiting[0]?.id, "2");
+  assertEquals(applyToWebhook(failed, { type: "set", target: null, epoch: 9 }).waiting, []);
+});
+
+Deno.test("a body calls no channel, fits Discord, and has a card only for Teams", () => {
+  const message = began("1", `<!channel> @everyone ${"x".repeat(3000)}`);
+  const { text, content, type } = JSON.parse(webhookBody(message, "chat.example.com"));
+  assert(text === content && text.length <= 2000 && !/[<@]/.test(text) && type === undefined);
+  const { attachments } = JSON.parse(webhookBody(message, "a.westus.logic.azure.com"));
+  assertEquals(attachments[0].content.body[0].text, text);
+});
