@@ -15,18 +15,18 @@ import {
   reportOf,
   type ServerView,
 } from "../policy/mod.ts";
-import { Context, Reports, Stopwatch } from "./context.ts";
-import { Jobs } from "./jobs.ts";
-import { MemberDuties } from "./membership.ts";
-import { Observer } from "./observer.ts";
-import { type AgentOptions, localMachine, type Machine, type ProbeTotals } from "./ports.ts";
-import { Primary } from "./primary.ts";
-import { Reachability } from "./reachability.ts";
-import { ServerControl, type ServerParts } from "./server.ts";
-import { ClientRules, ClusterParameters, ServerFiles } from "./server_files.ts";
-import { Slots } from "./slots.ts";
-import { Store } from "./stores.ts";
-import { Upgrading } from "./upgrading.ts";
+import { Context, Reports, Stopwatch } from "./core/context.ts";
+import { Jobs } from "./steps/jobs.ts";
+import { MemberDuties } from "./steps/membership.ts";
+import { Observer } from "./observe/observer.ts";
+import { type AgentOptions, localMachine, type Machine, type ProbeTotals } from "./core/ports.ts";
+import { Primary } from "./steps/primary.ts";
+import { Reachability } from "./observe/reachability.ts";
+import { ServerControl, type ServerParts } from "./steps/server.ts";
+import { ClientRules, ClusterParameters, ServerFiles } from "./config/server_files.ts";
+import { Slots } from "./steps/slots.ts";
+import { Store } from "./core/stores.ts";
+import { Upgrading } from "./steps/upgrading.ts";
 
 /** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;

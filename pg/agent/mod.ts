@@ -7,5 +7,5 @@
  */
 export * from "./agent.ts";
 export * from "./peers.ts";
-export * from "./ports.ts";
-export * from "./stores.ts";
+export * from "./core/ports.ts";
+export * from "./core/stores.ts";

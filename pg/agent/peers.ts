@@ -9,7 +9,7 @@ import {
   type SourceView,
   verifierFingerprint,
 } from "../policy/mod.ts";
-import type { AgentOptions, AgentPorts } from "./ports.ts";
+import type { AgentOptions, AgentPorts } from "./core/ports.ts";
 
 /** How many of the primary's positions are kept. The older they are, the further apart. */
 const MAX_POSITIONS = 256;

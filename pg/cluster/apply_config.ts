@@ -1,5 +1,5 @@
 import type { ConfigureCommand } from "./commands.ts";
-import { type ClusterState, type ConfigVersion, MAX_CONFIGS, type Transition } from "./types.ts";
+import { type ClusterState, type ConfigVersion, MAX_CONFIGS, type Transition } from "./state.ts";
 
 /** The current configuration; null before bootstrap. */
 export function newestConfig({ configs }: ClusterState): ConfigVersion | null {

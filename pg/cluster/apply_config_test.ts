@@ -7,7 +7,7 @@ import {
 } from "../../tests/kits/pg/cluster/command_kit.ts";
 import { applyAccepted, applyRefused } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { newestConfig } from "./apply_config.ts";
-import { EMPTY_STATE, MAX_CONFIGS } from "./types.ts";
+import { EMPTY_STATE, MAX_CONFIGS } from "./state.ts";
 
 Deno.test("a configuration change applies only to the version that it is based on", () => {
   assertMatch(applyRefused(EMPTY_STATE, configureCommand(0, "1MB")), /no database/);

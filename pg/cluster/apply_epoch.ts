@@ -39,7 +39,7 @@ import {
   type ProposedRule,
   recordOf,
   type Transition,
-} from "./types.ts";
+} from "./state.ts";
 
 /** Appoints the bootstrap node, the member that creates the database. */
 export function appointBootstrapNode(state: ClusterState, command: AppointCommand): Transition {

@@ -15,7 +15,7 @@ import {
 import type { AttemptCommand, ClusterCommand } from "./commands.ts";
 import { holdsLostWal } from "./lineage.ts";
 import { currentPrimary, newestEpoch, newestGrant } from "./rules.ts";
-import type { ClusterState } from "./types.ts";
+import type { ClusterState } from "./state.ts";
 
 Deno.test("one bootstrap node at a time is appointed, by compare-and-set (R34)", () => {
   const first = { type: "appoint", bootstrapNode: 1, after: 0 } as const;

@@ -16,7 +16,7 @@ import {
   patchMember,
   recordOf,
   type Transition,
-} from "./types.ts";
+} from "./state.ts";
 
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(

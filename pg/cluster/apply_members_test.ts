@@ -9,7 +9,7 @@ import {
   rule,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
 import type { ClusterCommand } from "./commands.ts";
-import { EMPTY_STATE } from "./types.ts";
+import { EMPTY_STATE } from "./state.ts";
 
 Deno.test("a member that registers anew keeps its copy, tags and count", () => {
   const before = openState({ members: membersById(member(1, { tags: { nofailover: true } })) });

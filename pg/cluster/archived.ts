@@ -1,7 +1,7 @@
 import type { Lsn, Result } from "../../base/mod.ts";
 import { branchesOf, comparePositions, positionOf } from "./lineage.ts";
 import { grantOf } from "./rules.ts";
-import type { ArchiveComparison, ArchiveFinding, ClusterState, MemberPosition, Timeline } from "./types.ts";
+import type { ArchiveComparison, ArchiveFinding, ClusterState, MemberPosition, Timeline } from "./state.ts";
 
 /** The timelines that lead to the archive's newest, oldest first. */
 type ArchivedTimelines = readonly { readonly timeline: Timeline; readonly beginLsn: Lsn }[];

@@ -26,7 +26,7 @@ import type {
   Timeline,
   UpgradeFailure,
   UpgradeRequest,
-} from "./types.ts";
+} from "./state.ts";
 
 /** An agent registers its member, or updates the member's data. */
 export interface RegisterCommand extends Place {

@@ -1,6 +1,6 @@
 /** The deadlines of a failover and of a switchover. */
 import { newestConfig } from "./apply_config.ts";
-import type { ClusterState } from "./types.ts";
+import type { ClusterState } from "./state.ts";
 
 export const DEFAULT_FAILOVER_TIMEOUT_MS = 10_000;
 

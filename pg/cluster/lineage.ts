@@ -1,6 +1,6 @@
 import type { Lsn } from "../../base/mod.ts";
 import { grantOf, isSameCopy, newestGrant } from "./rules.ts";
-import type { ClusterState, Copy, Epoch, Grant, Position, Timeline } from "./types.ts";
+import type { ClusterState, Copy, Epoch, Grant, Position, Timeline } from "./state.ts";
 
 /** How a copy's WAL relates to the history of an epoch (R29). */
 type HistoryRelation =

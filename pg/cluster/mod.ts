@@ -14,5 +14,5 @@ export * from "./names.ts";
 export * from "./places.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";
-export * from "./types.ts";
+export * from "./state.ts";
 export * from "./upgrade.ts";

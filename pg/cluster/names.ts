@@ -1,5 +1,5 @@
 import { nodeArgument } from "../../base/mod.ts";
-import type { ClusterState, MemberId } from "./types.ts";
+import type { ClusterState, MemberId } from "./state.ts";
 
 /** What a sentence calls a data member. */
 export function nameOf({ members }: Pick<ClusterState, "members">, id: MemberId): string {

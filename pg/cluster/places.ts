@@ -8,7 +8,7 @@ import {
   patchMember,
   type Place,
   type SyncRule,
-} from "./types.ts";
+} from "./state.ts";
 
 export function siteOf(place: Place | undefined): string {
   return place?.site ?? DEFAULT_SITE;

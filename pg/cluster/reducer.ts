@@ -22,7 +22,7 @@ import type {
 import { comparePositions } from "./lineage.ts";
 import { activeSite, withActiveSite } from "./places.ts";
 import { activeEpoch, currentPrimary, isSameCopy, newestRule } from "./rules.ts";
-import { type ClusterState, MAX_RULES, type Transition } from "./types.ts";
+import { type ClusterState, MAX_RULES, type Transition } from "./state.ts";
 import { applyUpgrade, followPhase } from "./upgrade.ts";
 
 /** The state after a command, and the command's result. */

@@ -9,7 +9,7 @@ import type {
   ProposedRule,
   SealedAt,
   SyncRule,
-} from "./types.ts";
+} from "./state.ts";
 
 /** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
 export const PLACEHOLDER_NAME = "pgraft_nobody";

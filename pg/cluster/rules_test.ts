@@ -23,7 +23,7 @@ import {
   transitionalRules,
   uncoveredRules,
 } from "./rules.ts";
-import type { ClusterState, Copy, SealedAt } from "./types.ts";
+import type { ClusterState, Copy, SealedAt } from "./state.ts";
 
 function sealed(one: Copy): SealedAt {
   return { ...one, position: { epoch: 1, lsn: 1 } };

@@ -31,7 +31,7 @@ import {
   type UpgradeFailure,
   type UpgradeRequest,
   type UpgradeStage,
-} from "./types.ts";
+} from "./state.ts";
 
 /** pg_upgrade begins a new history. */
 const FIRST_TIMELINE = 1;

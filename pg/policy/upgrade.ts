@@ -24,9 +24,9 @@ import {
   type UpgradeFailure,
   type UpgradeStage,
 } from "../cluster/mod.ts";
-import { idle, isRegisteredCopy, localCopy, underWay } from "./local_copy.ts";
+import { idle, isRegisteredCopy, localCopy, underWay } from "./local/local_data.ts";
 import { isUnheard, type Observations, type PolicyInput } from "./report.ts";
-import { type AgentStep, isServerUp, type LocalView, type UpgradeView, type UpgradeWork } from "./view.ts";
+import { type AgentStep, isServerUp, type LocalView, type UpgradeView, type UpgradeWork } from "./local/view.ts";
 
 /** How long the commit waits for the other standbys once it has enough. They are cloned if they miss it. */
 const LINK_WAIT_MS = 15_000;

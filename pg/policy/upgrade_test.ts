@@ -24,7 +24,7 @@ import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./report.ts";
 import { decideUpgrade, planUpgrade, planUpgradeChore } from "./upgrade.ts";
-import type { UpgradeView } from "./view.ts";
+import type { UpgradeView } from "./local/view.ts";
 
 const NOTHING: UpgradeView = { major: 15, isStaged: false, linked: null, hasFormer: false };
 const LINKED: UpgradeView = { ...NOTHING, isStaged: true, linked: "8000" };

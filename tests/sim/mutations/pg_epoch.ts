@@ -8,12 +8,12 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R20, T5",
     edits: [
       {
-        file: "pg/policy/plan_primary.ts",
+        file: "pg/policy/local/plan_primary.ts",
         old: "  if (view.barrier !== rule.number) {",
         new: `  if (view.barrier !== rule.number && phase.kind === "open") {`,
       },
       {
-        file: "pg/policy/plan_primary.ts",
+        file: "pg/policy/local/plan_primary.ts",
         old: `  const wasClosed = hba === "closed" || hba === "closing";`,
         new: "  const wasClosed = false;",
       },
@@ -25,7 +25,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A stopped member delays its start until the opening, although the barrier needs it.",
     standsFor: "R20",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: "      return mayStartLater(state, active, view)\n",
       new: `      return active.phase.kind === "granted"\n`,
     }],
@@ -36,7 +36,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A winner makes the roles of members that its copy does not know only once it is open.",
     standsFor: "R20",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: "if (access && view.failures % 2 === 0 && !server.unanswered) return access;",
       new: 'if (access && phase.kind === "open") return access;',
     }],
@@ -47,7 +47,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "An old rule is retired before the new one was proved.",
     standsFor: "R18",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: "  if (view.barrier !== rule.number) {",
       new: `  if (view.barrier !== rule.number && phase.kind !== "open") {`,
     }],
@@ -65,7 +65,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A new rule is committed and the server goes on by the old one.",
     standsFor: "R18",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: "  if (view.rendered.rule !== rule.number && !seeWaiting) {",
       new: `  if (
     view.rendered.rule !== rule.number && !seeWaiting && phase.kind !== "open"
@@ -77,7 +77,11 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     name: "pg_names_before_seen_waiting",
     wrong: "The names go into a list that was empty before a commit waited.",
     standsFor: "R20, T8",
-    edits: [{ file: "pg/policy/plan_primary.ts", old: "view.mayHaveBeenEmpty && rule.required > 0;", new: "false;" }],
+    edits: [{
+      file: "pg/policy/local/plan_primary.ts",
+      old: "view.mayHaveBeenEmpty && rule.required > 0;",
+      new: "false;",
+    }],
     seeds: 300,
   },
   {
@@ -85,7 +89,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary that closed itself opens again at once.",
     standsFor: "R24, R28",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: "!isChanging && !wasClosed) return null;",
       new: "!isChanging) return null;",
     }],
@@ -96,7 +100,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A winner that stopped after its promotion promotes again.",
     standsFor: "R10, R17, R24",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: `  if (
     timeline >= grant.timeline || isUngrantedTimeline`,
       new: "  if (isUngrantedTimeline",
@@ -113,11 +117,11 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary that was restarted goes on with its old grant.",
     standsFor: "R24, T5",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: "      return active.grant.promoted ||\n          isPastTakeover(state, active, view, server)\n        ?",
       new: "      return false\n        ?",
     }, {
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old:
         '      return active.grant.promoted\n        ? idle("primary_stopped")\n        : planStart(state, active, view);',
       new: '      return { kind: "start" };',
@@ -129,11 +133,15 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "Sessions that sat on the standby are there when it is promoted.",
     standsFor: "R22",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old:
         '  if (rendered.hba !== "closed" || server.sessions > 0) {\n    return { kind: "close" };\n  }\n  if (!server.isEndKnown)',
       new: "  if (!server.isEndKnown)",
-    }, { file: "pg/agent/primary.ts", old: "this.server.close({ names }),", new: "this.#files.apply({ names })," }],
+    }, {
+      file: "pg/agent/steps/primary.ts",
+      old: "this.server.close({ names }),",
+      new: "this.#files.apply({ names }),",
+    }],
     seeds: 1500,
   },
   {
@@ -141,7 +149,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary that sees a later grant is left as it is.",
     standsFor: "R11, R33",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: `      return markDataUngranted(state, view, server.timeline) ??
         { kind: "stop", mode: "immediate", why };
     }`,
@@ -155,7 +163,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "An old primary does not stop when an attempt begins.",
     standsFor: "R12",
     edits: [{
-      file: "pg/policy/plan_sealing.ts",
+      file: "pg/policy/local/plan_sealing.ts",
       old: `      return markDataUngranted(state, view, server.timeline) ?? {
         kind: "stop",
         mode: isOrderly(phase, view) ? "fast" : "immediate",
@@ -170,7 +178,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "Where a log ends is not known when it is told to follow.",
     standsFor: "R29, T12",
     edits: [{
-      file: "pg/policy/local_copy.ts",
+      file: "pg/policy/local/local_data.ts",
       old: "const { isEndKnown, endLsn: lsn, timeline } = server;",
       new: "const { isEndKnown, replayLsn: lsn, timeline } = server;",
     }],
@@ -181,7 +189,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "What diverged is led to follow instead of rewound.",
     standsFor: "R29",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: `  if (relation.kind === "prefix") {`,
       new: `  if (relation.kind !== "unknown") {`,
     }],
@@ -192,7 +200,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "What an earlier agent wrote to be closed is taken for closed.",
     standsFor: "R22, R28",
     edits: [{
-      file: "pg/agent/server_files.ts",
+      file: "pg/agent/config/server_files.ts",
       old: `this.loaded({ hba: "closing" });`,
       new: `this.loaded({ hba: "closed" });`,
     }],
@@ -204,7 +212,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "What is rewound acknowledges commits before it is of any use.",
     standsFor: "R2, R29",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: '{ kind: "recover_from", epoch, upstream: winner.id }',
       new: '{ kind: "follow", epoch, upstream: winner.id }',
     }],
@@ -215,7 +223,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "Log of a promotion that nobody granted has a position.",
     standsFor: "R14, R17, T27",
     edits: [{
-      file: "pg/policy/local_copy.ts",
+      file: "pg/policy/local/local_data.ts",
       old: `  if (saved.epoch === UNGRANTED) return true;
 `,
       new: "  if (saved.epoch !== 0) return false;\n",
@@ -232,8 +240,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
         old: "_${incarnation.toString(36)}_${epoch}`;",
         new: "_${incarnation.toString(36)}_${Math.min(epoch, 1)}`;",
       },
-      { file: "pg/agent/observer.ts", old: "return named?.epoch === saved.epoch", new: "return named" },
-      { file: "pg/agent/primary.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
+      { file: "pg/agent/observe/observer.ts", old: "return named?.epoch === saved.epoch", new: "return named" },
+      { file: "pg/agent/steps/primary.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
       { file: "tests/sim/pg/scenarios.ts", old: "_${epoch}`;", new: "_${Math.min(epoch, 1)}`;" },
     ],
     seeds: 400,
@@ -243,7 +251,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "Who must give up its copy waits for an opening that needs it.",
     standsFor: "R21",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: `  if (phase.kind !== "open" || !held) return false;`,
       new: "  if (!held) return false;",
     }],
@@ -254,7 +262,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "An upstream that was noted counts as told after a restart.",
     standsFor: "R12, R15",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: "    if (rendered.upstream?.epoch !== epoch) {",
       new: "    if (rendered.upstream?.epoch === -1) {",
     }],
@@ -265,7 +273,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary that is cut off stays open.",
     standsFor: "R28",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: "  return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= deadlines.fenceMs;",
       new: "  return sinceLeaderContactMs < 0 && unacknowledgedMs >= deadlines.fenceMs;",
     }],
@@ -276,7 +284,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary closes though its standbys acknowledge.",
     standsFor: "R28",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: "  return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= deadlines.fenceMs;",
       new: "  return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= 0;",
     }],
@@ -299,7 +307,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A primary makes the checkpoint that others need for a rewind only once it is open.",
     standsFor: "T17, R20",
     edits: [{
-      file: "pg/policy/local_copy.ts",
+      file: "pg/policy/local/local_data.ts",
       old: "  return isOpen || isAwaited;",
       new: "  return isOpen && (isOpen || isAwaited);",
     }],
@@ -323,7 +331,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "A copy that is being rewound is waited for, though it never followed the epoch that is lost.",
     standsFor: "R2, R12, R29",
     edits: [{
-      file: "pg/policy/plan_sealing.ts",
+      file: "pg/policy/local/plan_sealing.ts",
       old: "  if (saved.incarnation === null || saved.epoch <= 0) return false;",
       new: "  if (saved.incarnation === null || saved.epoch !== -9) return false;",
     }],

@@ -19,7 +19,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A winner insists on making its slots, which needs SQL, before it promotes.",
     standsFor: "R37",
     edits: [{
-      file: "pg/policy/plan_primary.ts",
+      file: "pg/policy/local/plan_primary.ts",
       old: "if (slots && view.failures === 0 && !server.unanswered) return slots;",
       new: "if (slots) return slots;",
     }],
@@ -30,7 +30,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A standby that answers no query is not sealed.",
     standsFor: "R37",
     edits: [{
-      file: "pg/policy/local_copy.ts",
+      file: "pg/policy/local/local_data.ts",
       old: "return isEndKnown ? { lsn, timeline } : null;",
       new: "return isEndKnown && !server.unanswered ? { lsn, timeline } : null;",
     }],
@@ -41,7 +41,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A server that admits no session never counts as a standby.",
     standsFor: "R37",
     edits: [{
-      file: "pg/agent/observer.ts",
+      file: "pg/agent/observe/observer.ts",
       old: "const mayBeStandby = isInStandbyMode &&",
       new: "const mayBeStandby = false &&",
     }],
@@ -52,7 +52,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A promotion that has died is tried again in the same way.",
     standsFor: "R19",
     edits: [{
-      file: "pg/agent/server.ts",
+      file: "pg/agent/steps/server.ts",
       old: "this.hasPromotionDied = true;",
       new: "this.hasPromotionDied = false;",
     }],
@@ -63,7 +63,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "Without transaction IDs no primary opens.",
     standsFor: "R20",
     edits: [{
-      file: "pg/agent/primary.ts",
+      file: "pg/agent/steps/primary.ts",
       old: "if (lacksTransactionIds(error)) return pg.writeRecord({ timeoutMs });",
       new: "",
     }],
@@ -84,7 +84,11 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_hung_probe_ignored",
     wrong: "A primary whose probe never commits stays the primary.",
     standsFor: "R9",
-    edits: [{ file: "pg/agent/observer.ts", old: '{ reason: "postmaster_hung", detail: this.#hung }', new: "null" }],
+    edits: [{
+      file: "pg/agent/observe/observer.ts",
+      old: '{ reason: "postmaster_hung", detail: this.#hung }',
+      new: "null",
+    }],
     seeds: 1,
   },
   {
@@ -92,7 +96,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A primary that waits for a lock counts as hung.",
     standsFor: "R37",
     edits: [{
-      file: "pg/policy/report_of.ts",
+      file: "pg/policy/local/report_of.ts",
       old: "return server.failing && {",
       new:
         'return server.unanswered ? { reason: "postmaster_hung", detail: { kind: "stopped" } } : server.failing && {',
@@ -199,7 +203,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "Commits wait for a standby whose replay a query blocks.",
     standsFor: "R40",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: "server.isReplayBlocked && view.areCommitsWaiting",
       new: "false",
     }],
@@ -210,7 +214,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "Readers are ended although no commit waits for their standby.",
     standsFor: "R40",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: "server.isReplayBlocked && view.areCommitsWaiting",
       new: "server.isReplayBlocked",
     }],
@@ -243,7 +247,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A standby is cloned although the archive has what it lacks.",
     standsFor: "R41",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: "if (!mayFetchWal) return planClone",
       new: "if (mayFetchWal || toLsn > 0) return planClone",
     }],
@@ -254,7 +258,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A standby is cloned because it fails to start.",
     standsFor: "R29",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: "view.crashLoop && isProvenUnusable(state, active, view, server)",
       new: "view.crashLoop",
     }],
@@ -265,7 +269,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A reinit waits for an opening that needs its standby.",
     standsFor: "R21",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: 'phase.kind === "open" || cannotStream',
       new: 'phase.kind === "open"',
     }],
@@ -276,7 +280,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A rewind that makes progress counts as stalled.",
     standsFor: "R29",
     edits: [{
-      file: "pg/agent/jobs.ts",
+      file: "pg/agent/steps/jobs.ts",
       old: 'this.#apply({ kind: "rewind_progressed" })',
       new: "{}",
     }],
@@ -287,7 +291,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A half-rewound directory takes the disk space of its clone.",
     standsFor: "R4",
     edits: [{
-      file: "pg/agent/jobs.ts",
+      file: "pg/agent/steps/jobs.ts",
       old: "data.isHalfRewound",
       new: "false",
     }],
@@ -298,7 +302,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     wrong: "A standby waits for ever for WAL that is nowhere.",
     standsFor: "R41",
     edits: [{
-      file: "pg/policy/plan_following.ts",
+      file: "pg/policy/local/plan_following.ts",
       old: "if (!mayFetchWal) return planClone(state, active, view);",
       new: "if (!mayFetchWal) return null;",
     }],
@@ -319,8 +323,8 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_primary_start_after_crash",
     wrong: "A winner that has crashed starts as a primary again.",
     standsFor: "R24, R42",
-    edits: [{ file: "pg/policy/plan_primary.ts", old: " || !isShutDown(view)) {", new: ") {" }, {
-      file: "pg/policy/plan_primary.ts",
+    edits: [{ file: "pg/policy/local/plan_primary.ts", old: " || !isShutDown(view)) {", new: ") {" }, {
+      file: "pg/policy/local/plan_primary.ts",
       old: "end?.lsn === grant.startLsn",
       new: "true",
     }],

@@ -8,12 +8,12 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R12",
     edits: [
       {
-        file: "pg/policy/plan.ts",
+        file: "pg/policy/local/plan.ts",
         old: `phase.kind === "sealing" && view.saved.pledge < phase.epoch`,
         new: `phase.kind === "sealing" && view.saved.pledge < 0`,
       },
       {
-        file: "pg/policy/plan_sealing.ts",
+        file: "pg/policy/local/plan_sealing.ts",
         old: "  if (saved.pledge < phase.epoch || saved.upstream !== null) return",
         new: "  if (saved.upstream !== null) return",
       },
@@ -27,7 +27,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R12, R15",
     edits: [
       {
-        file: "pg/policy/plan.ts",
+        file: "pg/policy/local/plan.ts",
         old: "  if (view.saved.pledge > phase.epoch)",
         new: "  if (view.saved.pledge > phase.epoch + 1000)",
       },
@@ -66,11 +66,11 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "A standby counts as sealed while its walreceiver ends.",
     standsFor: "R12, T13",
     edits: [{
-      file: "pg/policy/plan_sealing.ts",
+      file: "pg/policy/local/plan_sealing.ts",
       old: "if (saved.pledge < phase.epoch || saved.upstream !== null) return false;",
       new: "if (saved.pledge < phase.epoch) return false;",
     }, {
-      file: "pg/policy/plan_sealing.ts",
+      file: "pg/policy/local/plan_sealing.ts",
       old: "return !isReceiving && knownEnd(view) !== null;",
       new: "return isReceiving || knownEnd(view) !== null;",
     }],
@@ -82,7 +82,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     wrong: "What is replayed so far after a restart is taken for the end.",
     standsFor: "R12, T12",
     edits: [{
-      file: "pg/policy/report_of.ts",
+      file: "pg/policy/local/report_of.ts",
       old: 'server.kind === "standby" ? server.endLsn : server.flushLsn',
       new: 'server.kind === "standby" ? server.replayLsn : server.flushLsn',
     }],

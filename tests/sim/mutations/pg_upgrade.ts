@@ -7,7 +7,7 @@ export const PG_UPGRADE_BUGS: readonly PgBug[] = [
     wrong: "A standby links its files wherever its WAL ends.",
     standsFor: "R44",
     edits: [{
-      file: "pg/agent/upgrading.ts",
+      file: "pg/agent/steps/upgrading.ts",
       old: `present(end, "the primary's end")`,
       new: "await pg.data.inspect()",
     }],
@@ -18,7 +18,7 @@ export const PG_UPGRADE_BUGS: readonly PgBug[] = [
     name: "pg_old_version_after_commit",
     wrong: "A restarted agent starts the old version before it knows whether the upgrade is committed.",
     standsFor: "R44",
-    edits: [{ file: "pg/policy/plan.ts", old: "if (view.upgrade?.linked) return false;", new: "" }],
+    edits: [{ file: "pg/policy/local/plan.ts", old: "if (view.upgrade?.linked) return false;", new: "" }],
     seeds: 1,
     says: "starts the old version",
   },

@@ -19,10 +19,14 @@ export const STAND_BUGS: readonly StandBug[] = [
   bug(
     "seal_keeps_the_stream",
     "slow-seal",
-    ["pg/agent/server.ts", "    await this.#files.write({ upstream: null });\n", ""],
-    ["pg/agent/server.ts", "    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n", ""],
-    ["pg/agent/standby.ts", "receiver: receiver !== null ||\n        (seen", "receiver: false &&\n        (seen"],
-    ["pg/agent/standby.ts", "streaming ? null : this.readWalEnd(", "this.readWalEnd("],
+    ["pg/agent/steps/server.ts", "    await this.#files.write({ upstream: null });\n", ""],
+    ["pg/agent/steps/server.ts", "    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n", ""],
+    [
+      "pg/agent/observe/standby.ts",
+      "receiver: receiver !== null ||\n        (seen",
+      "receiver: false &&\n        (seen",
+    ],
+    ["pg/agent/observe/standby.ts", "streaming ? null : this.readWalEnd(", "this.readWalEnd("],
   ),
   bug("fence_trusts_the_clock", "clock-jumps", [
     "pg/agent/agent.ts",
@@ -41,7 +45,7 @@ export const STAND_BUGS: readonly StandBug[] = [
   ]),
   bug("raft_log_not_synced", "any-majority", ["raft/log/log_writer.ts", "log.file.syncData()", "Promise.resolve()"]),
   bug("guard_never_acts", "dead-agent", [
-    "pg/agent/server.ts",
+    "pg/agent/steps/server.ts",
     "startGuard({ postmaster, graceMs })",
     "startGuard({ postmaster, graceMs: 600_000 })",
   ]),
@@ -50,7 +54,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "const { bavail, bsize }",
     "const { blocks: bavail, bsize }",
   ]),
-  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observer.ts", ", newest.startedAtMs)", ")"]),
+  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observe/observer.ts", ", newest.startedAtMs)", ")"]),
   bug("commits_do_not_wait", "majority-lost", [
     "pg/instance/config/settings.ts",
     '["fsync", "on"],',

@@ -1,0 +1,23 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import type { Context } from "../core/context.ts";
+import { ClusterParameters, type ServerFiles } from "./server_files.ts";
+
+Deno.test("a configuration whose write has failed halfway is reloaded at the next try, and only once", async () => {
+  let reloads = 0;
+  const context = {
+    state: { configs: [{ version: 2, parameters: { work_mem: "8MB" } }] },
+    options: { parameters: new Map() },
+    isUp: true,
+    log: () => {},
+    pg: { files: { configure: () => Promise.resolve(true) }, reload: () => Promise.resolve(reloads++) },
+  };
+  const errors = [new Error("No space left on device")];
+  const files = { isWritten: true, write: () => errors.length ? Promise.reject(errors.pop()) : Promise.resolve(false) };
+  const parameters = new ClusterParameters(context as unknown as Context, files as unknown as ServerFiles);
+
+  await assertRejects(() => parameters.reconcile(), Error, "No space");
+  await parameters.reconcile();
+  assertEquals(reloads, 1);
+  await parameters.reconcile();
+  assertEquals(reloads, 1);
+});

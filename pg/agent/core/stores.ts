@@ -1,0 +1,91 @@
+import { dirname } from "node:path";
+import { Mutex, randomHex, syncPath } from "../../../base/mod.ts";
+import type { Epoch } from "../../cluster/mod.ts";
+import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "../../policy/mod.ts";
+import { createScramVerifier } from "../../protocol/mod.ts";
+import { localMachine, type Machine } from "./ports.ts";
+
+export const STATE_FILE = "agent.json";
+export const PASSWORD_FILE = "replication.json";
+const PASSWORD_BYTES = 24;
+
+/** The password of this member's role, known only locally, and its verifier. */
+interface MemberPassword {
+  readonly password: string;
+  readonly verifier: string;
+}
+
+function generatePassword(): MemberPassword {
+  const password = randomHex(PASSWORD_BYTES);
+  return { password, verifier: createScramVerifier(password) };
+}
+
+/** What an agent keeps across restarts: its pledge, the identity of its copy, and its password. */
+export class Store {
+  #saved: DurableState;
+  #password: MemberPassword;
+  readonly #saving = new Mutex();
+
+  constructor(private readonly machine: Machine, saved: DurableState, password: MemberPassword) {
+    this.#saved = saved;
+    this.#password = password;
+  }
+
+  /** Reads what an earlier agent has left. The first agent generates the password. */
+  static async open(machine: Machine): Promise<Store> {
+    await machine.makeDirectory();
+    const found = await machine.load<MemberPassword>(PASSWORD_FILE);
+    const password = found ?? generatePassword();
+    if (!found) await machine.save(PASSWORD_FILE, password);
+    return new Store(machine, await machine.load(STATE_FILE) ?? EMPTY_DURABLE_STATE, password);
+  }
+
+  get saved(): DurableState {
+    return this.#saved;
+  }
+
+  get password(): MemberPassword {
+    return this.#password;
+  }
+
+  /** Resolves once the change is synced to disk. Call it before acting on the change (R12, R15). */
+  async update(patch: Partial<DurableState>): Promise<void> {
+    // One after the other: a job and the loop both save, and neither may undo the other's change.
+    await this.#saving.run(async () => {
+      const saved = patchDurableState(this.#saved, patch);
+      await this.machine.save(STATE_FILE, saved);
+      this.#saved = saved;
+    });
+  }
+
+  /** Saves the data's epoch, and a pledge to it, before any WAL of that epoch is written or received. */
+  async enterEpoch(epoch: Epoch, more: Partial<DurableState> = {}): Promise<void> {
+    await this.update({ epoch, pledge: Math.max(this.#saved.pledge, epoch), ...more });
+  }
+
+  /** Registers a new password, then saves it. After a crash in between, the agent registers the old one again. */
+  async rotatePassword(register: (verifier: string) => Promise<unknown>): Promise<void> {
+    const next = generatePassword();
+    await register(next.verifier);
+    await this.machine.save(PASSWORD_FILE, next);
+    this.#password = next;
+  }
+}
+
+/** Reads the durable state of the agent that uses a directory. */
+export async function loadDurableState(directory: string): Promise<DurableState> {
+  return await localMachine(directory).load(STATE_FILE) ?? EMPTY_DURABLE_STATE;
+}
+
+/** Whether an agent has managed the data directory before, so that its content is pgraft's. */
+export async function isManaged(directory: string): Promise<boolean> {
+  const { incarnation, bootstrapAttempt, pledge, adopted } = await loadDurableState(directory);
+  return incarnation !== null || bootstrapAttempt > 0 || pledge > 0 || adopted !== "";
+}
+/** Leaves a copy that exists already to the first agent of a directory. */
+export async function createDurableState(directory: string, state: Partial<DurableState>): Promise<void> {
+  const machine = localMachine(directory);
+  await machine.makeDirectory();
+  await syncPath(dirname(directory));
+  await machine.save(STATE_FILE, patchDurableState(EMPTY_DURABLE_STATE, state));
+}

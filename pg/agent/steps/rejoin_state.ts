@@ -1,0 +1,194 @@
+/**
+ * What an agent remembers while it brings its data directory onto the primary's history. The plan decides what to do;
+ * this state records what is running and what has been tried. It is not durable: losing it only repeats an attempt.
+ *
+ * @module
+ */
+import { backoffMs, invariant, type Lsn } from "../../../base/mod.ts";
+import type { CatchUp, Epoch, MemberId } from "../../cluster/mod.ts";
+import type { Job } from "../../policy/mod.ts";
+import { nextProgress, type Progress, type ProgressSample } from "./progress.ts";
+
+/** The delay before a failed job is retried. */
+const RETRY = { firstMs: 100, maxMs: 5000 };
+/** The same after a clone that has cost its source a checkpoint, and perhaps a read of all its data. */
+const COSTLY_RETRY = { firstMs: 1000, maxMs: 600_000 };
+
+/** A read from the archive that makes no progress counts at least this long, which covers the delay of its retry. */
+const MIN_STALLED_READ_MS = 1000;
+
+/** A background job owns the data directory. */
+interface Running {
+  readonly kind: "running";
+  readonly job: Job;
+  /** The standby that is being cloned; null for any other source. */
+  readonly standby: MemberId | null;
+  /** When the job started or last made progress. */
+  readonly progressAtMs: number;
+  /** Set once a clone has begun to copy. */
+  readonly progress: Progress | null;
+}
+
+/** The standby takes WAL from the archive, until it streams (R41). */
+interface Fetching {
+  readonly kind: "fetching";
+  readonly startLsn: Lsn;
+  /** Where the last successful read began. */
+  readonly lastLsn: Lsn;
+  /** The time spent on reads that have failed, or that have repeated that one. */
+  readonly stalledMs: number;
+  readonly progress: Progress | null;
+}
+
+/** The jobs that have failed in a row, in one epoch. */
+interface FailedJobs {
+  readonly epoch: Epoch;
+  readonly count: number;
+  /** The clones among them, which selects the next source. */
+  readonly clones: number;
+  /** The clones that had begun to copy. */
+  readonly costly: number;
+  readonly retryAtMs: number;
+  readonly error?: string;
+}
+
+export interface RejoinState {
+  readonly activity: { readonly kind: "idle" } | Running | Fetching;
+  /** The reinit that an operator has requested. */
+  readonly request: { readonly task: number; readonly discards: boolean } | null;
+  readonly failed: FailedJobs;
+  /** The epoch in which a rewind proved impossible, so that a clone follows; 0 for none. */
+  readonly rewindFailed: Epoch;
+  /** The same for WAL from the archive. */
+  readonly archiveFailed: Epoch;
+  /** Whether data that a clone replaced may still exist. */
+  readonly mayHaveOldData: boolean;
+  /** How far another node's WAL is copied, and for which catch-up (R16). */
+  readonly caughtUp: { readonly catchUp: CatchUp; readonly lsn: Lsn } | null;
+}
+
+/** Events that only a running job can cause. */
+type JobEvent =
+  | { readonly kind: "clone_began"; readonly standby: MemberId | null }
+  | { readonly kind: "clone_progressed"; readonly sample: ProgressSample }
+  | { readonly kind: "job_failed"; readonly error: string }
+  | { readonly kind: "rewind_progressed" | "rewind_impossible" | "job_finished" };
+
+/** A read from the archive has ended. */
+interface WalFetched {
+  readonly kind: "wal_fetched";
+  readonly fromLsn: Lsn;
+  /** Where the upstream's WAL ends. */
+  readonly endLsn: Lsn;
+  readonly hasFailed: boolean;
+  readonly tookMs: number;
+}
+
+export type RejoinEvent =
+  | JobEvent
+  | WalFetched
+  | { readonly kind: "job_started"; readonly job: Job }
+  | { readonly kind: "reinit_requested"; readonly task: number; readonly discards: boolean }
+  | { readonly kind: "archive_failed"; readonly epoch: Epoch }
+  | { readonly kind: "caught_up"; readonly catchUp: CatchUp; readonly lsn: Lsn }
+  | { readonly kind: "reinit_cancelled" | "rejoined" | "old_data_dropped" };
+
+const IDLE = { kind: "idle" } as const;
+const NONE_FAILED: FailedJobs = { epoch: 0, count: 0, clones: 0, costly: 0, retryAtMs: -Infinity };
+
+export const INITIAL_REJOIN_STATE: RejoinState = {
+  activity: IDLE,
+  request: null,
+  failed: NONE_FAILED,
+  rewindFailed: 0,
+  archiveFailed: 0,
+  mayHaveOldData: true,
+  caughtUp: null,
+};
+
+/** Earlier epochs do not count: a new primary is a new source, and may need this node for its barrier (R21). */
+export function failedJobsIn({ failed }: RejoinState, epoch: Epoch): FailedJobs {
+  return failed.epoch === epoch ? failed : NONE_FAILED;
+}
+
+/** Returns the state after an event. Throws if the event is impossible in this state. */
+export function nextRejoinState(state: RejoinState, event: RejoinEvent, nowMs: number): RejoinState {
+  const { activity } = state;
+  switch (event.kind) {
+    case "job_started":
+      invariant(activity.kind !== "running", "a job starts while another is running");
+      return {
+        ...state,
+        activity: { kind: "running", job: event.job, standby: null, progressAtMs: nowMs, progress: null },
+      };
+    case "reinit_requested":
+      // An operator does not wait for the backoff. Freeing disk space also gives the first source another chance.
+      return {
+        ...state,
+        request: event,
+        failed: event.discards ? NONE_FAILED : { ...state.failed, costly: 0, retryAtMs: -Infinity },
+      };
+    case "reinit_cancelled":
+      return { ...state, request: null, failed: NONE_FAILED };
+    case "wal_fetched":
+      invariant(activity.kind !== "running", "WAL is fetched while a job is running");
+      return { ...state, activity: afterFetch(activity.kind === "fetching" ? activity : null, event, nowMs) };
+    case "archive_failed":
+      return { ...state, activity: IDLE, archiveFailed: event.epoch };
+    case "rejoined":
+      // The server that a clone is about to replace may still stream.
+      return activity.kind === "fetching" ? { ...state, activity: IDLE } : state;
+    case "old_data_dropped":
+      return { ...state, mayHaveOldData: false };
+    case "caught_up":
+      return { ...state, caughtUp: event };
+    default:
+      invariant(activity.kind === "running", `${event.kind} without a running job`);
+      return afterJobEvent(state, activity, event, nowMs);
+  }
+}
+
+function afterJobEvent(state: RejoinState, running: Running, event: JobEvent, nowMs: number): RejoinState {
+  const { job, progress } = running;
+  switch (event.kind) {
+    case "clone_began":
+      return { ...state, mayHaveOldData: true, activity: { ...running, standby: event.standby, progressAtMs: nowMs } };
+    case "clone_progressed": {
+      const progressAtMs = event.sample.doneBytes === progress?.report.doneBytes ? running.progressAtMs : nowMs;
+      return {
+        ...state,
+        activity: { ...running, progressAtMs, progress: nextProgress(progress, event.sample, nowMs) },
+      };
+    }
+    case "rewind_progressed":
+      return { ...state, activity: { ...running, progressAtMs: nowMs } };
+    case "rewind_impossible":
+      return { ...state, rewindFailed: job.epoch };
+    case "job_finished":
+      // Nothing that was learned about the old data applies to a clone.
+      return job.kind === "clone" ? INITIAL_REJOIN_STATE : { ...state, activity: IDLE, failed: NONE_FAILED };
+    case "job_failed": {
+      const before = failedJobsIn(state, job.epoch);
+      const count = before.count + 1;
+      const clones = before.clones + Number(job.kind === "clone");
+      const costly = before.costly + Number(progress !== null);
+      const retryAtMs = nowMs + (progress ? backoffMs(costly, COSTLY_RETRY) : backoffMs(count, RETRY));
+      return {
+        ...state,
+        activity: IDLE,
+        failed: { epoch: job.epoch, count, clones, costly, retryAtMs, error: event.error },
+      };
+    }
+  }
+}
+
+function afterFetch(last: Fetching | null, event: WalFetched, nowMs: number): Fetching {
+  const { fromLsn, endLsn, hasFailed, tookMs } = event;
+  const before = last ??
+    { kind: "fetching", startLsn: fromLsn, lastLsn: 0, stalledMs: 0, progress: null };
+  const doneBytes = Math.max(0, fromLsn - before.startLsn);
+  const sample = { source: { kind: "archive" }, doneBytes, totalBytes: doneBytes + endLsn - fromLsn } as const;
+  const progress = nextProgress(before.progress, sample, nowMs);
+  if (!hasFailed && fromLsn !== before.lastLsn) return { ...before, progress, lastLsn: fromLsn, stalledMs: 0 };
+  return { ...before, progress, stalledMs: before.stalledMs + Math.max(tookMs, MIN_STALLED_READ_MS) };
+}

@@ -1,0 +1,47 @@
+import { invariant } from "../../../base/mod.ts";
+import { activeEpoch, type ClusterState, grantOf, holdsLostWal } from "../../cluster/mod.ts";
+import { isHeldByEpoch, knownPosition, localEpoch } from "./local_data.ts";
+import type { AgentStep, LocalView } from "./view.ts";
+
+/**
+ * Asserts the preconditions of a step that cannot be undone. The plan establishes them through the order of its
+ * checks. They are stated again here, so that a bug in that order fails the step instead of losing data.
+ */
+export function assertStepIsSafe(state: ClusterState, view: LocalView, step: AgentStep): void {
+  const { saved, server, rendered } = view;
+  const epoch = activeEpoch(state);
+  const own = localEpoch(state, view);
+  const isInEpoch = saved.epoch === epoch && saved.pledge <= epoch;
+  const isStreaming = server.kind === "standby" && server.streaming;
+  const hasOtherPrimary = own === null && grantOf(state, epoch)?.promoted === true;
+  switch (step.kind) {
+    case "promote":
+      invariant(isInEpoch && own?.grant.timeline === step.timeline && !own.grant.promoted, "promoting without a grant");
+      invariant(saved.upstream === null, "promoting with an upstream");
+      invariant(rendered.hba === "closed", "promoting while accepting connections");
+      return;
+    case "open":
+      invariant(isInEpoch, "opening outside the active epoch");
+      invariant(
+        server.kind === "primary" ? own?.phase.kind === "open" : isStreaming,
+        "opening before the barrier or the stream",
+      );
+      return;
+    case "rewind": {
+      const position = knownPosition(state, view);
+      invariant(hasOtherPrimary && saved.upstream === null, "rewinding with an upstream, or without another primary");
+      invariant(!position || !holdsLostWal(state, position, epoch), "rewinding WAL that its primary has lost");
+      return;
+    }
+    case "clone":
+      invariant(hasOtherPrimary, "replacing data without another primary");
+      if (!step.discards) return;
+      invariant(
+        state.phase.kind === "open" && isHeldByEpoch(state, view, epoch) === true,
+        "deleting WAL that no open primary holds",
+      );
+      return;
+    case "drop_old_data":
+      invariant(isStreaming && !view.job, "deleting replaced data before its clone streams");
+  }
+}

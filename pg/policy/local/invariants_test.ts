@@ -1,0 +1,30 @@
+import { assertThrows } from "@std/assert";
+import { grantedState, openState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { cutStandby, testView } from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { assertStepIsSafe } from "./invariants.ts";
+
+const CLONE = { kind: "clone", epoch: 1, source: 1, lost: null } as const;
+const REWIND = { ...CLONE, kind: "rewind", lost: { sinceLsn: 1, mayBeAcknowledged: false } } as const;
+const DISCONNECTED = testView(3, { server: cutStandby() });
+
+for (
+  const [violation, state, view, step] of [
+    ["promoting without a grant", grantedState(), DISCONNECTED, { kind: "promote", timeline: 6 }],
+    ["opening outside the active epoch", openState(), testView(1, { saved: { pledge: 2 } }), { kind: "open" }],
+    ["opening before the barrier or the stream", openState(), DISCONNECTED, { kind: "open" }],
+    ["rewinding with an upstream, or without another primary", openState(), testView(1), REWIND],
+    ["replacing data without another primary", openState(), testView(1), CLONE],
+    ["deleting WAL that no open primary holds", openState(), testView(3, { saved: { epoch: -1 } }), {
+      ...CLONE,
+      discards: true,
+    }],
+    ["deleting replaced data before its clone streams", openState(), DISCONNECTED, {
+      kind: "drop_old_data",
+      upstream: 1,
+    }],
+  ] as const
+) {
+  Deno.test(`an invariant prevents ${violation}`, () => {
+    assertThrows(() => assertStepIsSafe(state, view, step), Error, violation);
+  });
+}

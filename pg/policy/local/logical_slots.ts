@@ -1,0 +1,106 @@
+import {
+  type ClusterState,
+  currentPrimary,
+  type FailoverSlot,
+  hasCopy,
+  type MemberId,
+  newestRule,
+  NO_SLOT_SETTINGS,
+  slotName,
+  type SlotSettings,
+} from "../../cluster/mod.ts";
+import { localEpoch, wantedSlots } from "./local_data.ts";
+import type { LocalView, PrimaryServer } from "./view.ts";
+
+/** What an agent knows about failover slots. */
+export interface SlotFacts {
+  /** The slots of the local server. */
+  readonly local: readonly FailoverSlot[];
+  /** The settings in its files. */
+  readonly written: SlotSettings;
+  /** The usable slots that a member reports; null if it does not report. */
+  reportedBy(id: MemberId): readonly string[] | null;
+}
+
+/** The names of the slots that a consumer could read from. */
+export function usableSlotNames(slots: readonly FailoverSlot[]): string[] {
+  return slots.filter(({ isUsable }) => isUsable).map(({ name }) => name);
+}
+
+/**
+ * The settings that failover slots need on a running server (R35). A standby already has those that it needs after a
+ * promotion, so the winner changes nothing between the attempt and its opening.
+ */
+export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: SlotFacts): SlotSettings {
+  const { server } = view;
+  const { local, written } = facts;
+  if (server.kind === "primary") {
+    if (!localEpoch(state, view)) return written;
+    if (local.length === 0) return NO_SLOT_SETTINGS;
+    const slots = holdersOf(state, view, server) ?? wantedSlots(state, view.id);
+    return { sendsFeedback: true, syncs: false, standbySlots: slots.join(",") };
+  }
+  if (server.kind !== "standby") return written;
+  const original = primarySlots(state, view, facts);
+  const isNeeded = local.length > 0 || (original ? original.length > 0 : written.standbySlots !== "");
+  if (!isNeeded) return NO_SLOT_SETTINGS;
+  // PostgreSQL copies slots only from a primary. A copy that nothing advances must not hold vacuum back.
+  const isDirect = view.cascade === null;
+  return {
+    sendsFeedback: isDirect,
+    // After an error the slot sync worker pauses for ten seconds, so it starts only when it can succeed.
+    syncs: isDirect && (written.syncs || original !== null),
+    standbySlots: wantedSlots(state, view.id).join(","),
+  };
+}
+
+/**
+ * The slots of the standbys that consumers wait for; null while too few stream. WAL that k standbys of the sync rule
+ * have flushed is as safe as an acknowledged commit, so a standby that is down can be left out.
+ */
+function holdersOf(state: ClusterState, { rendered }: LocalView, { standbys }: PrimaryServer): string[] | null {
+  const rule = newestRule(state);
+  if (!rule || rendered.hba === "closed") return null;
+  const names = standbys.filter(({ copy, streaming }) =>
+    streaming && (rule.required === 0 || hasCopy(rule.standbys, copy))
+  ).map(({ copy }) => slotName(copy.id));
+  const slots = [...new Set(names)].toSorted();
+  return slots.length >= rule.required ? slots : null;
+}
+
+/** The slots of the open primary that this standby streams from; null if there is none, or it does not report. */
+function primarySlots(
+  state: ClusterState,
+  { server, rendered: { upstream } }: LocalView,
+  facts: SlotFacts,
+): readonly string[] | null {
+  const { phase } = state;
+  const isStreaming = server.kind === "standby" && server.streaming && phase.kind === "open" &&
+    upstream?.epoch === phase.epoch;
+  const primary = currentPrimary(state);
+  return isStreaming && primary ? facts.reportedBy(primary.id) : null;
+}
+
+/**
+ * A former primary's own slots, which block the synchronization of slots with the same names. They stay until it
+ * streams from an open primary, because it may win again before that.
+ */
+export function supersededSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
+  if (primarySlots(state, view, facts) === null) return [];
+  return facts.local.filter(({ isSynced }) => !isSynced).map(({ name }) => name);
+}
+
+/** The slots whose copies are missing or left over: on this standby, or on any that streams from this primary. */
+export function unsettledSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
+  const own = usableSlotNames(facts.local);
+  const { server } = view;
+  if (server.kind === "primary") {
+    if (state.phase.kind !== "open") return [];
+    return own.filter((name) =>
+      server.standbys.some(({ copy }) => facts.reportedBy(copy.id)?.includes(name) === false)
+    );
+  }
+  const original = primarySlots(state, view, facts);
+  if (original === null) return [];
+  return [...original.filter((name) => !own.includes(name)), ...own.filter((name) => !original.includes(name))];
+}

@@ -1,0 +1,168 @@
+import {
+  type ClusterPhase,
+  type ClusterState,
+  type Epoch,
+  grantOf,
+  isSameCopy,
+  newestGrant,
+} from "../../cluster/mod.ts";
+import { hasData, idle, localCopy, stopBrokenServer, underWay } from "./local_data.ts";
+import { planFirst, planRestart, planTask, planUpkeep } from "./plan_upkeep.ts";
+import { planFollowing } from "./plan_following.ts";
+import { FENCE, isFenced, planPrimary } from "./plan_primary.ts";
+import { isShutDown, planSealing } from "./plan_sealing.ts";
+import { planUpgrade } from "../upgrade.ts";
+import { type AgentStep, isWaiting, type LocalView } from "./view.ts";
+
+/** All that an agent does between two observations. */
+export interface Plan {
+  /** The chores that go before every step. */
+  readonly first: readonly AgentStep[];
+  /** The next step, and the one after it if that needs no new observation. */
+  readonly steps: readonly [AgentStep, ...AgentStep[]];
+  /** The chores that are done only if the step waits or fails, so that no change of primary waits for them. */
+  readonly spare: readonly AgentStep[];
+}
+
+/**
+ * Plans what an agent does to its PostgreSQL, from the replicated state and one observation. It keeps no state, so an
+ * agent that crashes at any point resumes from what it observes.
+ */
+export function plan(state: ClusterState, view: LocalView): Plan {
+  if (view.standing !== "confirmed") {
+    const needsGuard = view.standing === "leaderless" && view.server.kind === "primary";
+    return { first: needsGuard ? [{ kind: "hold_guard" }] : [], steps: [planWithoutState(state, view)], spare: [] };
+  }
+  const step = planRestart(state, view) ?? nextStep(state, view);
+  const then = planAhead(state, view, step);
+  // A step may fail for as long as the configuration that cures it is not in force.
+  const needsUpkeep = isWaiting(step) || view.failures > 0 && state.phase.kind === "open";
+  return {
+    first: [...planFirst(state, view)],
+    steps: then ? [step, then] : [step],
+    // The task comes last: it may stop the server, which the upkeep takes to be running.
+    spare: [...needsUpkeep ? planUpkeep(state, view) : [], ...planTask(state, view)],
+  };
+}
+
+/**
+ * Until a read-index has succeeded, the state may be outdated (R15). A primary that was left running is still fenced
+ * when no standby confirms commits (R28).
+ */
+function planWithoutState(state: ClusterState, view: LocalView): AgentStep {
+  const { standing, server, rendered } = view;
+  if (standing === "removed") {
+    // Clients would read stale data here. The data is kept.
+    return server.kind === "stopped"
+      ? idle("removed")
+      : { kind: "stop", mode: "fast", why: "This node was removed from the cluster" };
+  }
+  if (view.isFirst && mayStartUnconfirmed(state, view)) return { kind: "start" };
+  const isOpen = server.kind === "primary" && rendered.hba !== "closed";
+  return isOpen && isFenced(state, view) ? FENCE : idle("no_leader");
+}
+
+/**
+ * The step after one whose effect is certain, where an observation between them would cost too much: writes are down
+ * before a promotion, and a primary that must stop still takes commits (R12, R33).
+ */
+function planAhead(state: ClusterState, view: LocalView, step: AgentStep): AgentStep | null {
+  const { saved, server, rendered } = view;
+  if (step.kind === "pledge" || step.kind === "own") {
+    const patch = step.kind === "pledge" ? { pledge: step.epoch } : { epoch: step.epoch };
+    const next = nextStep(state, { ...view, saved: { ...saved, ...patch } });
+    return next.kind === "stop" ? next : null;
+  }
+  if (step.kind !== "set_rule" || !step.rule || server.kind !== "standby") return null;
+  const next = nextStep(state, {
+    ...view,
+    saved: { ...saved, epoch: step.rule.epoch },
+    rendered: { ...rendered, hba: "closed", rule: step.rule.number },
+    server: { ...server, sessions: 0 },
+  });
+  return next.kind === "promote" ? next : null;
+}
+
+/**
+ * Finds the next step that brings the local PostgreSQL to its role. The state must have been confirmed with a read-index
+ * since the process started (R15).
+ */
+export function nextStep(state: ClusterState, view: LocalView): AgentStep {
+  const { phase } = state;
+  if (phase.kind === "unformed") return idle("no_database");
+  if (phase.kind === "bootstrapping") return planBootstrap(phase, view);
+  if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
+  if (view.job) return underWay(view.job.kind);
+  const overriding = planUpgrade(state, view) ?? planForeignData(state, view);
+  if (overriding) return overriding;
+  // A grant may have come after the operator's stop. A server that runs as a primary has its own rules (R33).
+  const isPrimary = newestGrant(state)?.winner.id === view.id || view.server.kind === "primary";
+  if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(view);
+  if (phase.kind === "sealing") return planSealing(state, phase, view);
+  if (view.saved.pledge > phase.epoch) return idle("pledged_ahead");
+  const grant = grantOf(state, phase.epoch);
+  if (!grant) return idle("no_grant");
+  return isSameCopy(grant.winner, localCopy(view))
+    ? planPrimary(state, { phase, grant }, view)
+    : planFollowing(state, { phase, grant }, view);
+}
+
+/**
+ * Whether PostgreSQL may start before the state is confirmed. A closed standby without an upstream confirms nothing,
+ * whatever the cluster has decided meanwhile (R15, R25).
+ */
+function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
+  // The old version must not start on files that the new one may have changed (R44).
+  if (view.upgrade?.linked) return false;
+  // After a clean shutdown there is nothing to recover, and recovery would empty the unlogged relations (R42).
+  return view.server.kind === "stopped" && hasData(state, view) && !isShutDown(view) &&
+    state.members.get(view.id)?.stopped !== true;
+}
+
+/**
+ * A standby that disconnects next saves the pledge with that step, in one fsync. It reports no seal before that (R12).
+ */
+function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentStep {
+  const next = nextStep(state, { ...view, saved: { ...view.saved, pledge: epoch } });
+  return next.kind === "cut_upstream" && view.failures === 0 ? { ...next, pledge: epoch } : { kind: "pledge", epoch };
+}
+
+function planStopped({ server }: LocalView): AgentStep {
+  // Processes that remain in the data directory may be the operator's own tools.
+  if (server.kind === "stopped" || server.kind === "leftovers") return idle("kept_stopped");
+  if (server.kind === "hung") return stopBrokenServer(server);
+  return { kind: "stop", mode: "fast", why: "An operator keeps it stopped" };
+}
+
+function planBootstrap(
+  phase: Extract<ClusterPhase, { kind: "bootstrapping" }>,
+  { id, data, saved, job, adopts }: LocalView,
+): AgentStep {
+  const { bootstrapNode, attempt } = phase;
+  if (job) return underWay(job.kind);
+  if (bootstrapNode !== id) return idle({ kind: "bootstrap", member: bootstrapNode });
+  switch (data.kind) {
+    case "empty":
+      return { kind: "initialize", attempt };
+    case "present":
+      if (adopts) {
+        const isAdopted = saved.adopted === data.systemId && saved.incarnation !== null;
+        return isAdopted ? { kind: "announce_bootstrap", attempt } : { kind: "adopt", attempt };
+      }
+      if (saved.bootstrapAttempt === 0) return idle("unmanaged_data");
+      return saved.incarnation === null
+        ? { kind: "move_aside", why: "The creation of the database was interrupted" }
+        : { kind: "announce_bootstrap", attempt };
+    case "unusable":
+      return idle({ kind: "error", text: data.why });
+  }
+}
+
+/** Never touches another cluster's database, unless this node created it in a bootstrap that it lost (R34). */
+function planForeignData(state: ClusterState, view: LocalView): AgentStep | null {
+  const { data, server, saved } = view;
+  if (data.kind !== "present" || data.systemId === state.systemId) return null;
+  if (saved.bootstrapAttempt === 0) return idle({ kind: "foreign_data", systemId: data.systemId });
+  const why = "Another member made the database";
+  return server.kind === "stopped" ? { kind: "move_aside", why } : { kind: "stop", mode: "fast", why };
+}

@@ -1,0 +1,179 @@
+import { type ClusterState, continuesTimeline, isRuleChanging, newestRule, type SyncRule } from "../../cluster/mod.ts";
+import {
+  type ActiveEpoch,
+  HEALTHY_IDLE,
+  idle,
+  isUngrantedTimeline,
+  knownEnd,
+  knownPosition,
+  markDataUngranted,
+  planExclusion,
+  planLogins,
+  planSlots,
+  stopBrokenServer,
+} from "./local_data.ts";
+import { isShutDown } from "./plan_sealing.ts";
+import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
+
+/** The step with which an isolated primary rejects clients. The agent logs its reason (R28). */
+export const FENCE: AgentStep = {
+  kind: "close",
+  why: "self-fencing, because no standby confirms commits and there is no Raft leader",
+};
+
+/** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
+export function planPrimary(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
+  const { server } = view;
+  switch (server.kind) {
+    case "starting":
+      return idle("starting");
+    case "hung":
+    case "leftovers":
+      // Once this copy was primary, only an attempt ends its epoch. It then seals like all other copies.
+      return active.grant.promoted ? idle("primary_failed") : stopBrokenServer(server);
+    case "stopped":
+      // A former primary restarts during the next attempt (R24). So does one whose disk is an old snapshot.
+      return active.grant.promoted ? idle("primary_stopped") : planStart(state, active, view);
+    case "standby":
+      return active.grant.promoted || isPastTakeover(state, active, view, server)
+        ? idle("primary_failed")
+        : takeOver(state, active, view, server);
+    case "primary":
+      return planPromoted(state, active, view, server);
+  }
+}
+
+/** The winner starts as a standby, unless it continues its own timeline exactly where it shut down (R25, R42). */
+function planStart(state: ClusterState, { grant }: ActiveEpoch, view: LocalView): AgentStep {
+  const rule = newestRule(state);
+  if (!rule || !continuesTimeline(state, grant) || !isShutDown(view)) {
+    return { kind: "start" };
+  }
+  const end = knownEnd(view);
+  if (end === null && view.failedStarts === 0) return idle("reading_wal");
+  return end?.lsn === grant.startLsn ? { kind: "start_primary", rule } : { kind: "start" };
+}
+
+/**
+ * Whether the winner can no longer take over. Either it promoted and stopped before it could announce that (a second
+ * promotion would create another timeline), or the copy no longer matches the grant: an ungranted or late promotion has
+ * added WAL since the seal, or the disk has lost some.
+ */
+export function isPastTakeover(
+  state: ClusterState,
+  { grant }: ActiveEpoch,
+  view: LocalView,
+  server: StandbyServer,
+): boolean {
+  const { saved } = view;
+  const { timeline } = server;
+  if (timeline >= grant.timeline || isUngrantedTimeline(state, view, timeline)) return true;
+  const position = knownPosition(state, view);
+  if (position === null) return false;
+  return position.lsn < grant.startLsn || saved.epoch !== grant.epoch && position.epoch !== grant.parent;
+}
+
+function takeOver(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
+  const { saved, rendered } = view;
+  const rule = newestRule(state);
+  if (!rule) return idle("no_rule");
+  if (saved.upstream !== null || server.receiver) return { kind: "cut_upstream" };
+  const slots = planSlots(state, view);
+  // Slots need SQL, which must not block the promotion (R37). They are also made after it.
+  if (slots && view.failures === 0 && !server.unanswered) return slots;
+  if (rendered.rule !== rule.number) return { kind: "set_rule", rule };
+  if (rendered.hba !== "closed" || server.sessions > 0) {
+    return { kind: "close" };
+  }
+  if (!server.isEndKnown) return idle("reading_wal");
+  if (!server.replayDone) return { kind: "unblock_replay" };
+  if (saved.epoch !== grant.epoch) return { kind: "own", epoch: grant.epoch };
+  return planPause(view) ?? { kind: "promote", timeline: grant.timeline };
+}
+
+/** A winner that fails again and again waits longer before each try. */
+function planPause({ openFailure }: LocalView): AgentStep | null {
+  return !openFailure || openFailure.isRetryDue ? null : idle({ kind: "error", text: openFailure.message });
+}
+
+/**
+ * The next step of a winner whose PostgreSQL runs as a primary. It is the first of these that is not done, so the same
+ * order serves a takeover, a change of the sync rule, and an agent that has restarted:
+ *
+ * 1. Stop a server that this epoch's grant has not promoted (R33).
+ * 2. Announce the promotion, and create the standbys' roles and slots.
+ * 3. Stay closed while fenced (R28).
+ * 4. Apply the newest sync rule, and prove it with a barrier (R18, R20).
+ * 5. Announce the opening. Clients are admitted only after that has been committed.
+ * 6. Make the checkpoint of a switchover, and exclude the members that leave.
+ */
+function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView, server: PrimaryServer): AgentStep {
+  const { phase, grant } = active;
+  const { epoch } = phase;
+  const rule = newestRule(state);
+  const isOther = isUngrantedTimeline(state, view, server.timeline);
+  if (view.saved.epoch !== epoch || !rule || isOther) {
+    const why = `PostgreSQL was promoted without the grant of epoch ${epoch}`;
+    return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
+  }
+  if (!grant.promoted) return { kind: "announce_promotion", epoch, timeline: grant.timeline };
+  // Create roles and slots before the barrier: a standby that needs them may be the only one that can confirm it. A
+  // failure here must not block the takeover, so the two take turns.
+  const access = planLogins(state, view) ?? planSlots(state, view);
+  if (access && view.failures % 2 === 0 && !server.unanswered) return access;
+  const fence = planFence(state, view, server);
+  if (fence) return fence;
+  const barrier = planBarrier(state, active, rule, view);
+  if (barrier && view.openFailure && view.lostMs >= view.deadlines.repairMs && !view.admitsRepair) {
+    return { kind: "admit_repair" };
+  }
+  if (barrier) return planPause(view) ?? barrier;
+  if (phase.kind === "granted") return { kind: "announce_opening", epoch, rule: rule.number };
+  if (view.rendered.hba !== "open") return { kind: "open" };
+  const { switchover } = phase;
+  const isDone = switchover === null || view.checkpointed === switchover.number;
+  if (!isDone && view.checkpointingFor !== switchover.number) {
+    return { kind: "checkpoint", switchover: switchover.number };
+  }
+  if (server.unanswered) return idle({ kind: "error", text: server.unanswered });
+  return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
+}
+
+/** An isolated primary closes itself to clients when that costs no writes (R28). */
+function planFence(state: ClusterState, view: LocalView, server: PrimaryServer): AgentStep | null {
+  if (!isFenced(state, view)) return null;
+  return view.rendered.hba !== "closed" || server.sessions > 0 ? FENCE : idle("fenced");
+}
+
+/** Applies the newest sync rule and proves it with a barrier before anything depends on it (R18, R20). */
+function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule, view: LocalView): AgentStep | null {
+  const { epoch } = phase;
+  // If the standby list may have been empty, a commit must be seen waiting before the real names are set (T8).
+  const seeWaiting = view.mayHaveBeenEmpty && rule.required > 0;
+  if (view.rendered.rule !== rule.number && !seeWaiting) {
+    return { kind: "set_rule", rule };
+  }
+  if (rule.standbys.length < rule.required) return idle({ kind: "awaits_standbys", required: rule.required });
+  // Commits that were waiting when the primary fenced itself are in its WAL but on no standby. As after a start, it
+  // opens only after standbys have flushed a newer commit (R24, R28).
+  const { hba } = view.rendered;
+  const wasClosed = hba === "closed" || hba === "closing";
+  const isChanging = isRuleChanging(state);
+  if (phase.kind === "open" && !isChanging && !wasClosed) return null;
+  if (view.barrier !== rule.number) {
+    return { kind: "barrier", rule, seeWaiting };
+  }
+  if (phase.kind !== "open" || !isChanging) return null;
+  return { kind: "retire_rules", epoch, rule };
+}
+
+/**
+ * Whether an isolated primary must reject clients, which limits stale reads (R28). With k = 0 it never does, because no
+ * automatic failover can have replaced it (R30).
+ */
+export function isFenced(state: ClusterState, view: LocalView): boolean {
+  const { sinceLeaderContactMs, unacknowledgedMs, deadlines } = view;
+  const rule = newestRule(state);
+  if (rule?.required === 0) return false;
+  return sinceLeaderContactMs >= deadlines.fenceMs && unacknowledgedMs >= deadlines.fenceMs;
+}

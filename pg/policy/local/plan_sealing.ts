@@ -1,0 +1,120 @@
+import {
+  type ClusterState,
+  isSameCopy,
+  newestGrant,
+  newestRule,
+  recordOf,
+  relationTo,
+  type SealingPhase,
+  SWITCHOVER,
+} from "../../cluster/mod.ts";
+import {
+  hasData,
+  idle,
+  knownEnd,
+  knownPosition,
+  localCopy,
+  localEpoch,
+  markDataUngranted,
+  stopBrokenServer,
+} from "./local_data.ts";
+import { FETCH_AHEAD_BYTES } from "./plan_following.ts";
+import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
+
+/**
+ * Plans the seal after the pledge: the copy receives no more WAL, and confirms nothing past the position that it
+ * reports (R12).
+ */
+export function planSealing(state: ClusterState, phase: SealingPhase, view: LocalView): AgentStep {
+  if (!hasData(state, view)) return idle("no_data");
+  const { server } = view;
+  switch (server.kind) {
+    case "starting":
+      // A rewound server streams before it accepts queries. Only stopping it proves that streaming has ended (R12).
+      return view.saved.upstream === null
+        ? idle("starting")
+        : { kind: "stop", mode: "immediate", why: "The standby must seal, but streams and accepts no queries yet" };
+    case "hung":
+    case "leftovers":
+      return stopBrokenServer(server);
+    case "primary":
+      return markDataUngranted(state, view, server.timeline) ??
+        { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
+    case "stopped":
+      if (isSameCopy(phase.catchUp?.target, localCopy(view))) return { kind: "start" };
+      if (isOnPurpose(state, phase) && isShutDown(view)) {
+        if (knownEnd(view)) return idle("sealed_shut_down");
+        if (view.phaseMs < SWITCHOVER.shutdownMs) return idle("reading_wal");
+      }
+      return mayWait(state, phase, view) ? idle("recovery_delayed") : { kind: "start" };
+    case "standby":
+      return sealStandby(state, phase, view, server);
+  }
+}
+
+function isOnPurpose(state: ClusterState, { attempt: { kind }, epoch }: SealingPhase): boolean {
+  return kind === "planned" || kind === "restart" || recordOf(state, epoch)?.reason === "shut_down";
+}
+
+/** With k >= 1 the standbys suffice and need no recovery. With k = 0 the old primary must start at once (R6). */
+function mayWait(state: ClusterState, { attempt }: SealingPhase, { phaseMs, saved, deadlines }: LocalView): boolean {
+  const rule = newestRule(state);
+  return rule !== null && rule.required > 0 && phaseMs < deadlines.startDelayMs && attempt.kind !== "restart" &&
+    saved.upstream === null;
+}
+
+/** Whether PostgreSQL is stopped after a primary's clean shutdown, so that its start needs no recovery. */
+export function isShutDown({ server, data, saved }: LocalView): boolean {
+  return server.kind === "stopped" && saved.upstream === null && data.kind === "present" && data.shutdownLsn !== null;
+}
+
+/** Only a switchover lets the primary shut down cleanly. A failover has no time for that. */
+function isOrderly({ attempt }: SealingPhase, { phaseMs }: LocalView): boolean {
+  return attempt.kind === "planned" && phaseMs < SWITCHOVER.shutdownMs;
+}
+
+function sealStandby(state: ClusterState, phase: SealingPhase, view: LocalView, server: StandbyServer): AgentStep {
+  const { saved } = view;
+  const isCut = saved.upstream === null && !server.receiver;
+  const next = isCut && nextWal(state, phase, view);
+  if (next) return server.endLsn - server.replayLsn < FETCH_AHEAD_BYTES ? next : { kind: "unblock_replay" };
+  if (isCut) return idle(server.isEndKnown ? "sealed" : "reading_wal");
+  // The old primary's last record should arrive before the standby disconnects. A stream from a standby never ends.
+  const isDirect = saved.upstream?.id === newestGrant(state)?.winner.id;
+  if (isOrderly(phase, view) && server.streaming && isDirect) {
+    return idle("awaits_last_wal");
+  }
+  return { kind: "cut_upstream" };
+}
+
+/** The target of a catch-up copies the WAL that it lacks before it may seal (R16). */
+function nextWal(state: ClusterState, { epoch, catchUp }: SealingPhase, view: LocalView): AgentStep | null {
+  const position = knownPosition(state, view);
+  if (!position || !catchUp || !isSameCopy(catchUp.target, localCopy(view))) return null;
+  const fromLsn = Math.max(position.lsn, view.caughtUpLsn ?? 0);
+  const isBehind = fromLsn < catchUp.lsn && relationTo(state, position, catchUp.epoch).kind === "prefix";
+  return isBehind ? { kind: "catch_up", epoch, catchUp, fromLsn } : null;
+}
+
+/** Whether this copy is sealed for the current attempt: its reported position can no longer grow. */
+export function isSealed(state: ClusterState, view: LocalView): boolean {
+  const { phase } = state;
+  const { saved, server, job } = view;
+  if (phase.kind !== "sealing" || phase.attempt.kind === "upgrade" || job || !hasData(state, view)) return false;
+  if (saved.pledge < phase.epoch || saved.upstream !== null) return false;
+  if (nextWal(state, phase, view)) return false;
+  const isReceiving = "receiver" in server && server.receiver === true;
+  return !isReceiving && knownEnd(view) !== null;
+}
+
+/**
+ * Whether this copy receives no WAL and its data is unusable: a rewind or clone is running, was interrupted, or has not
+ * reached consistency. It can report only the last epoch that it followed.
+ */
+export function isDetachedWithoutData(state: ClusterState, view: LocalView): boolean {
+  const { saved, server, job } = view;
+  if (saved.incarnation === null || saved.epoch <= 0) return false;
+  if (saved.upstream !== null || localEpoch(state, view)) return false;
+  if (job) return job.kind === "rewind" || job.kind === "clone";
+  return server.kind === "starting" ? saved.rewound > 0 : server.kind === "stopped" && !hasData(state, view);
+}

@@ -1,0 +1,140 @@
+import { assert, assertEquals } from "@std/assert";
+import { applyAccepted, copy, grantAt, rule, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { EMPTY, nextStepKind, STOPPED, UNUSABLE } from "../../../tests/kits/pg/policy/plan_kit.ts";
+import {
+  cutStandby,
+  primaryServer,
+  primaryTestView,
+  standby,
+  testView,
+  type ViewPatch,
+} from "../../../tests/kits/pg/policy/policy_kit.ts";
+import type { ClusterState, SyncRule } from "../../cluster/mod.ts";
+import { nextStep } from "./plan.ts";
+import { isSealed } from "./plan_sealing.ts";
+import type { AgentStep, LocalView } from "./view.ts";
+
+function planned(target: number | null = 2): ClusterState {
+  return sealingState({ phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null } });
+}
+
+Deno.test("the pledge comes before everything else in an attempt, also beside a job (R11, R12)", () => {
+  // A standby's disconnection and pledge go into one write, unless that has failed.
+  assertEquals(nextStep(sealingState(), testView(2)), { kind: "cut_upstream", pledge: 2 });
+  const views: readonly LocalView[] = [
+    testView(2, { failures: 1 }),
+    primaryTestView(),
+    testView(3, { data: EMPTY, server: STOPPED, saved: { incarnation: null } }),
+    testView(3, { job: { kind: "clone", epoch: 1 } }),
+    testView(3, { server: { kind: "hung", detail: "" } }),
+  ];
+  for (const view of views) {
+    assertEquals(nextStep(sealingState(), view), { kind: "pledge", epoch: 2 });
+  }
+  const job = testView(3, { job: { kind: "clone", epoch: 1 }, saved: { pledge: 2 } });
+  assertEquals(nextStepKind(sealingState(), job), "idle");
+});
+
+Deno.test("a standby ends its stream, and only then is there nothing to do (R12, T13)", () => {
+  const at = (patch: ViewPatch): AgentStep["kind"] =>
+    nextStepKind(sealingState(), testView(2, { ...patch, saved: { pledge: 2, ...patch.saved } }));
+  assertEquals(at({}), "cut_upstream");
+  assertEquals(at({ server: cutStandby() }), "cut_upstream");
+  assertEquals(at({ saved: { upstream: null } }), "cut_upstream");
+  assertEquals(at({ server: cutStandby(), saved: { upstream: null } }), "idle");
+  const starting = { kind: "starting" } as const;
+  assertEquals(at({ server: starting, saved: { upstream: null } }), "idle");
+  // One that was rewound may stream although nobody can look at it yet.
+  assertEquals(at({ server: starting }), "stop");
+});
+
+Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", () => {
+  const at = (server: LocalView["server"], state = sealingState()): AgentStep =>
+    nextStep(state, primaryTestView({ server, saved: { pledge: 2 } }));
+  assertEquals(at(primaryServer()), { kind: "stop", mode: "immediate", why: "Epoch 2 begins" });
+  assertEquals(at(STOPPED), { kind: "start" });
+  assertEquals(at(cutStandby()).kind, "idle");
+  for (const server of [{ kind: "hung", detail: "" }, { kind: "leftovers" }] as const) {
+    const step = at(server);
+    assert(step.kind === "stop" && step.mode === "immediate");
+  }
+});
+
+Deno.test("a switchover shuts the primary down cleanly, and standbys wait a while for that (R32, T25)", () => {
+  const old = (phaseMs: number, server: LocalView["server"]): AgentStep =>
+    nextStep(planned(), primaryTestView({ phaseMs, server, saved: { pledge: 2 } }));
+  const modeOf = (step: AgentStep): string => step.kind === "stop" ? step.mode : step.kind;
+  assertEquals(modeOf(old(4999, primaryServer())), "fast");
+  assertEquals(modeOf(old(5000, primaryServer())), "immediate");
+  assertEquals(modeOf(old(400, STOPPED)), "start");
+  const target = (phaseMs: number, server = standby()): AgentStep["kind"] =>
+    nextStepKind(planned(), testView(2, { phaseMs, server, saved: { pledge: 2 } }));
+  assertEquals(target(4999), "idle");
+  assertEquals(target(5000), "cut_upstream");
+  assertEquals(target(0, standby({ streaming: false })), "cut_upstream");
+  const inOrder = primaryTestView({
+    server: STOPPED,
+    data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: 100 },
+    saved: { pledge: 2 },
+  });
+  assertEquals(nextStepKind(planned(), inOrder), "idle");
+  assertEquals(nextStepKind(sealingState(), inOrder), "start");
+});
+
+Deno.test("a cleanly stopped member starts as the target of a catch-up, and not as its source (R16, R32)", () => {
+  const lacking = (source: number, target = 2): ClusterState =>
+    applyAccepted(planned(), {
+      type: "catch_up",
+      epoch: 2,
+      catchUp: { source: copy(source), target: copy(target), epoch: 1, lsn: 100 },
+    });
+  const inOrder = primaryTestView({
+    server: STOPPED,
+    data: { kind: "present", systemId: "7000", timeline: 2, shutdownLsn: 100 },
+    saved: { pledge: 2 },
+  });
+  assertEquals(nextStepKind(lacking(1), inOrder), "idle");
+  assertEquals(nextStepKind(lacking(3), inOrder), "idle");
+  assertEquals(nextStepKind(lacking(3, 1), inOrder), "start");
+});
+
+Deno.test("a member takes what it lacks from a sealed one, and seals again (R14, R16)", () => {
+  const catchUp = { source: copy(3), target: copy(2), epoch: 2, lsn: 150 };
+  const state = applyAccepted(
+    sealingState({
+      grants: [grantAt(1), grantAt(2, { startLsn: 90 })],
+      phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
+    }),
+    { type: "catch_up", epoch: 3, catchUp },
+  );
+  const at = (lsn: number, { saved, ...patch }: ViewPatch = {}, id = 2): LocalView =>
+    testView(id, {
+      server: cutStandby({ endLsn: lsn, replayLsn: lsn }),
+      ...patch,
+      saved: { pledge: 3, upstream: null, ...saved },
+    });
+  assertEquals(
+    nextStepKind(state, at(80, { server: standby(), saved: { upstream: { id: 1, epoch: 1 } } })),
+    "cut_upstream",
+  );
+  assertEquals(nextStep(state, at(80)), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 80 });
+  // A record may be longer than what has arrived.
+  assertEquals(nextStep(state, at(80, { caughtUpLsn: 120 })), { kind: "catch_up", epoch: 3, catchUp, fromLsn: 120 });
+  const [caughtUp, diverged, other] = [at(150, { saved: { epoch: 2 } }), at(100), at(80, {}, 3)];
+  assertEquals([at(80), caughtUp, diverged, other].map((view) => isSealed(state, view)), [false, true, true, true]);
+});
+
+Deno.test("a member without valid data pledges and does nothing more (R11)", () => {
+  for (const data of [EMPTY, UNUSABLE]) {
+    const view = testView(3, { data, server: STOPPED, saved: { pledge: 2 } });
+    assertEquals(nextStepKind(sealingState(), view), "idle");
+  }
+});
+
+Deno.test("the old primary delays its recovery for the takeover, unless it is alone (R6, R12)", () => {
+  const at = (rules: SyncRule[], phaseMs: number): AgentStep["kind"] =>
+    nextStepKind(sealingState({ rules }), primaryTestView({ server: STOPPED, saved: { pledge: 2 }, phaseMs }));
+  assertEquals(at([rule([copy(2), copy(3)], 1)], 100), "idle");
+  assertEquals(at([rule([copy(2), copy(3)], 1)], 400), "start");
+  assertEquals(at([rule([], 0)], 0), "start");
+});

@@ -1,0 +1,134 @@
+import { assertEquals } from "@std/assert";
+import {
+  applyAccepted,
+  copy,
+  grantCommand,
+  grantedState,
+  sealingState,
+} from "../../../tests/kits/pg/cluster/state_kit.ts";
+import { committed, effectOf, nextStepKind, runPlan } from "../../../tests/kits/pg/policy/plan_kit.ts";
+import {
+  cutStandby,
+  primaryTestView,
+  standby,
+  testView,
+  type ViewPatch,
+} from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { nextStep } from "./plan.ts";
+import type { AgentStep, LocalView } from "./view.ts";
+
+Deno.test("a standby seals, wins, and is closed and has replayed before it promotes (R12, R19, R20)", () => {
+  const before = testView(2, {
+    server: standby({ endLsn: 100, replayLsn: 80, replayDone: false, sessions: 2 }),
+    slots: [],
+  });
+  const sealed = runPlan(sealingState(), before);
+  assertEquals(sealed.kinds, ["cut_upstream"]);
+  const granted = applyAccepted(sealed.state, grantCommand());
+  const { kinds, state } = runPlan(granted, sealed.view);
+  assertEquals(kinds, [
+    "set_slots",
+    "set_rule",
+    "close",
+    "unblock_replay",
+    "own",
+    "promote",
+    "announce_promotion",
+    "barrier",
+    "announce_opening",
+    "open",
+  ]);
+  assertEquals(state.phase, { kind: "open", epoch: 2, switchover: null });
+  assertEquals(state.rules.map(({ number }) => number), [2]);
+});
+
+Deno.test("the old primary may win, as a closed standby that promotes anew (R16, R24)", () => {
+  const sealed = runPlan(sealingState(), primaryTestView());
+  assertEquals(sealed.kinds, ["pledge", "stop", "start"]);
+  const granted = applyAccepted(
+    sealed.state,
+    grantCommand({
+      winner: copy(1),
+      standbys: [copy(2), copy(3)],
+      sealed: [{ ...copy(1), position: { epoch: 1, lsn: 100 } }],
+    }),
+  );
+  assertEquals(runPlan(granted, sealed.view).kinds, [
+    "set_slots",
+    "set_rule",
+    "own",
+    "promote",
+    "announce_promotion",
+    "barrier",
+    "announce_opening",
+    "open",
+  ]);
+});
+
+Deno.test("a takeover resumes from wherever the agent died (R15)", () => {
+  const granted = applyAccepted(sealingState(), grantCommand());
+  let view = testView(2, {
+    server: cutStandby({ replayLsn: 80, replayDone: false }),
+    saved: { pledge: 2, upstream: null },
+    slots: [],
+  });
+  let state = granted;
+  for (let i = 0; i < 30; i += 1) {
+    const step = nextStep(state, view);
+    if (step.kind === "idle") break;
+    // The agent is a new one, which has rendered nothing and passed no barrier itself.
+    const again = { ...view, rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] };
+    const end = runPlan(state, again);
+    assertEquals(end.state.phase.kind, "open", step.kind);
+    state = committed(state, view, step);
+    view = effectOf(view, step);
+  }
+  assertEquals(state.phase.kind, "open");
+});
+
+Deno.test("a promotion waits for each of its preconditions (R13, R19)", () => {
+  const granted = applyAccepted(sealingState(), grantCommand());
+  const ready = testView(2, {
+    server: cutStandby(),
+    rendered: { hba: "closed", rule: 2 },
+    saved: { pledge: 2, upstream: null, epoch: 2 },
+  });
+  const at = (patch: ViewPatch): AgentStep["kind"] =>
+    nextStepKind(granted, {
+      ...ready,
+      ...patch,
+      saved: { ...ready.saved, ...patch.saved },
+      rendered: { ...ready.rendered, ...patch.rendered },
+    });
+  assertEquals(nextStep(granted, ready), { kind: "promote", timeline: 3 });
+  assertEquals(at({ saved: { upstream: { id: 1, epoch: 1 } } }), "cut_upstream");
+  assertEquals(at({ server: cutStandby({ receiver: true }) }), "cut_upstream");
+  assertEquals(at({ slots: [] }), "set_slots");
+  // No slot may be free: that must not prevent a promotion (T23).
+  assertEquals(at({ slots: [], failures: 1 }) === "set_slots", false);
+  assertEquals(at({ rendered: { hba: "closed", rule: 0 } }), "set_rule");
+  assertEquals(at({ rendered: { hba: "open", rule: 2 } }), "close");
+  assertEquals(at({ server: cutStandby({ sessions: 1 }) }), "close");
+  assertEquals(at({ server: cutStandby({ replayDone: false }) }), "unblock_replay");
+  assertEquals(at({ saved: { epoch: 1 } }), "own");
+});
+
+Deno.test("a winner that promoted and stopped before it could announce that does not promote twice (R17, R24)", () => {
+  const granted = applyAccepted(sealingState(), grantCommand());
+  const view = testView(2, {
+    server: cutStandby({ timeline: 3 }),
+    rendered: { hba: "closed", rule: 2 },
+    saved: { pledge: 2, upstream: null, epoch: 2 },
+  });
+  assertEquals(nextStepKind(granted, view), "idle");
+});
+
+Deno.test("a winner that stops between promotion and opening is lost (R21, R24)", () => {
+  const at = (server: LocalView["server"]): AgentStep["kind"] =>
+    nextStepKind(
+      grantedState(),
+      testView(2, { server, rendered: { hba: "closed", rule: 2 }, saved: { pledge: 2, epoch: 2, upstream: null } }),
+    );
+  assertEquals(at(cutStandby()), "idle");
+  assertEquals(at({ kind: "hung", detail: "" }), "idle");
+});
