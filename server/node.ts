@@ -48,7 +48,7 @@ import { CLUSTER_SECRET } from "./members/secret_state.ts";
 import { pageRoutes } from "./web_ui/routes.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { openapiRoute, serveApi, withClusterCheck } from "./platform/api_server.ts";
-import { openCredentials } from "./platform/http/credentials.ts";
+import { openCredentials } from "./platform/tls/credentials.ts";
 import { Problem } from "./platform/http/problem.ts";
 import type { Route } from "./platform/http/route.ts";
 import { tokenRoutes, TOKENS } from "./platform/tokens.ts";

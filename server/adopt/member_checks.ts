@@ -10,7 +10,7 @@ import { withoutUnmadeTls } from "../members/secret.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
 import { listenHttp1 } from "../platform/http/listener.ts";
-import { readTlsFiles, verifyTls } from "../platform/http/tls.ts";
+import { readTlsFiles, verifyTls } from "../platform/tls/verify.ts";
 import { programProblems, roomProblems } from "./compatibility.ts";
 import { continueAs, ForeignServer, waitOnMember } from "./machine.ts";
 import type { StepInput, StepOutput } from "./messages.ts";

@@ -14,7 +14,7 @@ import { configValue, type NodeConfig } from "../platform/config/node_config.ts"
 import { checkSecretAccess } from "../platform/config/secret_file.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import type { ConfigProblem } from "../platform/config/sources.ts";
-import { certificateProblems } from "../platform/http/credentials.ts";
+import { certificateProblems } from "../platform/tls/credentials.ts";
 import { keepAwsModuleLoadable } from "../platform/os/aws_module.ts";
 import { createConfiguredDirectory } from "../platform/state/data_directory.ts";
 import { raisePriority } from "../platform/os/priority.ts";

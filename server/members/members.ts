@@ -16,7 +16,7 @@ import {
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import type { MemberList } from "../platform/peers/member_keys.ts";
+import type { MemberList } from "../platform/peers/key_ring.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";

@@ -33,7 +33,7 @@ import { describeArchive, describeRule, formatPosition } from "../ha/messages/hi
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/state/data_directory.ts";
-import { openKeyRing } from "../platform/peers/member_keys.ts";
+import { openKeyRing } from "../platform/peers/key_ring.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { namesIn } from "../platform/state/parts.ts";
 import { type Proposer, proposerOf } from "../platform/state/propose.ts";

@@ -4,7 +4,7 @@ import { pathExists, present, randomHex, readTextFileIfExists, writePrivateFile 
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
-import { parseCertificates } from "../platform/http/tls.ts";
+import { parseCertificates } from "../platform/tls/verify.ts";
 import { logger } from "../platform/observe/logger.ts";
 import {
   authorityKeyOf,

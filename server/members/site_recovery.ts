@@ -14,7 +14,7 @@ import type { Index, Member, NodeId, SingleMemberCluster, Term } from "../../raf
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { openCredentials } from "../platform/http/credentials.ts";
+import { openCredentials } from "../platform/tls/credentials.ts";
 import { Peers, type RemoteCall } from "../platform/peers/peers.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";

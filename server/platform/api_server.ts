@@ -19,14 +19,14 @@ import { OTHER_LABEL } from "./observe/metrics.ts";
 import { MEMBER_TABLE } from "./state/parts.ts";
 import { type AccessRules, isMemberOrigin, type RequestSource } from "./http/access.ts";
 import { HTTP_LISTENER_LIMITS } from "./http/connection_table.ts";
-import { type FileTokens, logTlsFailures } from "./http/credentials.ts";
+import { type FileTokens, logTlsFailures } from "./tls/credentials.ts";
 import { listenHttp1 } from "./http/listener.ts";
 import { openapiOf } from "./http/openapi.ts";
 import { Problem } from "./http/problem.ts";
 import { RequestHandler } from "./http/request_handler.ts";
 import type { CallerIdentity } from "./http/permissions.ts";
 import { jsonResponse, type Route, type RouteRequest, type RouteResponse } from "./http/route.ts";
-import type { FileWatcher } from "./http/tls.ts";
+import type { FileWatcher } from "./tls/verify.ts";
 import { hashToken, identifyNamedToken, mayBeUnappliedToken } from "./tokens.ts";
 
 /** The overhead of base64 and JSON around the log entry in a request body. */

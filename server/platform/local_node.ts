@@ -16,7 +16,7 @@ import type { NodeConfig } from "./config/node_config.ts";
 import { SettingsInForce } from "./config/applied_settings.ts";
 import { browserOrigins } from "./http/access.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
-import type { Credentials } from "./http/credentials.ts";
+import type { Credentials } from "./tls/credentials.ts";
 import { Problem } from "./http/problem.ts";
 import { AuditTrail } from "./http/audit.ts";
 import { ActivityRecorder, EventJournal } from "./observe/event_journal.ts";

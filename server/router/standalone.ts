@@ -10,7 +10,7 @@ import {
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
 import { listenHttp1 } from "../platform/http/listener.ts";
-import { firstExpiry } from "../platform/http/tls.ts";
+import { firstExpiry } from "../platform/tls/verify.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
 import type { RouterSettings } from "./data_path/loop/messages.ts";

@@ -22,7 +22,7 @@ import type { BootstrapPeer } from "../../members/bootstrap.ts";
 import type { Members } from "../../members/members.ts";
 import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
-import { type CertificateExpiry, firstExpiry } from "../../platform/http/tls.ts";
+import { type CertificateExpiry, firstExpiry } from "../../platform/tls/verify.ts";
 import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
 import { defineListenerMetrics } from "../../platform/node_metrics.ts";
 import type { Routing } from "../../router/service.ts";

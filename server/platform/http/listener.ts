@@ -19,10 +19,10 @@ import {
   type HttpListenerLimits,
   type HttpListenerStats,
 } from "./connection_table.ts";
-import { noteLargeMessage } from "./garbage.ts";
+import { noteLargeMessage } from "../os/garbage_collection.ts";
 import type { RouteRequest } from "./route.ts";
-import { limitSocketBuffers } from "./socket_buffers.ts";
-import type { TlsSource } from "./tls.ts";
+import { limitSocketBuffers } from "../os/socket_buffers.ts";
+import type { TlsSource } from "../tls/verify.ts";
 
 /** The first byte of a TLS handshake record. No HTTP request starts with it. */
 const TLS_HANDSHAKE = 0x16;

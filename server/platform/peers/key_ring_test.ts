@@ -1,7 +1,7 @@
 import { assertEquals, assertNotEquals } from "@std/assert";
 import { join } from "node:path";
 import { MAX_KEY_PAIRS } from "../../../raft/transport/mod.ts";
-import { openKeyRing } from "./member_keys.ts";
+import { openKeyRing } from "./key_ring.ts";
 
 async function inDirectory(run: (directory: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-keys-" });

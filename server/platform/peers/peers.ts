@@ -15,13 +15,13 @@ import {
 } from "../../../raft/transport/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
-import { logTlsFailures } from "../http/credentials.ts";
+import { logTlsFailures } from "../tls/credentials.ts";
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "../http/problem.ts";
-import type { TlsStore } from "../http/tls.ts";
+import type { TlsStore } from "../tls/verify.ts";
 import { logger } from "../observe/logger.ts";
 import { LEVELS } from "../state/level.ts";
 import { createPeerDialer } from "./dialer.ts";
-import { type KeyRing, type KnownMember, KnownMembers, type MemberList, openKeyRing } from "./member_keys.ts";
+import { type KeyRing, type KnownMember, KnownMembers, type MemberList, openKeyRing } from "./key_ring.ts";
 
 /** The minimum interval between two searches for a newer member list, and the timeout of one query. */
 const SEARCH_INTERVAL_MS = 1000;

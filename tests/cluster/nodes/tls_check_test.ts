@@ -7,7 +7,7 @@ import {
   type TlsFiles,
   type TlsStore,
   verifyTls,
-} from "../../../server/platform/http/tls.ts";
+} from "../../../server/platform/tls/verify.ts";
 import { configureLogging } from "../../../server/platform/observe/logging.ts";
 import {
   type Authority,

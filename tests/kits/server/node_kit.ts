@@ -1,7 +1,7 @@
 import { createMemoryLogStore, type RaftServer } from "../../../raft/mod.ts";
 import type { HttpTransport } from "../../../raft/transport/mod.ts";
 import { Node } from "../../../server/node.ts";
-import { openCredentials } from "../../../server/platform/http/credentials.ts";
+import { openCredentials } from "../../../server/platform/tls/credentials.ts";
 import { type LocalNode, NO_HOST } from "../../../server/platform/local_node.ts";
 import { encodePartOperation } from "../../../server/platform/state/envelope.ts";
 import { NEWEST_LEVEL } from "../../../server/platform/state/level.ts";

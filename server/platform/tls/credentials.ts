@@ -12,7 +12,7 @@ import {
   type TlsRequirement,
   type TlsStore,
   verifyTls,
-} from "./tls.ts";
+} from "./verify.ts";
 
 const TLS_LOG = logger("tls");
 /** The identifiers of Ed25519 and Ed448 where a signature begins. Such signatures have no hash. */

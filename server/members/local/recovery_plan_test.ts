@@ -6,7 +6,7 @@ import {
   EMPTY_STATE,
   NEW_MEMBER,
   requiredStandbyCount,
-} from "../../pg/cluster/mod.ts";
+} from "../../../pg/cluster/mod.ts";
 import {
   describeRecovery,
   findMemberIds,
@@ -14,8 +14,8 @@ import {
   recoveryCommands,
   type RecoverySurvey,
   whyNotRecover,
-} from "./recovery.ts";
-import type { SiteSurvey, Standing } from "./site_recovery.ts";
+} from "../recovery.ts";
+import type { SiteSurvey, Standing } from "../site_recovery.ts";
 
 /** Three data members; node 1 is the primary in epoch 1, and needs one of the others. */
 function stateIn(phase: ClusterPhase): ClusterState {

@@ -1,0 +1,7 @@
+/**
+ * PURPOSE
+ *
+ * May import: base, server/platform/config, server/platform/observe.
+ *
+ * @module
+ */
