@@ -13,7 +13,8 @@ import {
 import { findBinaries, listFilledUnlogged, parseMountPoints, showSetting } from "../../pg/instance/mod.ts";
 import { authorityKeyOf, generateAuthority } from "../../server/members/certificates.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
-import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
+import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../../server/platform/config/derived_defaults.ts";
+import { loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { formatConfigFile } from "../../server/platform/config/report.ts";
 import { type Environment, formatConfigProblem } from "../../server/platform/config/sources.ts";

@@ -97,7 +97,8 @@ export async function loadConfigAsNodeUser(
   const first = await load();
   if (!first.ok) return first;
   // Imported lazily, so that other commands start faster.
-  const { checkHost, dropRootPrivileges } = await import("../../server/members/host_checks.ts");
+  const { dropRootPrivileges } = await import("../../server/members/local/privileges.ts");
+  const { checkHost } = await import("../../server/members/host_checks.ts");
   const { refuseOtherFormat, refuseUnmarkedDirectory } = await import("../../server/platform/state/data_directory.ts");
   if (isRoot) {
     await refuseUnmarkedDirectory(first.config.node.dataDir);

@@ -34,7 +34,7 @@ import { formatPosition } from "../ha/messages/history.ts";
 import { findDataBinaries, instanceOptions } from "../ha/postgres/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { isNodeRunning } from "../platform/state/data_directory.ts";
+import { isNodeRunning } from "../platform/os/node_lock.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { namesIn } from "../platform/state/parts.ts";
 import { readEjectionStage, writeEjectionStage } from "../members/ejected.ts";

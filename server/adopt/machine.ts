@@ -8,7 +8,7 @@ import {
   runCommand,
   type ShutdownCheckpoint,
 } from "../../pg/instance/mod.ts";
-import { nodeAccount } from "../members/host_checks.ts";
+import { nodeAccount } from "../members/local/privileges.ts";
 import { becomeUser } from "../platform/os/user.ts";
 
 /** The limit for one program or one wait on a member. A checkpoint takes longest. */

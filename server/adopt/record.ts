@@ -5,9 +5,10 @@ import { nullIfMissing, pathExists, removeIfThere, syncPath, writePrivateFile } 
 import { createInstance, findBinaries, type Instance } from "../../pg/instance/mod.ts";
 import { formatImported, type Imported } from "../compat/import.ts";
 import { instanceOptions } from "../ha/postgres/local_postgres.ts";
-import { nodeAccount } from "../members/host_checks.ts";
-import { INIT_FILES, loadConfigFile } from "../members/init.ts";
-import { withoutUnmadeTls } from "../members/secret.ts";
+import { nodeAccount } from "../members/local/privileges.ts";
+import { INIT_FILES } from "../members/local/init_settings.ts";
+import { loadConfigFile } from "../members/init.ts";
+import { withoutUnmadeTls } from "../members/credentials/node_certificate.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readFileIfThere } from "../platform/config/secret_file.ts";
 import { createConfigFiles, makeConfigDirectory, type NewConfigFile } from "../platform/os/root_files.ts";

@@ -27,12 +27,14 @@ import {
   type ShutdownCheckpoint,
 } from "../../pg/instance/mod.ts";
 import type { MemberJson } from "../ha/schemas.ts";
-import { checkHost, checkPortsAvailable } from "../members/host_checks.ts";
+import { checkHost } from "../members/host_checks.ts";
+import { checkPortsAvailable } from "../members/local/ports.ts";
 import { firstJoinTokens, loadConfigFile, prepareDataDirectory, requireValidConfig } from "../members/init.ts";
 import { queryLocalCluster } from "../members/local_commands.ts";
-import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
+import { AUTO_TLS_DIRECTORY } from "../platform/config/derived_defaults.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { BACKLOG_DIRECTORY, isNodeRunning, markDirectory } from "../platform/state/data_directory.ts";
+import { BACKLOG_DIRECTORY, markDirectory } from "../platform/state/data_directory.ts";
+import { isNodeRunning } from "../platform/os/node_lock.ts";
 import type { StatePart } from "../platform/state/machine.ts";
 import {
   awaitFormerServer,

@@ -4,7 +4,7 @@ import { listNames, pathExists, readTextFileIfExists, syncPath, writePrivateFile
 import type { Place } from "../../pg/cluster/mod.ts";
 import type { Incarnation, NodeId } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import type { NodeIntroduction } from "./join_token.ts";
+import type { NodeIntroduction } from "./admission_checks.ts";
 
 /** Lists the initial members. It is kept beside the log for initial members that ask later. */
 const FILE = "bootstrap.json";

@@ -12,6 +12,7 @@ import {
 } from "node:crypto";
 import { ipBytes, present } from "../../base/mod.ts";
 import { isInNetwork, netmaskOf } from "../../pg/protocol/mod.ts";
+import { der, DER_TAG, derContent, derElements, derTime, sequence } from "./credentials/der.ts";
 
 /** The curve of all keys: P-256, which every TLS library supports. */
 export const KEY_CURVE = "prime256v1";
@@ -26,9 +27,6 @@ const VALID_FROM = new Date(0);
 const NO_EXPIRY = new Date("9999-12-31T23:59:59Z");
 /** The suffix of a rotated secret, which carries the CA's private key. */
 const CARRIED_KEY = /\.ca\.([0-9a-f]{64})$/;
-const LONG_LENGTH = 0x80;
-/** RFC 5280 writes earlier years with two digits. */
-const FIRST_LONG_YEAR = 2050;
 
 /** The cluster's certificate authority. */
 export interface ClusterAuthority {
@@ -61,35 +59,11 @@ const OID = {
   clientAuth: "2b06010505070302",
 } as const;
 
-/** The ASN.1 tags that a certificate needs. */
-const DER_TAG = {
-  boolean: 0x01,
-  integer: 0x02,
-  bits: 0x03,
-  octets: 0x04,
-  oid: 0x06,
-  text: 0x0c,
-  utcTime: 0x17,
-  generalizedTime: 0x18,
-  sequence: 0x30,
-  set: 0x31,
-  keyId: 0x80,
-  dnsName: 0x82,
-  ipAddress: 0x87,
-  version: 0xa0,
-  permitted: 0xa0,
-  extensions: 0xa3,
-} as const;
-
 const TRUE = der(DER_TAG.boolean, Uint8Array.of(0xff));
 const SIGNS_CERTIFICATES = der(DER_TAG.bits, Uint8Array.of(1, 0x06));
 const SIGNS_DATA = der(DER_TAG.bits, Uint8Array.of(7, 0x80));
 const NO_FURTHER_AUTHORITY = der(DER_TAG.integer, Uint8Array.of(0));
 const VERSION_3 = der(DER_TAG.version, der(DER_TAG.integer, Uint8Array.of(2)));
-
-function sequence(...parts: Uint8Array[]): Buffer {
-  return der(DER_TAG.sequence, ...parts);
-}
 
 function oid(name: keyof typeof OID): Buffer {
   return der(DER_TAG.oid, Uint8Array.fromHex(OID[name]));
@@ -278,45 +252,4 @@ export function isCertificateCurrent(
     hosts.every((host) =>
       ipBytes(host) ? certificate.checkIP(host) : certificate.checkHost(host, { subject: "never" })
     );
-}
-
-/** Encodes one value of less than 64 kB. */
-function der(tag: number, ...parts: Uint8Array[]): Buffer {
-  const content = Buffer.concat(parts);
-  const { length } = content;
-  const digits = length > 0xff ? [length >> 8, length & 0xff] : [length];
-  const count = length < LONG_LENGTH ? [] : [LONG_LENGTH | digits.length];
-  return Buffer.concat([Uint8Array.of(tag, ...count, ...digits), content]);
-}
-
-/** Encodes a time, to the second. */
-function derTime(date: Date): Buffer {
-  const text = date.toISOString().replaceAll(/[-:T]|\.\d+/g, "");
-  return date.getUTCFullYear() < FIRST_LONG_YEAR
-    ? der(DER_TAG.utcTime, Buffer.from(text.slice(2)))
-    : der(DER_TAG.generalizedTime, Buffer.from(text));
-}
-
-function boundsOf(value: Buffer): { start: number; end: number } {
-  const first = value.readUInt8(1);
-  if (first < LONG_LENGTH) return { start: 2, end: 2 + first };
-  const digits = first - LONG_LENGTH;
-  return { start: 2 + digits, end: 2 + digits + value.readUIntBE(2, digits) };
-}
-
-/** Returns the content of a valid DER value, without its tag and length. */
-function derContent(value: Buffer): Buffer {
-  const { start, end } = boundsOf(value);
-  return value.subarray(start, end);
-}
-
-/** Returns the encoded elements of a valid sequence; none if it is absent. */
-function derElements(sequence: Buffer | undefined): Buffer[] {
-  const elements: Buffer[] = [];
-  for (let rest = sequence && derContent(sequence); rest?.length;) {
-    const { end } = boundsOf(rest);
-    elements.push(rest.subarray(0, end));
-    rest = rest.subarray(end);
-  }
-  return elements;
 }

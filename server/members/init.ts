@@ -1,67 +1,47 @@
-import { Buffer } from "node:buffer";
-import http from "node:http";
 import { dirname, join } from "node:path";
-import tls from "node:tls";
-import * as v from "valibot";
 import {
   canChange,
-  decodeJson,
   formatHostPort,
   ipBytes,
   isListening,
-  isLoopback,
   messageOf,
-  parseHostPort,
   pathExists,
-  pause,
-  systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
-import type { Place } from "../../pg/cluster/mod.ts";
 import { measureMachine } from "../ha/postgres/resources.ts";
-import { type LoadConfigResult, loadConfiguration } from "../platform/config/load.ts";
+import { type LoadConfigResult, loadConfiguration, type ValidConfig } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
 import { readFileIfThere } from "../platform/config/secret_file.ts";
-import { NODE_SETTINGS } from "../platform/config/settings.ts";
 import { formatConfigProblem } from "../platform/config/sources.ts";
-import { BOOLEAN_TYPE } from "../platform/config/sections/value_types.ts";
 import {
   createConfigFiles,
   makeConfigDirectory,
   moveConfigFilesAside,
   type NewConfigFile,
 } from "../platform/os/root_files.ts";
+import { namedPlace } from "./admission_checks.ts";
 import { authorityKeyOf, generateAuthority, generateTlsKey } from "./certificates.ts";
+import { makeOwnCertificate, readApiPin } from "./credentials/node_certificate.ts";
 import { refuseEjectedDatabase } from "./ejected.ts";
-import { checkHost, checkPortsAvailable, dropRootPrivileges, nodeAccount, type ValidConfig } from "./host_checks.ts";
+import { checkHost } from "./host_checks.ts";
+import { createJoinToken, parseJoinToken } from "./join_token.ts";
 import {
-  ADMISSION,
-  type Admission,
-  type AdmissionRequest,
-  createJoinToken,
-  decryptJoinMessage,
-  encryptJoinMessage,
-  introduce,
-  type JoinToken,
-  namedPlace,
-  parseJoinToken,
-  pinOf,
-} from "./join_token.ts";
-import { JOIN_RESPONSE, JOIN_TOKEN_LIFETIME_MS } from "./schemas.ts";
-import { generateClusterSecret, generatePassword, makeOwnCertificate, readApiPin, readOwnSecret } from "./secret.ts";
+  type ClusterSecrets,
+  FIRST_TOKENS,
+  firstNodeSettings,
+  INIT_FILES,
+  joiningNodeSettings,
+  type NodeChoices,
+  placeSettings,
+} from "./local/init_settings.ts";
+import { redeemJoinToken } from "./local/join_client.ts";
+import { checkPortsAvailable } from "./local/ports.ts";
+import { dropRootPrivileges, nodeAccount } from "./local/privileges.ts";
+import { JOIN_TOKEN_LIFETIME_MS } from "./schemas.ts";
+import { generateClusterSecret, generatePassword, readOwnSecret } from "./secret.ts";
 
-/** Together with the first node, these tokens make a cluster of three. */
-const FIRST_TOKENS = 2;
-export const PORTS = { raft: 7400, api: 8008, postgresql: 5432 } as const;
-/** The first node may still be starting. */
-const JOIN_TIMEOUT_MS = 120_000;
-const CALL_TIMEOUT_MS = 15_000;
 const PROBE_TIMEOUT_MS = 1000;
-const RETRY_MS = 250;
-const MAX_RESPONSE_BYTES = 1024 * 1024;
-const RETRIED_STATUSES = [429, 503, 504];
-const PROBLEM = v.object({ detail: v.string() });
 
 /** A node that is ready to start. */
 export interface InitializedNode {
@@ -70,8 +50,6 @@ export interface InitializedNode {
   /** Join tokens for further nodes. */
   readonly tokens: readonly string[];
 }
-
-type ClusterSecrets = Pick<Admission, "secret" | "caCertificates" | "caKey">;
 
 /** Returns a configuration, or throws its errors. Without `withOrigins` they do not say where each setting is from. */
 export function requireValidConfig(loaded: LoadConfigResult, withOrigins = false): ValidConfig {
@@ -224,7 +202,7 @@ export async function initJoiningNode(
   if (rewind) await (await import("./lost_site.ts")).requireFork(config);
   await makeConfigDirectory(directory);
   // The node's user may be unable to load a module.
-  const { resetLocalNode } = isAgain ? await import("./local_commands.ts") : {};
+  const { resetLocalNode } = isAgain ? await import("./local/rejoin.ts") : {};
   const admission = await redeemJoinToken(token, {
     name: replaces ?? choices.settings["node.name"],
     raftAddress: formatHostPort(config.raft.advertise),
@@ -302,220 +280,4 @@ export async function checkNewNode(settings: SettingTexts, mayHaveData = false):
   }
   checkPortsAvailable(config, "init");
   return config;
-}
-
-/** What the operator has chosen for a node. */
-export interface NodeChoices {
-  /** The absolute path of the configuration directory. */
-  readonly directory: string;
-  /** Where other nodes and clients reach this machine. */
-  readonly host: string;
-  /** They override the defaults of `pgraft init`. */
-  readonly settings: SettingTexts;
-  /** Whether the users, databases and pg_hba rules come from a backup. */
-  readonly isRestored?: boolean;
-  /** The name of the node whose place it takes. */
-  readonly replaces?: string;
-  /** Whether that node's data is rewound, and not moved aside. */
-  readonly rewind?: boolean;
-}
-
-/** The files in the configuration directory. */
-export const INIT_FILES = {
-  config: "pgraft.conf",
-  secret: "secret",
-  caCertificates: "ca.crt",
-  caKey: "ca.key",
-  nodeKey: "node.key",
-  password: "first_user.password",
-} as const;
-
-function hasPostgres({ settings }: NodeChoices): boolean {
-  const parsed = BOOLEAN_TYPE.parse(settings["postgresql.managed"] ?? "true");
-  return !parsed.ok || parsed.value;
-}
-
-function dataDirOf({ settings }: NodeChoices): string {
-  return settings["node.data_dir"] ?? NODE_SETTINGS.dataDir.default ?? "";
-}
-
-function raftAddressOf({ host, settings }: NodeChoices): string {
-  const port = parseHostPort(settings["raft.listen"] ?? "")?.port ?? PORTS.raft;
-  return settings["raft.advertise"] ?? formatHostPort({ host, port });
-}
-
-/** A node on a further loopback address has the port of the one on 127.0.0.1, so their sockets would collide. */
-function sharesMachine(host: string): boolean {
-  return host.startsWith("127.") && host !== "127.0.0.1";
-}
-
-/** Where a node with this address listens: everywhere, unless it is on loopback. */
-export function listenHostFor(host: string): string {
-  if (isLoopback(host)) return host;
-  return host.includes(":") ? "::" : "0.0.0.0";
-}
-
-/** Merges the defaults, the operator's settings, and those that the operator may not change. */
-function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts): SettingTexts {
-  const { directory, host, settings } = choices;
-
-  const listeners: Record<string, string> = {};
-  const fixed: Record<string, string> = {
-    ...own,
-    "cluster.secret_file": join(directory, INIT_FILES.secret),
-    "raft.tls_ca_key": join(directory, INIT_FILES.caKey),
-  };
-  for (const [section, port] of Object.entries(PORTS)) {
-    if (section === "postgresql" && !hasPostgres(choices)) continue;
-    listeners[`${section}.listen`] = formatHostPort({ host: listenHostFor(host), port });
-    if (section !== "raft" && `${section}.tls_cert` in settings) continue;
-    if (section === "postgresql" && settings["postgresql.auto_tls"] === "false") continue;
-    fixed[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
-    fixed[`${section}.tls_key`] = join(directory, INIT_FILES.nodeKey);
-    fixed[`${section}.tls_ca`] = join(directory, INIT_FILES.caCertificates);
-  }
-  const clash = Object.keys(fixed).find((name) => name in settings);
-  if (clash) throw new Error(`pgraft init sets ${clash} itself: leave that flag out`);
-  return {
-    "node.data_dir": dataDirOf(choices),
-    "raft.advertise": raftAddressOf(choices),
-    ...listeners,
-    ...hasPostgres(choices) && isLoopback(host) && { "postgresql.nodes_per_machine": String(FIRST_TOKENS + 1) },
-    ...hasPostgres(choices) && sharesMachine(host) && { "postgresql.public_socket": "false" },
-    // The operator's pg_hba rules come first, because the first match counts.
-    ...settings,
-    ...Object.fromEntries(Object.entries(defaults).filter(([name]) => !(name in settings))),
-    ...fixed,
-  };
-}
-
-/** The settings of the node that bootstraps a cluster, which clients of `networks` may log in to. */
-export function firstNodeSettings(choices: NodeChoices, networks: readonly string[]): SettingTexts {
-  const user = choices.settings["postgresql.first_user"] ?? "app";
-  const database = {
-    "postgresql.tune": "true",
-    "postgresql.first_user": user,
-    "postgresql.first_database": user,
-    "postgresql.first_user_password_file": join(choices.directory, INIT_FILES.password),
-    ...Object.fromEntries(
-      networks.map((network, at) => [`postgresql.hba.clients${at + 1}`, `hostssl all all ${network} scram-sha-256`]),
-    ),
-  };
-  return merge(choices, hasPostgres(choices) && !choices.isRestored ? database : {}, {
-    "node.id": "1",
-    "cluster.members": `1@${raftAddressOf(choices)}`,
-    "cluster.bootstrap_file": join(dataDirOf(choices), "may_bootstrap"),
-  });
-}
-
-function placeSettings({ zone, site }: Place): SettingTexts {
-  return { ...zone && { "node.zone": zone }, ...site && { "node.site": site } };
-}
-
-function joiningNodeSettings(
-  choices: NodeChoices,
-  cluster: Omit<Admission, keyof ClusterSecrets | "attempt">,
-): SettingTexts {
-  const { superuser, place, tlsNames, postgresTls } = cluster;
-  const tls: Record<string, string> = postgresTls === null ? { "postgresql.auto_tls": "false" } : {};
-  for (const [kind, path] of Object.entries(postgresTls ?? {})) tls[`postgresql.tls_${kind}`] = path;
-  return merge({ ...choices, settings: { ...tls, ...choices.settings, ...placeSettings(place) } }, {
-    ...hasPostgres(choices) && { "postgresql.superuser": superuser },
-    ...tlsNames.length > 0 && { "raft.tls_names": tlsNames.join(", ") },
-  }, {
-    "node.id": String(cluster.nodeId),
-    ...choices.replaces !== undefined && { "node.name": choices.replaces },
-    "cluster.name": cluster.clusterName,
-    "cluster.join": cluster.peers.join(", "),
-  });
-}
-
-type CallOutcome =
-  | { readonly kind: "accepted"; readonly message: string }
-  | { readonly kind: "retry" | "refused"; readonly why: string };
-
-function outcomeOf(status: number, bytes: Uint8Array): CallOutcome {
-  try {
-    const body = decodeJson<unknown>(bytes);
-    if (status === 200) return { kind: "accepted", ...v.parse(JOIN_RESPONSE, body) };
-    const kind = RETRIED_STATUSES.includes(status) ? "retry" : "refused";
-    return { kind, why: v.parse(PROBLEM, body).detail };
-  } catch {
-    return { kind: "retry", why: "The response is incomplete" };
-  }
-}
-
-function hasPin(certificate: Uint8Array, pin: Uint8Array): boolean {
-  try {
-    return pinOf(certificate).equals(pin);
-  } catch {
-    return false;
-  }
-}
-
-/** `fetch` cannot do this: it hides the certificate, and trusts the system's authorities too. */
-async function callPinned({ id, address, pin }: JoinToken, message: string): Promise<CallOutcome> {
-  const where = formatHostPort(address);
-  const { promise, resolve } = Promise.withResolvers<CallOutcome>();
-  const retry = (why: string): void => resolve({ kind: "retry", why });
-  const socket = tls.connect({ ...address, rejectUnauthorized: false }, () => {
-    if (!hasPin(socket.getPeerCertificate().raw, pin)) {
-      return resolve({
-        kind: "refused",
-        why:
-          `${where} does not have the key that the token names, so nothing was sent: check the address, and who is in between`,
-      });
-    }
-    const path = `/v1/join?token_id=${id}&message=${message}`;
-    http.request({ createConnection: () => socket, method: "POST", path, headers: { host: where } }, (response) => {
-      let received = Buffer.alloc(0);
-      response.on("data", (chunk: Buffer) => {
-        received = Buffer.concat([received, chunk]);
-        if (received.length > MAX_RESPONSE_BYTES) retry("The response is too large");
-      });
-      response.on("close", () => resolve(outcomeOf(response.statusCode ?? 0, received)));
-    }).on("error", (error) => retry(messageOf(error))).end();
-  });
-  socket.on("error", (error) => retry(messageOf(error)));
-  const timer = setTimeout(() => retry("There is no response"), CALL_TIMEOUT_MS);
-  try {
-    return await promise;
-  } finally {
-    clearTimeout(timer);
-    socket.destroy();
-  }
-}
-
-/**
- * Redeems a token, and returns what the node needs to join.
- *
- * @param onWait Called with each new reason to wait.
- * @throws {Error} If the member refuses, is not the token's, or does not respond in time.
- */
-export async function redeemJoinToken(
-  token: JoinToken,
-  node: Omit<AdmissionRequest, "attempt" | "nowMs">,
-  onWait: (text: string) => Promise<void>,
-): Promise<Admission> {
-  const where = formatHostPort(token.address);
-  const attempt = crypto.randomUUID();
-  const clock = systemClock();
-  const deadlineMs = clock.nowMs() + JOIN_TIMEOUT_MS;
-  let why = "";
-  while (clock.nowMs() < deadlineMs) {
-    const message = encryptJoinMessage(token.key, { ...node, ...introduce(node.name), attempt });
-    const outcome = await callPinned(token, message);
-    if (outcome.kind === "accepted") {
-      const admission = decryptJoinMessage(token.key, outcome.message);
-      if (v.is(ADMISSION, admission) && admission.attempt === attempt) return admission;
-      throw new Error(`${where} responded without knowing the token: check the address, and who is in between`);
-    }
-    if (outcome.kind === "refused") throw new Error(outcome.why);
-    if (outcome.why !== why) await onWait(`Waiting for ${where}: ${outcome.why}`);
-    why = outcome.why;
-    await pause(clock, RETRY_MS);
-  }
-  throw new Error(
-    `${where} did not admit this node (${why}): check that pgraft runs there and that the port is open, then try again`,
-  );
 }

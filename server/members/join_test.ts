@@ -3,7 +3,8 @@ import * as v from "valibot";
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import { withJoinNode } from "../../tests/kits/server/api/join_kit.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import { ADMISSION, decryptJoinMessage, parseJoinToken } from "./join_token.ts";
+import { ADMISSION } from "./admission_messages.ts";
+import { decryptJoinMessage, parseJoinToken } from "./join_token.ts";
 
 Deno.test("POST /v1/join", (t) =>
   withJoinNode(async ({ node, post, redeem }) => {

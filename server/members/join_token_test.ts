@@ -5,7 +5,7 @@ import { applyTo } from "../../tests/kits/server/node_kit.ts";
 import { STATE_PARTS } from "../node.ts";
 import { NodeMachine } from "../platform/state/machine.ts";
 import { generateAuthority, generateTlsKey, issueNodeCertificate } from "./certificates.ts";
-import { redeemJoinToken } from "./init.ts";
+import { redeemJoinToken } from "./local/join_client.ts";
 import {
   createJoinToken,
   decryptJoinMessage,
@@ -15,8 +15,8 @@ import {
   joinTokenKey,
   parseJoinToken,
   pinOf,
-  USED_JOIN_TOKENS,
 } from "./join_token.ts";
+import { USED_JOIN_TOKENS } from "./credentials/join_token_state.ts";
 
 const authority = generateAuthority();
 const memberKey = generateTlsKey();

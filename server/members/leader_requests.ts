@@ -5,7 +5,7 @@ import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
 import { type CallDeadline, requireTimeLeft } from "../platform/http/call_deadline.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { InitialMember } from "./bootstrap.ts";
-import { addressObjection } from "./join_token.ts";
+import { addressObjection } from "./admission_checks.ts";
 
 /** A change of members or leadership that an operator asks for. */
 export type LeaderOperation =

@@ -1,27 +1,18 @@
 import { join } from "node:path";
 import * as v from "valibot";
-import {
-  destroyPath,
-  logDestructionTo,
-  messageOf,
-  openSocketPath,
-  pollUntil,
-  systemClock,
-  writePrivateFile,
-} from "../../base/mod.ts";
-import { createDurableState } from "../../pg/agent/mod.ts";
+import { destroyPath, logDestructionTo, messageOf, openSocketPath, writePrivateFile } from "../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/backup/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { findDataBinaries, instanceOptions } from "../ha/postgres/local_postgres.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
 import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../platform/config/backup_setup.ts";
-import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
+import { AUTO_TLS_DIRECTORY } from "../platform/config/derived_defaults.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
 import { AUDIT_FILE } from "../platform/http/audit.ts";
-import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/state/data_directory.ts";
-import { EJECTED_FILE, readEjectionStage, refuseEjectedDatabase, refuseEjectedNode } from "./ejected.ts";
-import { FORK_FILE, prepareRewind, requireFork } from "./lost_site.ts";
+import { lockDataDirectory, signalNode } from "../platform/os/node_lock.ts";
+import { BACKLOG_DIRECTORY } from "../platform/state/data_directory.ts";
+import { EJECTED_FILE, readEjectionStage, refuseEjectedNode } from "./ejected.ts";
+import { FORK_FILE } from "./lost_site.ts";
 import { REMOVAL_FILE, WEBHOOK_FILE } from "./membership.ts";
 import { RESTORED_FILE, RESTORED_KEYS_FILE } from "./restored.ts";
 import { JOIN_SECRET_FILE } from "./secret.ts";
@@ -30,9 +21,7 @@ import { JOIN_SECRET_FILE } from "./secret.ts";
 const LOCK_TIMEOUT_MS = 30_000;
 const STATUS_TIMEOUT_MS = 10_000;
 /** Keeps a node from starting: after a wipe, and while only a part of its files has been moved. */
-const WIPED_FILE = "wiped";
-const JOIN_TIMEOUT_MS = 30_000;
-const JOIN_POLL_MS = 100;
+export const WIPED_FILE = "wiped";
 
 /** Locks the node's data directory for a command. */
 export async function lockLocalNode({ node }: NodeConfig): Promise<Disposable> {
@@ -42,7 +31,7 @@ export async function lockLocalNode({ node }: NodeConfig): Promise<Disposable> {
 }
 
 /** Queries the node on this machine over its socket. Returns null if it does not run. */
-async function queryLocalNode<S extends v.GenericSchema>(
+export async function queryLocalNode<S extends v.GenericSchema>(
   { api }: NodeConfig,
   schema: S,
   path: string,
@@ -66,7 +55,7 @@ export function queryLocalCluster(config: NodeConfig): Promise<ClusterJson | nul
 }
 
 /** Stops the PostgreSQL of a node that does not run. Returns the instance, or null for a witness. */
-async function stopLocalPostgres(config: NodeConfig, warnings: string[]): Promise<Instance | null> {
+export async function stopLocalPostgres(config: NodeConfig, warnings: string[]): Promise<Instance | null> {
   if (!config.postgresql.managed) return null;
   const binaries = await findDataBinaries(config, () => Promise.resolve());
   const instance = await createInstance(
@@ -99,7 +88,7 @@ export async function stopLocalNode(
 }
 
 /** The files that make a node a member. Other files in its data directory may be the operator's. */
-const MEMBER_FILES = [
+export const MEMBER_FILES = [
   WEBHOOK_FILE,
   FORK_FILE,
   "ha",
@@ -126,11 +115,11 @@ export async function refuseWipedNode(directory: string): Promise<void> {
   throw new Error(`The node in ${directory} was wiped: disable its service, or run pgraft rejoin`);
 }
 
-async function hasFile(directory: string, name: string): Promise<boolean> {
+export async function hasFile(directory: string, name: string): Promise<boolean> {
   return await Deno.lstat(join(directory, name)).then(() => true, () => false);
 }
 
-async function wasRemoved(directory: string): Promise<boolean> {
+export async function wasRemoved(directory: string): Promise<boolean> {
   return await hasFile(directory, REMOVAL_FILE) || await hasFile(directory, WIPED_FILE);
 }
 
@@ -158,108 +147,4 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   await instance?.data.removeData(reason);
   for (const file of MEMBER_FILES) await destroyPath(join(dataDir, file), reason);
   return [...lines, `The data of ${name} is deleted. Disable its service`];
-}
-
-/**
- * Moves a former member's data aside, and makes the node join as a new member. Returns what was done, one sentence per
- * line.
- *
- * @throws {Error} When the node is still a member, or the cluster does not admit it.
- */
-export async function rejoinLocalNode(config: NodeConfig, options: RejoinOptions): Promise<string[]> {
-  const { name } = config.node;
-  const { lines, wasRunning } = await resetLocalNode(config, options);
-  if (!wasRunning) return [...lines, `Start ${name}, and it joins the cluster`];
-  const why = await waitForMembership(config);
-  if (why === null) return [...lines, `${name} has joined: pgraft ctl status shows how far its copy is`];
-  throw new Error([
-    ...lines,
-    `${name} has not joined yet, and keeps trying: ${why}`,
-    "If the secret was wrong, run pgraft rejoin again",
-  ].join(". "));
-}
-
-interface RejoinOptions {
-  /** The cluster's current secret; null for the one in `secret_file`. */
-  readonly secret: string | null;
-  /** Accept a node that has not heard of its removal. */
-  readonly force: boolean;
-  /** Keep the database in its place, for a rewind. */
-  readonly rewind: boolean;
-}
-
-/** Moves a former member's data aside. The lines say where to. */
-export async function resetLocalNode(
-  config: NodeConfig,
-  { secret, force, rewind }: RejoinOptions,
-): Promise<{ readonly lines: string[]; readonly wasRunning: boolean }> {
-  const { dataDir } = config.node;
-  using _lock = await lockLocalNode(config);
-  await refuseEjectedDatabase(config);
-  // After a wrong secret, the copy waits for its rewind already.
-  const isRetry = rewind &&
-    ["bootstrapping", "joining"].includes((await queryLocalNode(config, STATUS_RESPONSE, "/v1/status"))?.state ?? "");
-  if (!isRetry) await refuseRejoin(config, force);
-  if (!isRetry && rewind) await requireFork(config);
-  const wasRunning = await signalNode(dataDir, "suspend");
-  await writePrivateFile(join(dataDir, WIPED_FILE), "");
-  const lines = isRetry ? [] : await moveMemberAside(config, rewind);
-  if (secret !== null) await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
-  await Deno.remove(join(dataDir, WIPED_FILE));
-  return { lines, wasRunning };
-}
-
-async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
-  const { node: { id, name, dataDir }, cluster } = config;
-  if (cluster.join.length === 0 && cluster.members.every((member) => member.id === id)) {
-    throw new Error(
-      `${name} knows no other node, and would bootstrap a new cluster: replace members in [cluster] by join`,
-    );
-  }
-  if (await wasRemoved(dataDir) || await hasFile(dataDir, EJECTED_FILE)) return;
-  const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
-  const isNew = status === null
-    ? !await hasFile(dataDir, "raft")
-    : status.state === "bootstrapping" || status.state === "joining";
-  // A new node may hold a database that waits to be adopted.
-  if (isNew && !await hasFile(config.postgresql.dataDir, "PG_VERSION")) return;
-  if (status?.raft?.leader_id) {
-    throw new Error(
-      `${name} is a member of a working cluster: pgraft ctl nodes reinit ${id} gives it a new copy of the data`,
-    );
-  }
-  if (force) return;
-  throw new Error(`${name} knows of no removal, and the cluster may need its data: if it was removed, add --force`);
-}
-
-async function moveMemberAside(config: NodeConfig, rewind: boolean): Promise<string[]> {
-  const { dataDir } = config.node;
-  const suffix = `aside-${Date.now()}`;
-  const lines: string[] = [];
-  const instance = await stopLocalPostgres(config, lines);
-  const aside = join(dataDir, suffix);
-  await Deno.mkdir(aside, { mode: 0o700 });
-  const prepared = rewind && instance ? await prepareRewind(config, instance, join(aside, "pg_wal")) : null;
-  if (prepared?.ok === false) lines.push(`The database is cloned and not rewound, because ${prepared.reason}`);
-  const kept = prepared?.ok ? prepared.value : null;
-  if (kept) lines.push(`The database will be rewound. Its WAL is kept in ${join(aside, "pg_wal")}`);
-  else if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
-    lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
-  }
-  for (const name of MEMBER_FILES) {
-    if (await hasFile(dataDir, name)) await Deno.rename(join(dataDir, name), join(aside, name));
-  }
-  if (kept) await createDurableState(join(dataDir, "ha"), kept);
-  return [...lines, `The node's former files are kept in ${aside}`];
-}
-
-/** Returns null once the node is a member, or what it still waits for at the deadline. */
-async function waitForMembership(config: NodeConfig): Promise<string | null> {
-  let waitingFor: string | null = null;
-  const isRunning = await pollUntil(async () => {
-    const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
-    waitingFor = status?.waiting_for ?? null;
-    return status?.state === "running" || null;
-  }, { clock: systemClock(), timeoutMs: JOIN_TIMEOUT_MS, everyMs: JOIN_POLL_MS });
-  return isRunning ? null : waitingFor ?? "see its log";
 }

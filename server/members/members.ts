@@ -16,7 +16,7 @@ import {
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import type { MemberList } from "../platform/peers/key_ring.ts";
+import type { MemberList } from "../platform/peers/known_members.ts";
 import type { RemoteCall } from "../platform/peers/peers.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
@@ -27,8 +27,8 @@ import {
   namedPlace,
   newcomerObjection,
   type NodeIntroduction,
-  USED_JOIN_TOKENS,
-} from "./join_token.ts";
+} from "./admission_checks.ts";
+import { USED_JOIN_TOKENS } from "./credentials/join_token_state.ts";
 import {
   authorizeRequest,
   executeMembershipRequest,
@@ -36,7 +36,8 @@ import {
   type LeaderOperation,
   type MembershipRequest,
 } from "./leader_requests.ts";
-import { generateClusterSecret, generateNextSecret, isOperatorSupplied, readOwnSecret } from "./secret.ts";
+import { generateClusterSecret, isOperatorSupplied, readOwnSecret } from "./secret.ts";
+import { generateNextSecret } from "./credentials/secret_rotation.ts";
 import {
   CLUSTER_SECRET,
   formerHolders,

@@ -11,7 +11,6 @@ import {
 } from "../../base/mod.ts";
 import type { NodeId } from "../../raft/mod.ts";
 import { HandshakeRefusedError } from "../../raft/transport/mod.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { Environment } from "../platform/config/sources.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/call_deadline.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
@@ -19,6 +18,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { LEVELS } from "../platform/state/level.ts";
 import { MEMBER_TABLE, type MemberInfo } from "../platform/state/parts.ts";
+import { clockObjection, introduce, nameObjection } from "./admission_checks.ts";
 import {
   type BootstrapDecision,
   bootstrapIdOf,
@@ -31,9 +31,8 @@ import {
   removeBootstrapFile,
   saveInitialMembers,
 } from "./bootstrap.ts";
-import { clockObjection, introduce, nameObjection } from "./join_token.ts";
+import { keepAuthority, tryToRenewCertificate } from "./credentials/node_certificate.ts";
 import type { Members } from "./members.ts";
-import { keepAuthority, makeOwnCertificate } from "./secret.ts";
 
 /** How often an empty node polls the other initial members. */
 const ASK_INTERVAL_MS = 150;
@@ -362,18 +361,6 @@ export class OwnMembership {
         return answer?.nowMs === undefined ? null : clockObjection(Date.now() - answer.nowMs, member.id);
       }),
     );
-  }
-}
-
-/** Returns why a due certificate could not be issued, or null. The current one may still be valid. */
-export async function tryToRenewCertificate(config: NodeConfig): Promise<string | null> {
-  if (config.raft.tlsCaKey === null) return null;
-  try {
-    await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
-    await makeOwnCertificate(config);
-    return null;
-  } catch (error) {
-    return `This node cannot issue its certificate with tls_ca_key: ${messageOf(error)}`;
   }
 }
 

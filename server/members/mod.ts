@@ -1,7 +1,7 @@
 /**
  * Bootstrap, membership changes and quorum recovery.
  *
- * May import: base, pg, raft, server/ha, server/platform.
+ * May import: base, pg, raft, server/ha, server/members/credentials, server/members/local, server/platform.
  *
  * @module
  */

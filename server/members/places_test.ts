@@ -3,7 +3,7 @@ import { freePort } from "../../tests/kits/base/ports.ts";
 import { Node } from "../node.ts";
 import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { checkPortsAvailable } from "./host_checks.ts";
+import { checkPortsAvailable } from "./local/ports.ts";
 
 async function configOf(others: Readonly<Record<string, string>>): Promise<NodeConfig> {
   const place = (): string => `127.0.0.1:${freePort()}`;

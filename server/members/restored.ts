@@ -12,7 +12,8 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type NamedToken, TOKENS } from "../platform/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { StatePart } from "../platform/state/machine.ts";
-import { isOperatorSupplied, readOwnSecret, rotateOwnSecret } from "./secret.ts";
+import { isOperatorSupplied, readOwnSecret } from "./secret.ts";
+import { rotateOwnSecret } from "./credentials/secret_rotation.ts";
 import { recordDeparture, UNLISTED_MEMBER } from "./secret_state.ts";
 
 /** Marks a node whose database was restored, until it has bootstrapped its cluster. */

@@ -2,13 +2,8 @@ import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import type { Clock } from "../../base/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { checkExposition } from "../../tests/kits/server/observe/exposition.ts";
-import {
-  NodeMetrics,
-  type NodeMetricsOptions,
-  type PeersStats,
-  PROPOSAL_OUTCOMES,
-  SAMPLE_INTERVAL_MS,
-} from "./node_metrics.ts";
+import { NodeMetrics, type NodeMetricsOptions, PROPOSAL_OUTCOMES, SAMPLE_INTERVAL_MS } from "./node_metrics.ts";
+import type { PeersStats } from "./observe/raft_metrics.ts";
 
 const OTHER_MEMBER: MemberStatus = {
   id: 2,

@@ -5,7 +5,7 @@ import type { Ha } from "../ha/ha.ts";
 import { postgresCertificatesOf, routerAccessOf } from "../ha/postgres/local_postgres.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
-import { parseCertificates } from "../platform/tls/verify.ts";
+import { parseCertificates } from "../platform/tls/files.ts";
 import { Question } from "../platform/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts";

@@ -9,7 +9,7 @@ import {
 } from "../members/certificates.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
-import { listenHttp1 } from "../platform/http/listener.ts";
+import { listenHttp1 } from "../platform/http/http1.ts";
 import { firstExpiry } from "../platform/tls/verify.ts";
 import { logAtDebug, logger } from "../platform/observe/logger.ts";
 import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";

@@ -12,7 +12,7 @@ import { CLUSTER, openEpochOf } from "../../server/ha/state.ts";
 import { WEBHOOK } from "../../server/health/webhook/state.ts";
 import { encodeKvOperation, type KvOperation, type KvRecord } from "../../server/kv/operation.ts";
 import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
-import { USED_JOIN_TOKENS } from "../../server/members/join_token.ts";
+import { USED_JOIN_TOKENS } from "../../server/members/credentials/join_token_state.ts";
 import { LOST_SITE } from "../../server/members/lost_site.ts";
 import { CLUSTER_SECRET } from "../../server/members/secret_state.ts";
 import { type NamedToken, TOKENS } from "../../server/platform/tokens.ts";

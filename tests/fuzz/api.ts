@@ -1,10 +1,11 @@
 import { present, type Random, randomBelow, systemClock } from "../../base/mod.ts";
 import { HTTP_LISTENER_LIMITS } from "../../server/platform/http/connection_table.ts";
 import type { JsonSchema } from "../../server/platform/http/contract.ts";
-import { listenHttp1 } from "../../server/platform/http/listener.ts";
+import { listenHttp1 } from "../../server/platform/http/http1.ts";
 import { jsonSchemaOf } from "../../server/platform/http/openapi.ts";
 import { RequestHandler, type RequestHandlerOptions } from "../../server/platform/http/request_handler.ts";
-import { type Route, type RouteRequest, RouteTable } from "../../server/platform/http/route.ts";
+import type { Route, RouteRequest } from "../../server/platform/http/route.ts";
+import { RouteTable } from "../../server/platform/http/route_table.ts";
 import { AuditTrail } from "../../server/platform/http/audit.ts";
 import { schemaViolations } from "../kits/server/api/schema_kit.ts";
 import { fuzzInputOf, parseFuzzRequest, readFuzzResponse, requestOf, sendFuzzRequest } from "./http.ts";

@@ -25,7 +25,7 @@ import { instanceOptions, resolveNodeBinaries } from "../../ha/postgres/local_po
 import { measureMachine } from "../../ha/postgres/resources.ts";
 import { findMisfit } from "../../ha/postgres/tuning.ts";
 import { lockLocalNode } from "../../members/local_commands.ts";
-import { tryToRenewCertificate } from "../../members/membership.ts";
+import { tryToRenewCertificate } from "../../members/credentials/node_certificate.ts";
 import { markRestored } from "../../members/restored.ts";
 import { BACKUP_CREDENTIALS_FILE } from "../../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";

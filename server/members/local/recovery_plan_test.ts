@@ -14,7 +14,7 @@ import {
   recoveryCommands,
   type RecoverySurvey,
   whyNotRecover,
-} from "../recovery.ts";
+} from "./recovery_plan.ts";
 import type { SiteSurvey, Standing } from "../site_recovery.ts";
 
 /** Three data members; node 1 is the primary in epoch 1, and needs one of the others. */

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./settings.ts";
+import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./alias_rewrites.ts";
 
 Deno.test("membersFromPeers() gives every peer its id, by position where none has one", () => {
   const table: readonly (readonly [string, string])[] = [

@@ -1,5 +1,5 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import { serveSocket } from "../api_server.ts";
+import { serveSocket } from "./api_socket.ts";
 
 function configOf(socket: string, socketGroup: string | null): { api: Parameters<typeof serveSocket>[0]["api"] } {
   const none = {

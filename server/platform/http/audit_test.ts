@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
-import { type AuditedCall, type AuditMode, AuditTrail, summarizeRequest } from "./audit.ts";
+import { type AuditedCall, type AuditMode, AuditTrail } from "./audit.ts";
+import { summarizeRequest } from "./audit_summary.ts";
 import { configureLogging } from "../observe/logging.ts";
 
 const CALL: AuditedCall = {

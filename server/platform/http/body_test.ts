@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 import { Deadlines, systemClock } from "../../../base/mod.ts";
 import { Problem } from "./problem.ts";
-import { readBodyText } from "./request_handler.ts";
+import { readBodyText } from "./request_body.ts";
 import { parseJsonObject } from "./route.ts";
 
 const TIMEOUT_MS = 30_000;

@@ -3,7 +3,7 @@ import { systemClock, writeAll } from "../../../base/mod.ts";
 import { waitFor } from "../../../tests/kits/base/wait.ts";
 import { connect, HOST, readAll, withHttpListener } from "../../../tests/kits/server/http/listener_kit.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
-import { listenHttp1 } from "./listener.ts";
+import { listenHttp1 } from "./http1.ts";
 
 async function receivedText(url: string, client: Deno.HttpClient): Promise<string> {
   return await (await fetch(url, { client })).text();

@@ -1,7 +1,7 @@
 /**
  * The HTTP API server.
  *
- * May import: base, raft, server/platform/observe, server/platform/os, server/platform/tls.
+ * May import: base, raft, server/platform/config, server/platform/observe, server/platform/os, server/platform/tls.
  *
  * @module
  */

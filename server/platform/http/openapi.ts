@@ -8,7 +8,7 @@ import { toJsonSchema } from "@valibot/to-json-schema";
 import * as v from "valibot";
 import type { BodySchema, JsonSchema, ResponseSpecs } from "./contract.ts";
 import { PROBLEM_STATUS } from "./problem.ts";
-import type { Route } from "./route.ts";
+import { jsonResponse, type Route, type RouteResponse } from "./route.ts";
 import { PROBLEM_RESPONSE } from "./schemas.ts";
 
 const ANY_JSON: ResponseSpecs = { 200: { summary: "Done", schema: {} } };
@@ -99,4 +99,20 @@ function operationOf(
     requestBody: body && { required: !v.is(body, {}), content: contentOf(body) },
     responses: { ...Object.fromEntries(responses), default: { $ref: "#/components/responses/problem" } },
   };
+}
+
+/** The route that describes all others, and itself. */
+export function openapiRoute(version: string, others: readonly Route[]): Route {
+  let response: RouteResponse | null = null;
+  const route: Route = {
+    method: "GET",
+    path: "/openapi.json",
+    access: "read",
+    summary: "All routes in OpenAPI 3.1",
+    answers: { 200: { summary: "The description", schema: { type: "object" } } },
+    handle: () => {
+      return response ??= jsonResponse(openapiOf(version, [...others, route]));
+    },
+  };
+  return route;
 }

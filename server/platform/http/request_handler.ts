@@ -1,7 +1,7 @@
 import { Deadlines, messageOf, randomId, systemClock } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
-import type { AuditLog } from "./audit.ts";
 import { type AccessRules, authenticate, authorize, isStatusRoute, type RequestSource } from "./access.ts";
+import type { AuditLog } from "./audit.ts";
 import {
   clientTimeoutOf,
   createCallDeadline,
@@ -11,18 +11,12 @@ import {
 } from "./call_deadline.ts";
 import { ASSUMED_BYTES, CallerLoad, COPIES, type OpenRequest } from "./caller_load.ts";
 import { NAMES_HEADER } from "./contract.ts";
+import { type CallerIdentity, hasRight, revokedProblem } from "./permissions.ts";
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "./problem.ts";
 import { whyRouteRemoved } from "./removed_routes.ts";
-import { type CallerIdentity, hasRight, revokedProblem } from "./permissions.ts";
-import {
-  isMutatingRoute,
-  jsonResponse,
-  type Route,
-  type RouteMatch,
-  type RouteRequest,
-  RouteTable,
-  toHttpResponse,
-} from "./route.ts";
+import { readBodyText } from "./request_body.ts";
+import { isMutatingRoute, jsonResponse, type Route, type RouteRequest, toHttpResponse } from "./route.ts";
+import { type RouteMatch, RouteTable } from "./route_table.ts";
 
 /** The shared empty query. It must not be modified. */
 const NO_QUERY = new URLSearchParams();
@@ -286,37 +280,4 @@ export function problemOf(error: unknown, isChange: boolean): Problem {
   // A change that was in progress when the node ended may have been committed.
   const code = known === "stopping" && isChange ? "outcome_unknown" : known;
   return new Problem(code, error.message, { leader: error.leader, cause: error });
-}
-
-/** @throws {Problem} If the body exceeds the limit of size or of time. */
-export function readBodyText(request: RouteRequest, maxBytes: number, deadlines: Deadlines): Promise<string> {
-  const late = Promise.withResolvers<never>();
-  const { met } = deadlines.begin(() =>
-    late.reject(
-      new Problem("request_timeout", `The body did not come within ${deadlines.timeoutMs} ms; send it without pauses`),
-    )
-  );
-  return Promise.race([readUpTo(request, maxBytes).finally(met), late.promise]);
-}
-
-async function readUpTo(request: RouteRequest, maxBytes: number): Promise<string> {
-  const length = request.headers.get("content-length");
-  if (length !== null) {
-    requireSize(Number(length), maxBytes);
-    return await request.text();
-  }
-  const decoder = new TextDecoder();
-  let text = "";
-  let size = 0;
-  for await (const chunk of request.body ?? []) {
-    requireSize(size += chunk.length, maxBytes);
-    text += decoder.decode(chunk, { stream: true });
-  }
-  return text + decoder.decode();
-}
-
-function requireSize(bytes: number, maxBytes: number): void {
-  if (bytes > maxBytes) {
-    throw new Problem("too_large", `The body exceeds ${maxBytes} bytes; send less, or raise max_entry_size`);
-  }
 }

@@ -1,5 +1,6 @@
 import { assertEquals } from "@std/assert";
-import { jsonResponse, type Route, type RouteResponse, RouteTable } from "./route.ts";
+import { jsonResponse, type Route, type RouteResponse } from "./route.ts";
+import { RouteTable } from "./route_table.ts";
 
 function route(method: Route["method"], path: string): Route {
   const handle = (): RouteResponse => jsonResponse({});

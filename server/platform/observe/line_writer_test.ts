@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Clock } from "../../../base/mod.ts";
-import { FLUSH_TIMEOUT_MS, LineWriter, type LogDestination, MAX_QUEUED_CHARS } from "./logging.ts";
+import { FLUSH_TIMEOUT_MS, LineWriter, type LogDestination, MAX_QUEUED_CHARS } from "./line_writer.ts";
 
 /** An output whose reads are up to the test. */
 interface ManualOutput extends LogDestination {

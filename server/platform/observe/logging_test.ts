@@ -1,7 +1,8 @@
 import { assert, assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { join } from "node:path";
 import { logger } from "./logger.ts";
-import { configureLogging, type LogDestination, type Logging, type LoggingOptions } from "./logging.ts";
+import { configureLogging, type Logging, type LoggingOptions } from "./logging.ts";
+import type { LogDestination } from "./line_writer.ts";
 
 interface TextOutput extends LogDestination {
   text(): string;

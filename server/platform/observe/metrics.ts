@@ -1,4 +1,5 @@
 import { invariant } from "../../../base/mod.ts";
+import type { Read } from "./raft_metrics.ts";
 
 /** The maximum number of series per metric. Further ones are merged into a series whose labels are all `other`. */
 export const MAX_SERIES = 1000;
@@ -329,4 +330,8 @@ export function validateLabelName(name: string): string | null {
 /** Describes a gauge that is read from a source. */
 export function gaugeOf<S>(name: string, help: string, read: CollectedMetric<S>["read"]): CollectedMetric<S> {
   return { type: "gauge", name, help, read };
+}
+
+export function counterOf<S>(name: string, help: string, read: Read<S>): CollectedMetric<S> {
+  return { type: "counter", name, help, read };
 }

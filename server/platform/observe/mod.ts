@@ -1,7 +1,7 @@
 /**
  * Logs, metrics, events and the audit trail.
  *
- * May import: base.
+ * May import: base, raft.
  *
  * @module
  */

@@ -13,7 +13,8 @@ import {
 import type { PeerDialer, PeerListener, ServePeer } from "../../../raft/transport/mod.ts";
 import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "../http/connection_table.ts";
 import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
-import { describeTlsError, type TlsStore } from "../tls/verify.ts";
+import { describeTlsError } from "../tls/peer_errors.ts";
+import type { TlsStore } from "../tls/store.ts";
 
 /** The limits before authentication. A member authenticates with its second request. */
 const UNAUTHENTICATED_LIMITS = { unauthenticatedMs: 5000, unauthenticatedBytes: 8 << 20 };

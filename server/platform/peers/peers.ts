@@ -17,11 +17,12 @@ import type { NodeConfig } from "../config/node_config.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
 import { logTlsFailures } from "../tls/credentials.ts";
 import { Problem, PROBLEM_STATUS, type ProblemCode } from "../http/problem.ts";
-import type { TlsStore } from "../tls/verify.ts";
+import type { TlsStore } from "../tls/store.ts";
 import { logger } from "../observe/logger.ts";
 import { LEVELS } from "../state/level.ts";
 import { createPeerDialer } from "./dialer.ts";
-import { type KeyRing, type KnownMember, KnownMembers, type MemberList, openKeyRing } from "./key_ring.ts";
+import { type KeyRing, openKeyRing } from "./key_ring.ts";
+import { type KnownMember, KnownMembers, type MemberList } from "./known_members.ts";
 
 /** The minimum interval between two searches for a newer member list, and the timeout of one query. */
 const SEARCH_INTERVAL_MS = 1000;

@@ -3,16 +3,10 @@ import type { Clock } from "../../../base/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import { readSecretFile } from "../config/secret_file.ts";
 import { logger } from "../observe/logger.ts";
-import {
-  checkCertificateName,
-  FileWatcher,
-  openTlsStore,
-  readTlsFiles,
-  TlsError,
-  type TlsRequirement,
-  type TlsStore,
-  verifyTls,
-} from "./verify.ts";
+import { checkCertificateName, verifyTls } from "./verify.ts";
+import { FileWatcher } from "./file_watcher.ts";
+import { openTlsStore, type TlsRequirement, type TlsStore } from "./store.ts";
+import { readTlsFiles, TlsError } from "./files.ts";
 
 const TLS_LOG = logger("tls");
 /** The identifiers of Ed25519 and Ed448 where a signature begins. Such signatures have no hash. */

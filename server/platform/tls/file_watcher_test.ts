@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { FileWatcher } from "./verify.ts";
+import { FileWatcher } from "./file_watcher.ts";
 
 /** What is read look by look (an error's text begins with "!"), and what is told of it. */
 const CASES: [what: string, reads: string[], told: string[]][] = [

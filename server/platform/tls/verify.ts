@@ -1,26 +1,10 @@
-import { createPrivateKey, X509Certificate } from "node:crypto";
+import { createPrivateKey, type X509Certificate } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, isIP } from "node:net";
 import tls from "node:tls";
-import { isDeepStrictEqual } from "node:util";
-import {
-  delayToNextTick,
-  explainReadPermission,
-  messageOf,
-  present,
-  systemClock,
-  type Timer,
-  type TlsErrorCode,
-  tlsErrorCodeOf,
-} from "../../../base/mod.ts";
-import { logger } from "../observe/logger.ts";
+import { messageOf, present } from "../../../base/mod.ts";
+import { ownCertificate, parseCertificates, TlsError, type TlsFiles, type TlsMaterial } from "./files.ts";
 
-/** A certificate chain has a few kB. A larger file was named by mistake. */
-const MAX_FILE_BYTES = 1024 * 1024;
-const WORLD_MODE = 0o007;
-const CERTIFICATE = /-----BEGIN CERTIFICATE-----[\s\S]+?-----END CERTIFICATE-----/g;
-const PRIVATE_KEY = /-----BEGIN (?:[A-Z]+ )?PRIVATE KEY-----/;
-const ENCRYPTED_KEY = /-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type:.*ENCRYPTED/m;
 /** DER-encoded object identifiers. Deno does not parse the extendedKeyUsage extension. */
 const PURPOSES_EXTENSION = "0603551d25";
 const SERVER_PURPOSE = "06082b06010505070301";
@@ -29,117 +13,12 @@ const CLIENT_PURPOSE = "06082b06010505070302";
 const MAX_CHAIN = 10;
 /** The time limit for the test handshake. A busy machine must not keep a node from starting. */
 const HANDSHAKE_TIMEOUT_MS = 60_000;
-const LOG = logger("tls");
-/** The interval between two polls of the files. */
-const FILE_POLL_INTERVAL_MS = 5000;
-
-/** The paths of the TLS files, and the section that configures them. */
-export interface TlsFiles {
-  /** The section of the settings, such as `raft`. */
-  readonly section: string;
-  readonly cert: string;
-  readonly key: string;
-  /** Null to use the system's CAs. */
-  readonly ca: string | null;
-}
-
-/** The contents of the TLS files, as valid PEM. */
-interface TlsMaterial {
-  readonly cert: string;
-  readonly key: string;
-  readonly ca: string | null;
-}
-
-/** A certificate or key is unusable. The message gives the remedy. */
-export class TlsError extends Error {
-  override readonly name = "TlsError";
-
-  /** `setting` names the file at fault, such as `api.tls_cert`. */
-  constructor(readonly setting: string, text: string, options?: ErrorOptions) {
-    super(`${setting}: ${text}`, options);
-  }
-}
 
 /** A certificate is outside its validity period. */
-class ValidityError extends TlsError {}
-
-/**
- * Reads the configured TLS files.
- *
- * @throws {TlsError} If a file is unreadable or invalid.
- */
-export async function readTlsFiles({ section, cert, key, ca }: TlsFiles): Promise<TlsMaterial> {
-  return {
-    cert: await readCertificates(`${section}.tls_cert`, cert),
-    key: await readKey(`${section}.tls_key`, key),
-    ca: ca === null ? null : await readCertificates(`${section}.tls_ca`, ca),
-  };
-}
-
-/** Parses all certificates in a PEM text. */
-export function parseCertificates(text: string): X509Certificate[] {
-  return (text.match(CERTIFICATE) ?? []).map((pem) => new X509Certificate(pem));
-}
-
-async function readCertificates(name: string, path: string): Promise<string> {
-  const text = await readText(name, path);
-  try {
-    if (parseCertificates(text).length > 0) return text;
-  } catch (error) {
-    throw new TlsError(
-      name,
-      `the certificate in ${path} can't be read (${messageOf(error)}); put a whole PEM certificate there`,
-      { cause: error },
-    );
-  }
-  throw new TlsError(
-    name,
-    `the file ${path} holds no PEM certificate; name one that begins with -----BEGIN CERTIFICATE-----`,
-  );
-}
-
-async function readKey(name: string, path: string): Promise<string> {
-  const text = await readText(name, path);
-  const mode = (await Deno.stat(path)).mode ?? 0;
-  if ((mode & WORLD_MODE) !== 0) {
-    const shown = (mode & 0o777).toString(8).padStart(3, "0");
-    throw new TlsError(
-      name,
-      `the key ${path} has mode ${shown}, so everybody on this machine can use it; run chmod 640 ${path}`,
-    );
-  }
-  if (ENCRYPTED_KEY.test(text)) {
-    throw new TlsError(
-      name,
-      `the key in ${path} is under a passphrase, which nobody can type when the node starts; write it without one: openssl pkey -in ${path} -out NEW`,
-    );
-  }
-  if (!PRIVATE_KEY.test(text)) {
-    throw new TlsError(name, `the file ${path} holds no PEM private key; name the one that belongs to tls_cert`);
-  }
-  try {
-    createPrivateKey(text);
-    return text;
-  } catch (error) {
-    throw new TlsError(name, `the key in ${path} can't be read; put a whole PEM key there`, { cause: error });
-  }
-}
-
-async function readText(name: string, path: string): Promise<string> {
-  try {
-    const { size } = await Deno.stat(path);
-    if (size <= MAX_FILE_BYTES) return await Deno.readTextFile(path);
-  } catch (error) {
-    const why = error instanceof Deno.errors.PermissionDenied
-      ? `can't be read; ${explainReadPermission(path)}`
-      : `can't be read (${messageOf(error)}); correct the path`;
-    throw new TlsError(name, `the file ${path} ${why}`, { cause: error });
-  }
-  throw new TlsError(name, `the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`);
-}
+export class ValidityError extends TlsError {}
 
 /** How a certificate is used. */
-interface CertificateUsage {
+export interface CertificateUsage {
   /** The host by which others reach the node, and the setting that defines it. */
   readonly name: { readonly host: string; readonly setting: string };
   /** Whether the node also presents it as a client certificate. */
@@ -177,7 +56,7 @@ export async function verifyTls(
 }
 
 /** Formats a certificate's subject on one line. */
-function subjectOf({ subject }: X509Certificate): string {
+export function subjectOf({ subject }: X509Certificate): string {
   return subject.replaceAll("\n", ", ") || "no subject";
 }
 
@@ -301,32 +180,6 @@ function checkPurpose({ section, cert }: TlsFiles, own: X509Certificate, isCalle
   );
 }
 
-const UNTRUSTED =
-  "its certificate is not signed by an authority that this node trusts; compare tls_ca of the two, or with auto_tls the secret";
-const REFUSED = "it does not accept this node's certificate; compare tls_ca of the two, or with auto_tls the secret";
-
-const EXPLANATIONS: Readonly<Record<TlsErrorCode, string>> = {
-  unknown_issuer: UNTRUSTED,
-  ca_as_server: UNTRUSTED,
-  expired: "its certificate has expired; renew it there",
-  not_yet_valid: "its certificate is not valid yet; compare the clocks of the two",
-  wrong_name: "its certificate is for another name; issue one for the address that it is reached by",
-  wrong_purpose: "its certificate may not be used by a server",
-  invalid_certificate: "its certificate is not accepted",
-  client_certificate_required: REFUSED,
-  client_certificate_refused: REFUSED,
-  closed: "it ended the TLS handshake; if it does so again, compare tls_ca of the two",
-  not_tls: "it does not speak TLS; set tls_cert, tls_key and tls_ca there, and restart it",
-  unexpected_tls:
-    "that port expects TLS, and this node has none; set it up with pgraft init --join, or set auto_tls in [raft]",
-};
-
-/** Explains a TLS error of `fetch` or a connection; null for any other error. */
-export function describeTlsError(error: unknown): string | null {
-  const code = tlsErrorCodeOf(error);
-  return code && EXPLANATIONS[code];
-}
-
 /** Runs a real handshake on loopback. It finds problems that the static checks miss, such as a weak signature. */
 async function testHandshake(
   { section, cert, ca }: TlsFiles,
@@ -375,117 +228,5 @@ async function testHandshake(
   } finally {
     clearTimeout(timer);
     server.close();
-  }
-}
-
-/** {@linkcode readTlsFiles} has checked that there is one. */
-function ownCertificate(chain: string): X509Certificate {
-  return present(parseCertificates(chain)[0], "the first certificate");
-}
-
-/** A certificate's files and its use. */
-export interface TlsRequirement {
-  readonly files: TlsFiles;
-  readonly use: CertificateUsage;
-  /** Whether clients must present a certificate signed by `files.ca`. */
-  readonly asksCallers: boolean;
-}
-
-/** Provides a listener's certificates. */
-export type TlsSource = Pick<TlsStore, "current" | "onChange" | "asksCallers">;
-
-/** Certificates that are reloaded when their files change. */
-export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolean; expiry(): CertificateExpiry | null };
-
-/**
- * Reads and verifies certificates, then watches their files.
- *
- * @throws {TlsError} If the certificates are unusable.
- */
-export async function openTlsStore(
-  { files, use, asksCallers }: TlsRequirement,
-): Promise<TlsStore> {
-  const whose = files.section === "api" ? "the API" : "peers";
-  const initial = await readTlsFiles(files);
-  await verifyTls(files, initial, use).catch((error) => {
-    // Peers and clients reject the certificate, but the node must serve what it can, and load the renewal.
-    if (!(error instanceof ValidityError)) throw error;
-    LOG.error("Starting with a certificate that others will reject", { reason: error.message });
-  });
-  let expiry = firstExpiry(initial);
-  const watcher: FileWatcher<TlsMaterial> = new FileWatcher(initial, async () => {
-    const found = await readTlsFiles(files);
-    if (!isDeepStrictEqual(found, watcher.current())) await verifyTls(files, found, use);
-    return found;
-  }, (why) => LOG.error(`${why}; until then the certificates read before stay in use`));
-  watcher.onChange(() => {
-    const own = ownCertificate(watcher.current().cert);
-    expiry = firstExpiry(watcher.current());
-    LOG.info(`New certificates for ${whose} are in use`, {
-      subject: subjectOf(own),
-      until: new Date(own.validTo).toISOString(),
-    });
-  });
-  watcher.start();
-  return Object.assign(watcher, { asksCallers, expiry: () => expiry });
-}
-
-/**
- * Polls files every few seconds and applies changes. Files are not replaced atomically, so a new value or a failure
- * counts only when two polls in a row see it.
- */
-export class FileWatcher<T> {
-  #current: T;
-  readonly #listeners = new Set<() => void>();
-  /** What the last poll saw, and how many polls in a row saw it. */
-  #seen: { value: T } | { why: string } | null = null;
-  #times = 0;
-  #polling = Promise.resolve();
-  #timer: Timer | null = null;
-  #isStopped = false;
-
-  /** `onFailure` is called once for each distinct failure. */
-  constructor(initial: T, private readonly read: () => Promise<T>, private readonly onFailure: (why: string) => void) {
-    this.#current = initial;
-  }
-
-  /** The value in use. It stays when the files are unusable. */
-  current(): T {
-    return this.#current;
-  }
-
-  /** Polls at multiples of the interval, so that all watchers share one wake-up. */
-  start(): void {
-    if (this.#isStopped) return;
-    const clock = systemClock();
-    this.#timer = clock.after(
-      delayToNextTick(clock.nowMs(), FILE_POLL_INTERVAL_MS),
-      () => this.poll().then(() => this.start()),
-    );
-  }
-
-  /** Returns a function that unsubscribes. */
-  onChange(listener: () => void): () => void {
-    this.#listeners.add(listener);
-    return () => this.#listeners.delete(listener);
-  }
-
-  poll(): Promise<void> {
-    return this.#polling = this.#polling.then(async () => {
-      const seen = await this.read().then((value) => ({ value }), (error) => ({ why: messageOf(error) }));
-      this.#times = isDeepStrictEqual(seen, this.#seen) ? this.#times + 1 : 1;
-      this.#seen = seen;
-      if (this.#times !== 2 || this.#isStopped) return;
-      if ("why" in seen) return this.onFailure(seen.why);
-      if (isDeepStrictEqual(seen.value, this.#current)) return;
-      this.#current = seen.value;
-      for (const listener of this.#listeners) listener();
-    });
-  }
-
-  stop(): Promise<void> {
-    this.#isStopped = true;
-    this.#timer?.cancel();
-    return this.#polling;
   }
 }

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { formatHostPort, systemClock, type Timer } from "../../../base/mod.ts";
 import type { Message } from "../../../raft/mod.ts";
 import { createHttpTransport, type HttpTransport, type PeerDialer } from "../../../raft/transport/mod.ts";
-import { openTlsStore, type TlsStore } from "../../../server/platform/tls/verify.ts";
+import { openTlsStore, type TlsStore } from "../../../server/platform/tls/store.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
 

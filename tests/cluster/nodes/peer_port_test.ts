@@ -9,7 +9,7 @@ import {
   PLAINTEXT_DIALER,
 } from "../../../raft/transport/mod.ts";
 import type { HttpListenerStats } from "../../../server/platform/http/connection_table.ts";
-import { openTlsStore, type TlsStore } from "../../../server/platform/tls/verify.ts";
+import { openTlsStore, type TlsStore } from "../../../server/platform/tls/store.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { waitFor } from "../../kits/base/wait.ts";

@@ -1,13 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
-import {
-  firstExpiry,
-  openTlsStore,
-  readTlsFiles,
-  TlsError,
-  type TlsFiles,
-  type TlsStore,
-  verifyTls,
-} from "../../../server/platform/tls/verify.ts";
+import { firstExpiry, verifyTls } from "../../../server/platform/tls/verify.ts";
+import { openTlsStore, type TlsStore } from "../../../server/platform/tls/store.ts";
+import { readTlsFiles, TlsError, type TlsFiles } from "../../../server/platform/tls/files.ts";
 import { configureLogging } from "../../../server/platform/observe/logging.ts";
 import {
   type Authority,

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { formatHostPort, PEER_ADDRESSES, systemClock } from "../../../base/mod.ts";
 import { createHttpTransport, HandshakeRefusedError, type HttpTransport } from "../../../raft/transport/mod.ts";
-import { openTlsStore, type TlsStore } from "../../../server/platform/tls/verify.ts";
+import { openTlsStore, type TlsStore } from "../../../server/platform/tls/store.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { type Authority, makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";

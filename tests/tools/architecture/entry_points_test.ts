@@ -10,8 +10,8 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     // For users of the Raft library; a node passes its own dialer.
     "raft/transport/client.ts",
     // These two serve Unix sockets.
-    "server/platform/api_server.ts",
-    "server/platform/http/listener.ts",
+    "server/platform/http/api_socket.ts",
+    "server/platform/http/http1.ts",
     "server/platform/peers/dialer.ts",
   ]],
   ["a token is looked up only where LocalNode.vouch() follows", /\bfindToken\(/, [
@@ -20,7 +20,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
   ]],
   ["a link or a join token is checked only there too", /\b(?:verifyPageLink|joinTokenKey)\(/, [
     "server/members/join_token.ts",
-    "server/members/routes.ts",
+    "server/members/admission.ts",
     "server/web_ui/links.ts",
     "server/web_ui/routes.ts",
   ]],
@@ -38,7 +38,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
   ]],
   ["root becomes another user only for a node or an adoption", /\bbecomeUser\(/, [
     "server/adopt/machine.ts",
-    "server/members/host_checks.ts",
+    "server/members/local/privileges.ts",
     "server/platform/os/user.ts",
   ]],
 ];

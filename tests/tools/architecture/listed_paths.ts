@@ -45,6 +45,9 @@ export const MAY_USE_FILES = [
   "server/node.ts",
   "server/members/bootstrap.ts",
   "server/members/ejected.ts",
+  "server/members/credentials/node_certificate.ts",
+  "server/members/credentials/secret_rotation.ts",
+  "server/members/local/rejoin.ts",
   "server/members/local_commands.ts",
   "server/members/lost_site.ts",
   "server/members/membership.ts",
@@ -52,7 +55,11 @@ export const MAY_USE_FILES = [
   "server/members/secret.ts",
   "server/platform/http",
   "server/platform/observe",
+  "server/platform/node_metrics.ts",
+  "server/platform/os/node_lock.ts",
+  "server/platform/os/socket_buffers.ts",
   "server/platform/peers",
+  "server/platform/tls",
   "server/platform/state/data_directory.ts",
   // Reads the configuration through root_files.ts, and secrets only after dropping privileges.
   "server/platform/config/secret_file.ts",
@@ -83,7 +90,8 @@ export const FUNCTIONS_THAT_USE_FILES: Readonly<Record<string, readonly string[]
   // The first executes this same program; the second runs after dropping privileges.
   "cli/local/ramd.ts": ["startRamdDaemon", "holdRamdPidFile"],
   // These read only /proc.
-  "server/members/host_checks.ts": ["privilegedPortSettings", "portProblems"],
+  "server/members/host_checks.ts": ["portProblems"],
+  "server/members/local/ports.ts": ["privilegedPortSettings"],
   // Drops privileges first.
   "server/members/init.ts": ["prepareDataDirectory"],
 };
@@ -109,16 +117,16 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   "server/backup/restore/named_secrets.ts": ["folder"],
   "server/members/membership.ts": ["path"],
   "server/members/restored.ts": ["path"],
-  "server/members/secret.ts": ["path"],
+  "server/members/credentials/node_certificate.ts": ["path"],
   "cli/ctl/config/config.ts": ["path"],
   "cli/local/ramd.ts": ["path", ""],
   "pg/embedded/provide.ts": ["path", "cwd"],
   "server/platform/config/backup_setup.ts": ["path"],
-  "server/platform/state/data_directory.ts": ["text.length"],
+  "server/platform/os/node_lock.ts": ["text.length"],
   "server/platform/os/root_files.ts": ["path"],
   "server/router/standalone.ts": ["directory"],
   // Unix sockets.
-  "server/platform/api_server.ts": ["path"],
+  "server/platform/http/api_socket.ts": ["path"],
   "server/platform/peers/dialer.ts": ["trial", "path", "directory"],
   "server/sql/bridge.ts": ["path"],
   "server/sql/tunnel.ts": ["socketIn(place.directory, place.port)"],

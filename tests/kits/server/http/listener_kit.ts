@@ -1,6 +1,7 @@
 import { systemClock } from "../../../../base/mod.ts";
 import { HTTP_LISTENER_LIMITS, type HttpListenerLimits } from "../../../../server/platform/http/connection_table.ts";
-import { type Http1Options, type HttpListener, listenHttp1 } from "../../../../server/platform/http/listener.ts";
+import { type Http1Options, listenHttp1 } from "../../../../server/platform/http/http1.ts";
+import type { HttpListener } from "../../../../server/platform/http/listener.ts";
 
 export const HOST = "127.0.0.1";
 const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };

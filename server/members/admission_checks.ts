@@ -1,0 +1,78 @@
+import { formatDuration, isBlockedPort, parseHostPort } from "../../base/mod.ts";
+import type { Place } from "../../pg/cluster/mod.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { type LevelRange, LEVELS, whyUnfit } from "../platform/state/level.ts";
+import { LEVEL, type NodeMachine } from "../platform/state/machine.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
+
+/** Failover needs no time of day, but the expiry of tokens and `now()` after a failover do. */
+const MAX_CLOCK_OFFSET_MS = 300_000;
+const MINUTE_MS = 60_000;
+
+/** What a node says about itself before it becomes a member. */
+export interface NodeIntroduction {
+  readonly name?: string | undefined;
+  /** Its wall-clock time. */
+  readonly nowMs?: number;
+  readonly levels?: LevelRange | undefined;
+}
+
+export function introduce(name: string | undefined): NodeIntroduction & { readonly nowMs: number } {
+  return { name, nowMs: Date.now(), levels: LEVELS };
+}
+
+/** Describes a new node whose version can't run at the cluster's feature level; null if it can. */
+export function levelObjection(levels: LevelRange | undefined, machine: NodeMachine): string | null {
+  const why = levels && whyUnfit(levels, machine.get(LEVEL));
+  return why ? `The cluster ${why}` : null;
+}
+
+/** The place that a node's settings name. It has the default site only if the operator has written that. */
+export function namedPlace({ node: { zone, site } }: NodeConfig): Place {
+  return { ...zone && { zone }, ...site && { site } };
+}
+
+/**
+ * Describes a clock that is far off.
+ *
+ * @param offsetMs How far the clock of the node that shows the text is ahead.
+ * @param peer The node that it was compared with.
+ * @returns The text; null if the clocks are close enough.
+ */
+export function clockObjection(offsetMs: number, peer: number): string | null {
+  const distanceMs = Math.abs(offsetMs);
+  if (distanceMs <= MAX_CLOCK_OFFSET_MS) return null;
+  const distance = formatDuration(Math.round(distanceMs / MINUTE_MS) * MINUTE_MS);
+  const side = offsetMs > 0 ? "ahead of" : "behind";
+  return `This machine's clock is ${distance} ${side} that of node ${peer}: run "timedatectl set-ntp true" where it is wrong`;
+}
+
+/** Describes a name that one of the other nodes has; null if it is free. */
+export function nameObjection(
+  name: string | undefined,
+  others: readonly { readonly id: number; readonly name?: string | undefined }[],
+): string | null {
+  const owner = others.find((other) => other.name === name);
+  if (name === undefined || !owner) return null;
+  return `Another node (ID ${owner.id}) has the name ${name} already: write "name = ANOTHER" in [node], or give --node-name or --replace`;
+}
+
+/** Describes an address at which no member could be called; null if it is valid. */
+export function addressObjection(address: string): string | null {
+  const parsed = parseHostPort(address);
+  if (parsed !== null && !isBlockedPort(parsed.port)) return null;
+  const why = parsed === null ? "is no host:port" : "has a port that clients of HTTP refuse; give the node another";
+  return `raft_address: "${address}" ${why}`;
+}
+
+/** Returns why a member turns a new node away; null if it does not. */
+export function newcomerObjection({ name, nowMs, levels }: NodeIntroduction, member: {
+  readonly id: number;
+  readonly machine: NodeMachine;
+  /** The members, without one that the new node replaces. */
+  readonly others: readonly { readonly id: number }[];
+}): string | null {
+  const named = member.others.flatMap(({ id }) => member.machine.get(MEMBER_TABLE).get(id) ?? []);
+  return levelObjection(levels, member.machine) ?? nameObjection(name, named) ??
+    (nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id));
+}

@@ -1,0 +1,48 @@
+import * as v from "valibot";
+import { MACHINE } from "../ha/postgres/tuning.ts";
+import { NAME_TYPE } from "../platform/config/sections/value_types.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
+
+/** Root writes these into a configuration, where a line break would add a setting. */
+const LINE = v.pipe(v.string(), v.regex(/^.+$/));
+const PLACE_NAME = v.optional(v.pipe(v.string(), v.check((text) => NAME_TYPE.parse(text).ok)));
+const PLACE = v.object({ zone: PLACE_NAME, site: PLACE_NAME });
+/** What a new node sends, encrypted with its token. */
+export const ADMISSION_REQUEST = v.object({
+  /** The same in every retry of one `pgraft init`. */
+  attempt: v.pipe(v.string(), v.uuid()),
+  name: v.optional(v.string()),
+  raftAddress: v.string(),
+  machine: v.optional(MACHINE),
+  place: v.optional(PLACE),
+  /** The further names that its certificate must have. */
+  tlsNames: v.optional(v.array(v.string())),
+  /** Set if it takes the place of the node that has its name. */
+  replacesAs: v.optional(v.picklist(["data", "witness"])),
+  nowMs: v.number(),
+  levels: v.optional(v.object({ min: v.number(), max: v.number() })),
+});
+
+/** What a member responds, encrypted with the token. */
+export const ADMISSION = v.object({
+  attempt: v.string(),
+  nodeId: v.number(),
+  clusterName: LINE,
+  peers: v.array(LINE),
+  superuser: LINE,
+  /** With what it inherits from the node that it replaces. */
+  place: PLACE,
+  secret: v.string(),
+  caCertificates: v.string(),
+  caKey: v.string(),
+  tlsNames: v.array(LINE),
+  /** The paths of the operator's certificate for PostgreSQL. Null without TLS, and absent with pgraft's certificate. */
+  postgresTls: v.nullish(v.object({ cert: LINE, key: LINE, ca: LINE })),
+  warning: v.optional(v.string()),
+});
+
+/** A new node's request. */
+export type AdmissionRequest = JsonOf<typeof ADMISSION_REQUEST>;
+
+/** All that a new node needs to join. */
+export type Admission = JsonOf<typeof ADMISSION>;

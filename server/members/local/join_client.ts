@@ -1,0 +1,107 @@
+import { Buffer } from "node:buffer";
+import http from "node:http";
+import tls from "node:tls";
+import * as v from "valibot";
+import { decodeJson, formatHostPort, messageOf, pause, systemClock } from "../../../base/mod.ts";
+import { introduce } from "../admission_checks.ts";
+import { ADMISSION, type Admission, type AdmissionRequest } from "../admission_messages.ts";
+import { decryptJoinMessage, encryptJoinMessage, type JoinToken, pinOf } from "../join_token.ts";
+import { JOIN_RESPONSE } from "../schemas.ts";
+
+/** The first node may still be starting. */
+const JOIN_TIMEOUT_MS = 120_000;
+const CALL_TIMEOUT_MS = 15_000;
+const RETRY_MS = 250;
+const MAX_RESPONSE_BYTES = 1024 * 1024;
+const RETRIED_STATUSES = [429, 503, 504];
+const PROBLEM = v.object({ detail: v.string() });
+
+type CallOutcome =
+  | { readonly kind: "accepted"; readonly message: string }
+  | { readonly kind: "retry" | "refused"; readonly why: string };
+
+function outcomeOf(status: number, bytes: Uint8Array): CallOutcome {
+  try {
+    const body = decodeJson<unknown>(bytes);
+    if (status === 200) return { kind: "accepted", ...v.parse(JOIN_RESPONSE, body) };
+    const kind = RETRIED_STATUSES.includes(status) ? "retry" : "refused";
+    return { kind, why: v.parse(PROBLEM, body).detail };
+  } catch {
+    return { kind: "retry", why: "The response is incomplete" };
+  }
+}
+
+function hasPin(certificate: Uint8Array, pin: Uint8Array): boolean {
+  try {
+    return pinOf(certificate).equals(pin);
+  } catch {
+    return false;
+  }
+}
+
+/** `fetch` cannot do this: it hides the certificate, and trusts the system's authorities too. */
+async function callPinned({ id, address, pin }: JoinToken, message: string): Promise<CallOutcome> {
+  const where = formatHostPort(address);
+  const { promise, resolve } = Promise.withResolvers<CallOutcome>();
+  const retry = (why: string): void => resolve({ kind: "retry", why });
+  const socket = tls.connect({ ...address, rejectUnauthorized: false }, () => {
+    if (!hasPin(socket.getPeerCertificate().raw, pin)) {
+      return resolve({
+        kind: "refused",
+        why:
+          `${where} does not have the key that the token names, so nothing was sent: check the address, and who is in between`,
+      });
+    }
+    const path = `/v1/join?token_id=${id}&message=${message}`;
+    http.request({ createConnection: () => socket, method: "POST", path, headers: { host: where } }, (response) => {
+      let received = Buffer.alloc(0);
+      response.on("data", (chunk: Buffer) => {
+        received = Buffer.concat([received, chunk]);
+        if (received.length > MAX_RESPONSE_BYTES) retry("The response is too large");
+      });
+      response.on("close", () => resolve(outcomeOf(response.statusCode ?? 0, received)));
+    }).on("error", (error) => retry(messageOf(error))).end();
+  });
+  socket.on("error", (error) => retry(messageOf(error)));
+  const timer = setTimeout(() => retry("There is no response"), CALL_TIMEOUT_MS);
+  try {
+    return await promise;
+  } finally {
+    clearTimeout(timer);
+    socket.destroy();
+  }
+}
+
+/**
+ * Redeems a token, and returns what the node needs to join.
+ *
+ * @param onWait Called with each new reason to wait.
+ * @throws {Error} If the member refuses, is not the token's, or does not respond in time.
+ */
+export async function redeemJoinToken(
+  token: JoinToken,
+  node: Omit<AdmissionRequest, "attempt" | "nowMs">,
+  onWait: (text: string) => Promise<void>,
+): Promise<Admission> {
+  const where = formatHostPort(token.address);
+  const attempt = crypto.randomUUID();
+  const clock = systemClock();
+  const deadlineMs = clock.nowMs() + JOIN_TIMEOUT_MS;
+  let why = "";
+  while (clock.nowMs() < deadlineMs) {
+    const message = encryptJoinMessage(token.key, { ...node, ...introduce(node.name), attempt });
+    const outcome = await callPinned(token, message);
+    if (outcome.kind === "accepted") {
+      const admission = decryptJoinMessage(token.key, outcome.message);
+      if (v.is(ADMISSION, admission) && admission.attempt === attempt) return admission;
+      throw new Error(`${where} responded without knowing the token: check the address, and who is in between`);
+    }
+    if (outcome.kind === "refused") throw new Error(outcome.why);
+    if (outcome.why !== why) await onWait(`Waiting for ${where}: ${outcome.why}`);
+    why = outcome.why;
+    await pause(clock, RETRY_MS);
+  }
+  throw new Error(
+    `${where} did not admit this node (${why}): check that pgraft runs there and that the port is open, then try again`,
+  );
+}

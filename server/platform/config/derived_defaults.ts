@@ -1,0 +1,72 @@
+import { formatHostPort, type HostPort, isLoopback, isUnspecified } from "../../../base/mod.ts";
+import { POSTGRESQL_SETTINGS } from "./sections/postgresql.ts";
+import { ROUTER_SETTINGS } from "./sections/router.ts";
+import type { SettingDefinition } from "./sections/value_types.ts";
+import { settingName } from "./setting_names.ts";
+import { API_SETTINGS, CLUSTER_SETTINGS, NODE_SETTINGS, RAFT_SETTINGS } from "./settings.ts";
+import type { SettingValues } from "./values.ts";
+
+const READ_WRITE_PORT = 7432;
+const READ_ONLY_PORT = 7433;
+
+/** The directory in `data_dir` that holds the files of `auto_tls`. */
+export const AUTO_TLS_DIRECTORY = "tls";
+/** The files in it, by their settings. */
+export const AUTO_TLS_FILES = { tlsCert: "node.crt", tlsKey: "node.key", tlsCa: "ca.crt", tlsCaKey: "ca.key" } as const;
+const SHARED_TLS = ["tlsCert", "tlsKey", "tlsCa"] as const;
+
+export function deriveInDataDir(values: SettingValues, row: SettingDefinition<unknown>, name: string): void {
+  values.resolve(row, values.get(NODE_SETTINGS.dataDir)?.replace(/\/?$/, `/${name}`), "node.data_dir");
+}
+
+/** Resolves the settings whose defaults depend on other settings. */
+export function deriveDefaults(values: SettingValues): void {
+  const deriveAddress = (row: SettingDefinition<unknown>, address: HostPort | undefined, from: string): boolean =>
+    values.resolve(row, address && formatHostPort(address), from);
+  const id = values.get(NODE_SETTINGS.id);
+  values.resolve(NODE_SETTINGS.name, id === undefined ? id : `node${id}`, "node.id");
+  deriveInDataDir(values, POSTGRESQL_SETTINGS.dataDir, "pg");
+  deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
+
+  const own = values.get(CLUSTER_SETTINGS.members)?.find((member) => member.id === id);
+  if (own) deriveAddress(RAFT_SETTINGS.advertise, own.address, "cluster.members");
+  else deriveAddress(RAFT_SETTINGS.advertise, values.get(RAFT_SETTINGS.listen), "raft.listen");
+  const raft = values.get(RAFT_SETTINGS.advertise);
+  for (const { listen, advertise } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
+    const address = values.get(listen);
+    // Peers cannot connect to a wildcard address, so the node's Raft host replaces it.
+    if (address && raft && isUnspecified(address.host)) {
+      deriveAddress(advertise, { ...address, host: raft.host }, `raft.advertise and ${settingName(listen)}`);
+    } else deriveAddress(advertise, address, settingName(listen));
+  }
+
+  // The router uses PostgreSQL's listen host, so restricting PostgreSQL restricts the router too.
+  const postgres = values.get(POSTGRESQL_SETTINGS.listen);
+  deriveAddress(ROUTER_SETTINGS.readWrite, postgres && { ...postgres, port: READ_WRITE_PORT }, "postgresql.listen");
+  deriveAddress(ROUTER_SETTINGS.readOnly, postgres && { ...postgres, port: READ_ONLY_PORT }, "postgresql.listen");
+}
+
+export function deriveTls(values: SettingValues): void {
+  const raft = RAFT_SETTINGS;
+  const isAutomatic = ({ autoTls, tlsCert }: Pick<typeof raft, "autoTls" | "tlsCert">): boolean =>
+    values.get(autoTls) === true && values.isDefault(tlsCert);
+  const host = values.get(raft.advertise)?.host;
+  values.resolve(raft.autoTls, String(host !== undefined && !isLoopback(host)), "raft.advertise");
+  if (isAutomatic(raft)) {
+    for (const name of [...SHARED_TLS, "tlsCaKey"] as const) {
+      if (values.isDefault(raft[name])) {
+        deriveInDataDir(values, raft[name], `${AUTO_TLS_DIRECTORY}/${AUTO_TLS_FILES[name]}`);
+      }
+    }
+  }
+  const isOn = values.get(raft.autoTls) === true &&
+    values.get(raft.tlsCert) !== null;
+  values.resolve(POSTGRESQL_SETTINGS.autoTls, String(isOn), "raft.auto_tls");
+  for (const section of [API_SETTINGS, POSTGRESQL_SETTINGS].filter(isAutomatic)) {
+    for (const name of SHARED_TLS) {
+      if (values.isDefault(section[name])) {
+        values.resolve(section[name], values.get(raft[name]) ?? "", settingName(raft[name]));
+      }
+    }
+  }
+}

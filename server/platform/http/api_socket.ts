@@ -1,0 +1,136 @@
+import { dirname } from "node:path";
+import { findGroup, messageOf, nullIfMissing, openSocketPath, pause, systemClock } from "../../../base/mod.ts";
+import type { NodeConfig } from "../config/node_config.ts";
+import { logAtDebug, logger } from "../observe/logger.ts";
+
+/** How long a process that already listens on the socket may take to identify itself. */
+const IDENTIFY_TIMEOUT_MS = 1000;
+/** Only the owner may connect until the socket gets its final mode. */
+const OWNER_ONLY_MASK = 0o177;
+
+const RELISTEN_MS = 200;
+const LOG = logger("api");
+
+/** An HTTP server on a Unix socket. */
+interface SocketServer {
+  /** Stops accepting requests and waits for those in flight. */
+  shutdown(): Promise<void>;
+  /** Ends everything now, and removes the socket. */
+  close(): Promise<void>;
+}
+
+/**
+ * Serves the API on its Unix socket. The file mode controls access.
+ *
+ * @throws {Error} If another agent listens there, or the socket's group cannot enter the directory.
+ */
+export async function serveSocket(
+  { api: { socket: path, socketGroup } }: Pick<NodeConfig, "api">,
+  handler: (request: Request) => Promise<Response>,
+): Promise<SocketServer> {
+  const gid = socketGroup === null ? null : await requireGroup(socketGroup, dirname(path));
+  await removeStaleSocket(path);
+  const abort = new AbortController();
+  const open = async (): Promise<Deno.HttpServer> => {
+    const opened = listen(path, abort.signal, handler);
+    if (gid !== null) {
+      await Deno.chown(path, null, gid);
+      await Deno.chmod(path, 0o660);
+    }
+    return opened;
+  };
+  const remove = (): Promise<void> => Deno.remove(path).catch(logAtDebug("The API's socket was not removed"));
+  let server = await open();
+  LOG.info("Serving the API to local operators", { socket: path });
+  let isShut = false;
+  // Deno's server ends when an accept fails, as with EMFILE. Unlike that of node:net, its socket is not inherited by
+  // children.
+  const serving = (async () => {
+    while (await server.finished.then(() => false, () => !isShut && !abort.signal.aborted)) {
+      await pause(systemClock(), RELISTEN_MS, abort.signal);
+      await remove();
+      if (!isShut && !abort.signal.aborted) server = await open().catch(() => server);
+    }
+  })();
+  return {
+    async shutdown(): Promise<void> {
+      isShut = true;
+      await server.shutdown().catch(logAtDebug("The API's socket had already failed"));
+    },
+    async close(): Promise<void> {
+      // Deno throws if a server is aborted after shutdown().
+      if (!isShut) {
+        abort.abort();
+        await serving;
+      }
+      await remove();
+    },
+  };
+}
+
+function listen(
+  path: string,
+  signal: AbortSignal,
+  handler: (request: Request) => Promise<Response>,
+): Deno.HttpServer<Deno.UnixAddr> {
+  const mask = Deno.umask(OWNER_ONLY_MASK);
+  try {
+    using short = openSocketPath(path);
+    return Deno.serve({ path: short.path, signal, onListen: () => {} }, (request) => handler(request));
+  } catch (error) {
+    throw new Error(`Can't listen at the socket ${path}: ${messageOf(error)}`, { cause: error });
+  } finally {
+    Deno.umask(mask);
+  }
+}
+
+/** Removes a stale socket left by a previous agent. */
+async function removeStaleSocket(path: string): Promise<void> {
+  const found = await nullIfMissing(Deno.lstat(path));
+  if (found === null) return;
+  if (!found.isSocket) {
+    throw new Error(`api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`);
+  }
+  const owner = await identifyListener(path);
+  if (owner !== null) {
+    throw new Error(`${owner} listens at the socket ${path} already: stop it, or set api.socket to another path`);
+  }
+  await Deno.remove(path);
+}
+
+/** Names the process that listens on a socket; null if there is none. */
+async function identifyListener(path: string): Promise<string | null> {
+  using short = openSocketPath(path);
+  try {
+    const conn = await Deno.connect({ transport: "unix", path: short.path });
+    conn.close();
+  } catch (error) {
+    if (error instanceof Deno.errors.ConnectionRefused) return null;
+    throw error;
+  }
+  using client = Deno.createHttpClient({ proxy: { transport: "unix", path: short.path } });
+  try {
+    const response = await fetch("http://localhost/v1/status", {
+      client,
+      signal: AbortSignal.timeout(IDENTIFY_TIMEOUT_MS),
+    });
+    const { id, name } = await response.json();
+    return `The agent of node ${id} (${name})`;
+  } catch {
+    return "Another program";
+  }
+}
+
+/** Returns the ID of the socket's group, which must be able to enter the socket's directory. */
+async function requireGroup(group: string, directory: string): Promise<number> {
+  const gid = findGroup(group);
+  if (gid === null) {
+    throw new Error(`api.socket_group is ${group}, and there is no such group: make it, or name another`);
+  }
+  const { mode, gid: own } = await Deno.stat(directory);
+  const needed = own === gid ? 0o010 : 0o001;
+  if (((mode ?? 0) & needed) !== 0) return gid;
+  throw new Error(
+    `api.socket_group is ${group}, which may not enter ${directory}: set api.socket to a path in a directory that it may enter, such as /run/pgraft/api.sock`,
+  );
+}

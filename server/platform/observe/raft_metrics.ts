@@ -1,0 +1,184 @@
+import type { DriverObserver, MemberStatus, RaftStatus } from "../../../raft/mod.ts";
+import type { PeerStats } from "../../../raft/transport/mod.ts";
+import {
+  type CollectedMetric,
+  counterOf,
+  DISK_BUCKETS_SECONDS,
+  gaugeOf,
+  LATENCY_BUCKETS_SECONDS,
+  type MetricRegistry,
+  type MetricSample,
+} from "./metrics.ts";
+
+const ROLES: readonly RaftStatus["role"][] = ["follower", "pre_candidate", "candidate", "leader"];
+
+/** The traffic statistics, by peer ID. */
+export type PeersStats = ReadonlyMap<number, PeerStats>;
+
+export type Read<S> = CollectedMetric<S>["read"];
+
+function statusField<K extends string>(
+  name: string,
+  help: string,
+  key: K,
+): CollectedMetric<Readonly<Record<K, number>>> {
+  return gaugeOf(name, help, (status) => status[key]);
+}
+
+/** A series with one label, or none if the value is unknown. */
+export function sample(label: string, text: string | number, value: number | null): MetricSample[] {
+  return value === null ? [] : [{ labels: { [label]: `${text}` }, value }];
+}
+
+function perMember(read: (member: MemberStatus) => number | null): Read<RaftStatus> {
+  return ({ members }) => members.flatMap((member) => sample("peer", member.id, read(member)));
+}
+
+function perPeer(read: (stats: PeerStats) => number | null): Read<PeersStats> {
+  return (peers) => [...peers].flatMap(([id, stats]) => sample("peer", id, read(stats)));
+}
+
+export const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
+  statusField("pgraft_term", "Raft term", "term"),
+  gaugeOf(
+    "pgraft_role",
+    "1 for the role in the Raft group",
+    ({ role }) => ROLES.map((one) => ({ labels: { role: one }, value: +(one === role) })),
+  ),
+  gaugeOf("pgraft_is_leader", "Whether this node is the Raft leader", ({ role }) => +(role === "leader")),
+  statusField("pgraft_leader_id", "The Raft leader that this node knows, 0 for none", "leaderId"),
+  gaugeOf("pgraft_has_leader", "Whether this node knows a Raft leader", ({ leaderId }) => +(leaderId !== 0)),
+  statusField("pgraft_commit_index", "The last entry that this node knows to be committed", "commitIndex"),
+  statusField("pgraft_applied_index", "The last entry that this node has applied", "appliedIndex"),
+  statusField("pgraft_last_index", "The last entry of the log", "lastIndex"),
+  statusField("pgraft_durable_index", "The last entry that is on this node's disk", "durableIndex"),
+  statusField("pgraft_first_index", "The first entry that the log still has", "firstIndex"),
+  statusField("pgraft_snapshot_index", "The last entry in the newest snapshot, 0 without one", "snapshotIndex"),
+  gaugeOf("pgraft_log_size", "Entries in the log", ({ firstIndex, lastIndex }) => lastIndex - firstIndex + 1),
+  statusField("pgraft_log_size_bytes", "Size of the log's entries", "logSizeBytes"),
+  statusField("pgraft_queued_writes", "Writes that wait for the disk", "queuedWrites"),
+  statusField("pgraft_proposals_pending", "Proposals of this node whose outcome is open", "pendingProposals"),
+  statusField("pgraft_reads_pending", "Linearizable reads of this node that wait", "pendingReads"),
+  gaugeOf(
+    "pgraft_members",
+    "Members of the Raft group by role",
+    ({ members }) =>
+      (["voter", "witness", "learner"] as const).map((role) => ({
+        labels: { role },
+        value: members.filter((member) => member.role === role).length,
+      })),
+  ),
+  gaugeOf(
+    "pgraft_member_match_index",
+    "On the leader: the last entry known to be on the member's disk",
+    perMember(({ matchIndex }) => matchIndex),
+  ),
+  gaugeOf(
+    "pgraft_member_last_contact_seconds",
+    "On the leader: time since the member last answered",
+    perMember(({ lastContactMs }) => lastContactMs === null ? null : lastContactMs / 1000),
+  ),
+  gaugeOf(
+    "pgraft_member_active",
+    "On the leader: whether the member answered lately",
+    perMember(({ active }) => active === null ? null : +active),
+  ),
+  gaugeOf(
+    "pgraft_member_gone",
+    "Whether the member's process is gone, as this node's streams show",
+    perMember(({ gone }) => +gone),
+  ),
+];
+
+/** The transport may drop a peer's counters. Prometheus treats that as a counter reset. */
+export const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
+  gaugeOf(
+    "pgraft_peer_connected",
+    "Whether the stream from the peer (in) or to it (out) is established",
+    (peers) =>
+      [...peers].flatMap(([id, { receivingSinceMs, sending }]) => [
+        { labels: { peer: `${id}`, direction: "in" }, value: +(receivingSinceMs !== null) },
+        { labels: { peer: `${id}`, direction: "out" }, value: +sending },
+      ]),
+  ),
+  gaugeOf(
+    "pgraft_peer_round_trip_seconds",
+    "The last measured round trip to the peer, through both event loops",
+    perPeer(({ rttMs }) => rttMs === null ? null : rttMs / 1000),
+  ),
+  gaugeOf(
+    "pgraft_peer_queue_bytes",
+    "Size of the messages that wait to be sent to the peer",
+    perPeer((one) => one.queuedBytes),
+  ),
+  gaugeOf(
+    "pgraft_peer_queue_messages",
+    "Messages that wait to be sent to the peer",
+    perPeer((one) => one.queuedMessages),
+  ),
+  counterOf(
+    "pgraft_peer_dropped_messages_total",
+    "Messages to the peer that were dropped",
+    perPeer((one) => one.droppedMessages),
+  ),
+  counterOf(
+    "pgraft_peer_received_messages_total",
+    "Messages that came from the peer",
+    perPeer((one) => one.receivedMessages),
+  ),
+];
+
+export function defineDriverMetrics(collectors: MetricRegistry): DriverObserver {
+  const persist = collectors.histogram({
+    name: "pgraft_persist_duration_seconds",
+    help: "Time to write a batch to disk",
+    bounds: DISK_BUCKETS_SECONDS,
+  });
+  const persisted = collectors.counter({
+    name: "pgraft_persisted_entries_total",
+    help: "Entries that were written to disk",
+  });
+  const applied = collectors.counter({ name: "pgraft_applied_entries_total", help: "Entries that were applied" });
+  const applying = collectors.counter({ name: "pgraft_apply_seconds_total", help: "Time spent in the state machine" });
+  const commit = collectors.histogram({
+    name: "pgraft_commit_duration_seconds",
+    help: "Time from a proposal of this node until it was applied here",
+    bounds: LATENCY_BUCKETS_SECONDS,
+  });
+  const taken = collectors.counter({
+    name: "pgraft_snapshots_taken_total",
+    help: "Snapshots of this node's state that became durable",
+  });
+  const taking = collectors.counter({
+    name: "pgraft_snapshots_taken_seconds_total",
+    help: "Time from the beginning of snapshots until they were durable",
+  });
+  const installed = collectors.counter({
+    name: "pgraft_snapshots_installed_total",
+    help: "Snapshots of a leader that this node has installed",
+  });
+  const size = collectors.gauge({
+    name: "pgraft_snapshot_size_bytes",
+    help: "Size of the last snapshot that was taken or installed, 0 before",
+  });
+  return {
+    persisted: (entries, tookMs) => {
+      persisted.add(entries);
+      persist.observe(tookMs / 1000);
+    },
+    applied: (entries, tookMs) => {
+      applied.add(entries);
+      applying.add(tookMs / 1000);
+    },
+    committed: (tookMs) => commit.observe(tookMs / 1000),
+    snapshotTaken: (sizeBytes, tookMs) => {
+      taken.add();
+      taking.add(tookMs / 1000);
+      size.set(sizeBytes);
+    },
+    snapshotInstalled: (sizeBytes) => {
+      installed.add();
+      size.set(sizeBytes);
+    },
+  };
+}

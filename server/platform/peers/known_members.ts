@@ -1,0 +1,86 @@
+import type { ConfigurationAt, Index, NodeId } from "../../../raft/mod.ts";
+import { type KeyPair, type ListedMember, type MemberKeys, signWith } from "../../../raft/transport/mod.ts";
+
+const NO_MEMBERS: MemberList = { index: 0, members: [] };
+
+/** A member as its peers know it. */
+export interface KnownMember extends ListedMember {
+  readonly id: NodeId;
+  readonly address: string;
+}
+
+/** The members as of one configuration. */
+export interface MemberList {
+  /** The configuration's log index. */
+  readonly index: Index;
+  readonly members: readonly KnownMember[];
+}
+
+interface KnownMembersOptions {
+  readonly id: NodeId;
+  /** The key pairs of this node. */
+  readonly pairs: () => readonly KeyPair[];
+  /** This node's commit index. */
+  readonly commitIndex: () => Index;
+  /** Called when a node connects that is not a known member. */
+  readonly onUnknownPeer: () => void;
+}
+
+/** The cluster's members as this node knows them: from its own log, or from a peer whose list is newer. */
+export class KnownMembers implements MemberKeys {
+  readonly #options: KnownMembersOptions;
+  #own = NO_MEMBERS;
+  #heard = NO_MEMBERS;
+
+  constructor(options: KnownMembersOptions) {
+    this.#options = options;
+  }
+
+  /** Records this node's current Raft configuration. */
+  follow({ index, configuration: { members } }: ConfigurationAt): void {
+    // Raft does not require keys. An empty key matches no signature.
+    const known = members.map(({ id, incarnation, address, key = "" }) => ({ id, incarnation, address, key }));
+    this.#own = { index, members: known };
+  }
+
+  /**
+   * Records a peer's member list, which is used until the local log catches up. A joining node knows no members yet,
+   * and a node that was down may not know the current leader.
+   */
+  learn(list: MemberList): void {
+    if (list.index >= this.#heard.index) this.#heard = list;
+  }
+
+  roster(): MemberList {
+    return this.#isOwn() ? this.#own : this.#heard;
+  }
+
+  memberOf(id: NodeId): KnownMember | null {
+    return this.roster().members.find((member) => member.id === id) ?? null;
+  }
+
+  index(): Index {
+    return this.roster().index;
+  }
+
+  ownIndex(): Index {
+    return this.memberOf(this.#options.id) === null ? 0 : this.index();
+  }
+
+  /** Peers send only committed configurations. */
+  isCommitted(): boolean {
+    return !this.#isOwn() || this.#own.index <= this.#options.commitIndex();
+  }
+
+  sign(data: Uint8Array): string {
+    return signWith(this.#options.pairs(), data);
+  }
+
+  onUnknownPeer(): void {
+    this.#options.onUnknownPeer();
+  }
+
+  #isOwn(): boolean {
+    return this.#own.members.length > 0 && this.#own.index >= this.#heard.index;
+  }
+}

@@ -1,0 +1,116 @@
+import { createPrivateKey, X509Certificate } from "node:crypto";
+import { explainReadPermission, messageOf, present } from "../../../base/mod.ts";
+
+/** A certificate chain has a few kB. A larger file was named by mistake. */
+const MAX_FILE_BYTES = 1024 * 1024;
+const WORLD_MODE = 0o007;
+const CERTIFICATE = /-----BEGIN CERTIFICATE-----[\s\S]+?-----END CERTIFICATE-----/g;
+const PRIVATE_KEY = /-----BEGIN (?:[A-Z]+ )?PRIVATE KEY-----/;
+const ENCRYPTED_KEY = /-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type:.*ENCRYPTED/m;
+
+/** The paths of the TLS files, and the section that configures them. */
+export interface TlsFiles {
+  /** The section of the settings, such as `raft`. */
+  readonly section: string;
+  readonly cert: string;
+  readonly key: string;
+  /** Null to use the system's CAs. */
+  readonly ca: string | null;
+}
+
+/** The contents of the TLS files, as valid PEM. */
+export interface TlsMaterial {
+  readonly cert: string;
+  readonly key: string;
+  readonly ca: string | null;
+}
+
+/** A certificate or key is unusable. The message gives the remedy. */
+export class TlsError extends Error {
+  override readonly name = "TlsError";
+
+  /** `setting` names the file at fault, such as `api.tls_cert`. */
+  constructor(readonly setting: string, text: string, options?: ErrorOptions) {
+    super(`${setting}: ${text}`, options);
+  }
+}
+
+/**
+ * Reads the configured TLS files.
+ *
+ * @throws {TlsError} If a file is unreadable or invalid.
+ */
+export async function readTlsFiles({ section, cert, key, ca }: TlsFiles): Promise<TlsMaterial> {
+  return {
+    cert: await readCertificates(`${section}.tls_cert`, cert),
+    key: await readKey(`${section}.tls_key`, key),
+    ca: ca === null ? null : await readCertificates(`${section}.tls_ca`, ca),
+  };
+}
+
+/** Parses all certificates in a PEM text. */
+export function parseCertificates(text: string): X509Certificate[] {
+  return (text.match(CERTIFICATE) ?? []).map((pem) => new X509Certificate(pem));
+}
+
+async function readCertificates(name: string, path: string): Promise<string> {
+  const text = await readText(name, path);
+  try {
+    if (parseCertificates(text).length > 0) return text;
+  } catch (error) {
+    throw new TlsError(
+      name,
+      `the certificate in ${path} can't be read (${messageOf(error)}); put a whole PEM certificate there`,
+      { cause: error },
+    );
+  }
+  throw new TlsError(
+    name,
+    `the file ${path} holds no PEM certificate; name one that begins with -----BEGIN CERTIFICATE-----`,
+  );
+}
+
+async function readKey(name: string, path: string): Promise<string> {
+  const text = await readText(name, path);
+  const mode = (await Deno.stat(path)).mode ?? 0;
+  if ((mode & WORLD_MODE) !== 0) {
+    const shown = (mode & 0o777).toString(8).padStart(3, "0");
+    throw new TlsError(
+      name,
+      `the key ${path} has mode ${shown}, so everybody on this machine can use it; run chmod 640 ${path}`,
+    );
+  }
+  if (ENCRYPTED_KEY.test(text)) {
+    throw new TlsError(
+      name,
+      `the key in ${path} is under a passphrase, which nobody can type when the node starts; write it without one: openssl pkey -in ${path} -out NEW`,
+    );
+  }
+  if (!PRIVATE_KEY.test(text)) {
+    throw new TlsError(name, `the file ${path} holds no PEM private key; name the one that belongs to tls_cert`);
+  }
+  try {
+    createPrivateKey(text);
+    return text;
+  } catch (error) {
+    throw new TlsError(name, `the key in ${path} can't be read; put a whole PEM key there`, { cause: error });
+  }
+}
+
+async function readText(name: string, path: string): Promise<string> {
+  try {
+    const { size } = await Deno.stat(path);
+    if (size <= MAX_FILE_BYTES) return await Deno.readTextFile(path);
+  } catch (error) {
+    const why = error instanceof Deno.errors.PermissionDenied
+      ? `can't be read; ${explainReadPermission(path)}`
+      : `can't be read (${messageOf(error)}); correct the path`;
+    throw new TlsError(name, `the file ${path} ${why}`, { cause: error });
+  }
+  throw new TlsError(name, `the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`);
+}
+
+/** {@linkcode readTlsFiles} has checked that there is one. */
+export function ownCertificate(chain: string): X509Certificate {
+  return present(parseCertificates(chain)[0], "the first certificate");
+}

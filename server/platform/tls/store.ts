@@ -1,0 +1,61 @@
+import { isDeepStrictEqual } from "node:util";
+import { logger } from "../observe/logger.ts";
+import { FileWatcher } from "./file_watcher.ts";
+import { ownCertificate, readTlsFiles, type TlsFiles, type TlsMaterial } from "./files.ts";
+import {
+  type CertificateExpiry,
+  type CertificateUsage,
+  firstExpiry,
+  subjectOf,
+  ValidityError,
+  verifyTls,
+} from "./verify.ts";
+
+const LOG = logger("tls");
+
+/** A certificate's files and its use. */
+export interface TlsRequirement {
+  readonly files: TlsFiles;
+  readonly use: CertificateUsage;
+  /** Whether clients must present a certificate signed by `files.ca`. */
+  readonly asksCallers: boolean;
+}
+
+/** Provides a listener's certificates. */
+export type TlsSource = Pick<TlsStore, "current" | "onChange" | "asksCallers">;
+
+/** Certificates that are reloaded when their files change. */
+export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolean; expiry(): CertificateExpiry | null };
+
+/**
+ * Reads and verifies certificates, then watches their files.
+ *
+ * @throws {TlsError} If the certificates are unusable.
+ */
+export async function openTlsStore(
+  { files, use, asksCallers }: TlsRequirement,
+): Promise<TlsStore> {
+  const whose = files.section === "api" ? "the API" : "peers";
+  const initial = await readTlsFiles(files);
+  await verifyTls(files, initial, use).catch((error) => {
+    // Peers and clients reject the certificate, but the node must serve what it can, and load the renewal.
+    if (!(error instanceof ValidityError)) throw error;
+    LOG.error("Starting with a certificate that others will reject", { reason: error.message });
+  });
+  let expiry = firstExpiry(initial);
+  const watcher: FileWatcher<TlsMaterial> = new FileWatcher(initial, async () => {
+    const found = await readTlsFiles(files);
+    if (!isDeepStrictEqual(found, watcher.current())) await verifyTls(files, found, use);
+    return found;
+  }, (why) => LOG.error(`${why}; until then the certificates read before stay in use`));
+  watcher.onChange(() => {
+    const own = ownCertificate(watcher.current().cert);
+    expiry = firstExpiry(watcher.current());
+    LOG.info(`New certificates for ${whose} are in use`, {
+      subject: subjectOf(own),
+      until: new Date(own.validTo).toISOString(),
+    });
+  });
+  watcher.start();
+  return Object.assign(watcher, { asksCallers, expiry: () => expiry });
+}
