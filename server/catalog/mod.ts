@@ -1,5 +1,5 @@
 /**
- * The routes for users, databases and extensions.
+ * The API for PostgreSQL's users, databases and extensions. Start with `routes.ts`.
  *
  * May import: base, pg, server/ha, server/platform.
  *

@@ -1,27 +1,26 @@
+/**
+ * The HTTP handlers for users, databases and extensions. Any node accepts a request, validates it, and forwards the SQL
+ * work to the primary.
+ *
+ * @module
+ */
 import type { Ha } from "../ha/ha.ts";
 import { requirePrimaryId } from "../ha/status/responses.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
-import { Question } from "../platform/question.ts";
-import {
-  type CatalogChange,
-  changeCatalog,
-  type Drop,
-  examineDrop,
-  inDatabase,
-  MAX_CATALOG_CHANGE_MS,
-  queryDatabases,
-  queryUsers,
-} from "./catalog.ts";
-import { type ExtensionSurvey, membersWithout, planExtension, queryExtensions } from "./extensions.ts";
+import { Question } from "../platform/peers/question.ts";
+import { type CatalogChange, changeCatalog, MAX_CATALOG_CHANGE_MS } from "./changes.ts";
+import { type Drop, inDatabase, queryDatabases, queryUsers } from "./catalog.ts";
+import { examineDrop } from "./drop.ts";
+import { type ExtensionInventory, membersWithout, planExtension, queryExtensions } from "./extensions.ts";
 import { CATALOG_API } from "./schemas.ts";
 
-const LOOK_TIMEOUT_MS = 15_000;
-/** PostgreSQL would cut a longer name, which could then be another's. */
+const QUERY_TIMEOUT_MS = 15_000;
+/** PostgreSQL would truncate a longer name, which could then match another object. */
 const MAX_NAME_BYTES = 63;
 const SCRAM_VERIFIER = /^SCRAM-SHA-256\$[1-9]\d{3,6}:[A-Za-z0-9+/]{22}==\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=$/;
 
-/** The routes for PostgreSQL's users, databases and extensions. Any node passes them on to the primary. */
+/** Registers the peer requests that run the SQL, and returns the routes. */
 export function catalogRoutes(ha: Ha): Route[] {
   const { node } = ha;
   const { superuser } = node.config.postgresql;
@@ -31,13 +30,13 @@ export function catalogRoutes(ha: Ha): Route[] {
     node,
     "extensions",
     (database: string) => inDatabase(ha.requireQueryable(), database, queryExtensions),
-    { timeoutMs: LOOK_TIMEOUT_MS },
+    { timeoutMs: QUERY_TIMEOUT_MS },
   );
   const drops = new Question(
     node,
     "examine_drop",
     (drop: Drop) => inDatabase(ha.requireQueryable(), drop.database, (query) => examineDrop(query, drop)),
-    { timeoutMs: LOOK_TIMEOUT_MS },
+    { timeoutMs: QUERY_TIMEOUT_MS },
   );
   const catalog = new Question(
     node,
@@ -46,25 +45,27 @@ export function catalogRoutes(ha: Ha): Route[] {
     { timeoutMs: MAX_CATALOG_CHANGE_MS, isChange: true },
   );
 
-  async function change(call: RouteCall, wanted: CatalogChange): Promise<{ name: string }> {
-    const why = whyInvalid(wanted);
+  async function change(call: RouteCall, request: CatalogChange): Promise<{ name: string }> {
+    const why = whyInvalid(request);
     if (why !== null) throw new Problem("bad_request", why);
     const id = await requirePrimaryId(ha, call);
     await node.internal.beginCall(call.deadline);
-    await catalog.ask(id, wanted);
-    return { name: wanted.name };
+    await catalog.ask(id, request);
+    return { name: request.name };
   }
 
-  async function survey(call: RouteCall, database: string): Promise<ExtensionSurvey> {
+  /** Collects the available extensions of every database node. */
+  async function collectExtensions(call: RouteCall, database: string): Promise<ExtensionInventory> {
     const id = await requirePrimaryId(ha, call);
     const primary = await extensions.ask(id, database);
-    const standbys = node.members().filter((one) => one.kind === "data" && one.id !== id);
-    // A standby may not have replayed a new database yet, and its files are the same in all.
+    const standbys = node.members().filter((member) => member.kind === "data" && member.id !== id);
+    // Query the standbys in `postgres`: they may not have replayed a new database yet, and the files are the same.
     const { answers, missing } = await extensions.askEach(standbys, "postgres", (id) => ha.reports.isLost(id));
     return { primary, members: [{ member_id: id, answer: primary }, ...answers], missing };
   }
 
-  function isOwn({ kind, name }: Drop): boolean {
+  /** Whether pgraft depends on the object. */
+  function isProtected({ kind, name }: Drop): boolean {
     if (kind === "database") return ["postgres", "template0", "template1"].includes(name);
     if (kind === "extension") return ["pgraft", "plpgsql"].includes(name);
     return name === superuser || name.startsWith("pgraft_");
@@ -85,15 +86,15 @@ export function catalogRoutes(ha: Ha): Route[] {
     "POST /v1/databases": ({ body: { name, owner = superuser, alter } }, call) =>
       change(call, { kind: "create_database", name, owner, alter }),
     "GET /v1/extensions": async ({ database }, call) => {
-      const found = await survey(call, database || "postgres");
-      const extensions = found.primary.offered.map(({ requires: _, hasLibrary: __, ...one }) => ({
-        ...one,
-        lacking: membersWithout(found, one),
+      const inventory = await collectExtensions(call, database || "postgres");
+      const extensions = inventory.primary.offered.map(({ requires: _, hasLibrary: __, ...extension }) => ({
+        ...extension,
+        lacking: membersWithout(inventory, extension),
       }));
-      return { extensions, missing: found.missing };
+      return { extensions, missing: inventory.missing };
     },
     "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
-      const plan = planExtension(await survey(call, body.database), body, ha.node.nameOf);
+      const plan = planExtension(await collectExtensions(call, body.database), body, ha.node.nameOf);
       if (isDryRun) return plan;
       if (plan.restart.length > 0) {
         const libraries = plan.preload.join(", ");
@@ -108,7 +109,7 @@ export function catalogRoutes(ha: Ha): Route[] {
     },
     "POST /v1/drop": async ({ body, dry_run: isDryRun }, call) => {
       const drop = { ...body, database: body.kind === "extension" ? body.database : "postgres" };
-      if (isOwn(drop)) throw new Problem("conflict", `pgraft needs the ${drop.kind} ${drop.name}, so it stays`);
+      if (isProtected(drop)) throw new Problem("conflict", `pgraft needs the ${drop.kind} ${drop.name}, so it stays`);
       const effects = await drops.ask(await requirePrimaryId(ha, call), drop);
       if (!isDryRun) await change(call, { kind: "drop", name: drop.name, database: drop.database, drop });
       return { name: drop.name, effects };
@@ -116,8 +117,10 @@ export function catalogRoutes(ha: Ha): Route[] {
   });
 }
 
+/** Returns why a change is invalid, or null if it is valid. */
 function whyInvalid(change: CatalogChange): string | null {
-  const names = [change.name, ..."owner" in change ? [change.owner] : []];
+  const names = [change.name];
+  if ("owner" in change) names.push(change.owner);
   if (names.some((name) => new TextEncoder().encode(name).length > MAX_NAME_BYTES || /\p{Cc}/u.test(name))) {
     return `A name may have ${MAX_NAME_BYTES} bytes, and no control characters`;
   }

@@ -1,3 +1,9 @@
+/**
+ * The contracts of the routes for users, databases and extensions. The server validates requests against them, and
+ * `pgraft ctl` takes its types from them.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { booleanParameter, type Contracts, type JsonOf, stringParameter } from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
@@ -29,6 +35,8 @@ export type DatabasesJson = JsonOf<typeof DATABASES_RESPONSE>["databases"];
 const NAME = v.pipe(v.string(), v.nonEmpty());
 const PASSWORD_BODY = v.strictObject({ name: NAME, verifier: v.string() });
 const DATABASE = v.optional(NAME, "postgres");
+
+/** The fields that the routes with a dry run share. */
 const CHECKED_CHANGE = {
   access: "administer",
   params: { dry_run: booleanParameter("Only check, and say what would happen") },
@@ -36,6 +44,7 @@ const CHECKED_CHANGE = {
   isLong: true,
 } as const;
 
+/** The fields that the routes which create or alter an object share. */
 const CATALOG_CHANGE = {
   access: "administer",
   response: responseSchema("The change is committed under the sync rule", {

@@ -1,0 +1,89 @@
+/**
+ * Executes a change of users, databases or extensions on the primary, and waits until it is replicated.
+ *
+ * @module
+ */
+import { messageOf, quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
+import { type Instance, InstanceError, NO_STATEMENT_LOGGING } from "../../pg/instance/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { type Drop, WAIT_TIMEOUT_MS } from "./catalog.ts";
+import { dropStatement } from "./drop.ts";
+
+const CONNECT_TIMEOUT_MS = 3000;
+/** DROP DATABASE waits for a checkpoint, and leaves the database unusable if it is cancelled. */
+const STATEMENT_TIMEOUT_MS = 600_000;
+export const MAX_CATALOG_CHANGE_MS = STATEMENT_TIMEOUT_MS + 2 * WAIT_TIMEOUT_MS;
+
+/** One DDL statement. With `alter`, it changes the existing object instead of creating one. */
+export type CatalogChange =
+  | {
+    readonly kind: "create_user";
+    readonly name: string;
+    readonly verifier: string;
+    readonly superuser: boolean;
+    readonly createdb: boolean;
+    readonly alter: boolean;
+  }
+  | { readonly kind: "set_password"; readonly name: string; readonly verifier: string }
+  | { readonly kind: "create_database"; readonly name: string; readonly owner: string; readonly alter: boolean }
+  | { readonly kind: "create_extension"; readonly name: string; readonly database: string }
+  | { readonly kind: "drop"; readonly name: string; readonly database: string; readonly drop: Drop };
+
+function statementOf(change: CatalogChange): string {
+  const name = quoteIdentifier(change.name);
+  switch (change.kind) {
+    case "create_user": {
+      const verb = change.alter ? "alter" : "create";
+      const superuser = change.superuser ? "superuser" : "nosuperuser";
+      const createdb = change.createdb ? "createdb" : "nocreatedb";
+      return `${verb} role ${name} login ${superuser} ${createdb} password ${quoteLiteral(change.verifier)}`;
+    }
+    case "set_password":
+      return `alter role ${name} password ${quoteLiteral(change.verifier)}`;
+    case "create_database": {
+      const owner = quoteIdentifier(change.owner);
+      return change.alter ? `alter database ${name} owner to ${owner}` : `create database ${name} owner ${owner}`;
+    }
+    case "create_extension":
+      // An extension without a schema of its own is created in the first schema of the search path.
+      return `set search_path = public; create extension if not exists ${name} cascade`;
+    case "drop":
+      return dropStatement(change.drop);
+  }
+}
+
+/**
+ * Executes a change on the primary, and waits until the synchronous standbys have it.
+ *
+ * @throws {Problem} `conflict` if PostgreSQL rejects the statement; `outcome_unknown` if it may have been committed.
+ */
+export async function changeCatalog(
+  instance: Pick<Instance, "open" | "barrier">,
+  change: CatalogChange,
+): Promise<null> {
+  const options = {
+    timeoutMs: CONNECT_TIMEOUT_MS,
+    settings: {
+      // The barrier below waits for the standbys. A commit whose wait times out would report success (R26).
+      synchronous_commit: "local",
+      statement_timeout: String(STATEMENT_TIMEOUT_MS),
+      lock_timeout: String(WAIT_TIMEOUT_MS),
+      // Keeps the verifier out of PostgreSQL's log.
+      ...NO_STATEMENT_LOGGING,
+    },
+  };
+  const connection = await instance.open("database" in change ? { ...options, database: change.database } : options);
+  try {
+    await connection.run(statementOf(change), [], STATEMENT_TIMEOUT_MS + CONNECT_TIMEOUT_MS).catch((error) => {
+      if (error instanceof InstanceError && error.code === "query_failed") throw new Problem("conflict", error.message);
+      throw error;
+    });
+    await instance.barrier({ timeoutMs: WAIT_TIMEOUT_MS });
+    return null;
+  } catch (error) {
+    if (error instanceof Problem) throw error;
+    throw new Problem("outcome_unknown", `The change is not confirmed, and may or may not last: ${messageOf(error)}`);
+  } finally {
+    await connection.end();
+  }
+}
