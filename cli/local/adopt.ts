@@ -1,7 +1,8 @@
 import { dirname, join, resolve } from "node:path";
 import { commandWord, type Lsn, messageOf, nullIfSystemError, parseHost, parseLsn } from "../../base/mod.ts";
 import type { AdoptionOutcome, AdoptionPorts } from "../../server/adopt/adoption.ts";
-import type { AdoptionDraft, AdoptionRequest } from "../../server/adopt/plan.ts";
+import type { AdoptionDraft } from "../../server/adopt/plan.ts";
+import type { AdoptionRequest } from "../../server/adopt/request.ts";
 import type { SettingTexts } from "../../server/platform/config/report.ts";
 import { DEFAULT_CONFIG_FILE } from "../../server/platform/config/sources.ts";
 import {

@@ -136,7 +136,7 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
         throw usageFailure(`${file} cannot be read: ${messageOf(error)}`);
       }),
     );
-    const server = await import("../../server/compat/import.ts");
+    const server = await import("../../server/compat/mod.ts");
     const found = isPatronis(file, text)
       ? server.importPatroni(server.parsePatroniFile(text, file))
       : server.importRam(server.parseRamFile(text, file));

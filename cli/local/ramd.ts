@@ -1,5 +1,6 @@
 import { messageOf, openSocketPath, ownCommand, pollUntil, systemClock, writeAll } from "../../base/mod.ts";
-import { formatImported, importRam, mergeImported, parseRamFile } from "../../server/compat/import.ts";
+import { formatImported, mergeImported } from "../../server/compat/import.ts";
+import { importRam, parseRamFile } from "../../server/compat/ramd_import.ts";
 import { formatArgument, splitArguments } from "../../server/platform/config/arguments.ts";
 import { type LoadConfigResult, loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";

@@ -3,7 +3,7 @@ import * as v from "valibot";
 import type { SettingTexts } from "../platform/config/report.ts";
 import { Adoption } from "./adoption.ts";
 import { type AdoptionDraft, draftAdoption, formatDraft } from "./plan.ts";
-import { type MemberSurvey, type ServerFacts, STEP_MESSAGES } from "./messages.ts";
+import { type ServerFacts, type SourceReport, STEP_MESSAGES } from "./messages.ts";
 import type { RunMemberStep } from "./transport.ts";
 
 const MEMBERS = ["a", "b", "c"].map((name) => ({ name, host: name }));
@@ -20,13 +20,13 @@ const DEFAULTS = {
   max_wal_senders: "10",
   max_replication_slots: "10",
 };
-const SOURCES: Readonly<Record<MemberSurvey["source"]["kind"], MemberSurvey["source"]>> = {
+const SOURCES: Readonly<Record<SourceReport["source"]["kind"], SourceReport["source"]>> = {
   patroni: { kind: "patroni", service: "patroni", file: "/p.yml", isEnabled: true },
   local: { kind: "local", unit: null, startFile: null, args: [], logFile: "", connection: {} },
   remote: { kind: "remote", connection: {}, slot: "", tablespaces: [] },
 };
 
-type Overrides = Partial<Omit<MemberSurvey, "server">> & { readonly server?: Partial<ServerFacts> };
+type Overrides = Partial<Omit<SourceReport, "server">> & { readonly server?: Partial<ServerFacts> };
 
 interface World {
   readonly source?: keyof typeof SOURCES;
@@ -66,7 +66,7 @@ function fakeMembers({ source = "patroni", onCall, surveys }: World, calls: stri
     const name = member?.name ?? "a";
     calls.push(`${step} ${name}`);
     await Promise.try(() => onCall?.(`${step} ${name}`));
-    const survey: MemberSurvey = {
+    const survey: SourceReport = {
       ...{
         name,
         user: "postgres",
@@ -93,7 +93,7 @@ function fakeMembers({ source = "patroni", onCall, surveys }: World, calls: stri
       start: { isService: true },
       tidy: { tokens: [] },
     };
-    return v.parse(STEP_MESSAGES[step][1], outputs[step]);
+    return v.parse(STEP_MESSAGES[step].output, outputs[step]);
   };
 }
 
@@ -262,7 +262,7 @@ Deno.test("a second cut-over leaves the files of a cluster that was opened alone
   const drafted = await draft({ source: "remote" });
   const members = fakeMembers({ source: "remote" }, calls);
   const ask: RunMemberStep = async (member, step, input) =>
-    step === "decide" ? v.parse(STEP_MESSAGES[step][1], END) : await members(member, step, input);
+    step === "decide" ? v.parse(STEP_MESSAGES[step].output, END) : await members(member, step, input);
   const ports = { ask, warmUp: () => {}, say: () => Promise.resolve(), signal: new AbortController().signal };
   await assertRejects(() => new Adoption(ports, drafted.plan).cutOver(drafted), Error, "No copy is waiting");
   assertEquals(calls, []);

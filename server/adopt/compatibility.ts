@@ -1,91 +1,119 @@
-/** Whether this machine can run a physical copy of a server that ran on another. */
+/**
+ * Checks whether this machine can run a physical replica of a remote server. It needs the disk space, the same shared
+ * libraries, and locales that sort in the same order.
+ *
+ * @module
+ */
 import { dirname, isAbsolute, join } from "node:path";
 import { canChange, destroyPath, formatRoundedBytes, listNames, pathExists, quoteLiteral } from "../../base/mod.ts";
 import { type Binaries, freeBytesAt, parseMountPoints, runSingle } from "../../pg/instance/mod.ts";
 import { runOnMember } from "./machine.ts";
 import type { ServerFacts } from "./messages.ts";
 
-/** Beyond the size of the data: for the WAL of the copy, and for growth meanwhile. */
+/** Disk space needed beyond the size of the data, for WAL and for growth during the base backup. */
 const SPARE = { share: 0.1, bytes: 256 * 2 ** 20 };
 
 type Needs = ServerFacts["needs"];
 
-async function nearestDirectory(path: string): Promise<string> {
-  return await pathExists(path) ? path : await nearestDirectory(dirname(path));
+async function nearestExistingPath(path: string): Promise<string> {
+  return await pathExists(path) ? path : await nearestExistingPath(dirname(path));
 }
 
-/** Says what keeps the data directory and the tablespaces from taking a copy. Directories on one disk share its room. */
-export async function roomProblems({ bytes, tablespaces }: Needs, dataDir: string): Promise<string[]> {
+/** Checks that the data directory and the tablespace directories are empty, writable and large enough. */
+export async function storageProblems({ bytes, tablespaces }: Needs, dataDir: string): Promise<string[]> {
   const problems: string[] = [];
   const mounts = parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo"));
   if (await pathExists(dataDir) && mounts.includes(await Deno.realPath(dataDir))) {
     problems.push(`${dataDir} is a mount point, and a copy is made beside its directory: choose a directory inside it`);
   }
+
+  // Directories on the same device share its free space, so add up their sizes by device.
   const disks = new Map<number, { readonly path: string; readonly bytes: number }>();
-  for (const one of [{ location: dataDir, bytes }, ...tablespaces]) {
-    const path = await nearestDirectory(one.location);
-    if (one.location !== dataDir && !canChange(path)) {
-      problems.push(`The source has a tablespace in ${one.location}: make that directory here, for PostgreSQL's user`);
-    } else if ((await listNames(one.location)).length > 0) {
-      problems.push(`${one.location} is not empty, and the copy goes there: move its content away`);
+  for (const directory of [{ location: dataDir, bytes }, ...tablespaces]) {
+    const path = await nearestExistingPath(directory.location);
+    if (directory.location !== dataDir && !canChange(path)) {
+      problems.push(
+        `The source has a tablespace in ${directory.location}: make that directory here, for PostgreSQL's user`,
+      );
+    } else if ((await listNames(directory.location)).length > 0) {
+      problems.push(`${directory.location} is not empty, and the copy goes there: move its content away`);
     }
     const { dev } = await Deno.stat(path);
-    disks.set(dev, { path, bytes: one.bytes + (disks.get(dev)?.bytes ?? 0) });
+    disks.set(dev, { path, bytes: directory.bytes + (disks.get(dev)?.bytes ?? 0) });
   }
+
   for (const { path, bytes } of disks.values()) {
-    const [needed, free] = [bytes * (1 + SPARE.share) + SPARE.bytes, await freeBytesAt(path)];
-    if (free >= needed) continue;
-    const [has, needs] = [free, needed].map(formatRoundedBytes);
-    problems.push(`The disk of ${path} has ${has} free, and the copy needs ${needs}: make room`);
+    const neededBytes = bytes * (1 + SPARE.share) + SPARE.bytes;
+    const freeBytes = await freeBytesAt(path);
+    if (freeBytes >= neededBytes) continue;
+    const free = formatRoundedBytes(freeBytes);
+    const needed = formatRoundedBytes(neededBytes);
+    problems.push(`The disk of ${path} has ${free} free, and the copy needs ${needed}: make room`);
   }
   return problems;
 }
 
-/** Says which libraries are missing, and which locales are missing or sort in another way. It asks an empty database. */
-export async function programProblems({ libraries, collations }: Needs, binaries: Binaries): Promise<string[]> {
+/** Runs statements in a scratch database. Returns the value of the column `found`, or null if a statement failed. */
+type ScratchQuery = (database: string, ...statements: string[]) => Promise<string | null>;
+
+/** Checks the source's libraries and collations against this installation, using a scratch data directory. */
+export async function installationProblems({ libraries, collations }: Needs, binaries: Binaries): Promise<string[]> {
   const scratch = await Deno.makeTempDir({ prefix: "pgraft-check-" });
-  const ask = async (database: string, ...statements: string[]): Promise<string | null> => {
+  const query: ScratchQuery = async (database, ...statements) => {
     const { code, stdout } = await runSingle(binaries, scratch, statements, new Map([["fsync", "off"]]), database);
-    return code === 0 ? /found = "(.*)"\t/.exec(stdout)?.[1] ?? "" : null;
+    if (code !== 0) return null;
+    // Single-user mode has no machine-readable output format.
+    return /found = "(.*)"\t/.exec(stdout)?.[1] ?? "";
   };
+
   try {
-    await runOnMember(join(binaries.dir, "initdb"), [
-      "-D",
-      scratch,
-      "--no-sync",
-      "--auth=reject",
-      "--encoding=UTF8",
-      "--locale=C",
-    ]);
-    const libraryDir = await ask(
+    const options = ["--no-sync", "--auth=reject", "--encoding=UTF8", "--locale=C"];
+    await runOnMember(join(binaries.dir, "initdb"), ["-D", scratch, ...options]);
+    const libraryDir = await query(
       "postgres",
-      // It takes the C library's locales of all encodings.
+      // A SQL_ASCII database accepts libc locales of every encoding.
       "CREATE DATABASE ascii ENCODING 'SQL_ASCII' TEMPLATE template0",
       "SELECT setting AS found FROM pg_catalog.pg_config WHERE name = 'PKGLIBDIR'",
-    ) ?? "";
-    const problems: string[] = [];
-    for (const library of libraries) {
-      const path = isAbsolute(library) ? library : join(libraryDir, library.replace("$libdir/", ""));
-      if (await pathExists(path) || await pathExists(`${path}.so`)) continue;
-      problems.push(`The source uses the library ${library}, which is missing here: install its package`);
-    }
-    for (const [at, { provider, locale, version }] of collations.entries()) {
-      const [database, library] = provider === "i" ? ["postgres", "icu"] : ["ascii", "libc"];
-      const found = await ask(
-        database,
-        `CREATE COLLATION public.c${at} (provider = ${library}, locale = ${quoteLiteral(locale)})`,
-        `SELECT collversion AS found FROM pg_catalog.pg_collation WHERE collname = 'c${at}'`,
-      );
-      if (found === null) problems.push(`The source uses the locale ${locale}, which is missing here: generate it`);
-      if (found === null || version === null || found === version) continue;
-      problems.push(
-        `The collation ${locale} has version ${version || "none"} on the source and ${found || "none"} here, ` +
-          "so indexes on text would give wrong answers: " +
-          "use the source's release of the operating system, or move in with a subscription",
-      );
-    }
+    );
+    const problems = [
+      ...await libraryProblems(libraries, libraryDir ?? ""),
+      ...await collationProblems(collations, query),
+    ];
     return [...new Set(problems)];
   } finally {
     await destroyPath(scratch, { kind: "scratch" });
   }
+}
+
+async function libraryProblems(libraries: Needs["libraries"], libraryDir: string): Promise<string[]> {
+  const problems: string[] = [];
+  for (const library of libraries) {
+    const path = isAbsolute(library) ? library : join(libraryDir, library.replace("$libdir/", ""));
+    if (await pathExists(path) || await pathExists(`${path}.so`)) continue;
+    problems.push(`The source uses the library ${library}, which is missing here: install its package`);
+  }
+  return problems;
+}
+
+/** Creates each collation, and compares its version with the source's. */
+async function collationProblems(collations: Needs["collations"], query: ScratchQuery): Promise<string[]> {
+  const problems: string[] = [];
+  for (const [index, { provider, locale, version }] of collations.entries()) {
+    const isIcu = provider === "i";
+    const localVersion = await query(
+      isIcu ? "postgres" : "ascii",
+      `CREATE COLLATION public.c${index} (provider = ${isIcu ? "icu" : "libc"}, locale = ${quoteLiteral(locale)})`,
+      `SELECT collversion AS found FROM pg_catalog.pg_collation WHERE collname = 'c${index}'`,
+    );
+    if (localVersion === null) {
+      problems.push(`The source uses the locale ${locale}, which is missing here: generate it`);
+    } else if (version !== null && localVersion !== version) {
+      problems.push(
+        `The collation ${locale} has version ${version || "none"} on the source and ${localVersion || "none"} here, ` +
+          "so indexes on text would give wrong answers: " +
+          "use the source's release of the operating system, or move in with a subscription",
+      );
+    }
+  }
+  return problems;
 }

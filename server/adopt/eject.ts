@@ -1,4 +1,11 @@
-/** `pgraft eject`: the exit that needs no leader, no majority and no login. */
+/**
+ * `pgraft eject` turns a stopped node's data directory into that of a plain PostgreSQL server.
+ *
+ * It is the last resort, so it needs no leader, quorum or login. It cannot fence the other members either. Instead it
+ * refuses while any of them is reachable, and tells the operator which commits the data directory may lack.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import {
   commandWord,
@@ -7,6 +14,7 @@ import {
   type HostPort,
   messageOf,
   type NameOf,
+  nullIfSystemError,
   parseHostPort,
   pathExists,
 } from "../../base/mod.ts";
@@ -43,17 +51,17 @@ import { REMOVAL_FILE } from "../members/membership.ts";
 import { APPLY_TIMEOUT_MS, openGroup } from "../members/recovery.ts";
 import { answeringOf } from "../members/site_recovery.ts";
 
-const ONLY_ONE = "All other nodes must stay off for good, and only one copy may be ejected: " +
+const SPLIT_BRAIN_WARNING = "All other nodes must stay off for good, and only one copy may be ejected: " +
   "otherwise two servers take writes, and nothing can merge them";
 
 /** How an ejection talks to the operator. */
 export interface EjectionDialog {
-  /** Gets the consequences, one sentence per line, and returns whether to go on. Nothing has changed by then. */
+  /** Shows the consequences, one sentence per line, and returns whether to proceed. Nothing has changed yet. */
   confirm(lines: readonly string[]): Promise<boolean>;
   note(line: string): Promise<void>;
 }
 
-/** A data directory that is a plain PostgreSQL's. */
+/** The result of an ejection. */
 export interface EjectedDatabase {
   /** What the operator must know, one sentence per line. */
   readonly lines: readonly string[];
@@ -70,17 +78,17 @@ type KnownCluster =
   }
   | { readonly kind: "unreadable"; readonly why: string };
 
-/** An address at which nothing may answer. */
+/** An address of another member, at which nothing may be listening. */
 interface OtherAddress {
   readonly what: string;
   readonly address: HostPort;
 }
 
 /**
- * Turns the database of the stopped node on this machine into a plain PostgreSQL's. Returns null if the operator does
- * not go on. A run that was interrupted is finished, and one that has finished is only described again.
+ * Ejects the stopped node on this machine. Returns null if the operator declines. A second run completes an interrupted
+ * ejection, and only describes a completed one.
  *
- * @throws {Error} When this node or another member runs, or the copy is not whole.
+ * @throws {Error} If this node or another member is running, or the data directory is incomplete.
  */
 export async function ejectLocalNode(
   config: NodeConfig,
@@ -93,24 +101,27 @@ export async function ejectLocalNode(
   if (await isNodeRunning(dataDir)) {
     throw new Error(`${name} runs: disable its service, or run pgraft stop --postgres`);
   }
+
   const stage = await readEjectionStage(config);
-  const unfinished = await whyUnfinished(await Deno.realPath(postgresql.dataDir).catch(() => postgresql.dataDir));
+  const realPath = await Deno.realPath(postgresql.dataDir).catch(nullIfSystemError);
+  const unfinished = await whyUnfinished(realPath ?? postgresql.dataDir);
   if (unfinished !== null) throw new Error(unfinished);
   if (!await pathExists(join(postgresql.dataDir, "PG_VERSION"))) {
     throw new Error(`${postgresql.dataDir} holds no database: eject the copy of another node`);
   }
+
   const warnings: string[] = [];
   const binaries = await findDataBinaries(config, () => Promise.resolve());
   const data = await DataDir.open(instanceOptions(config, { binaries, log: (_level, text) => warnings.push(text) }));
   if (stage === "done") return await describeResult(data, warnings);
 
   const instance = new Instance(data);
-  const copy = await surveyEjection(instance, stage === "begun");
+  const database = await surveyEjection(instance, stage === "begun");
   const cluster = await readCluster(config, parts);
-  await refuseAnswering(config, cluster);
-  if (!await confirm(await describeEjection(config, cluster, copy))) return null;
-  // A member may have come back while the operator was answering.
-  await refuseAnswering(config, cluster);
+  await requireOthersDown(config, cluster);
+  if (!await confirm(await describeEjection(config, cluster, database))) return null;
+  // A member may have restarted while the prompt was open.
+  await requireOthersDown(config, cluster);
 
   await writeEjectionStage(config, "begun");
   const state = cluster.kind === "read" ? cluster.state : null;
@@ -129,12 +140,15 @@ export async function ejectLocalNode(
   return await describeResult(data, warnings);
 }
 
-/** Reads the log of the stopped node. The caller holds the lock of its directory. */
+/**
+ * Replays the stopped node's Raft log. Any failure is returned as a value, because an ejection must work with a damaged
+ * log. The caller holds the lock of the node's directory.
+ */
 export async function readCluster(config: NodeConfig, parts: readonly StatePart[]): Promise<KnownCluster> {
   const machine = new NodeMachine(parts);
   try {
-    await using held = new AsyncDisposableStack();
-    const { raft, former } = held.adopt(await openGroup(config, machine), (group) => group.close());
+    await using resources = new AsyncDisposableStack();
+    const { raft, former } = resources.adopt(await openGroup(config, machine), (group) => group.close());
     await raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
     return { kind: "read", state: machine.get(CLUSTER), members: former.members, nameOf: namesIn(machine) };
   } catch (error) {
@@ -142,73 +156,86 @@ export async function readCluster(config: NodeConfig, parts: readonly StatePart[
   }
 }
 
+/** Lists the other members' addresses from the Raft log, or from the configuration file if the log is unreadable. */
 function listOtherAddresses({ node, cluster: file }: NodeConfig, cluster: KnownCluster): OtherAddress[] {
   const isOther = ({ id }: { readonly id: number }): boolean => id !== node.id;
   if (cluster.kind === "unreadable") {
     const addresses = [...file.members.filter(isOther).map(({ address }) => address), ...file.join];
     return addresses.map((address) => ({ what: "a node", address }));
   }
+
   const { members, state, nameOf } = cluster;
-  return [
-    ...members.filter(isOther).flatMap(({ id, address: text }) => {
-      const address = parseHostPort(text);
-      return address ? { what: `the agent of ${nameOf(id)}`, address } : [];
-    }),
-    ...[...state.members.values()].filter(isOther).map(({ id, host, port }) => ({
-      what: `the PostgreSQL of ${nameOf(id)}`,
-      address: { host, port },
-    })),
-  ];
+  const addresses: OtherAddress[] = [];
+  for (const member of members.filter(isOther)) {
+    const address = parseHostPort(member.address);
+    if (address) addresses.push({ what: `the agent of ${nameOf(member.id)}`, address });
+  }
+  for (const { id, host, port } of [...state.members.values()].filter(isOther)) {
+    addresses.push({ what: `the PostgreSQL of ${nameOf(id)}`, address: { host, port } });
+  }
+  return addresses;
 }
 
-/** Any process that listens counts, even a frozen one. */
-async function refuseAnswering(config: NodeConfig, cluster: KnownCluster): Promise<void> {
-  const answering = await answeringOf(listOtherAddresses(config, cluster), ({ address }) => address);
-  if (answering.length === 0) return;
-  const places = answering.map(({ what, address }) => `${what} at ${formatHostPort(address)}`);
+/** Throws if anything listens at another member's address. A frozen process counts, because it may resume. */
+async function requireOthersDown(config: NodeConfig, cluster: KnownCluster): Promise<void> {
+  const reachable = await answeringOf(listOtherAddresses(config, cluster), ({ address }) => address);
+  if (reachable.length === 0) return;
+  const descriptions = reachable.map(({ what, address }) => `${what} at ${formatHostPort(address)}`);
   throw new Error(
-    `Other members still answer: ${places.join(", ")}. ${ONLY_ONE}. ` +
+    `Other members still answer: ${descriptions.join(", ")}. ${SPLIT_BRAIN_WARNING}. ` +
       "On each, disable the service and run pgraft stop --postgres",
   );
 }
 
-async function describeEjection(config: NodeConfig, cluster: KnownCluster, copy: EjectableCopy): Promise<string[]> {
+/** Lists the consequences that the operator must confirm. */
+async function describeEjection(config: NodeConfig, cluster: KnownCluster, database: EjectableCopy): Promise<string[]> {
   const { node: { name, dataDir }, postgresql } = config;
   const isRemoved = await pathExists(join(dataDir, REMOVAL_FILE));
-  return [
+  const lines = [
     `${name} would leave its cluster for good, and ${postgresql.dataDir} would become a plain PostgreSQL's`,
-    copy.needsRecovery
+    database.needsRecovery
       ? "It is not a cleanly stopped primary, so it first replays all its WAL, and its unlogged tables are emptied"
       : "It is a cleanly stopped primary, so it needs no recovery, and keeps its unlogged tables",
-    ...isRemoved ? [`${name} was removed, so it lacks all that the cluster has committed since`] : [],
-    ...await describeLack(config, cluster, copy),
-    ...config.backup.target === null
-      ? []
-      : ["The backup target is not read, and may have later commits. pgraft makes no more backups of this database"],
-    ONLY_ONE,
   ];
+  if (isRemoved) lines.push(`${name} was removed, so it lacks all that the cluster has committed since`);
+  lines.push(...await describeMissingCommits(config, cluster, database));
+  if (config.backup.target !== null) {
+    lines.push(
+      "The backup target is not read, and may have later commits. pgraft makes no more backups of this database",
+    );
+  }
+  lines.push(SPLIT_BRAIN_WARNING);
+  return lines;
 }
 
-async function describeLack({ node }: NodeConfig, cluster: KnownCluster, copy: EjectableCopy): Promise<string[]> {
-  const { lsn, timeline } = copy.end;
-  const ends = `Its WAL ends at ${formatLsn(lsn)} on timeline ${timeline}`;
+/** Describes which acknowledged commits the data directory may lack, as far as this node knows. */
+async function describeMissingCommits(
+  { node }: NodeConfig,
+  cluster: KnownCluster,
+  database: EjectableCopy,
+): Promise<string[]> {
+  const { lsn, timeline } = database.end;
+  const walEnd = `Its WAL ends at ${formatLsn(lsn)} on timeline ${timeline}`;
   if (cluster.kind === "unreadable") {
     return [
-      ends,
+      walEnd,
       `The Raft log of ${node.name} can't be used: ${cluster.why}`,
       "So it is unknown which commits this copy lacks. It keeps the parameters and pg_hba rules that it last had",
       "Only the nodes in the configuration file were checked, and no other PostgreSQL: make sure yourself that all are off",
     ];
   }
+
   const { state, nameOf } = cluster;
   const winner = newestGrant(state)?.winner;
-  if (winner === undefined || copy.systemId !== state.systemId) {
-    return [ends, "This is not the cluster's current database, so it may lack any of that one's commits"];
+  if (winner === undefined || database.systemId !== state.systemId) {
+    return [walEnd, "This is not the cluster's current database, so it may lack any of that one's commits"];
   }
-  const saved = await loadDurableState(join(node.dataDir, "ha")).catch(() => null);
-  const position = saved && positionOf(state, saved.epoch, lsn);
+
+  // The agent's state only makes the description more precise, so no damage to it may prevent the ejection.
+  const [saved] = await Promise.allSettled([loadDurableState(join(node.dataDir, "ha"))]);
+  const position = saved.status === "fulfilled" ? positionOf(state, saved.value.epoch, lsn) : null;
   const { flushed } = state;
-  const lines = [position ? `This copy is at ${formatPosition(position)}` : ends];
+  const lines = [position ? `This copy is at ${formatPosition(position)}` : walEnd];
   if (position && flushed && comparePositions(position, flushed) < 0) {
     return [...lines, `It lacks commits: they were acknowledged at least up to ${formatPosition(flushed)}`];
   }
@@ -223,16 +250,16 @@ async function describeLack({ node }: NodeConfig, cluster: KnownCluster, copy: E
 
 async function describeResult(data: DataDir, warnings: readonly string[]): Promise<EjectedDatabase> {
   const { path, options: { binaries, listen } } = data;
-  const words = [join(binaries.dir, "pg_ctl"), "-D", path, "-l", data.file("server.log"), "start"];
+  const command = [join(binaries.dir, "pg_ctl"), "-D", path, "-l", data.file("server.log"), "start"];
   return {
     lines: [
       ...warnings,
       `${path} is now the data directory of a plain PostgreSQL`,
       `Clients connect to port ${listen.port}, because the routers are gone`,
       ...await describeEjected(data),
-      ONLY_ONE,
+      SPLIT_BRAIN_WARNING,
       "Disable pgraft's service here too, and start the server:",
     ],
-    startCommand: words.map(commandWord).join(" "),
+    startCommand: command.map(commandWord).join(" "),
   };
 }

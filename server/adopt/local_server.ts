@@ -1,10 +1,15 @@
-/** The steps on a single server that is adopted where it runs. */
+/**
+ * Adoption of a single server in place: finding out how it was started, and restoring that on a rollback.
+ *
+ * @module
+ */
 import { basename, dirname, join } from "node:path";
 import {
   cwdOf,
   destroyPath,
   findAccount,
   listPids,
+  nullIfSystemError,
   pathExists,
   readCommandLine,
   readTextFileIfExists,
@@ -26,32 +31,45 @@ import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../members/loca
 import { REMOVAL_FILE } from "../members/membership.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { StatePart } from "../platform/state/machine.ts";
-import { continueAs, ForeignServer, isServerRunning, runOnMember, startDetached, waitOnMember } from "./machine.ts";
-import type { AdoptionPlan, MemberSurvey, SourceOf, StepInput } from "./messages.ts";
+import {
+  continueAs,
+  ForeignServer,
+  isServerRunning,
+  runOnMember,
+  startDetached,
+  succeeds,
+  waitOnMember,
+} from "./machine.ts";
+import type { AdoptionPlan, SourceOf, SourceReport, StepInput } from "./messages.ts";
 import type { AdoptingNode } from "./record.ts";
 import { showUnit } from "./services.ts";
-import { surveyServer } from "./preflight.ts";
+import { inspectServer } from "./preflight.ts";
 
-/** The directory, in the attempt's own, with the files that the data directory had. */
+/** The subdirectory of the work directory that holds the server's original configuration files. */
 export const ORIGINALS = "originals";
 
-/** The other processes of a server have changed their titles. */
+/** Recognizes a postmaster by its command line. Its children overwrite theirs with a process title. */
 function isPostmaster(pid: number): boolean {
   const [program = "", first] = readCommandLine(pid);
   return /^post(?:gres|master)$/.test(basename(program)) && first !== "--single";
 }
 
+/** Returns the PID of the server in `dataDir`, or else of the only server on this machine. */
 async function findPostmaster(dataDir: string | undefined): Promise<number> {
   const pidFile = dataDir === undefined ? null : await readTextFileIfExists(join(dataDir, "postmaster.pid")) ?? "";
-  const [pid, ...more] = (pidFile === null ? listPids() : [parseInt(pidFile, 10)]).filter(isPostmaster);
-  if (more.length > 0) {
+  const candidates = pidFile === null ? listPids() : [parseInt(pidFile, 10)];
+  const [pid, ...others] = candidates.filter(isPostmaster);
+  if (others.length > 0) {
     throw new Error("Several servers run on this machine: name one with --postgresql-data-dir DIRECTORY");
   }
   if (pid !== undefined) return pid;
   throw new Error(`No PostgreSQL runs ${dataDir ? `in ${dataDir}` : "on this machine"}: start it, or give --from URL`);
 }
 
-/** A server that was started by hand is in the group of whichever service started the shell. */
+/**
+ * Finds the systemd unit that runs the postmaster. Its cgroup is not enough: a server that was started by hand is in
+ * the cgroup of whichever service started the shell.
+ */
 async function findUnit(pid: number): Promise<SourceOf<"local">["unit"]> {
   const [, service] = /\/([^/\n]+\.service)$/m.exec(await Deno.readTextFile(`/proc/${pid}/cgroup`)) ?? [];
   if (service === undefined || !await pathExists("/run/systemd/system")) return null;
@@ -59,58 +77,72 @@ async function findUnit(pid: number): Promise<SourceOf<"local">["unit"]> {
   return MainPID === String(pid) ? { service, isEnabled: UnitFileState === "enabled" } : null;
 }
 
-/** Looks at the server that runs on this machine. Changes nothing. */
-export async function surveyLocalServer({ given, password }: StepInput<"survey">): Promise<MemberSurvey> {
+/** Reads the server's address from postmaster.pid. Prefers the Unix socket. */
+async function readAddress(dataDir: string): Promise<{ host: string; port: string }> {
+  const pidFile = await Deno.readTextFile(join(dataDir, "postmaster.pid"));
+  const [_pid, _dataDir, _startTime, port = "", socketDir, listenAddress = ""] = pidFile.split("\n");
+  if (socketDir === ".") return { host: dataDir, port };
+  return { host: socketDir || listenAddress.replace("*", "localhost"), port };
+}
+
+/** Returns the file that the server's output is redirected to, or a default if that is not a regular file. */
+async function findLogFile(pid: number, dataDir: string): Promise<string> {
+  const output = await Deno.readLink(`/proc/${pid}/fd/1`);
+  const info = await Deno.stat(output).catch(nullIfSystemError);
+  return info?.isFile ? output : join(dataDir, "server.log");
+}
+
+/** Inspects the server that runs on this machine. Changes nothing. */
+export async function inspectLocalServer({ given, password }: StepInput<"survey">): Promise<SourceReport> {
   const pid = await findPostmaster(given["postgresql.data_dir"]);
   const unit = await findUnit(pid);
   const user = findAccount((await Deno.stat(`/proc/${pid}`)).uid ?? -1)?.name;
   if (user === undefined) throw new Error(`The user of PostgreSQL's process ${pid} has no name: add it to /etc/passwd`);
   continueAs(user);
+
   const dataDir = cwdOf(pid) ?? "";
   const binDir = dirname(await Deno.readLink(`/proc/${pid}/exe`));
   if (await wasManaged(dataDir)) {
     throw new Error(`pgraft runs the database in ${dataDir} already: see pgraft ctl status`);
   }
-  const [, , , port = "", socketDir, host = ""] = (await Deno.readTextFile(join(dataDir, "postmaster.pid"))).split(
-    "\n",
-  );
-  const connection = {
-    host: (socketDir === "." ? dataDir : socketDir) || host.replace("*", "localhost"),
-    port,
-    user: given["postgresql.superuser"] ?? user,
-  };
-  const server = await surveyServer(new ForeignServer(binDir, connection, password)).catch((cause) => {
+  const connection = { ...await readAddress(dataDir), user: given["postgresql.superuser"] ?? user };
+  const server = await inspectServer(new ForeignServer(binDir, connection, password)).catch((cause) => {
     throw new Error(`${cause.message}. --postgresql-superuser names another role, and PGPASSWORD gives a password`, {
       cause,
     });
   });
-  const valueOf = (name: string): [string, string] => [name, server.running[name]?.value ?? ""];
-  const startPath = join(dirname(valueOf("config_file")[1]), "start.conf");
+
+  // Record how the server was started, so that a rollback can start it in the same way.
+  const valueOf = (name: string): string => server.running[name]?.value ?? "";
+  const startPath = join(dirname(valueOf("config_file")), "start.conf");
   const startText = await readTextFileIfExists(startPath);
-  const output = await Deno.readLink(`/proc/${pid}/fd/1`);
-  const args = [
-    ...readCommandLine(pid).slice(1, -1),
-    ...["-D", dataDir, ...settingFlags(["config_file", "hba_file", "ident_file", "port"].map(valueOf))],
-  ];
+  const flags = settingFlags(["config_file", "hba_file", "ident_file", "port"].map((name) => [name, valueOf(name)]));
   const source: SourceOf<"local"> = {
     kind: "local",
     unit,
     startFile: startText === null ? null : { path: startPath, text: startText },
-    args,
-    logFile: await Deno.stat(output).then(({ isFile }) => isFile, () => false) ? output : join(dataDir, "server.log"),
+    args: [...readCommandLine(pid).slice(1, -1), "-D", dataDir, ...flags],
+    logFile: await findLogFile(pid, dataDir),
     connection,
   };
-  const notes = [
-    unit === null && startText === null && "whatever starts this server: no service was found, so disable it yourself",
-    ...server.slots.map(({ name }) => `slot ${name}: it stays and follows no failover`),
-  ];
-  const problems = [
-    !server.isPrimary && "The server is a standby: adopt its primary",
-    startText !== null && await runOnMember("test", ["-w", startPath]).then(() => false, () => true) &&
-    `The adoption and its way back must write ${startPath}: chown ${user} ${startPath}`,
-    await pathExists(join(dataDir, "patroni.dynamic.json")) &&
-    `Patroni has run this server: start its service, or if it is gone for good, remove ${dataDir}/patroni.dynamic.json`,
-  ];
+
+  const notes: string[] = [];
+  if (unit === null && startText === null) {
+    notes.push("whatever starts this server: no service was found, so disable it yourself");
+  }
+  for (const { name } of server.slots) notes.push(`slot ${name}: it stays and follows no failover`);
+
+  const problems: string[] = [];
+  if (!server.isPrimary) problems.push("The server is a standby: adopt its primary");
+  if (startText !== null && !await succeeds(runOnMember("test", ["-w", startPath]))) {
+    problems.push(`The adoption and its way back must write ${startPath}: chown ${user} ${startPath}`);
+  }
+  if (await pathExists(join(dataDir, "patroni.dynamic.json"))) {
+    problems.push(
+      `Patroni has run this server: start its service, or if it is gone for good, remove ${dataDir}/patroni.dynamic.json`,
+    );
+  }
+
   return {
     name: given["node.name"] ?? "node1",
     user,
@@ -118,15 +150,15 @@ export async function surveyLocalServer({ given, password }: StepInput<"survey">
     server,
     node: {
       settings: { "postgresql.data_dir": dataDir, "postgresql.bin_dir": binDir },
-      notes: notes.filter((one) => one !== false),
+      notes,
     },
     members: [],
     tags: {},
-    problems: problems.filter((one) => one !== false),
+    problems,
   };
 }
 
-/** Debian's programs refuse to start a cluster with this file, with and without systemd. */
+/** Writes `disabled` to start.conf, so that Debian's tools refuse to start the server, with or without systemd. */
 export async function disableStartFile({ startFile }: SourceOf<"local">): Promise<void> {
   if (startFile) {
     await Deno.writeTextFile(startFile.path, "# pgraft runs this server. Do not run pg_dropcluster.\ndisabled\n");
@@ -134,8 +166,8 @@ export async function disableStartFile({ startFile }: SourceOf<"local">): Promis
 }
 
 /**
- * Throws if the cluster has had another member or database. Without one, the data here has every commit, and the old
- * service can run it.
+ * Throws if the cluster has gained a member or replaced its database. Otherwise this data directory has every commit,
+ * and it is safe to hand it back to the former service.
  */
 export async function requireAlone(config: NodeConfig, plan: AdoptionPlan, parts: readonly StatePart[]): Promise<void> {
   if (!await isManaged(join(config.node.dataDir, "ha"))) return;
@@ -144,23 +176,26 @@ export async function requireAlone(config: NodeConfig, plan: AdoptionPlan, parts
   );
   const control = await readControl(config.postgresql.dataDir);
   if (!control.ok || control.value.systemId !== plan.systemId) throw refusal;
-  // A removed node knows only the others, which have gone on without it.
-  const isOther = ({ id }: { readonly id: number }): boolean => id !== config.node.id;
+  // If this node was removed, the other members have continued without it.
   if (await pathExists(join(config.node.dataDir, REMOVAL_FILE))) throw refusal;
+
+  const isOther = ({ id }: { readonly id: number }): boolean => id !== config.node.id;
   const running = await queryLocalCluster(config);
   if (running !== null) {
     if (running.members.some(isOther)) throw refusal;
     return;
   }
+
+  // The node is stopped, so read the membership from its log.
   using _lock = await lockLocalNode(config);
-  const known = await readCluster(config, parts);
-  if (known.kind === "unreadable") {
-    throw new Error(`It is unknown whether other members have newer data (${known.why}): pgraft eject leaves pgraft`);
+  const cluster = await readCluster(config, parts);
+  if (cluster.kind === "unreadable") {
+    throw new Error(`It is unknown whether other members have newer data (${cluster.why}): pgraft eject leaves pgraft`);
   }
-  if (known.members.some(isOther)) throw refusal;
+  if (cluster.members.some(isOther)) throw refusal;
 }
 
-/** Stops the node, and gives the data directory and Debian's start.conf their former files. Safe to repeat. */
+/** Stops the node, and restores the original configuration files and Debian's start.conf. Idempotent. */
 export async function releaseServer(
   { config, instance: { data }, workDir }: AdoptingNode,
   { startFile }: SourceOf<"local">,
@@ -173,39 +208,42 @@ export async function releaseServer(
     await requireAlone(config, plan, parts);
     if (await isManaged(join(config.node.dataDir, "ha"))) {
       await ejectLocalNode(config, parts, { confirm: () => Promise.resolve(true), note: () => Promise.resolve() });
-      // A server that was ejected before has its certificate there.
+      // Keep the certificate if the original configuration uses it, as it does after an earlier ejection.
       const isUsed = (await readTextFileIfExists(join(originals, "postgresql.conf")))?.includes(TLS_DIRECTORY);
       if (data.options.tls && !isUsed) await destroyPath(data.file(TLS_DIRECTORY), { kind: "scratch" });
     }
+
     for (const name of REPLACED_FILES) {
       const text = await readTextFileIfExists(join(originals, name));
-      await (text === null ? removeIfThere(data.file(name)) : writeDurably(data.file(name), text));
+      if (text === null) await removeIfThere(data.file(name));
+      else await writeDurably(data.file(name), text);
       await removeIfThere(data.file(`${name}.before-pgraft`));
     }
     await removeIfThere(data.file(PARAMETERS_FILE));
     await syncPath(data.path);
-    // From here on the old server may run, and a repetition must leave it alone.
+
+    // From here on the former server may be running. The rename keeps a repeated step from touching it.
     await Deno.rename(originals, `${originals}.restored`);
     await syncPath(workDir);
   }
   if (startFile) await Deno.writeTextFile(startFile.path, startFile.text);
 }
 
-/** Starts a server that has no unit, and waits until it admits clients. */
+/** Waits until the restored server accepts connections. Starts it if it has no systemd unit. */
 export async function awaitFormerServer(
   { postgresql }: NodeConfig,
   { unit, args, logFile, connection }: SourceOf<"local">,
 ): Promise<void> {
   const binDir = postgresql.binDir ?? "";
-  const where = new ForeignServer(binDir, connection).conninfo();
+  const conninfo = new ForeignServer(binDir, connection).conninfo();
   let isStarted = unit !== null;
   await waitOnMember(`PostgreSQL to start; see ${logFile}`, async () => {
-    // A server that still runs may be at the end of its shutdown.
+    // Check on every poll: a server that is still running may be about to finish shutting down.
     if (!isStarted && !await isServerRunning(binDir, postgresql.dataDir)) {
       await startDetached([join(binDir, "postgres"), ...args], { logFile });
       isStarted = true;
     }
-    await runOnMember(join(binDir, "pg_isready"), ["-d", where]);
+    await runOnMember(join(binDir, "pg_isready"), ["-d", conninfo]);
     return true;
   });
 }

@@ -1,7 +1,19 @@
-/** Checks a future member's machine. Nothing here changes it. */
+/**
+ * Preflight checks of a future member's machine: its directories, ports, programs and network. They change nothing.
+ *
+ * @module
+ */
 import { lookup } from "node:dns/promises";
 import { dirname, join } from "node:path";
-import { canChange, formatHostPort, listNames, messageOf, pathExists, systemClock } from "../../base/mod.ts";
+import {
+  canChange,
+  formatHostPort,
+  listNames,
+  messageOf,
+  nullIfSystemError,
+  pathExists,
+  systemClock,
+} from "../../base/mod.ts";
 import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../pg/instance/mod.ts";
 import { postgresCertificatesOf, refuseSyncRace, validatePostgresSettings } from "../ha/postgres/local_postgres.ts";
 import { checkPortsAvailable } from "../members/local/ports.ts";
@@ -12,16 +24,16 @@ import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
 import { listenHttp1 } from "../platform/http/http1.ts";
 import { readTlsFiles } from "../platform/tls/files.ts";
 import { verifyTls } from "../platform/tls/verify.ts";
-import { programProblems, roomProblems } from "./compatibility.ts";
+import { installationProblems, storageProblems } from "./compatibility.ts";
 import { continueAs, ForeignServer, waitOnMember } from "./machine.ts";
 import type { StepInput, StepOutput } from "./messages.ts";
 import type { AdoptionFiles } from "./record.ts";
-import { isOwnService, ownServiceProblems } from "./services.ts";
+import { pgraftServiceProblems, usesPgraftService } from "./services.ts";
 
-const MEET_TIMEOUT_MS = 30_000;
+const CONNECTIVITY_TIMEOUT_MS = 30_000;
 const CALL_TIMEOUT_MS = 3000;
 
-/** One check. It lists its problems, or throws one. */
+/** A check either returns its problems or throws one. */
 type Check = () => readonly string[] | void | Promise<readonly string[] | void>;
 
 async function nodeDirProblems({ node, postgresql }: NodeConfig): Promise<string[]> {
@@ -31,7 +43,7 @@ async function nodeDirProblems({ node, postgresql }: NodeConfig): Promise<string
   return others.length > 0 ? [`${node.dataDir} is not empty: move its content away, or give --node-data-dir`] : [];
 }
 
-/** Routers and standbys verify the operator's certificate, which the source's clients may never have done. */
+/** Verifies the operator's certificate as routers and standbys will. The source's clients may never have done so. */
 async function verifyCertificate({ postgresql, raft }: NodeConfig): Promise<void> {
   const paths = postgresCertificatesOf(postgresql);
   if (paths === null || paths.cert === raft.tlsCert) return;
@@ -40,29 +52,40 @@ async function verifyCertificate({ postgresql, raft }: NodeConfig): Promise<void
   await verifyTls(files, await readTlsFiles(files), { name, isCaller: false });
 }
 
-/** The checks of a machine that is yet to get its copy. */
-function copyChecks(
+async function parentDirProblems(dataDir: string): Promise<string[]> {
+  if (!await pathExists(dirname(dataDir))) return [];
+  const problem = dataDirParentProblem(dataDir);
+  return problem === null ? [] : [problem];
+}
+
+/** Returns the additional checks for a machine that replicates a remote source. */
+function replicaChecks(
   config: NodeConfig,
   { source, server: { needs, systemId }, password, isPrepared }: StepInput<"check">,
 ): Check[] {
   if (source.kind !== "remote") return [];
   const { binDir, dataDir } = config.postgresql;
   const { arch } = Deno.build;
-  const canStream = async (): Promise<string[]> => {
+  const replicationProblems = async (): Promise<string[]> => {
     const server = new ForeignServer((await findBinaries(binDir)).dir, source.connection, password);
-    const said = await server.queryAsClient("IDENTIFY_SYSTEM", { replication: "true" }).catch(messageOf);
-    return said.startsWith(`${systemId}|`) ? [] : [
-      `The source does not let this machine copy it: add a rule for replication to its pg_hba.conf. It said: ${said}`,
+    const output = await server.queryAsClient("IDENTIFY_SYSTEM", { replication: "true" }).catch(messageOf);
+    if (output.startsWith(`${systemId}|`)) return [];
+    return [
+      `The source does not let this machine copy it: add a rule for replication to its pg_hba.conf. It said: ${output}`,
     ];
   };
-  return [
-    () =>
-      needs.architecture === arch
-        ? []
-        : [`The source runs on ${needs.architecture} and this machine on ${arch}: move in with a subscription`],
-    async () => await programProblems(needs, await findBinaries(binDir, needs.major)),
-    ...isPrepared ? [] : [canStream, () => roomProblems(needs, dataDir)],
+  const architectureProblems = (): string[] => {
+    if (needs.architecture === arch) return [];
+    return [`The source runs on ${needs.architecture} and this machine on ${arch}: move in with a subscription`];
+  };
+
+  const checks: Check[] = [
+    architectureProblems,
+    async () => await installationProblems(needs, await findBinaries(binDir, needs.major)),
   ];
+  // At a cut-over the base backup has been taken already.
+  if (!isPrepared) checks.push(replicationProblems, () => storageProblems(needs, dataDir));
+  return checks;
 }
 
 /** Checks a node's future settings against this machine, and reports all problems at once. */
@@ -72,27 +95,36 @@ export async function checkMember(files: AdoptionFiles, input: StepInput<"check"
   const { postgresql, cluster, api } = config;
   const problems: string[] = [];
   const run = async (check: Check): Promise<void> => {
-    problems.push(...await Promise.try(check).catch((error) => [messageOf(error)]) ?? []);
+    try {
+      const reported = await check();
+      if (reported) problems.push(...reported);
+    } catch (error) {
+      problems.push(messageOf(error));
+    }
   };
-  if (!isPrepared) await run(() => files.refuseEarlier());
-  const walDir = await Deno.realPath(join(postgresql.dataDir, "pg_wal")).catch(() => postgresql.dataDir);
+
+  // These checks may need root.
+  if (!isPrepared) await run(() => files.requireUnused());
+  const walDir = await Deno.realPath(join(postgresql.dataDir, "pg_wal")).catch(nullIfSystemError) ?? postgresql.dataDir;
   const directories = [postgresql.dataDir, walDir, ...server.needs.tablespaces.map(({ location }) => location)];
-  if (await isOwnService(files.directory)) await run(() => ownServiceProblems(postgresql.osUser, directories));
+  if (await usesPgraftService(files.directory)) await run(() => pgraftServiceProblems(postgresql.osUser, directories));
+
+  // The others must see the machine as the node's user will.
   continueAs(postgresql.osUser);
   // Patroni still holds the API's port.
   const ports = source.kind === "patroni" ? { ...config, api: { ...api, listen: { ...api.listen, port: 0 } } } : config;
   const checks: Check[] = [
     () => isPrepared ? [] : nodeDirProblems(config),
-    async () =>
-      await pathExists(dirname(postgresql.dataDir)) ? [dataDirParentProblem(postgresql.dataDir) ?? []].flat() : [],
+    () => parentDirProblems(postgresql.dataDir),
     () => checkPortsAvailable(ports, source.kind === "remote" ? "init" : "serve"),
     async () =>
       refuseSyncRace((await findBinaries(postgresql.binDir, server.needs.major)).version, cluster.synchronousMode),
     async () => (await validatePostgresSettings(await withoutUnmadeTls(config))).map(({ message }) => message),
     () => verifyCertificate(config),
-    ...copyChecks(config, input),
+    ...replicaChecks(config, input),
   ];
   for (const check of checks) await run(check);
+
   return {
     addresses: Deno.networkInterfaces().map(({ address }) => address).filter((address) => !address.startsWith("fe80:")),
     routerAddress: (await lookup(postgresql.advertise.host)).address,
@@ -102,20 +134,22 @@ export async function checkMember(files: AdoptionFiles, input: StepInput<"check"
 }
 
 /**
- * Proves that all members reach each other on Raft's port, which the source did not use. Otherwise a firewall would show
- * only when there is no way back. All members run this at once.
+ * Verifies that all members can reach each other on the Raft port, which the source did not use. Otherwise a firewall
+ * would be noticed only after the point of no return.
+ *
+ * All members run this concurrently. Each calls the others, and keeps listening until all of them have called it.
  */
-export async function meetMembers({ id, settings }: StepInput<"meet">): Promise<void> {
+export async function checkConnectivity({ id, settings }: StepInput<"meet">): Promise<void> {
   const { node, cluster, raft, postgresql } = await configOfSettings(settings);
   continueAs(postgresql.osUser);
   const others = cluster.members.filter((member) => member.id !== node.id);
-  const unheard = new Set(others.map((member) => `/${id}/${member.id}`));
+  const expectedCalls = new Set(others.map((member) => `/${id}/${member.id}`));
   const server = await listenHttp1({
     where: raft.listen,
     limits: HTTP_LISTENER_LIMITS,
     clock: systemClock(),
     handler: ({ url }) => {
-      unheard.delete(new URL(url).pathname);
+      expectedCalls.delete(new URL(url).pathname);
       return new Response(`${id}/${node.id}`, { headers: { connection: "close" } });
     },
   });
@@ -127,12 +161,12 @@ export async function meetMembers({ id, settings }: StepInput<"meet">): Promise<
           signal: AbortSignal.timeout(CALL_TIMEOUT_MS),
         });
         return await response.text() === `${id}/${member.id}`;
-      }, MEET_TIMEOUT_MS);
+      }, CONNECTIVITY_TIMEOUT_MS);
     }));
     await waitOnMember(
       `the others to reach port ${raft.listen.port}`,
-      () => unheard.size === 0,
-      MEET_TIMEOUT_MS,
+      () => expectedCalls.size === 0,
+      CONNECTIVITY_TIMEOUT_MS,
     );
   } finally {
     await server.shutdown();

@@ -1,22 +1,40 @@
-/** What `pgraft adopt` and the steps on the members tell each other, and what the members keep of it. */
+/**
+ * The protocol between `pgraft adopt` and the members: each step's input and output, and the records that a member
+ * persists. Both sides validate against these schemas. Start with {@linkcode STEP_MESSAGES}.
+ *
+ * @module
+ */
 import * as v from "valibot";
+
+/** The timeout of one program or one wait on a member. A checkpoint takes longest. */
+export const MEMBER_WAIT_MS = 300_000;
+
+/** Returns the common prefix of the replication slots that an attempt creates on a remote source. */
+export function slotPrefix(attemptId: string): string {
+  return `adopt_${attemptId.slice(0, 8)}_`;
+}
 
 export const TEXTS = v.record(v.string(), v.string());
 export const LINES = v.pipe(v.array(v.string()), v.readonly());
 const IMPORTED = v.object({ settings: TEXTS, notes: LINES });
 /** The name of a host or a unit becomes an argument, so it must not look like an option. */
-const WORD = v.pipe(v.string(), v.regex(/^[\w:][\w.:@\\-]*$/));
-const MEMBER = v.object({ name: v.string(), host: WORD });
+const SAFE_ARGUMENT = v.pipe(v.string(), v.regex(/^[\w:][\w.:@\\-]*$/));
+const MEMBER = v.object({ name: v.string(), host: SAFE_ARGUMENT });
 
-const PATRONI = v.object({ kind: v.literal("patroni"), service: WORD, file: v.string(), isEnabled: v.boolean() });
+const PATRONI = v.object({
+  kind: v.literal("patroni"),
+  service: SAFE_ARGUMENT,
+  file: v.string(),
+  isEnabled: v.boolean(),
+});
 
 const LOCAL_SERVER = v.object({
   kind: v.literal("local"),
   /** Null if it was started by hand. */
-  unit: v.nullable(v.object({ service: WORD, isEnabled: v.boolean() })),
+  unit: v.nullable(v.object({ service: SAFE_ARGUMENT, isEnabled: v.boolean() })),
   /** Debian's start.conf. */
   startFile: v.nullable(v.object({ path: v.string(), text: v.string() })),
-  /** Without a unit, the way back starts the server with these arguments and this log. */
+  /** Without a unit, a rollback starts the server with these arguments and this log file. */
   args: LINES,
   logFile: v.string(),
   /** libpq's keywords. */
@@ -53,16 +71,19 @@ export const ADOPTION_RECORD = v.object({ plan: PLAN, name: v.string(), user: v.
 
 const CHECKPOINT = v.object({ systemId: v.string(), timeline: v.number(), checkpointLsn: v.number() });
 
-/** The primary's machine records the decision of an attempt: go back, or go forward from this checkpoint. */
+/** The decision of an attempt: to roll back, or to start pgraft from this shutdown checkpoint. */
 export const ADOPTION_DECISION = v.union([v.literal("back"), CHECKPOINT]);
 
-/** With a null version the locale only has to exist. An empty one is compared: the library tells none, as musl. */
+/**
+ * A collation that the source uses. With a null version, the locale only has to exist. An empty version is compared
+ * like any other: it means that the library reports none, as with musl.
+ */
 export const COLLATION = v.object({ provider: v.string(), locale: v.string(), version: v.nullable(v.string()) });
 
 export const TABLESPACES = v.array(v.object({ location: v.string(), bytes: v.number() }));
 export const SLOTS = v.array(v.object({ name: v.string(), isLogical: v.boolean(), isActive: v.boolean() }));
 
-/** What a copy of the database needs of its machine. */
+/** What a physical replica of the database requires of its machine. */
 const NEEDS = v.object({
   major: v.number(),
   architecture: v.string(),
@@ -72,19 +93,20 @@ const NEEDS = v.object({
   tablespaces: TABLESPACES,
 });
 
-/** What a running server says about itself. */
+/** The configuration and state of a running server. */
 const SERVER_FACTS = v.object({
   systemId: v.string(),
   timeline: v.number(),
   isPrimary: v.boolean(),
   superuser: v.string(),
-  /** The value in force and PostgreSQL's default, for each parameter. */
+  /** For each parameter: its current value, PostgreSQL's default, and whether a change awaits a restart. */
   running: v.record(v.string(), v.object({ value: v.string(), byDefault: v.string(), isPending: v.boolean() })),
   /** What its files, its command line and its environment set. */
   parameters: TEXTS,
   hba: v.string(),
   ident: v.string(),
   slots: SLOTS,
+  /** The number of WAL senders. */
   senders: v.number(),
   /** Some of the unlogged tables and sequences. */
   unlogged: LINES,
@@ -92,7 +114,7 @@ const SERVER_FACTS = v.object({
   problems: LINES,
 });
 
-const SURVEY = v.object({
+const SOURCE_REPORT = v.object({
   name: v.string(),
   user: v.string(),
   source: SOURCE,
@@ -107,9 +129,9 @@ const SURVEY = v.object({
 
 const PASSWORD = v.nullable(v.string());
 
-const SURVEY_REQUEST = v.variant("kind", [
-  v.object({ kind: v.literal("here"), service: v.nullable(WORD), given: TEXTS, password: PASSWORD }),
-  /** With `attempt`, the password is the one that the member keeps. */
+const INSPECT_REQUEST = v.variant("kind", [
+  v.object({ kind: v.literal("here"), service: v.nullable(SAFE_ARGUMENT), given: TEXTS, password: PASSWORD }),
+  /** With `attempt`, the member uses the password that it stored for that attempt. */
   v.object({
     kind: v.literal("remote"),
     connection: TEXTS,
@@ -124,10 +146,11 @@ const CHECK_REQUEST = v.object({
   source: SOURCE,
   server: SERVER_FACTS,
   password: PASSWORD,
+  /** Whether the attempt's files exist already, as they do before a cut-over. */
   isPrepared: v.boolean(),
 });
 
-/** What a member has found about its own machine. */
+/** The result of the preflight checks on one machine. */
 const MACHINE_FACTS = v.object({
   addresses: LINES,
   routerAddress: v.string(),
@@ -138,72 +161,76 @@ const MACHINE_FACTS = v.object({
 const PROGRESS = v.variant("kind", [
   v.object({ kind: v.literal("copying"), bytes: v.number(), totalBytes: v.number() }),
   v.object({ kind: v.literal("streaming"), lagBytes: v.number() }),
-  /** The copy runs, and replays its own WAL or can't reach the source. */
+  /** The standby is running, but is still replaying local WAL or cannot reach the source. */
   v.object({ kind: v.literal("starting"), log: v.string() }),
   v.object({ kind: v.literal("stopped"), log: v.string() }),
 ]);
 
 const ATTEMPT = v.object({ id: v.string() });
-const AT_END = v.object({ id: v.string(), end: CHECKPOINT });
-/** `isVouched` says that the operator has read the position from the stopped source. */
-const AT_SOURCE_END = v.object({ id: v.string(), end: CHECKPOINT, isVouched: v.boolean() });
+const ATTEMPT_AT_CHECKPOINT = v.object({ id: v.string(), end: CHECKPOINT });
+/** `isVouched` means that the operator has read the LSN from the stopped source, and so confirms that it is down. */
+const CUT_OVER_REQUEST = v.object({ id: v.string(), end: CHECKPOINT, isVouched: v.boolean() });
 const DONE = v.void();
 
 /** The input and the output of each step. */
 export const STEP_MESSAGES = {
-  survey: [SURVEY_REQUEST, SURVEY],
-  check: [CHECK_REQUEST, MACHINE_FACTS],
-  meet: [v.object({ id: v.string(), settings: TEXTS }), DONE],
-  prepare: [v.object({ record: ADOPTION_RECORD, config: IMPORTED, secret: v.string(), password: PASSWORD }), DONE],
+  survey: { input: INSPECT_REQUEST, output: SOURCE_REPORT },
+  check: { input: CHECK_REQUEST, output: MACHINE_FACTS },
+  meet: { input: v.object({ id: v.string(), settings: TEXTS }), output: DONE },
+  prepare: {
+    input: v.object({ record: ADOPTION_RECORD, config: IMPORTED, secret: v.string(), password: PASSWORD }),
+    output: DONE,
+  },
   // Patroni
-  pause: [ATTEMPT, DONE],
-  confirmPause: [ATTEMPT, DONE],
-  stopPatroni: [ATTEMPT, DONE],
-  stopPrimary: [ATTEMPT, CHECKPOINT],
-  stopStandby: [AT_END, DONE],
-  restorePatroni: [ATTEMPT, DONE],
-  resume: [ATTEMPT, DONE],
-  // The server on this machine
-  stopServer: [ATTEMPT, CHECKPOINT],
-  requireAlone: [ATTEMPT, DONE],
-  releaseServer: [ATTEMPT, DONE],
-  restoreServer: [ATTEMPT, DONE],
-  // A server elsewhere
-  follow: [ATTEMPT, DONE],
-  progress: [ATTEMPT, PROGRESS],
-  configure: [v.object({ id: v.string(), config: IMPORTED }), DONE],
-  checkpoint: [ATTEMPT, DONE],
-  awaitShutdown: [ATTEMPT, CHECKPOINT],
-  stopCopy: [AT_SOURCE_END, DONE],
-  requireSourceDown: [AT_SOURCE_END, DONE],
-  requireSource: [ATTEMPT, DONE],
-  removeCopy: [ATTEMPT, DONE],
+  pause: { input: ATTEMPT, output: DONE },
+  confirmPause: { input: ATTEMPT, output: DONE },
+  stopPatroni: { input: ATTEMPT, output: DONE },
+  stopPrimary: { input: ATTEMPT, output: CHECKPOINT },
+  stopStandby: { input: ATTEMPT_AT_CHECKPOINT, output: DONE },
+  restorePatroni: { input: ATTEMPT, output: DONE },
+  resume: { input: ATTEMPT, output: DONE },
+  // A local server
+  stopServer: { input: ATTEMPT, output: CHECKPOINT },
+  requireAlone: { input: ATTEMPT, output: DONE },
+  releaseServer: { input: ATTEMPT, output: DONE },
+  restoreServer: { input: ATTEMPT, output: DONE },
+  // A remote server
+  follow: { input: ATTEMPT, output: DONE },
+  progress: { input: ATTEMPT, output: PROGRESS },
+  configure: { input: v.object({ id: v.string(), config: IMPORTED }), output: DONE },
+  checkpoint: { input: ATTEMPT, output: DONE },
+  awaitShutdown: { input: ATTEMPT, output: CHECKPOINT },
+  stopCopy: { input: CUT_OVER_REQUEST, output: DONE },
+  requireSourceDown: { input: CUT_OVER_REQUEST, output: DONE },
+  requireSource: { input: ATTEMPT, output: DONE },
+  removeCopy: { input: ATTEMPT, output: DONE },
   // All sources
-  decide: [v.object({ id: v.string(), wanted: v.nullable(ADOPTION_DECISION) }), v.nullable(ADOPTION_DECISION)],
-  keepData: [AT_END, DONE],
-  start: [AT_END, v.object({ isService: v.boolean() })],
-  awaitOpen: [ATTEMPT, DONE],
-  tidy: [ATTEMPT, v.object({ tokens: LINES })],
-  recall: [v.null(), v.nullable(ADOPTION_RECORD)],
-  clear: [ATTEMPT, DONE],
-  forget: [ATTEMPT, DONE],
+  decide: {
+    input: v.object({ id: v.string(), wanted: v.nullable(ADOPTION_DECISION) }),
+    output: v.nullable(ADOPTION_DECISION),
+  },
+  keepData: { input: ATTEMPT_AT_CHECKPOINT, output: DONE },
+  start: { input: ATTEMPT_AT_CHECKPOINT, output: v.object({ isService: v.boolean() }) },
+  awaitOpen: { input: ATTEMPT, output: DONE },
+  tidy: { input: ATTEMPT, output: v.object({ tokens: LINES }) },
+  recall: { input: v.null(), output: v.nullable(ADOPTION_RECORD) },
+  clear: { input: ATTEMPT, output: DONE },
+  forget: { input: ATTEMPT, output: DONE },
 } as const;
 
 export type StepName = keyof typeof STEP_MESSAGES;
-/** What a step is given. */
-export type StepInput<N extends StepName> = v.InferOutput<typeof STEP_MESSAGES[N][0]>;
-/** What a step returns. */
-export type StepOutput<N extends StepName> = v.InferOutput<typeof STEP_MESSAGES[N][1]>;
+export type StepInput<N extends StepName> = v.InferOutput<typeof STEP_MESSAGES[N]["input"]>;
+export type StepOutput<N extends StepName> = v.InferOutput<typeof STEP_MESSAGES[N]["output"]>;
 /** A machine that becomes a member. */
 export type AdoptionMember = v.InferOutput<typeof MEMBER>;
 /** The part of an attempt that is the same on all members. */
 export type AdoptionPlan = v.InferOutput<typeof PLAN>;
 /** See {@linkcode ADOPTION_RECORD}. */
 export type AdoptionRecord = v.InferOutput<typeof ADOPTION_RECORD>;
-/** Where one member has its data from. */
+/** Where a member's data comes from. */
 export type Source = v.InferOutput<typeof SOURCE>;
 export type SourceOf<K extends Source["kind"]> = Extract<Source, { kind: K }>;
 /** See {@linkcode SERVER_FACTS}. */
 export type ServerFacts = v.InferOutput<typeof SERVER_FACTS>;
-/** What one member has found about the source. */
-export type MemberSurvey = v.InferOutput<typeof SURVEY>;
+/** The result of one member's inspection of the source. */
+export type SourceReport = v.InferOutput<typeof SOURCE_REPORT>;

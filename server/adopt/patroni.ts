@@ -1,30 +1,37 @@
-/** The steps on a member of a Patroni cluster. */
+/**
+ * Inspects and controls the Patroni on this machine, through its configuration file and its REST API.
+ *
+ * @module
+ */
 import { dirname, isAbsolute, join } from "node:path";
 import * as v from "valibot";
 import { isUnspecified, messageOf, parseHostPort, readCommandLine, readTextFileIfExists } from "../../base/mod.ts";
 import {
   effectivePatroniKeys,
   flattenPatroniKeys,
-  importPatroniNode,
   isPatroniTrue,
   keysBelow,
-  mergeImported,
   parsePatroniFile,
   type PatroniKeys,
-} from "../compat/import.ts";
-import { continueAs, ForeignServer, MEMBER_WAIT_MS, waitOnMember } from "./machine.ts";
-import type { AdoptionPlan, MemberSurvey, SourceOf } from "./messages.ts";
+} from "../compat/patroni_file.ts";
+import { importPatroniNode } from "../compat/patroni_import.ts";
+import { mergeImported } from "../compat/import.ts";
+import { continueAs, ForeignServer, succeeds, waitOnMember } from "./machine.ts";
+import { type AdoptionPlan, MEMBER_WAIT_MS, type SourceOf, type SourceReport } from "./messages.ts";
 import { showUnit, systemctl } from "./services.ts";
-import { surveyServer } from "./preflight.ts";
+import { inspectServer } from "./preflight.ts";
 
 const READ_TIMEOUT_MS = 15_000;
 /** Several rounds of Patroni's loop. */
 const PATRONI_WAIT_MS = 90_000;
-/** A standby must replay its backlog while the primary is down. */
+/** The most WAL that a standby may have left to replay. Replaying it adds to the downtime. */
 const MAX_BACKLOG_BYTES = 256 * 1024 * 1024;
+const MAX_SLOT_NAME_LENGTH = 63;
+/** The index of the socket directory among the lines of postmaster.pid. */
 const SOCKET_LINE = 4;
 const STATUS = v.object({ pause: v.optional(v.boolean(), false) });
 
+/** Yields `primary`, `following` for a standby that streams and replays without delay, or else null. */
 const ROLE_SQL = `select case when not pg_catalog.pg_is_in_recovery() then 'primary'
   when exists (select from pg_catalog.pg_stat_wal_receiver where status = 'streaming'
     and latest_end_lsn - pg_catalog.pg_last_wal_replay_lsn() < ${MAX_BACKLOG_BYTES})
@@ -37,14 +44,21 @@ const CLUSTER = v.object({
 });
 
 async function tlsOptions(keys: PatroniKeys): Promise<Deno.CreateHttpClientOptions> {
-  const read = async (...names: string[]): Promise<string | null> => {
+  const readFirstOf = async (...names: string[]): Promise<string | null> => {
     const path = names.map((name) => keys.get(name)).find(Boolean);
     return path ? await Deno.readTextFile(path) : null;
   };
-  const ca = await read("ctl.cacert", "restapi.cafile", "restapi.certfile");
-  const cert = await read("ctl.certfile", "restapi.certfile");
-  const key = await read("ctl.keyfile", "restapi.keyfile");
-  return { ...ca && { caCerts: [ca] }, ...cert && key && { cert, key } };
+  const ca = await readFirstOf("ctl.cacert", "restapi.cafile", "restapi.certfile");
+  const cert = await readFirstOf("ctl.certfile", "restapi.certfile");
+  const key = await readFirstOf("ctl.keyfile", "restapi.keyfile");
+
+  const options: Deno.CreateHttpClientOptions & Partial<Deno.TlsCertifiedKeyPem> = {};
+  if (ca) options.caCerts = [ca];
+  if (cert && key) {
+    options.cert = cert;
+    options.key = key;
+  }
+  return options;
 }
 
 /** This machine's Patroni and its PostgreSQL. The passwords of patroni.yml never leave the machine. */
@@ -56,17 +70,18 @@ export class LocalPatroni {
     readonly binDir: string,
   ) {}
 
-  /** Becomes Patroni's user, and reads its file. */
+  /** Switches to Patroni's user, and reads patroni.yml. */
   static async open({ file }: SourceOf<"patroni">, user: string): Promise<LocalPatroni> {
     continueAs(user);
     const keys = parsePatroniFile(await Deno.readTextFile(file), file);
-    const [name, written = ""] = [keys.get("name"), keys.get("postgresql.data_dir")];
-    if (!name || !keys.has("restapi.listen") || !isAbsolute(written)) {
+    const name = keys.get("name");
+    const configuredDir = keys.get("postgresql.data_dir") ?? "";
+    if (!name || !keys.has("restapi.listen") || !isAbsolute(configuredDir)) {
       throw new Error(
         `${file} needs name, restapi.listen and the full path of postgresql.data_dir: pgraft reads no PATRONI_ variables`,
       );
     }
-    const dataDir = await Deno.realPath(written);
+    const dataDir = await Deno.realPath(configuredDir);
     const [program = ""] = (await Deno.readTextFile(join(dataDir, "postmaster.opts"))).split(' "');
     return new LocalPatroni(keys, name, dataDir, dirname(program));
   }
@@ -101,7 +116,7 @@ export class LocalPatroni {
     throw new Error(`Patroni answers ${method} ${url} with status ${response.status}: see its log`);
   }
 
-  /** Its PostgreSQL, logged in to as Patroni does. */
+  /** Returns a client for the local PostgreSQL that connects as Patroni does. */
   async server(): Promise<ForeignServer> {
     const { keys, dataDir, binDir } = this;
     const listen = parseHostPort(importPatroniNode(keys).settings["postgresql.listen"] ?? "");
@@ -112,11 +127,8 @@ export class LocalPatroni {
       keysBelow(keys, "postgresql.authentication.superuser"),
     );
     const host = socket || (isUnspecified(listen.host) ? "localhost" : listen.host);
-    return new ForeignServer(
-      binDir,
-      { ...options, ...username && { user: username }, host, port: String(listen.port) },
-      password,
-    );
+    if (username) options["user"] = username;
+    return new ForeignServer(binDir, { ...options, host, port: String(listen.port) }, password);
   }
 
   async #query(sql: string): Promise<string> {
@@ -128,30 +140,37 @@ export class LocalPatroni {
     return members.find(({ role }) => role === "leader")?.name ?? null;
   }
 
-  /** Waits until this member obeys the pause, and checks that the plan still holds. */
+  /** Waits until this member has seen the pause, and checks that its role and the member count still match the plan. */
   async confirmPause({ primary, standbys }: AdoptionPlan): Promise<void> {
     await waitOnMember("Patroni to pause", async () => (await this.get(STATUS, "/patroni")).pause, PATRONI_WAIT_MS);
-    // This shortens the shutdown.
+    // A checkpoint now shortens the shutdown checkpoint.
     await this.#query("checkpoint");
-    const hasRole = await this.#query(ROLE_SQL) === (this.name === primary.name ? "primary" : "following");
+
+    const expectedRole = this.name === primary.name ? "primary" : "following";
+    const hasRole = await this.#query(ROLE_SQL) === expectedRole;
     if (hasRole && (await this.cluster()).members.length === standbys.length + 1) return;
     throw new Error("Its role or the list of members has changed: try again when the cluster has settled");
   }
 
-  /** Has a paused Patroni start PostgreSQL in the role that it had. */
+  /** Tells a paused Patroni to start PostgreSQL in its former role. */
   restart({ primary }: AdoptionPlan): Promise<void> {
     return waitOnMember("Patroni to start PostgreSQL", async () => {
-      // Without a pause, Patroni does what is needed.
+      // Unless it is paused, Patroni starts PostgreSQL automatically.
       if (!(await this.cluster()).pause) return true;
-      if (await this.#query("select 1").then(() => true, () => false)) return true;
-      // Never start a second primary beside one that an operator has promoted.
-      if (this.name === primary.name && (await this.#leader() ?? this.name) !== this.name) return true;
+      if (await succeeds(this.#query("select 1"))) return true;
+      if (this.name === primary.name) {
+        // Never start a second primary if an operator has promoted another member.
+        const leader = await this.#leader();
+        if (leader !== null && leader !== this.name) return true;
+      }
       await this.send("POST", "/restart", {});
       return true;
     }, PATRONI_WAIT_MS);
   }
 
-  /** Ends the pause, but only under a leader: a race for the lock could promote a standby that is behind. */
+  /**
+   * Resumes Patroni once it has a leader. Without one, the race for the leader lock could promote a lagging standby.
+   */
   async resume(): Promise<void> {
     if (!(await this.cluster()).pause) return;
     await waitOnMember("Patroni to have a leader", async () => await this.#leader() !== null, PATRONI_WAIT_MS);
@@ -159,10 +178,13 @@ export class LocalPatroni {
   }
 }
 
-/** The slot that Patroni keeps for a member. */
+/** Returns the name of the replication slot that Patroni maintains for a member. */
 export function patroniSlotName(member: string): string {
   const escape = (character: string): string => `u${String(character.codePointAt(0)).padStart(4, "0")}`;
-  return member.toLowerCase().replaceAll(/[-.]/g, "_").replaceAll(/[^a-z0-9_]/gu, escape).slice(0, 63);
+  return member.toLowerCase().replaceAll(/[-.]/g, "_").replaceAll(/[^a-z0-9_]/gu, escape).slice(
+    0,
+    MAX_SLOT_NAME_LENGTH,
+  );
 }
 
 /** Finds the service of Patroni that runs on this machine; null if there is none. */
@@ -175,9 +197,9 @@ export async function findRunningPatroni(): Promise<string | null> {
     "--state=running",
     "*patroni*",
   );
-  const [only = null, ...more] = text.match(/^\S+/gm) ?? [];
-  if (more.length > 0) throw new Error("Several services of Patroni run: name one with --patroni-service");
-  return only;
+  const [service = null, ...others] = text.match(/^\S+/gm) ?? [];
+  if (others.length > 0) throw new Error("Several services of Patroni run: name one with --patroni-service");
+  return service;
 }
 
 /** Finds the file and the user that Patroni's service runs with. */
@@ -196,8 +218,8 @@ async function inspectService(service: string): Promise<{ source: SourceOf<"patr
   return { source: { kind: "patroni", service, file, isEnabled: UnitFileState === "enabled" }, user: User };
 }
 
-/** Patroni lists no member that is down, but version 4 keeps its slot for a while. */
-function absenceProblems(keys: PatroniKeys, idleSlots: readonly string[]): string[] {
+/** Detects members that are down. Patroni does not list them, but version 4 keeps their slots for a while. */
+function downMemberProblems(keys: PatroniKeys, idleSlots: readonly string[]): string[] {
   const isDeclared = (slot: string): boolean =>
     keys.has(`slots.${slot}.type`) || (keys.get("ignore_slots") ?? "").split("\n").includes(`name=${slot}`);
   return idleSlots.filter((slot) => !isDeclared(slot)).map((slot) =>
@@ -206,42 +228,48 @@ function absenceProblems(keys: PatroniKeys, idleSlots: readonly string[]): strin
   );
 }
 
-/** Looks at this machine's Patroni and its PostgreSQL. Changes nothing. */
-export async function surveyPatroni(service: string): Promise<MemberSurvey> {
+/** Inspects this machine's Patroni and its PostgreSQL. Changes nothing. */
+export async function inspectPatroni(service: string): Promise<SourceReport> {
   const { source, user } = await inspectService(service);
   const local = await LocalPatroni.open(source, user);
   const { members, pause } = await local.cluster();
   const keys = effectivePatroniKeys(local.keys, flattenPatroniKeys(await local.get(v.unknown(), "/config")));
   const postgres = await local.server();
-  const server = await surveyServer(postgres);
+  const server = await inspectServer(postgres);
+
   const isLeader = members.some(({ name, role }) => name === local.name && role === "leader");
-  const slots = server.slots.filter((slot) => !members.some(({ name }) => patroniSlotName(name) === slot.name));
-  const idleSlots = slots.filter(({ isLogical, isActive }) => server.isPrimary && !isLogical && !isActive);
+  const userSlots = server.slots.filter((slot) => !members.some(({ name }) => patroniSlotName(name) === slot.name));
+  const idleSlots = userSlots.filter(({ isLogical, isActive }) => server.isPrimary && !isLogical && !isActive);
   const startFile = join(dirname(server.running["config_file"]?.value ?? ""), "start.conf");
-  const problems = [
-    pause && "Patroni is paused, so somebody may be at work: patronictl resume",
-    isLeader !== server.isPrimary && "Patroni and PostgreSQL disagree on the role: wait until the cluster has settled",
-    ...["standby_cluster", "citus"].map((key) =>
-      keysBelow(keys, key).size > 0 && `pgraft cannot run a cluster with ${key}`
-    ),
-    /^\s*auto\b/m.test(await readTextFileIfExists(startFile) ?? "") &&
-    `Debian would start PostgreSQL at boot: write manual into ${startFile}`,
-    await postgres.query(ROLE_SQL) === "" &&
-    "The standby does not stream, or its replay is paused, delayed or far behind: let it catch up",
-    ...absenceProblems(keys, idleSlots.map(({ name }) => name)),
-  ];
-  const inUse = new Map([...keys].filter(([key]) => !/^(bootstrap|tags|pause)\b/.test(key)));
+
+  const problems: string[] = [];
+  if (pause) problems.push("Patroni is paused, so somebody may be at work: patronictl resume");
+  if (isLeader !== server.isPrimary) {
+    problems.push("Patroni and PostgreSQL disagree on the role: wait until the cluster has settled");
+  }
+  for (const key of ["standby_cluster", "citus"]) {
+    if (keysBelow(keys, key).size > 0) problems.push(`pgraft cannot run a cluster with ${key}`);
+  }
+  if (/^\s*auto\b/m.test(await readTextFileIfExists(startFile) ?? "")) {
+    problems.push(`Debian would start PostgreSQL at boot: write manual into ${startFile}`);
+  }
+  if (await postgres.query(ROLE_SQL) === "") {
+    problems.push("The standby does not stream, or its replay is paused, delayed or far behind: let it catch up");
+  }
+  problems.push(...downMemberProblems(keys, idleSlots.map(({ name }) => name)));
+
+  const nodeKeys = new Map([...keys].filter(([key]) => !/^(bootstrap|tags|pause)\b/.test(key)));
   return {
     name: local.name,
     user,
     source,
     server,
-    node: mergeImported(importPatroniNode(inUse), {
+    node: mergeImported(importPatroniNode(nodeKeys), {
       settings: { "postgresql.data_dir": local.dataDir, "postgresql.bin_dir": local.binDir },
-      notes: slots.map(({ name }) => `slot ${name}: it stays and follows no failover`),
+      notes: userSlots.map(({ name }) => `slot ${name}: it stays and follows no failover`),
     }),
     members,
     tags: Object.fromEntries(keysBelow(keys, "tags")),
-    problems: problems.filter((one) => one !== false),
+    problems,
   };
 }

@@ -1,10 +1,17 @@
-/** Asks a running server about itself, with SQL alone, so that it is the same for every source. */
+/**
+ * Reads a running server's configuration and requirements. It uses only SQL, so it works for every kind of source.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { librariesOf } from "../../pg/instance/mod.ts";
 import type { ForeignServer } from "./machine.ts";
 import { COLLATION, LINES, type ServerFacts, SLOTS, TABLESPACES, TEXTS } from "./messages.ts";
 
 const OLDEST_MAJOR = 14;
+/** A WAL file's name begins with its timeline in hexadecimal. */
+const TIMELINE_DIGITS = 8;
+/** How many unlogged relations the dry run lists. */
 const MAX_UNLOGGED = 10;
 
 const SETTINGS = v.array(v.object({
@@ -34,7 +41,10 @@ const SERVER = v.object({
   tablespaces: TABLESPACES,
 });
 
-/** The role that initdb made can't be dropped, unlike one that was made for the adoption. */
+/**
+ * Reads the server-wide facts. As the superuser it prefers the bootstrap role (OID 10), which cannot be dropped, to the
+ * session's role, which may have been created just for the adoption.
+ */
 const SERVER_SQL = `select pg_catalog.row_to_json(facts) from (select
   (select system_identifier::pg_catalog.text from pg_catalog.pg_control_system()) as system_id,
   case when not pg_catalog.pg_is_in_recovery() then pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()) end as wal_file,
@@ -58,7 +68,10 @@ const SERVER_SQL = `select pg_catalog.row_to_json(facts) from (select
 
 const DATABASE = v.object({ libraries: LINES, unlogged: LINES, collations: v.array(COLLATION) });
 
-/** The columns of the locales have changed their names twice, so they are read as JSON. */
+/**
+ * Returns the query for one database's libraries, unlogged relations and collations. It reads the locale columns
+ * through JSON, because their names differ between major versions.
+ */
 function databaseSql(major: number): string {
   const version = major > OLDEST_MAJOR
     ? "pg_catalog.pg_database_collation_actual_version(d.oid)"
@@ -85,16 +98,23 @@ function distinct<T>(values: readonly T[]): T[] {
   return [...new Map(values.map((value) => [JSON.stringify(value), value])).values()];
 }
 
-/**
- * Reads what an adoption must carry over, and what a copy needs. Changes nothing.
- *
- * @throws {Error} If the server can't be asked by a superuser, or is too old to answer.
- */
-export async function surveyServer(server: ForeignServer): Promise<ServerFacts> {
-  const [number = "", isSuperuser] = (await server.queryAsClient(
+function listProblems(facts: v.InferOutput<typeof SERVER>): string[] {
+  const problems = facts.changed.map((path) =>
+    `${path} has changed since the server read it, so it is unclear which rules and values are meant: run select pg_reload_conf()`
+  );
+  if (facts.has_errors) {
+    problems.push("The server's files have errors: see the views pg_file_settings and pg_hba_file_rules");
+  }
+  if (!facts.databases.includes("postgres")) problems.push("pgraft needs the database postgres: create it");
+  return problems;
+}
+
+/** Returns the server's major version. Throws if it is too old, or the session is not a superuser's. */
+async function requireSupported(server: ForeignServer): Promise<number> {
+  const [versionNumber = "", isSuperuser] = (await server.queryAsClient(
     "select pg_catalog.current_setting('server_version_num'), pg_catalog.current_setting('is_superuser')",
   )).split("|");
-  const major = Math.floor(Number(number) / 10_000);
+  const major = Math.floor(Number(versionNumber) / 10_000);
   if (major < OLDEST_MAJOR) {
     throw new Error(`The server is PostgreSQL ${major}: upgrade it to ${OLDEST_MAJOR} or later first`);
   }
@@ -103,6 +123,16 @@ export async function surveyServer(server: ForeignServer): Promise<ServerFacts> 
       "The server must be asked by a superuser. Where there is none, as on RDS, use a subscription: see docs/start/adopt.md",
     );
   }
+  return major;
+}
+
+/**
+ * Reads what an adoption must carry over, and what a replica requires. Changes nothing.
+ *
+ * @throws {Error} If the server is unreachable or too old, or the role is not a superuser.
+ */
+export async function inspectServer(server: ForeignServer): Promise<ServerFacts> {
+  const major = await requireSupported(server);
   // pgraft's own session settings would hide the server's.
   const settings = v.parse(SETTINGS, JSON.parse(await server.queryAsClient(SETTINGS_SQL)));
   const facts = v.parse(SERVER, JSON.parse(await server.query(SERVER_SQL)));
@@ -110,15 +140,18 @@ export async function surveyServer(server: ForeignServer): Promise<ServerFacts> 
   for (const dbname of facts.databases) {
     databases.push(v.parse(DATABASE, JSON.parse(await server.query(databaseSql(major), { dbname }))));
   }
-  const outsideFiles = settings.filter(({ source }) => source === "command line" || source === "environment variable");
+
+  const startupSettings = settings.filter(({ source }) =>
+    source === "command line" || source === "environment variable"
+  );
   const parameters = {
     ...facts.parameters,
-    ...Object.fromEntries(outsideFiles.map(({ name, value }) => [name.toLowerCase(), value])),
+    ...Object.fromEntries(startupSettings.map(({ name, value }) => [name.toLowerCase(), value])),
   };
-  const isOutside = ({ location }: { location: string }): boolean => location.startsWith("/");
+  const isExternal = ({ location }: { location: string }): boolean => location.startsWith("/");
   return {
     systemId: facts.system_id,
-    timeline: parseInt(facts.wal_file?.slice(0, 8) ?? "0", 16),
+    timeline: parseInt(facts.wal_file?.slice(0, TIMELINE_DIGITS) ?? "0", 16),
     isPrimary: facts.wal_file !== null,
     superuser: facts.superuser,
     running: Object.fromEntries(settings.map(({ name, value, boot_val, pending_restart }) => [
@@ -134,22 +167,17 @@ export async function surveyServer(server: ForeignServer): Promise<ServerFacts> 
     needs: {
       major,
       architecture: / on (\w+)-[\w-]*linux/.exec(facts.platform)?.[1] ?? "a system other than Linux",
-      bytes: facts.tablespaces.filter((one) => !isOutside(one)).reduce((sum, { bytes }) => sum + bytes, 0),
+      bytes: facts.tablespaces.filter((tablespace) => !isExternal(tablespace)).reduce(
+        (sum, { bytes }) => sum + bytes,
+        0,
+      ),
       libraries: distinct([
         ...databases.flatMap(({ libraries }) => libraries),
         ...Object.values(librariesOf(parameters)).flat(),
       ]),
       collations: distinct(databases.flatMap(({ collations }) => collations)),
-      tablespaces: facts.tablespaces.filter(isOutside),
+      tablespaces: facts.tablespaces.filter(isExternal),
     },
-    problems: [
-      ...facts.changed.map((path) =>
-        `${path} has changed since the server read it, so it is unclear which rules and values are meant: run select pg_reload_conf()`
-      ),
-      ...facts.has_errors
-        ? ["The server's files have errors: see the views pg_file_settings and pg_hba_file_rules"]
-        : [],
-      ...facts.databases.includes("postgres") ? [] : ["pgraft needs the database postgres: create it"],
-    ],
+    problems: listProblems(facts),
   };
 }

@@ -1,4 +1,9 @@
-/** The files that an attempt writes into a member's configuration directory. */
+/**
+ * The files that an adoption writes to a member's configuration directory: the node's configuration and secret, the
+ * record of the attempt, and its decision. The last two let a later process resume the attempt or roll it back.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import * as v from "valibot";
 import { nullIfMissing, pathExists, removeIfThere, syncPath, writePrivateFile } from "../../base/mod.ts";
@@ -13,28 +18,30 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readFileIfThere } from "../platform/config/secret_file.ts";
 import { createConfigFiles, makeConfigDirectory, type NewConfigFile } from "../platform/os/root_files.ts";
 import { continueAs, waitOnMember } from "./machine.ts";
-import { ADOPTION_DECISION, ADOPTION_RECORD, type AdoptionRecord, type StepOutput } from "./messages.ts";
+import { ADOPTION_DECISION, ADOPTION_RECORD, type AdoptionRecord } from "./messages.ts";
 
 const RECORD = "adoption.json";
 const DECISION = "adoption_decision.json";
 const NEXT_CONFIG = `${INIT_FILES.config}.new`;
-/** In the order of their removal. */
+/** All files, in the order of removal. The record is last, so that an interrupted rollback can be repeated. */
 const FILES = [INIT_FILES.config, NEXT_CONFIG, INIT_FILES.secret, DECISION, RECORD];
 
-/** The node of a step that has become its user. */
+type Decision = v.InferOutput<typeof ADOPTION_DECISION>;
+
+/** The node being adopted, as a step sees it after switching to the node's user. */
 export interface AdoptingNode {
   readonly config: NodeConfig;
   readonly instance: Instance;
-  /** The attempt's own directory, in the node's. */
+  /** See {@linkcode workDirOf}. */
   readonly workDir: string;
 }
 
-/** Where an attempt keeps what belongs to the node's user. */
+/** Returns the attempt's work directory. Unlike the configuration directory, the node's user can write to it. */
 export function workDirOf({ node }: NodeConfig): string {
   return join(node.dataDir, "adoption");
 }
 
-/** A member's configuration directory. Root owns it, so what it says can be trusted. */
+/** A member's configuration directory. Root owns it, so a step that runs as root can trust its contents. */
 export class AdoptionFiles {
   readonly configFile: string;
 
@@ -51,21 +58,21 @@ export class AdoptionFiles {
     return text ? v.parse(schema, JSON.parse(text)) : null;
   }
 
-  /** Null if no attempt has left one. */
+  /** Reads the record of the attempt on this machine, or null if there is none. */
   record(): Promise<AdoptionRecord | null> {
     return this.#read(ADOPTION_RECORD, RECORD);
   }
 
-  /** Locks out other steps. One whose command was killed may still run. */
+  /** Takes the lock that serializes steps. A step may still be running after its coordinator was killed. */
   async lock(): Promise<Disposable> {
-    using held = new DisposableStack();
-    const file = held.use(await nullIfMissing(Deno.open(this.path(RECORD))));
+    using resources = new DisposableStack();
+    const file = resources.use(await nullIfMissing(Deno.open(this.path(RECORD))));
     if (file) await waitOnMember("another pgraft adopt to end its step", () => file.tryLock(true));
-    return held.move();
+    return resources.move();
   }
 
   /** Throws if an attempt would replace a file. */
-  async refuseEarlier(): Promise<void> {
+  async requireUnused(): Promise<void> {
     if (await pathExists(this.path(RECORD))) {
       throw new Error(
         "Another pgraft adopt runs or has run here: if it was cut off, run pgraft adopt --finish or --undo",
@@ -78,7 +85,7 @@ export class AdoptionFiles {
 
   /** Writes the record and the node's files. Of two attempts, only one can create the record. */
   async create(record: AdoptionRecord, config: Imported, secret: string): Promise<void> {
-    await this.refuseEarlier();
+    await this.requireUnused();
     await makeConfigDirectory(this.directory);
     // Parameters and pg_hba rules may hold passwords.
     await this.#createPrivate(record.user, {
@@ -95,7 +102,7 @@ export class AdoptionFiles {
     await this.#installConfig();
   }
 
-  /** The file is there whole or not at all. */
+  /** Atomically replaces the configuration file with the new one. */
   async #installConfig(): Promise<void> {
     await Deno.rename(this.path(NEXT_CONFIG), this.configFile);
     await syncPath(this.directory);
@@ -110,16 +117,21 @@ export class AdoptionFiles {
     for (const name of FILES) await removeIfThere(this.path(name));
   }
 
-  decision(): Promise<StepOutput<"decide">> {
+  decision(): Promise<Decision | null> {
     return this.#read(ADOPTION_DECISION, DECISION);
   }
 
-  /** Keeps the first decision, unless `overrules`, and returns the one in force. The caller holds the lock. */
-  async decide(wanted: StepOutput<"decide">, overrules = false): Promise<StepOutput<"decide">> {
-    const decided = await this.decision();
-    if (wanted === null || decided !== null && !overrules) return decided;
-    await writePrivateFile(this.path(DECISION), JSON.stringify(wanted));
-    return wanted;
+  /** Records a decision unless there is one already, and returns the recorded one. The caller holds the lock. */
+  async decide(proposed: Decision): Promise<Decision> {
+    const recorded = await this.decision();
+    if (recorded !== null) return recorded;
+    await this.overwriteDecision(proposed);
+    return proposed;
+  }
+
+  /** Records a decision in place of any earlier one. The caller holds the lock. */
+  async overwriteDecision(decision: Decision): Promise<void> {
+    await writePrivateFile(this.path(DECISION), JSON.stringify(decision));
   }
 
   /** Reads the configuration that the attempt has written. */
@@ -127,7 +139,7 @@ export class AdoptionFiles {
     return (await loadConfigFile(this.configFile)).config;
   }
 
-  /** Becomes the node's user, and opens its PostgreSQL. */
+  /** Switches to the node's user, and returns a handle on its data directory. Does not start PostgreSQL. */
   async enterNode(user: string): Promise<AdoptingNode> {
     continueAs(user);
     const config = await this.config();

@@ -1,10 +1,17 @@
-/** systemd's units: the one that ran PostgreSQL so far, and pgraft's own. */
+/**
+ * Inspects and controls the systemd units of an adoption: the one that has run PostgreSQL so far, and pgraft's.
+ *
+ * @module
+ */
 import { dirname } from "node:path";
 import { pathExists } from "../../base/mod.ts";
 import { DEFAULT_CONFIG_FILE } from "../platform/config/sources.ts";
 import { runOnMember } from "./machine.ts";
 
-export const OWN_SERVICE = "pgraft.service";
+export const PGRAFT_SERVICE = "pgraft.service";
+
+/** systemd's sandboxing options, and the paths that each makes unwritable. */
+const PROTECTED_PATHS = { ProtectHome: /^\/(home|root)\//, ProtectSystem: /^\/(usr|etc)\// };
 
 /** A unit, and whether it started at boot before the adoption. */
 interface FormerUnit {
@@ -16,34 +23,37 @@ export function systemctl(...args: readonly string[]): Promise<string> {
   return runOnMember("systemctl", args);
 }
 
+/** Returns a unit's properties by name. */
 export async function showUnit(unit: string): Promise<Partial<Record<string, string>>> {
   const text = await systemctl("show", unit);
   return Object.fromEntries([...text.matchAll(/^(\w+)=(.*)$/gm)].map(([, name, value]) => [name, value]));
 }
 
-/** Whether systemd runs the node that has its configuration in a directory. */
-export async function isOwnService(directory: string): Promise<boolean> {
+/** Whether pgraft's service runs the node whose configuration is in `directory`. */
+export async function usesPgraftService(directory: string): Promise<boolean> {
   return directory === dirname(DEFAULT_CONFIG_FILE) && await pathExists("/run/systemd/system");
 }
 
-/** Says why pgraft's service could not run a database with these directories. */
-export async function ownServiceProblems(user: string, directories: readonly string[]): Promise<string[]> {
-  const unit = await showUnit(OWN_SERVICE);
-  if (unit.LoadState !== "loaded") return [`${OWN_SERVICE} is missing or masked: install pgraft's package`];
-  const shielded = { ProtectHome: /^\/(home|root)\//, ProtectSystem: /^\/(usr|etc)\// };
-  return [
-    (unit.MainPID !== "0" || unit.UnitFileState === "enabled") &&
-    `${OWN_SERVICE} runs or is enabled: systemctl disable --now pgraft`,
-    unit.User !== user && `PostgreSQL runs as ${user}: set User=${user} with systemctl edit pgraft`,
-    ...Object.entries(shielded).filter(([name]) => unit[name] !== "no").flatMap(([name, paths]) =>
-      directories.filter((path) => paths.test(path)).map((path) =>
-        `${OWN_SERVICE} may not write ${path}: set ${name}=no with systemctl edit pgraft`
-      )
-    ),
-  ].filter((problem) => problem !== false);
+/** Lists what would keep pgraft's service from running a database as `user` in these directories. */
+export async function pgraftServiceProblems(user: string, directories: readonly string[]): Promise<string[]> {
+  const unit = await showUnit(PGRAFT_SERVICE);
+  if (unit.LoadState !== "loaded") return [`${PGRAFT_SERVICE} is missing or masked: install pgraft's package`];
+
+  const problems: string[] = [];
+  if (unit.MainPID !== "0" || unit.UnitFileState === "enabled") {
+    problems.push(`${PGRAFT_SERVICE} runs or is enabled: systemctl disable --now pgraft`);
+  }
+  if (unit.User !== user) problems.push(`PostgreSQL runs as ${user}: set User=${user} with systemctl edit pgraft`);
+  for (const [option, pattern] of Object.entries(PROTECTED_PATHS)) {
+    if (unit[option] === "no") continue;
+    for (const path of directories.filter((directory) => pattern.test(directory))) {
+      problems.push(`${PGRAFT_SERVICE} may not write ${path}: set ${option}=no with systemctl edit pgraft`);
+    }
+  }
+  return problems;
 }
 
-/** Stops a unit so that no reboot starts it. */
+/** Stops and disables a unit durably. Throws if a reboot could still start it. */
 export async function disableUnit({ service }: FormerUnit): Promise<void> {
   await systemctl("disable", service);
   // Masking also stops packages and other units from starting it. A unit whose file is in /etc cannot be masked.
@@ -51,6 +61,7 @@ export async function disableUnit({ service }: FormerUnit): Promise<void> {
   await systemctl("stop", service);
   if (FragmentPath !== `/etc/systemd/system/${Id}`) await systemctl("mask", service);
   await runOnMember("sync", ["--file-system", "/etc/systemd/system"]);
+
   const { MainPID, UnitFileState, WantedBy, RequiredBy } = await showUnit(service);
   const isOff = UnitFileState === "masked" || !(WantedBy || RequiredBy);
   if (MainPID === "0" && isOff) return;

@@ -1,7 +1,15 @@
 /**
- * Compatibility with Patroni and ramd.
+ * Compatibility with Patroni and ramd: their HTTP routes, their metric names, and the import of their configuration
+ * files. The formats are theirs, so existing clients, dashboards and alerts keep working.
+ *
+ * Start with `patroni_status.ts` or `ramd_status.ts` for the routes, and with `import.ts` for the files.
  *
  * May import: base, pg, server/ha, server/health, server/members, server/platform.
  *
  * @module
  */
+
+export { formatImported, listImportGaps, mergeImported } from "./import.ts";
+export { parsePatroniFile } from "./patroni_file.ts";
+export { importPatroni } from "./patroni_import.ts";
+export { importRam, parseRamFile } from "./ramd_import.ts";

@@ -1,3 +1,8 @@
+/**
+ * Patroni's `GET /config`: a read-only view of the cluster's configuration.
+ *
+ * @module
+ */
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { isMap } from "../../pg/instance/mod.ts";
 import { currentClusterConfig } from "../ha/config/cluster_config.ts";
@@ -5,7 +10,7 @@ import type { Ha } from "../ha/ha.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { hasRight } from "../platform/http/permissions.ts";
 import { defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
-import { PATRONI_CONFIG_RESPONSE } from "./schemas.ts";
+import { PATRONI_CONFIG_RESPONSE, type Writable } from "./schemas.ts";
 
 /** The route that shows the configuration in Patroni's format. */
 export function patroniConfigRoute(ha: Ha): Route {
@@ -19,13 +24,15 @@ export function patroniConfigRoute(ha: Ha): Route {
 function patroniConfigOf(state: ClusterState, { identity }: RouteCall): JsonOf<typeof PATRONI_CONFIG_RESPONSE> {
   const { parameters, hba, cluster } = currentClusterConfig(state);
   const { synchronousMode: mode, maximumLagBytes } = cluster;
-  return {
-    synchronous_mode: mode !== "off" && "quorum",
+  const config: Writable<JsonOf<typeof PATRONI_CONFIG_RESPONSE>> = {
+    synchronous_mode: mode === "off" ? false : "quorum",
     synchronous_mode_strict: mode === "strict",
     maximum_lag_on_failover: maximumLagBytes,
-    ...state.paused && { pause: true },
+    // Values and rules may contain secrets, so other callers see only the parameters' names.
     postgresql: hasRight(identity, "administer")
-      ? { parameters, pg_hba: hba.filter((one) => !isMap(one)).map(({ rule }) => rule) }
+      ? { parameters, pg_hba: hba.filter((entry) => !isMap(entry)).map(({ rule }) => rule) }
       : { parameters: Object.fromEntries(Object.keys(parameters).map((name) => [name, null])) },
   };
+  if (state.paused) config.pause = true;
+  return config;
 }

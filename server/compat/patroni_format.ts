@@ -1,77 +1,48 @@
+/**
+ * Times and scheduled jobs in the format of Patroni's REST API.
+ *
+ * @module
+ */
 import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/requests/jobs.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
-import type { PATRONI_CLUSTER_RESPONSE, PATRONI_NODE_RESPONSE } from "./schemas.ts";
+import type { PATRONI_CLUSTER_RESPONSE, PATRONI_NODE_RESPONSE, Writable } from "./schemas.ts";
 
-/** Writes a time with a numeric zone, which Python before 3.11 needs. */
+type ScheduledSwitchover = NonNullable<JsonOf<typeof PATRONI_CLUSTER_RESPONSE>["scheduled_switchover"]>;
+type ScheduledRestart = NonNullable<JsonOf<typeof PATRONI_NODE_RESPONSE>["scheduled_restart"]>;
+
+/** Formats a time with a numeric UTC offset, because Python before 3.11 cannot parse `Z`. */
 export function formatPatroniTime(atMs: number, separator = "T"): string {
   return new Date(atMs).toISOString().replace("T", separator).replace("Z", "+00:00");
 }
 
-/** The next scheduled switchover, or restart of only this member. Patroni's clients know no rolling restart. */
-function nextScheduledJob(
-  { machine }: LocalNode,
-  kind: JobAction["kind"],
-  id: number,
-): ScheduledJob | undefined {
-  return machine.get(SCHEDULE).filter(({ state, atMs, action }) =>
-    state === "waiting" && atMs !== null && action.kind === kind &&
-    (action.kind === "switchover" || action.kind === "restart" && action.nodes?.length === 1 && action.nodes[0] === id)
-  ).toSorted((a, b) => Number(a.atMs) - Number(b.atMs))[0];
+/** Returns the earliest job that is waiting for its scheduled time and whose action matches. */
+function nextScheduledJob({ machine }: LocalNode, matches: (action: JobAction) => boolean): ScheduledJob | undefined {
+  return machine.get(SCHEDULE)
+    .filter(({ state, atMs, action }) => state === "waiting" && atMs !== null && matches(action))
+    .toSorted((a, b) => Number(a.atMs) - Number(b.atMs))[0];
 }
 
-/** The field `scheduled_switchover`, if there is one. */
-export function scheduledSwitchoverOf(
-  node: LocalNode,
-): Pick<JsonOf<typeof PATRONI_CLUSTER_RESPONSE>, "scheduled_switchover"> {
-  const { action, atMs } = nextScheduledJob(node, "switchover", node.id) ?? {};
-  if (action?.kind !== "switchover" || !atMs) return {};
-  const { from, target } = action;
-  return {
-    scheduled_switchover: {
-      at: formatPatroniTime(atMs),
-      ...from !== null && { from: node.nameOf(from) },
-      ...target !== null && { to: node.nameOf(target) },
-    },
-  };
+/** Returns the next scheduled switchover, or null. */
+export function scheduledSwitchoverOf(node: LocalNode): ScheduledSwitchover | null {
+  const { action, atMs } = nextScheduledJob(node, ({ kind }) => kind === "switchover") ?? {};
+  if (action?.kind !== "switchover" || !atMs) return null;
+
+  const switchover: Writable<ScheduledSwitchover> = { at: formatPatroniTime(atMs) };
+  if (action.from !== null) switchover.from = node.nameOf(action.from);
+  if (action.target !== null) switchover.to = node.nameOf(action.target);
+  return switchover;
 }
 
-/** A member's field `scheduled_restart`, if there is one. */
-export function scheduledRestartOf(
-  node: LocalNode,
-  id: number,
-): Pick<JsonOf<typeof PATRONI_NODE_RESPONSE>, "scheduled_restart"> {
-  const { action, atMs } = nextScheduledJob(node, "restart", id) ?? {};
-  if (action?.kind !== "restart" || !atMs) return {};
-  return {
-    scheduled_restart: {
-      schedule: formatPatroniTime(atMs),
-      ...action.role && { role: action.role.replace("standby", "replica") },
-      ...action.pending && { restart_pending: true },
-    },
-  };
-}
+/** Returns the next scheduled restart of this member alone, or null. Patroni's clients know no rolling restart. */
+export function scheduledRestartOf(node: LocalNode, id: number): ScheduledRestart | null {
+  const restartsMember = (action: JobAction): boolean =>
+    action.kind === "restart" && action.nodes?.length === 1 && action.nodes[0] === id;
+  const { action, atMs } = nextScheduledJob(node, restartsMember) ?? {};
+  if (action?.kind !== "restart" || !atMs) return null;
 
-/** A metric in short: its name without the prefix, its help and its value. Null and undefined omit it. */
-export type MetricRow<S> = readonly [
-  name: string,
-  help: string,
-  read: (source: S) => number | boolean | null | undefined | readonly MetricSample[],
-];
-
-export function metricsOfRows<S>(
-  prefix: string,
-  type: CollectedMetric<S>["type"],
-  rows: readonly MetricRow<S>[],
-): CollectedMetric<S>[] {
-  return rows.map(([name, help, read]) => ({
-    name: `${prefix}_${name}`,
-    help,
-    type,
-    read: (source) => {
-      const value = read(source) ?? null;
-      return typeof value === "boolean" ? Number(value) : value;
-    },
-  }));
+  const restart: Writable<ScheduledRestart> = { schedule: formatPatroniTime(atMs) };
+  if (action.role) restart.role = action.role.replace("standby", "replica");
+  if (action.pending) restart.restart_pending = true;
+  return restart;
 }

@@ -1,27 +1,32 @@
+/**
+ * Patroni's status routes: `/patroni`, `/cluster` and `/history`. As in Patroni, a field that is false or unknown is
+ * omitted.
+ *
+ * @module
+ */
 import { formatLsn } from "../../base/mod.ts";
 import { isPostgresRunning } from "../../pg/agent/mod.ts";
 import { continuesTimeline, copyOfName, type DataMember, grantOf, NO_TAGS, type Tags } from "../../pg/cluster/mod.ts";
 import type { AgentReport, InstanceState } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { CLUSTER } from "../ha/state.ts";
 import { liveReportOf, openPrimaryOf, syncRoleOf, unixSeconds } from "../ha/status/status.ts";
 import type { ServerFacts } from "../health/measure/facts.ts";
 import type { Health } from "../health/service/health.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { renderForeignMetrics } from "../platform/observe/metrics.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import { formatPatroniTime, metricsOfRows, scheduledRestartOf, scheduledSwitchoverOf } from "./patroni_format.ts";
-import { PATRONI_CLUSTER_RESPONSE, PATRONI_HISTORY_RESPONSE, PATRONI_NODE_RESPONSE } from "./schemas.ts";
+import { formatPatroniTime, scheduledRestartOf, scheduledSwitchoverOf } from "./patroni_format.ts";
+import { PATRONI_CLUSTER_RESPONSE, PATRONI_HISTORY_RESPONSE, PATRONI_NODE_RESPONSE, type Writable } from "./schemas.ts";
 
 const STANDBY_ROLES = { sync: "sync_standby", quorum: "quorum_standby", async: "replica" } as const;
-const NO_FAILSAFE = "Always 0: pgraft has no failsafe mode";
 
 /** The body of `/patroni`. */
-type PatroniNodeJson = JsonOf<typeof PATRONI_NODE_RESPONSE>;
+export type PatroniNodeJson = JsonOf<typeof PATRONI_NODE_RESPONSE>;
 type Cluster = JsonOf<typeof PATRONI_CLUSTER_RESPONSE>;
 type Member = Cluster["members"][number];
+/** The fields that `/patroni` has in common with a member in `/cluster`. */
+type SharedFields = Pick<Member, "state" | "timeline" | "pending_restart" | "scheduled_restart" | "tags">;
 
 const STATES: Readonly<Record<InstanceState, string>> = {
   running: "running",
@@ -56,97 +61,100 @@ export function patroniStatusRoutes({ ha, meter }: Health): Route[] {
   ];
 }
 
-/** Describes this node. What is not known is left out. */
-function patroniNodeOf(ha: Ha, facts: ServerFacts | null): PatroniNodeJson {
+/** Returns the body of `/patroni`. `facts` is null if PostgreSQL could not be queried. */
+export function patroniNodeOf(ha: Ha, facts: ServerFacts | null): PatroniNodeJson {
   const { id, name, version, clusterName: scope } = ha.node;
   const { paused, systemId } = ha.state();
   const report = liveReportOf(ha, id);
   const primary = openPrimaryOf(ha);
-  const part = standbyRoleOf(ha, id);
+  const standbyRole = standbyRoleOf(ha, id);
   const hasLeader = ha.reports.isStarted && ha.node.raft.leadership().leaderId !== 0;
-  return {
+
+  const json: Writable<Omit<PatroniNodeJson, "patroni">> = {
     ...sharedFieldsOf(ha, id),
-    role: primary === id ? "primary" : otherRoleOf(report),
-    ...report && isPostgresRunning(report) &&
-      { xlog: xlogOf(report, facts), ...facts && serverFieldsOf(ha.node, facts) },
-    ...report?.state === "streaming" && { replication_state: "streaming" },
-    ...part !== "replica" && { [part]: true },
-    ...primary === null && { cluster_unlocked: true },
-    ...paused && { pause: true },
-    ...hasLeader && { dcs_last_seen: unixSeconds() },
-    ...systemId !== null && { database_system_identifier: systemId },
-    patroni: { version, scope, name },
+    role: primary === id ? "primary" : nonPrimaryRoleOf(report),
   };
+  if (report && isPostgresRunning(report)) {
+    json.xlog = xlogOf(report, facts);
+    if (facts) {
+      json.postmaster_start_time = formatPatroniTime(facts.startedAtMs, " ");
+      json.server_version = facts.version;
+      if (facts.senders.length > 0) json.replication = replicationOf(ha.node, facts);
+    }
+  }
+  if (report?.state === "streaming") json.replication_state = "streaming";
+  if (standbyRole !== "replica") json[standbyRole] = true;
+  if (primary === null) json.cluster_unlocked = true;
+  if (paused) json.pause = true;
+  if (hasLeader) json.dcs_last_seen = unixSeconds();
+  if (systemId !== null) json.database_system_identifier = systemId;
+  return { ...json, patroni: { version, scope, name } };
 }
 
-function otherRoleOf(report: AgentReport | null): PatroniNodeJson["role"] {
+function nonPrimaryRoleOf(report: AgentReport | null): PatroniNodeJson["role"] {
   if (report === null || report.incarnation === null) return "uninitialized";
   return report.role === "primary" ? "demoted" : "replica";
 }
 
-function standbyRoleOf(ha: Ha, id: number): Member["role"] {
+function standbyRoleOf(ha: Ha, id: number): Exclude<Member["role"], "leader"> {
   return liveReportOf(ha, id)?.state === "streaming" ? STANDBY_ROLES[syncRoleOf(ha.joined(), id)] : "replica";
 }
 
-function sharedFieldsOf(
-  ha: Ha,
-  id: number,
-): Pick<Member, "state" | "timeline" | "pending_restart" | "scheduled_restart" | "tags"> {
+function sharedFieldsOf(ha: Ha, id: number): SharedFields {
   const report = liveReportOf(ha, id);
   const tags = tagsOf(ha.node, ha.state().members.get(id)?.tags ?? NO_TAGS);
-  return {
-    state: report ? STATES[report.state] : "unknown",
-    ...report && report.timeline > 0 && { timeline: report.timeline },
-    ...report && report.config.pendingRestart.length > 0 && { pending_restart: true },
-    ...scheduledRestartOf(ha.node, id),
-    ...Object.keys(tags).length > 0 && { tags },
-  };
+  const restart = scheduledRestartOf(ha.node, id);
+
+  const fields: Writable<SharedFields> = { state: report ? STATES[report.state] : "unknown" };
+  if (report && report.timeline > 0) fields.timeline = report.timeline;
+  if (report && report.config.pendingRestart.length > 0) fields.pending_restart = true;
+  if (restart) fields.scheduled_restart = restart;
+  if (Object.keys(tags).length > 0) fields.tags = tags;
+  return fields;
 }
 
+/** Returns the tags that differ from their defaults, under Patroni's names. */
 function tagsOf(node: LocalNode, { failoverPriority, cascadeFrom, ...flags }: Tags): NonNullable<Member["tags"]> {
-  return {
-    ...Object.fromEntries(Object.entries(flags).filter(([, isSet]) => isSet)),
-    ...failoverPriority !== NO_TAGS.failoverPriority && { failover_priority: failoverPriority },
-    ...cascadeFrom !== null && { replicatefrom: node.nameOf(cascadeFrom) },
-  };
+  const tags: Writable<NonNullable<Member["tags"]>> = Object.fromEntries(
+    Object.entries(flags).filter(([, isSet]) => isSet),
+  );
+  if (failoverPriority !== NO_TAGS.failoverPriority) tags["failover_priority"] = failoverPriority;
+  if (cascadeFrom !== null) tags["replicatefrom"] = node.nameOf(cascadeFrom);
+  return tags;
 }
 
 function xlogOf({ primary, position, replayLsn }: AgentReport, facts: ServerFacts | null): PatroniNodeJson["xlog"] {
   if (primary) return { location: primary.flushLsn };
-  return {
-    ...position && { received_location: position.lsn },
-    replayed_location: replayLsn,
-    ...facts && {
-      replayed_timestamp: facts.replayedAtMs === null ? null : formatPatroniTime(facts.replayedAtMs, " "),
-      paused: facts.isReplayPaused,
-    },
-  };
+
+  const xlog: Writable<PatroniNodeJson["xlog"]> = {};
+  if (position) xlog.received_location = position.lsn;
+  xlog.replayed_location = replayLsn;
+  if (facts) {
+    xlog.replayed_timestamp = facts.replayedAtMs === null ? null : formatPatroniTime(facts.replayedAtMs, " ");
+    xlog.paused = facts.isReplayPaused;
+  }
+  return xlog;
 }
 
-function serverFieldsOf(
-  node: LocalNode,
-  { startedAtMs, version, senders }: ServerFacts,
-): Pick<PatroniNodeJson, "postmaster_start_time" | "server_version" | "replication"> {
-  const replication = senders.map(({ replayLagMs: _, flushLagMs: __, ...row }) => {
+/** Returns the rows of `pg_stat_replication`. Patroni's clients expect a member's name as the `application_name`. */
+function replicationOf(node: LocalNode, { senders }: ServerFacts): PatroniNodeJson["replication"] {
+  return senders.map(({ replayLagMs: _replayLagMs, flushLagMs: _flushLagMs, ...row }) => {
     const id = copyOfName(row.application_name)?.copy.id;
     return id ? { ...row, application_name: node.nameOf(id) } : row;
   });
-  return {
-    postmaster_start_time: formatPatroniTime(startedAtMs, " "),
-    server_version: version,
-    ...replication.length > 0 && { replication },
-  };
 }
 
 function clusterOf(ha: Ha): Cluster {
   ha.node.requireMember();
   const { members, paused } = ha.state();
-  return {
-    members: [...members.values()].map((one) => memberOf(ha, one)).toSorted((a, b) => a.name < b.name ? -1 : 1),
-    ...paused && { pause: true },
-    ...scheduledSwitchoverOf(ha.node),
-    scope: ha.node.clusterName,
+  const switchover = scheduledSwitchoverOf(ha.node);
+
+  const json: Writable<Omit<Cluster, "scope">> = {
+    members: [...members.values()].map((member) => memberOf(ha, member)).toSorted((a, b) => a.name < b.name ? -1 : 1),
   };
+  if (paused) json.pause = true;
+  if (switchover) json.scheduled_switchover = switchover;
+  return { ...json, scope: ha.node.clusterName };
 }
 
 function memberOf(ha: Ha, { id, host, port }: DataMember): Member {
@@ -154,18 +162,19 @@ function memberOf(ha: Ha, { id, host, port }: DataMember): Member {
   const report = liveReportOf(ha, id);
   const api = ha.node.state(MEMBER_TABLE).get(id)?.api;
   const endLsn = liveReportOf(ha, primary ?? 0)?.primary?.flushLsn;
-  return {
+
+  const json: Writable<Omit<Member, "host" | "port">> = {
     name: ha.node.nameOf(id),
     role: id === primary ? "leader" : standbyRoleOf(ha, id),
     ...sharedFieldsOf(ha, id),
-    ...report?.state === "streaming" && { state: "streaming" },
-    ...api && { api_url: `${ha.node.schemes.api}://${api}/patroni` },
-    host,
-    port,
-    ...id !== primary && positionsOf(report, endLsn),
   };
+  if (report?.state === "streaming") json.state = "streaming";
+  if (api) json.api_url = `${ha.node.schemes.api}://${api}/patroni`;
+  if (id === primary) return { ...json, host, port };
+  return { ...json, host, port, ...positionsOf(report, endLsn) };
 }
 
+/** Returns a standby's LSNs, and their lag in bytes behind `endLsn`, the end of the primary's WAL. */
 function positionsOf(
   report: AgentReport | null,
   endLsn: number | undefined,
@@ -183,6 +192,7 @@ function positionsOf(
   };
 }
 
+/** Returns a row for each promotion that ended a timeline. */
 function historyOf(ha: Ha): JsonOf<typeof PATRONI_HISTORY_RESPONSE> {
   ha.node.requireMember();
   const state = ha.state();
@@ -193,91 +203,4 @@ function historyOf(ha: Ha): JsonOf<typeof PATRONI_HISTORY_RESPONSE> {
     if (continuesTimeline(state, grant)) return [];
     return [[ended.timeline, grant.startLsn, reason, formatPatroniTime(promotedAtMs), ha.node.nameOf(to)]];
   });
-}
-
-interface Source extends PatroniNodeJson {
-  readonly facts: ServerFacts | null;
-  readonly allTags: Tags | undefined;
-}
-
-const STATE_CODES: Readonly<Record<string, number>> = {
-  "creating replica": 4,
-  "running": 5,
-  "starting": 6,
-  "start failed": 8,
-  "stopped": 12,
-};
-
-const GAUGES = metricsOfRows<Source>("patroni", "gauge", [
-  [
-    "version",
-    "pgraft's version, with two digits for each part",
-    (s) => s.patroni.version.split(".", 3).reduce((sum, part) => sum * 100 + parseInt(part), 0),
-  ],
-  ["postgres_running", "Whether PostgreSQL runs", (s) => s.state === "running"],
-  [
-    "postgres_state",
-    "4 cloning, 5 running, 6 starting, 8 failed, 12 stopped, -1 unknown",
-    (s) => STATE_CODES[s.state] ?? -1,
-  ],
-  ["postmaster_start_time", "When PostgreSQL started", ({ facts }) => facts && facts.startedAtMs / 1000],
-  ["postgres_server_version", "PostgreSQL's version", (s) => s.server_version],
-  ["postgres_timeline", "PostgreSQL's timeline", (s) => s.timeline],
-  ["postgres_streaming", "Whether this standby streams", (s) => s.replication_state === "streaming"],
-  ["primary", "Whether this is the open primary", (s) => s.role === "primary"],
-  ["master", "The old name of patroni_primary", (s) => s.role === "primary"],
-  ["replica", "Whether this is a standby that runs", (s) => s.role === "replica" && s.state === "running"],
-  ["sync_standby", "Whether every commit waits for this standby", (s) => s.sync_standby ?? false],
-  [
-    "quorum_standby",
-    "Whether this is one of the standbys that may confirm a commit",
-    (s) => s.quorum_standby ?? false,
-  ],
-  [
-    "xlog_replayed_timestamp",
-    "The time of the last replayed commit; 0 for none",
-    ({ facts, role }) => role === "primary" ? 0 : facts && (facts.replayedAtMs ?? 0) / 1000,
-  ],
-  ["xlog_paused", "Whether replay is paused", (s) => s.facts?.isReplayPaused],
-  [
-    "cluster_unlocked",
-    "Whether this node knows no open primary or no Raft leader",
-    (s) => s.cluster_unlocked ?? false,
-  ],
-  ["dcs_last_seen", "The last scrape at which this node knew a Raft leader", (s) => s.dcs_last_seen],
-  ["pending_restart", "Whether a parameter waits for a restart", (s) => s.pending_restart ?? false],
-  ["is_paused", "Whether failover is paused", (s) => s.pause ?? false],
-  [
-    "failover_priority",
-    "The tag of that name; 0 with nofailover",
-    ({ allTags }) => allTags?.nofailover ? 0 : allTags?.failoverPriority,
-  ],
-  // Alert rules join these with other metrics, and would match nothing without them.
-  ["standby_leader", "Always 0: pgraft has no standby clusters", () => 0],
-  ["failsafe_mode_is_active", NO_FAILSAFE, () => 0],
-  ["failsafe_mode_enabled", NO_FAILSAFE, () => 0],
-  ["failsafe_member", NO_FAILSAFE, () => 0],
-]);
-
-const COUNTERS = metricsOfRows<Source>("patroni", "counter", [
-  ["xlog_location", "The end of a primary's WAL, else 0", (s) => s.xlog?.location ?? 0],
-  ["xlog_received_location", "The end of a standby's WAL, else 0", (s) => s.xlog?.received_location ?? 0],
-  ["xlog_replayed_location", "How far a standby has replayed, else 0", (s) => s.xlog?.replayed_location ?? 0],
-]);
-
-/** Returns a function that renders Patroni's metrics. A witness has none, or it would count as a dead server. */
-export function createPatroniMetrics(ha: Ha): (facts: ServerFacts | null) => string {
-  let lastSeen = 0;
-  return (facts) => {
-    const { id, kind, machine, name, clusterName } = ha.node;
-    if (kind === "witness") return "";
-    const node = patroniNodeOf(ha, facts);
-    lastSeen = node.dcs_last_seen ?? lastSeen;
-    const allTags = machine.get(CLUSTER).members.get(id)?.tags;
-    return renderForeignMetrics<Source>(
-      { ...node, dcs_last_seen: lastSeen, facts, allTags },
-      [...GAUGES, ...COUNTERS],
-      [["scope", clusterName], ["name", name]],
-    );
-  };
 }

@@ -1,3 +1,9 @@
+/**
+ * ramd's routes that change the cluster. Each calls the same operation as pgraft's own API, with the same safety
+ * checks, and returns the result in ramd's format.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { formatHostPort, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, requiredStandbyCount } from "../../pg/cluster/mod.ts";
@@ -44,7 +50,7 @@ export function ramdChangeRoutes(members: Members): Route[] {
       params: MEMBER_ID,
     }, async ({ id }, call) => {
       requireRamdNode(members.ha, id);
-      return switched(await switchOver(members.ha.forCall(call), id));
+      return switchoverResponse(await switchOver(members.ha.forCall(call), id));
     }),
     defineRoute("POST /api/v1/demote/:id", {
       access: "operate",
@@ -54,7 +60,7 @@ export function ramdChangeRoutes(members: Members): Route[] {
       params: MEMBER_ID,
     }, async ({ id }, call) => {
       requireRamdNode(members.ha, id);
-      return switched(await switchOver(members.ha.forCall(call), null, id));
+      return switchoverResponse(await switchOver(members.ha.forCall(call), null, id));
     }),
     defineRoute("POST /api/v1/failover", {
       access: "administer",
@@ -89,7 +95,7 @@ export function ramdChangeRoutes(members: Members): Route[] {
       summary: "ramd: add a running node by the address of its peer port",
       body: ADD_BODY,
       response: RAMD_MEMBERSHIP_RESPONSE,
-    }, ({ body }, call) => add(members, body, call)),
+    }, ({ body }, call) => addNode(members, body, call)),
     defineRoute("POST /api/v1/cluster/remove-node", {
       access: "administer",
       summary: "ramd: remove a member",
@@ -119,15 +125,16 @@ export function ramdChangeRoutes(members: Members): Route[] {
   ];
 }
 
-function switched({ primary, record }: PrimaryChangeResult): JsonOf<typeof RAMD_SWITCHOVER_RESPONSE> {
-  return {
+function switchoverResponse({ primary, record }: PrimaryChangeResult): JsonOf<typeof RAMD_SWITCHOVER_RESPONSE> {
+  const response = {
     status: "success",
     message: `Node ${primary} is the primary`,
     promoted_node_id: primary,
-    ...record && { demoted_node_id: record.from },
-  };
+  } as const;
+  return record ? { ...response, demoted_node_id: record.from } : response;
 }
 
+/** Fails over if the primary is lost, or if `target` names another member. Never accepts data loss. */
 async function failOverIfNeeded(
   members: Members,
   target: number | null,
@@ -136,11 +143,10 @@ async function failOverIfNeeded(
   const ha = members.ha.forCall(call);
   requireMajority(ha);
   await ha.confirm();
+
   const current = currentPrimary(ha.state())?.id;
-  if (
-    current !== undefined && (target ?? current) === current &&
-    assessPrimary(ha.state(), ha.policy.evaluate().input).kind !== "lost"
-  ) {
+  const mayStay = current !== undefined && (target === null || target === current);
+  if (mayStay && assessPrimary(ha.state(), ha.policy.evaluate().input).kind !== "lost") {
     return { status: "no_action", message: `Node ${current} stays the primary` };
   }
   const { primary } = await failOver(ha, { target, allowDataLoss: false });
@@ -152,6 +158,7 @@ async function failOverIfNeeded(
   };
 }
 
+/** Turns synchronous replication on or off. pgraft derives the number of standbys, so `count` is only verified. */
 async function setSync(
   members: Members,
   { mode, num_sync_standbys: count }: v.InferOutput<typeof SYNC_BODY>,
@@ -160,12 +167,12 @@ async function setSync(
   const ha = await members.ha.confirmedFor(call);
   const state = ha.state();
   const isOff = mode === "off" || mode === "local";
-  const on = state.mode === "off" ? "quorum" : state.mode;
-  const required = requiredStandbyCount({ ...state, mode: on });
+  const enabledMode = state.mode === "off" ? "quorum" : state.mode;
+  const required = requiredStandbyCount({ ...state, mode: enabledMode });
   if (!isOff && count !== undefined && count !== required) {
     throw new Problem("bad_request", `num_sync_standbys: the number of members makes it ${required}; leave it out`);
   }
-  await setSynchronousMode(ha, isOff ? "off" : on, { author: call.identity.caller, comment: "" });
+  await setSynchronousMode(ha, isOff ? "off" : enabledMode, { author: call.identity.caller, comment: "" });
   return ramdSyncOf(members.ha);
 }
 
@@ -180,7 +187,7 @@ async function reload(node: LocalNode): Promise<JsonOf<typeof RAMD_RELOAD_RESPON
   };
 }
 
-async function add(
+async function addNode(
   members: Members,
   { node_id: id, address: host, port }: v.InferOutput<typeof ADD_BODY>,
   { deadline }: RouteCall,
@@ -188,8 +195,8 @@ async function add(
   const address = formatHostPort({ host, port });
   if (parseHostPort(address) === null) throw new Problem("bad_request", "address, port: expected a host and a port");
   members.node.requireMember();
-  const same = members.node.status().members.find((one) => one.id === id || one.address === address);
-  if (same) throw new Problem("conflict", `Node ${same.id} at ${same.address} is a member already`);
+  const existing = members.node.status().members.find((member) => member.id === id || member.address === address);
+  if (existing) throw new Problem("conflict", `Node ${existing.id} at ${existing.address} is a member already`);
   await members.add({ id, address }, deadline);
   return { success: true, message: `Node ${id} was added`, node_id: id };
 }

@@ -1,5 +1,13 @@
+/**
+ * The response schemas of the Patroni and ramd routes. Existing clients depend on these field names and types.
+ *
+ * @module
+ */
 import * as v from "valibot";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
+
+/** A response under construction, to which optional fields are still being added. */
+export type Writable<T> = { -readonly [K in keyof T]: T[K] };
 
 /** Patroni omits false fields. */
 const FLAG = v.optional(v.boolean());

@@ -78,7 +78,9 @@ export const MAY_USE_FILES = [
   "server/adopt/patroni.ts",
   "server/adopt/record.ts",
   "server/adopt/remote_server.ts",
+  "server/adopt/shutdown_watch.ts",
   "server/adopt/steps.ts",
+  "server/adopt/takeover.ts",
   "server/platform/os/aws_module.ts",
   "server/platform/os/priority.ts",
   "server/platform/os/root_files.ts",
@@ -133,7 +135,7 @@ export const HARMLESS_DELETIONS: Readonly<Record<string, readonly string[]>> = {
   // Configuration files that an adoption replaces or restores.
   "server/adopt/local_server.ts": ["data.file(name)", "data.file(`${name}.before-pgraft`)"],
   "server/adopt/record.ts": ["this.path(NEXT_CONFIG)", "this.path(name)"],
-  "server/adopt/steps.ts": ["data.file(name)"],
+  "server/adopt/takeover.ts": ["data.file(name)"],
   // The definition of removeIfThere(), Raft's own log segments, and the demo's temporary cluster.
   "base/files.ts": ["path"],
   "raft/log/file_system.ts": ["at(name)"],

@@ -1,0 +1,95 @@
+/**
+ * Finds what prevents an adoption in the source or on the command line. Each blocker is a message that ends with its
+ * fix. The members' machines are checked in `member/member_checks.ts`.
+ *
+ * @module
+ */
+import { formatHostPort, isUnspecified, parseHostPort } from "../../base/mod.ts";
+import { listenHostFor } from "../members/local/init_settings.ts";
+import type { SettingTexts } from "../platform/config/report.ts";
+import { carryParameters, carryRules } from "./carry_over.ts";
+import type { Source } from "./messages.ts";
+import type { AdoptionRequest, InspectedMember } from "./request.ts";
+
+/** Settings that the operator may not override: they differ between members, or the steps' safety depends on them. */
+const RESERVED_SETTINGS =
+  /^(node\.id|cluster\.(members|join|adopt|\w+_file)|raft\.(auto_tls|tls_(?!names)\w+)|\w+\.advertise|postgresql\.managed)$/;
+const RESERVED_BY_SOURCE: Readonly<Record<Source["kind"], RegExp>> = {
+  patroni: /^(node\.name|postgresql\.(data_dir|os_user|superuser))$/,
+  local: /^postgresql\.(os_user|bin_dir)$/,
+  remote: /^node\.name$/,
+};
+
+/** Checks that the standbys can still reach PostgreSQL. A mistake would show only after the point of no return. */
+function listenProblems({ node, host }: InspectedMember, overrides: SettingTexts): string[] {
+  const setting = "postgresql.listen";
+  const current = parseHostPort(node.settings[setting] ?? "");
+  const future = parseHostPort(overrides[setting] ?? node.settings[setting] ?? "");
+  if (!current || !future) return [];
+
+  const keepsHost = future.host === current.host && !isUnspecified(current.host);
+  if (future.port === current.port && (keepsHost || future.host === listenHostFor(host))) return [];
+  const listen = formatHostPort({ ...current, host: listenHostFor(host) });
+  return [`PostgreSQL would not listen where the members reach it: give --postgresql-listen ${listen}`];
+}
+
+/** Checks that a member of a Patroni cluster agrees with the primary. */
+function patroniProblems(member: InspectedMember, primary: InspectedMember, overrides: SettingTexts): string[] {
+  const problems = listenProblems(member, overrides);
+  if (member.server.systemId !== primary.server.systemId || member.members.length !== primary.members.length) {
+    problems.push(`It has another database or other members than ${primary.name}: see patronictl list`);
+  }
+
+  const actual = carryParameters("patroni", member.server);
+  const expected = carryParameters("patroni", primary.server);
+  for (const name of Object.keys({ ...actual, ...expected })) {
+    if (actual[name] === expected[name] || name in overrides) continue;
+    problems.push(`${name} differs from the primary's, and all members get one value: give --set ${name}=VALUE`);
+  }
+  return problems;
+}
+
+/** Checks that a remote source has a slot and two WAL senders to spare for each replica, as pg_basebackup needs. */
+function capacityProblems({ server: { running, slots, senders } }: InspectedMember, replicas: number): string[] {
+  const minimums = { max_replication_slots: slots.length + replicas, max_wal_senders: senders + 2 * replicas };
+  return Object.entries(minimums)
+    .filter(([name, minimum]) => Number(running[name]?.value) < minimum)
+    .map(([name, minimum]) => `The source needs ${name} = ${minimum} to be copied: raise it, and restart the source`);
+}
+
+/** Lists the blockers in the command line and in what the members have reported about the source. */
+export function listBlockers(
+  primary: InspectedMember,
+  members: readonly InspectedMember[],
+  { given: overrides, accepted, attempt }: AdoptionRequest,
+): string[] {
+  const { source: { kind }, server } = primary;
+  const blockers = Object.keys(overrides)
+    .filter((name) => RESERVED_SETTINGS.test(name) || RESERVED_BY_SOURCE[kind].test(name))
+    .map((name) => `pgraft adopt sets ${name} itself: leave that flag out`);
+
+  if (kind === "patroni") {
+    for (const member of members) {
+      const problems = [...member.problems, ...member.server.problems, ...patroniProblems(member, primary, overrides)];
+      blockers.push(...problems.map((problem) => `${member.name}: ${problem}`));
+    }
+  } else {
+    blockers.push(...primary.problems, ...server.problems);
+  }
+
+  for (const note of carryRules(server, overrides).notes) {
+    blockers.push(`${note}: change it, or give all rules as --set postgresql.hba.NAME=RULE`);
+  }
+
+  if (kind === "remote") {
+    // Before a cut-over, the replicas have their slots and senders already.
+    if (attempt === undefined) blockers.push(...capacityProblems(primary, members.length));
+    const retainsUnlimitedWal = server.running["max_slot_wal_keep_size"]?.value === "-1";
+    if (retainsUnlimitedWal && !accepted.includes("max_slot_wal_keep_size")) {
+      blockers.push(
+        "If a copy stops, its slot fills the source's disk with WAL: set max_slot_wal_keep_size there, or give --accept max_slot_wal_keep_size",
+      );
+    }
+  }
+  return blockers;
+}

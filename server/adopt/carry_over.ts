@@ -1,0 +1,64 @@
+/**
+ * Translates the source server's parameters and pg_hba rules into settings of the new cluster.
+ *
+ * @module
+ */
+import { EVERYBODY_MAP } from "../../pg/instance/mod.ts";
+import { type Imported, importHba, importParameters } from "../compat/import.ts";
+import type { SettingTexts } from "../platform/config/report.ts";
+import type { ServerFacts, Source } from "./messages.ts";
+
+const ARCHIVING = /^archive_(?:mode|command|library)$/;
+/** Files of the source's machine that pgraft does not distribute. */
+const TLS_FILES = ["ssl_dh_params_file", "ssl_crl_file", "ssl_crl_dir"];
+
+/** Whether the command line has pg_hba rules, which then replace all of the server's. */
+export function overridesHba(overrides: SettingTexts): boolean {
+  return Object.keys(overrides).some((name) => name.startsWith("postgresql.hba."));
+}
+
+interface SuperuserRule {
+  readonly text: string;
+  /** The method and its options. Null if the rule may not apply: it names a group, a pattern or specific databases. */
+  readonly method: string | null;
+}
+
+/** Finds the first rule that can match the superuser on the Unix socket. pgraft's own rule will shadow it. */
+export function findSuperuserRule({ hba, superuser }: ServerFacts): SuperuserRule | null {
+  for (const rule of Object.values(importHba(hba, "").settings)) {
+    const text = rule.replaceAll('"', "");
+    const [type, database, users = "", ...method] = text.split(" ");
+    if (type !== "local" || database === "replication") continue;
+
+    const isNamed = users.split(",").some((user) => user === "all" || user === superuser);
+    const hasGroupOrPattern = /(?:^|,)[+/]/.test(users);
+    if (isNamed && database === "all") return { text, method: method.join(" ") };
+    if (isNamed || hasGroupOrPattern) return { text, method: null };
+  }
+  return null;
+}
+
+function isDroppedParameter(source: Source["kind"], name: string): boolean {
+  // A single primary never runs this command, but the new standbys would, and would delete from its archive.
+  if (name === "archive_cleanup_command") return source !== "patroni";
+  return source === "remote" && (ARCHIVING.test(name) || TLS_FILES.includes(name));
+}
+
+/** Translates the server's parameters. */
+export function carryParameters(source: Source["kind"], server: ServerFacts): SettingTexts {
+  const parameters = { ...server.parameters };
+  // PostgreSQL accepts the level in any case, but pgraft only in lower case.
+  if (parameters["wal_level"]) parameters["wal_level"] = parameters["wal_level"].toLowerCase();
+  const kept = Object.entries(parameters).filter(([name]) => !isDroppedParameter(source, name));
+  return importParameters(kept).settings;
+}
+
+/** Translates the server's pg_hba and pg_ident rules. Each note names a rule that cannot be carried over. */
+export function carryRules(server: ServerFacts, overrides: SettingTexts): Imported {
+  if (overridesHba(overrides)) return { settings: {}, notes: [] };
+  const { settings, notes } = importHba(server.hba, server.ident);
+  if (findSuperuserRule(server)?.method !== "trust") return { settings, notes };
+
+  // pgraft's rule shadows the trust rule, so keep its effect by mapping every OS user to the superuser.
+  return { settings: { ...settings, "postgresql.hba.trusted": `${EVERYBODY_MAP}"${server.superuser}"` }, notes };
+}

@@ -1,0 +1,101 @@
+/**
+ * Derives a new node's configuration file and tags from what its member has reported about the source.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { formatHostPort, isLoopback, parseHostPort } from "../../base/mod.ts";
+import { type Imported, mergeImported } from "../compat/import.ts";
+import { isPatroniTrue } from "../compat/patroni_file.ts";
+import { INIT_FILES, listenHostFor, PORTS } from "../members/local/init_settings.ts";
+import type { SettingTexts } from "../platform/config/report.ts";
+import { NODE_SETTINGS } from "../platform/config/settings.ts";
+import { carryParameters, carryRules } from "./carry_over.ts";
+import type { AdoptionRequest, InspectedMember } from "./request.ts";
+
+const FLAG_TAGS = ["nofailover", "noloadbalance", "nosync", "clonefrom"];
+/** Patroni's default priority is 1, and pgraft's 100. */
+const PRIORITY_OFFSET = 99;
+const MAX_PRIORITY = 1000;
+
+/** Returns the arguments of `pgraft ctl nodes tags`, or null for a tag that has no equivalent. */
+function translateTag(tag: string, value: string, members: readonly InspectedMember[]): string[] | null {
+  if (FLAG_TAGS.includes(tag)) return isPatroniTrue(value) ? [`${tag}=true`] : [];
+  if (tag === "replicatefrom") {
+    return members.filter(({ name }) => name === value).map(({ id }) => `cascade_from=${id}`);
+  }
+  if (tag !== "failover_priority" || !/^-?\d+$/.test(value)) return null;
+  const priority = Math.min(Number(value) + PRIORITY_OFFSET, MAX_PRIORITY);
+  return [Number(value) > 0 ? `failover_priority=${priority}` : "nofailover=true"];
+}
+
+/** Returns the arguments of one `pgraft ctl nodes tags` for each member that has tags. */
+export function tagCommandsOf(members: readonly InspectedMember[]): string[][] {
+  const commands: string[][] = [];
+  for (const { id, tags } of members) {
+    const args = new Set(Object.entries(tags).flatMap(([tag, value]) => translateTag(tag, value, members) ?? []));
+    if (args.size > 0) commands.push([String(id), ...args]);
+  }
+  return commands;
+}
+
+/** Returns the listen addresses that `pgraft init` would write. Under Patroni they come from patroni.yml instead. */
+function addressesOf({ source, host, server: { running } }: InspectedMember): SettingTexts {
+  if (source.kind === "patroni") return {};
+  const listensOnHostOnly = source.kind === "local" && running["listen_addresses"]?.value === host;
+  const port = Number(running["port"]?.value);
+  const settings: Record<string, string> = {
+    "postgresql.listen": formatHostPort({ host: listensOnHostOnly ? host : listenHostFor(host), port }),
+    "api.listen": formatHostPort({ host: listenHostFor(host), port: PORTS.api }),
+    "api.auto_tls": "true",
+  };
+  // The sockets of several nodes on one machine would collide.
+  if (source.kind === "remote" && isLoopback(host)) settings["postgresql.public_socket"] = "false";
+  return settings;
+}
+
+/** Lists what is not carried over to a member's node. */
+function notesOf({ tags, server }: InspectedMember, members: readonly InspectedMember[]): string[] {
+  const notes: string[] = [];
+  for (const [tag, value] of Object.entries(tags)) {
+    if (translateTag(tag, value, members) === null) notes.push(`tags.${tag}: pgraft has no equal`);
+  }
+  if (server.parameters["archive_command"]) {
+    notes.push("the environment of archive_command: HOME is /, and the command must set its own variables");
+  }
+  if (members.length === 2) notes.push("the third vote: two nodes cannot fail over until you add a witness");
+  return notes;
+}
+
+/** Returns the configuration of a member's node. All nodes get the primary's pg_hba rules. */
+export function nodeConfigOf(
+  member: InspectedMember,
+  primary: InspectedMember,
+  members: readonly InspectedMember[],
+  { given: overrides, directory }: AdoptionRequest,
+): Imported {
+  const port = parseHostPort(overrides["raft.listen"] ?? "")?.port ?? PORTS.raft;
+  const nodeDir = overrides["node.data_dir"] ?? NODE_SETTINGS.dataDir.default ?? "";
+  const clusterSettings: Record<string, string> = {
+    "cluster.members": members.map(({ id, host }) => `${id}@${formatHostPort({ host, port })}`).join(", "),
+    "cluster.adopt": "true",
+    "cluster.secret_file": join(directory, INIT_FILES.secret),
+  };
+  if (members.length === 1) clusterSettings["cluster.bootstrap_file"] = join(nodeDir, "may_bootstrap");
+
+  const settings = {
+    ...addressesOf(member),
+    ...carryParameters(member.source.kind, member.server),
+    ...carryRules(primary.server, overrides).settings,
+    "node.id": String(member.id),
+    ...clusterSettings,
+    "raft.listen": formatHostPort({ host: listenHostFor(member.host), port }),
+    "raft.auto_tls": "true",
+    "postgresql.superuser": member.server.superuser,
+    "postgresql.os_user": member.user,
+    ...overrides,
+  };
+  // For a local server, --postgresql-data-dir only selects it. The paths of the running process take precedence.
+  if (member.source.kind === "local") Object.assign(settings, member.node.settings);
+  return mergeImported(member.node, { settings, notes: notesOf(member, members) });
+}

@@ -1,0 +1,119 @@
+/**
+ * Learns the LSN at which a remote source shuts down, without any access to its machine.
+ *
+ * A server that shuts down cleanly sends all its WAL to its replication clients, and nothing follows the shutdown
+ * checkpoint. So this module connects pg_receivewal while the source is running, and reads every record. If the last
+ * one before the connection closes is not a shutdown checkpoint, the network failed or the source crashed.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { destroyPath, type Lsn, messageOf, pause, systemClock } from "../../base/mod.ts";
+import {
+  InstanceError,
+  lastLines,
+  listWalFiles,
+  makePrivate,
+  requireLsn,
+  runCommand,
+  segmentOf,
+  segmentOfName,
+  WalReader,
+  type WalRecord,
+} from "../../pg/instance/mod.ts";
+import { DOWNTIME_WAIT_MS, type ForeignServer, waitOnMember } from "./machine.ts";
+import { MEMBER_WAIT_MS } from "./messages.ts";
+
+const POLL_MS = 50;
+const READ_BYTES = 64 * 2 ** 20;
+/** Identifies a shutdown checkpoint record. Its redo pointer, which follows the two headers, is its own LSN. */
+const SHUTDOWN = { manager: 0, operation: 0, redoAt: 26 };
+
+export function isShutdownCheckpoint({ manager, operation }: WalRecord): boolean {
+  return manager === SHUTDOWN.manager && operation === SHUTDOWN.operation;
+}
+
+interface WatchOptions {
+  /** Where the received WAL is stored temporarily. */
+  readonly workDir: string;
+  readonly segmentBytes: number;
+  /** Identifies the connection in `pg_stat_replication`, so it must be unique. */
+  readonly applicationName: string;
+  /** Called once a shutdown can no longer be missed. */
+  readonly onReady: () => Promise<void>;
+}
+
+/** Waits until the source shuts down, and returns the LSN of its shutdown checkpoint. Throws if there is none. */
+export async function watchForShutdown(source: ForeignServer, options: WatchOptions): Promise<Lsn> {
+  const { workDir, segmentBytes, applicationName, onReady } = options;
+  const scratch = await Deno.makeTempDir({ dir: workDir });
+  const walDir = join(scratch, "pg_wal");
+  await makePrivate(walDir);
+
+  const stop = new AbortController();
+  let exitReason: string | null = null;
+  const receiving = receiveWal(source, applicationName, walDir, stop.signal).then((reason) => {
+    exitReason = reason;
+  });
+  try {
+    // Reading must start at a record boundary that the stream covers: the insert position, once it has begun.
+    const startSql =
+      `select pg_catalog.pg_current_wal_insert_lsn() from pg_catalog.pg_stat_replication where application_name = '${applicationName}' and sent_lsn is not null`;
+    let startLsn = "";
+    await waitOnMember("the source's WAL", async () => {
+      if (exitReason !== null) return true;
+      startLsn = await source.query(startSql);
+      return startLsn !== "";
+    }, DOWNTIME_WAIT_MS);
+    if (exitReason !== null) throw new Error(`The source's WAL can't be streamed: ${exitReason}`);
+    await onReady();
+
+    let shutdownLsn: Lsn | null = null;
+    const reader = new WalReader(scratch, segmentBytes, requireLsn(startLsn), (record) => {
+      const head = new DataView(record.head.buffer, record.head.byteOffset);
+      shutdownLsn = isShutdownCheckpoint(record) ? Number(head.getBigUint64(SHUTDOWN.redoAt, true)) : null;
+    });
+    while (exitReason === null) {
+      const isAtEnd = await reader.read(READ_BYTES);
+      if (isAtEnd) await pause(systemClock(), POLL_MS);
+      // Delete the segments that have been read, so that a busy source cannot fill the disk.
+      for (const file of await listWalFiles(scratch, /^[0-9A-F]{24}$/)) {
+        if (segmentOfName(file, segmentBytes) >= segmentOf(reader.endLsn, segmentBytes)) break;
+        await destroyPath(join(walDir, file), { kind: "scratch" });
+      }
+    }
+
+    // The last records are in the segment that pg_receivewal has left incomplete.
+    for (const file of await listWalFiles(scratch, /\.partial$/)) {
+      await Deno.rename(join(walDir, file), join(walDir, file.replace(".partial", "")));
+    }
+    await reader.read(Infinity);
+    if (shutdownLsn !== null) return shutdownLsn;
+    throw new Error(`The source has not said that it shut down cleanly: ${exitReason}`);
+  } finally {
+    stop.abort();
+    await receiving;
+    await destroyPath(scratch, { kind: "scratch" });
+  }
+}
+
+/** Runs pg_receivewal until the connection closes, and returns why it stopped. Never rejects. */
+async function receiveWal(
+  source: ForeignServer,
+  applicationName: string,
+  walDir: string,
+  signal: AbortSignal,
+): Promise<string> {
+  const conninfo = source.conninfo({ application_name: applicationName });
+  const args = ["-d", conninfo, "-D", walDir, "--no-loop", "--no-password"];
+  try {
+    const { stderr } = await runCommand(join(source.binDir, "pg_receivewal"), args, {
+      timeoutMs: MEMBER_WAIT_MS,
+      signal,
+    });
+    return lastLines(stderr);
+  } catch (error) {
+    const isTimeout = error instanceof InstanceError && error.code === "timeout";
+    return isTimeout ? `it was still open after ${MEMBER_WAIT_MS / 1000} s` : messageOf(error);
+  }
+}

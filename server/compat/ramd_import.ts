@@ -1,0 +1,110 @@
+/**
+ * Translates the configuration of ramd, or of the original pgraft extension, into pgraft's. The settings table knows
+ * their names as aliases; this module derives the addresses, the node ID and the member list.
+ *
+ * @module
+ */
+import { formatHostPort, parseHostPort } from "../../base/mod.ts";
+import { type IniEntry, parseIni } from "../platform/config/ini.ts";
+import { type KnownSetting, lookUpSettingName } from "../platform/config/setting_names.ts";
+import { RAFT_SETTINGS } from "../platform/config/settings.ts";
+import type { Imported, MutableSettings } from "./import.ts";
+
+const MEMBER_KEY = /^node_(\d+)_hostname$/;
+
+type AddressParts = Map<KnownSetting, { host?: string; port?: string }>;
+
+/** Old files set host and port separately. A missing half comes from the address that the node listens on. */
+function joinAddresses(settings: MutableSettings, parts: AddressParts): void {
+  const listenersFirst = [...parts].toSorted(([a], [b]) =>
+    Number(b.row.key === "listen") - Number(a.row.key === "listen")
+  );
+  for (const [{ name, section }, { host, port }] of listenersFirst) {
+    const listen = `${section}.listen`;
+    const target = lookUpSettingName(listen, listen);
+    const defaultAddress = target?.kind === "setting" ? target.setting.row.default : "";
+    const base = parseHostPort(settings[name] ?? settings[listen] ?? defaultAddress ?? "");
+    const hostText = host ?? base?.host ?? "";
+    const isBareIpv6 = /^[^[].*:/.test(hostText);
+    const bracketed = isBareIpv6 ? `[${hostText}]` : hostText;
+    settings[name] = `${bracketed}:${port ?? base?.port}`;
+  }
+}
+
+/** Derives `cluster.members`. ramd's `node_N_port` is PostgreSQL's port, so every peer gets this node's Raft port. */
+function addMembers(settings: MutableSettings, entries: readonly IniEntry[]): void {
+  const raftAddress = parseHostPort(
+    settings["raft.advertise"] ?? settings["raft.listen"] ?? RAFT_SETTINGS.listen.default ?? "",
+  );
+  if (raftAddress === null || "cluster.join" in settings) return;
+
+  const hosts = new Map<string, string>();
+  for (const { key, value } of entries) {
+    const id = MEMBER_KEY.exec(key)?.[1];
+    if (id !== undefined) hosts.set(id, value);
+  }
+  const isAlone = entries.some(({ key, value }) => /^(pgraft\.)?cluster_size$/.test(key) && value === "1");
+  const id = settings["node.id"];
+  if (isAlone && id !== undefined && hosts.size === 0) hosts.set(id, raftAddress.host);
+  if (hosts.size === 0) return;
+
+  const members = [...hosts].map(([id, host]) => `${id}@${formatHostPort({ host, port: raftAddress.port })}`);
+  settings["cluster.members"] ??= members.join(", ");
+}
+
+/** Derives `node.id` as the extension did: from the position of the node's name in `initial_cluster`. */
+function addNodeId(settings: MutableSettings, entries: readonly IniEntry[]): void {
+  const list = entries.findLast(({ key }) => key === "pgraft.initial_cluster")?.value ?? "";
+  const index = list.split(",").findIndex((item) => item.trim().startsWith(`${settings["node.name"]}=`));
+  if (index >= 0) settings["node.id"] ??= String(index + 1);
+}
+
+/**
+ * Reads a ramd.conf, or a file with the old extension's settings.
+ *
+ * @throws {Error} If a line cannot be read.
+ */
+export function parseRamFile(text: string, path: string): readonly IniEntry[] {
+  const { entries, errors: [error] } = parseIni(text);
+  if (error) throw new Error(`${path}:${error.line}: ${error.message}`);
+  return entries;
+}
+
+/** Translates the settings of ramd or of the old extension. The last of two names for a setting wins. */
+export function importRam(entries: readonly IniEntry[]): Imported {
+  const settings: MutableSettings = {};
+  const parts: AddressParts = new Map();
+  const notes: string[] = [];
+  for (const { section, key, value } of entries) {
+    if (MEMBER_KEY.test(key)) continue;
+    const name = section === "" ? key : `${section}.${key}`;
+    const target = lookUpSettingName(name, key);
+    if (target === null) {
+      notes.push(`${name}: pgraft has no such setting`);
+      continue;
+    }
+
+    switch (target.kind) {
+      case "removed":
+        notes.push(target.message);
+        break;
+      case "inert":
+        notes.push(`${name}: ${target.reason}`);
+        break;
+      case "free":
+        settings[`${target.section.name}.${target.key}`] = value;
+        break;
+      case "setting":
+        // Under an old name, an empty value means the default.
+        if (value === "" && name !== target.setting.name) break;
+        if (target.part === "whole") settings[target.setting.name] = target.rewrite(value);
+        else parts.set(target.setting, { ...parts.get(target.setting), [target.part]: value });
+        break;
+    }
+  }
+
+  joinAddresses(settings, parts);
+  addNodeId(settings, entries);
+  addMembers(settings, entries);
+  return { settings, notes };
+}
