@@ -254,7 +254,7 @@ export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   examples: { "pgraft adopt-step": "Read a step from standard input, and print its result" },
   run: async (_call, { io }) => {
     if (io.inIsTerminal) throw usageFailure("This is a part of pgraft adopt: run that");
-    const { answerStep } = await import("../../server/adopt/steps.ts");
+    const { answerStep } = await import("../../server/adopt/member/steps.ts");
     const request = new TextDecoder().decode(await io.readInput());
     await io.out(
       `\n${await answerStep(request, VERSION, async () => (await import("../../server/mod.ts")).STATE_PARTS)}\n`,

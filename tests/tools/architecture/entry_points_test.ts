@@ -37,7 +37,7 @@ const ENTRY_POINTS: readonly (readonly [what: string, use: RegExp, files: readon
     "pg/instance/clone/rejoin.ts",
   ]],
   ["root becomes another user only for a node or an adoption", /\bbecomeUser\(/, [
-    "server/adopt/machine.ts",
+    "server/adopt/member/machine.ts",
     "server/members/local/privileges.ts",
     "server/platform/os/user.ts",
   ]],

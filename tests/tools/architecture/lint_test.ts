@@ -48,7 +48,7 @@ const CASES: Readonly<Record<string, readonly (readonly [string, string, ...stri
     ["pg/instance/wal/wal.ts", "Deno.truncate(segment, 0);", `Deno.truncate ${UNGATED}`],
     ["pg/backup/archive/audit.ts", "store.remove(key);", `store.remove ${UNGATED}`],
     ["server/ha/a.ts", "node.raft.removeMember(id);", `node.raft.removeMember ${UNGATED}`],
-    ["server/adopt/steps.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGATED}`],
+    ["server/adopt/member/steps.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGATED}`],
     ["cli/container/volume.ts", "Deno.remove(dataDir, { recursive: true });", `Deno.remove ${UNGATED}`],
     ["base/a.ts", "rm(dataDir, { recursive: true });", `rm ${UNGATED}`],
     ["pg/agent/a.ts", "destroy(what, reason, act); Deno.remove(path);", `Deno.remove ${UNGATED}`],

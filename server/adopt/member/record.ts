@@ -6,19 +6,19 @@
  */
 import { join } from "node:path";
 import * as v from "valibot";
-import { nullIfMissing, pathExists, removeIfThere, syncPath, writePrivateFile } from "../../base/mod.ts";
-import { createInstance, findBinaries, type Instance } from "../../pg/instance/mod.ts";
-import { formatImported, type Imported } from "../compat/import.ts";
-import { instanceOptions } from "../ha/postgres/local_postgres.ts";
-import { nodeAccount } from "../members/local/privileges.ts";
-import { INIT_FILES } from "../members/local/init_settings.ts";
-import { loadConfigFile } from "../members/init.ts";
-import { withoutUnmadeTls } from "../members/credentials/node_certificate.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { readFileIfThere } from "../platform/config/secret_file.ts";
-import { createConfigFiles, makeConfigDirectory, type NewConfigFile } from "../platform/os/root_files.ts";
+import { nullIfMissing, pathExists, removeIfThere, syncPath, writePrivateFile } from "../../../base/mod.ts";
+import { createInstance, findBinaries, type Instance } from "../../../pg/instance/mod.ts";
+import { formatImported, type Imported } from "../../compat/import.ts";
+import { instanceOptions } from "../../ha/postgres/local_postgres.ts";
+import { nodeAccount } from "../../members/local/privileges.ts";
+import { INIT_FILES } from "../../members/local/init_settings.ts";
+import { loadConfigFile } from "../../members/init.ts";
+import { withoutUnmadeTls } from "../../members/credentials/node_certificate.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { readFileIfThere } from "../../platform/config/secret_file.ts";
+import { createConfigFiles, makeConfigDirectory, type NewConfigFile } from "../../platform/os/root_files.ts";
 import { continueAs, waitOnMember } from "./machine.ts";
-import { ADOPTION_DECISION, ADOPTION_RECORD, type AdoptionRecord } from "./messages.ts";
+import { ADOPTION_DECISION, ADOPTION_RECORD, type AdoptionRecord } from "../messages.ts";
 
 const RECORD = "adoption.json";
 const DECISION = "adoption_decision.json";

@@ -15,9 +15,9 @@ import {
   removeIfThere,
   systemRandom,
   writePrivateFile,
-} from "../../base/mod.ts";
-import { createDurableState, isManaged } from "../../pg/agent/mod.ts";
-import { BACKUP_KEYS_FILE } from "../../pg/backup/archive/mod.ts";
+} from "../../../base/mod.ts";
+import { createDurableState, isManaged } from "../../../pg/agent/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../../pg/backup/archive/mod.ts";
 import {
   type Instance,
   listAdoptionProblems,
@@ -25,17 +25,17 @@ import {
   renameDurably,
   REPLACED_FILES,
   type ShutdownCheckpoint,
-} from "../../pg/instance/mod.ts";
-import type { MemberJson } from "../ha/schemas.ts";
-import { firstJoinTokens } from "../members/init.ts";
-import { queryLocalCluster } from "../members/local_commands.ts";
-import { AUTO_TLS_DIRECTORY } from "../platform/config/derived_defaults.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { BACKLOG_DIRECTORY, markDirectory } from "../platform/state/data_directory.ts";
-import { isNodeRunning } from "../platform/os/node_lock.ts";
+} from "../../../pg/instance/mod.ts";
+import type { MemberJson } from "../../ha/schemas.ts";
+import { firstJoinTokens } from "../../members/init.ts";
+import { queryLocalCluster } from "../../members/local_commands.ts";
+import { AUTO_TLS_DIRECTORY } from "../../platform/config/derived_defaults.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { BACKLOG_DIRECTORY, markDirectory } from "../../platform/state/data_directory.ts";
+import { isNodeRunning } from "../../platform/os/node_lock.ts";
 import { ORIGINALS } from "./local_server.ts";
 import { continueAs, runOnMember, shutDown, startDetached, waitOnMember } from "./machine.ts";
-import type { AdoptionRecord, StepOutput } from "./messages.ts";
+import type { AdoptionRecord, StepOutput } from "../messages.ts";
 import { patroniSlotName } from "./patroni.ts";
 import type { AdoptingNode, AdoptionFiles } from "./record.ts";
 import { SourceReplica } from "./remote_server.ts";

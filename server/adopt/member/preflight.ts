@@ -4,9 +4,9 @@
  * @module
  */
 import * as v from "valibot";
-import { librariesOf } from "../../pg/instance/mod.ts";
+import { librariesOf } from "../../../pg/instance/mod.ts";
 import type { ForeignServer } from "./machine.ts";
-import { COLLATION, LINES, type ServerFacts, SLOTS, TABLESPACES, TEXTS } from "./messages.ts";
+import { COLLATION, LINES, type ServerFacts, SLOTS, TABLESPACES, TEXTS } from "../messages.ts";
 
 const OLDEST_MAJOR = 14;
 /** A WAL file's name begins with its timeline in hexadecimal. */

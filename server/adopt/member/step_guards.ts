@@ -6,9 +6,9 @@
  *
  * @module
  */
-import { pathExists } from "../../base/mod.ts";
-import type { StatePart } from "../platform/state/machine.ts";
-import type { AdoptionRecord } from "./messages.ts";
+import { pathExists } from "../../../base/mod.ts";
+import type { StatePart } from "../../platform/state/machine.ts";
+import type { AdoptionRecord } from "../messages.ts";
 import type { AdoptionFiles } from "./record.ts";
 
 /** The resources of a step on its machine. */

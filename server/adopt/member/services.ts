@@ -4,8 +4,8 @@
  * @module
  */
 import { dirname } from "node:path";
-import { pathExists } from "../../base/mod.ts";
-import { DEFAULT_CONFIG_FILE } from "../platform/config/sources.ts";
+import { pathExists } from "../../../base/mod.ts";
+import { DEFAULT_CONFIG_FILE } from "../../platform/config/sources.ts";
 import { runOnMember } from "./machine.ts";
 
 export const PGRAFT_SERVICE = "pgraft.service";

@@ -19,7 +19,7 @@ import {
   readTextFileIfExists,
   removeIfThere,
   writePrivateFile,
-} from "../../base/mod.ts";
+} from "../../../base/mod.ts";
 import {
   findBinaries,
   fixedSettings,
@@ -33,8 +33,8 @@ import {
   runSingle,
   type ShutdownCheckpoint,
   userSettings,
-} from "../../pg/instance/mod.ts";
-import { POSTGRESQL_SETTINGS } from "../platform/config/sections/postgresql.ts";
+} from "../../../pg/instance/mod.ts";
+import { POSTGRESQL_SETTINGS } from "../../platform/config/sections/postgresql.ts";
 import {
   awaitReplay,
   continueAs,
@@ -52,7 +52,7 @@ import {
   type SourceReport,
   type StepInput,
   type StepOutput,
-} from "./messages.ts";
+} from "../messages.ts";
 import { type AdoptingNode, type AdoptionFiles, workDirOf } from "./record.ts";
 import { inspectServer } from "./preflight.ts";
 import { isShutdownCheckpoint, watchForShutdown } from "./shutdown_watch.ts";

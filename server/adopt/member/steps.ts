@@ -15,11 +15,11 @@ import {
   readTextFileIfExists,
   writeAll,
   writePrivateFile,
-} from "../../base/mod.ts";
-import { makePrivate } from "../../pg/instance/mod.ts";
-import { checkHost } from "../members/host_checks.ts";
-import { checkPortsAvailable } from "../members/local/ports.ts";
-import { loadConfigFile, prepareDataDirectory, requireValidConfig } from "../members/init.ts";
+} from "../../../base/mod.ts";
+import { makePrivate } from "../../../pg/instance/mod.ts";
+import { checkHost } from "../../members/host_checks.ts";
+import { checkPortsAvailable } from "../../members/local/ports.ts";
+import { loadConfigFile, prepareDataDirectory, requireValidConfig } from "../../members/init.ts";
 import {
   awaitFormerServer,
   disableStartFile,
@@ -38,12 +38,12 @@ import {
   type StepInput,
   type StepName,
   type StepOutput,
-} from "./messages.ts";
+} from "../messages.ts";
 import { findRunningPatroni, inspectPatroni, LocalPatroni } from "./patroni.ts";
 import { AdoptionFiles, workDirOf } from "./record.ts";
 import { inspectRemoteServer, SourceReplica, storePassword } from "./remote_server.ts";
 import { disableUnit, enableUnit, PGRAFT_SERVICE, systemctl, usesPgraftService } from "./services.ts";
-import { READY_MARK, STEP_REQUEST } from "./transport.ts";
+import { READY_MARK, STEP_REQUEST } from "../transport.ts";
 import { forwardStep, recordOf, rollbackStep, type Step, type StepContext, unlockedStep } from "./step_guards.ts";
 import { cleanUp, clearNodeDirectory, startNode, stopPrimary, takeOverData, waitForPrimary } from "./takeover.ts";
 

@@ -13,20 +13,20 @@ import {
   nullIfSystemError,
   pathExists,
   systemClock,
-} from "../../base/mod.ts";
-import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../pg/instance/mod.ts";
-import { postgresCertificatesOf, refuseSyncRace, validatePostgresSettings } from "../ha/postgres/local_postgres.ts";
-import { checkPortsAvailable } from "../members/local/ports.ts";
-import { configOfSettings } from "../members/init.ts";
-import { withoutUnmadeTls } from "../members/credentials/node_certificate.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import { HTTP_LISTENER_LIMITS } from "../platform/http/connection_table.ts";
-import { listenHttp1 } from "../platform/http/http1.ts";
-import { readTlsFiles } from "../platform/tls/files.ts";
-import { verifyTls } from "../platform/tls/verify.ts";
+} from "../../../base/mod.ts";
+import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../../pg/instance/mod.ts";
+import { postgresCertificatesOf, refuseSyncRace, validatePostgresSettings } from "../../ha/postgres/local_postgres.ts";
+import { checkPortsAvailable } from "../../members/local/ports.ts";
+import { configOfSettings } from "../../members/init.ts";
+import { withoutUnmadeTls } from "../../members/credentials/node_certificate.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import { HTTP_LISTENER_LIMITS } from "../../platform/http/connection_table.ts";
+import { listenHttp1 } from "../../platform/http/http1.ts";
+import { readTlsFiles } from "../../platform/tls/files.ts";
+import { verifyTls } from "../../platform/tls/verify.ts";
 import { installationProblems, storageProblems } from "./compatibility.ts";
 import { continueAs, ForeignServer, waitOnMember } from "./machine.ts";
-import type { StepInput, StepOutput } from "./messages.ts";
+import type { StepInput, StepOutput } from "../messages.ts";
 import type { AdoptionFiles } from "./record.ts";
 import { pgraftServiceProblems, usesPgraftService } from "./services.ts";
 

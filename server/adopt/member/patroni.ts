@@ -5,7 +5,7 @@
  */
 import { dirname, isAbsolute, join } from "node:path";
 import * as v from "valibot";
-import { isUnspecified, messageOf, parseHostPort, readCommandLine, readTextFileIfExists } from "../../base/mod.ts";
+import { isUnspecified, messageOf, parseHostPort, readCommandLine, readTextFileIfExists } from "../../../base/mod.ts";
 import {
   effectivePatroniKeys,
   flattenPatroniKeys,
@@ -13,11 +13,11 @@ import {
   keysBelow,
   parsePatroniFile,
   type PatroniKeys,
-} from "../compat/patroni_file.ts";
-import { importPatroniNode } from "../compat/patroni_import.ts";
-import { mergeImported } from "../compat/import.ts";
+} from "../../compat/patroni_file.ts";
+import { importPatroniNode } from "../../compat/patroni_import.ts";
+import { mergeImported } from "../../compat/import.ts";
 import { continueAs, ForeignServer, succeeds, waitOnMember } from "./machine.ts";
-import { type AdoptionPlan, MEMBER_WAIT_MS, type SourceOf, type SourceReport } from "./messages.ts";
+import { type AdoptionPlan, MEMBER_WAIT_MS, type SourceOf, type SourceReport } from "../messages.ts";
 import { showUnit, systemctl } from "./services.ts";
 import { inspectServer } from "./preflight.ts";
 

@@ -15,8 +15,8 @@ import {
   readTextFileIfExists,
   removeIfThere,
   syncPath,
-} from "../../base/mod.ts";
-import { isManaged } from "../../pg/agent/mod.ts";
+} from "../../../base/mod.ts";
+import { isManaged } from "../../../pg/agent/mod.ts";
 import {
   PARAMETERS_FILE,
   readControl,
@@ -25,12 +25,12 @@ import {
   TLS_DIRECTORY,
   wasManaged,
   writeDurably,
-} from "../../pg/instance/mod.ts";
-import { ejectLocalNode, readCluster } from "./eject.ts";
-import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../members/local_commands.ts";
-import { REMOVAL_FILE } from "../members/membership.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
-import type { StatePart } from "../platform/state/machine.ts";
+} from "../../../pg/instance/mod.ts";
+import { ejectLocalNode, readCluster } from "../eject.ts";
+import { lockLocalNode, queryLocalCluster, stopLocalNode } from "../../members/local_commands.ts";
+import { REMOVAL_FILE } from "../../members/membership.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+import type { StatePart } from "../../platform/state/machine.ts";
 import {
   continueAs,
   ForeignServer,
@@ -40,7 +40,7 @@ import {
   succeeds,
   waitOnMember,
 } from "./machine.ts";
-import type { AdoptionPlan, SourceOf, SourceReport, StepInput } from "./messages.ts";
+import type { AdoptionPlan, SourceOf, SourceReport, StepInput } from "../messages.ts";
 import type { AdoptingNode } from "./record.ts";
 import { showUnit } from "./services.ts";
 import { inspectServer } from "./preflight.ts";

@@ -12,7 +12,7 @@ import {
   nullIfSystemError,
   pollUntil,
   systemClock,
-} from "../../base/mod.ts";
+} from "../../../base/mod.ts";
 import {
   clientEnvironment,
   conninfo,
@@ -20,10 +20,10 @@ import {
   postgresPidsIn,
   runCommand,
   type ShutdownCheckpoint,
-} from "../../pg/instance/mod.ts";
-import { nodeAccount } from "../members/local/privileges.ts";
-import { becomeUser } from "../platform/os/user.ts";
-import { MEMBER_WAIT_MS } from "./messages.ts";
+} from "../../../pg/instance/mod.ts";
+import { nodeAccount } from "../../members/local/privileges.ts";
+import { becomeUser } from "../../platform/os/user.ts";
+import { MEMBER_WAIT_MS } from "../messages.ts";
 
 /** The timeout of a wait during the downtime. It is better to abandon the attempt than to keep clients waiting. */
 export const DOWNTIME_WAIT_MS = 30_000;

@@ -8,7 +8,7 @@
  * @module
  */
 import { join } from "node:path";
-import { destroyPath, type Lsn, messageOf, pause, systemClock } from "../../base/mod.ts";
+import { destroyPath, type Lsn, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import {
   InstanceError,
   lastLines,
@@ -20,9 +20,9 @@ import {
   segmentOfName,
   WalReader,
   type WalRecord,
-} from "../../pg/instance/mod.ts";
+} from "../../../pg/instance/mod.ts";
 import { DOWNTIME_WAIT_MS, type ForeignServer, waitOnMember } from "./machine.ts";
-import { MEMBER_WAIT_MS } from "./messages.ts";
+import { MEMBER_WAIT_MS } from "../messages.ts";
 
 const POLL_MS = 50;
 const READ_BYTES = 64 * 2 ** 20;

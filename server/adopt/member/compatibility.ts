@@ -5,10 +5,10 @@
  * @module
  */
 import { dirname, isAbsolute, join } from "node:path";
-import { canChange, destroyPath, formatRoundedBytes, listNames, pathExists, quoteLiteral } from "../../base/mod.ts";
-import { type Binaries, freeBytesAt, parseMountPoints, runSingle } from "../../pg/instance/mod.ts";
+import { canChange, destroyPath, formatRoundedBytes, listNames, pathExists, quoteLiteral } from "../../../base/mod.ts";
+import { type Binaries, freeBytesAt, parseMountPoints, runSingle } from "../../../pg/instance/mod.ts";
 import { runOnMember } from "./machine.ts";
-import type { ServerFacts } from "./messages.ts";
+import type { ServerFacts } from "../messages.ts";
 
 /** Disk space needed beyond the size of the data, for WAL and for growth during the base backup. */
 const SPARE = { share: 0.1, bytes: 256 * 2 ** 20 };
