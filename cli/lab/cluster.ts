@@ -59,7 +59,7 @@ export function nodeAccount(): OsAccount | null {
 
 /** Finds or downloads PostgreSQL, and the user to run it as. */
 export async function findLabPostgres(root: string, { major, say }: LabOptions): Promise<LabPostgres> {
-  const { findSharedPostgres } = await import("../../server/ha/postgres/local_postgres.ts");
+  const { findSharedPostgres } = await import("../../server/ha/postgres/binaries.ts");
   const lines: Promise<void>[] = [];
   const { version, isFromNpm, binDir } = await findSharedPostgres({
     major,

@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { chooseSiteTarget, whyUnfitForZones } from "../../server/ha/request_checks.ts";
+import { chooseSiteTarget, whyUnfitForZones } from "../../server/ha/checks/topology.ts";
 import { nearestTo } from "../../server/router/data_path/route_table.ts";
 import {
   alive,

@@ -39,7 +39,8 @@ import {
 } from "../../pg/instance/mod.ts";
 import type { Member } from "../../raft/mod.ts";
 import { formatPosition } from "../ha/messages/history.ts";
-import { findDataBinaries, instanceOptions } from "../ha/postgres/local_postgres.ts";
+import { findDataBinaries } from "../ha/postgres/binaries.ts";
+import { instanceOptions } from "../ha/postgres/options.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { isNodeRunning } from "../platform/os/node_lock.ts";

@@ -6,7 +6,7 @@
 import type { Tags } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
-import type { ServerFacts } from "../health/measure/facts.ts";
+import type { ServerFacts } from "../health/measure/server_facts.ts";
 import { renderForeignMetrics } from "../platform/observe/metrics.ts";
 import { metricsOfRows } from "./metric_rows.ts";
 import { type PatroniNodeJson, patroniNodeOf } from "./patroni_status.ts";

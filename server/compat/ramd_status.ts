@@ -9,7 +9,7 @@ import type { Ha } from "../ha/ha.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
 import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status/status.ts";
 import type { Health } from "../health/service/health.ts";
-import { unhealthyReason } from "../health/service/routes.ts";
+import { unhealthyReason } from "../health/service/probes.ts";
 import { clusterToJson } from "../health/status.ts";
 import { type JsonOf, MEMBER_ID, optionalIntegerParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";

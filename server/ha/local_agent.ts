@@ -10,19 +10,21 @@ import {
   startAgent,
 } from "../../pg/agent/mod.ts";
 import type { ClusterState, ConfigVersion } from "../../pg/cluster/mod.ts";
-import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
+import type { InstanceLog } from "../../pg/instance/mod.ts";
 import type { AgentReport, RouterReport } from "../../pg/policy/mod.ts";
 import { initialSharedSettings } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { SendNote } from "../platform/peers/peers.ts";
-import type { DatabaseCheck } from "./postgres/database_check.ts";
-import { type LocalPostgres, readBootstrapContent } from "./postgres/local_postgres.ts";
-import { measureMachine } from "./postgres/resources.ts";
+import { createBackupSource } from "./base_backup_source.ts";
 import { readMemberWal, serveWalFile } from "./member_wal.ts";
+import { readBootstrapContent } from "./postgres/bootstrap_content.ts";
+import type { DatabaseCheck } from "./postgres/database_check.ts";
+import type { LocalPostgres } from "./postgres/local_postgres.ts";
+import { measureMachine } from "./postgres/resources.ts";
 import { RoleHook } from "./postgres/role_hook.ts";
-import { CLUSTER, onClusterChange } from "./state.ts";
 import { describeMachine, formatTuned, tuneAround, tuningComment } from "./postgres/tuning.ts";
+import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
 const BACKUP_DOWNLOAD = "backup";
@@ -205,51 +207,4 @@ async function keepMembersResolved(node: LocalNode): Promise<void> {
     for (const { host } of node.state(CLUSTER).members.values()) PEER_ADDRESSES.lastKnown(host);
     await pause(node.clock, RESOLVE_INTERVAL_MS, node.signal);
   }
-}
-
-/** Each base backup costs the primary a session, a slot and a full read of its data. */
-const MAX_BACKUPS = 4;
-
-/** The bytes of a base backup that is sent to a peer. */
-type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
-
-/**
- * Returns a function that opens a base backup of the instance, or returns null on a witness or at the concurrency
- * limit.
- */
-function createBackupSource(instance: Instance | null): () => BackupStream | null {
-  let running = 0;
-  return () => {
-    if (instance === null || running >= MAX_BACKUPS) return null;
-    const backup = withEndCallback(instance.backup(), () => running -= 1);
-    running += 1;
-    return backup;
-  };
-}
-
-/** Calls `onEnd` once when the stream ends, fails or is cancelled. */
-function withEndCallback(feed: BackupStream, onEnd: () => void): BackupStream {
-  const reader = feed.getReader();
-  let hasEnded = false;
-  const end = (): void => {
-    if (!hasEnded) onEnd();
-    hasEnded = true;
-  };
-  return new ReadableStream({
-    pull: async (controller) => {
-      try {
-        const { done, value } = await reader.read();
-        if (!done) return controller.enqueue(value);
-        end();
-        controller.close();
-      } catch (error) {
-        end();
-        throw error;
-      }
-    },
-    cancel: async (reason) => {
-      end();
-      await reader.cancel(reason);
-    },
-  }, { highWaterMark: 0 });
 }

@@ -15,7 +15,7 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { findNearestSetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type GatheredAnswers, Question } from "../platform/question.ts";
-import type { HbaSurroundings } from "./postgres/unsafe_parameters.ts";
+import type { HbaSurroundings } from "./postgres/unsafe_hba.ts";
 import type { LocalAgent } from "./local_agent.ts";
 import type { LocalPostgres } from "./postgres/local_postgres.ts";
 import { measureMachine } from "./postgres/resources.ts";

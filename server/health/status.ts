@@ -1,11 +1,11 @@
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/api/routes.ts";
 import { evidenceOf, placeOf } from "../ha/availability/evidence.ts";
-import { type Ha, serverLogOf } from "../ha/ha.ts";
 import { layoutToJson } from "../ha/availability/layout.ts";
-import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/status/responses.ts";
-import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/schemas.ts";
 import { whyNotRestart } from "../ha/availability/service.ts";
+import { type Ha, serverLogOf } from "../ha/ha.ts";
+import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/schemas.ts";
+import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/status/responses.ts";
 import { serviceStatusOf } from "../ha/status/status.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem, refuseIf } from "../platform/http/problem.ts";
@@ -135,4 +135,9 @@ function requireNode(node: LocalNode, id: number): NodeJson {
   const found = nodesToJson(node).nodes.find((one) => one.id === id);
   if (found) return found;
   throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+}
+/** How far a streaming standby's replay is behind the primary; null for other members. */
+export function bytesBehind(member: MemberJson): number | null {
+  const { state, lag_bytes: unsent = null, replay_lag_bytes: unplayed } = member;
+  return state === "streaming" && unsent !== null ? unsent + (unplayed ?? 0) : null;
 }

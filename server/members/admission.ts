@@ -2,7 +2,7 @@ import * as v from "valibot";
 import { didYouMean, findNearestWord, parseHostPort } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { placeNewcomer } from "../ha/availability/layout.ts";
-import { postgresCertificatesOf } from "../ha/postgres/local_postgres.ts";
+import { postgresCertificatesOf } from "../ha/postgres/options.ts";
 import { findMisfit } from "../ha/postgres/tuning.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { type CallDeadline, proposeLimitsFor } from "../platform/http/call_deadline.ts";

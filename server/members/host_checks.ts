@@ -1,5 +1,5 @@
 import { currentUserAndGroup, findAccount, messageOf } from "../../base/mod.ts";
-import { type SettingFault, validatePostgresSettings } from "../ha/postgres/local_postgres.ts";
+import { type SettingFault, validatePostgresSettings } from "../ha/postgres/options.ts";
 import type { LoadConfigResult, ValidConfig } from "../platform/config/load.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess } from "../platform/config/secret_file.ts";

@@ -4,8 +4,8 @@ import { type MemberStatus, type NodeId, RaftError, type RaftErrorCode } from ".
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { joiningRole, whyMisplaced } from "../ha/availability/layout.ts";
-import { checkRemoval, removeFromSyncRules } from "../ha/requests/operator_requests.ts";
-import { whyIrreplaceable } from "../ha/request_checks.ts";
+import { checkRemoval, removeFromSyncRules } from "../ha/requests/removal.ts";
+import { whyIrreplaceable } from "../ha/checks/settled.ts";
 import {
   type CallDeadline,
   createCallDeadline,

@@ -2,7 +2,7 @@ import { messageOf, pause, shareResult } from "../../base/mod.ts";
 import { currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { Ha } from "../ha/ha.ts";
-import { postgresCertificatesOf, routerAccessOf } from "../ha/postgres/local_postgres.ts";
+import { postgresCertificatesOf, routerAccessOf } from "../ha/postgres/options.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { parseCertificates } from "../platform/tls/files.ts";

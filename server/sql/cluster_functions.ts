@@ -4,7 +4,7 @@ import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { describeEpochEnd, describeWinner } from "../ha/messages/history.ts";
 import { switchOver } from "../ha/requests/operator_requests.ts";
 import { explainToJson, memberPostgresToJson, syncToJson } from "../ha/status/responses.ts";
-import { notReadyReason } from "../health/service/routes.ts";
+import { notReadyReason } from "../health/service/probes.ts";
 import { KV, REPLICATED_LOG } from "../kv/state.ts";
 import { waitForNewLeader } from "../members/routes.ts";
 import { namesIn } from "../platform/state/parts.ts";

@@ -5,7 +5,8 @@
  * @module
  */
 import { formatHostPort, type HostPort, invariant, messageOf, TaskQueue } from "../../base/mod.ts";
-import { type ParameterChanges, TIMING_SETTINGS } from "../ha/config/cluster_config.ts";
+import type { ParameterChanges } from "../ha/config/parameter_changes.ts";
+import { TIMING_SETTINGS } from "../ha/config/setting_changes.ts";
 import type { Ha } from "../ha/ha.ts";
 import { ownOpenEpoch } from "../ha/state.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";

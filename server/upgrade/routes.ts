@@ -14,9 +14,9 @@ import { Question } from "../platform/question.ts";
 import { formatConfigAuthor } from "../ha/api/config_routes.ts";
 import type { RaiseLevel } from "../ha/feature_level.ts";
 import type { Ha } from "../ha/ha.ts";
-import { describeUpgradeEvent, upgradeNotes } from "../ha/messages/history.ts";
-import { proposeRequest } from "../ha/requests/operator_requests.ts";
-import { whyNotSettled } from "../ha/request_checks.ts";
+import { describeUpgradeEvent, upgradeNotes } from "../ha/messages/upgrade.ts";
+import { proposeRequest } from "../ha/requests/propose.ts";
+import { whyNotSettled } from "../ha/checks/settled.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { UPGRADE_API, type UpgradeJson } from "./schemas.ts";
 

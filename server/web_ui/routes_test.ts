@@ -2,7 +2,7 @@ import { assertEquals, assertMatch, assertStringIncludes, assertThrows } from "@
 import * as v from "valibot";
 import { present } from "../../base/mod.ts";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
-import { MAX_OVERVIEW_STREAMS, OverviewStreams } from "../health/service/overview.ts";
+import { MAX_OVERVIEW_STREAMS, OverviewStreams } from "../health/service/overview_streams.ts";
 import { AUDIT_RESPONSE } from "../health/schemas.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { EventJournal } from "../platform/observe/event_journal.ts";

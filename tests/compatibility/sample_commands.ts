@@ -7,7 +7,7 @@ import { newestConfig } from "../../pg/cluster/mod.ts";
 import { textToByteString } from "../../raft/node/mod.ts";
 import { ARCHIVE } from "../../server/backup/member.ts";
 import { BACKUP_SETUP } from "../../server/backup/setup_state.ts";
-import { SCHEDULE } from "../../server/ha/requests/jobs.ts";
+import { SCHEDULE } from "../../server/ha/requests/schedule.ts";
 import { CLUSTER, openEpochOf } from "../../server/ha/state.ts";
 import { WEBHOOK } from "../../server/health/webhook/state.ts";
 import { encodeKvOperation, type KvOperation, type KvRecord } from "../../server/kv/operation.ts";

@@ -15,7 +15,8 @@ import {
   systemClock,
 } from "../../../base/mod.ts";
 import { dataDirParentProblem, findBinaries, PUBLIC_SOCKET_DIR } from "../../../pg/instance/mod.ts";
-import { postgresCertificatesOf, refuseSyncRace, validatePostgresSettings } from "../../ha/postgres/local_postgres.ts";
+import { refuseSyncRace } from "../../ha/postgres/local_postgres.ts";
+import { postgresCertificatesOf, validatePostgresSettings } from "../../ha/postgres/options.ts";
 import { checkPortsAvailable } from "../../members/local/ports.ts";
 import { configOfSettings } from "../../members/init.ts";
 import { withoutUnmadeTls } from "../../members/credentials/node_certificate.ts";

@@ -9,7 +9,7 @@ import * as v from "valibot";
 import { nullIfMissing, pathExists, removeIfThere, syncPath, writePrivateFile } from "../../../base/mod.ts";
 import { createInstance, findBinaries, type Instance } from "../../../pg/instance/mod.ts";
 import { formatImported, type Imported } from "../../compat/import.ts";
-import { instanceOptions } from "../../ha/postgres/local_postgres.ts";
+import { instanceOptions } from "../../ha/postgres/options.ts";
 import { nodeAccount } from "../../members/local/privileges.ts";
 import { INIT_FILES } from "../../members/local/init_settings.ts";
 import { loadConfigFile } from "../../members/init.ts";

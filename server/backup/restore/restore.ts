@@ -21,7 +21,8 @@ import {
   type TemporaryServerOptions,
 } from "../../../pg/backup/postgres/mod.ts";
 import { createInstance, type Instance, rememberBinaries } from "../../../pg/instance/mod.ts";
-import { instanceOptions, resolveNodeBinaries } from "../../ha/postgres/local_postgres.ts";
+import { resolveNodeBinaries } from "../../ha/postgres/binaries.ts";
+import { instanceOptions } from "../../ha/postgres/options.ts";
 import { measureMachine } from "../../ha/postgres/resources.ts";
 import { findMisfit } from "../../ha/postgres/tuning.ts";
 import { lockLocalNode } from "../../members/local_commands.ts";

@@ -18,7 +18,8 @@ import {
   hasCode,
   type RunSql,
 } from "../../../pg/instance/mod.ts";
-import { instanceOptions, resolveNodeBinaries } from "../../ha/postgres/local_postgres.ts";
+import { resolveNodeBinaries } from "../../ha/postgres/binaries.ts";
+import { instanceOptions } from "../../ha/postgres/options.ts";
 import type { NodeConfig } from "../../platform/config/node_config.ts";
 import { findRestorePlan, type FoundPlan, type RestoreChoice } from "../repository/find_plan.ts";
 import { readRestoreKeys } from "../member.ts";

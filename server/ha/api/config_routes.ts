@@ -6,19 +6,12 @@ import type { JsonOf } from "../../platform/http/contract.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { type CallerIdentity, hasRight } from "../../platform/http/permissions.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
-import {
-  checkConfigChange,
-  type CheckedConfigChange,
-  type ConfigChange,
-  currentClusterConfig,
-  formatClusterSettings,
-  getConfigVersion,
-  type HbaChange,
-  NO_CHANGE,
-  type ParameterChanges,
-} from "../config/cluster_config.ts";
+import { checkConfigChange, type CheckedConfigChange, type ConfigChange, NO_CHANGE } from "../config/cluster_config.ts";
+import type { HbaChange } from "../config/hba_changes.ts";
+import type { ParameterChanges } from "../config/parameter_changes.ts";
+import { currentClusterConfig, formatClusterSettings, getConfigVersion } from "../config/versions.ts";
 import type { Ha } from "../ha.ts";
-import { configToJson, configVersionsToJson } from "../status/responses.ts";
+import { configToJson, configVersionsToJson } from "../status/config.ts";
 import { type CONFIG_CHANGED_RESPONSE, HA_API, type PARAMETER_VALUES, type ROLLBACK_BODY } from "../schemas.ts";
 
 const NEEDS_RESTART = `

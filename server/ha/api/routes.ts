@@ -1,54 +1,38 @@
 import type * as v from "valibot";
-import { countsForQuorum, currentPrimary, type TaskKind } from "../../../pg/cluster/mod.ts";
+import { countsForQuorum, type TaskKind } from "../../../pg/cluster/mod.ts";
 import type { ResponseOf } from "../../platform/http/contract.ts";
-import { Problem, refuseIf } from "../../platform/http/problem.ts";
 import { requireRight } from "../../platform/http/permissions.ts";
+import { Problem } from "../../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
-import type { LocalNode } from "../../platform/local_node.ts";
 import { setSynchronousMode } from "../config/cluster_config.ts";
-import { formatConfigAuthor } from "./config_routes.ts";
 import type { Ha } from "../ha.ts";
 import { describeArchive } from "../messages/history.ts";
 import {
-  type JobAction,
-  jobViewOf,
-  membersToRestart,
-  SCHEDULE,
-  type ScheduleCommand,
-  type ScheduledJob,
-  whyNoNewJob,
-} from "../requests/jobs.ts";
+  checkMemberStop,
+  checkMemberTask,
+  type MemberTaskRequest,
+  requestMemberTask,
+  setMaintenance,
+  setTags,
+  stopMember,
+} from "../requests/member_requests.ts";
 import {
   type AskArchiveReach,
   checkFailover,
-  checkMemberStop,
-  checkMemberTask,
-  checkRemoval,
-  checkSwitchover,
   failOver,
-  type MemberTaskRequest,
   type PrimaryChangeResult,
-  requestMemberTask,
-  setMaintenance,
   setPaused,
-  setTags,
-  stopMember,
   surveyArchive,
   switchOver,
 } from "../requests/operator_requests.ts";
-import { chooseSiteTarget, whyNotSettled } from "../request_checks.ts";
-import { explainToJson, historyRecordToJson, historyToJson, tagsToJson } from "../status/responses.ts";
-import {
-  type DRY_RUN_BODY,
-  HA_API,
-  type JOB_BODY,
-  type JobJson,
-  type NewPrimaryJson,
-  type ServiceJson,
-} from "../schemas.ts";
+import { checkRemoval } from "../requests/removal.ts";
+import { SCHEDULE } from "../requests/schedule.ts";
+import { type DRY_RUN_BODY, HA_API, type NewPrimaryJson, type ServiceJson } from "../schemas.ts";
+import { historyRecordToJson, historyToJson } from "../status/history.ts";
+import { explainToJson, tagsToJson } from "../status/responses.ts";
 import { serviceStatusOf } from "../status/status.ts";
-
-const MAX_AHEAD_MS = 366 * 86_400_000;
+import { formatConfigAuthor } from "./config_routes.ts";
+import { actionOf, changeSchedule, checkJob, jobToJson, primaryIds } from "./job_routes.ts";
 
 /** The routes of PostgreSQL's high availability. */
 export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => ServiceJson | null): Route[] {
@@ -198,73 +182,5 @@ function taskOf(
     inPlace: body.in_place ?? false,
     allowDowntime: body.allow_downtime ?? false,
     discards: body.discard ?? false,
-  };
-}
-
-function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
-  if (body.kind === "site") return { kind: body.kind, site: body.site };
-  if (body.kind === "switchover") return { kind: body.kind, target: body.target, from: body.from };
-  const { kind, nodes, role, pending, in_place: inPlace } = body;
-  return { kind, nodes: nodes && [...new Set(nodes)], role, pending, inPlace };
-}
-
-async function changeSchedule(node: LocalNode, call: RouteCall, command: ScheduleCommand): Promise<JobJson> {
-  const result = await node.proposer.proposeOnce(SCHEDULE, command, call);
-  if (result.kind === "done") return jobToJson(result.job);
-  throw new Problem(result.kind, result.why);
-}
-
-function primaryIds(ha: Ha): number[] {
-  const primary = currentPrimary(ha.state());
-  return primary ? [primary.id] : [];
-}
-
-/** Throws what is wrong with a job today. Returns the members whose sessions it would end. */
-function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
-  const view = jobViewOf(ha);
-  const { state, observations, nowMs } = view;
-  if (atMs !== null && (atMs <= nowMs || atMs > nowMs + MAX_AHEAD_MS)) {
-    throw new Problem(
-      "bad_request",
-      `The time must be within the next year; on this node it is ${new Date(nowMs).toISOString()}`,
-    );
-  }
-  refuseIf(whyNoNewJob(ha.node.state(SCHEDULE), atMs));
-  if (action.kind === "switchover") {
-    checkSwitchover(ha, action.target, action.from ?? undefined);
-    return primaryIds(ha);
-  }
-  if (action.kind === "site") {
-    const target = chooseSiteTarget(state, observations, view.nodes, action.site);
-    if (!target.ok) refuseIf(target.reason);
-    return primaryIds(ha);
-  }
-  const unknown = action.nodes?.find((id) => !state.members.has(id));
-  if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is no data member`);
-  const nodes = membersToRestart(action, view);
-  if (atMs === null) refuseIf(whyNotSettled(state, observations, nodes[0] ?? null));
-  if (!action.inPlace && primaryIds(ha).some((id) => nodes.includes(id))) checkSwitchover(ha, null);
-  return nodes;
-}
-
-function describeAction(action: JobAction): string {
-  if (action.kind === "site") return `switch to site ${action.site}`;
-  const words = action.kind === "switchover"
-    ? [action.from && `from ${action.from}`, action.target && `to ${action.target}`]
-    : [action.nodes?.join(","), action.role, action.pending && "if pending", action.inPlace && "in place"];
-  return [action.kind, ...words].filter(Boolean).join(" ");
-}
-
-/** A job, for the API. */
-export function jobToJson({ id, action, atMs, author, state, text, restarted }: ScheduledJob): JobJson {
-  return {
-    id,
-    kind: action.kind,
-    what: describeAction(action),
-    at_ms: atMs,
-    author,
-    state,
-    text,
-    nodes: [...new Set(restarted)],
   };
 }

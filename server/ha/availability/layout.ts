@@ -14,7 +14,7 @@ import type { PlacedNode } from "../../../pg/policy/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import { evidenceOf, placeOf, voterOf } from "./evidence.ts";
 import type { Ha } from "../ha.ts";
-import { whyUnfitForZones } from "../request_checks.ts";
+import { whyUnfitForZones } from "../checks/topology.ts";
 import type { LayoutJson } from "../schemas.ts";
 import { describeZones } from "./service.ts";
 

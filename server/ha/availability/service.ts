@@ -22,7 +22,8 @@ import {
 } from "../../../pg/policy/mod.ts";
 import { ASYNCHRONOUS_SUMMARY } from "../messages/asynchronous_mode.ts";
 import { describeEpochEnd } from "../messages/history.ts";
-import { whyNotSettled, whyUnfitForZones } from "../request_checks.ts";
+import { whyUnfitForZones } from "../checks/topology.ts";
+import { whyNotSettled } from "../checks/settled.ts";
 import type { ServiceJson } from "../schemas.ts";
 
 /** Why a primary gets no confirmations from a standby. A standby catches up after every start. */

@@ -1,51 +1,27 @@
-import { didYouMean, findNearestWord, MIN_HEARTBEATS } from "../../../base/mod.ts";
-import {
-  addConfig,
-  type ClusterSettings,
-  type ClusterState,
-  type ConfigVersion,
-  type NamedHbaRule,
-  newestConfig,
-  type SyncMode,
-  zonesOf,
-} from "../../../pg/cluster/mod.ts";
-import { librariesOf, ownedReason } from "../../../pg/instance/mod.ts";
-import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule, whyRemoved } from "../../platform/config/setting_names.ts";
-import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS, RAFT_SETTINGS } from "../../platform/config/settings.ts";
-import {
-  alwaysHasValue,
-  findNearestSetting,
-  isClusterSetting,
-  leadsToArchive,
-  SHARED_SETTINGS,
-  whyNoParameter,
-  withSharedSettings,
-} from "../../platform/config/shared_settings.ts";
-import type { SettingType } from "../../platform/config/sections/value_types.ts";
+import { didYouMean, findNearestWord } from "../../../base/mod.ts";
+import { addConfig, type ConfigVersion, newestConfig, type SyncMode, zonesOf } from "../../../pg/cluster/mod.ts";
+import { librariesOf } from "../../../pg/instance/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { MEMBER_TABLE } from "../../platform/state/parts.ts";
-import { requireLevel } from "../../platform/state/propose.ts";
-import { findRulesTrap, findValueTrap, withNearestMethod } from "../postgres/unsafe_parameters.ts";
-import type { Ha } from "../ha.ts";
 import { refuseUnfitLayout } from "../availability/layout.ts";
+import { wouldModeStopWrites } from "../checks/write_availability.ts";
+import type { Ha } from "../ha.ts";
 import { refuseSyncRaces } from "../postgres/local_postgres.ts";
-import { proposeRequest } from "../requests/operator_requests.ts";
-import { wouldModeStopWrites } from "../request_checks.ts";
-
-/** How many parameters may be set. */
-const MAX_PARAMETERS = 500;
-/** The maximum length of a value, which must fit on one line of the configuration file. */
-const MAX_VALUE_CHARS = 4000;
-const NAME = /^[a-z_][\w$]*(\.[a-z_][\w$]*)*$/;
-/** They are checked against each other. */
-export const TIMING_SETTINGS = ["raft.heartbeat_interval", "raft.election_timeout"];
-const MAX_RULES = 500;
-const MAX_RULE_CHARS = 4000;
-const RULE_NAME = /^[a-z_][\w.-]{0,62}$/i;
-
-/** New parameter values. Null resets a parameter to PostgreSQL's default. */
-export type ParameterChanges = Readonly<Record<string, string | null>>;
+import { findRulesTrap, withNearestMethod } from "../postgres/unsafe_hba.ts";
+import { findValueTrap } from "../postgres/unsafe_parameters.ts";
+import { proposeRequest } from "../requests/propose.ts";
+import { changeHbaRules, type HbaChange } from "./hba_changes.ts";
+import { faultOf, MAX_PARAMETERS, type ParameterChanges } from "./parameter_changes.ts";
+import { clusterSettingsOf } from "./setting_changes.ts";
+import {
+  type ConfigValues,
+  currentClusterConfig,
+  diffParameters,
+  flattenConfigVersion,
+  getConfigVersion,
+  type ParameterDifference,
+} from "./versions.ts";
 
 /** A change of the configuration of the whole cluster. */
 export interface ConfigChange {
@@ -71,46 +47,6 @@ export const NO_CHANGE: ConfigChange = {
   comment: "",
   expectedVersion: null,
 };
-
-/** One parameter or setting that differs between two versions. */
-interface ParameterDifference {
-  readonly name: string;
-  readonly from: string | null;
-  readonly to: string | null;
-}
-
-export function currentClusterConfig(state: ClusterState): ConfigVersion {
-  const newest = newestConfig(state);
-  if (!newest) throw new Problem("conflict", "There is no database yet");
-  // A change of mode that races with the bootstrap creates no version.
-  const cluster = { ...newest.cluster, synchronousMode: state.mode };
-  return { ...newest, cluster };
-}
-
-/** Returns a version from the configuration history. */
-export function getConfigVersion(state: ClusterState, version: number): ConfigVersion {
-  const found = state.configs.find((one) => one.version === version);
-  if (found) return found;
-  const oldest = state.configs[0]?.version ?? 0;
-  throw new Problem(
-    "not_found",
-    `Version ${version} of the configuration is not known; there are ${oldest} to ${newestConfig(state)?.version ?? 0}`,
-  );
-}
-
-/** What differs between two sets of parameters, by name. */
-export function diffParameters(
-  from: Readonly<Record<string, string>>,
-  to: Readonly<Record<string, string>>,
-): ParameterDifference[] {
-  const names = new Set([...Object.keys(from), ...Object.keys(to)]);
-  return [...names].toSorted().flatMap((name) => {
-    const [before = null, after = null] = [from[name], to[name]];
-    return before === after ? [] : [{ name, from: before, to: after }];
-  });
-}
-
-type ConfigValues = Pick<ConfigVersion, "parameters" | "cluster" | "hba">;
 
 /** A change that has passed all checks. */
 export interface CheckedConfigChange {
@@ -214,20 +150,6 @@ function parametersOf({ parameters: changes, replaces }: ConfigChange, current: 
   return Object.fromEntries([...parameters].toSorted(([a], [b]) => a < b ? -1 : 1));
 }
 
-function faultOf(name: string, value: string | null): string | null {
-  if (!NAME.test(name)) return `${JSON.stringify(name)} is no parameter's name`;
-  const reason = ownedReason(name);
-  if (reason !== null) return `${name} is pgraft's own: ${reason}`;
-  if (isClusterSetting(name)) return `${name} is a setting of pgraft: send it in "cluster", not in "parameters"`;
-  const why = whyRemoved(name) ?? whyNoParameter(name);
-  if (why !== null) return why;
-  if (value === null) return null;
-  if (name.startsWith(HBA_PREFIX)) return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
-  if (value.length > MAX_VALUE_CHARS) return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
-  // deno-lint-ignore no-control-regex
-  return /[\x00-\x1f]/.test(value) ? `${name}: a value has no line breaks or control characters` : null;
-}
-
 /** A witness does not know whether PostgreSQL has certificates, but has its own if the others have. */
 function hasCertificates({ kind, config }: LocalNode): boolean {
   return (kind === "data" ? config.postgresql : config.raft).tlsCert !== null;
@@ -283,116 +205,4 @@ async function askPostgres(ha: Ha, current: ConfigVersion, next: ConfigValues): 
     "conflict",
     `${subject} can't be checked on ${absent.member}. ${absent.why}. Start it, or remove it from the cluster`,
   );
-}
-
-function parseSetting(name: string, type: SettingType<unknown>, text: string | null): unknown {
-  if (text === null) throw new Problem("bad_request", `${name} always has a value: give it another one`);
-  const parsed = type.parse(text);
-  if (parsed.ok) return parsed.value;
-  // A URL may hold a password.
-  const shown = leadsToArchive(name) ? "wrong" : JSON.stringify(text);
-  throw new Problem("bad_request", `${name} is ${shown}; allowed: ${type.allowed}`);
-}
-
-function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: ParameterChanges): ClusterSettings {
-  const next = { ...current };
-  const shared = new Map(Object.entries(current.shared ?? {}));
-  for (const [name, text] of Object.entries(changes)) {
-    const property = CLUSTER_PROPERTIES.find((one) => CLUSTER_SETTINGS[one].key === name);
-    const { type, level } = SHARED_SETTINGS.get(name)?.row ?? {};
-    if (text !== null) requireLevel(node, name, property ? CLUSTER_SETTINGS[property].level : level);
-    if (property === "preferredZone" && text === null) next.preferredZone = null;
-    else if (property) Reflect.set(next, property, parseSetting(name, CLUSTER_SETTINGS[property].type, text));
-    else if (!type) {
-      throw new Problem(
-        "bad_request",
-        whyRemoved(name) ??
-          `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`,
-      );
-    } else if (text === null && !alwaysHasValue(name)) shared.delete(name);
-    else shared.set(name, type.format(parseSetting(name, type, text)));
-  }
-  if (TIMING_SETTINGS.some((name) => shared.has(name))) {
-    // The two must fit on every node, so the cluster has both or neither.
-    const { heartbeatIntervalMs, electionTimeoutMs } =
-      withSharedSettings(node.settings.own, Object.fromEntries(shared)).raft;
-    if (heartbeatIntervalMs * MIN_HEARTBEATS > electionTimeoutMs) {
-      throw new Problem(
-        "bad_request",
-        `election_timeout (${electionTimeoutMs} ms) must be at least ${MIN_HEARTBEATS} times heartbeat_interval (${heartbeatIntervalMs} ms)`,
-      );
-    }
-    const { format } = RAFT_SETTINGS.electionTimeoutMs.type;
-    shared.set("raft.heartbeat_interval", format(heartbeatIntervalMs)).set(
-      "raft.election_timeout",
-      format(electionTimeoutMs),
-    );
-  }
-  return { ...next, shared: Object.fromEntries([...shared].toSorted(([a], [b]) => a < b ? -1 : 1)) };
-}
-
-/** Formats cluster-wide settings in the syntax of `[cluster]`. */
-export function formatClusterSettings(settings: ClusterSettings): Record<string, string> {
-  const fixed = Object.fromEntries(
-    CLUSTER_PROPERTIES.filter((property) => (settings[property] ?? null) !== null).map((property) => {
-      const { key, type }: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
-      return [key, type.format(settings[property])];
-    }),
-  );
-  return { ...fixed, ...settings.shared };
-}
-
-/** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
-export function flattenConfigVersion({ parameters, cluster, hba }: ConfigValues): Record<string, string> {
-  return { ...parameters, ...formatClusterSettings(cluster), ...hbaAsSettings(hba) };
-}
-
-/** A change of the cluster's pg_hba rules. */
-export type HbaChange =
-  | { readonly kind: "replace"; readonly rules: readonly NamedHbaRule[] }
-  | {
-    readonly kind: "edit";
-    /** Rules by name; null removes one. A changed rule keeps its place, and a new one goes last. */
-    readonly rules: Readonly<Record<string, string | null>>;
-    /** The names of rules that move to the top, in this order. */
-    readonly order: readonly string[];
-  };
-
-/**
- * Applies a change to a list of rules.
- *
- * @throws {Problem} When the change names a rule that does not exist, or a rule is malformed.
- */
-export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChange): readonly NamedHbaRule[] {
-  if (change.kind === "replace") return change.rules;
-  const rules = new Map(current.map(({ name, rule }) => [name, rule]));
-  const existing = (name: string): NamedHbaRule => {
-    const rule = rules.get(name);
-    if (rule !== undefined) return { name, rule };
-    throw refusal(
-      name,
-      `does not exist${didYouMean(findNearestWord(name, rules.keys()))}: pgraft ctl config show lists the rules`,
-    );
-  };
-  for (const [name, rule] of Object.entries(change.rules)) {
-    if (rule === null) {
-      rules.delete(existing(name).name);
-      continue;
-    }
-    const why = rules.has(name) || RULE_NAME.test(name)
-      ? whyMalformed(rule)
-      : "needs another name: a letter, then letters, digits, _, . and -";
-    if (why !== null) throw refusal(name, why);
-    rules.set(name, rule);
-  }
-  if (rules.size > MAX_RULES) throw new Problem("bad_request", `There may be at most ${MAX_RULES} pg_hba rules`);
-  return [...new Set([...change.order, ...rules.keys()])].map(existing);
-}
-
-function whyMalformed(rule: string): string | null {
-  return rule.length > MAX_RULE_CHARS ? `has more than ${MAX_RULE_CHARS} characters` : whyNoHbaRule(rule);
-}
-
-function refusal(name: string, why: string): Problem {
-  return new Problem("bad_request", `The pg_hba rule ${JSON.stringify(name)} ${why}`);
 }

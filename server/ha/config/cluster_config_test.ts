@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { diffParameters } from "./cluster_config.ts";
+import { diffParameters } from "./versions.ts";
 
 Deno.test("diffParameters() names what differs, in order", () => {
   assertEquals(diffParameters({}, {}), []);

@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { changeHbaRules } from "./cluster_config.ts";
+import { changeHbaRules } from "./hba_changes.ts";
 
 const CURRENT = ["a", "b"].map((name) => ({ name, rule: `host ${name}` }));
 

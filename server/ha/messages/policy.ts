@@ -9,13 +9,12 @@ import { type PolicyFinding, targetOf } from "../../../pg/policy/mod.ts";
 import {
   describeDamage,
   describeEpochEnd,
-  describeLastEvent,
   describeRule,
   describeUnheard,
-  describeUpgradeFailure,
   describeWinner,
   formatPosition,
 } from "./history.ts";
+import { describeLastEvent, describeUpgradeFailure } from "./upgrade.ts";
 
 /** One line of `pgraft ctl explain`. */
 export interface Explanation {

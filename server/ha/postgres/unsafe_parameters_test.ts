@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { findNearestSetting, whyNoParameter } from "../../platform/config/shared_settings.ts";
-import { admitsSomebody, findValueTrap } from "./unsafe_parameters.ts";
+import { admitsSomebody } from "./unsafe_hba.ts";
+import { findValueTrap } from "./unsafe_parameters.ts";
 
 Deno.test("a name with a dot that PostgreSQL would take and ignore is refused, with the right one", () => {
   const cases: [string, RegExp][] = [

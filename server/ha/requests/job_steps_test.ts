@@ -4,16 +4,8 @@ import type { ClusterState } from "../../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../../pg/policy/mod.ts";
 import { applyAccepted, openState, sealingState } from "../../../tests/kits/pg/cluster/state_kit.ts";
 import { alive, primaryReport, report } from "../../../tests/kits/pg/policy/policy_kit.ts";
-import {
-  applySchedule,
-  dueJob,
-  type JobAction,
-  type JobView,
-  membersToRestart,
-  nextJobStep,
-  type RestartAction,
-  type ScheduledJob,
-} from "./jobs.ts";
+import { type JobView, membersToRestart, nextJobStep } from "./job_steps.ts";
+import { applySchedule, dueJob, type JobAction, type RestartAction, type ScheduledJob } from "./schedule.ts";
 
 const ALL: RestartAction = { kind: "restart", nodes: null, role: null, pending: false, inPlace: false };
 const SWITCH: JobAction = { kind: "switchover", target: 2, from: 1 };

@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { applyTo } from "../../../tests/kits/server/node_kit.ts";
 import { STATE_PARTS } from "../../node.ts";
 import { NodeMachine } from "../../platform/state/machine.ts";
-import { SCHEDULE, type ScheduleCommand } from "./jobs.ts";
+import { SCHEDULE, type ScheduleCommand } from "./schedule.ts";
 
 function apply(machine: NodeMachine, command: ScheduleCommand): string {
   return applyTo(machine, SCHEDULE, command).kind;

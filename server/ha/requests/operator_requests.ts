@@ -1,52 +1,41 @@
-import { invariant, pause, type Result, waitForChange } from "../../../base/mod.ts";
+/**
+ * Operator requests that decide where the primary is: switchover, manual failover, and pausing automatic failover.
+ *
+ * A request only checks its preconditions, commits one command and waits. The policy and the agents then change the
+ * primary as in an automatic failover. The checks exist to refuse early, before the old primary is stopped.
+ *
+ * @module
+ */
+import { invariant, pause, type Result } from "../../../base/mod.ts";
 import {
-  applyCommand,
   type ArchiveFinding,
   type ArchiveReach,
   argumentFor,
-  type ClusterCommand,
   type ClusterState,
   copyOf,
   currentPrimary,
-  type DataMember,
   type Epoch,
   findInArchive,
-  hasLeftRules,
   type HistoryRecord,
-  isNamedInRules,
   type MemberId,
   type MemberPosition,
   nameOf,
   newestEpoch,
-  NO_TAGS,
-  patchMember,
   primaryId,
   relationTo,
   siteOf,
-  type Tags,
-  type TaskKind,
   uncoveredRules,
 } from "../../../pg/cluster/mod.ts";
-import {
-  downtimeMs,
-  isOpenPrimary,
-  MAY_HAVE_OWN_WAL,
-  routerPatienceMs,
-  whyUnconfirmed,
-} from "../../../pg/policy/mod.ts";
+import { downtimeMs, routerPatienceMs, whyUnconfirmed } from "../../../pg/policy/mod.ts";
 import { Problem, refuseIf } from "../../platform/http/problem.ts";
-import { whyLagIsTooHigh } from "../messages/asynchronous_mode.ts";
-import type { Ha } from "../ha.ts";
-import { describeArchive, describeEpochEnd, describeRule, describeWinner } from "../messages/history.ts";
-import { refuseUnfitLayout, refuseUnfitRemoval } from "../availability/layout.ts";
-import { whyNotSettled, wouldStopWrites } from "../request_checks.ts";
 import { whyUnreachable } from "../availability/service.ts";
-import { onClusterChange } from "../state.ts";
+import type { Ha } from "../ha.ts";
+import { whyLagIsTooHigh } from "../messages/asynchronous_mode.ts";
+import { describeArchive, describeEpochEnd, describeRule, describeWinner } from "../messages/history.ts";
+import { CHANGE_TIMEOUT_MS, memberOf, proposeRequest, waitForClusterState } from "./propose.ts";
 
 /** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
 const MAX_TARGET_LAG_BYTES = 16 << 20;
-/** How long to wait for the new primary to open. */
-const CHANGE_TIMEOUT_MS = 60_000;
 
 /** The result of a switchover or failover. */
 export interface PrimaryChangeResult {
@@ -332,219 +321,4 @@ export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId |
 /** Pauses or resumes the policy's automatic actions (R33). */
 export async function setPaused(ha: Ha, paused: boolean): Promise<void> {
   await proposeRequest(ha, { type: "pause", paused });
-}
-
-const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";
-
-/** Refuses a change to a member after which commits would wait. `override` says how to make it all the same. */
-function refuseWriteStop(ha: Ha, id: MemberId, change: Parameters<typeof wouldStopWrites>[3], override: string): void {
-  if (!wouldStopWrites(ha.state(), ha.reports.observations(), id, change)) return;
-  const stopped = ha.state().members.values().find((one) => one.stopped && one.id !== id);
-  const remedy = stopped
-    ? `Run pgraft ctl nodes start ${argumentFor(ha.state(), stopped.id)} first`
-    : "Wait until another streams";
-  throw new Problem(
-    "conflict",
-    `Writes would stop: without ${ha.node.nameOf(id)}, too few standbys confirm commits. ${remedy}, or ${override}`,
-  );
-}
-
-export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>, allowDowntime = false): Promise<Tags> {
-  await ha.confirm();
-  const member = memberOf(ha, id);
-  const tags = { ...NO_TAGS, ...member.tags, ...change };
-  refuseUnfitLayout(ha, patchMember(ha.state(), id, { ...member, tags }));
-  if (!allowDowntime) refuseWriteStop(ha, id, { tags }, ALLOW_DOWNTIME);
-  await proposeRequest(ha, { type: "tags", id, tags });
-  return tags;
-}
-
-/** Throws what the removal of a member would refuse now. */
-export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
-  const { node } = ha;
-  const state = ha.state();
-  const { members } = node.status();
-  if (!state.members.has(id) && !members.some((one) => one.id === id)) {
-    throw new Problem("not_found", `Node ${id} is no member of the cluster`);
-  }
-  const voters = members.filter((one) => one.id !== id && one.role !== "learner");
-  if (voters.length === 0) {
-    throw new Problem("conflict", `${ha.node.nameOf(id)} is the only voter; add another one first`);
-  }
-  if (force) return;
-  refuseUnfitRemoval(ha, id);
-  if (primaryId(state) === id) throw new Problem("conflict", `${ha.node.nameOf(id)} is the primary; switch over first`);
-  if (2 * voters.filter((one) => node.isReachable(one)).length <= voters.length) {
-    throw new Problem(
-      "conflict",
-      `Without ${ha.node.nameOf(id)}, too few of the voters would be alive; bring one back first`,
-    );
-  }
-  if (!state.members.has(id)) return;
-  if (state.paused) {
-    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
-  }
-  if (state.phase.kind === "sealing") {
-    throw new Problem(
-      "conflict",
-      `There is no primary, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
-    );
-  }
-  refuseWriteStop(ha, id, { leaving: true }, "remove it with force");
-}
-
-/**
- * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
- * that no commit depends on its copy, and it receives no more WAL.
- */
-export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
-  if (!ha.state().members.has(id)) return;
-  await proposeRequest(ha, { type: "leave", id });
-  const isOut = (now: ClusterState): boolean => whyNotRemovable(now, id) === null;
-  const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);
-  refuseIf(whyNotRemovable(state, id));
-}
-
-/** Why a leaving member cannot be removed yet; null if it can. */
-function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
-  const member = state.members.get(id);
-  if (!member) return null;
-  if (!hasLeftRules(state, member)) return `${nameOf(state, id)} is still part of a sync rule; see /v1/explain`;
-  return member.excluded || state.systemId === null
-    ? null
-    : `The primary has not cut off replication to ${nameOf(state, id)} yet; see /v1/explain, or remove it with force`;
-}
-
-/** Commits an operator's command. Throws a conflict if the state machine refuses it. */
-export async function proposeRequest(ha: Ha, command: ClusterCommand): Promise<void> {
-  const result = await ha.propose(command);
-  if (result.kind === "done") return;
-  throw new Problem("conflict", result.why);
-}
-
-/** Waits until the locally applied state meets a condition. Returns the state at that moment, or at the deadline. */
-async function waitForClusterState(
-  ha: Ha,
-  timeoutMs: number,
-  holds: (state: ClusterState) => boolean,
-): Promise<ClusterState> {
-  const limits = { clock: ha.node.clock, timeoutMs };
-  await waitForChange((listener) => onClusterChange(ha.node, listener), () => holds(ha.state()), limits);
-  return ha.state();
-}
-
-/** An operator's request for a task on a member. */
-export interface MemberTaskRequest {
-  readonly id: MemberId;
-  readonly kind: TaskKind;
-  /** Whether to restart a primary without a switchover, which interrupts service. */
-  readonly inPlace?: boolean;
-  /** Whether commits may have to wait until the task is done. */
-  readonly allowDowntime?: boolean;
-  /** Whether a `reinit` deletes the old copy first (R4). */
-  readonly discards?: boolean;
-}
-
-/**
- * Assigns a task to a member's agent. A primary switches over before a restart, so that clients do not wait for it.
- *
- * @returns The task's number, which identifies its outcome in the member's description.
- * @throws {Problem} When the member can't do it.
- */
-export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Promise<number> {
-  const { id, kind, inPlace = false, discards } = request;
-  await ha.confirm();
-  checkMemberTask(ha, request);
-  if (kind === "restart" && !inPlace && primaryId(ha.state()) === id) await switchOver(ha, null);
-  const isChecked = (kind === "restart" || kind === "reinit") && !request.allowDowntime;
-  const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastTask } };
-  await proposeRequest(ha, { type: "task", id, kind, inPlace, ...options, atMs: Date.now() });
-  return memberOf(ha, id).task?.number ?? 0;
-}
-
-/** Throws what {@linkcode requestMemberTask} would refuse now. */
-export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
-  const { id, kind, inPlace = false, allowDowntime, discards } = request;
-  const state = ha.state();
-  if (memberOf(ha, id).stopped) {
-    throw new Problem(
-      "conflict",
-      `An operator has stopped ${ha.node.nameOf(id)}; run pgraft ctl nodes start ${argumentFor(state, id)} first`,
-    );
-  }
-  requireLiveAgent(ha, id);
-  const next = applyCommand(state, { type: "task", id, kind, inPlace, atMs: Date.now() }).result;
-  if (next.kind === "refused") throw new Problem("conflict", next.why);
-  if (kind !== "restart" && kind !== "reinit") return;
-  if (primaryId(state) === id) {
-    if (kind === "reinit") {
-      throw new Problem(
-        "conflict",
-        `${ha.node.nameOf(id)} is the primary, whose data is what others copy; switch over first`,
-      );
-    }
-    if (inPlace) return;
-    checkSwitchover(ha, null);
-  }
-  const copy = copyOf(state, id);
-  if (kind === "reinit" && state.paused && copy && isNamedInRules(state, copy)) {
-    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
-  }
-  if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
-  if (discards) checkDiscard(ha, id);
-}
-
-/** Refuses what the reports show already. The member's agent has the last word (R4). */
-function checkDiscard(ha: Ha, id: MemberId): void {
-  const state = ha.state();
-  const primary = primaryId(state);
-  if (ha.reports.isLost(primary) || !isOpenPrimary(state, ha.reports.report(primary))) {
-    throw new Problem(
-      "conflict",
-      `No primary is open, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
-    );
-  }
-  const position = ha.reports.report(id)?.position;
-  if (position && relationTo(state, position, newestEpoch(state)).kind !== "prefix") {
-    throw new Problem("conflict", `${ha.node.nameOf(id)} is left as it is. ${MAY_HAVE_OWN_WAL}`);
-  }
-}
-
-/** Turns a member's maintenance mode on or off. A primary switches over first. */
-export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean): Promise<void> {
-  await ha.confirm();
-  memberOf(ha, id);
-  if (maintenance && primaryId(ha.state()) === id) await switchOver(ha, null);
-  await proposeRequest(ha, { type: "maintenance", id, maintenance });
-}
-
-/** Throws unless the cluster takes writes without a member's PostgreSQL. */
-export function checkMemberStop(ha: Ha, id: MemberId): void {
-  const state = ha.state();
-  memberOf(ha, id);
-  requireLiveAgent(ha, id);
-  const why = whyNotSettled(state, ha.reports.observations(), id);
-  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} can't be stopped now. ${why}`);
-  refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
-  if (primaryId(state) === id) checkSwitchover(ha, null);
-}
-
-/** Puts a member into maintenance, and keeps its PostgreSQL stopped until that ends. A primary switches over first. */
-export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
-  await ha.confirm();
-  checkMemberStop(ha, id);
-  if (primaryId(ha.state()) === id) await switchOver(ha, null, id);
-  await proposeRequest(ha, { type: "maintenance", id, maintenance: true, stopped: true });
-}
-
-export function memberOf(ha: Ha, id: MemberId): DataMember {
-  const member = ha.state().members.get(id);
-  if (member) return member;
-  throw new Problem("not_found", `${ha.node.knownName(id) ?? `Node ${id}`} is no data member`);
-}
-
-/** An agent that is down would run the task at some unexpected later time. */
-function requireLiveAgent(ha: Ha, id: MemberId): void {
-  if (!ha.reports.isLost(id)) return;
-  throw new Problem("conflict", `The agent of ${ha.node.nameOf(id)} does not answer; start it first`);
 }

@@ -12,10 +12,10 @@ import { cutOffFrom, isEligible, isStreaming, nextVoteChange, type Observations 
 import { logger } from "../../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../../platform/state/parts.ts";
 import type { Ha } from "../ha.ts";
-import { dueJob, SCHEDULE } from "./jobs.ts";
+import { dueJob, SCHEDULE } from "./schedule.ts";
 import { placedNodes } from "../availability/layout.ts";
 import { checkSwitchover, switchOver } from "./operator_requests.ts";
-import { whyNotSettled } from "../request_checks.ts";
+import { whyNotSettled } from "../checks/settled.ts";
 
 const POLL_MS = 500;
 const IDLE_MS = 600_000;

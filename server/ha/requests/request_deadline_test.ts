@@ -2,7 +2,7 @@ import { assertEquals, assertRejects } from "@std/assert";
 import type { RaftServer } from "../../../raft/mod.ts";
 import { applyTo, idleNode, runOn } from "../../../tests/kits/server/node_kit.ts";
 import { createCallDeadline } from "../../platform/http/call_deadline.ts";
-import { setTags } from "./operator_requests.ts";
+import { setTags } from "./member_requests.ts";
 import { CLUSTER } from "../state.ts";
 
 const GIVEN_UP = "No leader took the proposal in time; nothing happened";

@@ -1,10 +1,8 @@
 import { commandWord, formatLsn, quoteIdentifier } from "../../../base/mod.ts";
 import {
   type ClusterState,
-  type ConfigVersion,
   currentPrimary,
   type DataMember,
-  type HistoryRecord,
   type MemberTask,
   newestGrant,
   newestRule,
@@ -18,31 +16,24 @@ import {
   type RoleChange,
   whyUnconfirmed,
 } from "../../../pg/policy/mod.ts";
-import type { JsonOf } from "../../platform/http/contract.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { RouteCall } from "../../platform/http/route.ts";
-import { diffParameters, flattenConfigVersion, formatClusterSettings } from "../config/cluster_config.ts";
-import { explainMembers } from "./explain_members.ts";
+import { UNCONFIRMED_TEXTS, whyUnreachable } from "../availability/service.ts";
 import type { Ha } from "../ha.ts";
-import { describeDamage, describeEpochEnd, describeLoss, describeRule, describeWinner } from "../messages/history.ts";
 import { memberConfigToJson } from "../member_settings.ts";
+import { describeRule } from "../messages/history.ts";
 import { explainFinding } from "../messages/policy.ts";
+import { describeTrouble, troubleCodeOf } from "../messages/trouble.ts";
 import { describeHookFailure } from "../postgres/role_hook.ts";
 import {
   AGENT_IS_SILENT,
   type ClusterJson,
-  type CONFIG_VERSIONS_RESPONSE,
-  type ConfigHeadJson,
-  type ConfigJson,
   type ExplainJson,
-  type HISTORY_RESPONSE,
-  type HistoryRecordJson,
   type MemberJson,
   type MemberPostgresJson,
   type TagsJson,
 } from "../schemas.ts";
-import { UNCONFIRMED_TEXTS, whyUnreachable } from "../availability/service.ts";
-import { describeTrouble, troubleCodeOf } from "../messages/trouble.ts";
+import { explainMembers } from "./explain_members.ts";
 
 /** The open primary for `/v1/cluster`; null if there is none. */
 export function primaryToJson(ha: Ha): ClusterJson["primary"] {
@@ -179,34 +170,6 @@ export function taskToJson({ number, kind, atMs, outcome }: MemberTask): NonNull
   };
 }
 
-/** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
-export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson> {
-  const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
-  return {
-    ...configHeadToJson(config),
-    parameters: config.parameters,
-    hba: config.hba,
-    cluster: formatClusterSettings(config.cluster),
-    members: members.map((id) => ({ id, ...memberConfigToJson(ha.reports.report(id)?.config) })),
-  };
-}
-
-function configHeadToJson({ version, author, comment, atMs }: ConfigVersion): ConfigHeadJson {
-  return { version, author, comment, at_ms: atMs };
-}
-
-/** The retained versions, newest first, each with its changes (`/v1/config/history`). */
-export function configVersionsToJson(ha: Ha): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
-  const { configs } = ha.state();
-  const values = configs.map(flattenConfigVersion);
-  const versions = configs.map((config, at) => ({
-    ...configHeadToJson(config),
-    // The changes of the oldest version are unknown once its predecessor is dropped.
-    changes: at === 0 && config.version > 1 ? null : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
-  }));
-  return { versions: versions.toReversed() };
-}
-
 export function roleChangeToJson(change: RoleChange | undefined): MemberPostgresJson["role_change"] {
   if (change === undefined) return null;
   const { role, state, exitCode, atMs, tookMs, said } = change;
@@ -268,59 +231,6 @@ export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
     findings: decision.findings.map((one) => explainFinding(state, one)),
     members: explainMembers(state, input),
   };
-}
-
-/** The changes of primary, newest first (`/v1/failover/history`). */
-export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
-  return { history: ha.state().history.toReversed().map((record) => historyRecordToJson(ha, record)) };
-}
-
-/** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
-export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
-  const named = ha.node.nameOf;
-  const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
-  const { barrierAtMs, openedAtMs } = record;
-  return {
-    epoch: record.epoch,
-    kind: record.kind,
-    reason: record.reason,
-    detail: describeEpochEnd(record.detail, named),
-    from: record.from,
-    to: record.to,
-    timeline: record.timeline,
-    start_lsn: formatLsn(record.startLsn),
-    why: describeWinner(record.why, named),
-    gave_up: record.gaveUp.map((rule) => describeRule(rule, named)),
-    possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
-    damage: describeDamage(record.damage, named) || null,
-    sealed: record.sealed.map(({ id, position }) => ({
-      id,
-      epoch: position?.epoch ?? 0,
-      lsn: position ? formatLsn(position.lsn) : null,
-    })),
-    lost_at_ms: lostAtMs,
-    detected_at_ms: detectedAtMs,
-    granted_at_ms: grantedAtMs,
-    promoted_at_ms: promotedAtMs,
-    barrier_at_ms: barrierAtMs,
-    opened_at_ms: openedAtMs,
-    phases_ms: {
-      detect: detectedAtMs - lostAtMs,
-      seal: between(detectedAtMs, grantedAtMs),
-      promote: between(grantedAtMs, promotedAtMs),
-      barrier: between(promotedAtMs, barrierAtMs),
-      open: between(barrierAtMs, openedAtMs),
-    },
-    gap_ms: record.gapMs,
-    given_up: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
-      ...wal,
-      may_be_acknowledged: mayBeAcknowledged,
-    })),
-  };
-}
-
-function between(from: number | null, to: number | null): number | null {
-  return from === null || to === null ? null : to - from;
 }
 
 /** @throws {Problem} Unless a majority confirms that a primary is open. */

@@ -1,21 +1,13 @@
-import { parseByteSize } from "../../../base/mod.ts";
-import { currentPrimary, newestConfig, primaryId } from "../../../pg/cluster/mod.ts";
+import { currentPrimary } from "../../../pg/cluster/mod.ts";
 import { type AgentReport, MIN_STALLED_MS, whyUnconfirmed } from "../../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../../raft/mod.ts";
-import { type Parameter, stringParameter } from "../../platform/http/contract.ts";
-import { defineRoute, type Route } from "../../platform/http/route.ts";
-import { ROLE_RESPONSE } from "../../platform/http/schemas.ts";
-import type { LocalNode } from "../../platform/local_node.ts";
 import { evidenceOf } from "../availability/evidence.ts";
-import type { Ha } from "../ha.ts";
 import { layoutToJson } from "../availability/layout.ts";
-import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
-import { acceptsClients, lagOf, REMOVED_SERVICE, replayLagOf, syncToJson, tagsToJson } from "./responses.ts";
-import type { ServiceJson } from "../schemas.ts";
 import { countFailoverCandidates, describeService } from "../availability/service.ts";
-import { CLUSTER } from "../state.ts";
-
-const STANDBYS = ["sync", "quorum", "async"] as const;
+import type { Ha } from "../ha.ts";
+import type { ServiceJson } from "../schemas.ts";
+import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
+import { REMOVED_SERVICE } from "./responses.ts";
 
 /**
  * Describes the service that clients get now, and the operator's next step. Null before the node has joined, and in a
@@ -39,103 +31,6 @@ function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailabilit
     failoverCandidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
     layout: layoutToJson(ha, service.writable),
   };
-}
-
-/** Every commit waits for a `sync` standby. A `quorum` standby is one of those that may confirm it. */
-type ServedRole = "primary" | "sync" | "quorum" | "async";
-
-/** Patroni's paths, what each asks for, and the roles that pass. */
-const CHECKS: readonly (readonly [readonly `/${string}`[], string, readonly ServedRole[]])[] = [
-  [["/", "/primary", "/master", "/leader", "/read-write"], "the primary", ["primary"]],
-  [["/replica"], "a readable standby", STANDBYS],
-  [["/read-only"], "the primary or a readable standby", ["primary", ...STANDBYS]],
-  [["/sync", "/synchronous"], "a standby that every commit waits for", ["sync"]],
-  [
-    ["/read-only-sync", "/read-only-synchronous"],
-    "the primary or a standby that every commit waits for",
-    ["primary", "sync"],
-  ],
-  [["/quorum"], "a standby that may confirm commits", ["sync", "quorum"]],
-  [["/read-only-quorum"], "the primary or a standby that may confirm commits", ["primary", "sync", "quorum"]],
-  [["/async", "/asynchronous"], "a standby that no commit waits for", ["async"]],
-  [["/standby-leader"], "the leader of a standby cluster, which pgraft does not have", []],
-];
-
-const LAG_PARAMETER: Parameter<number> = {
-  ...stringParameter("How far a standby's replay may be behind the primary, such as 16MB"),
-  read: (text, refuse) => text === null ? Infinity : parseByteSize(text) ?? refuse("expected a size, such as 16MB"),
-};
-
-/** The unauthenticated role checks for load balancers. The HTTP status is the result. */
-export function roleRoutes(ha: Ha): Route[] {
-  const checks = CHECKS.flatMap(([paths, words, roles]) =>
-    paths.map((path) =>
-      defineRoute(`GET ${path}`, {
-        access: "open",
-        summary: `Whether this node is ${words}`,
-        params: { lag: LAG_PARAMETER },
-        response: ROLE_RESPONSE,
-      }, ({ lag }, { query }) => {
-        const role = isPrimary(ha) ? "primary" : standbyRole(ha, lag);
-        const isOnlyForPrimary = roles.every((one) => one === "primary");
-        return { ok: role !== null && roles.includes(role) && (isOnlyForPrimary || fitsQuery(ha.node, role, query)) };
-      }, ({ ok }) => ok)
-    )
-  );
-  const readiness = defineRoute("GET /readiness", {
-    access: "open",
-    summary: "Whether this node is the primary or a standby that has caught up",
-    params: { lag: LAG_PARAMETER, mode: stringParameter("With `write`, WAL counts once it is received") },
-    response: ROLE_RESPONSE,
-  }, ({ lag, mode }) => {
-    const limit = lag === Infinity ? newestConfig(ha.state())?.cluster.maximumLagBytes ?? lag : lag;
-    return { ok: isPrimary(ha) || streamsWithin(ha, limit, mode === "write" ? "write" : "apply") };
-  }, ({ ok }) => ok);
-  return [...checks, readiness];
-}
-
-function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): boolean {
-  const report = liveReportOf(ha, ha.node.id);
-  if (report?.state !== "streaming" || report.isClosed || report.loginsRefused !== undefined) return false;
-  const lagBytes = lagOf(ha, report);
-  const replayLagBytes = replayLagOf(report);
-  const unapplied = mode === "write" ? 0 : replayLagBytes ?? Infinity;
-  return (lagBytes ?? Infinity) + unapplied <= maxLagBytes;
-}
-
-/** A node without a Raft leader may have lost the majority, and another node may become the primary. */
-function isPrimary(ha: Ha): boolean {
-  const { id, raft } = ha.node;
-  if (!ha.reports.isStarted || raft.leadership().leaderId === 0) return false;
-  const { phase } = ha.state();
-  return phase.kind === "open" && primaryId(ha.state()) === id && acceptsClients(ha.reports.report(id));
-}
-
-/** Null if this node is no standby that clients should read from. */
-function standbyRole(ha: Ha, maxLagBytes: number): ServedRole | null {
-  const { id } = ha.node;
-  const member = ha.state().members.get(id);
-  if (!member || member.maintenance || member.tags.noloadbalance) return null;
-  return streamsWithin(ha, maxLagBytes, "apply") ? syncRoleOf(ha, id) : null;
-}
-
-/** A standby's role in the sync rule. */
-export function syncRoleOf(ha: Ha, id: number): typeof STANDBYS[number] {
-  const rule = syncToJson(ha);
-  if (!rule?.standbys.includes(id) || rule.required === 0) return "async";
-  return rule.required < rule.standbys.length ? "quorum" : "sync";
-}
-
-/** Checks `tag_NAME=VALUE` and `replication_state`. */
-function fitsQuery({ id, machine }: LocalNode, role: ServedRole, query: URLSearchParams): boolean {
-  const member = machine.get(CLUSTER).members.get(id);
-  const tags = new Map(
-    Object.entries(member ? tagsToJson(member.tags) : {}).map(([name, value]) => [`tag_${name}`, String(value)]),
-  );
-  return [...query].every(([name, value]) => {
-    if (name === "replication_state") return role === "primary" || value === "streaming";
-    return !name.startsWith("tag_") || tags.get(name) === value.toLowerCase();
-  });
 }
 
 /** A member's last report; null if its agent does not answer. A standby whose stream stands still only runs. */

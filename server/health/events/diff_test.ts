@@ -7,7 +7,7 @@ import {
   type HistoryRecord,
   NEW_MEMBER,
 } from "../../../pg/cluster/mod.ts";
-import { eventsBetween, type ObservedState } from "./recorder.ts";
+import { eventsBetween, type ObservedState } from "./diff.ts";
 
 const BEFORE: ObservedState = {
   stage: "running",

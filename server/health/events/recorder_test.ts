@@ -6,7 +6,8 @@ import type { Leadership } from "../../../raft/mod.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { EventJournal } from "../../platform/observe/event_journal.ts";
-import { EventRecorder, type ObservedPostgres } from "./recorder.ts";
+import type { ObservedPostgres } from "./diff.ts";
+import { EventRecorder } from "./recorder.ts";
 
 const LED: Leadership = { role: "follower", term: 2, leaderId: 1, removedAt: 0, configurationIndex: 1 };
 

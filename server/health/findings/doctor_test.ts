@@ -1,9 +1,10 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { FACTS_MS, type FactsChange, factsWith, SAMPLE_SLOT } from "../../../tests/kits/server/facts_kit.ts";
 import { AGENT_IS_SILENT } from "../../ha/schemas.ts";
-import type { LinkFacts, SlotFacts } from "../measure/facts.ts";
+import type { LinkFacts } from "../measure/facts.ts";
+import type { SlotFacts } from "../measure/server_facts.ts";
 import { Findings } from "./findings.ts";
-import type { Facts } from "../rules/rule.ts";
+import type { Facts } from "../rules/facts.ts";
 import type { DoctorJson } from "../schemas.ts";
 
 const GB = 1024 ** 3;

@@ -1,22 +1,19 @@
-import { ASYNCHRONOUS_SUMMARY } from "../../ha/messages/asynchronous_mode.ts";
 import {
   type ClusterJson,
-  describeLayout,
   type FindingJson,
   isMemberSilent,
   type MemberJson,
   SEVERITIES,
   type SymptomJson,
 } from "../../ha/schemas.ts";
-import { describeSpare } from "../../ha/availability/service.ts";
-import type { CollectedMetric, MetricSample } from "../../platform/observe/metrics.ts";
-import { DOCTOR_RULES } from "../rules/doctor_rules.ts";
 import type { Examination } from "../measure/facts.ts";
-import { CHECKS, type Draft, type Facts, isServing, type MemberFacts, WRITES_STOP } from "../rules/rule.ts";
-import type { DoctorJson, OverviewJson } from "../schemas.ts";
-import type { ClusterView } from "../status.ts";
+import { DOCTOR_RULES } from "../rules/doctor_rules.ts";
+import { type Facts, isServing, type MemberFacts } from "../rules/facts.ts";
+import { CHECKS, type Draft, WRITES_STOP } from "../rules/rule.ts";
 import { STATUS_RULES } from "../rules/status_rules.ts";
 import { isCausedByWork } from "../rules/work.ts";
+import type { DoctorJson } from "../schemas.ts";
+import type { ClusterView } from "../status.ts";
 
 /** A hundred abandoned slots must not make a hundred findings. The doctor lists them all. */
 const MAX_PER_RULE_AND_MEMBER = 5;
@@ -140,52 +137,4 @@ export class Findings {
       }),
     };
   }
-}
-
-export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
-  name: "pgraft_findings",
-  type: "gauge",
-  help:
-    "The cluster's findings as this node sees them, by code, severity (or work) and member; absent for none. A consequence has its finding's code as cause",
-  read: (findings) => {
-    const samples = new Map<string, MetricSample>();
-    for (const finding of findings) {
-      for (const symptom of symptomsOf([finding])) {
-        const { code, member } = symptom;
-        const severity = symptom.is_work ? "work" : symptom.severity;
-        const labels = { code, severity, member: member ?? "", cause: symptom === finding ? "" : finding.code };
-        const key = Object.values(labels).join();
-        samples.set(key, { labels, value: (samples.get(key)?.value ?? 0) + 1 });
-      }
-    }
-    return [...samples.values()];
-  },
-};
-
-/** Says in one sentence whether clients can write, and what is worst. */
-export function summarizeCluster({ service, backup, sync, findings, layout }: ClusterJson): OverviewJson["summary"] {
-  const backups = backup ? `${backup.text}.` : "No backups are set up.";
-  if (stopsWrites(findings)) {
-    return { level: "down", text: `${service?.text ?? "There is no database yet"}.`, detail: service ? backups : "" };
-  }
-  if (symptomsOf(findings).some(isStop)) {
-    return { level: "warning", text: `${service?.text ?? "There is no database yet"}.`, detail: "Work is under way." };
-  }
-  const worst = findings.find(({ severity }) => severity !== "notice");
-  const start = service ? "Writable" : "The key-value store is writable";
-  const spare = !service
-    ? "No member has PostgreSQL."
-    : sync?.mode === "off"
-    ? `${ASYNCHRONOUS_SUMMARY}.`
-    : `${describeSpare(service.code, service.spare_nodes)}.`;
-  const places = describeLayout({ layout }).map((one) => `${one}. `).join("");
-  if (worst) {
-    const text = `${start}, but ${worst.title}.`;
-    return { level: "warning", text, detail: `${spare} ${places}${backups}` };
-  }
-  return {
-    level: "ok",
-    text: `${start}. ${spare}${backup ? ` ${backup.claim}.` : ""}`,
-    detail: places + backups,
-  };
 }

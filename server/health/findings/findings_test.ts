@@ -22,8 +22,10 @@ import {
   type SymptomJson,
 } from "../../ha/schemas.ts";
 import { rateCluster } from "../../sql/health.ts";
-import { Findings, FINDINGS_GAUGE, summarizeCluster, withFindings, withMeasurements } from "./findings.ts";
-import { findingsToTell } from "../webhook/state.ts";
+import { Findings, withFindings, withMeasurements } from "./findings.ts";
+import { FINDINGS_GAUGE } from "./metrics.ts";
+import { summarizeCluster } from "./summary.ts";
+import { findingsToTell } from "../webhook/notifications.ts";
 
 const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;

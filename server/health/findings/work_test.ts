@@ -6,8 +6,9 @@ import { factsWith } from "../../../tests/kits/server/facts_kit.ts";
 import { report } from "../../../tests/kits/pg/policy/policy_kit.ts";
 import { troubleCodeOf } from "../../ha/messages/trouble.ts";
 import type { FindingJson, ServiceJson } from "../../ha/schemas.ts";
-import { Findings, FINDINGS_GAUGE } from "./findings.ts";
-import { findingsToTell } from "../webhook/state.ts";
+import { Findings } from "./findings.ts";
+import { FINDINGS_GAUGE } from "./metrics.ts";
+import { findingsToTell } from "../webhook/notifications.ts";
 import { workOf } from "../rules/work.ts";
 
 /** A cluster whose last change of primary began at time 0. */

@@ -1,9 +1,15 @@
+/**
+ * Reads pgraft's log and PostgreSQL's server log in pages, for `pgraft ctl logs`.
+ *
+ * Each page has a cursor, `MARK-POSITION`, from which the next one continues. The mark detects that the position has
+ * become meaningless, after a restart of pgraft or a rotation of the file. The page then reports a gap.
+ *
+ * @module
+ */
 import { createHash } from "node:crypto";
 import { nullIfMissing, readFully } from "../../../base/mod.ts";
-import type { NamedHbaRule } from "../../../pg/cluster/mod.ts";
 import { Problem } from "../../platform/http/problem.ts";
 import type { RecentLogEvent } from "../../platform/observe/logging.ts";
-import { isSecretName, REDACTED, redactText } from "../../platform/observe/redact.ts";
 import type { LogPageJson } from "../schemas.ts";
 
 /** Even as JSON, where a byte may take six, a page fits one message between nodes. */
@@ -11,11 +17,6 @@ const MAX_PAGE_BYTES = 1024 * 1024;
 /** A cursor holds a digest of this many bytes before it, because rotation keeps the file and replaces its content. */
 const MARK_BYTES = 256;
 const LINE_FEED = 10;
-/** A shorter secret is hidden where it is set, but not searched for: it would match everywhere. */
-const MIN_SEARCHED_CHARS = 6;
-/** Commands, connection strings and the parameters of extensions may hold anything. */
-const FREE_PARAMETER = /command|conninfo|\./i;
-const HBA_OPTIONS = /"?\w+"?=.*/s;
 
 /** Which part of a log is wanted. */
 export interface LogPageRequest {
@@ -122,71 +123,4 @@ export async function readServerLogPage(path: string, request: LogPageRequest): 
   const after = cursorBehind(0, new Uint8Array());
   const first = await readServerLogPage(path, { ...request, after });
   return { ...first, gap: rest === null };
-}
-
-const SEVERITY =
-  /^(?!\t)(.*?\b(LOG|WARNING|ERROR|FATAL|PANIC|HINT|DETAIL|STATEMENT|CONTEXT|QUERY|NOTICE|INFO|DEBUG): {2})(.*)$/s;
-/** What precedes a statement or a value in the server's own messages. */
-const BEFORE_VALUE =
-  /(statement: |\b(?:execute|parse|bind) .{0,200}?: |plan:|changed to |parameter "[^"]*": |command:? (?=")|cron job \d+ ).*/s;
-/** How the server's own LOG lines begin. Extensions and functions write such lines too, with anything in them. */
-const KNOWN_LOG_STARTS = [
-  "starting (?:PostgreSQL|backup recovery|archive recovery|point-in-time)|listening on|database system ",
-  "received (?:SIGHUP|promote|\\w+ shutdown)|shutting down|aborting any active|issuing SIG|abnormal database",
-  "terminating (?:any other|walsender|walreceiver)|all server processes|restarting|entering standby",
-  "(?:server|startup|checkpointer|archiver|WAL \\w+|background \\w+|client|autovacuum \\w+) .*\\(PID \\d+\\)",
-  "(?:checkpoint|restartpoint)s? (?:starting|complete|are occurring)|redo |consistent recovery|completed backup",
-  "recovery (?:restart point|stopping|has paused|still waiting)|archive (?:recovery|command)|restored log file",
-  "(?:re)?started (?:WAL )?streaming|replication terminated|fetching timeline|(?:selected )?new (?:target )?timeline",
-  'primary server contains|waiting for WAL|last completed transaction|standby "|invalidating obsolete',
-  "invalid (?:record length|magic number|resource manager)|unexpected (?:pageaddr|EOF)|record with incorrect",
-  "could not (?:accept|bind|connect|fork|fsync|open|read|receive|send|write) |incomplete startup packet",
-  "connection (?:received|authenticated|authorized)|disconnection|process \\d+ |automatic (?:vacuum|analyze)",
-  'parameter "|configuration file |duration: |statement: |execute |temporary file: ',
-];
-const KNOWN_LOG = new RegExp(`^(?:${KNOWN_LOG_STARTS.join("|")})`);
-
-/** The parts of a configuration that may hold secrets. */
-interface RedactableConfig {
-  readonly parameters: Readonly<Record<string, string>>;
-  readonly hba?: readonly NamedHbaRule[];
-}
-
-/** Hides the values of a configuration that may be secret, and lists them for {@linkcode redactDeeply}. */
-export function redactConfig<C extends RedactableConfig>(config: C): { shown: C; secrets: string[] } {
-  const secrets: string[] = [];
-  const hide = (text: string): string => {
-    secrets.push(text);
-    return REDACTED;
-  };
-  const parameters = Object.fromEntries(
-    Object.entries(config.parameters).map(([name, value]) => {
-      const isSecret = FREE_PARAMETER.test(name) || (isSecretName(name) && name !== "password_encryption");
-      return [name, isSecret ? hide(value) : value];
-    }),
-  );
-  const hba = config.hba?.map(({ name, rule }) => ({ name, rule: rule.replace(HBA_OPTIONS, hide) }));
-  return { shown: { ...config, parameters, hba }, secrets };
-}
-
-/** Keeps the server's own messages. Statements, their details, quoted values and the output of programs go. */
-export function redactServerLog(lines: readonly string[]): string[] {
-  return lines.map((line) => {
-    const [, head = "", severity = "", message = ""] = SEVERITY.exec(line) ?? [];
-    const isKnown = severity === "LOG" && KNOWN_LOG.test(message);
-    if (isKnown || ["FATAL", "PANIC"].includes(severity)) return head + message.replace(BEFORE_VALUE, `$1${REDACTED}`);
-    if (["WARNING", "ERROR"].includes(severity)) return head + message.replace(/["'].*|(?<=: ).*/s, REDACTED);
-    return head + REDACTED;
-  });
-}
-
-/** Hides known secrets, and whatever looks like one, in every text of a JSON value. */
-export function redactDeeply<T>(value: T, secrets: readonly string[]): T {
-  // The agent's log quotes values as JSON does.
-  const searched = secrets.filter(({ length }) => length >= MIN_SEARCHED_CHARS)
-    .flatMap((one) => [one, JSON.stringify(one).slice(1, -1)])
-    .toSorted((a, b) => b.length - a.length);
-  const redact = (text: string): string =>
-    redactText(searched.reduce((rest, one) => rest.replaceAll(one, REDACTED), text));
-  return JSON.parse(JSON.stringify(value), (_name, one) => typeof one === "string" ? redact(one) : one);
 }

@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { redactConfig, redactDeeply, redactServerLog } from "./logs.ts";
+import { redactConfig, redactDeeply, redactServerLog } from "./redaction.ts";
 
 Deno.test("redactServerLog() keeps a line up to its first statement or value", () => {
   for (

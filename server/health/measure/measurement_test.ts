@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
-import { MEASURE_INTERVAL_MS, MEASURE_TIMEOUT_MS, Measurement } from "./meter.ts";
+import { MEASURE_INTERVAL_MS, MEASURE_TIMEOUT_MS, Measurement } from "./measurement.ts";
 
 Deno.test("a measurement is shared within its interval, and forgotten when the next one fails", async () => {
   const clock = manualClock();

@@ -1,7 +1,6 @@
 import { statfs } from "node:fs/promises";
 import { join } from "node:path";
 import {
-  type Clock,
   formatHostPort,
   type HostPort,
   isLoopback,
@@ -23,7 +22,6 @@ import type { Members } from "../../members/members.ts";
 import { configValue, type NodeConfig } from "../../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../../platform/config/setting_names.ts";
 import { type CertificateExpiry, firstExpiry } from "../../platform/tls/verify.ts";
-import { type CollectedMetric, gaugeOf } from "../../platform/observe/metrics.ts";
 import { defineListenerMetrics } from "../../platform/node_metrics.ts";
 import type { Routing } from "../../router/service.ts";
 import {
@@ -34,60 +32,19 @@ import {
   type Examination,
   type LinkFacts,
   type Measured,
-  queryLocks,
-  queryServer,
-  queryWeakCommits,
-  type ServerFacts,
-  type SlotFacts,
   type Vitals,
 } from "./facts.ts";
+import { MEASURE_TIMEOUT_MS, Measurement } from "./measurement.ts";
+import { CERTIFICATE_GAUGE, GAUGES } from "./metrics.ts";
 import { CHART_INTERVAL_MS } from "./monitor.ts";
+import { queryLocks, queryServer, queryWeakCommits, type ServerFacts } from "./server_facts.ts";
 import { SubscriptionWatch } from "./subscriptions.ts";
 
-/** Anyone may scrape, so a result is reused for this long. */
-export const MEASURE_INTERVAL_MS = 1000;
-/** How long a scrape waits. The other metrics matter most when a disk or PostgreSQL hangs. */
-export const MEASURE_TIMEOUT_MS = 500;
 /** Every member asks once for each sample. They share a measurement, and the next sample gets a new one. */
 const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
 const PROBE_TIMEOUT_MS = 2000;
 /** With very many databases, the doctor shows what the look before has found. */
 const EXTENSIONS_TIMEOUT_MS = 2000;
-
-/**
- * A value that takes I/O to get. One attempt runs at a time, so a hung disk holds one thread and not one per scrape.
- */
-export class Measurement<T> {
-  /** Null if the last attempt failed or is overdue. */
-  value: T | null = null;
-  failure: string | null = null;
-  #dueAtMs = -Infinity;
-  #awaited = Promise.resolve();
-
-  constructor(private readonly clock: Clock, private readonly measure: () => Promise<T | null>) {}
-
-  /** Measures again if that is due. Never rejects. */
-  refresh(): Promise<void> {
-    const { clock } = this;
-    if (clock.nowMs() < this.#dueAtMs) return this.#awaited;
-    return this.#awaited = withTimeout(this.#attempt(), { clock, timeoutMs: MEASURE_TIMEOUT_MS }).then((done) => {
-      if (done === null) this.#set(null, "It did not answer in time");
-    });
-  }
-
-  async #attempt(): Promise<void> {
-    this.#dueAtMs = Infinity;
-    await this.measure().then((value) => this.#set(value, null), (error) => this.#set(null, messageOf(error)));
-    // There was nothing to measure, which costs nothing to find out again: a server may serve a moment later.
-    const isEmpty = this.value === null && this.failure === null;
-    this.#dueAtMs = this.clock.nowMs() + (isEmpty ? 0 : MEASURE_INTERVAL_MS);
-  }
-
-  #set(value: T | null, failure: string | null): void {
-    this.value = value;
-    this.failure = failure;
-  }
-}
 
 /** Measures this node's disks, certificates and PostgreSQL when somebody asks: a scrape, a member or the doctor. */
 export class Meter {
@@ -330,52 +287,3 @@ async function measureDisk(path: string): Promise<Disk["usage"]> {
   const { bavail, blocks, bsize } = await statfs(path);
   return { freeBytes: bavail * bsize, sizeBytes: blocks * bsize };
 }
-
-const CERTIFICATE_GAUGE = gaugeOf<readonly CertificateFacts[]>(
-  "pgraft_certificate_expiry_timestamp_seconds",
-  "When the certificate in use or one of its issuers expires, as a Unix time, by server: api, peers, postgresql or router (standalone)",
-  (all) => all.map(({ server, expiresAtMs }) => ({ labels: { server }, value: expiresAtMs / 1000 })),
-);
-
-type Gauge = CollectedMetric<Pick<Measured, "disks" | "server" | "isRaftDiskFull">>;
-
-function perDisk(field: "freeBytes" | "sizeBytes"): Gauge["read"] {
-  return ({ disks }) =>
-    disks.flatMap(({ directory, usage }) => usage ? { labels: { directory }, value: usage[field] } : []);
-}
-
-function perSlot(read: (slot: SlotFacts) => number): Gauge["read"] {
-  return ({ server }) =>
-    server &&
-    server.slots.filter((slot) => !slot.isTemporary).map((slot) => ({
-      labels: { slot: slot.name },
-      value: read(slot),
-    }));
-}
-
-const GAUGES: readonly Gauge[] = [
-  gaugeOf("pgraft_disk_free_bytes", "Free space by directory: node, postgresql or wal", perDisk("freeBytes")),
-  gaugeOf("pgraft_disk_size_bytes", "Size of the file system by directory", perDisk("sizeBytes")),
-  gaugeOf("pgraft_disk_full", "Whether writes to the Raft log wait for space", ({ isRaftDiskFull }) => +isRaftDiskFull),
-  gaugeOf(
-    "pgraft_postgresql_connections",
-    "Client sessions of this node's PostgreSQL, including pgraft's own",
-    ({ server }) => server?.connections ?? null,
-  ),
-  gaugeOf(
-    "pgraft_postgresql_connection_limit",
-    "max_connections without the reserved connections",
-    ({ server }) => server?.connectionLimit ?? null,
-  ),
-  gaugeOf("pgraft_postgresql_slot_active", "Whether the replication slot is in use", perSlot(({ active }) => +active)),
-  gaugeOf(
-    "pgraft_postgresql_slot_retained_bytes",
-    "WAL that the replication slot keeps on this node",
-    perSlot(({ retained_bytes: bytes }) => bytes),
-  ),
-  gaugeOf(
-    "pgraft_postgresql_slot_lost",
-    "Whether PostgreSQL has removed WAL that the replication slot needs",
-    perSlot((slot) => +(slot.wal_status === "lost")),
-  ),
-];

@@ -1,7 +1,8 @@
 import { messageOf } from "../../../base/mod.ts";
 import type { Question } from "../../platform/question.ts";
-import { senderTo, type Vitals } from "./facts.ts";
-import { bytesBehind } from "../rules/rule.ts";
+import type { Vitals } from "./facts.ts";
+import { senderTo } from "./server_facts.ts";
+import { bytesBehind } from "../status.ts";
 import type { ChartSampleJson } from "../schemas.ts";
 import type { ClusterView } from "../status.ts";
 

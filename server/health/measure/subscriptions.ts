@@ -1,4 +1,4 @@
-import type { SubscriptionFacts } from "./facts.ts";
+import type { SubscriptionFacts } from "./server_facts.ts";
 
 /** A shorter trouble is a start, or a connection that is made again. */
 const FAILING_AFTER_MS = 10_000;

@@ -5,25 +5,17 @@ import { findMisfit } from "../../ha/postgres/tuning.ts";
 import type { LinkFacts } from "../measure/facts.ts";
 import {
   asSuperuser,
-  BUSY_SHARE,
   clientOptions,
   commandsFor,
   doubleParameter,
-  type Drafts,
   EXPLAIN,
-  type Facts,
-  isServing,
-  isUpgradePause,
   KEEP_SIZE,
-  MB,
-  memberOf,
-  problem,
   queryOn,
   quoteRoleDefault,
-  type Rule,
   serverLog,
-  warning,
-} from "./rule.ts";
+} from "./commands.ts";
+import { BUSY_SHARE, type Facts, isServing, isUpgradePause, MB, memberOf } from "./facts.ts";
+import { type Drafts, problem, type Rule, warning } from "./rule.ts";
 
 const MIN_VOTERS = 3;
 const MAX_CLOCK_OFFSET_MS = 1000;

@@ -2,44 +2,35 @@ import { commandWord, formatRoundedBytes, nodeArgument } from "../../../base/mod
 import { slotName } from "../../../pg/cluster/mod.ts";
 import { isFixedAtStart, ownedReason } from "../../../pg/instance/mod.ts";
 import { ASYNCHRONOUS_DETAIL } from "../../ha/messages/asynchronous_mode.ts";
-import {
-  ANALYSIS_ADVICE,
-  describeDamage,
-  describeEpochEnd,
-  describeLastEvent,
-  describeLoss,
-} from "../../ha/messages/history.ts";
+import { describeDamage, describeEpochEnd, describeLoss } from "../../ha/messages/history.ts";
+import { ANALYSIS_ADVICE, describeLastEvent } from "../../ha/messages/upgrade.ts";
 import { isMemberSilent } from "../../ha/schemas.ts";
 import { recoveryCommand } from "../../ha/availability/service.ts";
-import { type Disk, senderTo } from "../measure/facts.ts";
+import type { Disk } from "../measure/facts.ts";
+import { senderTo } from "../measure/server_facts.ts";
+import { bytesBehind } from "../status.ts";
 import {
   asSuperuser,
-  BUSY_SHARE,
-  bytesBehind,
-  type Cause,
   clientOptions,
   commandsFor,
   doubleParameter,
-  drafter,
-  type Drafts,
   EXPLAIN,
+  KEEP_SIZE,
+  queryOn,
+  quoteRoleDefault,
+  serverLog,
+} from "./commands.ts";
+import {
+  BUSY_SHARE,
   type Facts,
   isServing,
   isUpgradePause,
-  KEEP_SIZE,
   lacksMeasurement,
   MB,
   type MemberFacts,
   memberOf,
-  notice,
-  problem,
-  queryOn,
-  quoteRoleDefault,
-  type Rule,
-  serverLog,
-  warning,
-  WRITES_STOP,
-} from "./rule.ts";
+} from "./facts.ts";
+import { type Cause, drafter, type Drafts, notice, problem, type Rule, warning, WRITES_STOP } from "./rule.ts";
 import { isComingUp } from "./work.ts";
 
 const DAY_MS = 86_400_000;

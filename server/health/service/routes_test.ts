@@ -1,7 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
-import { postgresNotReadyReason } from "./routes.ts";
+import { postgresNotReadyReason } from "./probes.ts";
 
 Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>
   withNode(async ({ ask }) => {

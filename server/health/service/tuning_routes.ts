@@ -1,4 +1,4 @@
-import { currentClusterConfig } from "../../ha/config/cluster_config.ts";
+import { currentClusterConfig } from "../../ha/config/versions.ts";
 import type { Ha } from "../../ha/ha.ts";
 import { measureMachine } from "../../ha/postgres/resources.ts";
 import { describeMachine, PRELOAD, smallestOf, tuneFor, wasTuned } from "../../ha/postgres/tuning.ts";

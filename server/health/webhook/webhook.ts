@@ -1,94 +1,18 @@
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
-import { backoffMs, delayToNextTick, messageOf, Waker, writePrivateFile } from "../../../base/mod.ts";
-import type { Ha } from "../../ha/ha.ts";
+import { delayToNextTick, messageOf, Waker, writePrivateFile } from "../../../base/mod.ts";
 import type { ClusterJson } from "../../ha/schemas.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import { WEBHOOK_FILE } from "../../members/membership.ts";
-import { Problem } from "../../platform/http/problem.ts";
-import { hasRight } from "../../platform/http/permissions.ts";
-import { bindRoutes, type Route, type RouteCall } from "../../platform/http/route.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { symptomsOf } from "../findings/findings.ts";
 import { CHART_INTERVAL_MS } from "../measure/monitor.ts";
-import { HEALTH_API, type WebhookJson } from "../schemas.ts";
-import { deliverMessage, WEBHOOK_SECRET_PREFIX } from "./delivery.ts";
-import {
-  applyToWebhook,
-  findingsToTell,
-  type News,
-  newsOfChanges,
-  newsOfFindings,
-  NO_WEBHOOK,
-  SETTLE_MS,
-  type ToldFinding,
-  WEBHOOK,
-  type WebhookCommand,
-  type WebhookMessage,
-  type WebhookState,
-  type WebhookTarget,
-} from "./state.ts";
+import { findingsToTell, newsOfChanges } from "./notifications.ts";
+import { Outbox } from "./outbox.ts";
+import { applyToWebhook, NO_WEBHOOK, type ToldFinding, WEBHOOK, type WebhookCommand } from "./state.ts";
 
-const RETRY = { firstMs: CHART_INTERVAL_MS, maxMs: 60_000 };
-const SECRET_BYTES = 32;
 const LOG = logger("webhook");
-
-function messageWith(node: LocalNode, news: News, atMs = Date.now()): WebhookMessage {
-  const timestamp = new Date(atMs).toISOString();
-  return { id: `msg_${crypto.randomUUID()}`, timestamp, cluster: node.clusterName, ...news };
-}
-
-/** A message is stored before it is sent, and removed after. So it arrives at least once, always with the same ID. */
-class Outbox {
-  /** Since when each piece of news is true. */
-  #sinceMs = new Map<string, number>();
-  /** While a delivery can't be recorded, as on a full disk, it must not be repeated again and again. */
-  #deliveredId = "";
-  #retry: { target: WebhookTarget; failures: number; atMs: number } | null = null;
-
-  constructor(
-    private readonly node: LocalNode,
-    private readonly state: () => WebhookState,
-    private readonly change: (command: WebhookCommand) => Promise<unknown>,
-  ) {}
-
-  async add(news: News, count: number, atMs?: number): Promise<void> {
-    await this.change({ type: "add", count, message: messageWith(this.node, news, atMs) });
-  }
-
-  /** Adds messages for the findings that have begun or ended, once that has lasted. */
-  async compare(present: readonly ToldFinding[], others: readonly ToldFinding[] = []): Promise<void> {
-    const nowMs = this.node.clock.nowMs();
-    let { open, count } = this.state();
-    const all = newsOfFindings(open, present, others);
-    this.#sinceMs = new Map(all.keys().map((key) => [key, this.#sinceMs.get(key) ?? nowMs]));
-    for (const [key, news] of all) {
-      if (nowMs - (this.#sinceMs.get(key) ?? nowMs) >= SETTLE_MS) await this.add(news, count++);
-    }
-  }
-
-  forget(): void {
-    this.#sinceMs.clear();
-    this.#retry = null;
-  }
-
-  /** Sends the oldest message, if it is due. */
-  async send(): Promise<void> {
-    const { node } = this;
-    const { target, waiting: [message], failure: before } = this.state();
-    const retry = this.#retry?.target === target && before !== null ? this.#retry : null;
-    if (!target || !message || retry && node.clock.nowMs() < retry.atMs) return;
-    const failure = message.id === this.#deliveredId ? null : await deliverMessage(node, target, message);
-    if (node.signal.aborted) return;
-    if (failure === null) this.#deliveredId = message.id;
-    const failures = (retry?.failures ?? 0) + 1;
-    this.#retry = failure === null ? null : { target, failures, atMs: node.clock.nowMs() + backoffMs(failures, RETRY) };
-    if (failure !== null && failure === before) return;
-    if (failure !== null) LOG.warning("The webhook fails, and the message is sent again later", { reason: failure });
-    await this.change({ type: "tried", id: message.id, failure });
-  }
-}
 
 /**
  * Tells the webhook what happens. The leader speaks for the cluster, through an outbox in the replicated state. What
@@ -178,45 +102,4 @@ export class Webhook {
       LOG.warning("Could not save the webhook to disk", { reason: messageOf(error) })
     );
   }
-}
-
-export function webhookRoutes(ha: Ha): Route[] {
-  const { node } = ha;
-  const show = ({ identity }: RouteCall): WebhookJson => {
-    const { target, waiting, dropped, failure } = node.state(WEBHOOK);
-    const host = target && hasRight(identity, "administer") ? new URL(target.url).host : null;
-    return { enabled: target !== null, host, waiting: waiting.length, dropped, failure };
-  };
-  const test = async (target: WebhookTarget, then: string): Promise<void> => {
-    const text = `this is a test from ${node.name}. Changes of primary and findings will appear here.`;
-    const failure = await deliverMessage(node, target, messageWith(node, { event: "test", severity: "notice", text }));
-    if (failure !== null) {
-      throw new Problem("conflict", `${node.name} can't deliver a test message: ${failure}. ${then}`);
-    }
-  };
-  const set = (target: WebhookTarget | null, call: RouteCall): Promise<unknown> => {
-    const epoch = ha.state().history.findLast(({ openedAtMs }) => openedAtMs !== null)?.epoch ?? 0;
-    return node.proposer.proposeOnce(WEBHOOK, { type: "set", target, epoch }, call);
-  };
-  return bindRoutes(HEALTH_API, {
-    "GET /v1/webhook": (_input, call) => node.read(() => show(call)),
-    "PUT /v1/webhook": async ({ body: { url, secret: given } }, call) => {
-      await ha.confirmedFor(call);
-      const secret = given ?? node.state(WEBHOOK).target?.secret ??
-        WEBHOOK_SECRET_PREFIX + crypto.getRandomValues(new Uint8Array(SECRET_BYTES)).toBase64();
-      await test({ url, secret }, "Nothing was changed: check the URL and the network");
-      await set({ url, secret }, call);
-      return { ...show(call), secret: node.state(WEBHOOK).target?.secret ?? secret };
-    },
-    "DELETE /v1/webhook": async (_input, call) => {
-      await set(null, call);
-      return show(call);
-    },
-    "POST /v1/webhook/test": async (_input, call) => {
-      const { target } = await node.read(() => node.state(WEBHOOK));
-      if (target === null) throw new Problem("conflict", "There is no webhook; pgraft ctl webhook set URL sets one");
-      await test(target, "Check the receiver and the network");
-      return show(call);
-    },
-  });
 }

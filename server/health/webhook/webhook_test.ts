@@ -1,15 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
 import { webhookBody } from "./delivery.ts";
-import {
-  applyToWebhook,
-  MAX_WAITING_MESSAGES,
-  newsOfChanges,
-  newsOfFindings,
-  NO_WEBHOOK,
-  type ToldFinding,
-  type WebhookMessage,
-} from "./state.ts";
+import { newsOfChanges, newsOfFindings } from "./notifications.ts";
+import { applyToWebhook, MAX_WAITING_MESSAGES, NO_WEBHOOK, type ToldFinding, type WebhookMessage } from "./state.ts";
 
 const TARGET = { url: "https://chat.example.com/hooks/KEY", secret: "whsec_a2V5" };
 const ON = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });

@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { readEvents, type StreamEvent } from "../../../base/mod.ts";
 import { type ApiTestNode, withNode } from "../../../tests/kits/server/api/api_kit.ts";
-import { EventStreams, MAX_EVENT_SUBSCRIBERS } from "../../health/events/recorder.ts";
+import { EventStreams, MAX_EVENT_SUBSCRIBERS } from "../../health/events/stream.ts";
 import { Problem } from "../http/problem.ts";
 import { EventJournal, MAX_EVENTS } from "./event_journal.ts";
 

@@ -1,7 +1,8 @@
 import { CLUSTER_RESPONSE, type MemberJson } from "../../../server/ha/schemas.ts";
-import type { Examination, ServerFacts, SlotFacts, Vitals } from "../../../server/health/measure/facts.ts";
+import type { Examination, Vitals } from "../../../server/health/measure/facts.ts";
+import type { ServerFacts, SlotFacts } from "../../../server/health/measure/server_facts.ts";
 import { withMeasurements } from "../../../server/health/findings/findings.ts";
-import type { Facts, MemberFacts } from "../../../server/health/rules/rule.ts";
+import type { Facts, MemberFacts } from "../../../server/health/rules/facts.ts";
 import type { ClusterView } from "../../../server/health/status.ts";
 import { sampleOf } from "./api/sample_kit.ts";
 

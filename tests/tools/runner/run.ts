@@ -4,7 +4,7 @@ import { readTextFileIfExists } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
-import { findSharedPostgres } from "../../../server/ha/postgres/local_postgres.ts";
+import { findSharedPostgres } from "../../../server/ha/postgres/binaries.ts";
 import { LANE_VARIABLE } from "../../kits/base/ports.ts";
 import { LONG_VARIABLE } from "../../kits/long.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";

@@ -11,10 +11,11 @@ import {
   report,
   sealingState,
   unheard,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
-import { addConfig, type ClusterState, type MemberId, NO_TAGS } from "../../pg/cluster/mod.ts";
-import type { AgentReport } from "../../pg/policy/mod.ts";
-import { whyIrreplaceable, wouldStopWrites } from "./request_checks.ts";
+} from "../../../tests/kits/pg/policy/policy_kit.ts";
+import { addConfig, type ClusterState, type MemberId, NO_TAGS } from "../../../pg/cluster/mod.ts";
+import type { AgentReport } from "../../../pg/policy/mod.ts";
+import { wouldStopWrites } from "./write_availability.ts";
+import { whyIrreplaceable } from "./settled.ts";
 
 function assertObjection(why: string | null, expected: RegExp | null): void {
   if (expected === null) assertEquals(why, null);

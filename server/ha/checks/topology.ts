@@ -1,0 +1,100 @@
+/**
+ * Preflight checks for failure domains: whether the primary can move to another site, and whether the nodes are
+ * distributed so that the cluster can survive the loss of a zone.
+ *
+ * @module
+ */
+import type { Result } from "../../../base/mod.ts";
+import {
+  activeSite,
+  type ClusterState,
+  countedMembers,
+  type MemberId,
+  mustSurviveZone,
+  nameOf,
+  primaryId,
+  siteOf,
+  withActiveSite,
+  zonesOf,
+} from "../../../pg/cluster/mod.ts";
+import {
+  type AgentReport,
+  isEligible,
+  MAX_SITE_LAG_BYTES,
+  type Observations,
+  type PlacedNode,
+} from "../../../pg/policy/mod.ts";
+import { whyNotSettled } from "./settled.ts";
+
+/** The member that becomes the primary in a switch of site, or why none may begin. */
+export function chooseSiteTarget(
+  state: ClusterState,
+  observations: Observations,
+  nodes: readonly PlacedNode[],
+  site: string,
+): Result<MemberId> {
+  const reason = whyNoSiteSwitch(state, observations, nodes, site);
+  if (reason !== null) return { ok: false, reason };
+  const able = countedMembers(withActiveSite(state, site)).filter(isEligible).map(({ id }) => id);
+  const primary = primaryId(state);
+  // A clean shutdown sends its last WAL only to the standbys that stream from it (T25).
+  const value = able.find((id) => observations.get(id)?.report?.following?.upstream === primary) ?? able[0];
+  return value === undefined
+    ? { ok: false, reason: `No member of site ${site} may become the primary; see their tags` }
+    : { ok: true, value };
+}
+
+function whyNoSiteSwitch(
+  state: ClusterState,
+  observations: Observations,
+  nodes: readonly PlacedNode[],
+  site: string,
+): string | null {
+  const there = nodes.filter((one) => siteOf(one) === site);
+  if (there.length === 0) return `There is no site ${site}, only ${[...new Set(nodes.map(siteOf))].join(" and ")}`;
+  if (site === activeSite(state)) return `The primary is in site ${site} already`;
+  if (state.paused) return "Failover is paused; run pgraft ctl resume first";
+  const missing = there.find(({ isReached }) => !isReached);
+  if (missing) return `${nameOf(state, missing.id)} of site ${site} does not answer; start it, or remove it`;
+  const primary = primaryId(state);
+  // The loss of a node in the present site may be the very reason to leave it.
+  const members = new Map([...state.members].filter(([id, one]) => id === primary || siteOf(one) === site));
+  const unsettled = whyNotSettled({ ...state, members }, observations, null);
+  if (unsettled !== null) return unsettled;
+  const after = withActiveSite(state, site);
+  const counted = countedMembers(after);
+  if (counted.length < Math.min(2, countedMembers(state).length)) {
+    return `In site ${site}, commits would wait for no standby; add a data member there first`;
+  }
+  const unfit = mustSurviveZone(state) ? whyUnfitForZones(after, there) : null;
+  if (unfit !== null) return `Site ${site} would not survive a zone: ${unfit}, or set survive=node`;
+  const reportOf = (id: MemberId): AgentReport | null => observations.get(id)?.report ?? null;
+  const behind = counted.find(({ id }) =>
+    (reportOf(primary)?.replayLsn ?? 0) - (reportOf(id)?.replayLsn ?? 0) > MAX_SITE_LAG_BYTES
+  );
+  return behind
+    ? `${nameOf(state, behind.id)} of site ${site} is more than 16 MB behind; wait until it has caught up`
+    : null;
+}
+
+/** Why a layout can't survive the loss of each zone even when all is up, with the smallest change; null if it can. */
+export function whyUnfitForZones(state: ClusterState, voters: readonly PlacedNode[]): string | null {
+  if (state.mode === "off") return "synchronous_mode is off. Set it to quorum or strict";
+  const counted = countedMembers(state);
+  const unplaced = [
+    ...new Set([...voters, ...counted].filter(({ zone }) => !zone).map(({ id, name }) => name ?? `node ${id}`)),
+  ];
+  if (unplaced.length > 0) {
+    return `the zone of ${unplaced.join(", ")} is not known. Set zone in [node] there, and restart pgraft`;
+  }
+  const able = zonesOf(counted.filter(({ tags }) => !tags.nofailover));
+  if (able.length < 2) {
+    return "fewer than two zones have a member that confirms commits and may become the primary. Add a data member in another zone";
+  }
+  const sizes = zonesOf(voters).map((zone) => ({ zone, size: voters.filter((one) => one.zone === zone).length }));
+  const [largest] = sizes.sort((a, b) => b.size - a.size);
+  const missing = 2 * (largest?.size ?? 0) + 1 - voters.length;
+  if (!largest || missing <= 0) return null;
+  const witnesses = missing === 1 ? "a witness" : `${missing} witnesses`;
+  return `zone ${largest.zone} has ${largest.size} of the ${voters.length} votes. Add ${witnesses} in a further zone`;
+}

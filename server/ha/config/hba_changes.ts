@@ -1,0 +1,64 @@
+/**
+ * Edits the cluster's ordered list of named pg_hba rules. Only names and basic form are validated here; PostgreSQL
+ * checks the result before it is committed.
+ *
+ * @module
+ */
+import { didYouMean, findNearestWord } from "../../../base/mod.ts";
+import type { NamedHbaRule } from "../../../pg/cluster/mod.ts";
+import { whyNoHbaRule } from "../../platform/config/setting_names.ts";
+import { Problem } from "../../platform/http/problem.ts";
+
+const MAX_RULES = 500;
+const MAX_RULE_CHARS = 4000;
+const RULE_NAME = /^[a-z_][\w.-]{0,62}$/i;
+
+/** A change of the cluster's pg_hba rules. */
+export type HbaChange =
+  | { readonly kind: "replace"; readonly rules: readonly NamedHbaRule[] }
+  | {
+    readonly kind: "edit";
+    /** Rules by name; null removes one. A changed rule keeps its place, and a new one goes last. */
+    readonly rules: Readonly<Record<string, string | null>>;
+    /** The names of rules that move to the top, in this order. */
+    readonly order: readonly string[];
+  };
+
+/**
+ * Applies a change to a list of rules.
+ *
+ * @throws {Problem} When the change names a rule that does not exist, or a rule is malformed.
+ */
+export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChange): readonly NamedHbaRule[] {
+  if (change.kind === "replace") return change.rules;
+  const rules = new Map(current.map(({ name, rule }) => [name, rule]));
+  const existing = (name: string): NamedHbaRule => {
+    const rule = rules.get(name);
+    if (rule !== undefined) return { name, rule };
+    throw refusal(
+      name,
+      `does not exist${didYouMean(findNearestWord(name, rules.keys()))}: pgraft ctl config show lists the rules`,
+    );
+  };
+  for (const [name, rule] of Object.entries(change.rules)) {
+    if (rule === null) {
+      rules.delete(existing(name).name);
+      continue;
+    }
+    const why = rules.has(name) || RULE_NAME.test(name)
+      ? whyMalformed(rule)
+      : "needs another name: a letter, then letters, digits, _, . and -";
+    if (why !== null) throw refusal(name, why);
+    rules.set(name, rule);
+  }
+  if (rules.size > MAX_RULES) throw new Problem("bad_request", `There may be at most ${MAX_RULES} pg_hba rules`);
+  return [...new Set([...change.order, ...rules.keys()])].map(existing);
+}
+
+function whyMalformed(rule: string): string | null {
+  return rule.length > MAX_RULE_CHARS ? `has more than ${MAX_RULE_CHARS} characters` : whyNoHbaRule(rule);
+}
+
+function refusal(name: string, why: string): Problem {
+  return new Problem("bad_request", `The pg_hba rule ${JSON.stringify(name)} ${why}`);
+}

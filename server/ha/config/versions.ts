@@ -1,0 +1,67 @@
+/**
+ * Looks up and compares versions of the cluster configuration. Every change appends a numbered version to the
+ * replicated state, which retains the most recent ones.
+ *
+ * @module
+ */
+import { type ClusterSettings, type ClusterState, type ConfigVersion, newestConfig } from "../../../pg/cluster/mod.ts";
+import type { SettingType } from "../../platform/config/sections/value_types.ts";
+import { hbaAsSettings } from "../../platform/config/setting_names.ts";
+import { CLUSTER_PROPERTIES, CLUSTER_SETTINGS } from "../../platform/config/settings.ts";
+import { Problem } from "../../platform/http/problem.ts";
+
+export type ConfigValues = Pick<ConfigVersion, "parameters" | "cluster" | "hba">;
+
+/** One parameter or setting that differs between two versions. */
+export interface ParameterDifference {
+  readonly name: string;
+  readonly from: string | null;
+  readonly to: string | null;
+}
+
+export function currentClusterConfig(state: ClusterState): ConfigVersion {
+  const newest = newestConfig(state);
+  if (!newest) throw new Problem("conflict", "There is no database yet");
+  // A change of mode that races with the bootstrap creates no version.
+  const cluster = { ...newest.cluster, synchronousMode: state.mode };
+  return { ...newest, cluster };
+}
+
+/** Returns a version from the configuration history. */
+export function getConfigVersion(state: ClusterState, version: number): ConfigVersion {
+  const found = state.configs.find((one) => one.version === version);
+  if (found) return found;
+  const oldest = state.configs[0]?.version ?? 0;
+  throw new Problem(
+    "not_found",
+    `Version ${version} of the configuration is not known; there are ${oldest} to ${newestConfig(state)?.version ?? 0}`,
+  );
+}
+
+/** What differs between two sets of parameters, by name. */
+export function diffParameters(
+  from: Readonly<Record<string, string>>,
+  to: Readonly<Record<string, string>>,
+): ParameterDifference[] {
+  const names = new Set([...Object.keys(from), ...Object.keys(to)]);
+  return [...names].toSorted().flatMap((name) => {
+    const [before = null, after = null] = [from[name], to[name]];
+    return before === after ? [] : [{ name, from: before, to: after }];
+  });
+}
+
+/** Formats cluster-wide settings in the syntax of `[cluster]`. */
+export function formatClusterSettings(settings: ClusterSettings): Record<string, string> {
+  const fixed = Object.fromEntries(
+    CLUSTER_PROPERTIES.filter((property) => (settings[property] ?? null) !== null).map((property) => {
+      const { key, type }: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
+      return [key, type.format(settings[property])];
+    }),
+  );
+  return { ...fixed, ...settings.shared };
+}
+
+/** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
+export function flattenConfigVersion({ parameters, cluster, hba }: ConfigValues): Record<string, string> {
+  return { ...parameters, ...formatClusterSettings(cluster), ...hbaAsSettings(hba) };
+}

@@ -1,0 +1,99 @@
+/**
+ * Translates a node's configuration into the options of its PostgreSQL instance, and validates them offline.
+ *
+ * @module
+ */
+import { join } from "node:path";
+import { messageOf } from "../../../base/mod.ts";
+import {
+  checkPostgresConfig,
+  dataMajor,
+  findBinaries,
+  type HbaOptions,
+  InstanceError,
+  type InstanceOptions,
+} from "../../../pg/instance/mod.ts";
+import type { NodeConfig } from "../../platform/config/node_config.ts";
+
+/** Builds the options of a node's PostgreSQL instance. */
+export function instanceOptions(config: NodeConfig, found: Pick<InstanceOptions, "binaries" | "log">): InstanceOptions {
+  const { postgresql, cluster, node } = config;
+  return {
+    ...found,
+    ...hbaOptions(config),
+    dataDir: postgresql.dataDir,
+    walDir: postgresql.walDir,
+    runDir: join(node.dataDir, "run"),
+    listen: postgresql.listen,
+    hasPublicSocket: postgresql.publicSocket,
+    clusterName: cluster.name,
+    passEnvironment: postgresql.passEnvironment,
+    serverLog: { maxBytes: postgresql.serverLogSize, files: postgresql.serverLogFiles },
+    parameters: postgresql.parameters,
+  };
+}
+
+/** Extracts the settings that determine pg_hba.conf. */
+function hbaOptions({ postgresql }: NodeConfig): HbaOptions {
+  return {
+    superuser: postgresql.superuser,
+    replicationUser: "pgraft_replication",
+    tls: postgresCertificatesOf(postgresql),
+    hbaRules: postgresql.hba,
+  };
+}
+
+/** Returns the node's own pg_hba rules for clients, and the privileged roles that the router guards. */
+export function routerAccessOf(
+  config: NodeConfig,
+): { readonly hba: string; readonly guarded: readonly string[] } {
+  const options = hbaOptions(config);
+  return {
+    hba: options.hbaRules.map(({ rule }) => rule).join("\n"),
+    guarded: [options.superuser, options.replicationUser],
+  };
+}
+
+/** PostgreSQL's certificate files; null without TLS. All three are set or none. */
+export function postgresCertificatesOf(
+  { tlsCert, tlsKey, tlsCa }: NodeConfig["postgresql"],
+): NonNullable<InstanceOptions["tls"]> | null {
+  if (tlsCert === null || tlsKey === null || tlsCa === null) return null;
+  return { cert: tlsCert, key: tlsKey, ca: tlsCa };
+}
+
+/** An error in a setting. */
+export interface SettingFault {
+  /** Such as `postgresql.hba.office`. */
+  readonly setting: string;
+  readonly message: string;
+}
+
+/**
+ * Validates the configured parameters and pg_hba rules with PostgreSQL's binaries. Downloads nothing and touches no
+ * data.
+ *
+ * @returns The rejected settings; empty if PostgreSQL is not managed or not installed yet.
+ */
+export async function validatePostgresSettings(config: NodeConfig): Promise<SettingFault[]> {
+  const { postgresql } = config;
+  const { managed, binDir, version, dataDir, parameters } = postgresql;
+  if (!managed) return [];
+  try {
+    const major = version ?? (binDir === null ? await dataMajor(dataDir).catch(() => null) : null);
+    const faults = await checkPostgresConfig(await findBinaries(binDir, major), {
+      ...hbaOptions(config),
+      parameters,
+      dataDir,
+    });
+    return faults.map(({ of, name, why }) => {
+      const setting = `postgresql.${of}${name === null ? "" : `.${name}`}`;
+      return { setting, message: `${setting} is refused: ${why}` };
+    });
+  } catch (error) {
+    if (!(error instanceof InstanceError)) throw error;
+    // PostgreSQL may be installed later, or come from npm.
+    if (error.code === "no_binaries" && binDir === null) return [];
+    return [{ setting: "postgresql.bin_dir", message: messageOf(error) }];
+  }
+}

@@ -1,0 +1,166 @@
+/**
+ * Chooses the next step of a job. The functions are pure, and derive the step from the job's replicated progress and
+ * the state of the cluster, so a new leader resumes where the previous one stopped.
+ *
+ * @module
+ */
+import { activeSite, type ClusterState, nameOf, newestEpoch, primaryId } from "../../../pg/cluster/mod.ts";
+import { nextVoteChange, type Observations, type PlacedNode } from "../../../pg/policy/mod.ts";
+import { chooseSiteTarget } from "../checks/topology.ts";
+import { whyNotSettled } from "../checks/settled.ts";
+import type { JobAction, JobProgress, RestartAction, ScheduledJob } from "./schedule.ts";
+
+/**
+ * A job fails if it can't start or finish a step within this time. What was meant for the night must not run at noon.
+ */
+export const MAX_JOB_DELAY_MS = 600_000;
+
+/** What the leader knows when it chooses a job's next step. */
+export interface JobView {
+  readonly state: ClusterState;
+  readonly observations: Observations;
+  readonly nodes: readonly PlacedNode[];
+  readonly nowMs: number;
+}
+
+/** What the leader does next for a job. */
+type JobStep =
+  | { readonly kind: "wait"; readonly why: string }
+  | { readonly kind: "update"; readonly progress: Partial<JobProgress> }
+  | Extract<JobAction, { kind: "switchover" }>
+  | { readonly kind: "switch_site"; readonly target: number }
+  | { readonly kind: "restart"; readonly id: number; readonly inPlace: boolean };
+
+/** Finds the next step of a job that is due. It uses no leader-local state, so any leader can resume the job. */
+export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
+  const { action } = job;
+  const step = job.state === "waiting"
+    ? startJob(job, view)
+    : action.kind === "restart"
+    ? continueRestart(job, action, view)
+    : action.kind === "site"
+    ? continueSiteSwitch(job, action.site, view)
+    : continueSwitchover(job, action, view);
+  const isEnd = step.kind === "update" && step.progress.state !== "running";
+  if (isEnd || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
+  return end(
+    "failed",
+    `Given up after a delay of 10 minutes: ${step.kind === "wait" ? step.why : "the cluster was down or busy"}`,
+  );
+}
+
+/** Lists the members to restart. The primary is last, so that it switches over to a standby that was restarted. */
+export function membersToRestart({ nodes, role, pending }: RestartAction, { state, observations }: JobView): number[] {
+  const isPrimary = (id: number): boolean => primaryId(state) === id;
+  return [...state.members.keys()].filter((id) =>
+    (nodes?.includes(id) ?? true) && (role === null || isPrimary(id) === (role === "primary")) &&
+    (!pending || Boolean(observations.get(id)?.report?.config.pendingRestart.length))
+  ).sort((a, b) => Number(isPrimary(a)) - Number(isPrimary(b)) || a - b);
+}
+
+function end(state: "done" | "failed", text: string): JobStep {
+  return { kind: "update", progress: { state, text } };
+}
+
+function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
+  return { kind: "update", progress: { ...progress, state: "running", afterTask: state.lastTask } };
+}
+
+function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
+  const { state, observations } = view;
+  if (state.paused && atMs !== null) return end("failed", "The cluster was paused at the scheduled time");
+  if (state.phase.kind !== "open") return { kind: "wait", why: "No primary is open" };
+  if (action.kind !== "restart") return advance({ epoch: newestEpoch(state) }, view);
+  const version = state.configs.at(-1)?.version ?? 0;
+  const behind = [...state.members.keys()].find((id) => {
+    const config = observations.get(id)?.report?.config;
+    return !config || action.pending && config.isStale || config.version < version && config.fault === null;
+  });
+  if (behind !== undefined) return { kind: "wait", why: `${nameOf(state, behind)} has not applied the configuration` };
+  const hasSecondPass = action.pending && action.nodes === null && action.role === null;
+  return advance({ queue: membersToRestart(action, view), hasSecondPass }, view);
+}
+
+/** A standby can lower a limit such as max_connections only after the primary has. */
+function awaitsLowerLimits({ state, observations }: JobView): boolean {
+  return [...state.members.keys()].some((id) => observations.get(id)?.report?.config.pendingPrimary?.length);
+}
+
+function continueSwitchover(
+  job: ScheduledJob,
+  action: Extract<JobAction, { kind: "switchover" }>,
+  { state }: JobView,
+): JobStep {
+  const { phase, history } = state;
+  if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
+  if (phase.epoch === job.epoch) return action;
+  const primary = primaryId(state);
+  const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
+  return primary !== former && primary === (action.target ?? primary)
+    ? end("done", `${nameOf(state, primary)} is the primary in epoch ${phase.epoch}`)
+    : end("failed", `The target did not take over; ${nameOf(state, primary)} is the primary`);
+}
+
+/** The grant moves the sync rule, and the votes follow by themselves. So there is no step to undo (R47). */
+function continueSiteSwitch(job: ScheduledJob, site: string, { state, observations, nodes }: JobView): JobStep {
+  const { phase } = state;
+  if (phase.kind !== "open" || phase.switchover) return { kind: "wait", why: "The primary is changing" };
+  const primary = primaryId(state);
+  if (activeSite(state) === site) {
+    const change = nextVoteChange(state, nodes, primary);
+    if (!change) return end("done", `Site ${site} has the votes, and ${nameOf(state, primary)} is the primary`);
+    const verb = change.kind === "promote" ? "get" : "give up";
+    return {
+      kind: "wait",
+      why: `${nameOf(state, primary)} is the primary, and ${nameOf(state, change.id)} has yet to ${verb} its vote`,
+    };
+  }
+  if (phase.epoch !== job.epoch) {
+    return end("failed", `Site ${site} did not take over; ${nameOf(state, primary)} is the primary`);
+  }
+  const target = chooseSiteTarget(state, observations, nodes, site);
+  return target.ok ? { kind: "switch_site", target: target.value } : end("failed", target.reason);
+}
+
+function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
+  const { state, observations } = view;
+  const [id, ...queue] = job.queue;
+  if (id === undefined) return endPass(job, action, view);
+  const task = state.members.get(id)?.task;
+  if (!task || task.number <= job.afterTask) {
+    if (state.paused && job.atMs !== null) return end("failed", "The cluster was paused meanwhile");
+    if (action.role === "standby" && primaryId(state) === id) return advance({ queue }, view);
+    const why = whyNotSettled(state, observations, id);
+    return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
+  }
+  if (task.kind !== "restart") return end("failed", `${nameOf(state, id)} was asked for a ${task.kind} meanwhile`);
+  if (task.outcome === null) return { kind: "wait", why: `${nameOf(state, id)} restarts` };
+  if (!task.outcome.done) return end("failed", `${nameOf(state, id)} refuses: ${task.outcome.why}`);
+  const why = whyNotSettled(state, observations, null);
+  if (why !== null) return { kind: "wait", why };
+  const fault = observations.get(id)?.report?.config.fault;
+  // The other members would fail too.
+  if (fault) return end("failed", `${nameOf(state, id)} runs with its former settings: ${fault}`);
+  const restarted = [...job.restarted, id];
+  return advance({
+    queue,
+    restarted,
+    text: `Restarted so far: ${restarted.map((id) => nameOf(view.state, id)).join(", ")}`,
+  }, view);
+}
+
+function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
+  if (!job.hasSecondPass) {
+    const nodes = [...new Set(job.restarted)];
+    return end(
+      "done",
+      nodes.length === 0
+        ? "No node needed a restart"
+        : `Restarted ${nodes.map((id) => nameOf(view.state, id)).join(", ")}`,
+    );
+  }
+  const isStale = [...view.state.members.keys()].some((id) => view.observations.get(id)?.report?.config.isStale);
+  return isStale || awaitsLowerLimits(view)
+    ? { kind: "wait", why: "The primary has not lowered its limits yet" }
+    : advance({ queue: membersToRestart(action, view), hasSecondPass: false }, view);
+}

@@ -1,0 +1,170 @@
+/**
+ * Operator requests for one database node: tags, tasks such as a restart, maintenance mode, and stopping PostgreSQL.
+ *
+ * Each request first waits until the local state is current, then runs its checks, then commits a command that the
+ * node's agent acts on. The `check` functions are exported for dry runs.
+ *
+ * @module
+ */
+import {
+  applyCommand,
+  argumentFor,
+  copyOf,
+  isNamedInRules,
+  type MemberId,
+  newestEpoch,
+  NO_TAGS,
+  patchMember,
+  primaryId,
+  relationTo,
+  type Tags,
+  type TaskKind,
+} from "../../../pg/cluster/mod.ts";
+import { isOpenPrimary, MAY_HAVE_OWN_WAL } from "../../../pg/policy/mod.ts";
+import { Problem } from "../../platform/http/problem.ts";
+import { refuseUnfitLayout } from "../availability/layout.ts";
+import { wouldStopWrites } from "../checks/write_availability.ts";
+import type { Ha } from "../ha.ts";
+import { whyNotSettled } from "../checks/settled.ts";
+import { checkSwitchover, switchOver } from "./operator_requests.ts";
+import { memberOf, proposeRequest } from "./propose.ts";
+
+const ALLOW_DOWNTIME = "allow it with allow_downtime (ctl: --allow-downtime)";
+
+/** Refuses a change to a member after which commits would wait. `override` says how to make it all the same. */
+export function refuseWriteStop(
+  ha: Ha,
+  id: MemberId,
+  change: Parameters<typeof wouldStopWrites>[3],
+  override: string,
+): void {
+  if (!wouldStopWrites(ha.state(), ha.reports.observations(), id, change)) return;
+  const stopped = ha.state().members.values().find((one) => one.stopped && one.id !== id);
+  const remedy = stopped
+    ? `Run pgraft ctl nodes start ${argumentFor(ha.state(), stopped.id)} first`
+    : "Wait until another streams";
+  throw new Problem(
+    "conflict",
+    `Writes would stop: without ${ha.node.nameOf(id)}, too few standbys confirm commits. ${remedy}, or ${override}`,
+  );
+}
+
+export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>, allowDowntime = false): Promise<Tags> {
+  await ha.confirm();
+  const member = memberOf(ha, id);
+  const tags = { ...NO_TAGS, ...member.tags, ...change };
+  refuseUnfitLayout(ha, patchMember(ha.state(), id, { ...member, tags }));
+  if (!allowDowntime) refuseWriteStop(ha, id, { tags }, ALLOW_DOWNTIME);
+  await proposeRequest(ha, { type: "tags", id, tags });
+  return tags;
+}
+
+/** An operator's request for a task on a member. */
+export interface MemberTaskRequest {
+  readonly id: MemberId;
+  readonly kind: TaskKind;
+  /** Whether to restart a primary without a switchover, which interrupts service. */
+  readonly inPlace?: boolean;
+  /** Whether commits may have to wait until the task is done. */
+  readonly allowDowntime?: boolean;
+  /** Whether a `reinit` deletes the old copy first (R4). */
+  readonly discards?: boolean;
+}
+
+/**
+ * Assigns a task to a member's agent. A primary switches over before a restart, so that clients do not wait for it.
+ *
+ * @returns The task's number, which identifies its outcome in the member's description.
+ * @throws {Problem} When the member can't do it.
+ */
+export async function requestMemberTask(ha: Ha, request: MemberTaskRequest): Promise<number> {
+  const { id, kind, inPlace = false, discards } = request;
+  await ha.confirm();
+  checkMemberTask(ha, request);
+  if (kind === "restart" && !inPlace && primaryId(ha.state()) === id) await switchOver(ha, null);
+  const isChecked = (kind === "restart" || kind === "reinit") && !request.allowDowntime;
+  const options = { ...discards && { discards }, ...isChecked && { checkedAfter: ha.state().lastTask } };
+  await proposeRequest(ha, { type: "task", id, kind, inPlace, ...options, atMs: Date.now() });
+  return memberOf(ha, id).task?.number ?? 0;
+}
+
+/** Throws what {@linkcode requestMemberTask} would refuse now. */
+export function checkMemberTask(ha: Ha, request: MemberTaskRequest): void {
+  const { id, kind, inPlace = false, allowDowntime, discards } = request;
+  const state = ha.state();
+  if (memberOf(ha, id).stopped) {
+    throw new Problem(
+      "conflict",
+      `An operator has stopped ${ha.node.nameOf(id)}; run pgraft ctl nodes start ${argumentFor(state, id)} first`,
+    );
+  }
+  requireLiveAgent(ha, id);
+  const next = applyCommand(state, { type: "task", id, kind, inPlace, atMs: Date.now() }).result;
+  if (next.kind === "refused") throw new Problem("conflict", next.why);
+  if (kind !== "restart" && kind !== "reinit") return;
+  if (primaryId(state) === id) {
+    if (kind === "reinit") {
+      throw new Problem(
+        "conflict",
+        `${ha.node.nameOf(id)} is the primary, whose data is what others copy; switch over first`,
+      );
+    }
+    if (inPlace) return;
+    checkSwitchover(ha, null);
+  }
+  const copy = copyOf(state, id);
+  if (kind === "reinit" && state.paused && copy && isNamedInRules(state, copy)) {
+    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
+  }
+  if (!allowDowntime) refuseWriteStop(ha, id, { stopped: true }, ALLOW_DOWNTIME);
+  if (discards) checkDiscard(ha, id);
+}
+
+/** Refuses what the reports show already. The member's agent has the last word (R4). */
+function checkDiscard(ha: Ha, id: MemberId): void {
+  const state = ha.state();
+  const primary = primaryId(state);
+  if (ha.reports.isLost(primary) || !isOpenPrimary(state, ha.reports.report(primary))) {
+    throw new Problem(
+      "conflict",
+      `No primary is open, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
+    );
+  }
+  const position = ha.reports.report(id)?.position;
+  if (position && relationTo(state, position, newestEpoch(state)).kind !== "prefix") {
+    throw new Problem("conflict", `${ha.node.nameOf(id)} is left as it is. ${MAY_HAVE_OWN_WAL}`);
+  }
+}
+
+/** Turns a member's maintenance mode on or off. A primary switches over first. */
+export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean): Promise<void> {
+  await ha.confirm();
+  memberOf(ha, id);
+  if (maintenance && primaryId(ha.state()) === id) await switchOver(ha, null);
+  await proposeRequest(ha, { type: "maintenance", id, maintenance });
+}
+
+/** Throws unless the cluster takes writes without a member's PostgreSQL. */
+export function checkMemberStop(ha: Ha, id: MemberId): void {
+  const state = ha.state();
+  memberOf(ha, id);
+  requireLiveAgent(ha, id);
+  const why = whyNotSettled(state, ha.reports.observations(), id);
+  if (why !== null) throw new Problem("conflict", `${ha.node.nameOf(id)} can't be stopped now. ${why}`);
+  refuseWriteStop(ha, id, { stopped: true }, "stop pgraft on that machine");
+  if (primaryId(state) === id) checkSwitchover(ha, null);
+}
+
+/** Puts a member into maintenance, and keeps its PostgreSQL stopped until that ends. A primary switches over first. */
+export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
+  await ha.confirm();
+  checkMemberStop(ha, id);
+  if (primaryId(ha.state()) === id) await switchOver(ha, null, id);
+  await proposeRequest(ha, { type: "maintenance", id, maintenance: true, stopped: true });
+}
+
+/** An agent that is down would run the task at some unexpected later time. */
+function requireLiveAgent(ha: Ha, id: MemberId): void {
+  if (!ha.reports.isLost(id)) return;
+  throw new Problem("conflict", `The agent of ${ha.node.nameOf(id)} does not answer; start it first`);
+}

@@ -1,0 +1,68 @@
+/**
+ * The PostgreSQL side of removing a node: the preflight check, and its exit from the sync rules. Only after that does
+ * server/members remove it from the Raft group.
+ *
+ * @module
+ */
+import { type ClusterState, hasLeftRules, type MemberId, nameOf, primaryId } from "../../../pg/cluster/mod.ts";
+import { Problem, refuseIf } from "../../platform/http/problem.ts";
+import { refuseUnfitRemoval } from "../availability/layout.ts";
+import type { Ha } from "../ha.ts";
+import { refuseWriteStop } from "./member_requests.ts";
+import { CHANGE_TIMEOUT_MS, proposeRequest, waitForClusterState } from "./propose.ts";
+
+/** Throws what the removal of a member would refuse now. */
+export function checkRemoval(ha: Ha, id: MemberId, force: boolean): void {
+  const { node } = ha;
+  const state = ha.state();
+  const { members } = node.status();
+  if (!state.members.has(id) && !members.some((one) => one.id === id)) {
+    throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+  }
+  const voters = members.filter((one) => one.id !== id && one.role !== "learner");
+  if (voters.length === 0) {
+    throw new Problem("conflict", `${ha.node.nameOf(id)} is the only voter; add another one first`);
+  }
+  if (force) return;
+  refuseUnfitRemoval(ha, id);
+  if (primaryId(state) === id) throw new Problem("conflict", `${ha.node.nameOf(id)} is the primary; switch over first`);
+  if (2 * voters.filter((one) => node.isReachable(one)).length <= voters.length) {
+    throw new Problem(
+      "conflict",
+      `Without ${ha.node.nameOf(id)}, too few of the voters would be alive; bring one back first`,
+    );
+  }
+  if (!state.members.has(id)) return;
+  if (state.paused) {
+    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
+  }
+  if (state.phase.kind === "sealing") {
+    throw new Problem(
+      "conflict",
+      `There is no primary, and the cluster may need the data of ${ha.node.nameOf(id)}; see /v1/explain`,
+    );
+  }
+  refuseWriteStop(ha, id, { leaving: true }, "remove it with force");
+}
+
+/**
+ * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
+ * that no commit depends on its copy, and it receives no more WAL.
+ */
+export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
+  if (!ha.state().members.has(id)) return;
+  await proposeRequest(ha, { type: "leave", id });
+  const isOut = (now: ClusterState): boolean => whyNotRemovable(now, id) === null;
+  const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);
+  refuseIf(whyNotRemovable(state, id));
+}
+
+/** Why a leaving member cannot be removed yet; null if it can. */
+function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
+  const member = state.members.get(id);
+  if (!member) return null;
+  if (!hasLeftRules(state, member)) return `${nameOf(state, id)} is still part of a sync rule; see /v1/explain`;
+  return member.excluded || state.systemId === null
+    ? null
+    : `The primary has not cut off replication to ${nameOf(state, id)} yet; see /v1/explain, or remove it with force`;
+}

@@ -1,0 +1,158 @@
+/**
+ * The replicated list of jobs: switchovers, site switches and rolling restarts that the leader runs unattended.
+ *
+ * A job goes from `waiting` through `running` to `done`, `failed` or `cancelled`. This file has the state and its
+ * reducer; job_steps.ts chooses a job's next step, and jobs.ts executes it.
+ *
+ * @module
+ */
+import { valuePart } from "../../platform/state/machine.ts";
+
+const MAX_ACTIVE_JOBS = 20;
+const MAX_ENDED_JOBS = 20;
+
+/** A switchover, a switch of site or a rolling restart. */
+export type JobAction =
+  | { readonly kind: "switchover"; readonly target: number | null; readonly from: number | null }
+  | { readonly kind: "site"; readonly site: string }
+  | RestartAction;
+
+/** Restarts the members that meet all conditions when the job starts. */
+export interface RestartAction {
+  readonly kind: "restart";
+  readonly nodes: readonly number[] | null;
+  readonly role: "primary" | "standby" | null;
+  readonly pending: boolean;
+  readonly inPlace: boolean;
+}
+
+/** A job's progress. It is replicated, so that the next leader resumes from there. */
+export interface JobProgress {
+  readonly state: "waiting" | "running" | "done" | "failed" | "cancelled";
+  /** What the job does now, or how it ended. */
+  readonly text: string;
+  /** When the current step began, or the job ended. */
+  readonly sinceMs: number;
+  /** The epoch at the job's start. */
+  readonly epoch: number;
+  /** The members that are left to restart, in order. */
+  readonly queue: readonly number[];
+  /** The cluster's last task number before the turn of the first member in the queue. */
+  readonly afterTask: number;
+  readonly restarted: readonly number[];
+  /** Whether to look for pending restarts again at the end, when the primary may have lowered a limit. */
+  readonly hasSecondPass: boolean;
+}
+
+/** An operator's request for a job. */
+interface JobRequest {
+  readonly action: JobAction;
+  /** When to start; null for at once. */
+  readonly atMs: number | null;
+  readonly createdAtMs: number;
+  readonly author: string;
+}
+
+/** Work that the leader carries out unattended. */
+export interface ScheduledJob extends JobRequest, JobProgress {
+  readonly id: number;
+  /** Counts the updates, so that one based on an old state is refused. */
+  readonly revision: number;
+}
+
+/** A change of the schedule. */
+export type ScheduleCommand =
+  | { readonly type: "add"; readonly request: JobRequest }
+  | { readonly type: "cancel"; readonly id: number; readonly atMs: number }
+  | {
+    readonly type: "update";
+    readonly id: number;
+    readonly revision: number;
+    readonly progress: Partial<JobProgress>;
+  };
+
+/** The result of a {@linkcode ScheduleCommand}. */
+type ScheduleResult =
+  | { readonly kind: "done"; readonly job: ScheduledJob }
+  | { readonly kind: "conflict" | "not_found"; readonly why: string };
+
+/** Whether a job waits or runs. */
+export function isActiveJob({ state }: Pick<JobProgress, "state">): boolean {
+  return state === "waiting" || state === "running";
+}
+
+/** Applies a command. The jobs are ordered by their last change. */
+export function applySchedule(
+  jobs: readonly ScheduledJob[],
+  command: ScheduleCommand,
+  index: number,
+): { readonly state: readonly ScheduledJob[]; readonly result: ScheduleResult } {
+  const result = command.type === "add" ? addJob(jobs, command.request, index) : changeJob(jobs, command);
+  if (result.kind !== "done") return { state: jobs, result };
+  const all = [...jobs.filter(({ id }) => id !== result.job.id), result.job];
+  const dropped = all.filter((job) => !isActiveJob(job)).slice(0, -MAX_ENDED_JOBS);
+  return { state: all.filter((job) => !dropped.includes(job)), result };
+}
+
+/** Why a job that starts at that time (null for at once) can't be added; null if it can. */
+export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null): string | null {
+  const active = jobs.filter(isActiveJob);
+  if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
+  const other = active.find((job) => job.atMs === atMs || atMs === null && job.state === "running");
+  if (!other) return null;
+  const kind = other.action.kind === "site" ? "switch of site" : other.action.kind;
+  const when = atMs === null ? "is under way" : "starts at that time";
+  return `Job ${other.id}, a ${kind} by ${other.author}, ${when}; ` +
+    `wait for it, or cancel it with pgraft ctl job cancel ${other.id}`;
+}
+
+function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number): ScheduleResult {
+  const why = whyNoNewJob(jobs, request.atMs);
+  if (why !== null) return { kind: "conflict", why };
+  const job: ScheduledJob = {
+    ...request,
+    id,
+    revision: 0,
+    state: "waiting",
+    text: "",
+    sinceMs: request.atMs ?? request.createdAtMs,
+    epoch: 0,
+    queue: [],
+    afterTask: 0,
+    restarted: [],
+    hasSecondPass: false,
+  };
+  return { kind: "done", job };
+}
+
+function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleCommand, { type: "add" }>): ScheduleResult {
+  const { id } = command;
+  const job = jobs.find((one) => one.id === id);
+  if (!job) return { kind: "not_found", why: `There is no job ${id}` };
+  if (!isActiveJob(job)) return { kind: "conflict", why: `Job ${id} has ended: ${job.text}` };
+  const next = { ...job, revision: job.revision + 1 };
+  if (command.type === "update") {
+    return command.revision === job.revision
+      ? { kind: "done", job: { ...next, ...command.progress } }
+      : { kind: "conflict", why: `Job ${id} has changed meanwhile` };
+  }
+  if (job.state === "running" && job.action.kind !== "restart") {
+    return { kind: "conflict", why: `The switchover of job ${id} has begun; wait for its end` };
+  }
+  const text = job.state === "running" ? "Cancelled; a restart that has begun goes on" : "Cancelled before its start";
+  return { kind: "done", job: { ...next, state: "cancelled", text, sinceMs: command.atMs } };
+}
+
+/** The scheduled and running jobs, and the last that ended. */
+export const SCHEDULE = valuePart<readonly ScheduledJob[], ScheduleCommand, ScheduleResult>({
+  id: 9,
+  name: "schedule",
+  empty: [],
+  apply: (jobs, command, { index }) => applySchedule(jobs, command, index),
+});
+
+/** Returns the job to work on. Only one runs at a time. */
+export function dueJob(jobs: readonly ScheduledJob[], nowMs: number): ScheduledJob | null {
+  const due = jobs.filter(({ state, atMs }) => state === "waiting" && (atMs ?? 0) <= nowMs);
+  return jobs.find(({ state }) => state === "running") ?? due.toSorted((a, b) => a.sinceMs - b.sinceMs)[0] ?? null;
+}

@@ -1,0 +1,64 @@
+/**
+ * Converts the history of primary changes to API responses.
+ *
+ * @module
+ */
+import { formatLsn } from "../../../base/mod.ts";
+import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import type { Ha } from "../ha.ts";
+import { describeDamage, describeEpochEnd, describeLoss, describeRule, describeWinner } from "../messages/history.ts";
+import type { HISTORY_RESPONSE, HistoryRecordJson } from "../schemas.ts";
+
+/** The changes of primary, newest first (`/v1/failover/history`). */
+export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
+  return { history: ha.state().history.toReversed().map((record) => historyRecordToJson(ha, record)) };
+}
+
+/** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */
+export function historyRecordToJson(ha: Ha, record: HistoryRecord): HistoryRecordJson {
+  const named = ha.node.nameOf;
+  const { lostAtMs, detectedAtMs, grantedAtMs, promotedAtMs } = record;
+  const { barrierAtMs, openedAtMs } = record;
+  return {
+    epoch: record.epoch,
+    kind: record.kind,
+    reason: record.reason,
+    detail: describeEpochEnd(record.detail, named),
+    from: record.from,
+    to: record.to,
+    timeline: record.timeline,
+    start_lsn: formatLsn(record.startLsn),
+    why: describeWinner(record.why, named),
+    gave_up: record.gaveUp.map((rule) => describeRule(rule, named)),
+    possible_loss: record.possibleLoss && describeLoss(record.possibleLoss),
+    damage: describeDamage(record.damage, named) || null,
+    sealed: record.sealed.map(({ id, position }) => ({
+      id,
+      epoch: position?.epoch ?? 0,
+      lsn: position ? formatLsn(position.lsn) : null,
+    })),
+    lost_at_ms: lostAtMs,
+    detected_at_ms: detectedAtMs,
+    granted_at_ms: grantedAtMs,
+    promoted_at_ms: promotedAtMs,
+    barrier_at_ms: barrierAtMs,
+    opened_at_ms: openedAtMs,
+    phases_ms: {
+      detect: detectedAtMs - lostAtMs,
+      seal: between(detectedAtMs, grantedAtMs),
+      promote: between(grantedAtMs, promotedAtMs),
+      barrier: between(promotedAtMs, barrierAtMs),
+      open: between(barrierAtMs, openedAtMs),
+    },
+    gap_ms: record.gapMs,
+    given_up: record.givenUp.map(({ mayBeAcknowledged, ...wal }) => ({
+      ...wal,
+      may_be_acknowledged: mayBeAcknowledged,
+    })),
+  };
+}
+
+function between(from: number | null, to: number | null): number | null {
+  return from === null || to === null ? null : to - from;
+}

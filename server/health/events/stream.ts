@@ -1,0 +1,154 @@
+/**
+ * `GET /v1/events`: streams the node's event journal as server-sent events.
+ *
+ * An event's ID is `BOOT-NUMBER`, where BOOT identifies this run of the process. A client that reconnects with
+ * `Last-Event-ID` resumes where it stopped, or gets a `lost` event if the journal no longer has that position.
+ *
+ * @module
+ */
+import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http/server-sent-event-stream";
+import { splitCommaList } from "../../../base/mod.ts";
+import { newestGrant } from "../../../pg/cluster/mod.ts";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import { busyProblem, Problem } from "../../platform/http/problem.ts";
+import { bindRoutes, type Route } from "../../platform/http/route.ts";
+import type { NOW_EVENT } from "../../platform/http/schemas.ts";
+import { followStream } from "../../platform/http/streams.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import { EVENT_KINDS, type EventJournal } from "../../platform/observe/event_journal.ts";
+import { HEALTH_API } from "../schemas.ts";
+import { type ObservedState, openPrimary } from "./diff.ts";
+import type { EventRecorder } from "./recorder.ts";
+
+/** More are refused as busy. */
+export const MAX_EVENT_SUBSCRIBERS = 200;
+/** The delay before a client reconnects. */
+const RETRY_MS = 1000;
+const KEEP_ALIVE_INTERVAL_MS = 5000;
+
+/** The route that streams a node's events. */
+export function eventRoutes(node: LocalNode, recorder: EventRecorder): Route[] {
+  const streams = new EventStreams(node, () => observedStateToJson(recorder.seen));
+  return bindRoutes(HEALTH_API, {
+    "GET /v1/events": (query, { request }) => ({
+      status: 200,
+      contentType: "text/event-stream",
+      text: "",
+      stream: streams.follow(query, request).pipeThrough(new ServerSentEventStream()),
+    }),
+  });
+}
+
+/** Serves the journal's subscribers. Each is only a cursor into the journal, without a queue. */
+export class EventStreams {
+  #count = 0;
+
+  /** `now` gives the first message of each stream. */
+  constructor(
+    private readonly node: Pick<LocalNode, "id" | "journal" | "signal">,
+    private readonly now: () => object,
+  ) {}
+
+  follow(
+    { last, kinds, once }: { readonly last: number; readonly kinds: string; readonly once: boolean },
+    { headers, signal }: Pick<Request, "headers" | "signal">,
+  ): ReadableStream<ServerSentEventMessage> {
+    const { id, journal, signal: stopSignal } = this.node;
+    const wanted = kindsOf(kinds);
+    const known = headers.get("last-event-id");
+    const position = known === null
+      ? Math.max(journal.oldest() - 1, journal.last() - last)
+      : positionOf(journal, known);
+    if (this.#count >= MAX_EVENT_SUBSCRIBERS) {
+      throw busyProblem(`${MAX_EVENT_SUBSCRIBERS} clients follow this node's events; end some, or ask another node`);
+    }
+    // Without a position, all retained events are sent.
+    let isForeign = position === null;
+    let after = position ?? journal.oldest() - 1;
+    const message = (event: string, body: object): ServerSentEventMessage => ({
+      event,
+      id: `${journal.boot}-${after}`,
+      data: JSON.stringify({ node: id, ...body }),
+    });
+    return followStream<ServerSentEventMessage>({
+      signal,
+      first: { ...message("now", this.now()), retry: RETRY_MS },
+      keepAlive: () => ({ comment: "nothing new" }),
+      next: (end) => {
+        const lost = isForeign ? null : journal.oldest() - 1 - after;
+        if (lost === null || lost > 0) {
+          isForeign = false;
+          after = journal.oldest() - 1;
+          const detail = lost === null
+            ? "Last-Event-ID is from another node or from an earlier start of this one, so events may be missing"
+            : `${lost} events are not remembered any more`;
+          return [message("lost", { lost, detail })];
+        }
+        while (after < journal.last()) {
+          const one = journal.at(++after);
+          if (one && wanted.includes(one.kind)) {
+            return [message(one.kind, { at_ms: one.atMs, text: one.text, ...one.fields })];
+          }
+        }
+        if (stopSignal.aborted) {
+          end({
+            event: "end",
+            data: JSON.stringify({ code: "stopping", detail: "The node is stopping; follow another one" }),
+          });
+        } else if (once) end();
+        return [];
+      },
+      subscribe: ({ changed, tick }) => {
+        this.#count += 1;
+        const unsubscribe = journal.onEvent(changed);
+        const timer = setInterval(tick, KEEP_ALIVE_INTERVAL_MS);
+        stopSignal.addEventListener("abort", changed);
+        return () => {
+          this.#count -= 1;
+          unsubscribe();
+          clearInterval(timer);
+          stopSignal.removeEventListener("abort", changed);
+        };
+      },
+    });
+  }
+}
+
+function kindsOf(text: string): readonly string[] {
+  const known: readonly string[] = EVENT_KINDS;
+  const kinds = text === "" ? known : splitCommaList(text);
+  const unknown = kinds.find((kind) => !known.includes(kind));
+  if (unknown === undefined) return kinds;
+  throw new Problem("bad_request", `kinds: there is no kind "${unknown}", but ${known.join(", ")}`);
+}
+
+/** Where a reconnecting client resumes. Null for an ID from another node, or from an earlier run of this one. */
+function positionOf(journal: EventJournal, id: string): number | null {
+  const [, boot, number] = /^([0-9a-f]{8})-(\d{1,15})$/.exec(id) ?? [];
+  if (boot === undefined) {
+    throw new Problem("bad_request", `Last-Event-ID "${id}" is not an event ID; leave it out to start over`);
+  }
+  const after = Number(number);
+  return boot === journal.boot && after <= journal.last() ? after : null;
+}
+
+/** The current state, sent at the start of a stream. */
+function observedStateToJson(
+  { stage, raft, cluster, isDiskFull, members }: ObservedState,
+): Omit<JsonOf<typeof NOW_EVENT>, "node"> {
+  const { phase, paused, mode } = cluster;
+  const grant = newestGrant(cluster);
+  return {
+    stage,
+    leader_id: raft?.leaderId ?? 0,
+    term: raft?.term ?? 0,
+    role: raft?.role ?? null,
+    members: members.map(({ id }) => id),
+    disk_full: isDiskFull,
+    phase: phase.kind,
+    epoch: grant?.epoch ?? 0,
+    primary: openPrimary(cluster).id,
+    paused,
+    mode,
+  };
+}

@@ -1,0 +1,28 @@
+/**
+ * Exports the findings as a Prometheus gauge. Most of the shipped alert rules select its series by finding code.
+ *
+ * @module
+ */
+import type { FindingJson } from "../../ha/schemas.ts";
+import type { CollectedMetric, MetricSample } from "../../platform/observe/metrics.ts";
+import { symptomsOf } from "./findings.ts";
+
+export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
+  name: "pgraft_findings",
+  type: "gauge",
+  help:
+    "The cluster's findings as this node sees them, by code, severity (or work) and member; absent for none. A consequence has its finding's code as cause",
+  read: (findings) => {
+    const samples = new Map<string, MetricSample>();
+    for (const finding of findings) {
+      for (const symptom of symptomsOf([finding])) {
+        const { code, member } = symptom;
+        const severity = symptom.is_work ? "work" : symptom.severity;
+        const labels = { code, severity, member: member ?? "", cause: symptom === finding ? "" : finding.code };
+        const key = Object.values(labels).join();
+        samples.set(key, { labels, value: (samples.get(key)?.value ?? 0) + 1 });
+      }
+    }
+    return [...samples.values()];
+  },
+};

@@ -1,0 +1,82 @@
+/**
+ * The routes for diagnosis: the doctor, the bug report and the logs. The node that gets the request collects the data
+ * directly from the other nodes, so these routes also work without a quorum.
+ *
+ * @module
+ */
+import { serverLogOf } from "../../ha/ha.ts";
+import { historyToJson } from "../../ha/status/history.ts";
+import { explainToJson } from "../../ha/status/responses.ts";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import { bindRoutes, type Route } from "../../platform/http/route.ts";
+import { type GatheredAnswers, Question } from "../../platform/question.ts";
+import { type LogPageRequest, pageOfAgentLog, readServerLogPage } from "../inspect/logs.ts";
+import { redactConfig, redactDeeply, redactServerLog } from "../inspect/redaction.ts";
+import { type BUG_REPORT_RESPONSE, HEALTH_API } from "../schemas.ts";
+import type { Health } from "./health.ts";
+
+/** The routes that examine the whole cluster, and read its logs. None needs a majority. */
+export function doctorRoutes(health: Health): Route[] {
+  const { node } = health;
+  const run = Date.now().toString(36);
+  const examination = new Question(node, "facts", (_input: null) => health.meter.examine());
+  const agentLog = new Question(
+    node,
+    "agent_log",
+    (page: LogPageRequest) => pageOfAgentLog(node.host.recentLogs(), run, page),
+  );
+  const serverLog = new Question(node, "postgresql_log", (page: LogPageRequest) => {
+    health.ha.requireInstance();
+    return readServerLogPage(serverLogOf(node.config), page);
+  });
+
+  async function gatherReport(lines: number): Promise<JsonOf<typeof BUG_REPORT_RESPONSE>> {
+    const ha = node.hasJoined ? health.ha : null;
+    // A node that has not joined reports on itself.
+    const cluster = ha && await health.checked();
+    const members = cluster?.members ?? [node];
+    const tail = { lines, after: "" };
+    const [facts, agents, servers] = await Promise.all([
+      examination.askEach(members, null),
+      agentLog.askEach(members, tail),
+      serverLog.askEach(members.filter(({ kind }) => kind === "data"), tail),
+    ]);
+    const configs = ha?.state().configs.map(redactConfig) ?? [];
+    const missing = [facts, agents, servers].flatMap((one) => one.missing);
+    return redactDeeply({
+      created_at: new Date().toISOString(),
+      created_by: node.name,
+      version: node.version,
+      missing: [
+        ...cluster ? [] : [node.waitingFor ?? "The node has not joined yet"],
+        ...new Set(missing.map(({ why }) => why)),
+      ],
+      parts: {
+        doctor: cluster && health.diagnose(facts),
+        cluster,
+        raft: ha && node.raft.status(),
+        explain: ha && explainToJson(ha),
+        ...ha && historyToJson(ha),
+        configurations: configs.map(({ shown }) => shown),
+        members: byMember(facts, (all) => all),
+        agent_logs: byMember(agents, ({ lines }) => lines),
+        postgresql_logs: byMember(servers, ({ lines }) => redactServerLog(lines)),
+      },
+    }, [health.members.storedSecret(), ...configs.flatMap(({ secrets }) => secrets)]);
+  }
+
+  return bindRoutes(HEALTH_API, {
+    "GET /v1/doctor": async () =>
+      health.diagnose(
+        await examination.askEach(node.members(), null),
+        await health.routing.askMoveRisks().catch(() => null) ?? undefined,
+      ),
+    "GET /v1/report": ({ lines }) => gatherReport(lines),
+    "GET /v1/nodes/:id/logs": ({ id, postgresql, lines, after }) =>
+      (postgresql ? serverLog : agentLog).ask(id, { lines, after }),
+  });
+}
+
+function byMember<T>({ answers }: GatheredAnswers<T>, show: (answer: T) => unknown): Record<string, unknown> {
+  return Object.fromEntries(answers.map(({ member_id, answer }) => [member_id, show(answer)]));
+}

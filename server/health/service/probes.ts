@@ -1,0 +1,78 @@
+/**
+ * Liveness, readiness and health probes, for orchestrators, load balancers and systemd. They need no authentication, so
+ * the reasons that they give never quote PostgreSQL's output.
+ *
+ * @module
+ */
+import { isPostgresRunning } from "../../../pg/agent/mod.ts";
+import type { AgentReport } from "../../../pg/policy/mod.ts";
+import type { Ha } from "../../ha/ha.ts";
+import { whyPrimaryRefusesLogins } from "../../ha/status/responses.ts";
+import type { JsonOf } from "../../platform/http/contract.ts";
+import type { READY_RESPONSE } from "../../platform/http/schemas.ts";
+import type { LocalNode } from "../../platform/local_node.ts";
+import type { Health } from "./health.ts";
+
+/** Entries that may be committed but not yet applied while a node still counts as ready. */
+const READY_LAG_ENTRIES = 10_000;
+
+const NO_LOGINS = "No client can log in to PostgreSQL; pgraft ctl status says why";
+
+export function readiness({ node, ha, routing }: Health): JsonOf<typeof READY_RESPONSE> {
+  // A load balancer would otherwise send no readers to the standby that this node offers them.
+  const offersStandby = !node.signal.aborted && routing.attached?.source.routes().table.lastResort;
+  const report = node.kind === "witness" ? null : ha.reports.report(node.id) ?? "not started";
+  const reason = offersStandby ? null : notReadyReason(node) ?? postgresNotReadyReason(report);
+  return reason === null ? { ready: true } : { ready: false, reason };
+}
+
+/** Why the node can't serve, in words; null when it can. */
+export function notReadyReason(node: LocalNode): string | null {
+  if (node.signal.aborted) return "The node is stopping";
+  const stage = node.stage;
+  if (stage === "removed") return "The node was removed from the cluster";
+  if (stage !== "running") return node.waitingFor ?? `The node is ${stage}`;
+  const { leaderId, commitIndex, appliedIndex } = node.raft.status();
+  if (leaderId === 0) return "No leader is known";
+  const lag = commitIndex - appliedIndex;
+  return lag <= READY_LAG_ENTRIES ? null : `${lag} committed entries are not applied yet`;
+}
+
+/**
+ * Returns why clients cannot use the local PostgreSQL. A node that is cloning or recovering is not ready. Whether the
+ * next node may be restarted is a separate check (`GET /v1/restart`). The route is unauthenticated, so the reason omits
+ * error output of PostgreSQL and its tools, which may contain settings and statements.
+ *
+ * @param report The agent's report; null for a node without PostgreSQL.
+ */
+export function postgresNotReadyReason(
+  report: Pick<AgentReport, "state" | "primary" | "loginsRefused" | "isClosed"> | "not started" | null,
+): string | null {
+  if (report === null) return null;
+  if (report === "not started") return "PostgreSQL has not started yet";
+  const { state, primary, loginsRefused, isClosed } = report;
+  if (primary !== null && !primary.open) return "PostgreSQL is the primary and closed to clients";
+  if (loginsRefused !== undefined) return NO_LOGINS;
+  if (state === "streaming" && isClosed) return "PostgreSQL streams, and is still closed to clients";
+  if (primary !== null || state === "streaming") return null;
+  return `PostgreSQL is ${state}; pgraft ctl status says more`;
+}
+
+/** Why etcd's or Patroni's health check would fail, in words; null if both pass. */
+export function unhealthyReason(ha: Ha, exclude = ""): string | null {
+  const isLockedOut = whyPrimaryRefusesLogins(ha) !== null;
+  const reason = notReadyReason(ha.node) ?? (isLockedOut ? NO_LOGINS : null);
+  if (reason !== null || ha.node.kind === "witness" || exclude === "postgresql") return reason;
+  return isPostgresRunning(ha.reports.report(ha.node.id) ?? null)
+    ? null
+    : "PostgreSQL does not run; pgraft ctl status says more";
+}
+
+/** The line of `systemctl status`. Every local user can read it, so it gives only the reasons that `/readyz` gives. */
+export function serviceStatus({ node, reports }: Ha): string {
+  const report = reports.report(node.id);
+  const postgres = node.kind === "witness"
+    ? "Witness"
+    : postgresNotReadyReason(report ?? "not started") ?? (report?.primary ? "Primary, open" : "Standby, streaming");
+  return notReadyReason(node) ?? `${postgres}; the Raft leader is ${node.nameOf(node.raft.leadership().leaderId)}`;
+}
