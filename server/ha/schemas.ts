@@ -1,4 +1,12 @@
+/**
+ * The API contract for high availability: the schemas of responses and request bodies, followed by the routes in
+ * `HA_API`. The server, `pgraft ctl`, the web UI and the API reference all derive their types from it.
+ *
+ * @module
+ */
 import * as v from "valibot";
+
+// Responses: nodes
 import {
   type Contracts,
   EMPTY_BODY,
@@ -9,6 +17,7 @@ import {
   optionalIntegerParameter,
 } from "../platform/http/contract.ts";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
+import type { FindingCode } from "./finding_codes.ts";
 
 const TASK_KIND = v.picklist(["restart", "reload", "reinit", "password"]);
 
@@ -37,7 +46,7 @@ const MEMBER_CONFIG_SCHEMA = v.object({
   fault: described(v.nullable(v.string()), "Why PostgreSQL refused the configuration"),
 });
 
-const POSTGRES = v.object({
+const MEMBER_POSTGRES = v.object({
   host: described(v.string(), "PostgreSQL's address. The optional fields are absent for a member without PostgreSQL"),
   port: UINT,
   postgresql_version: described(v.string(), "The version of PostgreSQL that runs"),
@@ -84,7 +93,7 @@ const POSTGRES = v.object({
   ),
 });
 /** The fields that only a member with PostgreSQL has. */
-export type MemberPostgresJson = JsonOf<typeof POSTGRES>;
+export type MemberPostgresJson = JsonOf<typeof MEMBER_POSTGRES>;
 const MEMBER = v.object({
   id: UINT,
   name: v.string(),
@@ -104,7 +113,7 @@ const MEMBER = v.object({
   zone: v.optional(v.string()),
   site: described(v.optional(v.string()), "Absent for the site main"),
   tags: v.partial(TAGS),
-  ...v.partial(POSTGRES).entries,
+  ...v.partial(MEMBER_POSTGRES).entries,
 });
 /** A member in `/v1/cluster`. */
 export type MemberJson = JsonOf<typeof MEMBER>;
@@ -112,10 +121,14 @@ export type MemberJson = JsonOf<typeof MEMBER>;
 /** A member's `trouble` while it sends no reports. */
 export const AGENT_IS_SILENT = "Its agent does not answer";
 
-/** Whether a member's pgraft does not answer. A PostgreSQL that is stopped is something else. */
+/**
+ * Whether a node's pgraft is unreachable, as opposed to its PostgreSQL being stopped. A witness has no trouble code.
+ */
 export function isMemberSilent({ state, trouble_code: code }: MemberJson): boolean {
   return code === undefined ? state === "stopped" : code === "silent";
 }
+
+// Responses: the cluster and its health
 
 /** The service that a PostgreSQL client would get if it connected now. */
 const SERVICE_SCHEMA = described(
@@ -139,11 +152,14 @@ export const BACKUP_HEALTH_SCHEMA = described(
   "How far backups protect the cluster; null if no member has a backup target",
 );
 
-/** The worst first. */
+/** The severities of a finding, from highest to lowest. */
 export const SEVERITIES = ["problem", "warning", "notice"] as const;
 
+/** Any string is accepted at run time, because a newer node may send a code that this version does not know. */
+const FINDING_CODE = v.string() as v.GenericSchema<FindingCode>;
+
 const SYMPTOM_SCHEMA = v.object({
-  code: v.string(),
+  code: FINDING_CODE,
   severity: described(
     v.picklist(SEVERITIES),
     "The cluster is healthy exactly if there is no problem. A notice asks for nothing",
@@ -159,7 +175,7 @@ const SYMPTOM_SCHEMA = v.object({
   text: described(v.string(), "The cause, and what comes of it"),
   command: described(v.string(), "What mends it, or finds its cause. Words in capitals are to be filled in"),
 });
-/** What one rule says, before it is known whether another finding causes it. */
+/** The result of one health rule, before results are grouped by their cause. */
 export type SymptomJson = JsonOf<typeof SYMPTOM_SCHEMA>;
 
 export const FINDING_SCHEMA = v.object({
@@ -247,13 +263,15 @@ const MAINTENANCE_RESPONSE = responseSchema("The new value", { id: UINT, mainten
 /** The service that clients get now. */
 export type ServiceJson = NonNullable<JsonOf<typeof SERVICE_SCHEMA>>;
 
-const FINDING = v.object({
+// Responses: the failover policy and its history
+
+const EXPLANATION = v.object({
   member: described(v.nullable(UINT), "Null for the whole cluster"),
   code: v.string(),
   text: v.string(),
 });
 /** A finding of the failover policy. */
-export type ExplanationJson = JsonOf<typeof FINDING>;
+export type ExplanationJson = JsonOf<typeof EXPLANATION>;
 
 export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster state", {
   service: SERVICE_SCHEMA,
@@ -267,8 +285,8 @@ export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster st
     "WAL that enough standbys had a few seconds ago. No node with less becomes the primary unless it is forced",
   ),
   next: described(v.nullable(v.string()), "The command that this node would propose as the leader"),
-  findings: v.array(FINDING),
-  members: v.array(FINDING),
+  findings: v.array(EXPLANATION),
+  members: v.array(EXPLANATION),
 });
 /** An explanation of the cluster state. */
 export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
@@ -324,21 +342,23 @@ const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is open", 
 /** The result of a switchover or failover. */
 export type NewPrimaryJson = JsonOf<typeof NEW_PRIMARY_RESPONSE>;
 
+// Responses: configuration and jobs
+
 /** How far a member has applied the configuration. */
 export type MemberConfigJson = JsonOf<typeof MEMBER_CONFIG_SCHEMA>;
-const HEAD = v.object({ version: UINT, author: v.string(), comment: v.string(), at_ms: v.number() });
+const CONFIG_HEAD = v.object({ version: UINT, author: v.string(), comment: v.string(), at_ms: v.number() });
 /** The number, author and time of a version. */
-export type ConfigHeadJson = JsonOf<typeof HEAD>;
-const CHANGE = v.object({
+export type ConfigHeadJson = JsonOf<typeof CONFIG_HEAD>;
+const CHANGED_VALUE = v.object({
   name: v.string(),
   from: described(v.optional(v.nullable(v.string())), "Null if it was unset. Only for administrators"),
   to: described(v.optional(v.nullable(v.string())), "Null if it is unset now. Only for administrators"),
 });
 /** One changed value. */
-export type ConfigChangeJson = JsonOf<typeof CHANGE>;
+export type ConfigChangeJson = JsonOf<typeof CHANGED_VALUE>;
 
 const CONFIG_RESPONSE = responseSchema("The configuration of all members", {
-  ...HEAD.entries,
+  ...CONFIG_HEAD.entries,
   parameters: described(
     v.record(v.string(), v.nullable(v.string())),
     "PostgreSQL's parameters. Only administrators see the values",
@@ -355,7 +375,7 @@ export type ConfigJson = JsonOf<typeof CONFIG_RESPONSE>;
 
 export const CONFIG_CHANGED_RESPONSE = responseSchema("The new configuration, and what changed", {
   ...CONFIG_RESPONSE.entries,
-  changes: v.array(CHANGE),
+  changes: v.array(CHANGED_VALUE),
   missing: described(v.optional(MISSING), "The members on which the version is not in force yet"),
   needs_restart: described(
     v.optional(v.nullable(v.array(v.string()))),
@@ -365,8 +385,8 @@ export const CONFIG_CHANGED_RESPONSE = responseSchema("The new configuration, an
 
 export const CONFIG_VERSIONS_RESPONSE = responseSchema("The retained versions, newest first", {
   versions: v.array(v.object({
-    ...HEAD.entries,
-    changes: described(v.nullable(v.array(CHANGE)), "Null if the previous version is no longer retained"),
+    ...CONFIG_HEAD.entries,
+    changes: described(v.nullable(v.array(CHANGED_VALUE)), "Null if the previous version is no longer retained"),
   })),
 });
 
@@ -383,6 +403,10 @@ export const JOB_RESPONSE = responseSchema("A switchover or rolling restart that
 /** A job of the schedule. */
 export type JobJson = JsonOf<typeof JOB_RESPONSE>;
 
+// Request bodies
+
+const MAX_SITE_CHARS = 63;
+const MAX_FAILOVER_PRIORITY = 1000;
 const MAX_AUTHOR_CHARS = 100;
 const MAX_COMMENT_CHARS = 500;
 const FLAG = v.optional(v.boolean(), false);
@@ -406,14 +430,19 @@ export const ROLLBACK_BODY = v.strictObject({
 
 const DRY_RUN_TEXT = v.pipe(v.string(), v.parseJson(), v.object({ dry_run: v.literal(true) }));
 
-const NODE = v.optional(v.nullable(MEMBER_ID_FIELD), null);
+const OPTIONAL_MEMBER_ID = v.optional(v.nullable(MEMBER_ID_FIELD), null);
 const JOB_FIELDS = {
   at_ms: v.optional(v.nullable(v.pipe(v.number(), v.integer())), null),
   author: AUTHOR_FIELDS.author,
 };
 
 const JOB_BODIES = [
-  v.strictObject({ kind: v.literal("switchover"), target: NODE, from: NODE, ...JOB_FIELDS }),
+  v.strictObject({
+    kind: v.literal("switchover"),
+    target: OPTIONAL_MEMBER_ID,
+    from: OPTIONAL_MEMBER_ID,
+    ...JOB_FIELDS,
+  }),
   v.strictObject({
     kind: v.literal("restart"),
     nodes: v.optional(v.nullable(v.array(MEMBER_ID_FIELD)), null),
@@ -422,7 +451,7 @@ const JOB_BODIES = [
     in_place: FLAG,
     ...JOB_FIELDS,
   }),
-  v.strictObject({ kind: v.literal("site"), site: v.pipe(v.string(), v.maxLength(63)), ...JOB_FIELDS }),
+  v.strictObject({ kind: v.literal("site"), site: v.pipe(v.string(), v.maxLength(MAX_SITE_CHARS)), ...JOB_FIELDS }),
 ] as const;
 
 export const JOB_BODY = v.variant("kind", JOB_BODIES);
@@ -431,7 +460,7 @@ export const DRY_RUN_BODY = v.variant("kind", [
   ...JOB_BODIES,
   v.strictObject({
     kind: v.literal("failover"),
-    target: NODE,
+    target: OPTIONAL_MEMBER_ID,
     allow_data_loss: FLAG,
     ignore_lag: FLAG,
     skip_archive: FLAG,
@@ -447,6 +476,8 @@ export const DRY_RUN_BODY = v.variant("kind", [
     allow_downtime: ALLOW_DOWNTIME,
   }),
 ]);
+
+// Routes
 
 const MEMBER_TASK = {
   params: MEMBER_ID,
@@ -513,7 +544,7 @@ export const HA_API = {
       noloadbalance: v.optional(v.boolean()),
       nosync: v.optional(v.boolean()),
       clonefrom: v.optional(v.boolean()),
-      failover_priority: v.optional(v.pipe(v.number(), v.integer(), v.minValue(0), v.maxValue(1000))),
+      failover_priority: v.optional(v.pipe(v.number(), v.integer(), v.minValue(0), v.maxValue(MAX_FAILOVER_PRIORITY))),
       cascade_from: v.optional(v.nullable(MEMBER_ID_FIELD)),
       allow_downtime: ALLOW_DOWNTIME,
     }),

@@ -1,3 +1,9 @@
+/**
+ * Evaluates the health rules. Each result of a rule is a symptom. A symptom that no other explains becomes a finding,
+ * and lists the symptoms that follow from it as its consequences.
+ *
+ * @module
+ */
 import {
   type ClusterJson,
   type FindingJson,
@@ -7,75 +13,91 @@ import {
   type SymptomJson,
 } from "../../ha/schemas.ts";
 import type { Examination } from "../measure/facts.ts";
-import { DOCTOR_RULES } from "../rules/doctor_rules.ts";
+import { DOCTOR_RULES } from "../rules/doctor/mod.ts";
 import { type Facts, isServing, type MemberFacts } from "../rules/facts.ts";
-import { CHECKS, type Draft, WRITES_STOP } from "../rules/rule.ts";
-import { STATUS_RULES } from "../rules/status_rules.ts";
+import { type Cause, CHECKS, type Draft, type Rule, WRITES_STOP } from "../rules/rule.ts";
+import { STATUS_RULES } from "../rules/status/mod.ts";
 import { isCausedByWork } from "../rules/work.ts";
 import type { DoctorJson } from "../schemas.ts";
 import type { ClusterView } from "../status.ts";
 
-/** A hundred abandoned slots must not make a hundred findings. The doctor lists them all. */
+/** Keeps the status short if there are, say, a hundred abandoned slots. The doctor lists all findings. */
 const MAX_PER_RULE_AND_MEMBER = 5;
-/** A finding that comes back within this time is the same. Measurements are missing during a failover, for example. */
+/** A finding that reappears within this time keeps its start time. A failover, for example, interrupts measurements. */
 const SAME_FINDING_MS = 15_000;
 
-/** Joins a member's current state with its last measurements, without those that the state has overtaken. */
+/** Combines a node's current state with its last measurements, and drops those that the state shows to be outdated. */
 export function withMeasurements(member: MemberFacts, measured: Partial<Examination> = {}): MemberFacts {
   if (isMemberSilent(member)) return { ...member, failure: measured.failure ?? null };
-  return { ...member, ...measured, ...!isServing(member) && { server: null, locks: null } };
+  if (!isServing(member)) return { ...member, ...measured, server: null, locks: null };
+  return { ...member, ...measured };
 }
 
 export function worstFirst(a: Pick<Draft, "severity">, b: Pick<Draft, "severity">): number {
   return SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
 }
 
-/** Makes one finding of each symptom that no other explains, with all that follows from it, directly or not. */
-function groupByCause(causesOf: ReadonlyMap<SymptomJson, Draft["causes"]>): FindingJson[] {
+/** Arranges the symptoms in trees, each below its first cause that is present. Returns one finding for each tree. */
+function groupByCause(causesOf: ReadonlyMap<SymptomJson, readonly Cause[]>): FindingJson[] {
   const symptoms = [...causesOf.keys()].sort(worstFirst);
   const parents = new Map<SymptomJson, SymptomJson>();
   const rootOf = (symptom: SymptomJson): SymptomJson => {
     const parent = parents.get(symptom);
     return parent ? rootOf(parent) : symptom;
   };
-  // From the last, so that of two that explain each other the first remains.
+  const matching = ({ code, memberId }: Cause): SymptomJson[] =>
+    symptoms.filter((symptom) => symptom.code === code && symptom.member_id === (memberId ?? null));
+
+  // Go backwards, so that of two symptoms that explain each other, the first becomes the root.
   for (const symptom of symptoms.toReversed()) {
-    const cause = causesOf.get(symptom)
-      ?.flatMap(([code, id = null]) => symptoms.filter((one) => one.code === code && one.member_id === id))
-      .find((one) => rootOf(one) !== symptom);
-    if (cause) parents.set(symptom, cause);
+    const candidates = causesOf.get(symptom)?.flatMap(matching) ?? [];
+    // A candidate in the symptom's own tree would close a cycle.
+    const parent = candidates.find((candidate) => rootOf(candidate) !== symptom);
+    if (parent) parents.set(symptom, parent);
   }
-  return symptoms.filter((one) => !parents.has(one)).map((root) => {
-    const consequences = symptoms.filter((one) => one !== root && rootOf(one) === root);
-    const [{ severity } = root] = [root, ...consequences].sort(worstFirst);
-    const titles = consequences.map((one) => isStop(one) ? `${one.title} (see ${one.command})` : one.title);
-    const text = titles.length === 0 ? root.text : `${root.text}. Consequences: ${titles.join("; ")}`;
-    const { is_work: isWork, ...rest } = root;
-    // A join has no time limit, so it does not excuse a stop of writes.
-    const isExcused = isWork && !consequences.some(isUnplannedStop);
-    return { ...rest, ...isExcused && { is_work: true }, severity, text, consequences };
-  }).sort(worstFirst);
+
+  const roots = symptoms.filter((symptom) => !parents.has(symptom));
+  const consequences = Map.groupBy(symptoms.filter((symptom) => parents.has(symptom)), rootOf);
+  return roots.map((root) => toFinding(root, consequences.get(root) ?? [])).sort(worstFirst);
+}
+
+/** Builds a finding that names its consequences, and has the highest severity among them and itself. */
+function toFinding(root: SymptomJson, consequences: SymptomJson[]): FindingJson {
+  const [worst = root] = [root, ...consequences].sort(worstFirst);
+  const titles = consequences.map((symptom) =>
+    isWriteOutage(symptom) ? `${symptom.title} (see ${symptom.command})` : symptom.title
+  );
+  const text = titles.length === 0 ? root.text : `${root.text}. Consequences: ${titles.join("; ")}`;
+  const { is_work: isWork, ...fields } = root;
+  const finding = { ...fields, severity: worst.severity, text, consequences };
+
+  // A join has no time limit, so it does not excuse a write outage.
+  return isWork && !consequences.some(isUnplannedOutage) ? { ...finding, is_work: true } : finding;
 }
 
 /** The findings and their consequences. */
 export function symptomsOf(findings: readonly FindingJson[]): SymptomJson[] {
-  return findings.flatMap((one) => [one, ...one.consequences]);
+  return findings.flatMap((finding) => [finding, ...finding.consequences]);
 }
 
-export function isStop({ code }: SymptomJson): boolean {
-  return code === "read_only" || WRITES_STOP.some(([stop]) => stop === code);
+/** Whether a symptom means that clients cannot write. */
+export function isWriteOutage({ code }: SymptomJson): boolean {
+  return code === "read_only" || WRITES_STOP.some((cause) => cause.code === code);
 }
 
-function isUnplannedStop(symptom: SymptomJson): boolean {
-  return isStop(symptom) && !symptom.is_work;
+function isUnplannedOutage(symptom: SymptomJson): boolean {
+  return isWriteOutage(symptom) && !symptom.is_work;
 }
 
-/** Whether writes have stopped, for another reason than work that is on time. */
+/** Whether clients cannot write, for a reason other than a planned operation. */
 export function stopsWrites(findings: readonly FindingJson[]): boolean {
-  return symptomsOf(findings).some(isUnplannedStop);
+  return symptomsOf(findings).some(isUnplannedOutage);
 }
 
-/** Adds the findings to a view. The agents write in spite of a read-only default, so only a finding knows of it. */
+/**
+ * Adds the findings to a view. It also corrects the service status if `default_transaction_read_only` is on: the
+ * agents' write probes override that setting, so only a finding detects it.
+ */
 export function withFindings(view: ClusterView, findings: FindingJson[]): ClusterJson {
   const readOnly = symptomsOf(findings).find(({ code }) => code === "read_only");
   if (!readOnly || !view.service?.writable) return { ...view, findings };
@@ -83,58 +105,67 @@ export function withFindings(view: ClusterView, findings: FindingJson[]): Cluste
   return { ...view, service: { code: "read_only", writable: false, spare_nodes: 0, text }, findings };
 }
 
-/** Applies the rules, and remembers since when each finding holds. */
+/** Evaluates the rules, and remembers when each symptom was first seen. */
 export class Findings {
+  /** Keyed by code, node and severity. */
   readonly #seen = new Map<string, { firstMs: number; lastMs: number }>();
 
-  /** What is wrong or worth knowing, the worst first. */
+  /** Returns the current findings, most severe first. */
   of(facts: Facts): FindingJson[] {
-    const { nowMs, isDoctor } = facts;
     for (const [key, { lastMs }] of this.#seen) {
-      if (Math.abs(nowMs - lastMs) > SAME_FINDING_MS) this.#seen.delete(key);
+      if (Math.abs(facts.nowMs - lastMs) > SAME_FINDING_MS) this.#seen.delete(key);
     }
-    const found = new Map<SymptomJson, Draft["causes"]>();
-    for (const { check, cluster, member } of isDoctor ? [...STATUS_RULES, ...DOCTOR_RULES] : STATUS_RULES) {
-      const add = ({ causes, ...draft }: Draft, about?: MemberJson): void => {
-        const { id = null, name = null } = about ?? {};
-        const key = `${draft.code} ${id} ${draft.severity}`;
-        const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
-        this.#seen.set(key, { firstMs, lastMs: nowMs });
-        const isWork = facts.work && isCausedByWork(facts.work, facts.members, draft.code, about);
-        found.set(
-          { since_ms: firstMs, ...draft, ...isWork && { is_work: true }, check, member_id: id, member: name },
-          causes,
-        );
-      };
-      for (const draft of cluster?.(facts) ?? []) add(draft);
-      for (const one of facts.members) {
-        const drafts = [...member?.(one, facts) ?? []].sort(worstFirst);
-        for (const draft of isDoctor ? drafts : drafts.slice(0, MAX_PER_RULE_AND_MEMBER)) add(draft, one);
+
+    const rules = facts.isDoctor ? [...STATUS_RULES, ...DOCTOR_RULES] : STATUS_RULES;
+    const maxPerMember = facts.isDoctor ? Infinity : MAX_PER_RULE_AND_MEMBER;
+    const causesOf = new Map<SymptomJson, readonly Cause[]>();
+    for (const rule of rules) {
+      for (const { causes = [], ...draft } of rule.cluster?.(facts) ?? []) {
+        causesOf.set(this.#toSymptom(draft, rule, facts), causes);
+      }
+      for (const member of facts.members) {
+        const drafts = Array.from(rule.member?.(member, facts) ?? []).sort(worstFirst);
+        for (const { causes = [], ...draft } of drafts.slice(0, maxPerMember)) {
+          causesOf.set(this.#toSymptom(draft, rule, facts, member), causes);
+        }
       }
     }
-    return groupByCause(found);
+    return groupByCause(causesOf);
   }
 
-  /** The findings by check. A check is not "ok" unless every member gave the facts that it needs. */
+  /** Groups the findings by the doctor's checks. A check is "ok" only if all the input that it needs was collected. */
   byCheck(facts: Facts): DoctorJson {
     const { members, risks } = facts;
-    const machines = members.every(({ links }) => links);
+    const allResponded = members.every(({ links }) => links);
     const isComplete = {
       state: facts.has_quorum,
-      machines,
+      machines: allResponded,
       risks: risks?.unexamined.length === 0 && risks.next === null,
-      databases: machines && members.every(({ failure }) => !failure),
+      databases: allResponded && members.every(({ failure }) => !failure),
       clocks: members.every(({ links }) => links?.every(({ port, clock }) => port !== "Raft" || clock)),
     };
-    const all = this.of(facts);
-    return {
-      checks: Object.entries(CHECKS).map(([name, needs]) => {
-        const findings = all.filter(({ check }) => check === name);
-        // A consequence is listed under its cause, and still fails its own check.
-        const { severity = "notice" } = symptomsOf(all).filter(({ check }) => check === name).sort(worstFirst)[0] ?? {};
-        const status = severity !== "notice" ? severity : isComplete[needs] ? "ok" : "incomplete";
-        return { name, status, findings };
-      }),
-    };
+
+    const allFindings = this.of(facts);
+    const symptoms = symptomsOf(allFindings).sort(worstFirst);
+    const checks = Object.entries(CHECKS).map(([name, input]): DoctorJson["checks"][number] => {
+      const findings = allFindings.filter(({ check }) => check === name);
+      // A consequence is listed under its cause, but still fails its own check.
+      const worst = symptoms.find(({ check }) => check === name);
+      if (worst && worst.severity !== "notice") return { name, status: worst.severity, findings };
+      return { name, status: isComplete[input] ? "ok" : "incomplete", findings };
+    });
+    return { checks };
+  }
+
+  /** Completes a draft, and records that it was seen now. */
+  #toSymptom(draft: Omit<Draft, "causes">, { check }: Rule, facts: Facts, member?: MemberJson): SymptomJson {
+    const { nowMs, work, members } = facts;
+    const memberId = member?.id ?? null;
+    const key = `${draft.code} ${memberId} ${draft.severity}`;
+    const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
+    this.#seen.set(key, { firstMs, lastMs: nowMs });
+
+    const symptom = { since_ms: firstMs, ...draft, check, member_id: memberId, member: member?.name ?? null };
+    return work && isCausedByWork(work, members, draft.code, member) ? { ...symptom, is_work: true } : symptom;
   }
 }

@@ -25,7 +25,7 @@ import { rateCluster } from "../../sql/health.ts";
 import { Findings, withFindings, withMeasurements } from "./findings.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
 import { summarizeCluster } from "./summary.ts";
-import { findingsToTell } from "../webhook/notifications.ts";
+import { findingsToAnnounce } from "../webhook/notifications.ts";
 
 const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;
@@ -774,5 +774,5 @@ Deno.test("a cluster with a member that can't be measured is not healthy", () =>
 Deno.test("a version that all members refuse is one finding, and so one message", () => {
   const config = { version: 2, pending_restart: [], pending_primary: [], fault: "no such tablespace" };
   const findings = new Findings().of(factsWith({ each: { 1: { config }, 2: { config }, 3: { config } } }));
-  assertEquals(findingsToTell(findings).map(({ code }) => code), ["config"]);
+  assertEquals(findingsToAnnounce(findings).map(({ code }) => code), ["config"]);
 });

@@ -13,6 +13,7 @@ export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
   help:
     "The cluster's findings as this node sees them, by code, severity (or work) and member; absent for none. A consequence has its finding's code as cause",
   read: (findings) => {
+    // A rule may yield the same code several times for a node. Such symptoms share a series, which counts them.
     const samples = new Map<string, MetricSample>();
     for (const finding of findings) {
       for (const symptom of symptomsOf([finding])) {

@@ -8,7 +8,7 @@ import { troubleCodeOf } from "../../ha/messages/trouble.ts";
 import type { FindingJson, ServiceJson } from "../../ha/schemas.ts";
 import { Findings } from "./findings.ts";
 import { FINDINGS_GAUGE } from "./metrics.ts";
-import { findingsToTell } from "../webhook/notifications.ts";
+import { findingsToAnnounce } from "../webhook/notifications.ts";
 import { workOf } from "../rules/work.ts";
 
 /** A cluster whose last change of primary began at time 0. */
@@ -53,7 +53,7 @@ function duringJoin(service: Pick<ServiceJson, "code" | "writable">): FindingJso
 Deno.test("a join is work, and the webhook tells it as a notice", () => {
   const findings = duringJoin({ code: "writable", writable: true });
   assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", true]]);
-  assertEquals(findingsToTell(findings).map(({ severity }) => severity), ["notice"]);
+  assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["notice"]);
 });
 
 Deno.test("a single copy is work in the metrics while the first standby joins, and a problem otherwise", () => {
@@ -72,7 +72,7 @@ Deno.test("a single copy is work in the metrics while the first standby joins, a
 Deno.test("a join that commits wait for is a problem", () => {
   const findings = duringJoin({ code: "commits_wait", writable: false });
   assertEquals(findings.map(({ code, is_work }) => [code, is_work]), [["server", undefined]]);
-  assertEquals(findingsToTell(findings).map(({ severity }) => severity), ["problem", "problem"]);
+  assertEquals(findingsToAnnounce(findings).map(({ severity }) => severity), ["problem", "problem"]);
 });
 
 Deno.test("a join lasts until the copy has started, replayed its WAL and caught up", () => {

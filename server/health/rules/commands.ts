@@ -11,43 +11,63 @@ import type { MemberFacts } from "./facts.ts";
 export const EXPLAIN = "pgraft ctl explain";
 export const KEEP_SIZE = "pgraft ctl config set max_slot_wal_keep_size=SIZE";
 
-/** The commands that depend on what starts some members. */
-export function commandsFor(
-  ...members: readonly Pick<MemberFacts, "name" | "runs">[]
-): Record<"start" | "restart" | "files" | "grow", string> {
-  const word = members.map(({ name }) => commandWord(name)).join(" ");
-  const there = (command: string) => `${command}  # on ${word.replaceAll(" ", ", ")}`;
-  const [grow, serve] = ["pgraft ctl join-token", "pgraft serve --config FILE"];
-  const [systemd, up] = [there("sudo systemctl restart pgraft"), `docker compose up -d ${word}`];
-  const restart = there(`pgraft stop --config FILE && ${serve}`);
-  return {
-    systemd: {
-      start: there("sudo systemctl start pgraft"),
-      restart: systemd,
-      files: `sudo systemctl edit pgraft && ${systemd}`,
-      grow,
-    },
-    hand: { start: there(serve), restart, files: `ulimit -n NUMBER && ${restart}`, grow },
-    container: {
-      start: up,
-      restart: `${up} --force-recreate`,
-      files: up,
-      grow: "docker compose -f compose.yaml up -d",
-    },
-    kubernetes: {
-      start: `kubectl describe pod ${word}`,
-      restart: `kubectl delete pod ${word}`,
-      files: `kubectl delete pod ${word}`,
-      grow: "helm upgrade RELEASE CHART --reuse-values --set replicas=3",
-    },
-  }[members[0]?.runs ?? "systemd"];
+export const FINISH_UPGRADE = "pgraft ctl upgrade finish";
+const JOIN_TOKEN = "pgraft ctl join-token";
+const SERVE = "pgraft serve --config FILE";
+
+interface DeploymentCommands {
+  readonly start: string;
+  readonly restart: string;
+  readonly raiseFileLimit: string;
+  readonly addNode: string;
+}
+
+/** Returns the commands for the way that some nodes are deployed. All are assumed to be deployed like the first. */
+export function commandsFor(...members: readonly Pick<MemberFacts, "name" | "runs">[]): DeploymentCommands {
+  const names = members.map(({ name }) => commandWord(name)).join(" ");
+  const onHosts = (command: string): string => `${command}  # on ${names.replaceAll(" ", ", ")}`;
+
+  switch (members[0]?.runs ?? "systemd") {
+    case "systemd": {
+      const restart = onHosts("sudo systemctl restart pgraft");
+      return {
+        start: onHosts("sudo systemctl start pgraft"),
+        restart,
+        raiseFileLimit: `sudo systemctl edit pgraft && ${restart}`,
+        addNode: JOIN_TOKEN,
+      };
+    }
+    case "hand": {
+      const restart = onHosts(`pgraft stop --config FILE && ${SERVE}`);
+      return { start: onHosts(SERVE), restart, raiseFileLimit: `ulimit -n NUMBER && ${restart}`, addNode: JOIN_TOKEN };
+    }
+    case "container": {
+      const up = `docker compose up -d ${names}`;
+      return {
+        start: up,
+        restart: `${up} --force-recreate`,
+        raiseFileLimit: up,
+        addNode: "docker compose -f compose.yaml up -d",
+      };
+    }
+    case "kubernetes":
+      return {
+        start: `kubectl describe pod ${names}`,
+        restart: `kubectl delete pod ${names}`,
+        raiseFileLimit: `kubectl delete pod ${names}`,
+        addNode: "helm upgrade RELEASE CHART --reuse-values --set replicas=3",
+      };
+  }
 }
 
 export function serverLog({ id, name }: MemberFacts): string {
   return `pgraft ctl logs ${nodeArgument(id, name)} --postgresql`;
 }
 
-/** The superuser may have no password. It can always log in over the socket, which the next two functions use. */
+/**
+ * Says where and as whom to run a command from `queryOn` or `clientOptions`. Both use the Unix socket, because the
+ * superuser may have no password.
+ */
 export function asSuperuser({ name }: MemberFacts): string {
   return `on ${name}, as root or as the node's OS user`;
 }
@@ -60,12 +80,13 @@ export function clientOptions({ socketDir, port, superuser = "USER" }: MemberFac
   return `-h ${commandWord(socketDir ?? "SOCKET_DIRECTORY")} -p ${port ?? "PORT"} -U ${commandWord(superuser)}`;
 }
 
-export function doubleParameter(parameter: string, now: number): string {
-  return `pgraft ctl config set ${parameter}=${2 * now} && pgraft ctl restart --pending`;
+/** The command that doubles a parameter which needs a restart. */
+export function doubleParameter(parameter: string, current: number): string {
+  return `pgraft ctl config set ${parameter}=${2 * current} && pgraft ctl restart --pending`;
 }
 
-/** Whom a default is for, in the words of `ALTER ROLE`. */
+/** Formats the scope of a default in the syntax of `ALTER ROLE`. */
 export function quoteRoleDefault({ role, database }: RoleDefault): string {
-  return (role === null ? "all" : quoteIdentifier(role)) +
-    (database === null ? "" : ` in database ${quoteIdentifier(database)}`);
+  const roleName = role === null ? "all" : quoteIdentifier(role);
+  return database === null ? roleName : `${roleName} in database ${quoteIdentifier(database)}`;
 }

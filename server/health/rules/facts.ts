@@ -17,16 +17,18 @@ import type { Examination } from "../measure/facts.ts";
 import type { ClusterView } from "../status.ts";
 import type { Work } from "./work.ts";
 
+export const DAY_MS = 86_400_000;
 export const MB = 1024 ** 2;
+/** The fraction of a limit from which its use is reported. */
 export const BUSY_SHARE = 0.8;
 
 /** A member's current state, and whatever has been measured of it. */
 export type MemberFacts = MemberJson & Partial<Examination> & {
-  /** The upstream that a standby tries in vain to stream from, though nothing is wrong with the standby. */
+  /** The upstream to which an otherwise healthy standby cannot connect. */
   readonly unreached?: number | null;
   /** Whether `ctl nodes stop` keeps its PostgreSQL stopped. */
   readonly isKeptStopped?: boolean;
-  /** How long its agent or its postmaster has lately waited for a processor. */
+  /** How long its agent or its postmaster has recently waited for a CPU. */
   readonly cpuWaitMs?: number;
   readonly runs?: RunsAs | undefined;
 };
@@ -35,11 +37,11 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
 export interface Facts extends ClusterView {
   readonly members: readonly MemberFacts[];
   readonly nowMs: number;
-  /** It also knows the members that were removed. */
+  /** Also resolves the names of removed nodes. */
   readonly nameOf: NameOf;
   /** The changes of primary, oldest first. */
   readonly history: readonly HistoryRecord[];
-  /** How many standbys may be promoted; null with fewer than two data members. */
+  /** How many standbys may be promoted; null with fewer than two database nodes. */
   readonly candidates: number | null;
   readonly work?: Work;
   /** From `availabilityHint`. */
@@ -61,12 +63,12 @@ export interface Facts extends ClusterView {
   readonly webhookFailure?: string | null;
   /** Whether this node was removed with a lost site, and may have commits that the cluster lacks. */
   readonly hasUnsavedCommits?: boolean;
-  /** Whether the node that is asked is no member any more. */
+  /** Whether the node that evaluates the rules has been removed from the cluster. */
   readonly isRemoved?: boolean;
   /** This node's site, if another one has votes. */
   readonly secondSite?: string | undefined;
   readonly unroutable?: readonly UnroutableRule[];
-  /** Whether the doctor asks. Only it gathers the rest. */
+  /** Whether the doctor is running. The fields below are collected only then. */
   readonly isDoctor?: boolean;
   /** Absent while the cluster's configuration has no rules of its own. */
   readonly hba?: readonly NamedHbaRule[] | undefined;
@@ -79,15 +81,30 @@ export function isUpgradePause({ upgrade }: Facts): boolean {
   return upgrade?.stage === "paused" || upgrade?.stage === "committed";
 }
 
-/** Whether a member serves, and its disks or its server were not measured. No server is asked during a takeover. */
+/** Whether a running node's disks or PostgreSQL have not been measured. PostgreSQL is not queried during a failover. */
 export function lacksMeasurement(member: MemberFacts, { primary }: Pick<Facts, "primary">): boolean {
-  const { state, open, disks, server } = member;
-  const isAsked = primary !== null && (open === true || state === "streaming");
-  return isServing(member) && (!disks?.every(({ usage }) => usage) || isAsked && !server);
+  if (!isServing(member)) return false;
+  if (!member.disks?.every(({ usage }) => usage)) return true;
+
+  const isQueried = primary !== null && (member.open === true || member.state === "streaming");
+  return isQueried && !member.server;
+}
+
+/** Whether every node is running, and none reports an error or a wait. */
+export function areAllNodesHealthy(members: readonly MemberFacts[]): boolean {
+  return members.every((member) => isServing(member) && !member.trouble);
+}
+
+export function lacksQuorum({ service, has_quorum }: Facts): boolean {
+  return service ? service.code === "no_majority" : !has_quorum;
+}
+
+export function megabytes(bytes: number): string {
+  return `${Math.round(bytes / MB)} MB`;
 }
 
 export function memberOf({ members }: Facts, id?: number | null): MemberFacts | undefined {
-  return members.find((one) => one.id === id);
+  return members.find((member) => member.id === id);
 }
 
 export function isServing({ state }: MemberJson): boolean {

@@ -1,28 +1,47 @@
 /**
- * What the rules share that say what is wrong with a cluster. `ctl status`, `health` and `doctor`, the page, SQL,
- * the metrics and the alerts only render their findings. To add a finding, add a rule to status_rules.ts or
- * doctor_rules.ts, and a case to findings_test.ts.
+ * What a health rule is: a pure generator that reads `Facts` and yields a draft for each thing that is wrong.
  *
- * One cause gives one finding: a rule names the findings that would explain its own, and if one of them holds, its own
- * becomes a consequence of that. Name only what explains it for certain, or a fault hides behind another.
+ * One fault should produce one finding. A draft therefore lists the findings that would explain it, and if one of them
+ * is present, the draft becomes its consequence. List only certain causes, or one fault will hide another.
  *
  * @module
  */
+import type { FindingCode } from "../../ha/finding_codes.ts";
 import type { FindingJson } from "../../ha/schemas.ts";
 import type { Facts, MemberFacts } from "./facts.ts";
 
-/** A finding as a rule makes it. Most rules do not know when it began. */
-export type Draft = Pick<FindingJson, "severity" | "code" | "title" | "text" | "command"> & {
+/** A finding as a rule yields it. findings/findings.ts adds the node, the check and the start time. */
+export interface Draft {
+  /**
+   * - `problem`: causes harm now, or at the next failure.
+   * - `warning`: will cause harm later, or may be intended.
+   * - `notice`: needs no action.
+   */
+  readonly severity: FindingJson["severity"];
+  readonly code: FindingCode;
+  /** A clause that can follow "Writable, but". */
+  readonly title: string;
+  /** The cause and its effect, without a final period. */
+  readonly text: string;
+  /** A shell command that fixes or diagnoses it. */
+  readonly command: string;
+  /** The findings that would explain this one, most likely first. */
+  readonly causes?: readonly Cause[];
+  /** When it began. The default is when this node first saw it. */
   readonly since_ms?: number;
+  /** Set if it is expected and transient. work.ts decides this for most findings. */
   readonly is_work?: true;
-  /** The findings that would explain it, the likeliest first. */
-  readonly causes: readonly Cause[];
-};
+}
 
-/** A finding's code, and its member's ID unless it is about the whole cluster. */
-export type Cause = readonly [code: string, id?: number];
+/** Refers to another finding. */
+export interface Cause {
+  readonly code: FindingCode;
+  /** Absent for a finding about the whole cluster. */
+  readonly memberId?: number;
+}
 
-export const WRITES_STOP: readonly Cause[] = [["no_majority"], ["not_writable"]];
+/** The findings that say that the cluster does not accept writes. */
+export const WRITES_STOP: readonly Cause[] = [{ code: "no_majority" }, { code: "not_writable" }];
 
 export type Drafts = Iterable<Draft>;
 
@@ -45,20 +64,10 @@ export const CHECKS = {
 } as const;
 
 export interface Rule {
+  /** The section of `pgraft ctl doctor` that lists the rule's findings. */
   readonly check: keyof typeof CHECKS;
+  /** Called once. */
   cluster?(facts: Facts): Drafts;
+  /** Called for each node, to which the findings are attributed. */
   member?(member: MemberFacts, facts: Facts): Drafts;
 }
-
-export function drafter(
-  severity: Draft["severity"],
-): (code: string, title: string, text: string, command: string, causes?: readonly Cause[]) => Draft {
-  return (code, title, text, command, causes = []) => ({ severity, code, title, text, command, causes });
-}
-
-/** Does harm now, or at the next failure. */
-export const problem = drafter("problem");
-/** Will do harm later, or may be intended. */
-export const warning = drafter("warning");
-/** Asks for nothing. */
-export const notice = drafter("notice");

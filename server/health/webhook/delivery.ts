@@ -1,24 +1,32 @@
+/**
+ * Sends one message to the webhook, as a signed POST whose JSON body the common chat services can display.
+ *
+ * @module
+ */
 import { Buffer } from "node:buffer";
 import { createHmac } from "node:crypto";
 import { messageOf, tlsErrorCodeOf, withDeadline } from "../../../base/mod.ts";
 import type { LocalNode } from "../../platform/local_node.ts";
 import type { WebhookMessage, WebhookTarget } from "./state.ts";
 
-const ANSWER_TIMEOUT_MS = 10_000;
+const RESPONSE_TIMEOUT_MS = 10_000;
 /** Discord refuses more than 2,000. */
-const MAX_SENTENCE_CHARS = 1900;
+const MAX_TEXT_CHARS = 1900;
 /** The workflows of Teams show only cards. The others would refuse these fields. */
 const TEAMS_HOST = /\.(logic\.azure|powerplatform)\.com$/;
 export const WEBHOOK_SECRET_PREFIX = "whsec_";
 
-/** Slack, Mattermost and Google Chat show `text`, and Discord shows `content`. */
+/** Builds the request body. Slack, Mattermost and Google Chat display `text`, and Discord displays `content`. */
 export function webhookBody(message: WebhookMessage, hostname: string): string {
-  // Database users choose some of the names in a text, and must not call a whole channel with one.
-  const text = `[${message.cluster}] ${message.text}`.slice(0, MAX_SENTENCE_CHARS).toWellFormed()
+  // Database users choose some of the names in a text, which must not trigger a mention such as @everyone.
+  const text = `[${message.cluster}] ${message.text}`.slice(0, MAX_TEXT_CHARS).toWellFormed()
     .replaceAll("<", "‹").replaceAll("@", "＠");
+  const body = { ...message, text, content: text };
+  if (!TEAMS_HOST.test(hostname)) return JSON.stringify(body);
+
   const content = { type: "AdaptiveCard", version: "1.2", body: [{ type: "TextBlock", text, wrap: true }] };
   const card = { type: "message", attachments: [{ contentType: "application/vnd.microsoft.card.adaptive", content }] };
-  return JSON.stringify({ ...message, text, content: text, ...TEAMS_HOST.test(hostname) && card });
+  return JSON.stringify({ ...body, ...card });
 }
 
 /** Sends a message once, signed as Standard Webhooks describes. Returns why that failed, without the URL, or null. */
@@ -30,25 +38,31 @@ export async function deliverMessage(
   const body = webhookBody(message, new URL(url).hostname);
   const seconds = String(Math.floor(Date.now() / 1000));
   const key = Buffer.from(secret.slice(WEBHOOK_SECRET_PREFIX.length), "base64");
+  const signature = createHmac("sha256", key).update(`${message.id}.${seconds}.${body}`).digest("base64");
   const headers = {
     "content-type": "application/json",
     "webhook-id": message.id,
     "webhook-timestamp": seconds,
-    "webhook-signature": `v1,${createHmac("sha256", key).update(`${message.id}.${seconds}.${body}`).digest("base64")}`,
+    "webhook-signature": `v1,${signature}`,
   };
-  return await withDeadline(clock, ANSWER_TIMEOUT_MS, stop, async (signal) => {
+  return await withDeadline(clock, RESPONSE_TIMEOUT_MS, stop, async (signal) => {
     try {
       const response = await fetch(url, { method: "POST", headers, body, signal, redirect: "manual" });
       await response.body?.cancel();
       return response.ok ? null : `it answers with the status ${response.status}`;
     } catch (error) {
-      if (signal.aborted) return `it does not answer within ${ANSWER_TIMEOUT_MS / 1000} s`;
-      const tls = tlsErrorCodeOf(error);
-      // The error quotes the URL. Only the plain words at its end are safe.
-      const words = /: ([A-Za-z ]+)( \(os error \d+\))?$/.exec(
-        messageOf(error instanceof Error && error.cause || error),
-      );
-      return `the connection fails (${tls ? `TLS: ${tls.replaceAll("_", " ")}` : words?.[1] ?? "no reason is known"})`;
+      if (signal.aborted) return `it does not answer within ${RESPONSE_TIMEOUT_MS / 1000} s`;
+      return `the connection fails (${describeConnectionError(error)})`;
     }
   });
+}
+
+/** Describes an error of `fetch` without the URL, which is a secret. */
+function describeConnectionError(error: unknown): string {
+  const tlsCode = tlsErrorCodeOf(error);
+  if (tlsCode) return `TLS: ${tlsCode.replaceAll("_", " ")}`;
+
+  // Deno gives no error code, and its message quotes the URL. Only the plain words at the end are safe.
+  const cause = error instanceof Error && error.cause ? error.cause : error;
+  return /: ([A-Za-z ]+)( \(os error \d+\))?$/.exec(messageOf(cause))?.[1] ?? "no reason is known";
 }

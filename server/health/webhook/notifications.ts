@@ -6,17 +6,20 @@
  */
 import type { NameOf } from "../../../base/mod.ts";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
+import type { FindingCode } from "../../ha/finding_codes.ts";
 import { describeEpochEnd, describeLoss } from "../../ha/messages/history.ts";
-import type { FindingJson } from "../../ha/schemas.ts";
-import { isStop, symptomsOf, worstFirst } from "../findings/findings.ts";
-import { keyOf, type News, type ToldFinding } from "./state.ts";
+import type { FindingJson, SymptomJson } from "../../ha/schemas.ts";
+import { isWriteOutage, worstFirst } from "../findings/findings.ts";
+import { type AnnouncedFinding, findingKey, type WebhookNotification } from "./state.ts";
 
-/** A change of primary has its own message, and a backup runs every night. */
-const UNTOLD_CODES = ["failover", "backup_job"];
-/** These findings end although nothing has changed. */
-const SHOWN_FOR_A_DAY = ["one_copy", "damage"];
-/** The findings that the rules show in the place of another, when things get worse. */
-const REPLACED_BY: Readonly<Record<string, readonly string[]>> = {
+/** Findings that get no message: a change of primary has its own, and a backup runs every night. */
+const UNANNOUNCED_CODES: readonly FindingCode[] = ["failover", "backup_job"];
+/** Findings that expire after a day, whether or not they were resolved. */
+const SHOWN_FOR_A_DAY: readonly FindingCode[] = ["one_copy", "damage"];
+/** Findings about the database. They are attributed to the primary, so a failover moves them to another node. */
+const FOLLOWS_PRIMARY: readonly FindingCode[] = ["wraparound", "archive_command", "subscription", "hidden_warnings"];
+/** For a code, the findings that the rules report in its place when the same condition changes or gets worse. */
+const REPLACED_BY: Partial<Record<FindingCode, readonly FindingCode[]>> = {
   certificate: ["certificate_ends"],
   lag: ["replay_lag"],
   replay_lag: ["lag"],
@@ -33,93 +36,132 @@ const REPLACED_BY: Readonly<Record<string, readonly string[]>> = {
   backup_test_overdue: ["backup_test_failed"],
 };
 
-/** The findings that deserve a message. Of the consequences, that is only a stop of writes. Work is a notice. */
-export function findingsToTell(findings: readonly FindingJson[]): ToldFinding[] {
-  return symptomsOf(findings).filter((one) => "consequences" in one ? !UNTOLD_CODES.includes(one.code) : isStop(one))
-    .map(({ code, severity, is_work, member, title, text, command }) => ({
-      code,
-      severity: is_work ? "notice" : severity,
-      member,
-      title,
-      text,
-      command,
-    }));
+/** Selects what is announced: findings, and of their consequences only write outages. */
+export function findingsToAnnounce(findings: readonly FindingJson[]): AnnouncedFinding[] {
+  const selected: SymptomJson[] = [];
+  for (const finding of findings) {
+    if (!UNANNOUNCED_CODES.includes(finding.code)) selected.push(finding);
+    selected.push(...finding.consequences.filter(isWriteOutage));
+  }
+
+  return selected.map(({ code, severity, is_work: isPlanned, member, title, text, command }) => ({
+    code,
+    severity: isPlanned ? "notice" : severity,
+    member,
+    title,
+    text,
+    command,
+  }));
 }
 
 /**
- * How the present findings differ from those that were told, by a key that stays the same while the difference lasts.
- * `others` are the symptoms that deserve no message, but whose end would be a lie.
+ * Compares the current findings with those that were announced.
+ *
+ * @param symptoms Further symptoms that are present. They are not announced, but can keep a finding from ending.
+ * @returns A notification for each difference, under a key that is stable for as long as the difference lasts.
  */
-export function newsOfFindings(
-  open: readonly ToldFinding[],
-  present: readonly ToldFinding[],
-  others: readonly ToldFinding[],
-): Map<string, News> {
-  const news = new Map<string, News>();
-  const sorted = present.toSorted(worstFirst);
-  for (const [key, [finding]] of Map.groupBy(sorted, keyOf)) {
-    // An improvement is told too, or nobody would hear of the relapse.
-    if (!finding || open.some((told) => keyOf(told) === key && told.severity === finding.severity)) continue;
-    const { severity, title, text, command } = finding;
-    news.set(`began ${key}`, {
-      event: "finding.began",
-      severity,
-      text: `${severity}: ${title}. ${text}: \`${command}\``,
-      finding,
-    });
+export function findingNotifications(
+  announced: readonly AnnouncedFinding[],
+  current: readonly AnnouncedFinding[],
+  symptoms: readonly AnnouncedFinding[],
+): Map<string, WebhookNotification> {
+  const notifications = new Map<string, WebhookNotification>();
+  const announcedSeverities = new Map(announced.map((finding) => [findingKey(finding), finding.severity]));
+
+  // Of several findings with one key, the most severe counts.
+  for (const [key, [worst]] of Map.groupBy(current.toSorted(worstFirst), findingKey)) {
+    // A lower severity is announced too. Otherwise a relapse would go unnoticed.
+    if (worst && worst.severity !== announcedSeverities.get(key)) notifications.set(`began ${key}`, began(worst));
   }
-  for (const finding of open) {
-    if ([...present, ...others].some((one) => mayHoldBehind(finding, one))) continue;
-    const verdict = SHOWN_FOR_A_DAY.includes(finding.code) ? "status no longer shows this" : "this is over";
-    const text = `${verdict}: ${finding.title}.`;
-    news.set(`ended ${keyOf(finding)}`, { event: "finding.ended", severity: "notice", text, finding });
+
+  const present = [...current, ...symptoms];
+  for (const finding of announced) {
+    const mayPersist = present.some((symptom) => continues(symptom, finding) || mayMask(symptom, finding));
+    if (!mayPersist) notifications.set(`ended ${findingKey(finding)}`, ended(finding));
   }
-  return news;
+  return notifications;
 }
 
-/** Whether a finding that was told may still be true, given a present one. */
-function mayHoldBehind(told: ToldFinding, now: ToldFinding): boolean {
-  // What is wrong with the database moves with the primary, and keeps its title.
-  if (keyOf(now) === keyOf(told) || now.title === told.title) return true;
-  // Most rules need a primary that takes writes.
-  if (now.code === "not_writable") return told.code !== "silent";
-  if (now.member !== told.member) return false;
-  // Nobody knows whether a disk is still full while its member can't be measured.
-  if (now.code === "silent" || now.code === "unmeasured") return true;
-  if (now.code === "server") return told.code !== "silent" && told.code !== "disk";
-  return REPLACED_BY[told.code]?.includes(now.code) ?? false;
+function began(finding: AnnouncedFinding): WebhookNotification {
+  const { severity, title, text, command } = finding;
+  return { event: "finding.began", severity, text: `${severity}: ${title}. ${text}: \`${command}\``, finding };
 }
 
-/** The primaries that have opened after an epoch. Each also answers for what the attempts before it have given up. */
-export function newsOfChanges(
+function ended(finding: AnnouncedFinding): WebhookNotification {
+  const verdict = SHOWN_FOR_A_DAY.includes(finding.code) ? "status no longer shows this" : "this is over";
+  return { event: "finding.ended", severity: "notice", text: `${verdict}: ${finding.title}.`, finding };
+}
+
+/** Whether a present symptom is the same condition as an announced finding. */
+function continues(symptom: AnnouncedFinding, announced: AnnouncedFinding): boolean {
+  const isSameNode = symptom.member === announced.member;
+  if (symptom.code === announced.code) return isSameNode || FOLLOWS_PRIMARY.includes(symptom.code);
+
+  const replacements = REPLACED_BY[announced.code] ?? [];
+  return isSameNode && replacements.includes(symptom.code);
+}
+
+/** Whether a present symptom keeps the rules from detecting an announced finding, whose absence then proves nothing. */
+function mayMask(symptom: AnnouncedFinding, announced: AnnouncedFinding): boolean {
+  const isSameNode = symptom.member === announced.member;
+  switch (symptom.code) {
+    case "not_writable":
+      // Most rules need a primary that accepts writes.
+      return announced.code !== "silent";
+    case "silent":
+    case "unmeasured":
+      // Nothing is known about the node.
+      return isSameNode;
+    case "server":
+      // PostgreSQL is out of service, but pgraft responds and still measures the disks.
+      return isSameNode && announced.code !== "silent" && announced.code !== "disk";
+    default:
+      return false;
+  }
+}
+
+/**
+ * Returns a notification for each primary that has opened after `announcedEpoch`. An attempt that never opened has no
+ * notification, so any commits that it may have lost are reported with the next primary.
+ */
+export function primaryChangeNotifications(
   history: readonly HistoryRecord[],
-  toldEpoch: number,
+  announcedEpoch: number,
   nameOf: NameOf,
-): { readonly news: News; readonly atMs: number }[] {
+): { readonly notification: WebhookNotification; readonly atMs: number }[] {
   const changes = [];
   let possibleLoss: HistoryRecord["possibleLoss"] = null;
-  for (const record of history.filter(({ epoch }) => epoch > toldEpoch)) {
+  for (const record of history.filter(({ epoch }) => epoch > announcedEpoch)) {
     possibleLoss ??= record.possibleLoss;
     if (record.openedAtMs === null) continue;
-    changes.push({ news: newsOfChange({ ...record, possibleLoss }, nameOf), atMs: record.openedAtMs });
+    changes.push({ notification: primaryChanged({ ...record, possibleLoss }, nameOf), atMs: record.openedAtMs });
     possibleLoss = null;
   }
   return changes;
 }
 
-function newsOfChange(record: HistoryRecord, nameOf: NameOf): News {
+function primaryChanged(record: HistoryRecord, nameOf: NameOf): WebhookNotification {
   const { epoch, kind, reason, detail } = record;
+  const from = record.from === 0 ? null : nameOf(record.from);
+  const to = nameOf(record.to);
   const possibleLoss = record.possibleLoss && describeLoss(record.possibleLoss);
-  const [from, to] = [record.from === 0 ? null : nameOf(record.from), nameOf(record.to)];
-  const what = from === null || record.from === record.to
-    ? `${to} is the primary after a ${kind === "bootstrap" ? "bootstrap" : "restart"}`
-    : `${to} is the primary after a ${kind === "forced" ? "forced failover" : kind} from ${from}`;
-  const loss = possibleLoss ? `Commits may be missing, because ${possibleLoss}` : "No acknowledged commit was lost";
   const change = { epoch, kind, reason, from, to, possible_loss: possibleLoss };
-  return {
-    event: "primary.changed",
-    severity: possibleLoss ? "problem" : kind === "failover" || kind === "forced" ? "warning" : "notice",
-    text: [what, describeEpochEnd(detail, nameOf), loss].filter(Boolean).join(". ") + ".",
-    change,
-  };
+
+  const sentences = [
+    `${to} is the primary after a ${describeChange(record, nameOf)}`,
+    describeEpochEnd(detail, nameOf),
+    possibleLoss ? `Commits may be missing, because ${possibleLoss}` : "No acknowledged commit was lost",
+  ];
+  const text = `${sentences.filter(Boolean).join(". ")}.`;
+  return { event: "primary.changed", severity: severityOfChange(record), text, change };
+}
+
+function describeChange({ kind, from, to }: HistoryRecord, nameOf: NameOf): string {
+  if (from === 0 || from === to) return kind === "bootstrap" ? "bootstrap" : "restart";
+  return `${kind === "forced" ? "forced failover" : kind} from ${nameOf(from)}`;
+}
+
+function severityOfChange({ kind, possibleLoss }: HistoryRecord): WebhookNotification["severity"] {
+  if (possibleLoss) return "problem";
+  return kind === "failover" || kind === "forced" ? "warning" : "notice";
 }

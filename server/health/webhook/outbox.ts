@@ -8,27 +8,39 @@ import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { CHART_INTERVAL_MS } from "../measure/monitor.ts";
 import { deliverMessage } from "./delivery.ts";
-import { newsOfFindings } from "./notifications.ts";
-import type { News, ToldFinding, WebhookCommand, WebhookMessage, WebhookState, WebhookTarget } from "./state.ts";
+import { findingNotifications } from "./notifications.ts";
+import type {
+  AnnouncedFinding,
+  WebhookCommand,
+  WebhookMessage,
+  WebhookNotification,
+  WebhookState,
+  WebhookTarget,
+} from "./state.ts";
 
-/** A finding must hold this long, or be gone this long. What a switchover or a start causes is shorter. */
+/** How long a finding must be present, or absent, to be announced. The side effects of a switchover are shorter. */
 export const SETTLE_MS = 10_000;
 
 const RETRY = { firstMs: CHART_INTERVAL_MS, maxMs: 60_000 };
 
 const LOG = logger("webhook");
 
-export function messageWith(node: LocalNode, news: News, atMs = Date.now()): WebhookMessage {
+/** Puts a notification in an envelope with a new ID. */
+export function createMessage(node: LocalNode, notification: WebhookNotification, atMs = Date.now()): WebhookMessage {
   const timestamp = new Date(atMs).toISOString();
-  return { id: `msg_${crypto.randomUUID()}`, timestamp, cluster: node.clusterName, ...news };
+  return { id: `msg_${crypto.randomUUID()}`, timestamp, cluster: node.clusterName, ...notification };
 }
 
-/** A message is stored before it is sent, and removed after. So it arrives at least once, always with the same ID. */
+/**
+ * A queue with at-least-once delivery: a message is stored before it is sent, and removed afterwards. The owner
+ * provides the storage, through `state` and `change`.
+ */
 export class Outbox {
-  /** Since when each piece of news is true. */
+  /** When each pending notification was first seen, by its key. */
   #sinceMs = new Map<string, number>();
-  /** While a delivery can't be recorded, as on a full disk, it must not be repeated again and again. */
+  /** The last message delivered. It is not sent again if its removal cannot be stored, as on a full disk. */
   #deliveredId = "";
+  /** The backoff after a failed delivery; null after a success. */
   #retry: { target: WebhookTarget; failures: number; atMs: number } | null = null;
 
   constructor(
@@ -37,21 +49,28 @@ export class Outbox {
     private readonly change: (command: WebhookCommand) => Promise<unknown>,
   ) {}
 
-  async add(news: News, count: number, atMs?: number): Promise<void> {
-    await this.change({ type: "add", count, message: messageWith(this.node, news, atMs) });
+  /** Queues a notification. `count` is that of the state from which it was derived. */
+  async add(notification: WebhookNotification, count: number, atMs?: number): Promise<void> {
+    await this.change({ type: "add", count, message: createMessage(this.node, notification, atMs) });
   }
 
-  /** Adds messages for the findings that have begun or ended, once that has lasted. */
-  async compare(present: readonly ToldFinding[], others: readonly ToldFinding[] = []): Promise<void> {
+  /** Queues a message for each finding that began or ended at least `SETTLE_MS` ago. */
+  async compare(current: readonly AnnouncedFinding[], symptoms: readonly AnnouncedFinding[] = []): Promise<void> {
     const nowMs = this.node.clock.nowMs();
-    let { open, count } = this.state();
-    const all = newsOfFindings(open, present, others);
-    this.#sinceMs = new Map(all.keys().map((key) => [key, this.#sinceMs.get(key) ?? nowMs]));
-    for (const [key, news] of all) {
-      if (nowMs - (this.#sinceMs.get(key) ?? nowMs) >= SETTLE_MS) await this.add(news, count++);
+    const state = this.state();
+    const pending = findingNotifications(state.open, current, symptoms);
+    const sinceMs = (key: string): number => this.#sinceMs.get(key) ?? nowMs;
+    this.#sinceMs = new Map(pending.keys().map((key) => [key, sinceMs(key)]));
+
+    let count = state.count;
+    for (const [key, notification] of pending) {
+      if (nowMs - sinceMs(key) < SETTLE_MS) continue;
+      await this.add(notification, count);
+      count += 1;
     }
   }
 
+  /** Discards the timers, for example when this node loses the leadership. */
   forget(): void {
     this.#sinceMs.clear();
     this.#retry = null;
@@ -60,16 +79,26 @@ export class Outbox {
   /** Sends the oldest message, if it is due. */
   async send(): Promise<void> {
     const { node } = this;
-    const { target, waiting: [message], failure: before } = this.state();
-    const retry = this.#retry?.target === target && before !== null ? this.#retry : null;
-    if (!target || !message || retry && node.clock.nowMs() < retry.atMs) return;
+    const { target, waiting: [message], failure: recordedFailure } = this.state();
+    if (!target || !message) return;
+
+    // Setting the target again ends the backoff.
+    const retry = this.#retry?.target === target && recordedFailure !== null ? this.#retry : null;
+    if (retry && node.clock.nowMs() < retry.atMs) return;
+
     const failure = message.id === this.#deliveredId ? null : await deliverMessage(node, target, message);
     if (node.signal.aborted) return;
-    if (failure === null) this.#deliveredId = message.id;
-    const failures = (retry?.failures ?? 0) + 1;
-    this.#retry = failure === null ? null : { target, failures, atMs: node.clock.nowMs() + backoffMs(failures, RETRY) };
-    if (failure !== null && failure === before) return;
-    if (failure !== null) LOG.warning("The webhook fails, and the message is sent again later", { reason: failure });
+
+    if (failure === null) {
+      this.#deliveredId = message.id;
+      this.#retry = null;
+    } else {
+      const failures = (retry?.failures ?? 0) + 1;
+      this.#retry = { target, failures, atMs: node.clock.nowMs() + backoffMs(failures, RETRY) };
+      // A failure that repeats is logged and stored only once.
+      if (failure === recordedFailure) return;
+      LOG.warning("The webhook fails, and the message is sent again later", { reason: failure });
+    }
     await this.change({ type: "tried", id: message.id, failure });
   }
 }

@@ -1,6 +1,17 @@
+/**
+ * The loop that feeds the webhook.
+ *
+ * There are two outboxes. The leader announces the cluster's findings through one in the replicated state, so that each
+ * is announced once. A node without a leader, or with a full disk, cannot write to that state. It announces this
+ * itself, through a local outbox that is kept in a file.
+ *
+ * @module
+ */
 import { join } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { delayToNextTick, messageOf, Waker, writePrivateFile } from "../../../base/mod.ts";
+import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
+import type { FindingCode } from "../../ha/finding_codes.ts";
 import type { ClusterJson } from "../../ha/schemas.ts";
 import { CLUSTER } from "../../ha/state.ts";
 import { WEBHOOK_FILE } from "../../members/membership.ts";
@@ -8,98 +19,137 @@ import type { LocalNode } from "../../platform/local_node.ts";
 import { logger } from "../../platform/observe/logger.ts";
 import { symptomsOf } from "../findings/findings.ts";
 import { CHART_INTERVAL_MS } from "../measure/monitor.ts";
-import { findingsToTell, newsOfChanges } from "./notifications.ts";
+import { findingsToAnnounce, primaryChangeNotifications } from "./notifications.ts";
 import { Outbox } from "./outbox.ts";
-import { applyToWebhook, NO_WEBHOOK, type ToldFinding, WEBHOOK, type WebhookCommand } from "./state.ts";
+import {
+  type AnnouncedFinding,
+  applyToWebhook,
+  NO_WEBHOOK,
+  WEBHOOK,
+  type WebhookCommand,
+  type WebhookState,
+} from "./state.ts";
 
 const LOG = logger("webhook");
 
-/**
- * Tells the webhook what happens. The leader speaks for the cluster, through an outbox in the replicated state. What
- * keeps a node from using that state, it tells by itself, through an outbox in a file.
- */
+/** Sends this node's notifications and, while it is the leader, the cluster's. */
 export class Webhook {
   readonly #waker: Waker;
-  readonly #sharedBox: Outbox;
-  readonly #ownBox: Outbox;
+  readonly #clusterOutbox: Outbox;
+  readonly #localOutbox: Outbox;
   readonly #path: string;
-  #own = NO_WEBHOOK;
-  #seen: readonly unknown[] = [];
+  #localState = NO_WEBHOOK;
+  #observed: { webhook: WebhookState; history: readonly HistoryRecord[] } | null = null;
 
   constructor(private readonly node: LocalNode, private readonly cluster: () => ClusterJson) {
     this.#waker = new Waker(node.clock);
     this.#path = join(node.config.node.dataDir, WEBHOOK_FILE);
-    this.#sharedBox = new Outbox(node, () => node.state(WEBHOOK), (command) => node.internal.propose(WEBHOOK, command));
-    this.#ownBox = new Outbox(node, () => this.#own, (command) => this.#changeOwn(command));
+    this.#clusterOutbox = new Outbox(
+      node,
+      () => node.state(WEBHOOK),
+      (command) => node.internal.propose(WEBHOOK, command),
+    );
+    this.#localOutbox = new Outbox(node, () => this.#localState, (command) => this.#changeLocalState(command));
   }
 
+  /** Why the last delivery failed; null if it succeeded. */
   get failure(): string | null {
-    return this.node.state(WEBHOOK).failure ?? this.#own.failure;
+    return this.node.state(WEBHOOK).failure ?? this.#localState.failure;
   }
 
-  /** Call it at each change of Raft's state. */
+  /** Wakes the loop if there may be something to send. Call it after each change of the replicated state. */
   observe(): void {
-    const now = [this.node.state(WEBHOOK), this.node.state(CLUSTER).history];
-    if (now.some((one, at) => one !== this.#seen[at])) this.#waker.wake();
-    this.#seen = now;
+    const webhook = this.node.state(WEBHOOK);
+    const { history } = this.node.state(CLUSTER);
+    if (this.#observed?.webhook === webhook && this.#observed.history === history) return;
+    this.#observed = { webhook, history };
+    this.#waker.wake();
   }
 
+  /** Runs until the node stops. */
   async run(): Promise<void> {
     const { clock, signal } = this.node;
     signal.addEventListener("abort", this.#waker.wake);
-    // The cluster's state replaces a file that is missing or damaged.
-    this.#own = await Deno.readTextFile(this.#path).then(JSON.parse).catch(() => NO_WEBHOOK);
+    this.#localState = await readLocalState(this.#path);
     while (!signal.aborted) {
-      const isOn = this.#own.target !== null || this.node.state(WEBHOOK).target !== null;
+      const isOn = this.#localState.target !== null || this.node.state(WEBHOOK).target !== null;
       if (isOn && this.node.stage === "running") {
-        for (const step of [this.#followTarget, this.#speakForNode, this.#speakForCluster]) {
-          await step.call(this).catch((error) => LOG.debug("The webhook must wait", { reason: messageOf(error) }));
-        }
+        // The steps are independent, and whatever fails is retried in the next round.
+        const logFailure = (error: unknown): void => LOG.debug("The webhook must wait", { reason: messageOf(error) });
+        await this.#syncTarget().catch(logFailure);
+        await this.#announceNodeFaults().catch(logFailure);
+        await this.#announceClusterChanges().catch(logFailure);
       }
       await this.#waker.sleep(isOn ? delayToNextTick(clock.nowMs(), CHART_INTERVAL_MS) : undefined);
     }
   }
 
-  async #followTarget(): Promise<void> {
+  /** Copies the target to the local state, where it is available after a restart without a quorum. */
+  async #syncTarget(): Promise<void> {
     const node = this.node;
-    if (node.raft.leadership().leaderId === 0 || isDeepStrictEqual(node.state(WEBHOOK).target, this.#own.target)) {
+    if (
+      node.raft.leadership().leaderId === 0 || isDeepStrictEqual(node.state(WEBHOOK).target, this.#localState.target)
+    ) {
       return;
     }
-    // While the log is replayed, the state has former targets.
-    await this.#changeOwn({ type: "set", target: await node.read(() => node.state(WEBHOOK).target), epoch: 0 });
+    // Use a linearizable read: while the log is replayed, the state passes through former targets.
+    const target = await node.read(() => node.state(WEBHOOK).target);
+    await this.#changeLocalState({ type: "set", target, epoch: 0 });
   }
 
-  async #speakForNode(): Promise<void> {
+  async #announceNodeFaults(): Promise<void> {
     const { name: member, raft, isDiskFull } = this.node;
-    const own = (code: string, title: string, text: string): ToldFinding[] => [
-      { code, severity: "problem", member, title, text, command: "pgraft ctl status" },
-    ];
-    const seen = (): string => this.cluster().service?.text ?? "It reaches no majority";
-    await this.#ownBox.compare([
-      ...raft.leadership().leaderId === 0 ? own("no_leader", `${member} has no leader`, seen()) : [],
-      ...isDiskFull ? own("raft_disk", `${member} can't write its Raft log`, "Its disk is full") : [],
-    ]);
-    await this.#ownBox.send();
+    const faults: AnnouncedFinding[] = [];
+    const addFault = (code: FindingCode, title: string, text: string): void => {
+      faults.push({ code, severity: "problem", member, title, text, command: "pgraft ctl status" });
+    };
+    if (raft.leadership().leaderId === 0) {
+      addFault("no_leader", `${member} has no leader`, this.cluster().service?.text ?? "It reaches no majority");
+    }
+    if (isDiskFull) addFault("raft_disk", `${member} can't write its Raft log`, "Its disk is full");
+
+    await this.#localOutbox.compare(faults);
+    await this.#localOutbox.send();
   }
 
-  async #speakForCluster(): Promise<void> {
-    const [node, box] = [this.node, this.#sharedBox];
-    if (node.raft.leadership().role !== "leader" || node.state(WEBHOOK).target === null) return box.forget();
+  async #announceClusterChanges(): Promise<void> {
+    const { node } = this;
+    const outbox = this.#clusterOutbox;
+    if (node.raft.leadership().role !== "leader" || node.state(WEBHOOK).target === null) return outbox.forget();
     // A new leader may not have applied what the former one has delivered.
-    let { epoch, count } = await node.read(() => node.state(WEBHOOK));
-    const changes = newsOfChanges(node.state(CLUSTER).history, epoch, (id) => node.knownName(id) ?? node.nameOf(id));
-    for (const { news, atMs } of changes) await box.add(news, count++, atMs);
+    const { epoch, count } = await node.read(() => node.state(WEBHOOK));
+    const changes = primaryChangeNotifications(
+      node.state(CLUSTER).history,
+      epoch,
+      (id) => node.knownName(id) ?? node.nameOf(id),
+    );
+    for (const [index, { notification, atMs }] of changes.entries()) {
+      await outbox.add(notification, count + index, atMs);
+    }
     const { findings } = this.cluster();
-    await box.compare(findingsToTell(findings), symptomsOf(findings));
-    await box.send();
+    await outbox.compare(findingsToAnnounce(findings), symptomsOf(findings));
+    await outbox.send();
   }
 
-  async #changeOwn(command: WebhookCommand): Promise<void> {
-    this.#own = applyToWebhook(this.#own, command);
+  async #changeLocalState(command: WebhookCommand): Promise<void> {
+    this.#localState = applyToWebhook(this.#localState, command);
     this.#waker.wake();
     // A full disk must not keep the message about it from being sent.
-    await writePrivateFile(this.#path, JSON.stringify(this.#own)).catch((error) =>
+    await writePrivateFile(this.#path, JSON.stringify(this.#localState)).catch((error) =>
       LOG.warning("Could not save the webhook to disk", { reason: messageOf(error) })
     );
+  }
+}
+
+/** Reads the local outbox. If its file is missing or damaged, the target is restored from the replicated state. */
+async function readLocalState(path: string): Promise<WebhookState> {
+  try {
+    return JSON.parse(await Deno.readTextFile(path));
+  } catch (error) {
+    // No error in this file is a reason to stop the node.
+    if (!(error instanceof Deno.errors.NotFound)) {
+      LOG.debug("Ignoring the webhook's file", { reason: messageOf(error) });
+    }
+    return NO_WEBHOOK;
   }
 }

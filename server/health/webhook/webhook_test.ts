@@ -1,13 +1,24 @@
 import { assert, assertEquals } from "@std/assert";
 import type { HistoryRecord } from "../../../pg/cluster/mod.ts";
+import type { FindingCode } from "../../ha/finding_codes.ts";
 import { webhookBody } from "./delivery.ts";
-import { newsOfChanges, newsOfFindings } from "./notifications.ts";
-import { applyToWebhook, MAX_WAITING_MESSAGES, NO_WEBHOOK, type ToldFinding, type WebhookMessage } from "./state.ts";
+import { findingNotifications, primaryChangeNotifications } from "./notifications.ts";
+import {
+  type AnnouncedFinding,
+  applyToWebhook,
+  MAX_WAITING_MESSAGES,
+  NO_WEBHOOK,
+  type WebhookMessage,
+} from "./state.ts";
 
 const TARGET = { url: "https://chat.example.com/hooks/KEY", secret: "whsec_a2V5" };
 const ON = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
 
-function finding(code: string, severity: ToldFinding["severity"] = "problem", member = "n2"): ToldFinding {
+function finding(
+  code: FindingCode,
+  severity: AnnouncedFinding["severity"] = "problem",
+  member = "n2",
+): AnnouncedFinding {
   return { code, severity, member, title: code, text: "", command: "" };
 }
 
@@ -19,13 +30,18 @@ function began(id: string, text = ""): WebhookMessage {
     event: "finding.began",
     severity: "problem",
     text,
-    finding: finding("x"),
+    finding: finding("disk"),
   };
 }
 
-Deno.test("a finding is news when it begins, changes its severity, or is known to have ended", () => {
+Deno.test("a finding is announced when it begins, changes its severity, or is known to have ended", () => {
   const [low, full, silent] = [finding("disk", "warning"), finding("disk"), finding("silent")];
-  const cases: [open: ToldFinding[], present: ToldFinding[], others: ToldFinding[], news: string[]][] = [
+  const cases: [
+    open: AnnouncedFinding[],
+    present: AnnouncedFinding[],
+    others: AnnouncedFinding[],
+    notification: string[],
+  ][] = [
     [[], [low], [], ["began disk n2"]],
     [[low], [low], [], []],
     [[low], [full], [], ["began disk n2"]],
@@ -36,29 +52,31 @@ Deno.test("a finding is news when it begins, changes its severity, or is known t
     [[full], [silent], [], ["began silent n2"]],
     [[full], [], [finding("silent", "problem", "n3")], ["ended disk n2"]],
   ];
-  for (const [open, present, others, news] of cases) {
-    assertEquals([...newsOfFindings(open, present, others).keys()], news);
+  for (const [open, present, others, notification] of cases) {
+    assertEquals([...findingNotifications(open, present, others).keys()], notification);
   }
 });
 
 Deno.test("a disk that was relieved a little is told again when it fills up again", () => {
   let state = ON;
   for (const severity of ["problem", "warning", "problem"] as const) {
-    for (const news of newsOfFindings(state.open, [finding("disk", severity)], []).values()) {
-      state = applyToWebhook(state, { type: "add", count: state.count, message: { ...began(""), ...news } });
+    for (const notification of findingNotifications(state.open, [finding("disk", severity)], []).values()) {
+      state = applyToWebhook(state, { type: "add", count: state.count, message: { ...began(""), ...notification } });
     }
   }
   assertEquals(state.waiting.map(({ severity }) => severity), ["problem", "warning", "problem"]);
 });
 
 Deno.test("a finding is not over while a worse one stands in its place, or keeps it from being seen", () => {
-  const ofCluster = (code: string): ToldFinding => ({ ...finding(code), member: null });
-  const cases: [told: ToldFinding, now: ToldFinding, isOver: boolean][] = [
+  const ofCluster = (code: FindingCode): AnnouncedFinding => ({ ...finding(code), member: null });
+  const cases: [told: AnnouncedFinding, now: AnnouncedFinding, isOver: boolean][] = [
     [finding("certificate"), finding("certificate_ends"), false],
     [finding("certificate"), finding("certificate_ends", "problem", "n3"), true],
     [finding("lag"), finding("server"), false],
     [finding("wraparound"), finding("server"), false],
     [finding("wraparound"), finding("wraparound", "problem", "n3"), false],
+    [finding("wraparound"), { ...finding("wraparound", "problem", "n3"), title: "reworded" }, false],
+    [finding("disk"), finding("disk", "problem", "n3"), true],
     [finding("silent"), finding("server"), true],
     [finding("disk"), finding("server"), true],
     [finding("silent"), ofCluster("not_writable"), true],
@@ -67,13 +85,13 @@ Deno.test("a finding is not over while a worse one stands in its place, or keeps
     [ofCluster("backup_behind"), ofCluster("backup_upload"), false],
     [ofCluster("backup_upload"), ofCluster("backup_key"), true],
   ];
-  const wrong = cases.filter(([told, now, isOver]) => newsOfFindings([told], [], [now]).size !== Number(isOver));
+  const wrong = cases.filter(([told, now, isOver]) => findingNotifications([told], [], [now]).size !== Number(isOver));
   assertEquals(wrong.map(([told, now]) => `${told.code}, then ${now.code}`), []);
 });
 
 Deno.test("a finding that is shown for a day only is not called over", () => {
-  const [news] = newsOfFindings([finding("one_copy")], [], []).values();
-  assertEquals(news?.text, "status no longer shows this: one_copy.");
+  const [notification] = findingNotifications([finding("one_copy")], [], []).values();
+  assertEquals(notification?.text, "status no longer shows this: one_copy.");
 });
 
 Deno.test("a primary that opens after a forced one that never did is told with that loss", () => {
@@ -89,11 +107,14 @@ Deno.test("a primary that opens after a forced one that never did is told with t
       ...fields,
     }) as HistoryRecord;
   const history = [record(1), record(2, { possibleLoss: { kind: "forced" }, openedAtMs: null }), record(3), record(4)];
-  const told = newsOfChanges(history, 1, String);
-  assertEquals(told.map(({ news, atMs }) => [atMs, news.severity, news.text.split(". ").at(-1)]), [
-    [3, "problem", "Commits may be missing, because it was forced."],
-    [4, "warning", "No acknowledged commit was lost."],
-  ]);
+  const told = primaryChangeNotifications(history, 1, String);
+  assertEquals(
+    told.map(({ notification, atMs }) => [atMs, notification.severity, notification.text.split(". ").at(-1)]),
+    [
+      [3, "problem", "Commits may be missing, because it was forced."],
+      [4, "warning", "No acknowledged commit was lost."],
+    ],
+  );
 });
 
 Deno.test("the outbox refuses a former leader's message, is bounded, and moves to a new URL", () => {

@@ -1,3 +1,5 @@
+import type { FindingCode } from "../../../../server/ha/finding_codes.ts";
+
 /** One alert, for deploy/prometheus/rules.yml and docs/reference/metrics.md. */
 export interface AlertRule {
   readonly name: string;
@@ -11,16 +13,16 @@ export interface AlertRule {
 }
 
 /** Findings about a member count from any node, so that they raise an alert also without a leader. */
-function ofMember(...codes: string[]): string {
+function ofMember(...codes: FindingCode[]): string {
   return `max by (job, member) (pgraft_findings{code=~"${codes.join("|")}"})`;
 }
 
 /** Leaves out what is only a consequence, since its cause raises an alert. The others are urgent whatever their cause. */
-function ofCause(code: string): string {
+function ofCause(code: FindingCode): string {
   return `max by (job, member) (pgraft_findings{code="${code}",cause="",severity!="work"})`;
 }
 
-function ofCluster(...codes: string[]): string {
+function ofCluster(...codes: FindingCode[]): string {
   const selector = `pgraft_findings{code=~"${codes.join("|")}",severity!="work"}`;
   return `max by (job) (${selector} and on (job, instance) pgraft_is_leader == 1)`;
 }

@@ -22,7 +22,9 @@ Deno.test("alerts and panels use only metrics that a node defines", () => {
 
 Deno.test("alerts name only findings that a rule makes", () => {
   const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
-  const source = read("server/health/rules/status_rules.ts") + read("pg/backup/archive/health.ts");
+  const folder = "server/health/rules/status";
+  const rules = [...Deno.readDirSync(join(REPOSITORY_ROOT, folder))].map(({ name }) => `${folder}/${name}`);
+  const source = [...rules, "pg/backup/archive/health.ts"].map(read).join("");
   const codes = ALERT_RULES.flatMap(({ expr }) => findingCodesOf(expr));
   assertEquals(codes.filter((code) => !source.includes(`"${code}"`)), []);
 });

@@ -1,0 +1,113 @@
+/**
+ * The codes of all health findings. Scripts, alert rules, the webhook and the web UI identify a finding by its code,
+ * never by its wording, so a code is part of the API. The rules that produce them are in server/health/rules.
+ *
+ * @module
+ */
+import type { BackupProblem } from "../../pg/backup/archive/mod.ts";
+
+/** Identifies a kind of health finding. */
+export type FindingCode = StatusCode | DoctorCode | IsolatedNodeCode | BackupProblem["code"];
+
+/** Findings that every node evaluates continuously. They determine whether the cluster is healthy. */
+type StatusCode =
+  // Availability
+  | "no_majority"
+  | "not_writable"
+  | "degraded"
+  | "no_candidate"
+  | "unprotected"
+  | "one_zone"
+  | "zones"
+  | "site_votes"
+  | "site_behind"
+  // Resources
+  | "disk"
+  | "connections"
+  | "kv_quota"
+  | "cpu"
+  // The database
+  | "read_only"
+  | "wraparound"
+  | "archive_command"
+  | "subscription"
+  | "hidden_warnings"
+  // Replication
+  | "slot_lost"
+  | "slot"
+  | "lag"
+  | "replay_lag"
+  // Access
+  | "hba_routers"
+  | "secret_exposed"
+  | "token_expiry"
+  | "certificate"
+  | "certificate_ends"
+  // Nodes
+  | "silent"
+  | "upgrade_kept"
+  | "server"
+  | "unmeasured"
+  | "extension"
+  | "database_unavailable"
+  | "collation"
+  | "alter_system_disabled"
+  | "config"
+  | "role_hook"
+  | "leaving"
+  | "maintenance"
+  // Sessions
+  | "router_tls"
+  | "router_hung"
+  | "locks"
+  // Operations
+  | "backup_job"
+  | "one_copy"
+  | "failover"
+  | "damage"
+  | "job"
+  | "upgrade"
+  | "upgrade_statistics"
+  | "upgrade_files"
+  // Cluster settings
+  | "asynchronous"
+  | "webhook"
+  | "paused"
+  | "alter_system"
+  | "restart";
+
+/** Advice that only `pgraft ctl doctor` gives. */
+type DoctorCode =
+  // Hosts
+  | "few_voters"
+  | "no_spare"
+  | "unreachable"
+  | "old_pgraft"
+  | "unsafe_postgresql"
+  | "old_postgresql"
+  | "end_of_life"
+  | "disk_unknown"
+  | "clock"
+  | "open_files"
+  | "slot_count"
+  // pg_hba
+  | "hba_trust"
+  | "hba_closed"
+  | "hba_unused"
+  | "hba_password"
+  // Setup
+  | "no_backups"
+  | "stock_memory"
+  | "small_machine"
+  | "no_tls"
+  // Failover risks
+  | "slot_copy"
+  | "slot_failover"
+  | "slot_unlimited"
+  | "weak_commits"
+  | "sessions_end"
+  | "unlogged"
+  | "unexamined";
+
+/** What a node sends to the webhook directly, because it cannot write to the Raft log. */
+type IsolatedNodeCode = "no_leader" | "raft_disk";

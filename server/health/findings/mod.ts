@@ -1,0 +1,5 @@
+/**
+ * Evaluates the health rules, and presents the result. Start with findings.ts.
+ *
+ * @module
+ */

@@ -1,0 +1,120 @@
+/**
+ * The doctor's rules for what a node failure or a switchover would lose: logical slots, asynchronous commits, sessions
+ * and unlogged tables.
+ *
+ * @module
+ */
+import { commandWord, formatRoundedBytes } from "../../../../base/mod.ts";
+import { asSuperuser, clientOptions, KEEP_SIZE, queryOn, quoteRoleDefault, serverLog } from "../commands.ts";
+import { type Facts, type MemberFacts, memberOf } from "../facts.ts";
+import type { Drafts, Rule } from "../rule.ts";
+
+export const FAILOVER_RISK_RULES: readonly Rule[] = [
+  { check: "slots", member: checkLogicalSlots, cluster: checkSlotWalLimit },
+  { check: "database", member: checkSynchronousCommit },
+  { check: "sessions", cluster: checkSessionMoves },
+];
+
+/** Checks that each logical slot of the primary is a failover slot, and is synchronized to this node. */
+function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
+  const { name, server } = member;
+  if (!server) return;
+  const primary = memberOf(facts, facts.primary?.id);
+  for (const slot of primary?.server?.slots ?? []) {
+    if (!slot.isUsable || slot.type !== "logical") continue;
+    const title = `the logical slot ${slot.name} is at risk on ${name}`;
+    if (slot.isFailover) {
+      if (server.slots.some((local) => local.name === slot.name && local.isUsable && local.isFailover)) continue;
+      yield {
+        severity: "warning",
+        code: "slot_copy",
+        title,
+        text:
+          `The logical slot ${slot.name} has no usable copy here, and is lost if this node takes over. A new copy needs a reader that goes on reading`,
+        command: serverLog(member),
+      };
+    } else if (member === primary && slot.isFailover === null) {
+      yield {
+        severity: "warning",
+        code: "slot_failover",
+        title,
+        text: "Before PostgreSQL 17 a change of primary loses every logical slot, and its reader must start over",
+        command: "pgraft ctl upgrade --help",
+      };
+    } else if (member === primary) {
+      const database = slot.database?.replaceAll(/['\\]/g, "\\$&");
+      const target = commandWord(`dbname='${database}' replication=database`);
+      yield {
+        severity: "warning",
+        code: "slot_failover",
+        title,
+        text: `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. ` +
+          `Set that option of its subscription, or stop its reader and run this ${asSuperuser(member)}`,
+        command: `psql ${
+          clientOptions(member)
+        } -d ${target} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`,
+      };
+    }
+  }
+}
+
+function* checkSlotWalLimit({ members }: Facts): Drafts {
+  if (!members.some(({ server }) => server?.isSlotWalUnlimited)) return;
+  yield {
+    severity: "warning",
+    code: "slot_unlimited",
+    title: "slots keep WAL without a limit",
+    text: "So a member that is down can fill the others' disks",
+    command: KEEP_SIZE,
+  };
+}
+
+function* checkSynchronousCommit(member: MemberFacts, { primary }: Facts): Drafts {
+  if (member.id !== primary?.id) return;
+  for (const scope of member.weakCommits?.map(quoteRoleDefault) ?? []) {
+    yield {
+      severity: "warning",
+      code: "weak_commits",
+      title: `synchronous_commit is lowered for ${scope}`,
+      text: `So a failover may lose those commits. Run this ${asSuperuser(member)}`,
+      command: `${queryOn(member)} ${commandWord(`alter role ${scope} reset synchronous_commit`)}`,
+    };
+  }
+}
+
+/** Reports what keeps the routers from moving sessions to the new primary in a switchover. */
+function* checkSessionMoves({ risks }: Facts): Drafts {
+  if (!risks) return;
+  for (const { database, reason, text } of risks.obstacles) {
+    yield {
+      severity: "warning",
+      code: "sessions_end",
+      title: `a switchover ends every session of the database ${database}`,
+      text: `It ${text}. If that is needless, declare it`,
+      command: reason === "computed_setting"
+        ? "pgraft ctl config set pgraft.session_settings=NAMES pgraft.session_settings_complete=on"
+        : "pgraft ctl config set pgraft.stateless=NAMES",
+    };
+  }
+  for (const { database, relation, bytes, cache } of risks.unlogged) {
+    if (cache) continue;
+    yield {
+      severity: "warning",
+      code: "unlogged",
+      title: `${relation} in the database ${database} is unlogged`,
+      text: `It has ${formatRoundedBytes(bytes)}. A change of primary empties it, ` +
+        "and ends the sessions that could use it. Make it logged, or if it is a cache, say so",
+      command: "pgraft ctl config set pgraft.unlogged_caches=NAMES",
+    };
+  }
+  const skipped = risks.unexamined.map(({ database }) => database);
+  if (risks.next) skipped.push(`those from ${risks.next} on`);
+  if (skipped.length === 0) return;
+  yield {
+    severity: "warning",
+    code: "unexamined",
+    title: "some databases were not examined",
+    text: skipped.join(", "),
+    command: "pgraft ctl switchover --dry-run",
+  };
+}

@@ -1,0 +1,19 @@
+/**
+ * The rules that only `pgraft ctl doctor` evaluates: advice about the setup, and checks whose input is expensive to
+ * collect. They do not affect the cluster's health. setup.ts is a short example.
+ *
+ * @module
+ */
+import type { Rule } from "../rule.ts";
+import { FAILOVER_RISK_RULES } from "./failover_risk.ts";
+import { HBA_RULES } from "./hba.ts";
+import { HOST_RULES } from "./host.ts";
+import { SETUP_RULES } from "./setup.ts";
+
+/** The order matters: findings of equal severity are listed in the order of their rules. */
+export const DOCTOR_RULES: readonly Rule[] = [
+  ...HOST_RULES,
+  ...HBA_RULES,
+  ...SETUP_RULES,
+  ...FAILOVER_RISK_RULES,
+];

@@ -1,0 +1,72 @@
+/**
+ * The doctor's rules for what a production cluster should have: backups, tuned memory settings and TLS.
+ *
+ * @module
+ */
+import { formatRoundedBytes } from "../../../../base/mod.ts";
+import { findMisfit } from "../../../ha/postgres/tuning.ts";
+import { commandsFor } from "../commands.ts";
+import { type Facts, MB, type MemberFacts } from "../facts.ts";
+import type { Drafts, Rule } from "../rule.ts";
+
+/** With less memory, tuning would not even double the stock buffers. */
+const MIN_TUNED_BYTES = 1024 * MB;
+const TUNE = "pgraft ctl tune";
+
+export const SETUP_RULES: readonly Rule[] = [
+  { check: "backups", cluster: checkBackupsConfigured },
+  { check: "settings", cluster: checkTuning, member: checkMemory },
+  { check: "certificates", member: checkTls },
+];
+
+function* checkBackupsConfigured({ backup, members }: Facts): Drafts {
+  if (backup || !members.some(({ kind }) => kind === "data")) return;
+  yield {
+    severity: "warning",
+    code: "no_backups",
+    title: "pgraft makes no backups",
+    text:
+      "Standbys repeat every mistake at once, so only a backup brings a dropped table back. Unless another tool makes them",
+    command: "pgraft ctl backup setup TARGET",
+  };
+}
+
+function* checkTuning({ members }: Facts): Drafts {
+  const databaseNodes = members.filter(({ kind }) => kind === "data");
+  const minMemoryBytes = Math.min(...databaseNodes.map(({ machine }) => machine?.memoryBytes ?? 0));
+  const hasDefaultBuffers = members.some(({ server }) => server?.sharedBuffers === "128MB");
+  if (minMemoryBytes < MIN_TUNED_BYTES || !hasDefaultBuffers) return;
+  const memory = formatRoundedBytes(minMemoryBytes);
+  yield {
+    severity: "warning",
+    code: "stock_memory",
+    title: "PostgreSQL is not sized to its machines",
+    text: `shared_buffers has the stock 128 MB, and each member has ${memory} of memory or more`,
+    command: TUNE,
+  };
+}
+
+function* checkMemory({ name, machine, server }: MemberFacts): Drafts {
+  const misfit = machine && server && findMisfit(machine, { shared_buffers: server.sharedBuffers });
+  if (misfit) {
+    yield {
+      severity: "warning",
+      code: "small_machine",
+      title: `${name} has too little memory`,
+      text: `There, ${misfit.text}`,
+      command: TUNE,
+    };
+  }
+}
+
+function* checkTls({ name, runs, withoutTls = [] }: MemberFacts): Drafts {
+  if (withoutTls.length === 0) return;
+  const sections = withoutTls.map((section) => `[${section}]`).join(", ");
+  yield {
+    severity: "warning",
+    code: "no_tls",
+    title: `other machines reach ${name} without TLS`,
+    text: `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/guides/security.md, then:`,
+    command: commandsFor({ name, runs }).restart,
+  };
+}

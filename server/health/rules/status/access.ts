@@ -1,0 +1,86 @@
+/**
+ * Health rules for authentication: pg_hba rules that exclude the routers, an exposed cluster secret, and tokens and
+ * certificates that expire.
+ *
+ * @module
+ */
+import { commandWord } from "../../../../base/mod.ts";
+import { DAY_MS, type Facts, type MemberFacts } from "../facts.ts";
+import type { Drafts, Rule } from "../rule.ts";
+
+const EXPIRY_WARNING_DAYS = 14;
+
+export const ACCESS_RULES: readonly Rule[] = [
+  { check: "hba", cluster: checkRouterAccess },
+  { check: "members", cluster: checkClusterSecret },
+  { check: "certificates", cluster: checkTokens, member: checkCertificates },
+];
+
+function* checkRouterAccess({ unroutable = [] }: Facts): Drafts {
+  // Report one rule at a time, preferably one that a command can fix.
+  const rule = unroutable.find(({ commands }) => commands.length > 0) ?? unroutable[0];
+  if (!rule) return;
+  yield {
+    severity: "warning",
+    code: "hba_routers",
+    title: `routers reject the clients of pg_hba rule ${rule.name}`,
+    text:
+      "The rules must also admit each router, with the same method. Replace trust and ident with passwords; client certificates need passthrough. See docs/guides/router.md",
+    command: rule.commands.join(" && ") || "pgraft ctl hba list",
+  };
+}
+
+function* checkClusterSecret({ isSecretExposed }: Facts): Drafts {
+  if (!isSecretExposed) return;
+  yield {
+    severity: "warning",
+    code: "secret_exposed",
+    title: "a former member may know the cluster secret",
+    text: "The secret is still valid after a removal, replacement or restore. " +
+      "Rotate it, and store the new one in secret_file, PGRAFT_SECRET or the chart's Secret",
+    command: "pgraft ctl secret rotate",
+  };
+}
+
+function* checkTokens({ nowMs, expiringTokens = [] }: Facts): Drafts {
+  const due = expiringTokens.flatMap(({ name, expiresAtMs }) => {
+    const days = (expiresAtMs - nowMs) / DAY_MS;
+    return days > EXPIRY_WARNING_DAYS ? [] : `${name} ${describeExpiry(days)}`;
+  });
+  if (due.length === 0) return;
+  yield {
+    severity: "warning",
+    code: "token_expiry",
+    title: `the token ${due.join(", ")}`,
+    text: "A standalone router terminates its sessions when its token expires, and other clients are rejected. " +
+      `Replace and then revoke each token that expires within ${EXPIRY_WARNING_DAYS} days`,
+    command: "pgraft ctl token list",
+  };
+}
+
+function* checkCertificates({ name, nowMs = 0, certificates = [] }: MemberFacts): Drafts {
+  // Several servers may share a file.
+  const distinct = new Map(
+    certificates.map((certificate) => [`${certificate.path} ${certificate.expiresAtMs}`, certificate]),
+  );
+  for (const { server, path, expiresAtMs } of distinct.values()) {
+    const owner = server === "router" ? "a standalone router" : name;
+    const days = (expiresAtMs - nowMs) / DAY_MS;
+    if (days > EXPIRY_WARNING_DAYS) continue;
+    const expires = days > 0 ? "expires" : "expired";
+    yield {
+      severity: days > 0 ? "warning" : "problem",
+      code: days < 1 ? "certificate_ends" : "certificate",
+      title: `a certificate of ${owner} ${describeExpiry(days)}`,
+      text:
+        "New connections fail once it has expired, which can stop routers and failover. Replace it and its key; that needs no restart. " +
+        `${path} ${expires} at ${new Date(expiresAtMs).toISOString()}`,
+      command: `cp NEW_CERTIFICATE ${commandWord(path)}`,
+    };
+  }
+}
+
+function describeExpiry(days: number): string {
+  if (days <= 0) return "has expired";
+  return days < 2 ? `expires in ${Math.ceil(24 * days)} h` : `expires in ${Math.floor(days)} days`;
+}

@@ -1,0 +1,179 @@
+/**
+ * Health rules for the cluster as a whole: whether it accepts writes, and whether it would survive the loss of a node,
+ * a zone or a site.
+ *
+ * @module
+ */
+import { nodeArgument } from "../../../../base/mod.ts";
+import { recoveryCommand } from "../../../ha/availability/service.ts";
+import { isMemberSilent } from "../../../ha/schemas.ts";
+import { commandsFor, EXPLAIN } from "../commands.ts";
+import { areAllNodesHealthy, type Facts, isUpgradePause, lacksQuorum, type MemberFacts, memberOf } from "../facts.ts";
+import type { Cause, Drafts, Rule } from "../rule.ts";
+import { outageOf } from "./causes.ts";
+
+const MAX_SITE_LAG_SECONDS = 30;
+
+export const AVAILABILITY_RULES: readonly Rule[] = [
+  { check: "members", cluster: checkAvailability },
+  { check: "members", cluster: checkFailureDomains },
+];
+
+/** Yields at most one finding, the most fundamental. */
+function* checkAvailability(facts: Facts): Drafts {
+  const { service, members } = facts;
+  // A cluster without database nodes has no service status, and needs only a quorum.
+  const rejectsWrites = service ? !service.writable : members.some(({ kind }) => kind === "data");
+
+  if (facts.isRemoved) {
+    yield {
+      severity: "problem",
+      code: "no_majority",
+      title: "this node is no member any more",
+      text: facts.hasUnsavedCommits
+        ? "Delete nothing here: docs/disasters/lost-site.md says how to save its commits and bring it back"
+        : "Ask a member. On this machine, pgraft rejoin makes it a new member, and pgraft wipe deletes its data",
+      command: "pgraft ctl --api MEMBER status",
+    };
+  } else if (lacksQuorum(facts)) {
+    const missing = members.filter(isMemberSilent).map(({ name }) => name).join(", ");
+    yield {
+      severity: "problem",
+      code: "no_majority",
+      title: "there is no majority",
+      text: `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
+        "If they run and only this node is cut off, they may take writes: open their pages. " +
+        `If they are lost for good, ${recoveryCommand(facts)} goes on without them, and can lose commits`,
+      command: missing ? commandsFor(...members.filter(isMemberSilent)).start : EXPLAIN,
+    };
+  } else if (rejectsWrites) {
+    const causes = whyNotWritable(facts);
+    if (isUpgradePause(facts)) causes.push({ code: "upgrade" });
+    yield {
+      severity: "problem",
+      code: "not_writable",
+      title: "clients can't write",
+      text: [service?.text ?? "There is no database yet", facts.serviceHint].filter(Boolean).join(". "),
+      command: EXPLAIN,
+      causes,
+    };
+  } else {
+    yield* checkFaultTolerance(facts);
+  }
+}
+
+/** Reports why a writable cluster would lose commits or stop if its primary failed. */
+function* checkFaultTolerance(facts: Facts): Drafts {
+  const { service, sync, members, candidates, primary } = facts;
+  const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
+  const tagged = memberToUntag(facts);
+
+  if (sync?.degraded && tagged) {
+    yield {
+      severity: "problem",
+      code: "degraded",
+      title: "commits wait for no standby",
+      text:
+        "New commits are only on the primary's disk, because the tags nosync and cascade_from leave fewer than two members that count",
+      command: `pgraft ctl nodes tags ${nodeArgument(tagged.id, tagged.name)} nosync=false cascade_from=none`,
+    };
+  } else if (sync?.degraded) {
+    yield {
+      severity: "problem",
+      code: "degraded",
+      title: "commits wait for no standby",
+      text: "New commits are only on the primary's disk until a standby is back",
+      command: EXPLAIN,
+      causes: standbys.flatMap(outageOf),
+    };
+  } else if (candidates === 0) {
+    yield {
+      severity: "warning",
+      code: "no_candidate",
+      title: "no standby may become the primary",
+      text: "Each is down, in maintenance or tagged nofailover, so a primary that is lost is not replaced",
+      command: EXPLAIN,
+      causes: standbys.filter(({ maintenance, tags }) => !maintenance && !tags.nofailover).flatMap(outageOf),
+    };
+  } else if (service?.code === "unprotected" && facts.serviceHint && areAllNodesHealthy(members)) {
+    // A node that is down or has a problem has its own finding.
+    yield {
+      severity: "notice",
+      code: "unprotected",
+      title: "the cluster is not fault tolerant",
+      text: facts.serviceHint,
+      command: EXPLAIN,
+    };
+  }
+}
+
+function* checkFailureDomains({ layout, service, members }: Facts): Drafts {
+  if (!layout || !service?.writable) return;
+  const { survive, zones, sites } = layout;
+  if (zones?.degraded) {
+    yield {
+      severity: "problem",
+      code: "one_zone",
+      title: "commits are in one zone only",
+      text: `They would be lost with the primary's zone. ${zones.text}`,
+      command: EXPLAIN,
+    };
+  } else if (survive === "zone" && zones?.survives === false) {
+    yield {
+      severity: "warning",
+      code: "zones",
+      title: "writes may stop if a zone is lost",
+      text: zones.text,
+      command: EXPLAIN,
+    };
+  }
+  for (const { name, behind_seconds: seconds, members: ids } of sites.filter(({ active }) => !active)) {
+    const siteMembers = members.filter(({ id }) => ids.includes(id));
+    if (siteMembers.some(({ raft }) => raft !== "learner")) {
+      yield {
+        severity: "warning",
+        code: "site_votes",
+        title: `site ${name} still votes`,
+        text: "A cut of the link may stop writes. The votes move once all members of the primary's site are up",
+        command: "pgraft ctl status --wide",
+      };
+    }
+    if (seconds !== null && seconds <= MAX_SITE_LAG_SECONDS) continue;
+    yield {
+      severity: "warning",
+      code: "site_behind",
+      title: `site ${name} is ${seconds === null ? "not known to be current" : `${seconds} s behind`}`,
+      text: "It would lack the latest commits after a disaster. Check its data members, and the link",
+      command: "pgraft ctl status --wide",
+      causes: siteMembers.flatMap(outageOf),
+    };
+  }
+}
+
+/** A member whose tags should be cleared, if they leave fewer than two members in the primary's site that count (R6). */
+function memberToUntag(facts: Facts): MemberFacts | undefined {
+  const site = memberOf(facts, facts.primary?.id)?.site;
+  const local = facts.members.filter((member) => member.kind === "data" && member.site === site);
+  const tagged = local.filter(({ tags }) => tags.nosync || tags.cascade_from !== null);
+  if (local.length - tagged.length >= 2) return undefined;
+  return tagged.find(({ state }) => state === "streaming") ?? tagged.find(({ open }) => open) ?? tagged[0];
+}
+
+/** Lists the findings that would explain why writes are rejected. */
+function whyNotWritable(facts: Facts): Cause[] {
+  const { service, sync, members, history } = facts;
+  // During a failover there is no primary, and the history names the one that was lost.
+  const primary = memberOf(facts, facts.primary?.id ?? history.at(-1)?.from);
+  switch (service?.code) {
+    case "no_leader":
+      return members.map(({ id }) => ({ code: "silent", memberId: id }));
+    case "commits_wait":
+      return sync?.standbys.flatMap((id) => outageOf(memberOf(facts, id))) ?? [];
+    case "logins_refused":
+      return primary?.server && primary.server.connections >= primary.server.connectionLimit
+        ? [{ code: "connections", memberId: primary.id }]
+        : [];
+    default:
+      return outageOf(primary);
+  }
+}

@@ -1,0 +1,31 @@
+/**
+ * The rules that determine whether a cluster is healthy. Every node evaluates them continuously. Each file covers one
+ * subject and lists its rules at the top; limit.ts is a short example.
+ *
+ * @module
+ */
+import type { Rule } from "../rule.ts";
+import { ACCESS_RULES } from "./access.ts";
+import { AVAILABILITY_RULES } from "./availability.ts";
+import { CLIENT_RULES } from "./client.ts";
+import { DATABASE_RULES } from "./database.ts";
+import { DISK_RULES } from "./disk.ts";
+import { LIMIT_RULES } from "./limit.ts";
+import { NODE_RULES } from "./node.ts";
+import { OPERATION_RULES } from "./operation.ts";
+import { SETTING_RULES } from "./setting.ts";
+import { SLOT_RULES } from "./slot.ts";
+
+/** The order matters: findings of equal severity are listed in the order of their rules. */
+export const STATUS_RULES: readonly Rule[] = [
+  ...AVAILABILITY_RULES,
+  ...DISK_RULES,
+  ...DATABASE_RULES,
+  ...LIMIT_RULES,
+  ...SLOT_RULES,
+  ...ACCESS_RULES,
+  ...NODE_RULES,
+  ...CLIENT_RULES,
+  ...OPERATION_RULES,
+  ...SETTING_RULES,
+];

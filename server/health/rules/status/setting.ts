@@ -1,0 +1,91 @@
+/**
+ * Health rules for cluster-wide settings that reduce safety, do not work, or are not applied yet.
+ *
+ * @module
+ */
+import { isFixedAtStart, ownedReason } from "../../../../pg/instance/mod.ts";
+import { ASYNCHRONOUS_DETAIL } from "../../../ha/messages/asynchronous_mode.ts";
+import type { Facts, MemberFacts } from "../facts.ts";
+import type { Drafts, Rule } from "../rule.ts";
+
+export const SETTING_RULES: readonly Rule[] = [
+  { check: "settings", cluster: checkClusterSettings },
+  { check: "settings", cluster: checkAlterSystem },
+  { check: "settings", cluster: checkPendingRestart },
+];
+
+function* checkClusterSettings({ paused, sync, webhookFailure, isDoctor }: Facts): Drafts {
+  if (sync?.mode === "off") {
+    yield {
+      severity: isDoctor ? "warning" : "notice",
+      code: "asynchronous",
+      title: "replication is asynchronous",
+      text: ASYNCHRONOUS_DETAIL,
+      command: "pgraft ctl replication mode quorum",
+    };
+  }
+  if (webhookFailure) {
+    yield {
+      severity: "warning",
+      code: "webhook",
+      title: "the webhook fails",
+      text: `Its messages wait, because ${webhookFailure}`,
+      command: "pgraft ctl webhook test",
+    };
+  }
+  if (paused) {
+    yield {
+      severity: "problem",
+      code: "paused",
+      title: "failover is paused",
+      text: "A primary that is lost is not replaced",
+      command: "pgraft ctl resume",
+    };
+  }
+}
+
+/** Reports parameters that were set on single servers, bypassing the cluster configuration. */
+function* checkAlterSystem({ members }: Facts): Drafts {
+  const alteredOn = ({ server }: MemberFacts): readonly string[] => server?.altered ?? [];
+  const affected = members.filter((member) => alteredOn(member).length > 0);
+  if (affected.length === 0) return;
+
+  yield {
+    severity: "warning",
+    code: "alter_system",
+    title: `ALTER SYSTEM was used on ${affected.map(({ name }) => name).join(" and ")}`,
+    text: describeAltered(new Set(affected.flatMap(alteredOn))),
+    command: "pgraft ctl config adopt",
+    causes: affected.map(({ id }) => ({ code: "read_only", memberId: id })),
+  };
+}
+
+function describeAltered(parameters: ReadonlySet<string>): string {
+  const { owned, fixed, effective } = Object.groupBy(parameters, (name) => {
+    if (ownedReason(name)) return "owned";
+    return isFixedAtStart(name) ? "fixed" : "effective";
+  });
+
+  const sentences: string[] = [];
+  if (owned) sentences.push(`It has no effect on ${owned.join(", ")}, which pgraft owns and this command only removes`);
+  if (fixed) sentences.push(`It has no effect on ${fixed.join(", ")} until that is taken over for the whole cluster`);
+  if (effective) {
+    sentences.push(
+      `${effective.join(", ")} may change with the next primary, because ALTER SYSTEM is for one server`,
+      "Take that over for the whole cluster, or add --discard to undo it",
+    );
+  }
+  return sentences.join(". ");
+}
+
+function* checkPendingRestart({ members }: Facts): Drafts {
+  const pending = new Set(members.flatMap(({ config }) => config?.pending_restart ?? []));
+  if (pending.size === 0) return;
+  yield {
+    severity: "notice",
+    code: "restart",
+    title: "settings wait for a restart",
+    text: [...pending].join(", "),
+    command: "pgraft ctl restart --pending",
+  };
+}
