@@ -18,9 +18,29 @@ const GRACE_MS = 3_600_000;
 const LOST_CLAIM_WARNING_MS = 3 * 86_400_000;
 const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [60_000, "min"]] as const;
 
+/** The codes of the health findings about backups. They are part of `FindingCode`. */
+type BackupProblemCode =
+  | "backup_claim_lost"
+  | "backup_upload"
+  | "backup_behind"
+  | "backup_unaudited"
+  | "backup_past_damaged"
+  | "backup_damaged"
+  | "backup_copy_damaged"
+  | "backup_gap"
+  | "backup_missing"
+  | "backup_overdue"
+  | "backup_failed"
+  | "backup_test_failed"
+  | "backup_test_overdue"
+  | "backup_untested"
+  | "backup_bad_page"
+  | "backup_target"
+  | "backup_key";
+
 export interface BackupProblem {
   /** The code of its finding. */
-  readonly code: `backup_${string}`;
+  readonly code: BackupProblemCode;
   /** A warning does not keep the present from being restored. */
   readonly severity: "problem" | "warning";
   /** A clause that names it. */
