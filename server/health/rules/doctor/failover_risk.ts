@@ -43,6 +43,7 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
       };
     } else if (member === primary) {
       const database = slot.database?.replaceAll(/['\\]/g, "\\$&");
+      const enableFailover = `ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)`;
       const target = commandWord(`dbname='${database}' replication=database`);
       yield {
         severity: "warning",
@@ -50,9 +51,7 @@ function* checkLogicalSlots(member: MemberFacts, facts: Facts): Drafts {
         title,
         text: `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. ` +
           `Set that option of its subscription, or stop its reader and run this ${asSuperuser(member)}`,
-        command: `psql ${
-          clientOptions(member)
-        } -d ${target} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`,
+        command: `psql ${clientOptions(member)} -d ${target} -c '${enableFailover}'`,
       };
     }
   }
