@@ -9,9 +9,9 @@ import type { Instance, InstanceError } from "../../pg/instance/mod.ts";
 import { encodeRawText } from "../../pg/protocol/mod.ts";
 import { type InspectQuery, jsonQueryOf } from "../ha/postgres/inspect.ts";
 import { type DatabaseMoveFacts, FUNCTIONS_VERSION, isOn, MOVE_SETTING } from "./data_path/scripts/database_facts.ts";
-import { LOCK_NOT_AVAILABLE, MoveObstacle } from "./data_path/scripts/line.ts";
+import { LOCK_NOT_AVAILABLE, MoveObstacle } from "./data_path/scripts/exchange.ts";
 import { HiddenState, MAX_SETTINGS } from "./data_path/wire/hidden_state.ts";
-import { lowerAscii, NAME_PATTERNS, patternForServer, WORDS } from "./data_path/wire/words.ts";
+import { lowerAscii, NAME_PATTERNS, patternForServer, WORDS } from "./data_path/wire/sql_patterns.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A query that waits for a lock keeps those that it has, so it gives up soon and is tried again. */

@@ -31,7 +31,7 @@ import {
   type StopProgress,
   type ThreadEvent,
 } from "./data_path/loop/messages.ts";
-import type { RouterCertificates } from "./data_path/loop/openssl.ts";
+import type { RouterCertificates } from "./data_path/io/openssl.ts";
 import { EMPTY_ROUTING_TABLE, type Routes, type RoutingTable } from "./data_path/route_table.ts";
 import type { LoopQuestion, RouterJson, SessionAnswer } from "./schemas.ts";
 import { mergeStats, ThreadPool } from "./thread_pool.ts";

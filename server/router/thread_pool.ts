@@ -1,6 +1,6 @@
 import { messageOf, Scope, sideModuleUrl, systemClock, type Timer } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { Libc } from "./data_path/loop/libc.ts";
+import { Libc } from "./data_path/io/libc.ts";
 import {
   type ListeningPorts,
   type LoopSettings,

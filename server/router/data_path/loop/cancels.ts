@@ -12,9 +12,9 @@ import type { RoutingTarget } from "../route_table.ts";
 import { FrontendParser } from "../wire/parsers.ts";
 import type { CancelRequest } from "../wire/startup.ts";
 import { snapshotOfSession } from "./inspecting.ts";
-import { WOULD_BLOCK } from "./libc.ts";
+import { WOULD_BLOCK } from "../io/libc.ts";
 import type { CancelLookupResult } from "./messages.ts";
-import { POLL_EVENT, type Socket } from "./sockets.ts";
+import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import type { Loop, PendingCancel, Session } from "./state.ts";
 
 /** The limit of pending cancel requests. More are dropped, which PostgreSQL's protocol allows. */

@@ -1,13 +1,13 @@
 import { Buffer } from "node:buffer";
 import { openFileLimit, shareFiles } from "../../../../base/mod.ts";
-import type { RouterScript } from "../scripts/line.ts";
+import type { RouterScript } from "../scripts/exchange.ts";
 import { parseFirstPacket, readClientHello, readLogin, readProxyHeader } from "../wire/startup.ts";
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup, refuseClient } from "./connecting.ts";
-import { WOULD_BLOCK } from "./libc.ts";
+import { WOULD_BLOCK } from "../io/libc.ts";
 import { onRelayEvents } from "./relay.ts";
 import type { HandedClient } from "./shared_state.ts";
-import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "./sockets.ts";
+import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "../io/sockets.ts";
 import { type Loop, NOTHING_HELD, ReadableSession, Session } from "./state.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */

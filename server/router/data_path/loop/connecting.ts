@@ -14,16 +14,16 @@ import {
   rawTextOf,
 } from "../../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
-import { MoveObstacle, NoAnswer, type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import { MoveObstacle, NoAnswer, type RouterScript, ServerRefusal } from "../scripts/exchange.ts";
 import { isScramRequest, relayScram } from "../scripts/log_in.ts";
 import { type ClientRefusal, encodeClientRefusal, parseFirstPacket, withStartupParameter } from "../wire/startup.ts";
 import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
 import { endUnmovedSession, parkSession } from "./holding.ts";
 import { knownObstacle } from "./inspecting.ts";
-import { WOULD_BLOCK } from "./libc.ts";
+import { WOULD_BLOCK } from "../io/libc.ts";
 import type { ClientRefusalReason } from "./messages.ts";
 import { onRelayEvents, relayText, startRelay } from "./relay.ts";
-import { ENCRYPTION_ANSWER, POLL_EVENT, type Socket } from "./sockets.ts";
+import { ENCRYPTION_ANSWER, POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { type Loop, NOTHING_HELD, type ReadableSession, type Session } from "./state.ts";
 
 /** The delay before an unreachable node is tried again. */

@@ -5,11 +5,11 @@
  */
 import { present } from "../../../../base/mod.ts";
 import { filledFilesOf, unloggedObstacle } from "../scripts/database_facts.ts";
-import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
+import { MoveObstacle, type RouterScript } from "../scripts/exchange.ts";
 import { inspectIdleSession, knownObstacle, searchFor, snapshotOfSession } from "./inspecting.ts";
 import { inspectionBudgetMs, MAX_SURVEY_MS, type StopProgress, sumCounts } from "./messages.ts";
 import { resumeRelay } from "./relay.ts";
-import { POLL_EVENT } from "./sockets.ts";
+import { POLL_EVENT } from "../io/sockets.ts";
 import type { InspectionRound, Loop, LoopStop, ReadableSession, Search, Session } from "./state.ts";
 
 /** A moment is quiet if no transaction has been open for longer than this. */

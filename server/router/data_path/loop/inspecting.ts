@@ -7,11 +7,11 @@ import { present } from "../../../../base/mod.ts";
 import { encodeRawMessage, type RawText } from "../../../../pg/protocol/mod.ts";
 import { MOVE_SETTING } from "../scripts/database_facts.ts";
 import { inspectSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
-import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
+import { MoveObstacle, type RouterScript } from "../scripts/exchange.ts";
 import { HiddenState } from "../wire/hidden_state.ts";
 import { codeOf } from "../wire/parsers.ts";
-import { lowerAscii } from "../wire/words.ts";
-import type { Socket } from "./sockets.ts";
+import { lowerAscii } from "../wire/sql_patterns.ts";
+import type { Socket } from "../io/sockets.ts";
 import type { Search, Session } from "./state.ts";
 
 /** How many searches a loop asks for at a time. */

@@ -6,7 +6,7 @@ import type { Routes } from "../route_table.ts";
 import type { LoopQuestion, RouterJson, SessionAnswer } from "../../schemas.ts";
 import type { CancelRequest } from "../wire/startup.ts";
 import type { HbaCheckSettings } from "./hba_check.ts";
-import type { RouterCertificates } from "./openssl.ts";
+import type { RouterCertificates } from "../io/openssl.ts";
 import type { PortKind, SharedMemory } from "./shared_state.ts";
 
 /** A survey waits for a search of each database, and ends before `ctl` gives up. */

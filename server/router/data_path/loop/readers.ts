@@ -8,7 +8,7 @@ import { present } from "../../../../base/mod.ts";
 import { bytesOfRawText, encodeRawMessage } from "../../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
-import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
+import { MoveObstacle, type RouterScript } from "../scripts/exchange.ts";
 import { endUnmovedSession } from "./holding.ts";
 import { inspectIdleSession, knownObstacle, searchFor } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";

@@ -13,8 +13,8 @@ import {
 import { credentialOf } from "../scripts/log_in.ts";
 import { STALE_STATEMENT } from "../scripts/statements.ts";
 import { type ClientRefusal, encodeClientRefusal } from "../wire/startup.ts";
-import { SOCKET_ERROR } from "./libc.ts";
-import { POLL_EVENT, type Socket } from "./sockets.ts";
+import { SOCKET_ERROR } from "../io/libc.ts";
+import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import type { ReadableSession, Session } from "./state.ts";
 
 /**

@@ -13,16 +13,16 @@ import {
   requireSpareConnections,
   type SessionSnapshot,
 } from "../scripts/inspect_session.ts";
-import { type MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import { type MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/exchange.ts";
 import { logInAgain } from "../scripts/log_in.ts";
-import { lowerAscii } from "../wire/words.ts";
+import { lowerAscii } from "../wire/sql_patterns.ts";
 import { splitParameter } from "../wire/parsers.ts";
 import { cancelKeyOf } from "../wire/startup.ts";
 import { judgeClient, openServer, READ_ONLY_SETTING, startupPacketFor } from "./connecting.ts";
 import { endUnmovedSession, parkSession } from "./holding.ts";
 import { knownObstacle, snapshotOfSession } from "./inspecting.ts";
 import { resumeRelay } from "./relay.ts";
-import type { Socket } from "./sockets.ts";
+import type { Socket } from "../io/sockets.ts";
 import type { Loop, Session } from "./state.ts";
 
 /** How many sessions a loop restores at a time. */

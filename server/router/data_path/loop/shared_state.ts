@@ -7,7 +7,7 @@ import { randomInt } from "node:crypto";
 import { type HostPort, ipBytes, present } from "../../../../base/mod.ts";
 import { bytesOfRawText } from "../../../../pg/protocol/mod.ts";
 import type { CancelRequest } from "../wire/startup.ts";
-import { decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "./libc.ts";
+import { decodeAddress, encodeAddress, MAX_ADDRESS_BYTES } from "../io/libc.ts";
 
 const MAX_LOOPS = 64;
 

@@ -12,7 +12,7 @@ import { defaultWaitTimeoutMs } from "../timeouts.ts";
 import type { LoopQuestion, SessionAnswer } from "../../schemas.ts";
 import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
 import type { SessionSnapshot } from "../scripts/inspect_session.ts";
-import { type MoveObstacle, NoAnswer, type RouterScript, ServerRefusal } from "../scripts/line.ts";
+import { type MoveObstacle, NoAnswer, type RouterScript, ServerRefusal } from "../scripts/exchange.ts";
 import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
 import { BackendParser, FrontendParser } from "../wire/parsers.ts";
 import {
@@ -22,7 +22,7 @@ import {
   type StartupParameters,
 } from "../wire/startup.ts";
 import { HbaCheck } from "./hba_check.ts";
-import { Libc } from "./libc.ts";
+import { Libc } from "../io/libc.ts";
 import {
   CLIENT_REFUSAL_REASONS,
   type HeldCancel,
@@ -33,9 +33,9 @@ import {
   type SessionEndReason,
   type ThreadEvent,
 } from "./messages.ts";
-import type { RouterCertificates } from "./openssl.ts";
+import type { RouterCertificates } from "../io/openssl.ts";
 import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
-import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "./sockets.ts";
+import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "../io/sockets.ts";
 
 const LOG_LINES_PER_S = 20;
 /** The most that one script reads from a server. The queries of an inspection give less. */

@@ -26,7 +26,7 @@ import { endIfIdle, terminateForShutdown } from "./relay.ts";
 import { placeReaders } from "./readers.ts";
 import { restoreParkedSessions } from "./restoring.ts";
 import { type HandedClient, PORT_KINDS, type PortKind, SharedState } from "./shared_state.ts";
-import { POLL_EVENT, type Socket } from "./sockets.ts";
+import { POLL_EVENT, type Socket } from "../io/sockets.ts";
 import { Loop, type Session } from "./state.ts";
 
 /** How often deadlines are checked: while sessions wait or connect, and while all are established. */

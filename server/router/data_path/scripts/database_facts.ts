@@ -4,7 +4,7 @@
  * @module
  */
 import type { RawText } from "../../../../pg/protocol/mod.ts";
-import { MoveObstacle } from "./line.ts";
+import { MoveObstacle } from "./exchange.ts";
 
 /** Turns moving off for the cluster, a database, a role or a session. */
 export const MOVE_SETTING = "pgraft.move_sessions";

@@ -12,7 +12,7 @@ import {
   type ScriptLine,
   sendRequest,
   ServerRefusal,
-} from "./line.ts";
+} from "./exchange.ts";
 import { describeSession, LIMITS, restoreStatements, type SessionStatement, statementsOf } from "./statements.ts";
 
 /** A session with more in its settings, or in its prepared statements, does not move. */

@@ -22,7 +22,7 @@ import {
   serverFinalOf,
   serverFirstOf,
 } from "../../../../pg/protocol/mod.ts";
-import { MoveRefusal, type RouterScript, type ScriptLine, ServerRefusal } from "./line.ts";
+import { MoveRefusal, type RouterScript, type ScriptLine, ServerRefusal } from "./exchange.ts";
 
 /** The start of a client's first SCRAM message if it uses channel binding. */
 const BINDING_HEADER = "p=tls-server-end-point,,";

@@ -6,7 +6,7 @@
  */
 import { decodeRawText, encodeRawMessage, rawInteger, type RawText } from "../../../../pg/protocol/mod.ts";
 import { type FrontendParser, STAND_IN } from "../wire/parsers.ts";
-import { MAY_BE_FETCH } from "../wire/words.ts";
+import { MAY_BE_FETCH } from "../wire/sql_patterns.ts";
 import {
   encodeParse,
   encodeStatement,
@@ -15,7 +15,7 @@ import {
   type RouterScript,
   type ScriptLine,
   sendRequest,
-} from "./line.ts";
+} from "./exchange.ts";
 
 /** Finds the ID of a stale statement's stand-in in its error. Its description has none. */
 export const STALE_STATEMENT: RegExp = new RegExp(`${STAND_IN}(?: (.{36}))?`);

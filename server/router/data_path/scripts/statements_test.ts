@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import type { FrontendParser } from "../wire/parsers.ts";
-import type { ScriptLine } from "./line.ts";
+import type { ScriptLine } from "./exchange.ts";
 import { describeSession } from "./statements.ts";
 
 Deno.test("an unnamed statement that can't be described keeps its number of parameters, so that Bind finds it stale", () => {

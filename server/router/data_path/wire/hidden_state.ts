@@ -1,5 +1,5 @@
 import type { RawText } from "../../../../pg/protocol/mod.ts";
-import { findNames, findWords, type WordKind } from "./words.ts";
+import { findNames, findWords, type WordKind } from "./sql_patterns.ts";
 
 /** With more names or a longer one, a session does not move. */
 export const MAX_SETTINGS = 1024;

@@ -7,7 +7,7 @@
 import { rawIntegerAt, type RawText, rawTextOf } from "../../../../pg/protocol/mod.ts";
 import { HiddenState } from "./hidden_state.ts";
 import { cancelKeyOf } from "./startup.ts";
-import { CLUES, foldSql, MAY_BE_FETCH } from "./words.ts";
+import { CLUES, foldSql, MAY_BE_FETCH } from "./sql_patterns.ts";
 
 const HEADER_BYTES = 5;
 /** No method that the router can repeat needs more messages. */

@@ -6,7 +6,7 @@ import {
   type RawMessage,
   type RawText,
 } from "../../../../pg/protocol/mod.ts";
-import { NoAnswer, type RouterScript, type ScriptLine } from "../scripts/line.ts";
+import { NoAnswer, type RouterScript, type ScriptLine } from "../scripts/exchange.ts";
 import { codeOf } from "../wire/parsers.ts";
 import { ERRNO, type Libc, SOCKET_ERROR, WOULD_BLOCK } from "./libc.ts";
 import { Openssl, type TlsConnection } from "./openssl.ts";
